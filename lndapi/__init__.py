@@ -1,3 +1,3 @@
-"""LND's API in front of a node of ours, so that the tools made for LND run unchanged; a process of its own."""
+"""`lnd-api`: a separate process that serves LND's gRPC and REST APIs for our node, so LND's tools work."""
 
 import node  # noqa: F401 - makes the module paths of earlier releases importable

@@ -1,4 +1,4 @@
-"""The node behind us, as its own HTTP API has it."""
+"""The client of our node's HTTP API, to which LND's calls are translated."""
 
 from collections import Counter
 from collections.abc import AsyncGenerator
@@ -15,11 +15,12 @@ from node.rpc.protocol import Api
 ANSWER_S = 60.0
 MAX_STREAMS = 6  # of one name; all subscribers to events share one
 
-# What the node's HTTP status says of a call. 503: it is stopping, and what was begun goes on when it is back.
+# The gRPC code for each HTTP status of the node. 503: it is stopping, and resumes what was begun when it is
+# back.
 CODES = {
     400: Code.INVALID_ARGUMENT,
     401: Code.PERMISSION_DENIED,
-    403: Code.PERMISSION_DENIED,  # a password that may not do all
+    403: Code.PERMISSION_DENIED,  # a password with limited rights
     404: Code.NOT_FOUND,
     409: Code.ALREADY_EXISTS,
     503: Code.UNAVAILABLE,
@@ -60,7 +61,7 @@ class Backend:
             raise _failed(error, UNREACHABLE if isinstance(error, Unreachable) else ANSWER_LOST) from error
 
     async def lines(self, name: str, **arguments: object) -> AsyncGenerator[Any]:
-        """What a call tells as it happens. Raises Failed."""
+        """The lines of a streaming call. Raises LndError."""
         if self._streaming[name] >= MAX_STREAMS:
             raise Failed(Code.RESOURCE_EXHAUSTED, f"{MAX_STREAMS} streams of this kind are open; end one")
         self._streaming[name] += 1

@@ -1,4 +1,4 @@
-"""A served call: its declaration in the .proto files, its handler, and what becomes of each request field."""
+"""One RPC method of LND's API: its declaration in the .proto files, its handler and its field rules."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import aclosing, contextmanager
@@ -26,9 +26,9 @@ class Call(Struct, frozen=True):
     name: str
     request: type[Message]
     response: type[Message]
-    hears: bool  # the client streams
-    streams: bool  # the server does
-    places: tuple[tuple[str, str], ...]  # of REST: method and path
+    hears: bool  # client-side streaming
+    streams: bool  # server-side streaming
+    places: tuple[tuple[str, str], ...]  # the REST bindings: method and path
     permissions: tuple[str, ...]  # none: it needs no macaroon
     fields: Fields
     handler: Callable[[Node, Any], Any]
@@ -39,7 +39,7 @@ class Call(Struct, frozen=True):
 
     @property
     def opens(self) -> frozenset[str]:
-        """The default macaroons that may make it; "" stands for none at all."""
+        """The default macaroons that authorize this call; "" stands for no macaroon."""
         holders = {"": frozenset[str](), **ROLES}
         return frozenset(name for name, held in holders.items() if allows(held, self.uri, self.permissions))
 

@@ -27,7 +27,7 @@ from node.runtime.files import raise_file_limit
 from node.runtime.http.server import HttpServer
 from node.schema.api import AsyncApi
 
-if TYPE_CHECKING:  # what it takes is an extra
+if TYPE_CHECKING:  # its dependencies are an extra
     from lndapi.rpc import RpcServer
 
 WRONG_CONFIGURATION = REFUSED

@@ -1,4 +1,4 @@
-"""What is configured, and what each field is for."""
+"""The configuration of `lnd-api`."""
 
 from pathlib import Path
 from typing import Annotated

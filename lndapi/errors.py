@@ -1,4 +1,4 @@
-"""What clients are told when a call fails: gRPC's codes, which REST's clients read too."""
+"""The errors of LND's API, with gRPC status codes, which REST clients get too."""
 
 from enum import IntEnum
 
@@ -21,7 +21,7 @@ class Code(IntEnum):
 
 
 class Failed(Exception):  # noqa: N818 - the answer to a client, not a fault of ours
-    """The answer to a call that can't be carried out. Some clients compare texts: those are LND's own."""
+    """An error response. Some clients compare the texts, so those are LND's own."""
 
     def __init__(self, code: Code, text: str, error_code: str = "") -> None:
         """`error_code`: the node's `ErrorCode`, where the node has refused."""
@@ -32,7 +32,7 @@ class Failed(Exception):  # noqa: N818 - the answer to a client, not a fault of 
 
 
 class NodeRefused(Failed):
-    """The node's own answer. Unless a handler translates it, the client gets it as `wrong`."""
+    """An error from our node. Unless a handler translates it, the client gets it as `request_error`."""
 
 
 def wrong(text: str) -> Failed:

@@ -1,4 +1,4 @@
-"""No field of LND's API is silently ignored: it is read, or listed as a hint, or refused when it is set."""
+"""Rules for request fields. None is silently ignored: each is read, listed as a hint, or refused if set."""
 
 from collections.abc import Mapping
 from enum import Enum, auto

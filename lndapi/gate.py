@@ -1,4 +1,4 @@
-"""Who may make which call, by its macaroon, and how many long calls may be open."""
+"""Authorizes each call by its macaroon, and limits the number of long-running calls."""
 
 import asyncio
 import string
@@ -14,7 +14,7 @@ from lndapi.node import Node, now_s
 from lndapi.permissions import allows
 from node.runtime import logs
 
-WRONG_MACAROON_S = 1.0  # before the next guess, and as long for each
+WRONG_MACAROON_S = 1.0  # delay after each wrong macaroon, against guessing
 
 # Each kind of long call has its own limit, over REST and gRPC together. The servers have room for all, and for more.
 MAX_PAYMENTS = 2_048  # calls that wait for the payment that they began
@@ -50,7 +50,7 @@ class Gate:
 
     @contextmanager
     def place(self, call: Call) -> Iterator[None]:
-        """For as long as the call lasts. Raises Failed if too many of its kind are open."""
+        """Hold a slot for as long as the call lasts. Raises LndError if too many of its kind are open."""
         kind, most = _kind(call)
         if self._open[kind] >= most:
             raise Failed(Code.RESOURCE_EXHAUSTED, f"{most} {kind} are open; retry when one has ended")

@@ -1,4 +1,4 @@
-"""Keys that are not in LND's API, where LND ignores them too. Each is logged once, since it may be a typo."""
+"""Logs, once each, the unknown request keys that LND ignores too, since they may be typos."""
 
 from lndapi.errors import MAX_NAME_LENGTH
 from node.inputs.text import printable

@@ -1,4 +1,4 @@
-"""The files by which clients find and trust this server, in the places where LND has them, made where they are missing."""
+"""Creates the TLS certificate and the default macaroons, at the paths where LND has them."""
 
 import datetime as dt
 import ipaddress
@@ -15,12 +15,12 @@ from lndapi.bakery import Bakery
 from node.errors import Refused
 from node.runtime.private_files import write_private
 
-CERTIFICATE_DAYS = 3_650  # clients keep a copy: a new one would shut all of them out
+CERTIFICATE_DAYS = 3_650  # clients keep a copy, so a new one would lock them all out
 CLOCK_SKEW = dt.timedelta(hours=1)
 
 
 class Keyring:
-    """`directory` is what LND calls its own: tls.cert in it, and macaroons below, by the network."""
+    """`directory` is laid out as LND's: tls.cert, and the macaroons in a subdirectory per network."""
 
     def __init__(self, directory: Path, network: str) -> None:
         """Raises Refused."""

@@ -23,7 +23,7 @@ class Macaroon(NamedTuple):
 
 
 class Caller(NamedTuple):
-    """What caveats may be about."""
+    """The time and client address against which caveats are checked."""
 
     now_s: float
     host: str  # of the TCP connection; never from a header

@@ -1,4 +1,4 @@
-"""The node's events, read once and handed to every client that listens."""
+"""Subscribes once to the node's events, and fans them out to all listening clients."""
 
 import asyncio
 from collections import Counter
@@ -23,7 +23,7 @@ GAP = Failed(Code.UNAVAILABLE, "events were missed; subscribe again, from the la
 
 
 class Listener(Generic[Line_co]):
-    """Iterate over it. Raises Failed where an event is missing: a client then asks anew, from where it was."""
+    """One client's events. Raises LndError after a gap, and the client then resubscribes from its index."""
 
     def __init__(self, kinds: Collection[str]) -> None:
         self.kinds = kinds
@@ -78,11 +78,11 @@ class News:
     @overload
     def listen(self, *kinds: str) -> Listening[EventLine]: ...
     def listen(self, *kinds: str, payment_hash: str | None = None) -> Listening[EventLine]:
-        """Whatever happens from now on, or only to this hash. A detailed kind comes alone. Raises Failed."""
+        """Subscribe to new events, or to those of one hash. A detailed kind comes alone. Raises LndError."""
         return self._detailed.get(kinds[0], self._usual).listen(kinds, payment_hash)
 
     def stop(self) -> None:
-        """Whoever listens is told so, and nobody any more."""
+        """End all subscriptions with an error, and accept no new ones."""
         for feed in (self._usual, *self._detailed.values()):
             feed.is_stopping = True
             feed.fail(STOPPING)
@@ -97,7 +97,7 @@ class _Feed:
         self._listeners: dict[
             str | None, dict[Listener[EventLine], None]
         ] = {}  # by the hash that they follow
-        self._taken = Counter[int]()  # places, by their limit
+        self._taken = Counter[int]()  # slots in use, by their limit
         self._reading: asyncio.Task[None] | None = None
         self._begun = asyncio.Event()
         self.is_stopping = False

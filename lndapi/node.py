@@ -1,4 +1,4 @@
-"""What handlers have at hand."""
+"""The context that each handler gets: the node's API and events, the bakery, and the caller's permissions."""
 
 import time
 from collections.abc import AsyncGenerator

@@ -1,4 +1,4 @@
-"""The calls over HTTP and JSON, as the proxy in front of LND's gRPC has them."""
+"""Serves the calls over HTTP and JSON, as LND's REST proxy does."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -52,7 +52,7 @@ def application(node: Node, gate: Gate) -> ASGIApp:
             response = await _answer(node, gate, Request(scope, receive))
         except Failed as error:
             response = _refusal(error)
-        except asyncio.CancelledError:  # the server ends, and waits for nobody who waits
+        except asyncio.CancelledError:  # the server is stopping, and does not wait for open calls
             response = _refusal(STOPPING)
         await response(scope, receive, send)
 
@@ -90,7 +90,7 @@ async def _stream(lines: Lines, request: Request) -> Response:
     beginning, leaving = asyncio.ensure_future(_first(lines)), asyncio.ensure_future(request.receive())
     try:
         await asyncio.wait((beginning, leaving), return_when=asyncio.FIRST_COMPLETED)
-        if not beginning.done():  # the client went before there was anything to say
+        if not beginning.done():  # the client left before the first response
             return Response(status_code=CLIENT_LEFT)
     finally:
         leaving.cancel()

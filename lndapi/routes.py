@@ -1,4 +1,4 @@
-"""Which call a URL names, by the rules of grpc-gateway, LND's REST proxy.
+"""Matches a URL to an RPC method, by the rules of grpc-gateway, LND's REST proxy.
 
 A path is matched segment by segment, and a variable takes any one segment, also an empty one. Nothing is redirected.
 """
@@ -18,7 +18,7 @@ class Match(NamedTuple):
 class Routes:
     def __init__(self, calls: Iterable[Call]) -> None:
         places = [(method, path, call) for call in calls for method, path in call.places]
-        places.sort(key=lambda place: place[1].count("{"))  # what is written out goes first
+        places.sort(key=lambda place: place[1].count("{"))  # literal segments match before variables
         self._by_length: dict[int, list[tuple[str, list[str], Call]]] = {}
         for method, path, call in places:
             pattern = path.split("/")

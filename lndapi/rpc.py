@@ -1,4 +1,4 @@
-"""The calls over gRPC."""
+"""Serves the calls over gRPC."""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing

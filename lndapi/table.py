@@ -1,4 +1,4 @@
-"""Every served call. Both servers are made from this; a module in `lndapi.handlers` needs no entry here."""
+"""The table of all served calls, for both servers. It imports every module of `lndapi.handlers`."""
 
 import importlib
 import pkgutil

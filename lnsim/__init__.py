@@ -1,4 +1,4 @@
-"""The simulator: loads a clustered Lightning node, breaks it and checks that nothing was lost.
+"""The simulator: puts a clustered Lightning node under load and faults, and checks that nothing is lost.
 
 docs/reference/python-api.md describes the public names. Importing this package loads neither the simulator nor the node.
 """

@@ -1,4 +1,4 @@
-"""How `lnsim` finds the packages `node` and `tor`, also in an application that has its own module of such a name.
+"""Imports our `node` and `tor` packages, also in an application that has its own module of such a name.
 
 There, ours is loaded under a private name, and our modules' `import node...` statements are redirected to it.
 """

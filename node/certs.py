@@ -1,4 +1,4 @@
-"""`lnnode certs`: a private authority for the link, one certificate a member, each revocable alone."""
+"""`lnnode certs`: a private CA for the link, which issues and revokes one certificate per member."""
 
 import datetime as dt
 from pathlib import Path

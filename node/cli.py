@@ -1,4 +1,4 @@
-"""The command `lnnode`: one process of a node, from one configuration file.
+"""The `lnnode` command: runs a backend, a frontend or a standalone node from a configuration file.
 
 Each command imports what its process runs, and nothing else: a frontend starts sooner and stays smaller without the
 backend's libraries.
@@ -143,7 +143,7 @@ def _certified_name(settings: FrontendConfig) -> str:
     try:
         pem = Path(settings.tls.certificate).expanduser().read_bytes()
         member = member_of(read_certificate(pem, settings.tls.certificate))
-    except (OSError, Refused):  # said in full when the link is made
+    except (OSError, Refused):  # reported in full when the link is made
         return ""
     return "" if member.role is Role.SHARED else member.name
 
@@ -251,7 +251,7 @@ async def _supervised(work: Work) -> None:
     runtime.spawn(feed_watchdog(), "watchdog")
     await work(runtime, stop)
     if failures:
-        if isinstance(failures[0], Refused):  # what an operator can mend needs no traceback
+        if isinstance(failures[0], Refused):  # an error that the operator can fix needs no traceback
             raise failures[0]
         sys.exit(FAILED)
 
@@ -414,6 +414,8 @@ async def _watched(
 
 
 class Startable(Protocol):
+    """A backend, frontend or standalone node that the command line can start."""
+
     async def start(self) -> None: ...
 
 

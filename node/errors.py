@@ -1,4 +1,4 @@
-"""The node's three exception families, and the codes by which programs tell errors and payment failures apart."""
+"""The node's exception classes, and the machine-readable codes of API errors and payment failures."""
 
 from enum import StrEnum
 from typing import Self
@@ -112,24 +112,24 @@ class Invalid(Refused):
 
 
 class Missing(Refused):
-    """What a command is about is not there."""
+    """The object that a command names does not exist."""
 
     error_code = ErrorCode.NOT_FOUND
 
 
 class Already(Refused):
-    """It was done before, is being done, or may have been: whoever asked again must not take that for a failure."""
+    """The command was done before, is in progress, or may have been done. This is not a failure."""
 
     error_code = ErrorCode.ALREADY_EXISTS
 
 
 class Misconfigured(Refused):
-    """A field of the configuration does not fit what is there; the text begins with the field."""
+    """A configuration field does not match the host or the stored state. The text begins with the field."""
 
     error_code = ErrorCode.MISCONFIGURED
 
 
 class Ended(Refused):
-    """What was running cannot go on; started again (a supervisor does that) it may."""
+    """The process cannot continue, but may succeed after a restart."""
 
     error_code = ErrorCode.STOPPING

@@ -1,4 +1,4 @@
-"""Module paths of earlier releases: each still imports, with a DeprecationWarning, and gives today's code."""
+"""Keeps the module paths of earlier releases importable, with a DeprecationWarning."""
 
 import sys
 import warnings

@@ -1,4 +1,4 @@
-"""A backend and one frontend in one process: a node for one machine, and what every simulated peer with channels is."""
+"""A standalone node: a backend and one frontend in one process. Simulated full peers run it too."""
 
 import asyncio
 from collections.abc import Callable
@@ -114,7 +114,7 @@ async def lead(
 
 
 class Standalone:
-    """Both shells over one runtime; the link between them is a Unix socket like any other."""
+    """A backend and a frontend on one runtime, linked by a Unix socket."""
 
     def __init__(
         self,

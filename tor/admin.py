@@ -1,4 +1,4 @@
-"""The local admin endpoint: status, metrics and draining on a Unix socket; metrics alone on a port, where wanted."""
+"""lntor's admin endpoint: status, metrics and draining on a Unix socket, and optionally metrics on a port."""
 
 import http.client
 import json

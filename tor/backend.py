@@ -1,4 +1,4 @@
-"""Telling a node's backend the address by its HTTP API; blocking, one call at a time."""
+"""Tells the node's backend, by its HTTP API, to announce or withdraw the onion address. Blocking."""
 
 import http.client
 import ssl
@@ -17,7 +17,7 @@ from tor.errors import Refused, Unavailable
 TIMEOUT_S = 5.0  # of each step: connecting, TLS, the answer
 STEPS = 3
 MAX_ANSWER = 65_536  # bytes
-MAX_SAID = 400  # characters of what a backend says, in a line of ours
+MAX_SAID = 400  # characters of a backend's error that we repeat
 CALL = BlockingApi.onion_address.name
 OTHERS_RIGHTS = 0o007
 
@@ -30,12 +30,12 @@ class Answer(Struct, frozen=True):
 
 
 def limit_s(settings: Backend) -> float:
-    """Within which `tell` is over, however slowly each of them answers."""
+    """The longest that `announce_to_leader` can take, however slowly the backends answer."""
     return STEPS * TIMEOUT_S * len(settings.apis)
 
 
 def tell(settings: Backend, address: str, *, announce: bool, first: str = "") -> Answer:
-    """Tell whichever leads, beginning with `first`. Raises Unavailable with what each of them said."""
+    """Send the request to the leader, trying `first` first. Raises TransientError with each backend's error."""
     said = []
     for api in sorted(settings.apis, key=lambda each: each != first):
         try:
@@ -48,7 +48,7 @@ def tell(settings: Backend, address: str, *, announce: bool, first: str = "") ->
 def ask(settings: Backend, api: str, address: str = "", *, announce: bool) -> bool:
     """Whether this backend announces the address now; without one nothing is changed.
 
-    Raises Unavailable where nobody answers, Refused for what a person has to mend.
+    Raises TransientError if nobody answers, and PermanentError for what the operator has to fix.
     """
     node = BlockingApi(partial(_call, settings, api))
     return node.onion_address(address=address, announce=announce)["announced"]

@@ -1,4 +1,4 @@
-"""What is wrong with this host's tor, and what to change. Looks, and changes nothing."""
+"""`lntor check`: diagnoses this host's tor and suggests fixes. It changes nothing."""
 
 import asyncio
 import os
@@ -35,7 +35,7 @@ class Finding(Struct, frozen=True):
 
 
 async def findings(config: Config) -> list[Finding]:
-    """Everything that was looked at, in the order in which an operator would mend it."""
+    """All findings, in the order in which an operator should fix them."""
     found = [*_key(config)]
     if config.cluster.directory:
         config, of_cluster = await _cluster(config)

@@ -41,7 +41,7 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def main() -> None:
-    """Entry point: what a person has to mend is one line on stderr and exit status 2; what may pass, status 1."""
+    """Entry point. A permanent error is one line on stderr and exit status 2; a transient one, status 1."""
     try:
         with reporting("lntor"):
             app()

@@ -1,4 +1,4 @@
-"""Configuration: one YAML file, checked strictly, every field with a default and a sentence about it.
+"""lntor's YAML configuration, with a default and a description for every field.
 
 Options that are tor's own keep the name that tor's manual has for them, in lower case and with underscores.
 """
@@ -227,7 +227,7 @@ def load(path: Path) -> Config:
 
 
 def check(config: Config) -> None:
-    """What the types can't say. Raises Refused."""
+    """Validate what the types cannot express. Raises PermanentError."""
     _check_control(config.control)
     _check_service(config.service)
     _check_backend(config.backend)

@@ -1,4 +1,4 @@
-"""The control connection to a tor, through stem's sockets and its authentication: blocking, but never for ever.
+"""A blocking connection to tor's control port, on stem's sockets, with a timeout on every call.
 
 Not through stem.control.Controller: that one waits without a limit for a tor that hangs, and closing it while an event
 arrives can lock both of its threads up for good.
@@ -29,7 +29,7 @@ OnEvent = Callable[[str], None]
 
 
 class TorRefused(Exception):  # noqa: N818 - an answer
-    """The answer of a tor that understood a command and will not carry it out."""
+    """Tor answered a command with an error."""
 
     def __init__(self, code: str, text: str) -> None:
         super().__init__(f"{text} ({code})")

@@ -1,4 +1,4 @@
-"""One tor process of a private network: its torrc, its life, its log."""
+"""Runs one tor process of a private test network."""
 
 import contextlib
 import os

@@ -1,4 +1,4 @@
-"""A v3 descriptor as far as it can be read without its service's address, and what a directory answered. No IO."""
+"""Parses the unencrypted part of v3 onion service descriptors, and the replies of HSDirs. No IO."""
 
 import base64
 import re
@@ -19,7 +19,7 @@ CONTENT_WORDS = 4  # HS_DESC_CONTENT, the address, the descriptor's id, the dire
 
 
 class Descriptor(Struct, frozen=True):
-    """`blinded_key` stands for the service in one period; `signing_key` for one tor's descriptor of that period."""
+    """`blinded_key` identifies the service in one time period, and `signing_key` the tor that published."""
 
     blinded_key: bytes
     signing_key: bytes
@@ -27,7 +27,7 @@ class Descriptor(Struct, frozen=True):
 
 
 class Answer(Struct, frozen=True):
-    """What a directory had under the blinded key that clients ask for at present: None, where it had nothing."""
+    """The descriptor that an HSDir has under the current blinded key, or None."""
 
     directory: str
     blinded_key: bytes

@@ -1,4 +1,4 @@
-"""Asks the network and our tor what they have of a key; see `ours` for what that tells. Blocking, all of it."""
+"""Blocking queries that show whether another tor serves our onion key. `descriptor_tracking` judges them."""
 
 import contextlib
 import queue
@@ -20,7 +20,7 @@ PUBLISHED_AGAIN_S = 3 * 3_600  # a descriptor is forgotten after this long, and 
 
 
 def is_served_elsewhere(config: Config, address: str) -> bool:
-    """While this tor serves: whether another one does, too, as far as a directory and this tor tell by themselves.
+    """Whether another tor serves the key while ours does, as far as an HSDir and our tor can show.
 
     A tor shows one of its two periods' descriptors; while clients ask for the other's this is False. Raises Unavailable.
     """
@@ -29,7 +29,7 @@ def is_served_elsewhere(config: Config, address: str) -> bool:
 
 
 def ask(config: Config, address: str, directory: str = "") -> Answer:
-    """What one of the network's directories has for the address: that one, or any that a client would ask.
+    """Fetch the address's descriptor from this HSDir, or from any that a client would use.
 
     tor asks for the present period only. Raises Unavailable where none can be asked.
     """
@@ -56,7 +56,7 @@ def ask(config: Config, address: str, directory: str = "") -> Answer:
 
 
 def shown(config: Config, address: str) -> Descriptor | None:
-    """What our tor shows of what it published for the address. Raises Unavailable."""
+    """The descriptor that our tor has published for the address. Raises TransientError."""
     with _connection(config) as connection:
         try:
             return parse(connection.get_info(f"hs/service/desc/id/{address}"))

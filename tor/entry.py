@@ -1,4 +1,4 @@
-"""Where the command `lntor` begins: without its extra, it says what to install."""
+"""The entry point of `lntor`. If its extra is missing, it says what to install."""
 
 import shlex
 import sys

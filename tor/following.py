@@ -1,4 +1,4 @@
-"""The targets follow the membership: the leader is asked again and again, and its last answer holds meanwhile."""
+"""Polls the cluster's leader for the frontends, which become the onion service's targets."""
 
 import asyncio
 from collections.abc import Callable

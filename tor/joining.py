@@ -1,4 +1,4 @@
-"""lntor as a member of a node's cluster: it joins with a token, and from then on its certificate is its credential.
+"""lntor's membership of a node's cluster: it joins with a token, and then authenticates by certificate.
 
 The client side of the backend's join endpoint; blocking. The files are those that every member keeps.
 """
@@ -56,7 +56,7 @@ class Frontend(Struct, frozen=True):
 
 
 class Roster(Struct, frozen=True):
-    """What the leader tells this member of the cluster."""
+    """The leader's list of backends and frontends, as lntor reads it."""
 
     name: str
     node_id: Annotated[str, Meta(pattern=r"^0[23][0-9a-f]{64}\Z")]

@@ -1,4 +1,4 @@
-"""Keeps a service true: which targets tor should have, what it has, when to tell it again. No IO, no clock."""
+"""The onion service's state machine: keeps tor's targets equal to the healthy frontends. No IO, no clock."""
 
 from typing import assert_never
 
@@ -15,7 +15,7 @@ ELSEWHERE = "another tor serves this key, too: clients reach whichever published
 
 
 class Rules(Struct, frozen=True):
-    """What does not change while a keeper lives. `replace_s`: least time between changes of targets, or 0."""
+    """The fixed settings. `replace_s` is the minimum time between changes of targets, or 0."""
 
     port: int
     rise: int
@@ -24,7 +24,7 @@ class Rules(Struct, frozen=True):
 
 
 class Watched(Struct, frozen=True):
-    """A target and what is known of it. `up` is None until its first check; `streak` counts checks that say otherwise."""
+    """A target's health. `up` is None until its first check; `streak` counts the checks that contradict it."""
 
     address: str
     weight: int
@@ -38,9 +38,9 @@ class Watched(Struct, frozen=True):
 class State(Struct, frozen=True):
     rules: Rules
     targets: tuple[Watched, ...]
-    term: int = 0  # counts control connections: what an old one says is void
+    term: int = 0  # counts control connections: events of an old one are ignored
     connected: bool = False
-    told: bool = False  # on this connection; what tor had before may be of another configuration
+    told: bool = False  # tor was configured on this connection; before, it may have had other options
     serving: tuple[str, ...] | None = None  # the port lines that tor has
     busy: bool = False
     applied_s: float = 0.0
@@ -53,9 +53,9 @@ class State(Struct, frozen=True):
     published_s: float | None = None
     uploads: int = 0
     failed_uploads: int = 0
-    refused: bool = False  # an upload, and none was taken on this connection
+    refused: bool = False  # an upload was refused, and none accepted on this connection
     elsewhere_s: float | None = None  # when another tor was last seen to serve this key
-    compared_s: float | None = None  # when it could last be told whether one does
+    compared_s: float | None = None  # when the last conclusive check for that ended
 
 
 class Connected(Struct, frozen=True):
@@ -78,7 +78,7 @@ class Failed(Struct, frozen=True):
 
 
 class Seen(Struct, frozen=True):
-    """What tor said when asked: the ports that it has, or None where the service is not there."""
+    """The ports that tor reports for the service, or None if it does not have the service."""
 
     term: int
     ports: tuple[str, ...] | None
@@ -101,7 +101,7 @@ class Elsewhere(Struct, frozen=True):
 
 
 class Compared(Struct, frozen=True):
-    """What the network has was compared with what is known to be ours."""
+    """The descriptors in the network were compared with ours."""
 
 
 class Drain(Struct, frozen=True):
@@ -134,7 +134,7 @@ Event = (
 
 
 class Apply(Struct, frozen=True):
-    """Have tor serve with these port lines; answered by Applied or Failed of the same term."""
+    """Configure tor with these port lines. Answered by PortsApplied or ApplyFailed of the same term."""
 
     term: int
     ports: tuple[str, ...]
@@ -279,7 +279,7 @@ def _seen(state: State, event: Seen) -> tuple[State, Effects]:
     after = replace(state, circuits=event.circuits)
     if state.busy or not state.told or event.ports == state.serving:
         return after, ()
-    # Another hand set tor's options, or it read its torrc again.
+    # Somebody else changed tor's options, or it reloaded its torrc.
     gone = replace(after, serving=event.ports, published_s=state.published_s if event.ports else None)
     lost = state.serving is not None
     return gone, (Note("warning", "service_changed_in_tor", {"ports": event.ports or ()}),) if lost else ()

@@ -1,4 +1,4 @@
-"""A copy of the files that make an onion address, and the way back. Neither replaces a different key."""
+"""Backs up and restores an onion service's key files. Neither overwrites a different key."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The key of a v3 onion service, in the format of tor's own file: what it must be, its address, and a new one's place."""
+"""Generates, reads and writes the key of a v3 onion service, in the format of tor's own file."""
 
 import base64
 import contextlib

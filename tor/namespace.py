@@ -1,4 +1,4 @@
-"""A network namespace with nothing but loopback, entered for as long as a block lasts: what runs in it reaches nobody.
+"""A Linux network namespace with only loopback, which isolates a test network from the internet.
 
 It has no name and no mount, only an open file: once that is closed and its processes have ended, it is gone.
 """

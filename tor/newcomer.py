@@ -1,8 +1,8 @@
-"""A key's first start on this host: it is published only once nobody else demonstrably serves it.
+"""Before an onion key is first published from this host, checks that no other tor is serving it.
 
-Demonstrably: a descriptor is in the network, and somebody answers at the address while we do not serve it. A descriptor
-alone says nothing, for it stays three hours after its service has gone. A key that was published from this host before
-is published again without a question: what restarts must come back at once, by itself.
+Another tor serves the key if a descriptor is in the network, and the address answers while we do not serve
+it. A descriptor alone proves nothing, since it stays for three hours after its service has gone. A key that
+was published from this host before skips the check, so that a restart recovers at once and unattended.
 """
 
 from pathlib import Path
@@ -13,7 +13,8 @@ from tor.control import Connection
 from tor.elsewhere import DIAL_S, DIALS, FETCH_S, answers, ask
 from tor.errors import Unavailable
 
-# A tor that is not connected to its network yet can't ask; one that never is can't serve either, and harms nobody.
+# A tor that has not joined its network yet cannot fetch descriptors. One that never joins cannot serve
+# either.
 MAX_ASKED = 5
 LIMIT_S = FETCH_S + DIALS * DIAL_S
 
@@ -23,7 +24,7 @@ class ServedElsewhere(Unavailable):
 
 
 class Newcomer:
-    """Mutable; one for the life of an lntor. Blocking."""
+    """Blocks the first publication while another tor answers at the address. Its methods block."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -64,7 +65,7 @@ class Newcomer:
             return False
 
     def published(self, address: str) -> None:
-        """Published it has been, so from now on it comes back without a question."""
+        """Record that the key was published, so that later starts skip the check."""
         if self._config.service.mode == "directory" and address != self._noted:
             self._noted = address
             keyfile.note_served(self._place, address)

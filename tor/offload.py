@@ -1,4 +1,4 @@
-"""Blocking work in a thread of its own, under a limit: a tor that hangs holds up neither the loop nor our end."""
+"""Runs blocking work in its own thread with a timeout, so a hung tor blocks neither the loop nor our exit."""
 
 import asyncio
 import threading

@@ -1,15 +1,15 @@
-"""Which descriptors in the network's directories are our tor's, so that another tor's can be told. No IO, no clock.
+"""Tracks the descriptors that our tor has published, to detect another tor with the same key. No IO.
 
-A tor makes a signing key with each descriptor that it creates, one for each period, and keeps it as long as it serves;
-it says when it creates one. It numbers what it publishes by the time, in a way that depends on the service's key
-alone, and a directory keeps the highest number. So whatever a directory has after it took our tor's descriptor is that
-one or a later one, never one from before our tor's start; and all of ours have one signing key. What was seen first at
-such a directory is remembered. Another signing key with a higher number shows that two tors publish, also where it was
-the other tor's that was seen first: then ours is what shows it, once our tor has published anew.
+A tor creates one descriptor for each time period, each with its own signing key, which it keeps for as long
+as it serves; it reports each creation. Revision numbers follow from the time and the service's key alone, and
+an HSDir keeps the highest. So once an HSDir has accepted our descriptor, it holds that one or a later one,
+never one from before our tor's start. We remember the first descriptor seen at such an HSDir. A different
+signing key with a higher revision then shows that two tors publish. This also works if the other tor's
+descriptor was seen first, once our tor has published again.
 
-tor shows one of its two periods' descriptors, and clients ask for that one half of the time; it is compared with first
-of all. In the other half nothing is known of what was published before somebody listened to tor: until it publishes
-anew, within two hours, the verdict is UNKNOWN.
+Tor shows us the descriptor of only one of its two periods, which clients use half of the time; that one is
+compared first. In the other half, uploads from before we connected to tor are unknown, so the verdict is
+UNKNOWN until tor publishes again, within two hours.
 """
 
 from enum import Enum, auto
@@ -22,7 +22,7 @@ from tor.descriptor import Answer, Descriptor, fingerprint, key_of
 
 MAX_PERIODS = 4  # a tor publishes for two; of an older one nobody asks
 MAX_TAKERS = 16  # a period has 8 directories unless the network is told otherwise; one is enough
-MAX_ROUNDS = 64  # directories that were sent something and have not answered yet
+MAX_ROUNDS = 64  # HSDirs with uploads that are not answered yet
 
 
 class Created(Struct, frozen=True):
@@ -37,7 +37,7 @@ class Sent(Struct, frozen=True):
 
 
 class Taken(Struct, frozen=True):
-    """A directory has taken one of the descriptors that it was sent; which one, tor does not tell."""
+    """An HSDir accepted one of the descriptors that it was sent. Tor does not report which."""
 
     directory: str
 
@@ -58,7 +58,7 @@ class Period(Struct, frozen=True):
 
 
 class Round(Struct, frozen=True):
-    """What a directory was sent since it last had taken everything."""
+    """The uploads to one HSDir since it last had accepted all of them."""
 
     directory: str
     keys: tuple[bytes, ...]
@@ -66,7 +66,7 @@ class Round(Struct, frozen=True):
 
 
 class Ours(Struct, frozen=True):
-    """`life` counts what makes everything from before void; `asked_for` is the period that clients asked for last."""
+    """`life` grows when earlier records become void. `asked_for` is the period that clients last asked for."""
 
     life: int = 0
     periods: tuple[Period, ...] = ()
@@ -81,7 +81,7 @@ class Verdict(Enum):
 
 
 def heard(text: str) -> Event | None:
-    """What tor's event HS_DESC says of our tor's publishing."""
+    """Parse what tor's HS_DESC event says about our tor's uploads."""
     words = text.split()
     match words[1] if len(words) > 1 else "", len(words):
         case ("CREATED", count) if count > 5 and (key := key_of(words[5])):
@@ -113,12 +113,12 @@ def hear(ours: Ours, event: Event) -> Ours:
 
 
 def forgotten(ours: Ours) -> Ours:
-    """Our tor may have been restarted: whatever it is sent to say next is of a new life."""
+    """Discard the records, because our tor may have been restarted."""
     return Ours(life=ours.life + 1)
 
 
 def to_learn(ours: Ours) -> Period | None:
-    """A period of which nothing was seen yet, and could be."""
+    """A period whose descriptor has not been seen yet, and can be fetched."""
     for each in ours.periods:
         if each.first is None and each.takers and ours.asked_for in (None, each.blinded_key):
             return each
@@ -126,13 +126,13 @@ def to_learn(ours: Ours) -> Period | None:
 
 
 def where(ours: Ours) -> str:
-    """The directory that is to be asked next; empty for any that a client would ask."""
+    """The HSDir to query next; empty for any that a client would use."""
     period = to_learn(ours)
     return period.takers[-1] if period else ""
 
 
 def without(ours: Ours, directory: str) -> Ours:
-    """That directory had nothing, or does not answer: it is no taker of what clients ask for at present."""
+    """Remove an HSDir that had no descriptor, or did not answer, from the current period."""
     periods = tuple(
         replace(each, takers=tuple(taker for taker in each.takers if taker != directory))
         if ours.asked_for in (None, each.blinded_key)
@@ -143,7 +143,7 @@ def without(ours: Ours, directory: str) -> Ours:
 
 
 def judged(ours: Ours, asked: Ours, answer: Answer, own: Descriptor | None) -> tuple[Ours, Verdict]:
-    """What an answer tells. `asked`: what was known when the question was put; `own`: what our tor shows, if anything."""
+    """Whose descriptor it is. `asked`: the state at the time of the query. `own`: our tor's, if known."""
     if asked.life != ours.life:
         return ours, Verdict.UNKNOWN
     after, found = replace(ours, asked_for=answer.blinded_key), answer.found
@@ -181,7 +181,7 @@ def _first(asked: Ours, directory: str, found: Descriptor, own: Descriptor | Non
 
 def _sent(ours: Ours, directory: str, key: bytes) -> Ours:
     before = next((each for each in ours.rounds if each.directory == directory), Round(directory, ()))
-    if key in before.keys:  # sent anew: what it did not answer by now it never will
+    if key in before.keys:  # sent again, so the earlier upload will not be answered
         before = Round(directory, ())
     rounds = (*_others(ours, directory), replace(before, keys=(*before.keys, key)))
     return replace(ours, rounds=rounds[-MAX_ROUNDS:])

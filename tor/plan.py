@@ -1,4 +1,4 @@
-"""What tor is told: the option lines of a service directory, the ADD_ONION command. Pure: settings in, text out."""
+"""Builds tor's configuration of the service: HiddenService option lines, or an ADD_ONION command. No IO."""
 
 from collections.abc import Iterable, Sequence
 

@@ -1,4 +1,4 @@
-"""Is a frontend there? Connecting to it, or asking its readiness URL, within a time limit."""
+"""Health-checks a frontend, by a TCP connection or its readiness URL, with a timeout."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Carries out what `publishing.step` decides: tells the backend of the address, off the loop."""
+"""Runs the effects of `publishing.step`: sends the onion address to the backend, in a thread."""
 
 import asyncio
 import time
@@ -18,7 +18,7 @@ END_S = 10.0  # systemd waits for ninety
 
 
 class Publisher:
-    """Of no effect where no backend is configured."""
+    """Does nothing if no backend is configured."""
 
     def __init__(
         self,
@@ -33,13 +33,13 @@ class Publisher:
         self._log = structlog.get_logger()
 
     def start(self) -> None:
-        """What is not to be announced is taken back at once, also while tor is away."""
+        """If the address is not to be announced, withdraw it at once, even while tor is down."""
         service = self._config.service
         if service.announce or service.mode != "directory":
             return
         try:
             address = keyfile.address_in(Path(service.directory))
-        except Refused:  # tor's connection will tell of it
+        except Refused:  # the control connection will report it
             return
         if address is not None:
             self.serves(address)
@@ -60,7 +60,7 @@ class Publisher:
                     getattr(self._log, effect.level)(effect.event, **effect.facts)
 
     async def end(self) -> None:
-        """A service that ends with lntor is nowhere to be reached: say so, once."""
+        """Withdraw the address once, if the service ends with lntor."""
         state = self.state
         if not state.address or self._config.service.keep or not state.announce:
             return

@@ -1,4 +1,4 @@
-"""Keeps the backend told of the address: what to say, when to say it again, what became of it. No IO, no clock."""
+"""The state machine that has the backend announce the onion address, with retries. No IO, no clock."""
 
 from typing import assert_never
 
@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from tor.keeper import Note
 
-SAY_AGAIN_S = 60.0  # what the backend has not heard of for ten minutes it announces no more
+SAY_AGAIN_S = 60.0  # the backend withdraws an address that is not repeated for ten minutes
 FIRST_RETRY_S = 1.0
 LAST_RETRY_S = 60.0
 MAX_RETRIES = 6  # counted; by then the pause is the longest
@@ -18,12 +18,12 @@ STAYS = (
 
 
 class State(Struct, frozen=True):
-    """`announced`: what the backend said last, None before it said anything of this address."""
+    """`announced` is the backend's last answer about this address, or None before the first."""
 
     announce: bool
     address: str = ""
     announced: bool | None = None
-    api: str = ""  # which one said so
+    api: str = ""  # the backend that gave that answer
     told_s: float = 0.0
     busy: bool = False
     due_s: float = 0.0
@@ -38,7 +38,7 @@ class Known(Struct, frozen=True):
 
 
 class Told(Struct, frozen=True):
-    """A backend took what it was told of this address."""
+    """A backend accepted the request for this address."""
 
     address: str
     api: str
@@ -58,7 +58,7 @@ Event = Known | Told | Failed | Tick
 
 
 class Tell(Struct, frozen=True):
-    """Have the backend announce the address, or no longer; answered by Told or Failed. `api`: who took it before."""
+    """Have the backend announce or withdraw the address. `api` is the backend that last accepted it."""
 
     address: str
     announce: bool
@@ -69,7 +69,7 @@ Effects = tuple[Tell | Note, ...]
 
 
 def is_announced(state: State) -> bool:
-    """Whether all is as far as it can be: the backend said so when it was asked last."""
+    """Whether the backend's last answer confirmed the announcement."""
     return state.announced is True and not state.problem
 
 

@@ -1,4 +1,4 @@
-"""The running lntor: carries out what the keeper decides, and tells it what happens. The shell around `keeper.step`."""
+"""The lntor daemon: feeds events to `service_state.step`, and runs its effects."""
 
 import asyncio
 import contextlib
@@ -28,11 +28,11 @@ from tor.unit import feed_watchdog
 from tor.watch import KeyWatch
 
 TICK_S = 0.25
-MAX_ASKS = 8  # questions to tor in one piece of work, each with its own limit
+MAX_ASKS = 8  # control commands in one job, each with its own timeout
 
 
 class Server:
-    """One service, from start to stop. `await run(stop)` returns once `stop` is set; Refused comes out of it at once."""
+    """Runs one service. `await run(stop)` returns once `stop` is set, and raises PermanentError at once."""
 
     def __init__(self, config: Config, path: Path) -> None:
         self.config = config = with_members(config)

@@ -1,4 +1,4 @@
-"""A service in a tor: carried out there, asked about, taken away. Blocking; one control connection, one thread at a time."""
+"""Adds, inspects and removes the onion service over tor's control port. Blocking, and not thread-safe."""
 
 import os
 import re
@@ -56,7 +56,7 @@ def check_version(version: str, service: Service) -> None:
 
 
 def check_single_hop(connection: Connection, service: Service) -> None:
-    """Anonymity is a matter of how tor was started, and never to be guessed."""
+    """Anonymity depends on how tor was started, so it is checked and never assumed."""
     lines = dict(connection.get_conf("HiddenServiceSingleHopMode"))
     is_single_hop = lines.get("HiddenServiceSingleHopMode") == "1"
     if service.single_hop_mode and not is_single_hop:
@@ -71,7 +71,7 @@ def check_single_hop(connection: Connection, service: Service) -> None:
 
 
 def apply(connection: Connection, service: Service, ports: tuple[str, ...], *, replaces: bool) -> str:
-    """Have tor serve with these ports; the address, without ".onion"."""
+    """Configure tor to serve these ports. Returns the address, without ".onion"."""
     try:
         if service.mode == "directory":
             return _apply_directory(connection, service, ports)
@@ -94,7 +94,7 @@ def _apply_directory(connection: Connection, service: Service, ports: tuple[str,
 
 
 def refuse_twin(connection: Connection, service: Service, current: plan.Options) -> None:
-    """Two services of one key take turns in the network's directories: each seems to fail half of the time.
+    """Two services with one key overwrite each other's descriptors, so each seems to fail half of the time.
 
     Raises Unavailable where this tor has another; `current` is its HiddenServiceOptions.
     """
@@ -162,7 +162,7 @@ def seen(connection: Connection, service: Service, address: str) -> tuple[tuple[
 
 
 def take_away(connection: Connection, service: Service) -> None:
-    """Have tor serve no more, other services untouched; an ephemeral one ends with its connection by itself."""
+    """Remove our service and no other. An ephemeral one ends with its connection by itself."""
     if service.mode == "directory":
         left = plan.merged(connection.get_conf("HiddenServiceOptions"), service.directory, [])
         connection.set_conf([*left] if left else [("HiddenServiceDir", None)])

@@ -1,4 +1,4 @@
-"""What a keeper knows, for people, for programs, for Prometheus."""
+"""The service's status as text, JSON and Prometheus metrics."""
 
 import time
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ from tor.publisher import Publisher
 
 
 def status(state: State, config: Config, now_s: float, told: publishing.State) -> dict[str, Any]:
-    """One picture of the service; times are seconds ago."""
+    """The service's status. Times are in seconds ago."""
     return {
         "address": f"{state.address}.onion:{config.service.port}" if state.address else None,
         "mode": config.service.mode,
@@ -116,7 +116,7 @@ def _elsewhere(state: State) -> bool:
 
 
 class HasState(Protocol):
-    """Whoever keeps a state."""
+    """The running server, as the status reads it."""
 
     @property
     def state(self) -> State: ...
@@ -132,7 +132,7 @@ class HasState(Protocol):
 
 
 class Metrics(Collector):
-    """Figures of the state at the moment when they are asked for."""
+    """Collects the metrics from the state at scrape time."""
 
     def __init__(self, keeper: HasState) -> None:
         self._keeper = keeper

@@ -1,7 +1,7 @@
 """A private Tor network on loopback: one authority, three relays, a tor for services, a tor for clients; real tor.
 
-Four relays are the least that onion services work with. The first consensus is asked for once every relay has
-published, instead of being awaited: a clock would have it made too early (without the relays) or much too late.
+Onion services need at least four relays. The first consensus is triggered once every relay has published: on
+a timer it would come too early (without the relays) or much too late.
 """
 
 import contextlib

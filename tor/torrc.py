@@ -1,4 +1,4 @@
-"""The lines that an operator puts into torrc, and into AppArmor's profile of tor, for a configuration of ours."""
+"""Generates the torrc and AppArmor lines that an lntor configuration needs."""
 
 import hashlib
 import secrets
@@ -8,7 +8,7 @@ from tor import plan
 from tor.config import Config, Target, password
 
 S2K_COUNT = 96  # as tor itself writes it: 65536 bytes are hashed
-# What Debian's profile of tor lets it reach without a word.
+# The paths that Debian's AppArmor profile of tor already allows.
 APPARMOR_OPEN = ("/run/tor/",)
 
 

@@ -1,4 +1,4 @@
-"""The watch over a key that is served: has the network asked now and then, and says what `ours` makes of the answers."""
+"""Periodically fetches the service's descriptor from the HSDirs, to detect another tor with the same key."""
 
 import asyncio
 import contextlib
@@ -21,7 +21,7 @@ OffLoop = Callable[[Callable[[], Any], float], Awaitable[Any]]
 
 
 class KeyWatch:
-    """Mutable; one for the life of an lntor, in its loop."""
+    """Runs in lntor's event loop for its whole life."""
 
     def __init__(self, config: Config, off_loop: OffLoop) -> None:
         self._config = config

@@ -1,4 +1,4 @@
-"""The fields of a protobuf message, in the terms that JSON, query strings and request checks need."""
+"""Describes the fields of a protobuf message, for JSON mapping, query strings and request checks."""
 
 from collections.abc import Callable
 from functools import cache

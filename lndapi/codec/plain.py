@@ -1,4 +1,4 @@
-"""Protobuf's JSON mapping, with the habits of LND's REST proxy and with errors that name the field."""
+"""Protobuf's JSON mapping as LND's REST proxy does it, with errors that name the field."""
 
 import base64
 import math

@@ -1,4 +1,4 @@
-"""Messages as protobuf's bytes, which gRPC carries."""
+"""Protobuf's binary encoding, for gRPC."""
 
 from typing import TypeVar
 

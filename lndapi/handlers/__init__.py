@@ -1,1 +1,1 @@
-"""What each call does: a message in, a message out, or several, with calls of the node's own API in between."""
+"""The handlers of LND's RPC methods, which translate each into calls of our node's API."""

@@ -1,6 +1,7 @@
 """Payments, their HTLC attempts and routes, as LND shows them.
 
-LND tells of a hop what its node sends on, the node's own API what arrives there: amounts and expiries are one hop apart.
+For each hop, LND shows what its node forwards, and our API what it receives. So amounts and expiries are one
+hop apart.
 """
 
 from itertools import pairwise

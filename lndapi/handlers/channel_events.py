@@ -1,4 +1,4 @@
-"""LND's channel events, derived from how the node's channels differ from one look to the next."""
+"""LND's channel events, derived from the differences between snapshots of the node's channels."""
 
 import asyncio
 import time
@@ -18,7 +18,7 @@ from node.schema.events import EventLine
 
 Update = ln.ChannelEventUpdate
 
-# The node tells of a connection or a block before the reestablishment or the spend that follows from it.
+# The node reports a connection or a block before the reestablishment or the spend that follows from it.
 WATCH_S, LOOK_S = 10.0, 0.5
 
 

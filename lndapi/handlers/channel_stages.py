@@ -1,4 +1,4 @@
-"""A channel of the node's `channeldetails`, sorted into LND's lists."""
+"""Classifies the node's channels by LND's lifecycle: pending open, open, waiting close, closing, closed."""
 
 from enum import IntEnum
 

@@ -1,4 +1,4 @@
-"""Open channels, and opening them."""
+"""Listing and opening channels."""
 
 import secrets
 from collections.abc import AsyncIterator, Iterable, Sequence

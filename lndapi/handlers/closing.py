@@ -12,7 +12,7 @@ from lndapi.node import Node
 from lndapi.protos import lightning_pb2 as ln
 from node.schema.channels import ChannelDetails, CloseDetails
 
-FIRST_LOOK_S, LOOK_S = 0.05, 1.0  # between looks at a channel that closes
+FIRST_LOOK_S, LOOK_S = 0.05, 1.0  # between polls of a closing channel
 
 
 @serve(

@@ -1,4 +1,4 @@
-"""What forwards cost here, and what they earned."""
+"""The fee report, and updates of channel policies and status."""
 
 from typing import TypedDict
 

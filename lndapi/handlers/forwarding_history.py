@@ -1,4 +1,4 @@
-"""Forwards that have settled."""
+"""LND's ForwardingHistory: the settled forwards."""
 
 from typing import TypedDict
 

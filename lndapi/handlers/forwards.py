@@ -1,4 +1,4 @@
-"""Forwards that a client decides about, one stream each way."""
+"""LND's HTLC interceptor: a bidirectional stream on which a client resolves each forward."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -50,7 +50,7 @@ async def htlc_interceptor(
     finally:
         for task in tasks:
             task.cancel()
-        await asyncio.wait(tasks)  # a client that comes back finds its place free
+        await asyncio.wait(tasks)  # so that a client that reconnects finds the slot free
 
 
 async def _tell(node: Node, coming: asyncio.Queue[InterceptedHtlc | Ended]) -> None:
@@ -93,7 +93,7 @@ async def _hear(
         try:
             await node.api.answerforward(channel_id=channels[key.chan_id], htlc_id=key.htlc_id, **arguments)
         except Failed as error:
-            if error.code is not Code.NOT_FOUND:  # it went back before the client could know
+            if error.code is not Code.NOT_FOUND:  # it was failed back before the client could know
                 raise
 
 

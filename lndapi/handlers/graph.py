@@ -22,7 +22,7 @@ from node.schema.status import NodeInfo
 NO_COLOR = "#000000"
 UNKNOWN_TXID = "0" * 64  # of a channel that is assumed valid
 KEY_DIGITS = 66
-AT_ONCE = 500  # edges, before other calls have a turn
+AT_ONCE = 500  # edges per batch, before yielding to other calls
 INBOUND_FEES = "55555"  # bLIP 18; they have fields of their own
 MAX_INT64 = (1 << 63) - 1
 

@@ -1,4 +1,4 @@
-"""Being paid: invoices, hold invoices, and subscriptions to both."""
+"""Invoices, hold invoices, and subscriptions to both."""
 
 import asyncio
 from collections.abc import AsyncIterator

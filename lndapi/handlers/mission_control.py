@@ -1,4 +1,4 @@
-"""What past payments showed about pairs of nodes: read, imported and reset."""
+"""LND's mission control: query, import and reset the payment results by node pair."""
 
 from lndapi.calls import serve
 from lndapi.errors import wrong

@@ -1,4 +1,4 @@
-"""The node as a whole, and its word."""
+"""Node info, state and version, signed messages, and block notifications."""
 
 from collections.abc import AsyncIterator
 
@@ -10,7 +10,7 @@ from lndapi.protos import chainnotifier_pb2, version_pb2
 from lndapi.protos import lightning_pb2 as ln
 from node.crypto.signmessage import ZBASE32
 
-# Clients compare it with the releases that they know; what this is stands behind it.
+# Clients compare it with the releases that they know. Our own name follows it.
 VERSION = "0.21.2-beta"
 BUILD_TAGS = ("walletrpc", "chainrpc", "invoicesrpc", "routerrpc")  # the subservers that we have, in part
 OPEN = ("normal", "shutting_down", "negotiating")  # until a closing transaction is broadcast

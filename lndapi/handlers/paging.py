@@ -1,4 +1,4 @@
-"""Lists as LND pages them: after an index or before it, always in the order in which they came to be."""
+"""LND's pagination: entries after or before an index, always in order of creation."""
 
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple, TypeVar

@@ -1,4 +1,4 @@
-"""Sending payments and following them. One in flight holds no connection to the node: its events tell how it goes on."""
+"""Sending and tracking payments. A payment in flight is followed through the node's events."""
 
 import asyncio
 import datetime as dt

@@ -1,4 +1,4 @@
-"""Who is connected, news of them, and custom messages."""
+"""Connecting and listing peers, peer events, and custom messages."""
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing

@@ -1,4 +1,4 @@
-"""What a payment would cost: by the graph for a node, and by a probe for an invoice."""
+"""Estimates a payment's routing fee: from the graph for a node, and by probing for an invoice."""
 
 import secrets
 from contextlib import aclosing
@@ -16,7 +16,7 @@ from node.payment.invoice import HintHop, Invoice
 from node.payment.order import BLOCK_MARGIN
 from node.schema.routes import RouteConstraints
 
-MAX_FEE_SAT = 100_000_000  # no limit to speak of: a probe pays nothing
+MAX_FEE_SAT = 100_000_000  # effectively no limit: a probe pays nothing
 MAX_PROBED_LSPS = 3
 MAX_TIMEOUT_S = (1 << 31) - 1
 

@@ -1,4 +1,4 @@
-"""What a client says of a transaction's inputs and its fee, in the node's words."""
+"""Converts a request's coin selection and feerate fields to the arguments of our node's API."""
 
 import re
 from collections.abc import Iterable

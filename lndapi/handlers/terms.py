@@ -1,4 +1,4 @@
-"""Request fields that payments, routes and invoices share, checked with LND's error texts. Each function raises Failed."""
+"""Validates the request fields that payments, routes and invoices share. Raises LndError with LND's texts."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
@@ -42,7 +42,7 @@ def msat(sat: int, millisat: int) -> int:
 
 
 def fee_cap(limit_msat: int) -> int:
-    """Clients say "no limit" with a huge one."""
+    """Clients express "no limit" with a huge value."""
     return min(limit_msat, MAX_AMOUNT_MSAT)
 
 

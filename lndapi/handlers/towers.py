@@ -1,4 +1,4 @@
-"""The node has no watchtower client. It says so as an LND with that client turned off, which tools expect."""
+"""The watchtower client calls. The node has none, so they answer as an LND with wtclient disabled."""
 
 from lndapi.calls import serve
 from lndapi.errors import wrong

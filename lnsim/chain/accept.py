@@ -1,6 +1,6 @@
-"""May this transaction enter the mempool? Core's checks, in Core's order.
+"""The embedded chain's mempool acceptance: Bitcoin Core's checks, in Core's order.
 
-Where Core 28 to 31 differ, the strictest of them decides: what enters here enters there.
+Where Core 28 to 31 differ, the strictest rule applies, so every version accepts what is accepted here.
 """
 
 from collections.abc import Callable, Sequence
@@ -25,7 +25,7 @@ NO_BETTER_DIAGRAM = "insufficient feerate: does not improve feerate diagram"
 
 
 class Candidate(Struct, frozen=True):
-    """A transaction that passed, and what its entry would do."""
+    """A transaction that passed the checks, and the entries that it would evict."""
 
     tx: ChainTransaction
     fee_sat: int
@@ -43,7 +43,7 @@ class Candidate(Struct, frozen=True):
 
 
 class Gate:
-    """The way into one mempool."""
+    """Validates transactions, and adds them to one mempool."""
 
     def __init__(self, ledger: Ledger, mempool: Mempool, now: Callable[[], float]) -> None:
         self.ledger = ledger
@@ -68,7 +68,7 @@ class Gate:
     def prepare(
         self, tx: ChainTransaction, package: Sequence[ChainTransaction] = (), *, was_mined: bool = False
     ) -> Candidate:
-        """Everything that money and families do not decide; `package` are parents that come along."""
+        """The checks that depend on neither fees nor ancestors. `package` holds the parents that come along."""
         ledger = self.ledger
         check_shape(tx)
         check_standard(tx)
@@ -106,7 +106,7 @@ class Gate:
             raise Rejected("mempool full")
 
     def enter(self, found: Candidate) -> tuple[Entry, list[Entry]]:
-        """Let a candidate in; its entry, and the entries that had to leave for it."""
+        """Add a candidate. Returns its entry, and the entries that it evicted."""
         left = [entry for txid in sorted(found.evicted) if (entry := self.mempool.remove(txid))]
         entry = self.mempool.add(found.tx, found.fee_sat, found.sigops, int(self.now()), self.ledger.height)
         return entry, left

@@ -1,7 +1,7 @@
-"""`lnsim-bitcoin-cli`: bitcoin-cli's arguments, answers and exit status, for programs that call it where Core is missing.
+"""`lnsim-bitcoin-cli`: a replacement for bitcoin-cli, with the same arguments, output and exit status.
 
-Core Lightning starts one for every question, several times a second: so it speaks HTTP itself, and imports next to
-nothing (60 ms of a processor a call; with http.client and msgspec it was 130).
+Core Lightning runs it for every call, several times a second. So it speaks HTTP itself and imports almost
+nothing: a call takes 60 ms of CPU, against 130 ms with http.client and msgspec.
 """
 
 import json
@@ -63,7 +63,7 @@ JSON_ARGUMENTS: dict[str, tuple[int, ...]] = {
 
 
 class Failed(Exception):  # noqa: N818 - what the user reads
-    """What went wrong and the exit status that bitcoin-cli has for it."""
+    """An error, with the exit status that bitcoin-cli uses for it."""
 
     def __init__(self, text: str, status: int = NOT_REACHED) -> None:
         super().__init__(text)

@@ -1,4 +1,4 @@
-"""The coins of a node with the built-in wallet, as the chain shows them to whoever has its public keys."""
+"""Funds a node's built-in wallet, and checks its balance against the chain by its public descriptors."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -19,7 +19,7 @@ Call = Callable[..., Awaitable[Any]]
 
 
 class BuiltinFunds:
-    """Mutable. Every method raises CallFailed."""
+    """Derives the wallet's scripts from its descriptors. Every method raises CallFailed."""
 
     def __init__(self, chain: Call, node: Call, complain: Callable[[str], None]) -> None:
         """`chain` and `node` each take the name of a call and its arguments."""

@@ -1,4 +1,4 @@
-"""The embedded chain as a plain object: transactions in, blocks on demand, reorgs, and who wants to know.
+"""The embedded regtest chain as a plain object: mempool, mining on demand, reorgs and event listeners.
 
 No IO but the engine's scratch directory, no asyncio, and the clock is an argument: a server can wrap it
 (`lnsim.chain.server`) and a virtual-time simulation can hold it directly.
@@ -70,7 +70,7 @@ class Chain:
         self._listeners.append(listener)
         return lambda: self._listeners.remove(listener)
 
-    # What the chain knows
+    # Queries
 
     @property
     def height(self) -> int:
@@ -159,7 +159,7 @@ class Chain:
         return result
 
     def test(self, raw: bytes) -> Candidate:
-        """What `submit` would say, without doing it."""
+        """The checks of `submit`, without adding the transaction."""
         return self.gate.evaluate(decode(raw))
 
     def test_package(self, raws: Sequence[bytes]) -> list[Candidate | Rejected]:
@@ -216,7 +216,7 @@ class Chain:
         return block
 
     def invalidate(self, block_hash: bytes) -> None:
-        """Treat a block and all that stands on it as invalid."""
+        """Mark a block and its descendants as invalid."""
         self.ledger.invalidate(self.ledger.blocks[block_hash])
         self._follow()
 
@@ -224,7 +224,7 @@ class Chain:
         self.ledger.reconsider(self.ledger.blocks[block_hash])
         self._follow()
 
-    # How it goes
+    # Internals
 
     def _follow(self) -> None:
         before = self.tip.hash
@@ -297,7 +297,7 @@ class Chain:
 
 
 def decode(raw: bytes) -> ChainTransaction:
-    """Parse with our parser and the engine's: what one refuses, nobody takes."""
+    """Parse with both our parser and the engine's. Either can reject it."""
     tx = parse_transaction(raw)
     try:
         engine_txid = bytes(pbk.Transaction(raw).txid)

@@ -1,7 +1,7 @@
-"""Moving a run's chain and asking it for money: the `Chain` of `lnsim.scenario.stage`, over RPC or on an embedded chain in process.
+"""Controls a run's chain by RPC, in process or over HTTP: mining, reorgs, feerates and wallet balances.
 
-Both forms say the same RPC calls, so a foreign bitcoind on regtest serves as well, all but its fee estimates.
-Blocks pay nobody: what they earn is in no wallet, so wallets change by payments and fees alone.
+Both forms make the same RPC calls, so a real bitcoind on regtest works too, except for setting fee estimates.
+Block rewards go to no wallet, so balances change only by payments and fees.
 """
 
 import asyncio
@@ -48,7 +48,7 @@ Call = Callable[..., Awaitable[Any]]
 
 
 class ChainControl:
-    """Implements `lnsim.scenario.stage.Chain`; every method raises CallFailed with the chain's own words."""
+    """Implements `lnsim.scenario.stage.StageChain`. Every method raises CallFailed with the RPC's error."""
 
     def __init__(self, call: Call) -> None:
         self._call = call
@@ -190,7 +190,7 @@ async def _embedded_call(node: EmbeddedNode, wallet: str | None, method: str, *p
 
 
 def nobody(lost_tip: bytes) -> str:
-    """An address without a key. Another one for each tip that was lost: a block mined again must not be the one that was invalidated."""
+    """An address without a key. It differs per lost tip, so that a re-mined block gets a new hash."""
     address = address_of(b"\x00\x20" + sha256(b"mined for nobody" + lost_tip).digest())
     assert address is not None, "a witness program has an address"
     return address

@@ -1,4 +1,4 @@
-"""The rules of Core's cluster mempool (version 31) that refuse what its earlier versions accept."""
+"""The cluster mempool rules of Bitcoin Core 31, where they reject what earlier versions accept."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from fractions import Fraction

@@ -1,4 +1,4 @@
-"""The consensus rules that are the caller's of the engine: shape, values, maturity, lock times.
+"""The mempool's own consensus checks: structure, amounts, coinbase maturity and lock times.
 
 Reasons are spelled as Core spells them. The engine checks all of this again when a block is made.
 """

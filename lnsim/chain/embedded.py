@@ -1,4 +1,4 @@
-"""The embedded chain with its wallets in one process: for a server around it, or for a simulation inside."""
+"""An in-process bitcoind: the embedded chain with its wallets, for a server or a simulation."""
 
 import asyncio
 from collections.abc import Callable
@@ -83,7 +83,7 @@ class EmbeddedNode:
 
 
 class LocalHints:
-    """What ZMQ would say, said directly."""
+    """Block and transaction notifications, delivered in process instead of by ZMQ."""
 
     def __init__(self, chain: Chain) -> None:
         self._queue: asyncio.Queue[bytes | None] = asyncio.Queue(MAX_HINTS)
@@ -97,7 +97,7 @@ class LocalHints:
 
     def _receive(self, event: Event) -> None:
         if self._queue.full():
-            return  # hints may be lost, as with ZMQ
+            return  # notifications may be lost, as with ZMQ
         match event:
             case TransactionAdded(tx):
                 self._queue.put_nowait(tx.raw)

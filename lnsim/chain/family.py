@@ -1,4 +1,4 @@
-"""Core's limits on unconfirmed families: chain length and size, and version 3 (TRUC) topology."""
+"""Bitcoin Core's mempool limits on ancestors and descendants, and the TRUC (version 3) topology rules."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""A fee market: what blocks take, what the mempool keeps and what is estimated, block by block along a trace.
+"""A simulated fee market: the minimum feerates of blocks and mempool, and the estimates, block by block.
 
 Other people's transactions are not simulated. A feerate stands for them: a block takes the packages that pay it.
 """
@@ -21,7 +21,7 @@ Trace = Sequence[tuple[int, int]]  # blocks from the start, and sat/kw
 
 
 class Fees(Struct, frozen=True):
-    """Until the next block, in sat/kvB."""
+    """The feerates in force until the next block, in sat/kvB."""
 
     block_min: int
     mempool_min: int
@@ -29,7 +29,7 @@ class Fees(Struct, frozen=True):
 
 
 class Estimator(Struct, frozen=True):
-    """How estimates differ from what blocks take."""
+    """The lag and error of fee estimates, relative to the feerates that get confirmed."""
 
     lag_blocks: int = 0
     error: float = 0.0  # each block's are up to 1 + error times too high, or as many times too low

@@ -1,4 +1,4 @@
-"""Choosing coins and change for a transaction."""
+"""Coin selection and change for the embedded chain's wallets, as in `fundrawtransaction`."""
 
 from collections.abc import Mapping, Sequence
 from hashlib import sha256

@@ -1,4 +1,4 @@
-"""A wallet's transactions, and the state that Core's wallet gives each of them.
+"""The transactions of an embedded wallet, each with the state that Bitcoin Core's wallet would give it.
 
 Core's wallet does not ask the UTXO set. An output is spent while any wallet transaction spends it that is neither
 abandoned nor conflicted, whether or not that transaction can still confirm.

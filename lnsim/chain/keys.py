@@ -14,7 +14,7 @@ ECDSA = wally.EC_FLAG_ECDSA | wally.EC_FLAG_GRIND_R
 
 
 class KeyPlace(Struct, frozen=True):
-    """Where a script's key is: the branch (1 for change) and the index, in the account of an address type."""
+    """A key's derivation: the address type's account, the branch (1 for change) and the index."""
 
     branch: int
     index: int

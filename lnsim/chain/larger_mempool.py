@@ -1,4 +1,4 @@
-"""A second bitcoind on the same blocks, whose mempool never fills: it keeps what the first one and the miners evict."""
+"""A second simulated bitcoind whose mempool has no size limit, so it keeps what the first one evicts."""
 
 from collections.abc import Sequence
 from contextlib import suppress

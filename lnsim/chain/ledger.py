@@ -1,6 +1,6 @@
-"""The confirmed chain: every block known, the active branch, its coins and its transaction index.
+"""The embedded chain's state: all known blocks, the active branch, the UTXO set and the transaction index.
 
-What enters has passed the engine; this file only keeps account of what the engine decided.
+Every block has passed the validation engine. This module only records what the engine decided.
 """
 
 from pathlib import Path
@@ -93,7 +93,7 @@ class Ledger:
             self.engine.connect(candidate.raw)
 
     def follow_engine(self) -> tuple[list[StoredBlock], list[StoredBlock]]:
-        """Make the engine's tip ours; the blocks that left (top first) and those that came."""
+        """Adopt the engine's tip. Returns the disconnected blocks, highest first, and the connected ones."""
         tip = self.blocks[self.engine.tip]
         if tip.previous == self.tip.hash:
             self._connect(tip)

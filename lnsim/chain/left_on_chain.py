@@ -1,4 +1,4 @@
-"""What blocks tell of closes by force: who took which HTLC, and what nobody took."""
+"""Scans blocks for force closes: how each HTLC output was spent, and how much is still unswept."""
 
 import re
 from collections.abc import Iterable, Iterator
@@ -17,7 +17,7 @@ HTLC_HASH = re.compile(rb"\xa9\x14(.{20})\x88", re.DOTALL)
 
 
 class Taken(Struct, frozen=True):
-    """An HTLC's output of a commitment, spent: with the preimage by who was paid, else by who had offered it."""
+    """An HTLC output that was spent: by its recipient with the preimage, or else by its offerer."""
 
     channel_id: str
     payment_hash160: bytes  # ripemd160 of the payment hash
@@ -26,7 +26,7 @@ class Taken(Struct, frozen=True):
 
 
 class Remains(Struct, frozen=True):
-    """Of all closes by force."""
+    """The commitments, spent HTLC outputs and unswept amount of all force closes."""
 
     left_sat: tuple[int, ...] = ()  # output by output: anchors, and what is worth less than its claim
     taken: tuple[Taken, ...] = ()
@@ -39,7 +39,7 @@ class _Output(Struct, frozen=True):
 
 
 def remains(transactions: Iterable[ChainTransaction]) -> Remains:
-    """In the order of the chain."""
+    """Scan these transactions, which are in chain order."""
     left: dict[tuple[bytes, int], _Output] = {}
     taken: list[Taken] = []
     commitments: set[str] = set()

@@ -1,4 +1,4 @@
-"""The transactions that wait for a block, who spends whom, and their families."""
+"""The embedded chain's mempool: its entries, their conflicts, ancestors and descendants."""
 
 from collections.abc import Iterable, Iterator
 
@@ -57,7 +57,7 @@ class Mempool:
         return entry
 
     def remove(self, txid: bytes) -> Entry | None:
-        """Take one transaction out; its family stays."""
+        """Remove one transaction, but not its descendants."""
         entry = self.entries.pop(txid, None)
         if entry is None:
             return None

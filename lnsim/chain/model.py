@@ -1,4 +1,4 @@
-"""What the embedded chain is made of: coins, blocks, events, and the refusal."""
+"""The embedded chain's data types: UTXOs, blocks, events and the rejection error."""
 
 from msgspec import Struct
 
@@ -58,7 +58,7 @@ class TransactionRemoved(Struct, frozen=True):
 
 
 class TipChanged(Struct, frozen=True):
-    """The active chain ends elsewhere now; one per change, however many blocks it took."""
+    """The tip of the active chain has changed. One event covers all blocks of a reorg."""
 
     block: StoredBlock
 
@@ -67,13 +67,13 @@ Event = BlockConnected | BlockDisconnected | TransactionAdded | TransactionRemov
 
 
 class Rejected(Refused):
-    """A transaction or block that Core would not take, with Core's reason and detail."""
+    """Bitcoin Core would reject this transaction or block. It has Core's reason and detail."""
 
     def __init__(self, reason: str, detail: str = "", *, wants_fee: bool = False) -> None:
         super().__init__(f"{reason}, {detail}" if detail else reason)
         self.reason = reason
         self.detail = detail
-        self.wants_fee = wants_fee  # a package may still carry it
+        self.wants_fee = wants_fee  # it may still be accepted in a package
 
 
 DEPTH = 6  # BOLT 7: confirmations before a channel may be announced

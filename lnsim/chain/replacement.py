@@ -1,4 +1,4 @@
-"""When an unconfirmed transaction may push out those it conflicts with: BIP 125 without opt-in (full RBF)."""
+"""The RBF rules: BIP 125 without opt-in (full RBF)."""
 
 from lnsim.chain.consensus import btc
 from lnsim.chain.mempool import Mempool

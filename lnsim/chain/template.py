@@ -1,4 +1,4 @@
-"""Making a block: which transactions, the coinbase, the header."""
+"""Assembles blocks: selects the transactions, and builds the coinbase and the header."""
 
 import heapq
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ REGTEST_TARGET = 0x7FFFFF << (8 * (0x20 - 3))
 
 
 def select(mempool: Mempool, min_sat_per_kvb: int = MIN_FEE_SAT_PER_KVB) -> list[bytes]:
-    """The txids for the next block: best family feerate first, parents before their children."""
+    """The txids for the next block: by ancestor feerate, with parents before their children."""
     chosen: dict[bytes, None] = {}
     room, sigops_left = MAX_BLOCK_WEIGHT - RESERVED_WEIGHT, MAX_BLOCK_SIGOPS - RESERVED_SIGOPS
     queue = [(-_score(mempool, e.tx, chosen), e.sequence, e.tx.txid) for e in mempool]
@@ -33,7 +33,7 @@ def select(mempool: Mempool, min_sat_per_kvb: int = MIN_FEE_SAT_PER_KVB) -> list
             continue
         tx = mempool.entries[txid].tx
         score = -_score(mempool, tx, chosen)
-        if score > claimed:  # its good ancestors went in without it
+        if score > claimed:  # its high-fee ancestors were selected without it
             heapq.heappush(queue, (score, sequence, txid))
             continue
         family = (mempool.ancestors(tx) | {txid}) - chosen.keys()

@@ -1,4 +1,4 @@
-"""A wallet on the embedded chain: which coins are its own, and signing for them."""
+"""A wallet of the embedded chain, modelled on Bitcoin Core's: tracks its UTXOs and signs for them."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -31,7 +31,7 @@ class WalletCoin(Struct, frozen=True):
 
 
 class Wallet:
-    """One named wallet. The book tells it what happens on the chain."""
+    """One named wallet. `WalletRegistry` passes it the chain's events."""
 
     def __init__(self, name: str, chain: Chain, seed: bytes) -> None:
         self.name = name
@@ -63,7 +63,7 @@ class Wallet:
         return Coin(known.tx.outputs[vout].sat, known.tx.outputs[vout].script, None, is_coinbase(known.tx))
 
     def see(self, tx: ChainTransaction) -> None:
-        """Take note of a transaction that the mempool or a block brought, or that we made."""
+        """Record a transaction from the mempool or a block, or one that we made."""
         if tx.txid in self.transactions:
             self.history.revive(tx.txid)  # its inputs are unlocked the first time only
             return

@@ -10,7 +10,7 @@ MAX_WALLETS = 10_000
 
 
 class WalletBook:
-    """Creates wallets, tells them what happens, and knows which are loaded."""
+    """Creates, loads and unloads wallets, and passes them the chain's events."""
 
     def __init__(self, chain: Chain, seed: bytes) -> None:
         self.loaded: dict[str, Wallet] = {}

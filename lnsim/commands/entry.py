@@ -1,4 +1,4 @@
-"""Where the command `lnsim` begins: says in one sentence what is missing, and can be stopped while it loads."""
+"""The entry point of `lnsim`. It reports a missing extra in one sentence, and can be interrupted early."""
 
 import os
 import signal

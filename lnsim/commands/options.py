@@ -1,4 +1,4 @@
-"""What several commands share: options, the choice of a seed, and how they end."""
+"""What several commands share: options, the choice of a seed, and error reporting."""
 
 import secrets
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ import typer
 from node.errors import Refused
 
 FALLS_SHORT = 1  # exit statuses
-BAD_USAGE = 2  # what the user can put right
+BAD_USAGE = 2  # the user can fix it
 INTERRUPTED = 130
 MAX_SEED = 1_000_000
 

@@ -1,4 +1,4 @@
-"""One run of a scenario in a world: real seconds pass only while something is computed."""
+"""Runs one scenario as a deterministic simulation, on virtual time."""
 
 import asyncio
 import contextlib
@@ -22,7 +22,7 @@ from lnsim.stages.world.stage import WorldStage
 from node.runtime import logs
 from node.runtime.config.model import LogConfig
 
-# After a scenario's own time: a channel that ends by force takes hundreds of blocks, each with the time to act on it.
+# Allowed after the scenario's end: a force close takes hundreds of blocks, each with time to act on it.
 MAX_SETTLING_S = 4 * 3_600.0
 COLLECTIONS = (50_000, 20, 100)  # gc's thresholds: a sixth of the time is saved
 

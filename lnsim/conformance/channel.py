@@ -1,6 +1,6 @@
-"""BOLT 2 from its text: what both sides of one channel say, in the order in which one of them hears and says it.
+"""An independent BOLT 2 checker: follows one channel's messages in the order in which one side sees them.
 
-Whoever breaks a rule is named once; what follows on that channel means nothing any more.
+Only a channel's first violation is reported, since later messages on it cannot be judged.
 """
 
 from collections.abc import Iterator
@@ -13,13 +13,13 @@ from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.wire import bolt2
 
-# What one side of a channel has said, and what both have on their way.
+# One side's updates and commitments.
 
-KEPT = 4  # commitments of which is remembered what they covered: the newest, the one before, and what may be undone
+KEPT = 4  # commitments whose covered updates are kept: the newest, the previous, and what may be undone
 
 
 class Htlc(Struct, eq=False):
-    """Mutable. `added` and `removed` are places in what either side has said."""
+    """`added` and `removed` are positions in either side's sequence of updates."""
 
     by: int  # which side offered it
     id: int
@@ -34,25 +34,25 @@ class Htlc(Struct, eq=False):
 
 
 class Covered(Struct, frozen=True):
-    """How much a signature covers: so many updates of the one who signs, and of the other."""
+    """How many updates a signature covers: of the signer, and of the other side."""
 
     own: int = 0
     others: int = 0
 
 
 class Half:
-    """One side, mutable. Commitment 0 is that of the opening."""
+    """One side's updates and commitments. Commitment 0 is the initial one."""
 
     def __init__(self, party: Party, first_point: bytes) -> None:
         self.party = party
-        self.said = 0  # updates, but for those that were undone
+        self.said = 0  # updates sent, without those that were undone
         self.signed = 0  # the newest commitment of the other side that it signed
-        self.revoked = 0  # so many commitments of its own it gave up
+        self.revoked = 0  # its own commitments that it has revoked
         self.covered = {0: Covered()}  # by commitments of the other side
         self.points = {0: first_point}  # of its own commitments
-        self.secrets: dict[int, bytes] = {}  # the last ones that it gave away, by how many that made
+        self.secrets: dict[int, bytes] = {}  # its last revealed secrets, by the number of revocations
         self.next_id = 0
-        self.is_leaving = False  # it said shutdown
+        self.is_leaving = False  # it sent shutdown
 
     def sign(self, covered: Covered) -> None:
         self.signed += 1
@@ -88,11 +88,11 @@ Turn = (
 
 
 class BrokenRule(Exception):  # noqa: N818 - a finding, not a fault of ours
-    """In words, with the BOLT's own where it has some."""
+    """A broken rule, in the BOLT's wording where it has one."""
 
 
 class Dialogue:
-    """One channel, from its funding on."""
+    """Checks the messages of one channel, from its funding on."""
 
     def __init__(
         self, terms: Terms, halves: tuple[Half, Half], opener: int, feerate_per_kw: int, push_msat: int
@@ -104,18 +104,20 @@ class Dialogue:
         self.is_open = True
         self.htlcs: list[Htlc] = []
         self._opener = opener
-        self._feerates = [(-1, feerate_per_kw)]  # place in what the opener said, and the rate from there on
+        # position in the opener's updates, and the feerate from there on
+        self._feerates = [(-1, feerate_per_kw)]
         self._base_msat = [push_msat, push_msat]  # of either side, without HTLCs that are still to be counted
         self._base_msat[opener] = terms.funding_sat * 1_000 - push_msat
-        self._returning: dict[int, bolt2.ChannelReestablish] = {}  # who has said where it is
-        self._owing_ready: set[int] = set()  # who has to say channel_ready once more
+        # the channel_reestablish of each side
+        self._returning: dict[int, bolt2.ChannelReestablish] = {}
+        self._owing_ready: set[int] = set()  # sides that must resend channel_ready
 
     def open(self, by: int, signature: bytes) -> None:
         """Somebody signs the first commitment of the other. Raises BrokenRule."""
         self._check(by, Covered(), 0, signature, ())
 
     def begin_anew(self) -> None:
-        """A new connection: before anything else each side says where it is."""
+        """A new connection: each side must send channel_reestablish first."""
         self._returning.clear()
 
     def hear(self, by: int, message: Update | Turn) -> None:
@@ -194,14 +196,14 @@ class Dialogue:
         self.halves[by].said += 1
 
     def is_committed(self, htlc: Htlc) -> bool:
-        """In both commitments, and neither side has an older one any more."""
+        """Whether the HTLC is irrevocably committed."""
         offerer, other = self.halves[htlc.by], self.halves[1 - htlc.by]
         with_other = offerer.covered[other.revoked].own if other.revoked in offerer.covered else 0
         with_offerer = other.covered[offerer.revoked].others if offerer.revoked in other.covered else 0
         return htlc.added < min(with_other, with_offerer)
 
     def holds(self, htlc: Htlc) -> bool:
-        """Whether a commitment that still counts has it."""
+        """Whether an unrevoked commitment has the HTLC."""
         if htlc not in self.htlcs or htlc.removed is None:
             return htlc in self.htlcs
         offerer, remover = self.halves[htlc.by], self.halves[1 - htlc.by]
@@ -209,7 +211,7 @@ class Dialogue:
         return htlc.removed >= min(with_offerer.own, with_remover.others)
 
     def is_signed(self, htlc: Htlc) -> bool:
-        """Whether a signature covers it: else it is over with the connection, and nobody needs to say so."""
+        """Whether a signature covers it. If not, it is silently dropped on disconnection."""
         offerer = self.halves[htlc.by]
         return htlc.added < offerer.covered[offerer.signed].own
 
@@ -353,6 +355,6 @@ class Dialogue:
 
 
 def rule(holds: bool, broken: str) -> None:
-    """Raises BrokenRule."""
+    """Raises BoltViolation unless the condition holds."""
     if not holds:
         raise BrokenRule(broken)

@@ -1,4 +1,4 @@
-"""BOLT 3 from its text: the commitment transaction of one side, and what the other has to sign of it."""
+"""An independent BOLT 3 checker: rebuilds a commitment transaction, and verifies its signatures."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
@@ -23,7 +23,7 @@ TIMEOUT_WEIGHT, SUCCESS_WEIGHT = 663, 703  # of HTLC transactions without anchor
 
 
 class Party(Struct, frozen=True):
-    """What one side said of itself when the channel was opened."""
+    """One side's parameters and basepoints, from open_channel or accept_channel."""
 
     dust_limit_sat: int
     reserve_sat: int  # that it asks of the other side
@@ -39,7 +39,7 @@ class Party(Struct, frozen=True):
 
 
 class Terms(Struct, frozen=True):
-    """Of a channel, for good."""
+    """The parameters that are fixed for the life of a channel."""
 
     has_anchors: bool
     funding_txid: bytes
@@ -59,7 +59,7 @@ class Pending(Struct, frozen=True):
 
 
 class State(Struct, frozen=True):
-    """What a commitment says."""
+    """The balances, HTLCs and feerate of one commitment."""
 
     number: int
     point: bytes  # per_commitment_point
@@ -77,7 +77,7 @@ Output = tuple[
 def objection(
     terms: Terms, state: State, signature: bytes, htlc_signatures: Sequence[bytes], *, of_opener: bool
 ) -> str:
-    """What is wrong with the signatures for this commitment of one side; nothing where they are right."""
+    """What is wrong with the signatures for this commitment, if anything."""
     holder, other = (terms.opener, terms.accepter) if of_opener else (terms.accepter, terms.opener)
     outputs = _outputs(terms, state, holder, other, of_opener=of_opener)
     sequence, locktime = _number(terms, state.number)

@@ -1,4 +1,4 @@
-"""Reads along on the link of a node's backend: every message that it says to a peer, or takes from one, in its order."""
+"""Taps the link of a node's backend, and checks every peer message, in order, against the BOLTs."""
 
 from collections.abc import Callable
 
@@ -21,7 +21,7 @@ MAX_HASHES = 100_000  # remembered; a run makes thousands
 
 
 class Asked(Struct, frozen=True):
-    """For a forward, by the node under test."""
+    """The fee and CLTV delta that the node under test requires for a forward."""
 
     base_msat: int
     ppm: int
@@ -32,7 +32,7 @@ ByHash = dict[bytes, list[tuple[Dialogue, Htlc]]]
 
 
 class Forwards:
-    """Mutable; all HTLCs of one hash, each with the channel that it is in."""
+    """Checks the node's forwards. It tracks all HTLCs by payment hash, each with its channel."""
 
     def __init__(
         self, asked: Asked, is_over: Callable[[bytes], bool], height: Callable[[], int] = int
@@ -50,13 +50,13 @@ class Forwards:
         _join(self._came, dialogue, htlc)
 
     def goes(self, dialogue: Dialogue, htlc: Htlc) -> None:
-        """The node offers one. Raises BrokenRule."""
+        """The node offers an HTLC. Raises BoltViolation."""
         if htlc.payment_hash not in self._came:
             return
         went = _join(self._went, dialogue, htlc)
         live = [(where, each) for where, each in self._came[htlc.payment_hash] if where.holds(each)]
         rule(bool(live), "an HTLC for one that is not there any more")
-        if len(live) > 1 or len(went) > 1:  # parts, or another try: which is for which nobody can tell
+        if len(live) > 1 or len(went) > 1:  # MPP parts or retries, which cannot be paired
             return
         ((upstream, other),) = live
         rule(upstream.is_committed(other), "an HTLC for one that is not irrevocably committed")
@@ -67,7 +67,7 @@ class Forwards:
         rule(blocks >= wanted, f"a forward with {blocks} blocks between, and it wants {wanted}")
 
     def fails(self, htlc: Htlc) -> None:
-        """The node gives one back that it may have forwarded. Raises BrokenRule."""
+        """The node fails back an HTLC that it may have forwarded. Raises BoltViolation."""
         came, went = self._came.get(htlc.payment_hash, []), self._went.get(htlc.payment_hash, [])
         if len(came) == len(went) == 1:
             where, other = went[0]
@@ -94,14 +94,14 @@ FIRST_CHANNEL_MESSAGE, LAST_CHANNEL_MESSAGE = 32, 136
 
 
 class Session(msgspec.Struct):
-    """Mutable: a connection of one peer."""
+    """One connection of a peer."""
 
     node_id: bytes
-    received: int = 0  # messages are handed over again to a backend that may not have heard them
+    received: int = 0  # messages are resent to a backend that may have missed them
 
 
 class Neighbour:
-    """All peers of one node at once; `complain` hears of each broken rule once."""
+    """Checks the messages of all peers of one node. `complain` is called once for each violation."""
 
     def __init__(self, complain: Callable[[str], None], forwards: Forwards | None = None) -> None:
         """`forwards`: who compares what comes in with what goes out, where somebody is to."""
@@ -121,7 +121,7 @@ class Neighbour:
         return Tap(self)
 
     def forget(self) -> None:
-        """The node has lost its database: what it says of the channels so far cannot follow from what it said."""
+        """The node has lost its database, so stop checking it against the earlier state of its channels."""
         for channel_id in list(self._channels):
             self._close(channel_id)
 
@@ -149,7 +149,7 @@ class Neighbour:
     def _message(self, name: SessionName, node_id: bytes, by: int, raw: bytes) -> None:
         if not FIRST_CHANNEL_MESSAGE <= int.from_bytes(raw[:2], "big") <= LAST_CHANNEL_MESSAGE:
             if raw[:2] == bolt1.Error.number.to_bytes(2, "big"):
-                self._close(raw[2:34])  # the chain has the word
+                self._close(raw[2:34])  # from here on the chain decides
             return
         message = decode(raw)
         if isinstance(message, Unknown):
@@ -241,7 +241,7 @@ def _party(said: bolt2.OpenChannel | bolt2.AcceptChannel) -> Party:
 
 
 class Tap:
-    """Both directions of one link, as its bytes pass."""
+    """Decodes both directions of one link from its bytes."""
 
     def __init__(self, neighbour: Neighbour) -> None:
         self._neighbour = neighbour
@@ -249,7 +249,7 @@ class Tap:
         self._in, self._out = frames.FrameReader(), frames.FrameReader()
 
     def heard(self, data: bytes) -> None:
-        """From the frontend."""
+        """Bytes from the frontend to the backend."""
         for kind, body in self._in.receive(data):
             if kind == frames.PEER:
                 number, sequence, raw = frames.split_peer(body)
@@ -265,7 +265,7 @@ class Tap:
                         self._neighbour.ended((self._frontend_id, number))
 
     def said(self, data: bytes) -> None:
-        """By the backend."""
+        """Bytes from the backend to the frontend."""
         for kind, body in self._out.receive(data):
             if kind == frames.PEER:
                 number, _, raw = frames.split_peer(body)
@@ -274,5 +274,5 @@ class Tap:
                 message = frames.decode_to_frontend(body)
                 if isinstance(message, Established):
                     self._neighbour.established((self._frontend_id, message.session), message.node_id)
-                elif isinstance(message, CloseSession):  # what is still on its way is heard by nobody
+                elif isinstance(message, CloseSession):  # messages still in transit are not delivered
                     self._neighbour.ended((self._frontend_id, message.session))

@@ -1,1 +1,1 @@
-"""What a run measures: counters, latencies that can be merged, time series, and what happened when."""
+"""A run's measurements: counters, mergeable latency histograms, time series and event marks."""

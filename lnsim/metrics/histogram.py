@@ -1,4 +1,4 @@
-"""Latencies and the like in few buckets: any percentile within 2 %, and those of many processes merge exactly."""
+"""A compact, logarithmic histogram: percentiles within 2 %, and exact merging across processes."""
 
 import math
 

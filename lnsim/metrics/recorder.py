@@ -1,4 +1,4 @@
-"""Takes down what a run measures, and gives it back as one flat table of metrics, as series and as marks."""
+"""Records a run's counters, histograms, series and marks, and returns them as a flat table of metrics."""
 
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -11,7 +11,7 @@ from lnsim.metrics.histogram import Histogram
 
 
 class Window(Struct, frozen=True):
-    """A part of a run's time, in seconds since the workloads began; the end is not in it."""
+    """A half-open interval, in seconds since the workloads began."""
 
     from_s: float
     until_s: float
@@ -30,8 +30,8 @@ MAX_REASONS = 50  # why something failed; what comes then is OTHER, as other nod
 MAX_REASON = 160  # characters
 FAILURES, OTHER = "failures.", "other reasons"
 OF_ONE_CASE = re.compile(r"\b[0-9a-f]{8,}\b|\b\d[\d,]{3,}\b")  # hashes, ids, amounts
-FRONTEND = re.compile(r"f[1-9]\d*\.(.+)")  # series of one frontend, also told of all together
-# Of every histogram; any other is there for the asking.
+FRONTEND = re.compile(r"f[1-9]\d*\.(.+)")  # a frontend's series, which is also reported for all frontends
+# Reported for every histogram. Any other percentile can be requested.
 PERCENTILES = {"p50": 0.5, "p90": 0.9, "p95": 0.95, "p99": 0.99, "p99.9": 0.999}
 PERCENTILE = re.compile(r"(?P<name>.+)\.p(?P<percent>100|\d{1,2}(?:\.\d{1,6})?)_(?P<unit>[a-z]+)")
 
@@ -40,7 +40,7 @@ OnSample = Callable[[str, float, float], None]  # name, time and value
 
 
 class Mark(Struct, frozen=True):
-    """Something that happened, on the time axis: at once, or until `until_s`."""
+    """An event on the time axis: an instant, or an interval until `until_s`."""
 
     kind: MarkKind
     text: str
@@ -49,7 +49,7 @@ class Mark(Struct, frozen=True):
 
 
 class Series(Struct, frozen=True):
-    """Of one length; times ascend, in seconds since the run's start."""
+    """`times` and `values` have the same length. Times ascend, in seconds since the run's start."""
 
     times: list[float]
     values: list[float]
@@ -79,7 +79,7 @@ class Snapshot(Struct, frozen=True):
 
 
 class Recorder:
-    """Of one run, or of one process of it. `now` gives seconds since the run's start."""
+    """The metrics of one run, or of one of its processes. `now` gives seconds since the run's start."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.marks: list[Mark] = []
@@ -92,11 +92,11 @@ class Recorder:
         self._windows: dict[Window, Recorder] = {}
 
     def within(self, window: Window) -> "Recorder":
-        """What falls into this time from now on, and nothing else."""
+        """A recorder for only what falls into this window, from now on."""
         return self._windows.setdefault(window, Recorder(self._now))
 
     def last_fault(self) -> str:
-        """What was disturbed last, and how long ago, as the end of a sentence; empty before there was anything."""
+        """The last fault and its age, as the end of a sentence. Empty before the first."""
         mark = next((mark for mark in reversed(self.marks) if mark.kind == "fault"), None)
         return "" if mark is None else f" (after {mark.text}, {self._now() - mark.at_s:.3f} s before)"
 
@@ -107,7 +107,7 @@ class Recorder:
             window.count(name, by)
 
     def fail(self, reason: str, at_s: float | None = None) -> None:
-        """Count a failure by its reason, without what is of this one alone."""
+        """Count a failure by its reason, without the details of this one case."""
         name = FAILURES + OF_ONE_CASE.sub("…", reason)[:MAX_REASON]
         if name not in self._counters and len(failures(self._counters)) >= MAX_REASONS:
             name = FAILURES + OTHER
@@ -151,7 +151,7 @@ class Recorder:
         )
 
     def merge(self, snapshot: Snapshot) -> None:
-        """Add another process's counts and values; each of them once, hence at its end."""
+        """Add another process's counters and histograms. Do it once per process, at its end."""
         for name, value in snapshot.counters.items():
             self.count(name, value)
         for name, other in snapshot.histograms.items():
@@ -227,7 +227,7 @@ def failures(metrics: Mapping[str, float]) -> dict[str, float]:
 
 
 class _Samples:
-    """A series in bounded memory: thinned where it grows long, its figures exact all the same."""
+    """A series in bounded memory: it is thinned when it grows long, but its statistics stay exact."""
 
     def __init__(self) -> None:
         self.count = 0

@@ -1,4 +1,4 @@
-"""Figures of real processes as series: what they use, what they did since the last look, how far the chain is."""
+"""Samples real processes into time series: CPU, memory, message rates and chain height."""
 
 import asyncio
 import os
@@ -15,17 +15,17 @@ from lnsim.process.api_client import CallFailed
 from lnsim.process.process import Child, Usage
 from node.schema.status import NodeInfo
 
-PATIENCE_S = 2.0  # for an answer: a process that stands still is not to hold up the others' figures
+PATIENCE_S = 2.0  # for an answer: a stalled process must not delay the others' samples
 COUNTED: Final = ("messages_in", "messages_out", "bytes_in", "bytes_out")
 MIN_SESSIONS = 100  # with fewer, what a frontend needs for itself hides what it needs for each
 WINDOWS = {"p50": 0.5, "p99": 0.99}
-WATCHED = "gossip.propagation"  # the one histogram of the workers that is also told second by second
+WATCHED = "gossip.propagation"  # the one worker histogram that is also reported per second
 
 T = TypeVar("T")
 
 
 class Measured(Protocol):
-    """A process, here or elsewhere, as far as its figures go."""
+    """A local or remote process whose resource usage can be read."""
 
     @property
     def pid(self) -> int | None:
@@ -36,10 +36,10 @@ class Measured(Protocol):
 
 
 class Gauges:
-    """Mutable; remembers the last look, for rates."""
+    """Keeps the previous sample, to compute rates."""
 
     def __init__(self, recorder: Recorder, clock: Callable[[], float]) -> None:
-        self.totals: Counter[str] = Counter()  # of what has a rate, over all lives of its process
+        self.totals: Counter[str] = Counter()  # of the rate metrics, summed over restarts
         self._recorder = recorder
         self._clock = clock
         self._usage: dict[str, tuple[float, Usage]] = {}
@@ -49,7 +49,7 @@ class Gauges:
         self._most: dict[tuple[str, int], int] = {}  # sessions so far, of each life of a frontend
 
     def before(self, rows: Mapping[str, Sequence[Measured]]) -> None:
-        """Everything is up, nobody is connected: what there is now is not for peers."""
+        """Take the baseline: all processes are up, and no peer is connected."""
         self._empty_mb = {name: sum(child.usage().rss_mb for child in rows[name]) for name in rows}
 
     def processes(self, rows: Mapping[str, Sequence[Measured]]) -> None:
@@ -141,7 +141,7 @@ class Gauges:
 
 
 async def answered(call: Awaitable[T]) -> T | None:
-    """The answer, unless there is none, or none in time: processes are being killed."""
+    """The answer, or None after an error or a timeout, since processes may be killed."""
     try:
         async with asyncio.timeout(PATIENCE_S):
             return await call
@@ -151,14 +151,14 @@ async def answered(call: Awaitable[T]) -> T | None:
 
 # What the load generator itself takes of the machine, and whether that is what limits.
 
-BUSY_SHARE = 0.9  # of a core: a process of one loop that has no more to give
+BUSY_SHARE = 0.9  # of a core: a single-threaded process is saturated
 FULL_SHARE = 0.95  # of the machine
 NOTABLE_SHARE = 0.2  # of a full machine: what the node would gain without us
 MIN_INTERVAL_S = 0.1  # CPU time is counted in hundredths of a second
 
 
 class GeneratorGauge:
-    """Mutable; remembers the last look. Samples `generator.machine_share`, `generator.busiest_share`, `machine.busy_share`."""
+    """Samples `generator.machine_share`, `generator.busiest_share` and `machine.busy_share`."""
 
     def __init__(self, recorder: Recorder, clock: Callable[[], float]) -> None:
         self._recorder = recorder
@@ -202,7 +202,7 @@ def _idle_s() -> float:
 
 
 def limit(metrics: Mapping[str, float]) -> str:
-    """Why a run says more about its generator than about the node; empty where it does not."""
+    """Why the run measures its load generator more than the node; empty if it does not."""
     share = metrics.get("generator.machine_share.mean", 0.0)
     busiest = metrics.get("generator.busiest_share.mean", 0.0)
     if busiest >= BUSY_SHARE:

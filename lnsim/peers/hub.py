@@ -1,4 +1,4 @@
-"""The node under test and its chain, as real processes."""
+"""Starts the node under test (the hub) and its chain as real processes."""
 
 import asyncio
 import contextlib
@@ -20,13 +20,13 @@ from lnsim.scenario.clusters import BACKENDS
 from node.runtime.addresses import join_address
 from node.runtime.tls.certificates import Issued, Role, issue, new_authority, revocations
 
-# Certificates for a cluster whose link is TLS: an authority for one run.
+# Certificates for a cluster whose link is TLS, from a CA for one run.
 
 DAYS = 2
 
 
 class Certificates:
-    """Files in a directory of their own, and what a configuration says of them."""
+    """The TLS files of the link, in their own directory, and the configuration that names them."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -61,12 +61,12 @@ def _now() -> dt.datetime:
 
 # The node's own page in a browser, and notes on it of what is done to the node.
 
-PATIENCE_S = 10.0  # for a backend that is just being killed: what was done to it is told when it is back
+PATIENCE_S = 10.0  # for a backend that is being killed: the note is sent when it is back
 PAUSE_S = 0.2
 
 
 class HubPage:
-    """On this machine alone, for a node that is here to be disturbed: without a password, and it may drain frontends."""
+    """The hub's web page: on loopback only, without a password, and allowed to drain frontends."""
 
     def __init__(self, api: Node) -> None:
         self._api = api
@@ -109,7 +109,7 @@ class HubPage:
 
 HUB = "hub"  # the clustered node's name, in wallets and in directories
 MINER = ""  # the chain's own wallet, bitcoind's default one
-FLUSH_INTERVAL_S = 0.2  # gossip reaches peers at once: nobody watches for a minute
+FLUSH_INTERVAL_S = 0.2  # gossip is relayed at once, not after a minute
 COINS = 4  # of a wallet
 COIN_SAT = COIN
 COINBASE_SAT = 50 * COIN
@@ -119,7 +119,7 @@ MAX_OUTPUTS = 1_000  # of one transaction, a third of what is standard
 
 
 class Purse(Struct, frozen=True):
-    """What is in a wallet at the start: separate coins, so that it can fund as many channels at once."""
+    """A wallet's initial funds: separate UTXOs, so that it can fund that many channels at once."""
 
     coins: int = COINS
     coin_sat: int = COIN_SAT
@@ -143,9 +143,8 @@ class Hub:
         self.frontends = [f"f{number}" for number in range(1, frontends + 1)]
         self.node_id = ""
         self.endpoint: dict[str, Any] = {}  # the chain's
-        self.chain_program: Bitcoind | None = (
-            None  # in place of `lnsim chain`; to be set before `start_chain`
-        )
+        # in place of `lnsim chain`; to be set before `start_chain`
+        self.chain_program: Bitcoind | None = None
         self.is_standalone = False  # the backend's process takes peers itself; set before `start_backend`
         self._listen = listen
         self._port = ReservedPort(listen)
@@ -224,7 +223,7 @@ class Hub:
         )
 
     async def give(self, outputs: Sequence[tuple[str, str]]) -> None:
-        """Of the miner's coins: addresses with what each is to get, in blocks of their own."""
+        """Pay these addresses from the miner's wallet, in blocks of their own."""
         for start in range(0, len(outputs), MAX_OUTPUTS):
             await self.miner.call("sendmany", "", dict(outputs[start : start + MAX_OUTPUTS]))
             await self.mine(1)
@@ -273,7 +272,7 @@ class Hub:
         await self.supervisor.start(name, argv, restart=True)
 
     async def stop(self, first: Sequence[str] = ()) -> None:
-        """Everything down, in the order in which it does not miss each other: peers first."""
+        """Stop all processes, peers first, so that none outlives one that it depends on."""
         supervisor = self.supervisor
         for group in (first, self.frontends, BACKENDS, ["chain"]):
             await supervisor.stop([name for name in group if name in supervisor.children])

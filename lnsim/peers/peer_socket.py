@@ -1,4 +1,4 @@
-"""A TCP connection to a node, for whoever reads it alone: BOLT 8 and init, then messages or raw bytes."""
+"""A minimal TCP client for a node: BOLT 8 and init, then messages or raw bytes."""
 
 import asyncio
 import secrets

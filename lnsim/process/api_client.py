@@ -29,11 +29,11 @@ class CallFailed(Exception):  # noqa: N818 - the answer, not a fault of ours
 
 
 class Unreachable(CallFailed):
-    """Nobody answered: whether the call was carried out is not known."""
+    """There was no reply, so the call may or may not have taken effect."""
 
 
 class Node(Protocol):
-    """A node that can be commanded, wherever it runs."""
+    """A node that takes API calls, wherever it runs."""
 
     async def call(self, name: str, **arguments: Any) -> Any: ...
 

@@ -1,4 +1,4 @@
-"""Requests and answers as JSON lines, between a process of ours and the one that started it with `multiprocess`.
+"""RPC over JSON lines, between a process and a child that it started with `multiprocess`.
 
 In: `{"id": 1, "target": "", "call": NAME, "arguments": {...}}`. Out: `{"id": 1, "result": ...}` or
 `{"id": 1, "error": "...", "code": "..."}`.
@@ -33,7 +33,7 @@ class Request(Struct, frozen=True):
 
 
 class _Outbox:
-    """What is said in one turn of the loop leaves in one write: under load each payment is a request."""
+    """Batches the lines of one event-loop iteration into one write: under load, each payment is a request."""
 
     def __init__(self, writer: asyncio.StreamWriter) -> None:
         self._writer = writer
@@ -45,7 +45,7 @@ class _Outbox:
         self._lines.append(msgspec.json.encode(message) + b"\n")
 
     def _flush(self) -> None:
-        if not self._writer.is_closing():  # else nobody is there to read
+        if not self._writer.is_closing():  # otherwise the reader is gone
             self._writer.write(b"".join(self._lines))
         self._lines.clear()
 

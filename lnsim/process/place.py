@@ -1,4 +1,4 @@
-"""Where a demo or a run lives: one directory that is gone afterwards; a demo's has a socket for commands from elsewhere."""
+"""The temporary directory of a run or a demo, and the demo's control socket for other terminals."""
 
 import asyncio
 import os
@@ -32,7 +32,7 @@ def _prefix(kind: str) -> str:
 
 
 def make_place(kind: str = DEMO) -> Path:
-    """A directory of our own, named by user and process; what dead ones of its kind left is removed first."""
+    """A directory named by user and process. Those of dead processes are removed first."""
     for old in _places(kind):
         if not psutil.pid_exists(_pid(old)):
             shutil.rmtree(old, ignore_errors=True)

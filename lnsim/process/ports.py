@@ -1,4 +1,4 @@
-"""Ports of this machine that stay ours for a whole run."""
+"""Reserves TCP ports on this machine for the length of a run."""
 
 import socket
 
@@ -9,7 +9,7 @@ LOOPBACK = "127.0.0.1"
 
 
 class ReservedPort:
-    """A port that is ours for the whole run: bound to share, never listening, so nobody else gets it meanwhile.
+    """A port that is bound for sharing but never listens, so that no other program takes it.
 
     Many processes may listen there at once with SO_REUSEPORT, or one with SO_REUSEADDR.
     """

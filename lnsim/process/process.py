@@ -1,4 +1,4 @@
-"""Real processes: start, wait until ready, measure, kill, restart, and leave none behind."""
+"""Starts, measures, kills and restarts child processes, and leaves none behind."""
 
 import asyncio
 import contextlib
@@ -32,11 +32,11 @@ Ready = dict[str, Any]
 
 
 class ProcessFailed(Exception):  # noqa: N818 - a fact about another process
-    """A process that was asked for did not come up."""
+    """A process did not start."""
 
 
 class Usage(Struct, frozen=True):
-    """What a process took so far, all its incarnations together; memory is that of the present one."""
+    """A process's usage, summed over its restarts. Memory is that of the current instance."""
 
     cpu_s: float = 0.0
     rss_mb: float = 0.0
@@ -67,7 +67,7 @@ class Child:
         self.ready: Ready = {}
         self.stopping = False
         self.restarts = 0
-        self.is_up = False  # ready, and not ended since
+        self.is_up = False  # ready, and not exited since
         self._argv = list(argv)
         self._log = directory / f"{name}.log"
         self._process: asyncio.subprocess.Process | None = None
@@ -146,7 +146,7 @@ class Child:
         self._signal(signal.SIGKILL)
 
     async def pause(self, for_s: float) -> None:
-        """Let it stand still for so long, whoever waits for it."""
+        """Suspend it for this long."""
         process = self._process
         self._signal(signal.SIGSTOP)
         try:
@@ -173,7 +173,7 @@ class Child:
             await self._watch
 
     def had_to_end(self, status: int) -> bool:
-        """Whether this end is no fault of its own."""
+        """Whether this exit is not the process's own fault."""
         return status == -signal.SIGKILL
 
     def log_tail(self) -> str:
@@ -214,7 +214,7 @@ class Child:
 
 
 class Program(Child):
-    """A program that does not say when it is ready, so it is asked. What it starts itself ends with it."""
+    """A program without a ready line, whose readiness is polled. Its own children end with it."""
 
     speaks = False
 
@@ -278,7 +278,7 @@ class Supervisor:
         return child
 
     async def look_after(self, child: Child, *, restart: bool = False) -> None:
-        """Start it; from now on it is restarted or missed, and ended at the end."""
+        """Start it, watch or restart it from now on, and stop it at the end."""
         self.children[child.name] = child
         child.on_exit.append(self._restart if restart else self._lost)
         await child.start()

@@ -1,4 +1,4 @@
-"""A function of ours in a process of its own, started by `multiprocess`: the simulator's workers, and those of `explore`."""
+"""Runs a function in a new process with `multiprocess`, for the workers of runs and of `explore`."""
 
 import io
 import os
@@ -84,7 +84,7 @@ class Process(context.SpawnProcess):  # type: ignore[misc]  # multiprocess has n
 
 
 class Died(Struct, frozen=True):
-    """In place of a result."""
+    """Takes the place of a result if the worker died."""
 
     status: int
 
@@ -94,7 +94,8 @@ def in_pool(
 ) -> Generator[tuple[T, R | Died], None, None]:
     """Each item with its result, as they end. Closing it ends the workers.
 
-    `multiprocess.Pool` waits for ever for a worker that has died. Here that is told, and another one goes on.
+    `multiprocess.Pool` waits for ever for a worker that has died. Here the death is reported, and another
+    worker continues.
     """
     workers: dict[Connection, Process] = {}
     running: dict[Connection, T] = {}
@@ -106,7 +107,7 @@ def in_pool(
                     workers[process.open()] = process
                 idle = next(each for each in workers if each not in running)
                 running[idle] = item
-                with suppress(ConnectionError):  # told below
+                with suppress(ConnectionError):  # reported below
                     idle.send(item)
             if not running:
                 return

@@ -1,1 +1,1 @@
-"""What a run comes to: the result as a value, the verdict in the terminal, the page, and two runs side by side."""
+"""Reports of runs: the result value, the terminal verdict, the HTML page and comparisons."""

@@ -33,8 +33,8 @@ RESOLUTION = 0.2  # a metric is called unchanged only if its interval rules out 
 ADVISED_RUNS = 5
 MAX_IN_HEADLINE = 2
 MAX_SETTINGS = 12  # that differ: with more of them it is another scenario
-# Told by others well enough: one frontend by all of them, a series of percentiles by the percentiles, payments by their
-# rate and how many of them succeed.
+# Metrics that others already cover: one frontend by the total, a series of percentiles by the percentiles,
+# and payment counts by their rate and success ratio.
 REPEATS = re.compile(
     r"^f\d+\.|\.(min|last|count)$|\.(p90|p95|p99\.9|mean)_s$|\.p[\d.]+_s\.|_(s|share|ms)\.max$|payments\.(attempted|settled|failed|unknown)$"
 )
@@ -65,7 +65,7 @@ class Difference(Struct, frozen=True):
 
 
 class Condition(Struct, frozen=True):
-    """Something that was not the same for both runs, so that figures may differ for it."""
+    """A setting or condition that differed between the runs, and so may explain different metrics."""
 
     what: str
     one: str

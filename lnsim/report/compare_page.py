@@ -1,4 +1,4 @@
-"""The page of two runs: verdicts, conditions and figures side by side, and plots with a line for each run."""
+"""The HTML page that compares two runs: verdicts, conditions, metrics and plots."""
 
 from collections.abc import Iterable, Iterator
 from html import escape

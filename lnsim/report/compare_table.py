@@ -1,4 +1,4 @@
-"""Two runs in the terminal: what was different about them, and what became of it."""
+"""The terminal table that compares two runs: their differing conditions and metrics."""
 
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.padding import Padding

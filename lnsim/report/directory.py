@@ -1,4 +1,4 @@
-"""A run's directory: the result as JSON for machines beside the page for people."""
+"""Writes and reads a run's directory: result.json and report.html."""
 
 from pathlib import Path
 

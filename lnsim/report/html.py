@@ -1,4 +1,4 @@
-"""The page of a run: one file with everything in it, that asks no network for anything."""
+"""The HTML report of a run: one self-contained file that needs no network."""
 
 import re
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""A run's result as a file that other programs read: CSV, JSON, JUnit's XML, Prometheus' text."""
+"""Exports a run's result as CSV, JSON, JUnit XML or Prometheus text."""
 
 import csv
 import io
@@ -25,7 +25,7 @@ NO_LETTER = re.compile(r"\W", re.ASCII)
 
 
 class Output(Struct, frozen=True):
-    """One `--out`."""
+    """One `--out` option."""
 
     format: str
     file: Path

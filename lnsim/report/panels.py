@@ -1,4 +1,4 @@
-"""Which plots a run gives: each a question, the series that answer it, and the figures beside them."""
+"""Chooses the plots of a run's report, with their series and the statistics beside them."""
 
 import math
 import re
@@ -28,7 +28,7 @@ class Trace(Struct, frozen=True):
 
 
 class Row(Struct, frozen=True):
-    """What the table beside a plot says: of one of its lines, or (without colour) of all it shows."""
+    """A row of the table beside a plot: for one line, or (without colour) for the whole plot."""
 
     name: str
     colour: str
@@ -49,7 +49,7 @@ class Panel(Struct, frozen=True):
 
 
 class Question(Struct, frozen=True):
-    """A panel to be: series whose names match, `{part}` naming each line."""
+    """The definition of a panel: the series whose names match `pattern`, with `{part}` naming each line."""
 
     title: str
     pattern: str

@@ -1,4 +1,4 @@
-"""How figures are told to people: the unit is in the metric's name, and whether more of it is good."""
+"""Formats metrics for people. A metric's name gives its unit, and whether higher is better."""
 
 import re
 from decimal import Decimal
@@ -37,7 +37,7 @@ def direction(metric: str) -> Direction:
 
 
 def told(metric: str, value: float) -> str:
-    """A figure with its unit, in as few digits as it deserves."""
+    """A value with its unit, in as few digits as are meaningful."""
     name = re.sub(r"\.(max|mean|min|last)$", "", metric)
     if name.endswith("per_s"):
         return f"{_bytes(value) if 'bytes' in name else number(value)}/s"

@@ -38,7 +38,7 @@ class RunResult(Struct, frozen=True, kw_only=True):
     expectations: list[Check] = []
     invariants: list[Check] = []
     complaints: list[str] = []  # what went wrong besides; each fails the run
-    warnings: list[str] = []  # what to know before its figures are believed
+    warnings: list[str] = []  # caveats about the figures
 
     @property
     def holds(self) -> bool:

@@ -1,10 +1,10 @@
-"""How long something that is under way will still take, as people say it."""
+"""Estimates the remaining time of a running job, in words."""
 
 import time
 
 
 class TimeLeft:
-    """From its making on, when `done_share` of all was done; what went fast since is taken to go on so."""
+    """Extrapolates from the progress since its creation, when `done_share` of the work was done."""
 
     def __init__(self, done_share: float = 0.0) -> None:
         self._began_s = time.perf_counter()

@@ -1,4 +1,4 @@
-"""The verdict in the terminal: what held, what did not and what it was instead, and the line that reproduces it."""
+"""Prints a run's verdict: the checks that passed and failed, and the command that reproduces the run."""
 
 import re
 

@@ -1,1 +1,1 @@
-"""A run of a scenario: built, driven, checked, and told about; the same in every mode."""
+"""Runs a scenario in any mode: builds the network, drives the workloads and checks the invariants."""

@@ -1,4 +1,4 @@
-"""From processes that are up to a network that can pay: connections, channels, graph, crowds."""
+"""Builds a scenario's network from running processes: connections, channels, graph and light peers."""
 
 import asyncio
 import contextlib
@@ -30,7 +30,7 @@ CONFIRM_TIMEOUT_S = 5.0  # after blocks, until more of them are tried
 TRIES = 5  # for one open: a fresh connection may be lost to another one of the same peer
 MAX_MOVES = 60  # the kernel picks a frontend for each connection by chance; a few tries suffice
 STRANGERS_S = 5.0
-STRANGERS_TRIES = 48  # four minutes: a node as it comes tells its peers every other minute only
+STRANGERS_TRIES = 48  # four minutes: with default settings, a node relays gossip only every other minute
 BLOCKS_TIMEOUT_S = 120.0
 RETRY_S = 0.2
 POLL_S = 0.1
@@ -39,7 +39,7 @@ Say = Callable[[str, str], None]
 
 
 class Tie(Struct, frozen=True):
-    """Who dials whom."""
+    """A node, and the peer that it dials."""
 
     name: str
     node: Node
@@ -52,7 +52,7 @@ Opening = tuple[Tie, ChannelsSpec | BetweenSpec]
 
 
 class Builder:
-    """Builds what a scenario's topology asks for; `say` hears what a person may want to read."""
+    """Builds a scenario's topology. `say` receives progress messages."""
 
     def __init__(self, stage: Stage, say: Say) -> None:
         self.opened: dict[tuple[str, str], End] = {}  # by node and channel id
@@ -110,7 +110,8 @@ class Builder:
     def _ties(self) -> list[Tie]:
         """To the node under test, but for those who have channels with others only; and along these.
 
-        A leaf dials, whoever opens: its gossip comes from where it has dialled.
+        A leaf always dials, whichever side opens the channel, since it gets its gossip from the node that it
+        has dialled.
         """
         elsewhere = {name for edge in self._between for name in (edge.opener, edge.acceptor)}
         return [

@@ -1,4 +1,4 @@
-"""Makes payments between nodes of a run: every outcome is counted, and booked for the invariants."""
+"""Makes payments between a run's nodes, and records each outcome in the metrics and for the invariants."""
 
 import asyncio
 import contextlib
@@ -77,7 +77,7 @@ class Outcome(Struct, frozen=True):
 
 
 class Tale(Struct, frozen=True):
-    """Where a payment's figures go: to those of the whole run, of its workload, and of its intended start."""
+    """Records a payment's metrics for the whole run and for its workload, at its intended start time."""
 
     recorder: Recorder
     scopes: tuple[str, ...]
@@ -104,7 +104,7 @@ class Tale(Struct, frozen=True):
 
 
 class Cashier:
-    """Of one workload. Metrics of its `name` and of its stages are told besides those of the run."""
+    """Makes one workload's payments. It records metrics for the workload's name and stages, and for the run."""
 
     def __init__(
         self, context: Context, name: str, timeout_s: float, stages: Mapping[str, Window] = NO_STAGES
@@ -124,11 +124,11 @@ class Cashier:
         self._invoices: dict[str, str] = {}  # of each payee, where payments are prepared
         self._offers: dict[tuple[str, str], str] = {}  # by payee and kind: each is paid again and again
         self._everywhere = Tale(self._recorder, own, 0.0)
-        for figure in COUNTED:  # told also where there is none
+        for figure in COUNTED:  # reported even if it stays 0
             self._everywhere.count(figure, 0)
 
     def tell_offers(self) -> None:
-        """Have their count among the metrics, also if none is paid."""
+        """Include the count of offer payments in the metrics, even if it stays 0."""
         self._everywhere.count("to_offers", 0)
 
     async def prepare(self, payees: Iterable[str], invoices: dict[str, str] | None = None) -> None:
@@ -153,7 +153,7 @@ class Cashier:
             self._recorder.count(UNEXPECTED_DROPS, at_s=due_s)
 
     async def make(self, payment: Payment, due_s: float | None = None) -> Outcome:
-        """Never raises for what becomes of it. `due_s` is its intended start, where that is not now."""
+        """Make one payment. A failure raises nothing. `due_s` is its intended start, if that is not now."""
         clock, result = self._context.clock, cast(Result, {})
         tale = self._tale(clock.now_s() if due_s is None else due_s)
         tale.count("attempted")

@@ -1,4 +1,4 @@
-"""What every workload of a run is given, and what workloads have in common."""
+"""The context that every workload of a run gets, and the base classes of workload runners."""
 
 import asyncio
 import random
@@ -24,7 +24,7 @@ F = TypeVar("F", bound=Fault)
 
 
 class Context(Struct, eq=False):
-    """Mutable where faults, or a person, hold something up."""
+    """Mutable, since faults or the user can stall blocks and pause payments."""
 
     stage: Stage
     ledger: Ledger
@@ -41,7 +41,7 @@ class Context(Struct, eq=False):
         return end_s(workload, self.stage.scenario)
 
     def draw(self, number: int, what: str) -> random.Random:
-        """Chance of the workload that is `number` in the file; the same if others beside it are left out."""
+        """The RNG of the workload at index `number`. It does not change if other kinds of workload are removed."""
         workloads = self.stage.scenario.workloads
         kind = type(workloads[number])
         nth = sum(type(earlier) is kind for earlier in workloads[:number])
@@ -68,10 +68,10 @@ class Context(Struct, eq=False):
 
 
 class Entry(Generic[S]):
-    """Runs the entry that is `number` among a scenario's workloads."""
+    """Runs the workload at index `number` of a scenario."""
 
-    chance = ""  # what it draws; part of the name of its generator, so that a seed keeps its meaning
-    counters: Sequence[str] = ()  # told also where they stay at 0
+    chance = ""  # part of its RNG's name: changing it changes what each seed generates
+    counters: Sequence[str] = ()  # reported even if they stay 0
 
     def __init__(self, context: Context, spec: S, number: int) -> None:
         self._context = context
@@ -88,7 +88,7 @@ class Entry(Generic[S]):
 
 
 class Repeated(Entry[F], ABC):
-    """Acts at its start, and again each `every_s`."""
+    """Acts at the workload's start, and again every `every_s`."""
 
     async def run(self) -> None:
         spec, end_s = self._spec, self._stage.scenario.duration_s
@@ -99,10 +99,11 @@ class Repeated(Entry[F], ABC):
 
 
 class Tasks:
-    """Things going on, all of which end before the books are closed."""
+    """Background tasks, all of which end before the final balances are read."""
 
     def __init__(self) -> None:
-        self._tasks: dict[asyncio.Task[object], None] = {}  # in order: the virtual world must repeat itself
+        # a dict, since a simulation needs a deterministic order
+        self._tasks: dict[asyncio.Task[object], None] = {}
         self._failed: list[BaseException] = []
 
     def __len__(self) -> int:
@@ -115,7 +116,7 @@ class Tasks:
         return task
 
     async def attend(self, works: Iterable[Coroutine[Any, Any, None]], name: str, for_s: float) -> None:
-        """Begin them, and wait so long at most: what hangs in a closed channel ends with blocks that come afterwards."""
+        """Start the tasks, and wait at most this long: an HTLC in a closed channel resolves only with blocks."""
         await asyncio.wait([self.begin(work, name) for work in works], timeout=for_s)
 
     async def wait(self, timeout_s: float) -> bool:
@@ -125,7 +126,7 @@ class Tasks:
         return not self._tasks
 
     async def drain(self, timeout_s: float) -> int:
-        """Wait for all of them; how many were given up. A fault of ours in one of them is raised here."""
+        """Wait for all tasks, and return how many were abandoned. An internal error in one is raised here."""
         await self.wait(timeout_s)
         left = len(self._tasks)
         self.abandon()

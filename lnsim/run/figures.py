@@ -1,4 +1,4 @@
-"""Figures of a run that are made of others: rates by the second, ratios at the end, and each node's forwards."""
+"""A run's derived metrics: payment rates per second, final ratios, and each node's forwards."""
 
 import asyncio
 from collections import Counter, deque

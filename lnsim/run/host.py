@@ -1,4 +1,4 @@
-"""The host of the node under test, with its disk and its bitcoind: only a world can break these and look into them."""
+"""The interface for disk and bitcoind faults on the hub's host. Only deterministic simulations have it."""
 
 from collections.abc import Collection, Sequence
 from contextlib import AbstractContextManager
@@ -46,7 +46,7 @@ class Host(Protocol):
     async def lose_disk(self, restore: str, down_s: float, kills: int = 0) -> None:
         """Kill all of the hub's processes; they start after `down_s` from what is restored.
 
-        `kills`: so many of the backend's next lives end at one of their first commits.
+        `kills`: the backend is then killed this many times, each at one of its first commits.
         """
         ...
 
@@ -87,7 +87,7 @@ class Host(Protocol):
 
 @runtime_checkable
 class Hosted(Protocol):
-    """A stage that has one."""
+    """A stage that has a `HubHost`."""
 
     @property
     def host(self) -> Host: ...

@@ -1,4 +1,4 @@
-"""What is expected of a run, held against what it has measured, as early as that can be known."""
+"""Evaluates a scenario's expectations against the run's metrics, as early as each can be decided."""
 
 from collections.abc import Iterator
 
@@ -25,11 +25,11 @@ class Standing(Struct, frozen=True):
 
 
 class EndedEarly(Exception):  # noqa: N818 - it is no fault
-    """The run can't become what was expected of it."""
+    """An expectation can no longer be met, so the run ends."""
 
 
 class Judge:
-    """Mutable: remembers what was lost."""
+    """Remembers which expectations have already failed."""
 
     def __init__(self, scenario: Scenario, recorder: Recorder) -> None:
         self._recorder = recorder
@@ -39,7 +39,7 @@ class Judge:
         self._lost: set[str] = set()
 
     def begin(self) -> None:
-        """The workloads begin now, and with them the time that windows are of."""
+        """Mark the start of the workloads, from which time windows count."""
         windows = (wanted.window for wanted in self._wanted.values())
         self._within = {window: self._recorder.within(window) for window in windows if window is not None}
 
@@ -48,7 +48,7 @@ class Judge:
         return [self._standing(text, wanted, now_s) for text, wanted in self._wanted.items()]
 
     def newly_lost(self, now_s: float) -> Iterator[str]:
-        """Each expectation that can't hold any more is told once."""
+        """The expectations that can no longer hold. Each is returned once."""
         self._summarize(now_s)
         if self._recorder.counter(UNEXPECTED_DROPS) and NO_DROPS not in self._lost:
             self._lost.add(NO_DROPS)

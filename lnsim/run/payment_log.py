@@ -14,7 +14,7 @@ from node.inputs.text import csv_cell
 
 
 class Line(Struct, frozen=True, kw_only=True):
-    """A dropped payment was never drawn, and has no payer, payee or amount."""
+    """A dropped payment was never generated, and has no payer, payee or amount."""
 
     at_s: float  # its intended start
     workload: str

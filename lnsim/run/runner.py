@@ -1,4 +1,4 @@
-"""One run from start to verdict, the same in every mode: start, build, disturb, settle, check, stop."""
+"""One run of a scenario in any mode: start, build, run the workloads, settle, check and stop."""
 
 import asyncio
 import os
@@ -70,7 +70,7 @@ Timeline = Callable[[Context], Awaitable[None]]
 
 
 class Origin(Struct, frozen=True):
-    """Of a run: how it was asked for and when, for its report."""
+    """The mode, command and start time of a run, for its report."""
 
     mode: str
     command: str
@@ -81,7 +81,7 @@ class Origin(Struct, frozen=True):
 
 
 class Run:
-    """Mutable; `result` once it has run. `phase` is for whoever shows it."""
+    """`result` is set once it has run. `phase` is for the display."""
 
     def __init__(self, stage: Stage, clock: Clock, origin: Origin, say: Say) -> None:
         """`clock` is that of the stage's recorder, and starts again when the scenario does."""
@@ -108,7 +108,7 @@ class Run:
         return self._clock.now_s() if self.phase in ("running", "settling", "checking") else 0.0
 
     async def run(self, timeline: Timeline | None = None) -> RunResult:
-        """Never raises for what the run met: that is in the result.
+        """Failures of the run raise nothing: they are in the result.
 
         A `timeline` runs in place of the scenario's workloads, with no blocks and no samples beside it.
         """
@@ -138,7 +138,7 @@ class Run:
         return self._result(asyncio.get_running_loop().time() - began_s)
 
     def broken_off(self, why: str) -> RunResult:
-        """Of a run that did not end by itself; nothing is known of what its nodes had by then."""
+        """The result of a run that was cut short. Its final balances are unknown."""
         self.phase = "done"
         self._complaints += [*self.stage.complaints, why]
         self._lasted_s = min(self._lasted_s, self._clock.now_s())
@@ -161,7 +161,7 @@ class Run:
         self._clock.restart()
         self.judge.begin()
         if stage.scenario.topology.cluster.standby:
-            stage.recorder.count(TAKEOVERS, 0)  # told also where there is none
+            stage.recorder.count(TAKEOVERS, 0)  # reported even if it stays 0
         rates = Rates(stage.recorder, self._clock)
         self.context = Context(stage, ledger, self._clock, rates, Tasks(), self._origin.payment_log)
         self.phase = "running"
@@ -170,7 +170,7 @@ class Run:
         after = await books.read(nodes, stage.chain, ledger)
         after, probed = await self._afterwards(ledger, opened, before, after)
         if stage.hub is not None and not ledger.violations.get(LIVENESS):
-            # where the books are not at rest, they have been waited for already
+            # if the balances are not settled, they have been waited for already
             ledger.violations[LIVENESS] = await unfinished(
                 stage, ledger, 0.0 if after.complaints else PATIENCE_S
             )
@@ -189,7 +189,7 @@ class Run:
         totals_after = await read_totals(nodes)
         attribute_fees(totals_before, totals_after, ledger)
         odd = list(false_totals(totals_before, totals_after, ledger))
-        is_whole = ledger.recoverable_msat is None  # a lost database takes its totals along
+        is_whole = ledger.recoverable_msat is None  # a lost database loses its totals too
         counted = [("every node's totals are those of its payments", odd)] if is_whole else []
         more = (*probed, *counted, *ledger.violations.items(), *await self._seen_inside(ledger, after))
         await self._check(ledger, before, after, given_up, *more)
@@ -277,7 +277,8 @@ class Run:
             await (timeline or self._play)(context)
             self.phase = "settling"
             if isinstance(self.stage, Hosted):
-                self.stage.host.load_wallet()  # the books read it, whether or not the hub has needed it since
+                # the balance checks read it, whether or not the hub has needed it since
+                self.stage.host.load_wallet()
             if context.ledger.forced:
                 await self._bury(context)
             given_up = await context.background.drain(DRAIN_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""Users whose doings are written in a Python file of one's own."""
+"""Runs scripted workloads: virtual users whose behaviour is written in a Python file."""
 
 import asyncio
 from collections.abc import Mapping
@@ -14,16 +14,16 @@ from lnsim.scenario.scopes import name_of
 from lnsim.scenario.script import blame, counters_of, load_script
 from lnsim.scenario.workloads import HUB, Script
 
-MIN_TURN_S = 0.01  # one that does nothing is not to keep all others from doing something
+MIN_TURN_S = 0.01  # so that an idle script does not starve the others
 LAST_WORDS_S = 0.1  # after its last payment, for a user to record what it measured
 
 
 class ScriptFailed(Exception):  # noqa: N818 - it says what failed
-    """An error in somebody's file, with its line."""
+    """An error in the user's script, with its line."""
 
 
 class Activity:
-    """Mutable: what a user is in the middle of."""
+    """What a virtual user is currently doing."""
 
     def __init__(self) -> None:
         self.payments: set[asyncio.Task[Outcome]] = set()
@@ -85,7 +85,7 @@ class User:
         task = self._context.background.begin(self._cashier.make(payment), "payment")
         self._activity.payments.add(task)
         task.add_done_callback(self._activity.payments.discard)
-        return await asyncio.shield(task)  # it is booked also if the user gives up on it
+        return await asyncio.shield(task)  # it is recorded even if the user gives up on it
 
     async def sleep(self, seconds: float) -> None:
         """Wait, in virtual time during a deterministic simulation."""

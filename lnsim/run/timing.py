@@ -1,4 +1,4 @@
-"""When a workload acts: its start, its end, its rate, its repetitions. Time is that of the running loop."""
+"""The schedules of workloads: start, end, rate and repetition, on the running loop's clock."""
 
 import asyncio
 import math
@@ -26,7 +26,7 @@ class Clock:
 
 
 class Slope(Struct, frozen=True):
-    """A rate that goes in a straight line."""
+    """A rate that changes linearly."""
 
     from_per_s: float
     to_per_s: float
@@ -64,7 +64,7 @@ def ticks(
 async def sloping(
     clock: Clock, slopes: Iterable[Slope], draw: random.Random | None, start_s: float | None = None
 ) -> AsyncIterator[float]:
-    """The one arrival process: Poisson with these rates, or evenly spaced without `draw`.
+    """Poisson arrivals at these rates, or evenly spaced ones without `draw`.
 
     Yields each arrival's intended time, once that has come; after a stall the overdue ones come at once. Each slope is
     asked for when it begins.
@@ -95,7 +95,7 @@ async def at_intervals(
     jitter: float,
     wait_first: bool,
 ) -> AsyncIterator[float]:
-    """As `sloping`. The first is at `start_s` or an interval later, and each interval is off by up to `jitter`."""
+    """Fixed arrivals. The first is at `start_s` or an interval later. Intervals vary by up to `jitter`."""
     intervals = 1 + draw.uniform(-jitter, jitter) if wait_first else 0.0
     while (due_s := start_s + intervals * interval_s) < end_s:
         await clock.until(due_s)

@@ -1,1 +1,1 @@
-"""A scenario: one YAML file making one claim, as frozen values."""
+"""Scenarios: YAML files that describe a network, its workloads and the expected results."""

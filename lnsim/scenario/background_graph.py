@@ -1,4 +1,4 @@
-"""A public graph around the nodes of a run: put into a node's database before its first start, as if it had heard it all.
+"""Preloads a node's database with a background public graph, as if it had received the gossip.
 
 It is drawn with the shape of the real one, or takes its shape from a file of gossip messages of any chain, each behind
 its length of two bytes. Either way everything is signed for regtest, with keys that follow from the seed and times of
@@ -34,9 +34,8 @@ from node.gossip.validation import MAX_HEIGHT
 
 DAY_S = 24 * 3600
 WEEK_S = 7 * DAY_S
-MAX_AGE_S = (
-    STALE_AFTER_S - WEEK_S - DAY_S
-)  # at the week's begin: at its end there is still a day until it is stale
+# at the week's begin: at its end there is still a day until it is stale
+MAX_AGE_S = STALE_AFTER_S - WEEK_S - DAY_S
 BATCH_ROWS = 20_000  # in one transaction
 LENGTH_SIZE = 2  # of a message, in a file
 MAX_MSAT = 21_000_000 * 100_000_000_000
@@ -44,7 +43,7 @@ MIN_NODES = 2
 
 
 class Planted(Struct, frozen=True):
-    """What was put into a database."""
+    """The numbers of channels, updates and nodes that were stored."""
 
     channels: int
     updates: int
@@ -64,7 +63,7 @@ def deltas(spec: GraphSpec, seed: int, now_s: float, cache: Path | None = None) 
 
 
 def plant(store: Store, graph: Iterable[Delta]) -> Planted:
-    """Put a graph into a database that no backend runs on."""
+    """Store a graph in a database that no backend has open."""
     counts = {ChannelAdded: 0, ChannelUpdated: 0, NodeAnnounced: 0}
     every = iter(graph)
     while batch := list(islice(every, BATCH_ROWS)):
@@ -78,7 +77,7 @@ def plant(store: Store, graph: Iterable[Delta]) -> Planted:
 
 
 def shape_of(spec: GraphSpec, seed: int) -> Shape:
-    """Who is connected to whom, and on what terms. Raises Refused for a file that does not tell."""
+    """The channels and policies in a gossip file. Raises Refused for a file that has none."""
     if spec.file:
         return _shape_of_file(Path(spec.file).expanduser())
     return shape(seed, spec.channels, node_count(spec))

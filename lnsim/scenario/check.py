@@ -1,4 +1,4 @@
-"""What the types of a scenario can't say: names that must exist, values that must fit each other."""
+"""Validates a scenario beyond its types: names that must exist, and values that must be consistent."""
 
 from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
@@ -52,7 +52,7 @@ from tor.config import Check, Service
 MAX_TOTAL_SAT = 70_000_000_000
 MAX_COINS_SAT = 10 * MAX_TOTAL_SAT  # of all wallets: the coinbases of the first 140 blocks
 MAX_WALLET_SAT = 2_000_000_000
-MAX_COMPLAINTS = 10  # of one file: what is mended may mend others
+MAX_COMPLAINTS = 10  # per file: fixing these may fix others
 MAX_SKIPPED_DAYS = 730  # a world begins in 2023, and the chain takes no block from the real future
 MODES = ("cluster", "world")
 CHANNEL_TYPES = ("anchors", "static_remotekey")
@@ -276,7 +276,7 @@ def _settings(
 
 
 def located(error: msgspec.ValidationError, within: str = "") -> tuple[str, str]:
-    """What is wrong, and the path of its field."""
+    """An error with the path of its field."""
     message, _, where = str(error).partition(" - at `$")
     return message, within + where.rstrip("`")
 

@@ -1,4 +1,4 @@
-"""One line of `expect`: a metric of the run, a comparison, a number, and where wished a part of the run's time."""
+"""Parses and evaluates one line of `expect`: a metric, a comparison, a bound and an optional time window."""
 
 import operator
 import re

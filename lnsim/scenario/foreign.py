@@ -1,4 +1,4 @@
-"""Electrum is a leaf of the network: what it gets where a scenario is silent, and what a scenario can't ask of it."""
+"""The defaults and restrictions for scenarios with Electrum, which can only be a leaf of the network."""
 
 from collections.abc import Mapping
 from itertools import chain
@@ -28,7 +28,7 @@ def leaves(topology: Topology) -> frozenset[str]:
 
 
 def for_leaf(spec: Terms) -> Terms:
-    """These terms for a channel that has one at either end."""
+    """These channel parameters, adjusted for a channel with a leaf at either end."""
     balance = round(spec.capacity_sat * spec.balance) / spec.capacity_sat
     return replace(spec, type=CHANNEL_TYPE, announce=False, balance=balance)
 

@@ -49,7 +49,7 @@ Ints = NDArray[np.int64]
 
 
 class Shape(Struct, frozen=True):
-    """Who is connected to whom, and on what terms; index i of each column is channel i, direction 0 then 1."""
+    """A graph's channels and routing policies. Index i of each column is channel i, direction 0 then 1."""
 
     short_channel_id: Ints
     node_1: Ints

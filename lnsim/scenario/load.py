@@ -1,4 +1,4 @@
-"""From a YAML file to a `Scenario`: whatever is wrong is refused with the path of the field and what was expected."""
+"""Loads a `Scenario` from YAML. Errors give the field's path and the expected value."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""The names of all that a run may measure, so that a mistyped one is told before the run and not after it."""
+"""The names of all metrics that a run can produce, so that a typo is reported before the run."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -154,7 +154,7 @@ def uncounted(metrics: Mapping[str, float]) -> dict[str, float]:
 
 
 def grows(name: str) -> bool:
-    """Whether it can only become more while a run goes on."""
+    """Whether the metric can only increase during a run."""
     *before, last = name.split(".")
     kind = before[-1] if before else ""
     return last in ("count", "max", "max_s") or (last in COUNTS.get(kind, ()) and last not in DERIVED)
@@ -166,7 +166,7 @@ def shrinks(name: str, bound: float) -> bool:
 
 
 def trials(name: str) -> list[str]:
-    """For a count of mishaps, the counters of what could have gone wrong; nothing for any other metric."""
+    """For a counter of failures, the counters of the attempts; nothing for any other metric."""
     prefix, _, last = name.rpartition(".")
     counters = TRIALS.get(prefix.rpartition(".")[2], ()) if last in MISHAPS else ()
     return [f"{prefix}.{each}" for each in counters]

@@ -1,4 +1,4 @@
-"""A scenario as values: what is built, what happens to it and when, and what must be true of the run."""
+"""The model of a scenario file: its topology, its workloads and its expectations."""
 
 from collections.abc import Iterator
 from typing import Annotated, Any
@@ -18,8 +18,8 @@ MAX_DURATION_S = 24 * 3_600.0
 
 OURS = "ours"  # what a peer with channels runs; the others are `lnsim.peers.foreign`
 IMPLEMENTATIONS = (OURS, "lnd", "cln", "eclair", "ldk", "electrum")
-MORTAL = frozenset({"lnd"})  # may be killed in a run: it was seen to go on where it was
-HOLDING = frozenset({OURS, "ldk"})  # may be told to keep a payment for a while
+MORTAL = frozenset({"lnd"})  # can be killed in a run: tested to resume from its state
+HOLDING = frozenset({OURS, "ldk"})  # these support hold invoices
 DIRECT, ONION = "direct", "onion"  # how peers get to the node
 
 Complaints = Iterator[tuple[str, str]]  # paths of fields, each with what it should be
@@ -36,8 +36,8 @@ class Section(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
 class TorSpec(Section, frozen=True, kw_only=True):
     """An onion service in front of the frontends, in a private Tor network; `lntor` keeps it."""
 
-    service: dict[str, Any] = {}  # tor.config.Service, by field
-    check: dict[str, Any] = {}  # tor.config.Check, by field
+    service: dict[str, Any] = {}  # tor.config.OnionServiceConfig, by field
+    check: dict[str, Any] = {}  # tor.config.HealthCheckConfig, by field
 
 
 class WalletSpec(Section, frozen=True, kw_only=True):
@@ -90,9 +90,8 @@ class PeersSpec(Section, frozen=True, kw_only=True):
     fees: dict[
         str, int
     ] = {}  # node.runtime.config.model.FeeConfig, by field: their forwarding fees and CLTV delta
-    latency_s: Annotated[float, Meta(ge=0, le=MAX_LATENCY_S)] = (
-        0.0  # added to all that each sends or receives
-    )
+    # added to all that each sends or receives
+    latency_s: Annotated[float, Meta(ge=0, le=MAX_LATENCY_S)] = 0.0
 
 
 class Policy(Section, frozen=True, kw_only=True):
@@ -137,9 +136,8 @@ class BetweenSpec(Section, frozen=True, kw_only=True):
     balance: Share = 0.5  # of the capacity that the later one of the two has at the start
     type: str = "anchors"
     announce: bool = True
-    name: Annotated[str, Meta(pattern=r"^[A-Za-z0-9_]{0,40}$")] = (
-        ""  # of a single channel, in metrics and fee rules
-    )
+    # of a single channel, in metrics and fee rules
+    name: Annotated[str, Meta(pattern=r"^[A-Za-z0-9_]{0,40}$")] = ""
     opener_fees: Policy = Policy()
     acceptor_fees: Policy = Policy()
     opener_limits: Limits = Limits()

@@ -1,4 +1,4 @@
-"""Who has a channel with whom: those of each peer with the node under test, and the shapes that lie between peers."""
+"""Expands a topology into nodes and channels: those with the node under test, and those between peers."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -18,7 +18,7 @@ LEAST_COIN_SAT = 10_000_000
 
 
 class Edge(Struct, frozen=True):
-    """A channel to be, by the names of its ends."""
+    """A channel to open, by the names of its ends."""
 
     opener: str
     acceptor: str
@@ -38,7 +38,7 @@ def node_names(group: str, spec: PeersSpec) -> list[str]:
 
 
 def whole(topology: Topology) -> Topology:
-    """With channels between peers, these are whole nodes, and need not say so."""
+    """Peers with channels between them are full nodes, without the scenario saying so."""
     named = {group for between in topology.channels for group in between.of}
     peers = {
         name: replace(spec, channels=ChannelsSpec(each=0))
@@ -65,7 +65,7 @@ def at_hub_alone(topology: Topology) -> list[str]:
 
 
 def mortals(topology: Topology, modes: Sequence[str] = ()) -> list[str]:
-    """Peers that may be killed, since each is a process of its own, and goes on where it was."""
+    """The peers that can be killed: each is its own process, and restarts from its stored state."""
     return [
         name
         for group, spec in topology.peers.items()

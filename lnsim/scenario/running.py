@@ -1,4 +1,4 @@
-"""A scenario for nodes that are already running (`topology.nodes`): what each needs, and what can be asked of them."""
+"""Validates scenarios for nodes that are already running (`topology.nodes`)."""
 
 import re
 from pathlib import Path

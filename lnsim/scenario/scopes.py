@@ -1,4 +1,4 @@
-"""Payments that are told apart by a name: those of one workload, or of one of its stages."""
+"""The metric scopes of payments: one for each named workload, and one for each of its stages."""
 
 from collections.abc import Iterator
 from pathlib import Path

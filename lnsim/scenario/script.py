@@ -1,4 +1,4 @@
-"""A workload of one's own: a Python file with `async def user(me)`. What is wrong in it is told with file and line."""
+"""Loads a scripted workload: a Python file with `async def user(me)`. Errors give the file and line."""
 
 import ast
 import inspect

@@ -1,4 +1,4 @@
-"""What a workload may do to a run, wherever it runs: real processes (cluster mode) or one virtual world (world mode).
+"""`Stage`: the interface through which workloads act on a run's nodes, processes and chain, in any mode.
 
 A workload sleeps with asyncio, reads the time from the running loop, draws from `random(name)`, and touches nothing
 but its stage. The same workload code runs in both modes.
@@ -53,6 +53,8 @@ class LinkState(Enum):
 
 
 class Chain(Protocol):
+    """Mines, reorgs and sets feerates on the run's chain."""
+
     async def height(self) -> int: ...
     async def mine(self, blocks: int) -> int:
         """Returns the new height."""
@@ -67,7 +69,7 @@ class Chain(Protocol):
         ...
 
     async def fill_blocks(self, feerate_per_kw: int) -> None:
-        """From now on blocks take nothing that pays less, and estimates say twice that."""
+        """From now on, blocks take nothing below this feerate, and estimates are twice that."""
         ...
 
     async def follow_fees(self, schedule: Sequence[Fees]) -> None:
@@ -83,12 +85,12 @@ class Chain(Protocol):
         ...
 
     async def remains(self, from_height: int, to_height: int) -> Remains:
-        """Of commitments in these blocks: who took which HTLC, and what nobody has claimed."""
+        """For the commitments in these blocks: how each HTLC was spent, and what is unswept."""
         ...
 
 
 class Onion(Protocol):
-    """The onion service in front of the frontends, as faults see it."""
+    """Injects faults into the onion service in front of the frontends."""
 
     address: str  # ADDRESS.onion:PORT
 
@@ -110,7 +112,7 @@ class Onion(Protocol):
 
 
 class Stage(ABC):
-    """Everything of one run. Names of processes: backend, f1, f2 ..."""
+    """The nodes, processes and chain of one run. Processes are named backend, f1, f2 and so on."""
 
     hub: Node | None = None  # None: a node that was not started here, whose API nobody can ask
     chain: Chain | None = None  # None: there is none to be had, and nothing of the scenario needs one
@@ -125,9 +127,9 @@ class Stage(ABC):
         self.frontends: Sequence[str] = ()
         self.groups: Mapping[str, Group] = {}
         self.versions: Mapping[str, str] = {}  # of nodes that are not ours, by group
-        # what must not happen in any run: a failed task, a process that ended by itself
+        # what must not happen in any run: a failed task, or a process that exited by itself
         self.complaints: list[str] = []
-        self.warnings: list[str] = []  # what to know before the figures are believed
+        self.warnings: list[str] = []  # caveats about the figures
 
     @abstractmethod
     async def start(self) -> None:
@@ -145,11 +147,11 @@ class Stage(ABC):
         """Read all gauges into the recorder's series; asked for once a second."""
 
     async def inspect(self) -> Sequence[str]:
-        """What does not fit together within processes at rest; nothing where they can't be looked into."""
+        """The inconsistencies inside idle processes; nothing if this stage cannot look into them."""
         return ()
 
     async def sizes(self) -> Counter[str]:
-        """How much the node under test holds at rest, by name; nothing where it can't be looked into."""
+        """The sizes of the idle hub's containers, by name; nothing if this stage cannot look into it."""
         return Counter()
 
     async def footprint(self) -> dict[str, float]:
@@ -175,7 +177,7 @@ class Stage(ABC):
         raise _not_ours(what)
 
     async def pause(self, what: str, for_s: float) -> None:
-        """Stand still, keep everything, go on."""
+        """Suspend a process for a while, as SIGSTOP does."""
         raise _not_ours(what)
 
     def is_up(self, what: str) -> bool:
@@ -189,7 +191,7 @@ class Stage(ABC):
         raise _not_ours("the target's disk")
 
     async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
-        """Whether the backend's database answers no more; `leader_alone`: but for the standby."""
+        """Make the backend's database unreachable, or not. `leader_alone`: the standby still reaches it."""
         raise _not_ours("the target's database")
 
 
@@ -198,7 +200,7 @@ def _not_ours(what: str) -> CallFailed:
 
 
 def chain_of(stage: Stage) -> Chain:
-    """For what needs one: a scenario that has such a thing is not begun without."""
+    """The stage's chain. A scenario that needs one does not start without it."""
     chain = stage.chain
     assert chain is not None, "a scenario that needs a chain was let through without"
     return chain
@@ -217,4 +219,4 @@ def onion_of(stage: Stage) -> Onion:
     return onion
 
 
-RUDE = "rude"  # the group that rude connections come from, where the topology has none
+RUDE = "rude"  # the group of misbehaving connections, if the topology has none

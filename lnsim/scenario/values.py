@@ -1,4 +1,4 @@
-"""Values of a scenario as people write them: `30s`, `10/s`, `95%`, and one value for a range or a list."""
+"""Parses the shorthand in scenario files: `30s`, `10/s`, `95%`, and one value for a range or a list."""
 
 import re
 from collections.abc import Sequence

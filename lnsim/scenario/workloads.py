@@ -1,4 +1,4 @@
-"""What happens in a run, traffic and faults alike: each is one entry of the file's `workloads`, told apart by `run`.
+"""The traffic and faults that a scenario file can list under `workloads`, tagged by `run`.
 
 `start_s` counts from the moment everything is built; `duration_s` None means to the end of the scenario.
 """
@@ -53,17 +53,15 @@ class Payments(Lasting, frozen=True, kw_only=True, tag="payments"):
     amounts: str = "log"  # log or uniform, between the two; or lognormal, with one amount as the mean
     keysend: Share = 0.5  # the others pay invoices
     multipart: Share = 0.0  # payments that are too large for any one channel of their payer
-    prepared: bool = (
-        False  # by routes that are found once, without invoices and retries: for load beyond that
-    )
+    # by routes that are found once, without invoices and retries: for load beyond that
+    prepared: bool = False
     max_in_flight: Positive = 200  # at a rate, a payment beyond these is dropped
     timeout_s: Annotated[float, Meta(gt=0)] = 60.0
     arrivals: str = "poisson"  # or fixed: at even intervals; or interval: the same, with the first at start_s
     count: Positive | None = None  # stop after offering so many
     offers: Share = 0.0  # payments of a BOLT 12 offer of the payee; with keysend and multipart at most 1
-    blinded: Share = (
-        0.5  # of those: the offer hides the node id, as it always does without announced channels
-    )
+    # of those: the offer hides the node id, as it always does without announced channels
+    blinded: Share = 0.5
     jitter: Share = 0.0  # with `arrivals: interval`, each is longer or shorter by up to this share
     wait_first: bool = False  # with `arrivals: interval`, the first comes one interval after start_s
     pairs: str = "uniform"  # or capacity: payers and payees are weighted by their channels' capacity
@@ -338,12 +336,10 @@ class DataLoss(Timed, frozen=True, kw_only=True, tag="data_loss"):
     restore: str = "static_backup"
     age_s: Rate = 2.0
     for_s: Rate = 2.0
-    kills: Annotated[int, Meta(ge=0, le=10)] = (
-        0  # of the backend afterwards, each at one of its first commits
-    )
-    again_after_s: Rate | None = (
-        None  # so long after `for_s` the disk fails again; the static channel backup stays
-    )
+    # of the backend afterwards, each at one of its first commits
+    kills: Annotated[int, Meta(ge=0, le=10)] = 0
+    # so long after `for_s` the disk fails again; the static channel backup stays
+    again_after_s: Rate | None = None
 
 
 class PeerOffline(Fault, frozen=True, kw_only=True, tag="peer_offline"):
@@ -394,9 +390,8 @@ class Deposit(Fault, frozen=True, kw_only=True, tag="deposit"):
 
     group: str
     amount_sat: Annotated[int, Meta(ge=1_000, le=5_000_000)] = 1_000_000
-    unused_addresses: Annotated[int, Meta(ge=0, le=40)] = (
-        0  # that the hub hands out before the one that is paid
-    )
+    # that the hub hands out before the one that is paid
+    unused_addresses: Annotated[int, Meta(ge=0, le=40)] = 0
     # it waits so long in the mempool, and then the block has a version with another txid
     replaced_after_s: Rate | None = None
 
@@ -531,9 +526,8 @@ class FeeMarket(Timed, frozen=True, kw_only=True, tag="fee_market"):
     estimate_lag_blocks: Annotated[int, Meta(ge=0, le=144)] = 2
     # each block's estimates are up to 1 + this times too high, or as many times too low
     estimate_error: Annotated[float, Meta(ge=0, le=10)] = 0.3
-    long_estimate_share: Annotated[float, Meta(gt=0, le=1)] = (
-        0.5  # the one for 144 blocks, over the next block's
-    )
+    # the one for 144 blocks, over the next block's
+    long_estimate_share: Annotated[float, Meta(gt=0, le=1)] = 0.5
 
 
 class BlockStall(Fault, frozen=True, kw_only=True, tag="block_stall"):

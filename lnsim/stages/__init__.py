@@ -1,1 +1,1 @@
-"""Where a scenario runs: real processes, one virtual world, or a node that somebody else started."""
+"""The stages that a scenario runs on: real processes, a deterministic simulation, or external nodes."""

@@ -1,4 +1,4 @@
-"""A database that is away for a while, as one on another host may be: the backend says the same transaction again."""
+"""Simulates an outage of the database, during which the backend retries the same transaction."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -7,7 +7,7 @@ from node.backend.store.store import StoreAway
 
 
 class Outage:
-    """Mutable; of one open database."""
+    """The outage state of one open database."""
 
     def __init__(self) -> None:
         self._has_begun = False

@@ -26,7 +26,7 @@ WORKERS = "workers"  # all of them, in figures
 
 
 class Processes:
-    """Implements `Host`: each worker is a process of this machine."""
+    """Implements `WorkerHost`: each worker is a process of this machine."""
 
     is_here, is_durable = True, False
 

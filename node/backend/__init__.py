@@ -1,1 +1,1 @@
-"""The backend: switchboard, channel interpreter, store, chain client, wallet, API."""
+"""The backend: channels, payments, the graph, the chain, the wallet, the store and the API."""

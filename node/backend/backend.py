@@ -1,4 +1,4 @@
-"""The backend's start, timer and stop."""
+"""The backend process: its start, its timer loop and its stop."""
 
 import asyncio
 from collections.abc import Sequence
@@ -39,13 +39,13 @@ SWEEP_INTERVAL_S = 0.5
 SILENT_HOLD_S = 6.0  # for frontends to try each backend once; one that does not answer takes them 3 s
 TAKEOVER_PERIODS = 2  # leases, until the standby leads
 NOTE_EVERY = 60  # sweeps: how far the database has come
-STOP_TIMEOUT_S = 5.0  # for a database that is away; what it did not confirm was not said either
+STOP_TIMEOUT_S = 5.0  # for an unreachable database; nothing that it did not confirm was sent
 
 log = logs.get("backend")
 
 
 class Backend(Node):
-    """Also the `Identity` of links."""
+    """The process that owns the channels and all durable state. Implements `BackendIdentity` for links."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class Backend(Node):
     def _check_database(
         self, config: BackendConfig, store: Store, *, is_empty: bool, accept_older: bool
     ) -> None:
-        """Raises Refused for one that is not the newest."""
+        """Raise Refused if the database is not the newest copy."""
         check_migration(config, store)
         check_engine(config, self._watermark.last_engine(), is_empty=is_empty)
         is_copy = store.meta(COPY) is not None
@@ -108,11 +108,12 @@ class Backend(Node):
         return self._join_port
 
     def reconfigure(self, config: BackendConfig) -> None:
+        """Apply the settings in `settings.LIVE`."""
         self._endpoint.config = config
         super().reconfigure(config)
 
     async def start(self) -> None:
-        """Take up where the store left off, then let frontends in. Raises Refused."""
+        """Load the stored state, resume, and then accept frontends. Raises Refused."""
         await self._start_bitcoinds()
         waits = partial(setattr, self, "waits_for")
         needs_wallet = self.wallets.kind == "bitcoind"
@@ -178,9 +179,10 @@ class Backend(Node):
                 part.resume()
 
     async def stop(self) -> None:
-        """Let nobody in, come to rest, make durable what was decided, then let go.
+        """Stop accepting frontends, let the channels go idle, commit, and close.
 
-        Frontends hold their sessions for whoever leads next, unless a user asked for this stop and nobody else can.
+        Frontends hold their sessions for the next leader, unless a user asked for this stop and there can be
+        no other leader.
         """
         returns = not self.stop_requested.is_set() or self.store.lease_left_s is not None
         self.stop_requested.set()
@@ -211,18 +213,18 @@ class Backend(Node):
 
     @property
     def running(self) -> bool:
-        """Whether it has started and can still store: without its journal nothing leaves it."""
+        """Whether it has started and its journal still runs. Nothing is sent without the journal."""
         return self._listener is not None and not self._tasks[0].done()
 
     async def _rest(self) -> bool:
-        """Leave sessions with their frontends where they can go on; whether all of that is durable."""
+        """Checkpoint the sessions that frontends can hold. Returns whether everything is durable."""
         if not self._tasks[0].done() and self.may_speak():
             await self.switchboard.rest()
             self.checkpoints.sweep()
         return await self._settle()
 
     async def _settle(self) -> bool:
-        """Wait for the database, but not for one that is away; whether all is durable."""
+        """Wait a limited time for the last commit. Returns whether everything is durable."""
         settled = asyncio.ensure_future(self.journal.settled())
         await asyncio.wait(
             (settled, self._tasks[0]), timeout=STOP_TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED
@@ -241,7 +243,7 @@ class Backend(Node):
         return self.graph.sequence
 
     def _look_at_lease(self) -> None:
-        """Also where nothing is to be stored or said. Raises Ended once another backend leads, or nobody for long."""
+        """Check the lease even while idle. Raises Ended if it is taken, or has long been expired."""
         now_s, led_s = self.runtime.monotonic(), self._led_s
         if self.store.leads():
             if self._is_silent:
@@ -255,7 +257,7 @@ class Backend(Node):
             raise Ended("the lease ran out and can't be renewed; nothing is lost: is the database away?")
 
     async def _sweep(self, parts: Sequence[Part]) -> None:
-        """One task runs all timers."""
+        """Run all periodic work from one timer."""
         timers, turn = lifecycle.timers(parts), 0
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
@@ -269,6 +271,6 @@ class Backend(Node):
                 await self._note_position()
 
     async def _note_position(self) -> None:
-        """Always in one lane, so that two notes never write the file at once."""
+        """Write the watermark, always in one lane, so that two writes never overlap."""
         note = partial(self._watermark.note, self.node_id, self.store.position)
         await self.runtime.run_blocking("watermark", note)

@@ -1,4 +1,4 @@
-"""Who hears what from the channels and from the chain."""
+"""Dispatches channel and chain events to the parts of the backend that act on them."""
 
 from collections.abc import Callable, Collection
 
@@ -19,7 +19,7 @@ from node.channel.model import Phase
 
 
 class ChannelNews:
-    """Implements `channels.Delivery`."""
+    """Implements `channels.ChannelEffectHandler`."""
 
     def __init__(
         self,

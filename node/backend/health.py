@@ -1,10 +1,10 @@
-"""Whether a backend can do its work."""
+"""The backend's readiness check."""
 
 from node.backend.backend import Backend
 
 
 def complaints(node: Backend) -> list[str]:
-    """Why not, for a supervisor's probe and for whoever reads it."""
+    """The reasons why the backend is not ready; empty if it is."""
     if not node.running:
         return [node.waits_for or "not started, or its journal has ended"]
     if node.store.lease_left_s == 0:

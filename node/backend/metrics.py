@@ -1,4 +1,4 @@
-"""What Prometheus hears of a backend: its frontends, channels, payments, database, chain. Read when it asks."""
+"""The backend's Prometheus metrics, gathered at each scrape."""
 
 from collections import Counter
 from collections.abc import Iterator

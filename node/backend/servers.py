@@ -42,7 +42,7 @@ class Servers:
         self.has_api = False  # as a standby
 
     async def stand_by(self, leader: Leader) -> None:
-        """Whenever another backend is seen to lead. An address that the two share is the leader's."""
+        """Serve the standby API while another backend leads. A shared address belongs to the leader."""
         config = self._config
         self._standby.follow(leader)
         theirs, ours = leader.api, own_api(config)
@@ -80,7 +80,7 @@ class Servers:
             )
 
     async def _answer_early(self) -> None:
-        """While bitcoind keeps the node from starting, `alarms` has to say so."""
+        """Open the API early if bitcoind delays the start, so that `alarms` can report it."""
         while self._api.starting is not None:
             await asyncio.sleep(START_ALARM_S)
             if self._node.waits_for:

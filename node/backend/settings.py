@@ -1,4 +1,4 @@
-"""The node's settings at the leader: what is stored, what is in force, and how it changes (decision 46)."""
+"""The node's stored settings at the leader: validates, stores and applies changes (decision 46)."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -57,6 +57,8 @@ log = logs.get("settings")
 
 
 class Standby(NamedTuple):
+    """A standby's last settings report, and when it arrived."""
+
     report: Report
     heard_s: float
 
@@ -112,7 +114,7 @@ class Settings:
         return replace(record, leaders_api=own_api(self._file)) if self._file.database else record
 
     def statements(self) -> Statements:
-        """For the first transaction of a term."""
+        """The statements for the first transaction of an epoch."""
         return [
             (META.delete, [(PROPOSAL,), (REPORT_PREFIX + self.name,)]),
             (META.put, [(RECORD, self._codec.encode(self.record))]),
@@ -150,7 +152,7 @@ class Settings:
         return unchecked
 
     async def _check(self, changed: Record) -> list[str]:
-        """On every backend that runs; the names of the others. Raises Invalid."""
+        """Validate a change on every running backend, and return the others' names. Raises Invalid."""
         if changed.version == self.record.version:
             return []
         runtime = self._runtime
@@ -180,7 +182,7 @@ class Settings:
             await self.read_reports()
 
     def _keep(self, record: Record) -> None:
-        """What follows from it goes into the same transaction, so nobody hears of a change that is not durable."""
+        """Store and apply a change. Its consequences go into the same transaction."""
         before, self.record = self.record, record
         self._journal.write(META.put, RECORD, self._codec.encode(record))
         if record.version == before.version:
@@ -220,7 +222,7 @@ class Settings:
             self._keep(changed)
 
     async def read_reports(self) -> None:
-        """Raises StoreAway."""
+        """Raises StoreUnavailable."""
         if not self._file.database:
             return
         async with self._reading:
@@ -243,7 +245,7 @@ class Settings:
         self._journal.write(META.delete, REPORT_PREFIX + name)
 
     def is_up(self, name: str) -> bool:
-        """A report from an earlier term may describe a file that has been edited since."""
+        """Whether it reported recently, in this epoch. An older report may describe an outdated file."""
         report, heard_s = self.standbys[name]
         return report.epoch == self._store.epoch and self._runtime.monotonic() - heard_s < DOWN_AFTER_S
 

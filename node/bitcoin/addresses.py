@@ -18,7 +18,7 @@ def address_of(script: bytes, network: str) -> str | None:
 
 
 def script_of(address: str, network: str) -> bytes | None:
-    """None where it is no address of this network."""
+    """None if it is not an address of this network."""
     prefix = PREFIXES[network]
     try:
         if address.lower().startswith(f"{prefix}1"):
@@ -29,7 +29,7 @@ def script_of(address: str, network: str) -> bytes | None:
 
 
 def networks_of(address: str) -> list[str]:
-    """Those on which it is valid."""
+    """The networks on which the address is valid."""
     return [network for network in PREFIXES if script_of(address, network) is not None]
 
 

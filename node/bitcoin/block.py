@@ -1,4 +1,4 @@
-"""Blocks and whole transactions as bitcoind serves them: bytes to values in one pass, and back."""
+"""Parses and serializes Bitcoin blocks and transactions."""
 
 from collections.abc import Sequence
 from struct import unpack_from
@@ -30,6 +30,8 @@ class ChainTransaction(Struct, frozen=True, gc=False):
 
 
 class Block(Struct, frozen=True, gc=False):
+    """A parsed block: its header and transactions."""
+
     hash: bytes
     previous: bytes
     time_s: int
@@ -38,7 +40,7 @@ class Block(Struct, frozen=True, gc=False):
 
 
 class BlockReader:
-    """Reads a serialized block bit by bit: a full one takes a quarter of a second."""
+    """Parses a block a few transactions at a time, because a full one takes a quarter of a second."""
 
     def __init__(self, raw: bytes) -> None:
         self._raw = raw
@@ -47,7 +49,7 @@ class BlockReader:
         self._transactions: list[ChainTransaction] = []
 
     def read(self, most: int) -> Block | None:
-        """So many transactions more; the block once it is whole. Raises MalformedMessage."""
+        """Parse this many more transactions, and return the block once it is complete. Raises MalformedMessage."""
         raw = self._raw
         if not self._at:
             try:

@@ -1,4 +1,4 @@
-"""What a block's header commits to: its transactions, their witnesses, and through the coinbase their fees."""
+"""Checks a block's merkle root and witness commitment, and derives its mean feerate from the coinbase."""
 
 from collections.abc import Sequence
 
@@ -45,7 +45,7 @@ def check_block(block: Block, block_hash: bytes) -> None:
 
 
 def mean_feerate_per_kw(block: Block, halvings: int) -> int | None:
-    """What its transactions paid, by the miner's reward; None for an empty block."""
+    """The mean feerate of the block, derived from its coinbase. None for an empty block."""
     coinbase, *others = block.transactions
     fees_sat = sum(output.sat for output in coinbase.outputs) - (FIRST_SUBSIDY_SAT >> halvings)
     return max(0, fees_sat) * 1_000 // sum(tx.weight for tx in others) if others else None

@@ -1,4 +1,4 @@
-"""Closing transactions (BOLT 3): the older form of closing_signed, and those of option_simple_close."""
+"""Builds cooperative closing transactions (BOLT 3), for closing_signed and for option_simple_close."""
 
 from collections.abc import Collection, Sequence
 from enum import StrEnum
@@ -25,7 +25,7 @@ _OUTPUT_OVERHEAD_WEIGHT = 4 * (8 + 1)
 
 
 class Payout(Struct, frozen=True):
-    """What one side has in the channel at its end, and where it wants it."""
+    """One side's final balance and its shutdown script."""
 
     script: bytes
     balance_msat: int
@@ -45,7 +45,7 @@ class ClosingVariant(StrEnum):
 
 
 class ClosingTransaction(Struct, frozen=True):
-    """Unsigned, and what both sides sign of it."""
+    """An unsigned closing transaction and its sighash."""
 
     tx: bytes
     txid: bytes
@@ -53,14 +53,14 @@ class ClosingTransaction(Struct, frozen=True):
 
 
 def closing_weight(scripts: Collection[bytes]) -> int:
-    """The most that a closing transaction paying to these scripts weighs."""
+    """The maximum weight of a closing transaction that pays to these scripts."""
     return _FIXED_WEIGHT + sum(_OUTPUT_OVERHEAD_WEIGHT + 4 * len(script) for script in scripts)
 
 
 def closing_transaction(
     side: Side, holder: Payout, other: Payout, fee_sat: int, *, holder_output: bool = True
 ) -> ClosingTransaction:
-    """What `side`'s holder signs in closing_signed: the opener pays, the holder's dust limit counts.
+    """The transaction for closing_signed. The opener pays the fee, and the holder's dust limit applies.
 
     The holder may leave out its own output. PeerFault when the opener cannot pay, or nothing would be left.
     """
@@ -84,7 +84,7 @@ def simple_closing_transaction(
     fee_sat: int,
     locktime: int,
 ) -> ClosingTransaction:
-    """What both sign in closing_complete and closing_sig; the closer pays, whoever opened.
+    """The transaction for closing_complete and closing_sig. The closer pays the fee.
 
     PeerFault when the closer cannot pay the fee.
     """

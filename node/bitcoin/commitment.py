@@ -1,4 +1,4 @@
-"""Commitment transactions (BOLT 3), built for either side: `holder` is the one who may broadcast it."""
+"""Builds commitment transactions (BOLT 3) for either side. The `holder` is the side that may broadcast."""
 
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
@@ -66,7 +66,7 @@ _pack_sighash_end = Layout("<QI32sII").pack
 
 
 class Side(Struct, frozen=True):
-    """What never changes about one side's commitments."""
+    """The static channel parameters from which one side's commitments are built."""
 
     form: CommitmentFormat
     funding_txid: bytes
@@ -83,7 +83,7 @@ class Side(Struct, frozen=True):
 
 
 class CommitmentPoints(Struct, frozen=True):
-    """The points of one commitment, derived from its per-commitment point."""
+    """The public keys of one commitment, derived from its per-commitment point."""
 
     holder_htlc: bytes
     other_htlc: bytes
@@ -92,7 +92,7 @@ class CommitmentPoints(Struct, frozen=True):
 
 
 class Commitment(Struct, frozen=True):
-    """An unsigned commitment transaction; what the outputs do not carry is the fee."""
+    """An unsigned commitment transaction with its HTLC transactions, balances and fee."""
 
     tx: bytes
     txid: bytes
@@ -208,7 +208,7 @@ def signed_htlc(
 
 
 def holder_htlc_sighash(htlc: HtlcTransaction, side: Side, amount_sat: int) -> bytes:
-    """What the holder signs itself (all of it, with anchors too); the amount is that of the spent output."""
+    """The holder's own sighash, SIGHASH_ALL even with anchors. The amount is that of the spent output."""
     if side.form.other_sighash == SIGHASH_ALL:
         return htlc.sighash
     return sighash(htlc.tx, 0, htlc.script, amount_sat)

@@ -1,4 +1,4 @@
-"""BOLT 3 fees, trimming and dust: what a commitment costs and what is too small to be in it."""
+"""BOLT 3 fee calculation: commitment and HTLC fees, trimmed HTLCs and dust exposure."""
 
 from collections.abc import Iterable
 from functools import lru_cache
@@ -96,7 +96,7 @@ def dust_exposure_msat(
 
 
 def script_dust_sat(script: bytes) -> int:
-    """The least that Bitcoin Core relays to this script."""
+    """Bitcoin Core's dust threshold for an output with this script."""
     if is_op_return(script):
         return 0
     match len(script), script[:1]:

@@ -1,4 +1,4 @@
-"""The kinds of commitment that channels have (BOLT 3), each a value. Whatever differs between them is asked here."""
+"""The commitment formats of BOLT 3, static_remotekey and anchors, and all that differs between them."""
 
 from msgspec import Struct
 
@@ -7,6 +7,8 @@ from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, SIGHASH_ALL, SIGHASH_
 
 
 class CommitmentFormat(Struct, frozen=True, kw_only=True):
+    """The weights, anchor value, CSV delay and sighash type of one commitment format."""
+
     name: str  # as the API says it
     weight: int  # without HTLCs
     # of the HTLC transactions, which pay a fee of the commitment's rate; 0: whoever publishes them adds it
@@ -20,7 +22,7 @@ class CommitmentFormat(Struct, frozen=True, kw_only=True):
 
     @property
     def has_anchors(self) -> bool:
-        """Whether a commitment and its HTLC transactions can be paid for when they are published."""
+        """Whether the fees of the commitment and its HTLC transactions can be added at broadcast time."""
         return self.anchor_sat > 0
 
     @property
@@ -29,7 +31,7 @@ class CommitmentFormat(Struct, frozen=True, kw_only=True):
         return self.delay_blocks or REPLACEABLE_SEQUENCE
 
     def to_remote(self, point: bytes) -> tuple[bytes, bytes]:
-        """(what its witness ends with or is hashed from, what the output pays to) of the other side's balance."""
+        """The to_remote output: (the witness script or the key that spends it, the output script)."""
         if not self.delay_blocks:
             paid = p2wpkh(point)
             return paid, paid

@@ -1,4 +1,4 @@
-"""Block headers with the work that they prove, as a light client checks them: links, proof of work, difficulty."""
+"""Validates block headers as a light client does: parent links, proof of work and difficulty."""
 
 from collections.abc import Iterable, Iterator
 
@@ -13,6 +13,8 @@ MAX_RETARGET = 4  # the factor by which one adjustment can lower the difficulty
 
 
 class Consensus(Struct, frozen=True):
+    """A network's proof-of-work limit and halving interval."""
+
     easiest_bits: int
     allows_easiest: bool = False  # for any block, as test networks do
     halving_blocks: int = 210_000
@@ -28,6 +30,8 @@ CONSENSUS = {
 
 
 class Header(Struct, frozen=True, gc=False):
+    """A validated header with its height and work."""
+
     height: int
     hash: bytes
     previous: bytes
@@ -36,12 +40,12 @@ class Header(Struct, frozen=True, gc=False):
 
 
 def target_of(bits: int) -> int:
-    """Zero for a negative one, which no hash meets."""
+    """The target for these compact bits. Zero for a negative one, which no hash meets."""
     return 0 if bits & 0x800000 else (bits & 0x7FFFFF) << 8 * (bits >> 24) >> 24
 
 
 def first_header(raw: bytes, height: int, consensus: Consensus) -> Header:
-    """One whose parent we lack. Raises MalformedMessage."""
+    """Parse a header whose parent is unknown. Raises MalformedMessage."""
     digest, bits = hash256(raw), int.from_bytes(raw[72:76], "little")
     target = target_of(bits)
     is_met = int.from_bytes(digest, "little") <= target <= target_of(consensus.easiest_bits)
@@ -87,6 +91,6 @@ class HeaderTree:
         return header in self.branch(tip, header.height)
 
     def keep(self, tips: Iterable[Header], lowest_height: int) -> None:
-        """Forget what is lower, and branches that none of `tips` is on."""
+        """Prune the lower headers, and the branches that lead to none of `tips`."""
         self.lowest_height = max(self.lowest_height, lowest_height)
         self.by_hash = {each.hash: each for tip in tips for each in self.branch(tip, lowest_height)}

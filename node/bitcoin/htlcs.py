@@ -1,4 +1,4 @@
-"""HTLC transactions (BOLT 3), made for every HTLC at every signature.
+"""Builds the HTLC-success and HTLC-timeout transactions of a commitment (BOLT 3).
 
 Packed here, which measures 1.7 times as fast as libwally's calls (2.3 us instead of 4.1 with anchors);
 a property test holds every byte and every signature hash against libwally.
@@ -33,7 +33,7 @@ _pack_sighash_end = Layout("<Q4s32sII").pack
 
 
 class HtlcTransaction(Struct, frozen=True):
-    """The unsigned transaction that spends one HTLC output, and what the side that is not its holder signs."""
+    """An unsigned second-stage HTLC transaction, and the sighash that the counterparty signs."""
 
     htlc_index: int  # the HTLC's place among those given to build_commitment
     output_index: int

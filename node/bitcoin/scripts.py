@@ -1,4 +1,4 @@
-"""The scripts of BOLT 3, as bytes; `holder` is whose commitment transaction carries them."""
+"""The output scripts of BOLT 3. The `holder` is the side whose commitment transaction has them."""
 
 from functools import lru_cache
 from hashlib import sha256
@@ -65,13 +65,13 @@ def p2wpkh(point: bytes) -> bytes:
 
 
 def funding_script(point: bytes, other: bytes) -> bytes:
-    """Two of two, the lesser point first whichever way they are given."""
+    """The 2-of-2 funding script, with the keys in lexicographic order."""
     first, second = sorted((point, other))
     return b"".join((OP_2, PUSH_33, first, PUSH_33, second, OP_2, OP_CHECKMULTISIG))
 
 
 def to_local(revocation_point: bytes, to_self_delay: int, delayed_point: bytes) -> bytes:
-    """The holder's own money, and what HTLC transactions pay to: delayed, or punishable at once."""
+    """The script of to_local and of HTLC transactions' outputs: delayed, or spendable with the revocation key."""
     return b"".join(
         (
             *(OP_IF, PUSH_33, revocation_point),
@@ -101,7 +101,7 @@ def is_anchor_or_htlc(script: bytes) -> bool:
 
 
 class HtlcScripts(Struct, frozen=True):
-    """What all HTLC scripts of one commitment share: only payment hash and expiry are left to fill in."""
+    """The HTLC scripts of one commitment, with only payment hash and expiry left to fill in."""
 
     offered_head: bytes
     offered_tail: bytes
@@ -134,7 +134,7 @@ class HtlcScripts(Struct, frozen=True):
 def htlc_scripts(
     revocation_point: bytes, holder_htlc: bytes, other_htlc: bytes, *, is_delayed: bool
 ) -> HtlcScripts:
-    """The HTLC scripts of a commitment, by the keys they all name; `is_delayed`: for one block."""
+    """The HTLC script templates of a commitment. `is_delayed` adds the anchor format's one-block CSV."""
     head = b"".join(
         (
             *(OP_DUP, OP_HASH160, PUSH_20, hash160(revocation_point), OP_EQUAL),

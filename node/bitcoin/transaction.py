@@ -1,4 +1,4 @@
-"""Transactions as values, through libwally; ids in internal order, as the BOLTs' messages carry them."""
+"""Bitcoin transactions as immutable values, on libwally. Txids are in internal byte order, as on the wire."""
 
 from collections.abc import Sequence
 from functools import lru_cache
@@ -109,7 +109,7 @@ def weight(data: bytes) -> int:
 
 
 def sighash(data: bytes, index: int, script: bytes, amount_sat: int, kind: int = SIGHASH_ALL) -> bytes:
-    """What signs input `index`, which spends a version 0 witness output of `amount_sat` (BIP 143)."""
+    """The BIP 143 sighash of input `index`, which spends a version 0 witness output of `amount_sat`."""
     digest = wallycore.tx_get_btc_signature_hash(_load(data), index, script, amount_sat, kind, _WITH_WITNESS)
     return bytes(digest)
 
@@ -122,7 +122,7 @@ def with_witness(data: bytes, index: int, witness: Sequence[bytes]) -> bytes:
 
 
 def script_signature(signature: bytes, kind: int = SIGHASH_ALL) -> bytes:
-    """A compact signature as scripts take it: DER, then what it signs."""
+    """Convert a compact signature to DER, with the sighash type appended."""
     return bytes(wallycore.ec_sig_to_der(signature)) + bytes((kind,))
 
 

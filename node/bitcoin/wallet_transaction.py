@@ -1,4 +1,4 @@
-"""A transaction as a wallet knows it."""
+"""A wallet transaction: its time, its confirmation height and the outputs that are ours."""
 
 from msgspec import Struct
 
@@ -6,7 +6,7 @@ from node.bitcoin.block import ChainTransaction
 
 
 class WalletTransaction(Struct, frozen=True):
-    """One that a block or the mempool holds."""
+    """A wallet transaction that is confirmed or in the mempool."""
 
     tx: ChainTransaction
     time_s: int  # when the wallet first saw it

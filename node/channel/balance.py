@@ -1,4 +1,4 @@
-"""What of a channel is ours, before and after its close."""
+"""Our balance in a channel, while it is open and while a force close is being swept."""
 
 from msgspec.structs import replace
 
@@ -27,7 +27,7 @@ def is_ours(ch: Channel, claim: Claim) -> bool:
 
 
 def expected_claims(ch: Channel, keys: ChannelKeys) -> tuple[Claim, ...]:
-    """What an unconfirmed force close will leave to sweep, if the next block confirms it."""
+    """The outputs to sweep if the next block confirms a pending force close."""
     if is_close_confirmed(ch):
         return ()
     if ch.spent is not None:

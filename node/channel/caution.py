@@ -1,9 +1,9 @@
-"""What a channel's size asks for: more blocks above its funding, more time to answer a cheater."""
+"""Scales minimum_depth and to_self_delay with a channel's capacity."""
 
-BLOCK_REWARD_SAT = 312_500_000  # forgone by a miner for each block that is undone; fees come on top
-SAFETY = 15  # undoing a funding must cost so many times more than the channel brings
+BLOCK_REWARD_SAT = 312_500_000  # a miner loses this for each reorged block, plus fees
+SAFETY = 15  # reorging a funding must cost this many times the channel's capacity
 TWO_WEEKS_BLOCKS = 2_016
-LARGE_SAT = 1_000_000_000  # from here on a peer waits for its own money as long as implementations bear
+LARGE_SAT = 1_000_000_000  # from this capacity on, to_self_delay is the most that peers accept
 
 
 def depth(funding_sat: int, least: int) -> int:
@@ -12,6 +12,6 @@ def depth(funding_sat: int, least: int) -> int:
 
 
 def delay(funding_sat: int, least: int) -> int:
-    """Blocks that a peer waits for its own money after a close by force (BOLT 2, to_self_delay)."""
+    """Blocks that the peer must wait for its balance after it force closes (BOLT 2, to_self_delay)."""
     # bolt2.open_channel.our_delay
     return max(least, min(TWO_WEEKS_BLOCKS, TWO_WEEKS_BLOCKS * funding_sat // LARGE_SAT))

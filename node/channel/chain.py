@@ -1,4 +1,4 @@
-"""What the chain does to a channel: the funding confirmed and spent, HTLCs that come due, depth reached."""
+"""Handles chain events for a channel: funding confirmed or spent, reorgs, and HTLC deadlines."""
 
 from collections.abc import Iterator
 
@@ -30,16 +30,16 @@ from node.crypto.derivation import ChannelKeys, per_commitment_point
 from node.crypto.hashes import sha256
 from node.crypto.keys import verify
 
-# Kinds of spends of the funding output from which not all that is ours can be taken.
+# Kinds of funding spends from which we cannot recover all our funds.
 LOSSES = frozenset({"own_old", "future", "unknown"})  # bolt5.theirs.lost
-COINBASE_MATURITY = 100  # consensus: before, no transaction that spends a block's first one is valid
+COINBASE_MATURITY = 100  # consensus: confirmations before a coinbase output can be spent
 
 _LOW_24_BITS = (1 << 24) - 1
 _FORGETTABLE = frozenset(Phase) - OPENING - {Phase.DATA_LOSS, Phase.CLOSED, Phase.FORGOTTEN}
 
 
 def funding_confirmed(ch: Channel, event: events.FundingConfirmed) -> tuple[Channel, Effects]:
-    """The output is what was agreed, or there is no channel."""
+    """Record the confirmation, or forget the channel if the output is not the agreed one."""
     if ch.phase in OPENING or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN} or ch.funding is None:
         return ch, ()
     # bolt2.channel_ready.our_funding
@@ -67,28 +67,28 @@ def funding_double_spent(ch: Channel) -> tuple[Channel, Effects]:
 
 
 def _void_htlcs(ch: Channel) -> Effects:
-    """No commitment of it can confirm. A zero-conf channel may have HTLCs, and none of them pays anybody."""
+    """Fail all HTLCs, since no commitment can confirm. Only a zero-conf channel can have any."""
     unanswered = (h.id for h in ch.offered.values() if not isinstance(h.resolution, Fulfilled))
     failed = [HtlcFailed(htlc_id, b"") for htlc_id in unanswered if htlc_id not in ch.given_up]
     return (*failed, *(HtlcSettled(htlc_id, fulfilled=False) for htlc_id in ch.received))
 
 
 def funding_unconfirmed(ch: Channel) -> tuple[Channel, Effects]:
-    """Unless it is zero-conf, nothing backs the channel now: its opener may have sent the coins elsewhere."""
+    """Handle a reorg of the funding. The opener may now double-spend it."""
     if ch.funding is None or not ch.funding.height:
         return ch, ()
     first_height = ch.funding.earliest_height if ch.is_recovered else ch.height  # its rescan may not be over
     funding = replace(ch.funding, height=0, tx_index=0, first_height=first_height)
-    # the short channel id that was announced is void; the next one has to be signed anew
+    # the announced short channel id is void; the next one needs new signatures
     announcement = replace(ch.announcement, sent=False, remote_signatures=None)
     return replace(ch, funding=funding, announcement=announcement), (Store(),)
 
 
 def funding_spent(ch: Channel, event: events.FundingSpent, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """Whoever spent the funding output, and with what: once in a block, that transaction is the channel.
+    """Handle a spend of the funding output. A confirmed spend ends the channel.
 
-    The peer's commitment in the mempool ends nothing, since it may leave that again: until then no HTLC is added.
-    Ours ends the channel at once: one more update would revoke it.
+    The peer's commitment in the mempool only stops new HTLCs, since it may be evicted. Ours ends the channel
+    at once: one more update would revoke it.
     """
     if ch.phase in OPENING or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN}:
         return ch, ()
@@ -105,7 +105,7 @@ def funding_spent(ch: Channel, event: events.FundingSpent, keys: ChannelKeys) ->
 
 
 def _is_of_our_future(ch: Channel, kind: str, number: int) -> bool:
-    """Whether we signed the spend later than the database knows: nobody spends the funding output without us."""
+    """Whether we signed the spend in a state newer than the database's. Every spend needs our signature."""
     if ch.local_commit is None:
         return False
     if kind in {"mutual", "unknown"}:  # no close is signed before a shutdown, or while there are HTLCs
@@ -120,7 +120,7 @@ def _spent(ch: Channel, kind: str, event: events.FundingSpent) -> tuple[Channel,
         reason += ": money of this channel may be lost"
     if ch.phase in ENDED or (kind == "mutual" and ch.phase is Phase.CLOSING):
         return ch, (Store(), ForceClosed(reason)) if is_loss else (Store(),)
-    if kind == "mutual":  # both have signed it: whoever saw it can see to it that it is mined
+    if kind == "mutual":  # both sides signed it, so either may rebroadcast it
         return replace(ch, phase=Phase.CLOSING), (Store(), Publish(event.tx, "mutual close"))
     if not event.height and kind != "local":
         return ch, (Store(),)
@@ -130,7 +130,7 @@ def _spent(ch: Channel, kind: str, event: events.FundingSpent) -> tuple[Channel,
 
 # bolt5.general.reorganisation
 def funding_unspent(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """The close that was seen is gone: what is to end the channel has to come from us."""
+    """Handle a close that left the chain and the mempool: broadcast our own."""
     if ch.spent is None or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN}:
         return ch, ()
     gone, ch = ch.spent, replace(ch, spent=None)
@@ -140,7 +140,7 @@ def funding_unspent(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
 
 
 def is_signed_by_us(ch: Channel, tx: bytes) -> bool:
-    """Every valid spend of the funding output is; so whoever is no party to the channel cannot make one up."""
+    """Whether a funding spend carries our signature, which a third party cannot forge."""
     outpoint = None if ch.funding is None else (ch.funding.txid, ch.funding.output_index)
     for index, each in enumerate(transaction.parse(tx).inputs):
         if each.outpoint == outpoint and each.witness:
@@ -151,7 +151,7 @@ def is_signed_by_us(ch: Channel, tx: bytes) -> bool:
 
 
 def classify(ch: Channel, tx: bytes, keys: ChannelKeys) -> tuple[str, int]:
-    """What the transaction is that spends the funding output, and the number of a commitment."""
+    """Return the kind of a funding spend, and its commitment number."""
     name = transaction.txid(tx)
     known = (
         ("local", ch.local_commit),
@@ -166,13 +166,13 @@ def classify(ch: Channel, tx: bytes, keys: ChannelKeys) -> tuple[str, int]:
         return ("mutual" if _is_close(ch, tx) else "unknown"), 0
     if _is_own(ch, tx, number, keys):
         return "own_old", number
-    # where all data was lost, whatever the peer publishes is newer than what we know
+    # after a total data loss, any commitment of the peer counts as newer than our state
     is_known = ch.remote_commit is not None and number < ch.remote_commit.number
     return ("revoked" if is_known else "future"), number
 
 
 def _is_own(ch: Channel, tx: bytes, number: int, keys: ChannelKeys) -> bool:
-    """Whether a commitment is one that we had: only ours pay to a delayed key of ours, or to the peer's static one."""
+    """Whether a commitment is ours: only ours pay to our delayed key or the peer's static key."""
     points = commitments.points(ch, per_commitment_point(keys.commitment_seed, number), local=True)
     delayed = to_local(points.revocation, ch.remote.to_self_delay, points.holder_delayed)
     own = [p2wsh(delayed)]
@@ -184,7 +184,7 @@ def _is_own(ch: Channel, tx: bytes, number: int, keys: ChannelKeys) -> bool:
 
 
 def commitment_number(ch: Channel, tx: bytes) -> int | None:
-    """The number hidden in a commitment (BOLT 3); None where it is another kind of transaction."""
+    """The obscured commitment number (BOLT 3); None if the transaction is not a commitment."""
     parsed = transaction.parse(tx)
     sequence = parsed.inputs[0].sequence
     if sequence >> 24 != 0x80 or parsed.locktime >> 24 != 0x20:
@@ -195,7 +195,7 @@ def commitment_number(ch: Channel, tx: bytes) -> int | None:
 
 
 def _is_close(ch: Channel, tx: bytes) -> bool:
-    """A close of ours, or one that the peer completed and did not tell us of."""
+    """Whether it is a mutual close, including one that the peer completed without telling us."""
     if ch.closing is None:
         return False
     known = {output.script for close in ch.closing.txs for output in transaction.parse(close).outputs}
@@ -204,7 +204,7 @@ def _is_close(ch: Channel, tx: bytes) -> bool:
 
 
 def block(ch: Channel, event: events.Block, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
-    """A new height: what is due now."""
+    """Handle a new block: act on confirmation depths and deadlines."""
     ch = replace(ch, height=event.height)
     if ch.spent is not None and ch.spent.kind == "mutual" and ch.spent.height:
         return _block_after_mutual_close(ch, ch.spent.height, policy)
@@ -220,7 +220,7 @@ def block(ch: Channel, event: events.Block, keys: ChannelKeys, policy: Policy) -
 
 
 def _block_after_mutual_close(ch: Channel, close_height: int, policy: Policy) -> tuple[Channel, Effects]:
-    # forgetting it earlier would let a reorganisation bring a revoked commitment back
+    # forgetting it earlier would let a reorg bring a revoked commitment back
     if ch.phase is not Phase.CLOSED and ch.height - close_height + 1 >= policy.close_depth:
         return replace(ch, phase=Phase.CLOSED), (Store(), Closed())
     return ch, ()
@@ -228,7 +228,8 @@ def _block_after_mutual_close(ch: Channel, close_height: int, policy: Policy) ->
 
 def _block_when_ended(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     if ch.phase is Phase.FORCE_CLOSED and ch.spent is None and ch.height == ch.restart.grace_until_height:
-        return ch, publish_again(ch, keys)  # the close may have vanished while ours was not to be published
+        # the close may have vanished while we were not allowed to broadcast ours
+        return ch, publish_again(ch, keys)
     if ch.phase is Phase.DATA_LOSS and ch.spent is None and ch.link not in {Link.OFFLINE, Link.HELD}:
         # once is not enough: Core Lightning seems to lose one that comes while its channel daemon ends
         return ch, (Send(error(ch, ch.failure)),)
@@ -237,7 +238,7 @@ def _block_when_ended(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]
 
 def _block_when_open(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
     """Force-close if that is due."""
-    if ch.is_broadcast_unsafe:  # the peer may have what settles it
+    if ch.is_broadcast_unsafe:  # the peer's channel_reestablish may show that the HTLC is already resolved
         return drop_unsigned(ch)
     due = ch.restart.deferred_close_reason or overdue(ch, policy) or disagreement(ch, policy)
     return force_close(ch, keys, due) if due else drop_unsigned(ch)
@@ -248,7 +249,7 @@ def _is_never_funded(ch: Channel, policy: Policy) -> bool:
     is_empty = ch.is_zero_conf and not (ch.local_msat or ch.offered or ch.received)
     return (
         not ch.is_opener
-        # what was in use may hold money of ours, should its funding confirm after all
+        # a channel that was used may hold our funds, should its funding confirm after all
         and (is_empty or not ch.ready.sent)
         and ch.phase in _FORGETTABLE
         and ch.spent is None
@@ -260,16 +261,16 @@ def _is_never_funded(ch: Channel, policy: Policy) -> bool:
 
 
 def overdue(ch: Channel, policy: Policy) -> str:
-    """Which HTLC forces the channel to the chain now, if any (BOLT 2, cltv_expiry_delta selection).
+    """The reason to force close for an HTLC's deadline, or "" (BOLT 2, cltv_expiry_delta selection).
 
-    What has no output there, or costs more than it brings, is left to the peer's return: whoever pays us a satoshi must
-    not be able to have a channel closed with it.
+    HTLCs that are trimmed, or worth less than the close costs, wait for the peer to return. Otherwise anyone
+    could close a channel by paying us one satoshi.
     """
     due = [*_timed_out(ch), *_about_to_time_out(ch)]
     if not due:
         return ""
     feerate, count = views.next_feerate(ch, local=True), ch.local_view.untrimmed_count
-    if not ch.is_opener:  # or the peer would say how much it may keep: by a fee rate, and by HTLCs
+    if not ch.is_opener:  # or the peer could raise this threshold with its feerate and its HTLCs
         feerate, count = min(feerate, policy.close_feerate_per_kw), min(count, len(due))
     cost_msat = views.cost_msat(ch, feerate, count)
     return due[0][1] if sum(amount_msat for amount_msat, _ in due) > cost_msat else ""
@@ -278,7 +279,7 @@ def overdue(ch: Channel, policy: Policy) -> str:
 def _timed_out(ch: Channel) -> Iterator[tuple[int, str]]:
     trimmed_below_msat = views.dust(ch, local=True).offered_msat
     for htlc in ch.offered.values():
-        # a preimage is worth the same late; a failure that was never signed is worth nothing
+        # a fulfilled HTLC needs no timeout, and a failure counts only once it is signed
         open_ended = htlc.state > State.ADD_SENT and not isinstance(htlc.resolution, Fulfilled)
         # bolt2.deadlines.offered_passed
         is_due = ch.height >= htlc.cltv_expiry + deadlines.CLOSE_FOR_OFFERED_BLOCKS

@@ -1,4 +1,4 @@
-"""The commitment transactions of both sides, as node.bitcoin builds them from a channel's state."""
+"""Builds, signs and verifies both sides' commitment transactions from a channel's state."""
 
 from msgspec import Struct
 
@@ -19,7 +19,7 @@ from node.errors import PeerFault
 
 
 class Balances(Struct, frozen=True):
-    """The figures of one commitment."""
+    """The feerate and the two balances of one commitment."""
 
     feerate_per_kw: int
     local_msat: int
@@ -27,7 +27,7 @@ class Balances(Struct, frozen=True):
 
 
 def side(ch: Channel, *, local: bool) -> Side:
-    """What never changes about one side's commitments."""
+    """The fixed parameters of one side's commitments."""
     assert ch.funding is not None, "commitments spend the funding output"
     holder, other = (ch.local, ch.remote) if local else (ch.remote, ch.local)
     opener, accepter = (ch.local, ch.remote) if ch.is_opener else (ch.remote, ch.local)
@@ -130,12 +130,12 @@ def local_commitment(ch: Channel, keys: ChannelKeys, commit: LocalCommit) -> Com
 
 
 def remote_next_commitment(ch: Channel, commit: RemoteCommit) -> Commitment:
-    """The peer's commitment that we signed and that it has not acknowledged, for signing it once more."""
+    """Rebuild the peer's commitment that we signed and it has not acknowledged."""
     return rebuilt(ch, views.SIGNED, commit, ch.revocations.next_point)
 
 
 def rebuilt(ch: Channel, states: tuple[range, range], commit: RemoteCommit, point: bytes) -> Commitment:
-    """A commitment of the peer, as it was when we signed it."""
+    """Rebuild a commitment of the peer as we signed it."""
     return build(ch, states, commit.number, point, _balances(commit), local=False)
 
 

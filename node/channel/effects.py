@@ -1,4 +1,4 @@
-"""What a step asks of the backend, as values. Within a step they are ordered: store, then send, publish, reply."""
+"""Effects that the channel state machine asks of the backend, in order: store, send, publish, reply."""
 
 from msgspec import Struct
 
@@ -9,18 +9,18 @@ from node.wire.ids import ChannelId
 
 
 class Identify(Struct, frozen=True):
-    """The channel now has its permanent id. If that is taken: discard this step, send an error, forget the channel."""
+    """Replace the temporary id. If the new one is taken: discard the step, send an error, and forget."""
 
     temporary_channel_id: ChannelId
     channel_id: ChannelId
 
 
 class Store(Struct, frozen=True):
-    """Make the channel durable before anything that follows leaves (once per turn is enough)."""
+    """Store the channel durably before any later effect runs. Once per batch is enough."""
 
 
 class StoreGone(Struct, frozen=True):
-    """Keep what penalties need of HTLCs that the peer's commitments between these two held (`node.channel.onchain.revoked`)."""
+    """Store the HTLCs needed to punish these revoked commitments (`node.channel.onchain.revoked`)."""
 
     first_number: int
     last_number: int
@@ -28,7 +28,7 @@ class StoreGone(Struct, frozen=True):
 
 
 class Forget(Struct, frozen=True):
-    """Delete the channel: it never held money."""
+    """Delete the channel, which never held funds."""
 
 
 class Send(Struct, frozen=True):
@@ -36,20 +36,20 @@ class Send(Struct, frozen=True):
 
 
 class Disconnect(Struct, frozen=True):
-    """End the session with the peer, after what was sent."""
+    """End the session with the peer, after the messages already sent."""
 
     reason: str
 
 
 class Fund(Struct, frozen=True):
-    """Make, sign, but do not publish a transaction with this output; answer with Funded or Abandon."""
+    """Build and sign a transaction with this output, unpublished. Answer with FundingTxBuilt or Abandon."""
 
     script: bytes
     amount_sat: int
 
 
 class ReleaseFunding(Struct, frozen=True):
-    """The transaction of Funded will never be published: its inputs are free again."""
+    """Release the inputs of a funding transaction that will never be broadcast."""
 
     tx: bytes
 
@@ -62,7 +62,7 @@ class WatchFunding(Struct, frozen=True):
 
 
 class Publish(Struct, frozen=True):
-    """Publish, and publish again at every block until it is confirmed or in conflict."""
+    """Broadcast a transaction, and rebroadcast it at every block until it confirms or conflicts."""
 
     tx: bytes
     why: str
@@ -77,11 +77,11 @@ class Reply(Struct, frozen=True):
 
 
 class Ready(Struct, frozen=True):
-    """channel_ready went both ways: HTLCs may be added."""
+    """Both sides have sent channel_ready, so HTLCs may be added."""
 
 
 class Announce(Struct, frozen=True):
-    """The complete channel_announcement, for the graph and its peers."""
+    """Add the complete channel_announcement to the graph and gossip it."""
 
     message: ChannelAnnouncement
 
@@ -93,7 +93,7 @@ class HtlcReady(Struct, frozen=True):
 
 
 class HtlcFulfilled(Struct, frozen=True):
-    """An HTLC that we offered has shown its preimage. Final, whatever happens to the channel."""
+    """We learned the preimage of an offered HTLC. This is final, whatever happens to the channel."""
 
     htlc_id: int
     preimage: bytes
@@ -102,7 +102,7 @@ class HtlcFulfilled(Struct, frozen=True):
 
 
 class HtlcFailed(Struct, frozen=True):
-    """An HTLC that we offered is irrevocably removed without a preimage. Hostile bytes: see `unwrap_failure`."""
+    """An offered HTLC was irrevocably failed. `reason` is untrusted: see `unwrap_failure`."""
 
     htlc_id: int
     reason: bytes
@@ -124,26 +124,26 @@ class HtlcDropped(Struct, frozen=True):
 
 
 class HtlcSettled(Struct, frozen=True):
-    """A received HTLC is irrevocably removed: its records can go."""
+    """A received HTLC is irrevocably removed, so its records can be deleted."""
 
     htlc_id: int
     fulfilled: bool
 
 
 class ForceClosed(Struct, frozen=True):
-    """The channel failed; what is on the chain decides from here on."""
+    """The channel failed, and is resolved on chain from here on."""
 
     reason: str
 
 
 class DataLost(Struct, frozen=True):
-    """The peer or the chain proved that our state is old: so may be that of every channel whose peer has not shown it yet."""
+    """The peer or the chain proved our state outdated. Any channel not yet reestablished may be too."""
 
-    was_known: bool = False  # that the database is an older copy
+    was_known: bool = False  # we already knew that the database is an older copy
 
 
 class Closed(Struct, frozen=True):
-    """The funding output is spent deeply enough: the channel is history."""
+    """The close is deeply confirmed, and nothing is left to do."""
 
 
 Effect = (

@@ -1,4 +1,4 @@
-"""What can happen to a channel. Commands are imperative, facts are past tense; `command_id` returns in a Reply."""
+"""Inputs of the channel state machine: peer messages, commands on HTLCs and closing, and chain events."""
 
 from msgspec import Struct
 
@@ -24,15 +24,15 @@ class Disconnected(Struct, frozen=True):
 
 
 class Held(Struct, frozen=True):
-    """The link to the frontend of a quiet channel's peer is gone: the peer may not notice."""
+    """The backend lost the frontend of an idle channel's peer. The peer may still be connected to it."""
 
 
 class Adopted(Struct, frozen=True):
-    """The peer's session went on, with nothing lost: no channel_reestablish."""
+    """A held session continues with no message lost, so there is no channel_reestablish."""
 
 
 class Add(Struct, frozen=True):
-    """Offer an HTLC; the Reply's value is its id."""
+    """Offer an HTLC. The reply's value is its id."""
 
     command_id: int
     amount_msat: int
@@ -61,7 +61,7 @@ class Fail(Struct, frozen=True):
     htlc_id: int
     reason: bytes
     attribution: bytes | None = None
-    is_withheld: bool = False  # stored now, and sent with a Release or on reconnection
+    is_withheld: bool = False  # stored now; sent on SendWithheldFailure or on reconnection
 
 
 class Release(Struct, frozen=True):
@@ -77,23 +77,23 @@ class FailMalformed(Struct, frozen=True):
 
 
 class Taken(Struct, frozen=True):
-    """The backend has durably decided what these received HTLCs are: their onions are no longer needed."""
+    """The backend has stored its decision on these received HTLCs, so their onions can be dropped."""
 
     htlc_ids: tuple[int, ...]
 
 
 class UpdateFee(Struct, frozen=True):
-    """Ask for a new fee rate; nothing happens where it cannot be afforded or is not ours to ask."""
+    """Send update_fee. Does nothing if we are not the opener or cannot afford the feerate."""
 
     feerate_per_kw: int
 
 
 class Sign(Struct, frozen=True):
-    """Commit to what is pending, if anything is and the last signature was acknowledged."""
+    """Sign pending updates, if there are any and our last signature was acknowledged."""
 
 
 class Shutdown(Struct, frozen=True):
-    """Close with the peer's consent. While closing: pay this (higher) fee rate instead (option_simple_close)."""
+    """Start a mutual close. If one is under way, raise its feerate (option_simple_close)."""
 
     command_id: int
     script: bytes
@@ -109,11 +109,11 @@ class Abandon(Struct, frozen=True):
     """Give up a channel that has no funding yet."""
 
     reason: str
-    told: str = ""  # what the peer hears, where the reason is nobody else's business
+    told: str = ""  # sent to the peer instead of a private reason
 
 
 class Funded(Struct, frozen=True):
-    """The answer to Fund: a signed, unpublished transaction with only segwit inputs."""
+    """The answer to BuildFundingTx: a signed, unpublished transaction with only segwit inputs."""
 
     tx: bytes
     output_index: int
@@ -121,7 +121,7 @@ class Funded(Struct, frozen=True):
 
 
 class FundingConfirmed(Struct, frozen=True):
-    """The funding transaction is in a block: what its output really holds."""
+    """The funding transaction confirmed, with this actual script and amount."""
 
     height: int
     tx_index: int
@@ -130,7 +130,7 @@ class FundingConfirmed(Struct, frozen=True):
 
 
 class FundingUnconfirmed(Struct, frozen=True):
-    """A reorganisation took the funding transaction's block away."""
+    """A reorg removed the funding transaction's block."""
 
 
 class FundingDoubleSpent(Struct, frozen=True):
@@ -138,45 +138,45 @@ class FundingDoubleSpent(Struct, frozen=True):
 
 
 class FundingSpent(Struct, frozen=True):
-    """The funding output is spent; again with a height when that confirms, with 0 when a reorganisation undoes it."""
+    """The funding output is spent. Repeated when that confirms, and with height 0 after a reorg."""
 
     tx: bytes
     height: int = 0  # 0: in the mempool only, and may leave it again
 
 
 class FundingUnspent(Struct, frozen=True):
-    """What spent the funding output is in no block, and has left the mempool."""
+    """The spend of the funding output is in no block and has left the mempool."""
 
 
 class OutputSpent(Struct, frozen=True):
-    """An output of the commitment that spent the funding is spent; with a height once a block holds that."""
+    """An output of the closing commitment is spent. `height` is 0 until the spend confirms."""
 
     output_index: int
     tx: bytes
     height: int = 0
-    is_second: bool = False  # not the output itself, but what an HTLC transaction made of it
+    is_second: bool = False  # the output of its second-stage HTLC transaction
 
 
 class OutputUnspent(Struct, frozen=True):
-    """A reorganisation took the block of that spend away."""
+    """A reorg removed the block that spent this output."""
 
     output_index: int
     is_second: bool = False
 
 
 class RevokedFound(Struct, frozen=True):
-    """Of `revoked_unread`: what StoreGone kept of HTLCs that it held, and what release 0.1.0 did, if anything."""
+    """The stored HTLCs of a breach commitment, and its row from release 0.1.0 if there is one."""
 
     gone: tuple[bytes, ...]
     commitment: bytes = b""
 
 
 class Restored(Struct, frozen=True):
-    """The database is an older copy: until the peer shows that it knows no more, ours may be revoked."""
+    """The database is an older copy. Our commitment may be revoked until the peer confirms it."""
 
 
 class Started(Struct, frozen=True):
-    """Our process has: the second event of every channel after a restart."""
+    """The backend has started. The second event of every channel after a restart."""
 
     height: int
 

@@ -1,4 +1,4 @@
-"""How a channel ends badly: forgotten before there is money in it, closed by force after."""
+"""Fails a channel: forgets it if it is not funded yet, and force closes it otherwise."""
 
 from msgspec.structs import replace
 
@@ -21,7 +21,7 @@ from node.crypto.derivation import ChannelKeys
 from node.wire import bolt1
 from node.wire.ids import ChannelId
 
-MAX_ERROR_SIZE = 256  # of what we say, and of what we remember that a peer said
+MAX_ERROR_SIZE = 256  # of errors that we send, and of a peer's error that we store
 # LND sends these as `error` and keeps the channel, which works again on a new connection. Where it has closed after all,
 # the chain tells us. Not among them: "unable to resume channel, recovery required", its request that we close.
 TRANSIENT_ERRORS = frozenset(
@@ -44,14 +44,14 @@ def fail(ch: Channel, keys: ChannelKeys, reason: str) -> tuple[Channel, Effects]
         return forget(ch, reason)
     if ch.phase is Phase.CLOSING:
         # bolt5.failing.mutual_close
-        return warn(ch, reason)  # both have signed the end already: nothing better to publish
+        return warn(ch, reason)  # a mutual close is signed already, which beats our commitment
     if ch.is_broadcast_unsafe and not ch.restart.is_old_copy:
-        return warn(ch, reason)  # it may say this to have us publish what is revoked
+        return warn(ch, reason)  # the peer may be provoking us into broadcasting a revoked state
     return force_close(ch, keys, reason)
 
 
 def warn(ch: Channel, reason: str) -> tuple[Channel, Effects]:
-    """What the peer did can be repaired by a reconnection."""
+    """Send a warning and disconnect, for a fault that a reconnection can repair."""
     warning = bolt1.Warning(ch.channel_id, reason.encode()[:MAX_ERROR_SIZE])
     return ch, (Send(warning), Disconnect(reason))
 
@@ -62,7 +62,7 @@ def ignore(ch: Channel, reason: str) -> tuple[Channel, Effects]:
 
 
 def forget(ch: Channel, reason: str, *, tell: bool = True, told: str = "") -> tuple[Channel, Effects]:
-    """Give up a channel whose funding output is not there; `told` is what the peer hears instead of the reason."""
+    """Forget an unfunded channel. If given, `told` is sent to the peer instead of the reason."""
     effects: list[Effect] = [Forget()]
     if tell and ch.link is not Link.OFFLINE:
         effects.append(Send(error(ch, told or reason)))
@@ -74,7 +74,7 @@ def forget(ch: Channel, reason: str, *, tell: bool = True, told: str = "") -> tu
 
 
 def force_close(ch: Channel, keys: ChannelKeys, reason: str, *, tell: bool = True) -> tuple[Channel, Effects]:
-    """Publish our commitment; everything that claiming from the chain needs stays in the channel."""
+    """Broadcast our commitment. The channel keeps all that is needed to sweep its outputs."""
     if ch.is_pending_inbound and not ch.restart.is_old_copy:
         # There is nothing to close: an opener that lost our funding_signed, or that never meant it, publishes nothing.
         return forget(ch, reason, tell=tell)
@@ -90,7 +90,7 @@ def force_close(ch: Channel, keys: ChannelKeys, reason: str, *, tell: bool = Tru
 
 
 def publish_again(ch: Channel, keys: ChannelKeys) -> Effects:
-    """Our commitment, for a channel that was closed by force while no block holds a close; else nothing."""
+    """Rebroadcast our commitment if the channel is force-closed and no close has confirmed."""
     is_closed = ch.spent is not None and ch.spent.height > 0
     if ch.phase is not Phase.FORCE_CLOSED or ch.is_broadcast_unsafe or is_closed:
         return ()
@@ -98,7 +98,7 @@ def publish_again(ch: Channel, keys: ChannelKeys) -> Effects:
 
 
 def end_by_force(ch: Channel, phase: Phase, reason: str) -> tuple[Channel, Effects]:
-    """The channel where no message counts any more: what was never signed will never be on the chain."""
+    """Move the channel to a final phase and drop unsigned updates, which cannot reach the chain."""
     after, dropped = forget_uncommitted(ch)
     if ch.is_broadcast_unsafe:
         # they may have been signed after the copy was made, and the chain may show their preimages
@@ -107,7 +107,7 @@ def end_by_force(ch: Channel, phase: Phase, reason: str) -> tuple[Channel, Effec
 
 
 def lose_data(ch: Channel, reason: str) -> tuple[Channel, Effects]:
-    """Our state is old, or may be: ask the peer to close, since what we would publish is revoked."""
+    """Ask the peer to force close, since our own commitment is or may be revoked."""
     after, dropped = end_by_force(ch, Phase.DATA_LOSS, reason)
     return after, (Store(), Send(error(ch, reason)), *dropped, ForceClosed(reason))
 
@@ -117,7 +117,7 @@ def error(ch: Channel, reason: str) -> bolt1.Error:
 
 
 def error_naming(channel_id: ChannelId, reason: str) -> bolt1.Error | bolt1.Warning:
-    """What is said about a channel that a peer named and that is none."""
+    """The error for a channel id that we do not have. For the all-zero id, a warning."""
     # BOLT 1, error: an all-zero channel_id would fail every channel that we have with the peer
     kind = bolt1.Warning if channel_id == bolt1.ALL_CHANNELS else bolt1.Error
     return kind(channel_id, reason.encode()[:MAX_ERROR_SIZE])

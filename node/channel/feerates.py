@@ -1,4 +1,4 @@
-"""Which fee rates make sense: what we accept of a peer, what peers accept of us, and what we let a channel of our own burn."""
+"""Commitment and closing feerates: those that we propose, and those that we accept from a peer."""
 
 from collections.abc import Sequence
 
@@ -12,20 +12,21 @@ from node.channel.closing.model import Feerates
 from node.channel.model import SAT, Channel
 from node.channel.parameters import MIN_FEERATE_PER_KW, Policy
 
-# Two honest estimates differ, and the chain's own moves between two messages: beyond this factor it is something else.
+# A peer's feerate may differ from our estimates by this factor: honest estimates differ, and move quickly.
 ROOM = 10
-# What the chain has asked for within minutes (600 sat/vB, April 2024) and more is no reason to quarrel with an opener,
-# who pays it.
+# Always below the maximum, since the opener pays it. Feerates have reached 600 sat/vB within minutes (April
+# 2024).
 SPIKE_PER_KW = 250_000
-# What a peer may always ask for: 40 sat/vB, four times what commitments with anchors are given as a rule, or so many times
-# what the chain has asked for lately, since it may have heard of a spike before us.
+# A peer may always ask for 40 sat/vB, four times the usual feerate of anchor commitments, or for this
+# multiple of recent estimates, since it may see a spike before we do.
 USUAL_PER_KW, USUAL_ROOM = 10_000, 2
-CLOSE_ROOM = 2  # between our wish for a mutual close and the most that we pay for agreement
+CLOSE_ROOM = 2  # the most that we pay for a mutual close, over our preferred fee
 MILLION = 1_000_000
 
-FEE_CHANGE = 1.25  # an update_fee is worth its commitment when the rate is off by this factor
-ANCHOR_FEERATE_PER_KW = 2_500  # enough to be relayed; anchors bring the rest when it is needed
-# ... unless blocks take so many times more, since full mempools turn the rest away, anchor or not; up to 100 sat/vB
+FEE_CHANGE = 1.25  # send update_fee once the feerate is off by this factor
+ANCHOR_FEERATE_PER_KW = 2_500  # enough to be relayed; CPFP adds the rest when needed
+# ... but at least this fraction of the estimate, up to 100 sat/vB: a full mempool rejects less, even with an
+# anchor
 ANCHOR_SHARE, MAX_ANCHOR_FEERATE_PER_KW = 8, 25_000
 FLOOR_ROOM = 2  # over our mempool's minimum feerate, which rises between two blocks
 # Core Lightning opens no channel below half of its slow estimate, anchors or not; its estimate may be half above ours.
@@ -36,7 +37,7 @@ MAX_FEE_EXPOSURE_SAT = 450_000
 
 
 class Market(Struct, frozen=True):
-    """What the chain asks for."""
+    """Current feerate estimates."""
 
     normal_per_kw: int  # for a block within the hour
     slow_per_kw: int | None = None  # within a day; None where bitcoind has no estimates
@@ -80,7 +81,7 @@ def _needed_per_kw(market: Market, *, anchors: bool) -> int:
 
 
 def follow_chain(policy: Policy, recent_per_kw: Sequence[int]) -> Policy:
-    """The policy where the chain has asked for these fee rates lately, the newest last."""
+    """The policy with its feerate bounds set from recent estimates, the newest last."""
     return replace(
         policy,
         min_feerate_per_kw=max(MIN_FEERATE_PER_KW, min(recent_per_kw) // ROOM),
@@ -91,7 +92,7 @@ def follow_chain(policy: Policy, recent_per_kw: Sequence[int]) -> Policy:
 
 
 def is_reasonable(feerate_per_kw: int, policy: Policy, *, form: CommitmentFormat) -> bool:
-    """Whether a peer may price commitments so; with anchors, whoever is in a hurry adds the rest."""
+    """Whether we accept a peer's commitment feerate. With anchors it may be low, since CPFP can raise it."""
     low_per_kw = MIN_FEERATE_PER_KW if form.has_anchors else policy.min_feerate_per_kw
     return low_per_kw <= feerate_per_kw <= policy.max_feerate_per_kw
 
@@ -99,10 +100,10 @@ def is_reasonable(feerate_per_kw: int, policy: Policy, *, form: CommitmentFormat
 def burns_too_much(
     feerate_per_kw: int, policy: Policy, funding_sat: int, *, form: CommitmentFormat, untrimmed_count: int = 0
 ) -> bool:
-    """Whether a commitment that the peer pays for leaves miners more than the chain asks for, and a large part of it all.
+    """Whether the peer's commitment fee is both above the usual feerate and a large part of the channel.
 
-    The peer may say that this is its own money. Once the commitment is revoked it may be ours, and if the peer mines what it
-    cheats with, the fee is out of reach of every penalty.
+    The fee comes from the peer's balance today. Once the commitment is revoked, that balance may be ours, and
+    a breaching peer that mines its own commitment collects the fee, which no penalty can reach.
     """
     weight = commitment_weight(form, untrimmed_count)
     return feerate_per_kw > max(policy.usual_feerate_per_kw, _most_per_kw(funding_sat, weight, policy))
@@ -111,7 +112,7 @@ def burns_too_much(
 def capped(
     feerate_per_kw: int, policy: Policy, funding_sat: int, *, form: CommitmentFormat, untrimmed_count: int = 0
 ) -> int:
-    """For a commitment that we pay for: this rate, or where that would burn too much of the channel a lower one."""
+    """Lower the feerate of a commitment that we pay for until its fee is within our limits."""
     weight = commitment_weight(form, untrimmed_count)
     most_per_kw = _most_per_kw(funding_sat, weight, policy)
     if form.has_anchors:  # without them the feerate is all that gets the commitment mined
@@ -120,7 +121,7 @@ def capped(
 
 
 def for_close(ch: Channel, policy: Policy) -> Feerates:
-    """What a mutual close may cost us where nobody named a rate: what the chain asks for, within reason."""
+    """The default feerates of a mutual close: the estimate, capped by a share of our balance."""
     weight = closing_weight((ch.shutdown_script, ch.shutdown_script))
     most_per_kw = _most_per_kw(ch.local_msat // SAT, weight, policy) // CLOSE_ROOM
     preferred_per_kw = max(MIN_FEERATE_PER_KW, min(policy.close_feerate_per_kw, most_per_kw))

@@ -1,4 +1,4 @@
-"""Whether an update may be: the limits of BOLT 2, for what we send and for what the peer sends."""
+"""Checks HTLCs and fee updates against the limits of BOLT 2, in both directions."""
 
 from node.channel import deadlines, views
 from node.channel.feerates import MAX_FEE_EXPOSURE_SAT, burns_too_much, is_reasonable
@@ -8,21 +8,21 @@ from node.errors import PeerFault, Refused
 
 MAX_CLTV_EXPIRY = 500_000_000  # BOLT 2, update_add_htlc: from here on it would be a time
 MAX_HTLCS = 483  # BOLT 2, open_channel: so that one commitment_signed fits into a message
-# Of a channel, what a peer's HTLCs may raise the miners' part to: no more than one part of so many. An honest opener whose rate
-# was good an hour ago stays far below it, and so does one whose HTLCs have crossed ours.
+# A peer's HTLCs may raise the commitment fee to at most 1/N of the channel. An honest opener stays far below
+# that, even with a feerate from an hour ago or HTLCs that crossed ours.
 MAX_BURNT_SHARE = 2
 
 
 def free_slots(ch: Channel) -> int:
-    """How many HTLCs more the peer accepts now."""
+    """How many more HTLCs the peer accepts now."""
     return max(0, min(ch.remote.max_accepted_htlcs, MAX_HTLCS) - ch.remote_view.offered_count)
 
 
 def reserved_below_msat(ch: Channel) -> int:
-    """Which forwards the free slots are kept from; 0 while half of them are free.
+    """Forwards below this amount may not use the reserved slots. 0 while half of the slots are free.
 
-    Slots are cheap: a stranger could take them all with tiny HTLCs and hold them for two weeks. The last half is for
-    amounts of which the channel holds no more than it has slots, so that filling it takes as much money as is in it.
+    Against slot jamming with tiny HTLCs: the last half of the slots is for HTLCs of at least one slot's share
+    of the capacity, so that filling the slots takes as much money as the channel holds.
     """
     slots = min(ch.remote.max_accepted_htlcs, MAX_HTLCS)
     return 0 if not slots or 2 * ch.remote_view.offered_count < slots else ch.funding_sat * SAT // slots
@@ -45,7 +45,7 @@ def spendable_msat(ch: Channel, policy: Policy) -> int:
 
 
 def _remote_room_msat(ch: Channel, view: View, *, local: bool) -> int:
-    """What the peer, as opener, has left above its reserve once it pays for one HTLC more."""
+    """The opener's balance above its reserve after it pays the fee for one more HTLC."""
     return view.remote_msat - ch.local.channel_reserve_sat * SAT - _cost_msat(ch, view, local=local, extra=1)
 
 
@@ -58,7 +58,7 @@ def receivable_msat(ch: Channel) -> int:
 
 
 def check_offer(ch: Channel, htlc: Htlc, policy: Policy) -> View:
-    """The peer's view with an HTLC of ours; Refused where BOLT 2 forbids to offer it."""
+    """The peer's next commitment with our HTLC added. Raises Refused if BOLT 2 forbids the HTLC."""
     _check_terms(ch, htlc)
     if is_underpaid(ch, policy):
         raise Refused("the channel's fee rate is too low: it could not be closed in time")
@@ -110,7 +110,7 @@ def _check_own_balance(ch: Channel, view: View, policy: Policy, *, local: bool) 
 
 
 def _own_cost_msat(ch: Channel, view: View, policy: Policy, *, local: bool, extra: int) -> int:
-    """What we, as opener, keep for fees: those of more HTLCs than there are, at a multiple of the rate."""
+    """Our fee spike buffer as opener: the fee for `extra` more HTLCs at a multiple of the feerate."""
     if not ch.is_opener:
         return 0
     # bolt2.update_add_htlc.our_buffer
@@ -123,7 +123,7 @@ def _cost_msat(ch: Channel, view: View, *, local: bool, extra: int = 0, factor: 
 
 
 def check_received(ch: Channel, htlc: Htlc, view: View) -> None:
-    """PeerFault where the peer must not have offered this HTLC; `view` is ours with it."""
+    """Raise PeerFault if the peer may not offer this HTLC. `view` is our commitment with it."""
     if htlc.id != ch.next_received_id:
         raise PeerFault(f"HTLC {htlc.id} where {ch.next_received_id} is next")
     if htlc.amount_msat < max(1, ch.local.htlc_minimum_msat):  # bolt2.update_add_htlc.amount
@@ -140,7 +140,7 @@ def check_received(ch: Channel, htlc: Htlc, view: View) -> None:
 
 
 def burns_with(ch: Channel, view: View, policy: Policy) -> bool:
-    """Whether the opener has its HTLCs do what we would not take a fee rate for; `view` is ours with one more."""
+    """Whether the opener's new HTLC, included in `view`, makes the commitment fee excessive."""
     most_msat = ch.funding_sat * SAT // MAX_BURNT_SHARE
     return _weighs_more(ch, view, policy, local=True) and _cost_msat(ch, view, local=True) > most_msat
 
@@ -156,12 +156,12 @@ def _weighs_more(ch: Channel, view: View, policy: Policy, *, local: bool) -> boo
 
 
 def is_underpaid(ch: Channel, policy: Policy) -> bool:
-    """Whether our commitment could not be mined in time, and nobody but its opener can change that."""
+    """Whether our commitment has no anchors and too low a feerate to confirm in time."""
     return not ch.form.has_anchors and views.next_feerate(ch, local=True) < policy.min_feerate_per_kw
 
 
 def exceeds_dust(ch: Channel, htlc: Htlc, local_view: View, policy: Policy) -> bool:
-    """Whether a received HTLC takes what we could lose in dust beyond the limit; it is then to be failed."""
+    """Whether a received HTLC takes our dust exposure over the limit, and so must be failed."""
     remote_dust = views.dust(ch, local=False)
     if (
         local_view.dust_msat == ch.local_view.dust_msat
@@ -175,7 +175,7 @@ def exceeds_dust(ch: Channel, htlc: Htlc, local_view: View, policy: Policy) -> b
 
 
 def affords_feerate(ch: Channel, feerate_per_kw: int, policy: Policy) -> bool:
-    """Whether we, as opener, can pay this rate on both commitments, and no HTLC trimmed by it hurts."""
+    """Whether we, as opener, can pay this feerate on both commitments within the dust exposure limit."""
     rising = feerate_per_kw > views.next_feerate(ch, local=False)
     for local in (True, False):
         view = views.recounted(ch, feerate_per_kw, local=local)
@@ -193,7 +193,7 @@ def check_received_feerate(ch: Channel, feerate_per_kw: int) -> None:
         raise PeerFault("update_fee from the one who does not pay it")
     view = views.recounted(ch, feerate_per_kw, local=True)
     rising = feerate_per_kw > views.next_feerate(ch, local=True)
-    # who is below the reserve already, as after a large push, may still lower the rate
+    # an opener that is already below its reserve, as after a large push, may still lower the feerate
     reserve_msat = ch.local.channel_reserve_sat * SAT if rising else 0
     # bolt2.update_fee.afford
     if view.remote_msat - reserve_msat < views.cost_msat(ch, feerate_per_kw, view.untrimmed_count):
@@ -201,7 +201,7 @@ def check_received_feerate(ch: Channel, feerate_per_kw: int) -> None:
 
 
 def feerate_objection(ch: Channel, feerate_per_kw: int, policy: Policy) -> str:
-    """Why we do not take a fee rate that the opener may ask for; empty where we do."""
+    """Why we reject a feerate that BOLT 2 allows the opener; empty if we accept it."""
     rising = feerate_per_kw > views.next_feerate(ch, local=True)
     is_better = rising and feerate_per_kw <= policy.max_feerate_per_kw
     if not is_better and not is_reasonable(feerate_per_kw, policy, form=ch.form):  # bolt2.update_fee.rate
@@ -209,7 +209,7 @@ def feerate_objection(ch: Channel, feerate_per_kw: int, policy: Policy) -> str:
     if not rising:
         return ""
     local_view = views.recounted(ch, feerate_per_kw, local=True)
-    # what we offered and the opener had not heard of cannot be held against it
+    # our HTLCs that the opener has not acknowledged do not count against it
     remote_view = views.recounted(ch, feerate_per_kw, local=False, states=views.ACKNOWLEDGED)
     count = remote_view.untrimmed_count
     if burns_too_much(feerate_per_kw, policy, ch.funding_sat, form=ch.form, untrimmed_count=count):

@@ -1,9 +1,10 @@
-"""What a channel is: one frozen value that holds everything the backend must not forget.
+"""The state of a channel: one immutable value with everything that the backend must store.
 
-An HTLC's life is one ordered enum (`State`): offered, signed into the receiver's commitment, acknowledged, signed
-into the offerer's, and the same road out again. Which HTLCs a commitment holds is a range of states; signing or
-revoking is one table that moves states on (`node.channel.updates`). The two `View`s are running sums over those
-ranges, so that a limit is checked without a walk over all HTLCs.
+An HTLC's progress is one ordered enum (`UpdateState`): offered, signed into the receiver's commitment,
+acknowledged, signed into the offerer's, and the same steps again for its removal. A commitment holds the
+HTLCs in a range of states, and signing or revoking advances states by a table (`node.channel.updates`). The
+two `CommitmentTotals` are running sums over those ranges, so that checking a limit needs no pass over all
+HTLCs.
 """
 
 from enum import Enum, IntEnum
@@ -25,7 +26,7 @@ ZERO_CONF_BLOCKS = 144  # for which an unconfirmed funding is trusted
 
 
 class Phase(Enum):
-    """Where a channel is in its life. What is waited for is the name."""
+    """The phase of a channel. The opening phases are named after what they wait for."""
 
     __hash__ = object.__hash__  # Enum's own is written in Python, and every step looks a phase up in a set
 
@@ -35,36 +36,36 @@ class Phase(Enum):
     FUNDING_SIGNED = "funding_signed"  # opener: funding_created is sent
     FUNDING_CONFIRMED = "funding_confirmed"  # both: depth, and channel_ready both ways
     NORMAL = "normal"
-    SHUTTING_DOWN = "shutting_down"  # a shutdown is sent, received or wished for; HTLCs remain
+    SHUTTING_DOWN = "shutting_down"  # a shutdown is sent, received or requested; HTLCs remain
     NEGOTIATING = "negotiating"  # both shutdowns exchanged, nothing left in the commitments
     CLOSING = "closing"  # a mutual close is signed by both; its depth is awaited
     FORCE_CLOSED = "force_closed"  # our commitment is published, or theirs was seen
     DATA_LOSS = "data_loss"  # the peer proved that our state is old: never publish ours
-    CLOSED = "closed"  # a close is buried deeply enough: nothing can happen any more
-    FORGOTTEN = "forgotten"  # failed before there was money in it: no row may remain
+    CLOSED = "closed"  # the close is deeply confirmed; nothing more can happen
+    FORGOTTEN = "forgotten"  # failed before it was funded; its row is deleted
 
 
 OPENING = frozenset({Phase.ACCEPT_CHANNEL, Phase.FUNDING_TX, Phase.FUNDING_CREATED, Phase.FUNDING_SIGNED})
 UPDATING = frozenset({Phase.NORMAL, Phase.SHUTTING_DOWN})
 STEADY = frozenset(
     {Phase.FUNDING_CONFIRMED, Phase.NORMAL}
-)  # no exchange of messages is half way by its nature
+)  # phases that are not in the middle of an exchange of messages
 ENDED = frozenset({Phase.FORCE_CLOSED, Phase.DATA_LOSS, Phase.CLOSED, Phase.FORGOTTEN})
 
 
 class Link(Enum):
-    """Whether the peer can be spoken to about this channel."""
+    """Whether messages about this channel can be exchanged with the peer."""
 
     __hash__ = object.__hash__
 
     OFFLINE = "offline"
-    HELD = "held"  # a frontend may still hold the peer's session: nothing can be said, nothing was undone
+    HELD = "held"  # a frontend may still hold the session: we cannot send, and nothing was rolled back
     SYNCING = "syncing"  # our channel_reestablish is sent, theirs is awaited
     ONLINE = "online"
 
 
 class State(IntEnum):
-    """How far an update has travelled: from its sender into the one commitment, then into the other.
+    """How far an update has come on its way into both commitments.
 
     The offerer adds (1 to 5), the receiver removes (6 to 10). The receiver's commitment holds the HTLC from
     ADD_SIGNED to REMOVE_REVOKED, the offerer's from ADD_ACK_SIGNED to REMOVE_SENT. A fee update walks from 1 to 5.
@@ -74,12 +75,12 @@ class State(IntEnum):
     ADD_SIGNED = 2  # the offerer signed the receiver's commitment with it
     ADD_REVOKED = 3  # the receiver revoked the commitment before
     ADD_ACK_SIGNED = 4  # the receiver signed the offerer's commitment with it
-    COMMITTED = 5  # the offerer revoked: there for good
+    COMMITTED = 5  # the offerer revoked: irrevocably committed
     REMOVE_SENT = 6
     REMOVE_SIGNED = 7  # the receiver signed the offerer's commitment without it
     REMOVE_REVOKED = 8
     REMOVE_ACK_SIGNED = 9  # the offerer signed the receiver's commitment without it
-    REMOVED = 10  # the receiver revoked: gone for good
+    REMOVED = 10  # the receiver revoked: irrevocably removed
 
 
 class Fulfilled(Struct, frozen=True, array_like=True, tag=True):
@@ -106,23 +107,23 @@ class Htlc(Struct, frozen=True, array_like=True):
     payment_hash: bytes
     cltv_expiry: int
     state: State
-    # offered: until the peer has acknowledged it; received: until the backend has taken it
+    # kept, if offered, until the peer acknowledges it; if received, until the backend has processed it
     onion: bytes = b""
     path_key: bytes | None = None
     # offered: what the peer answered; received: what we decided, sent or not
     resolution: Resolution | None = None
     must_fail: bool = False  # received beyond our dust exposure, or after our shutdown
-    since_commitment: int = 0  # of the peer's, the first that held it and was not its newest
+    since_commitment: int = 0  # the first commitment of the peer that held it
     is_short_keysend: bool = False  # received and fulfilled: its deadline is CLOSE_FOR_KEYSEND_BLOCKS
     accountable: int | None = None  # bLIP 4: the offerer's signal, passed on and reported, never acted on
     extra_fee_msat: int = 0  # bLIP 25: what its offerer withheld of the amount in the onion
     attribution: bytes | None = None  # BOLT 4: what goes with our answer, or came with the peer's failure
     is_own_payment: bool = False  # offered, and no forward: no upstream channel waits for its outcome
-    fulfillment_payload: bytes | None = None  # received and fulfilled: what goes back with the preimage
+    fulfillment_payload: bytes | None = None  # received and fulfilled: sent upstream with the preimage
 
 
 class View(Struct, frozen=True, array_like=True):
-    """What the next commitment of one side will hold; "local" and "offered" are always ours."""
+    """Running totals of one side's next commitment. "local" and "offered" always mean ours."""
 
     local_msat: int = 0  # before fees and anchors, without the HTLCs
     remote_msat: int = 0
@@ -131,7 +132,7 @@ class View(Struct, frozen=True, array_like=True):
     received_msat: int = 0
     received_count: int = 0
     trimmed_count: int = 0  # of the HTLCs above, those too small for an output of their own
-    dust_msat: int = 0  # ... and all that would be, should the fee rate rise
+    dust_msat: int = 0  # the amount that would be trimmed if the feerate rose
 
     @property
     def total_msat(self) -> int:
@@ -167,19 +168,19 @@ class LocalCommit(Struct, frozen=True, array_like=True):
 class Funding(Struct, frozen=True):
     txid: bytes
     output_index: int
-    tx: bytes = b""  # the opener's, to publish again until it is confirmed
+    tx: bytes = b""  # the opener's, rebroadcast until it confirms
     first_height: int = 0  # when we began to wait for it
     height: int = 0  # of its block; 0 while unconfirmed
     tx_index: int = 0
 
     @property
     def earliest_height(self) -> int:
-        """No block below holds it, or a spend of it."""
+        """The lowest block that can contain the funding or a spend of it."""
         return min(self.first_height, self.height or self.first_height)
 
 
 class Opening(Struct, frozen=True):
-    """What only the exchange before the funding needs."""
+    """Parameters that are needed only until the funding is signed."""
 
     push_msat: int
     feerate_per_kw: int
@@ -189,7 +190,7 @@ class Opening(Struct, frozen=True):
 
 
 class RevokedHtlc(Struct, frozen=True, array_like=True):
-    """What has to be known of an HTLC to punish a commitment that held it."""
+    """The HTLC data needed to build a penalty for a revoked commitment."""
 
     offered: bool  # by us
     payment_hash160: bytes  # RIPEMD-160 of the payment hash: what the script has
@@ -197,7 +198,7 @@ class RevokedHtlc(Struct, frozen=True, array_like=True):
 
 
 class SecondStage(Struct, frozen=True, kw_only=True):
-    """The output of an HTLC transaction, in a block: delayed for who made it, open to a penalty where it was revoked."""
+    """The confirmed output of an HTLC-success or HTLC-timeout transaction."""
 
     from_output: int  # of the commitment
     txid: bytes
@@ -214,10 +215,10 @@ class Spent(Struct, frozen=True, gc=False):
     kind: str  # "mutual", "local", "remote", "remote_next", "revoked", "own_old", "future" or "unknown"
     tx: bytes
     height: int  # 0 while unconfirmed
-    outputs: dict[int, int] = {}  # of its outputs, those that a block spends, and its height
+    outputs: dict[int, int] = {}  # its outputs with a confirmed spend, and that spend's height
     number: int = 0  # of the commitment
     revoked_htlcs: tuple[RevokedHtlc, ...] | None = None  # those of a revoked one; None: not looked up yet
-    second: tuple[SecondStage, ...] = ()  # what HTLC transactions made of some of the outputs
+    second: tuple[SecondStage, ...] = ()  # outputs of its confirmed HTLC transactions
     preimage_outputs: tuple[int, ...] = ()  # outputs whose last confirmed spend revealed a preimage
     spenders: dict[int, bytes] = {}  # txids, of those in `outputs`
 
@@ -227,7 +228,7 @@ class Spent(Struct, frozen=True, gc=False):
 
 
 class Funded(NamedTuple):
-    """What a channel has from its first two commitments on."""
+    """The funding and both commitments, which every channel has once funding is signed."""
 
     funding: Funding
     local_commit: LocalCommit
@@ -298,7 +299,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     funding_sat: int
     minimum_depth: int
     alias: int
-    shutdown_script: bytes  # where a mutual close pays us, unless Shutdown names another
+    shutdown_script: bytes  # where a mutual close pays us, unless StartMutualClose names another
     opening: Opening | None = None
     funding: Funding | None = None
 
@@ -323,13 +324,13 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     ready: ReadyState = ReadyState()
     announcement: AnnouncementState = AnnouncementState()
 
-    # the end, and what holds it back after a start
+    # closing, and what holds it back after a start
     closing: Closing | None = None
     restart: RestartState = RestartState()
     failure: str = ""  # why it failed; sent again as an error to a peer that comes back
     spent: Spent | None = None
-    given_up: tuple[int, ...] = ()  # offered HTLCs of which it was told that they came to nothing
-    height: int = 0  # of the newest block that we were told of
+    given_up: tuple[int, ...] = ()  # offered HTLCs already reported as failed after a close
+    height: int = 0  # of the newest block seen
     push_msat: int | None = None  # from the opener; None: opened by a release that did not store it
 
     # for reports
@@ -341,12 +342,12 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def form(self) -> CommitmentFormat:
-        """Of its commitments."""
+        """The commitment format."""
         return format_of(self.type)
 
     @property
     def funded(self) -> Funded:
-        """Of a channel that is past its opening; only such a one is updated, reestablished or revoked."""
+        """The funding and commitments. Only for a channel that is past its opening."""
         assert self.funding is not None, "the funding output is not known yet"
         assert self.local_commit is not None, "the peer has not signed our first commitment yet"
         assert self.remote_commit is not None, "we have not signed the peer's first commitment yet"
@@ -359,7 +360,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def wants_to_sign(self) -> bool:
-        """Whether Sign() would send a commitment_signed now."""
+        """Whether SignCommitment would send a commitment_signed now."""
         return (
             self.unsigned_changes
             and self.remote_next is None
@@ -391,12 +392,12 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def unconfirmed_blocks(self) -> int:
-        """For how long no block has held the funding."""
+        """For how many blocks the funding has been unconfirmed."""
         return 0 if self.funding is None or self.funding.height else self.height - self.funding.first_height
 
     @property
     def is_funding_overdue(self) -> bool:
-        """Whether a zero-conf funding may have been double-spent: the accepter's balance is to grow no more."""
+        """Whether a zero-conf funding is so late that the accepter's balance must stop growing."""
         return not self.minimum_depth and self.unconfirmed_blocks >= ZERO_CONF_BLOCKS
 
     @property
@@ -440,7 +441,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def is_quiet(self) -> bool:
-        """Whether nothing is uncommitted in either direction: a restart now needs no reestablish."""
+        """Whether no update is uncommitted in either direction, so a restart needs no reestablish."""
         if self.link not in {Link.ONLINE, Link.HELD}:
             return False
         if self.phase in ENDED:
@@ -472,7 +473,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def local_msat(self) -> int:
-        """Our balance once every update on its way has arrived, HTLCs apart."""
+        """Our balance once all pending updates are committed, excluding HTLCs."""
         return self.local_view.local_msat
 
     @property

@@ -1,4 +1,4 @@
-"""BOLT 2, normal operation: adding, removing and pricing, before anything is committed."""
+"""BOLT 2 normal operation: adding and removing HTLCs, and fee updates, before they are signed."""
 
 from collections.abc import Iterable, Mapping
 
@@ -135,10 +135,10 @@ def resolve(
     is_short_keysend: bool = False,
     is_withheld: bool = False,
 ) -> tuple[Channel, Effects]:
-    """Decide a received HTLC: told to the peer now, or when it is back. Never fails what has a preimage."""
+    """Resolve a received HTLC, and send that now or on reconnection. Never fails a fulfilled HTLC."""
     htlc = ch.received.get(htlc_id)
     if htlc is None or htlc.resolution == resolution or isinstance(htlc.resolution, Fulfilled):
-        return ch, ()  # done before, perhaps until the very end
+        return ch, ()  # already resolved, and perhaps already removed
     if htlc.state is not State.COMMITTED:  # bolt5.htlcs.uncommitted, bolt2.removal.our_time
         raise Refused(f"HTLC {htlc_id} is {htlc.state.name}")
     _check_resolution(htlc, resolution)
@@ -164,7 +164,7 @@ def resolve(
 
 
 def release(ch: Channel, htlc_id: int) -> tuple[Channel, Effects]:
-    """Send what was withheld, unless a reconnection has done so or will."""
+    """Send a withheld failure, unless a reconnection has sent it or will."""
     htlc = ch.received.get(htlc_id)
     if htlc is None or htlc.resolution is None or htlc.state is not State.COMMITTED or not is_updating(ch):
         return ch, ()
@@ -186,7 +186,7 @@ def _check_resolution(htlc: Htlc, resolution: Resolution) -> None:
 
 
 def send_removal(ch: Channel, htlc: Htlc) -> tuple[Channel, Message]:
-    """Tell the peer what was decided about one of its HTLCs."""
+    """Send the fulfill or fail for a received HTLC."""
     after = replace(
         ch,
         received=ch.received | {htlc.id: replace(htlc, state=State.REMOVE_SENT)},
@@ -211,7 +211,7 @@ def removal_message(ch: Channel, htlc: Htlc) -> Message:
 
 
 def receive_fulfill(ch: Channel, message: bolt2.UpdateFulfillHtlc) -> tuple[Channel, Effects]:
-    """The preimage is told at once: nothing that happens later can make it unknown."""
+    """Report the preimage at once, without waiting for a commitment."""
     htlc = _offered(ch, message.id)
     if sha256(message.payment_preimage) != htlc.payment_hash:  # bolt2.removal.preimage
         raise PeerFault(f"wrong preimage for HTLC {htlc.id}")
@@ -239,7 +239,7 @@ def receive_fail(ch: Channel, message: bolt2.UpdateFailHtlc) -> tuple[Channel, E
 
 
 def _has_room(htlcs: Mapping[int, Htlc], htlc_id: int, data: bytes) -> bool:
-    """For this return packet or fulfillment_payload."""
+    """Whether this return packet or fulfillment_payload fits the limit on large ones."""
     if len(data) <= LARGE_SIZE:
         return True
     kept = (
@@ -273,7 +273,7 @@ def _offered(ch: Channel, htlc_id: int) -> Htlc:
 
 def _receive_removal(ch: Channel, htlc: Htlc, resolution: Resolution) -> Channel:
     if htlc.state >= State.REMOVE_SENT and htlc.resolution == resolution:
-        return ch  # said twice
+        return ch  # a duplicate
     if htlc.state is not State.COMMITTED:
         raise PeerFault(f"HTLC {htlc.id} is removed while {htlc.state.name}")
     if htlc.resolution is not None and htlc.resolution != resolution:
@@ -287,7 +287,7 @@ def _receive_removal(ch: Channel, htlc: Htlc, resolution: Resolution) -> Channel
 
 
 def update_fee(ch: Channel, event: UpdateFee, policy: Policy) -> tuple[Channel, Effects]:
-    """Ask for a fee rate, in place of one that is not signed yet; nothing where it cannot be."""
+    """Send update_fee, replacing an unsigned one. Does nothing if we may not or cannot afford it."""
     count = ch.remote_view.untrimmed_count
     rate = capped(event.feerate_per_kw, policy, ch.funding_sat, form=ch.form, untrimmed_count=count)
     # bolt2.update_fee.our_side
@@ -321,7 +321,7 @@ def receive_update_fee(ch: Channel, message: bolt2.UpdateFee, policy: Policy) ->
 
 
 def take(ch: Channel, htlc_ids: Iterable[int]) -> tuple[Channel, Effects]:
-    """The backend knows what to do with received HTLCs: forget their onions."""
+    """Drop the onions of received HTLCs that the backend has processed."""
     named = (ch.received.get(htlc_id) for htlc_id in htlc_ids)
     taken = [htlc for htlc in named if htlc is not None and htlc.onion and htlc.state >= State.COMMITTED]
     if not taken:

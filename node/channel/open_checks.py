@@ -1,4 +1,4 @@
-"""What must hold of a channel that is about to be: BOLT 2, open_channel and accept_channel, as lists of checks."""
+"""Validates open_channel and accept_channel (BOLT 2), and our own requests to open a channel."""
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ RESERVE_FLOOR_SAT = 1_000  # so that no peer's dust limit is above the reserve o
 
 
 def reserve_sat(terms: Terms, funding_sat: int, *dust_limits_sat: int) -> int:
-    """What we make the peer keep: a share of the capacity, never below either side's dust limit."""
+    """The reserve that we require of the peer: a share of the capacity, at least either dust limit."""
     if terms.params.reserve_sat is not None:
         return max(terms.params.reserve_sat, terms.params.dust_limit_sat, *dust_limits_sat)
     share_sat = funding_sat * terms.params.reserve_ppm // 1_000_000
@@ -52,7 +52,7 @@ def is_supported(channel_type: ChannelType, features: Negotiated) -> bool:
 
 
 def check_request(request: OpenRequest, terms: Terms, channel_type: ChannelType, policy: Policy) -> None:
-    """Refused where our own wish could not become a channel."""
+    """Raise Refused if our request cannot become a valid channel."""
     if terms.features.dual_fund:
         raise Refused("with option_dual_fund negotiated, version 1 opens are not allowed")
     if not policy.min_funding_sat <= request.funding_sat <= policy.max_funding_sat:
@@ -94,7 +94,7 @@ def check_open(message: OpenChannel, terms: Terms, policy: Policy) -> ChannelTyp
     if message.chain_hash != terms.params.chain_hash:  # bolt2.open_channel.chain
         raise PeerFault("unknown chain")
     if message.temporary_channel_id == bytes(32):
-        raise PeerFault("temporary_channel_id is zero")  # it would speak of all channels in an error
+        raise PeerFault("temporary_channel_id is zero")  # in an error, that id means all channels
     if terms.features.dual_fund:  # bolt2.open_channel.dual_funding
         raise PeerFault("open_channel where option_dual_fund is negotiated")
     channel_type = _opened_type(message, terms)
@@ -207,7 +207,7 @@ def _check_parameters(message: OpenChannel | AcceptChannel, funding_sat: int, po
 
 
 def check_own_points(local: Party, message: OpenChannel | AcceptChannel) -> None:
-    """PeerFault where a peer calls a key of ours its own: by keys we tell whose an output is."""
+    """Raise PeerFault if the peer reuses a key of ours: keys are how we tell whose an output is."""
     for name in (
         "funding_pubkey",
         "revocation_basepoint",
@@ -259,7 +259,7 @@ def _is_affordable(
 
 
 def party(message: OpenChannel | AcceptChannel) -> Party:
-    """What the peer said of itself."""
+    """The peer's channel parameters, from its open_channel or accept_channel."""
     return Party(
         dust_limit_sat=message.dust_limit_satoshis,
         max_htlc_value_in_flight_msat=message.max_htlc_value_in_flight_msat,

@@ -3,12 +3,12 @@
     opener                                   accepter
       | -- open_channel ----------------------> |
       | <------------------ accept_channel ---- |
-      |    Fund -> the wallet -> Funded         |
+      |    the wallet builds the funding tx     |
       | -- funding_created -------------------> |
-      | <------------------ funding_signed ---- |   Store, WatchFunding
-      |    Store, WatchFunding, Publish         |
+      | <------------------ funding_signed ---- |   store, watch
+      |    store, watch, publish                |
 
-Until the last line nothing of it is worth remembering: a lost connection forgets it all.
+Nothing is stored before the last line, so a disconnection forgets the channel.
 """
 
 from msgspec.structs import replace
@@ -47,7 +47,7 @@ MIN_DEPTH = 1  # unless the channel is zero-conf
 def open_outgoing(
     request: OpenRequest, terms: Terms, keys: ChannelKeys, policy: Policy
 ) -> tuple[Channel | None, Effects]:
-    """Begin a channel of our own; without a channel, the Reply says why."""
+    """Start opening a channel. If it is refused, there is no channel and the reply has the reason."""
     try:
         channel_type = open_checks.choose_type(request, terms.features)
         open_checks.check_request(request, terms, channel_type, policy)
@@ -88,7 +88,7 @@ def open_outgoing(
 
 
 def _may_skip_depth(terms: Terms) -> bool:
-    """Also without option_zeroconf in the type, which LDK never asks for. Until a block has it, only an alias names it."""
+    """Whether it may be zero-conf without option_zeroconf in its type, as with LDK. That needs an alias."""
     return terms.allows_zero_conf and terms.features.scid_alias
 
 
@@ -122,9 +122,9 @@ def _open_message(ch: Channel, request: OpenRequest, keys: ChannelKeys) -> bolt2
 def open_incoming(
     message: bolt2.OpenChannel, terms: Terms, keys: ChannelKeys, policy: Policy
 ) -> tuple[Channel | None, Effects]:
-    """Take part in a channel that the peer opens; without a channel, the error for it is among the effects.
+    """Accept a peer's open_channel. If it is refused, there is no channel and the effects have the error.
 
-    Whether one more unfunded channel is welcome has been decided before.
+    The caller has already checked the limits on pending channels.
     """
     try:
         channel_type = open_checks.check_open(message, terms, policy)
@@ -205,7 +205,7 @@ def _our_party(terms: Terms, keys: ChannelKeys, reserve_sat: int, funding_sat: i
 
 
 def receive_accept(ch: Channel, message: bolt2.AcceptChannel, policy: Policy) -> tuple[Channel, Effects]:
-    """The peer wants the channel: have it funded."""
+    """Validate accept_channel, and ask the wallet for the funding transaction."""
     if ch.phase is not Phase.ACCEPT_CHANNEL:
         raise PeerFault("accept_channel is not awaited")
     open_checks.check_accept(ch, message, policy)
@@ -248,7 +248,7 @@ def _checked_funding(ch: Channel, event: Funded) -> bytes:
     except MalformedMessage as error:
         raise Refused("the funding transaction cannot be read") from error
     if not all(spent.witness for spent in parsed.inputs):  # bolt2.funding_created.our_txid
-        # BOLT 2, funding_created: whoever relays it could change its id, and no commitment would spend it
+        # BOLT 2, funding_created: a third party could change its txid, and so void the commitments
         raise Refused("the funding transaction is malleable")
     outputs, expected = parsed.outputs, transaction.Output(ch.funding_sat, output_script(ch))
     # bolt2.funding_created.our_output
@@ -323,7 +323,7 @@ def receive_funding_created(
 def receive_funding_signed(
     ch: Channel, message: bolt2.FundingSigned, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
-    """The opener can get its money back: only now does it spend it."""
+    """Verify our first commitment, and only then broadcast the funding."""
     if ch.phase is not Phase.FUNDING_SIGNED:
         raise PeerFault("funding_signed is not awaited")
     assert ch.funding is not None, "funding_created named it"

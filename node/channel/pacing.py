@@ -1,4 +1,4 @@
-"""When the commitment_signed of a busy channel had better wait for more updates (docs/decisions/0034).
+"""Delays a busy channel's commitment_signed so that it covers more updates (docs/decisions/0034).
 
 A commitment costs both sides its keys, a transaction in the database, and a signature for every HTLC in it, new or not.
 """
@@ -7,10 +7,10 @@ from node.channel.model import SAT, Channel, Fulfilled, Htlc, Phase, State
 
 MAX_PATIENCE_S = 0.05  # what LND waits by default, whatever the updates are
 PATIENCE_PER_KEPT_S = 0.001  # for each HTLC that would be signed again: some ten times what that costs
-KEPT_SHARE = 3  # no wait once there are so many updates for each of these
+KEPT_SHARE = 3  # no delay once there are this many updates per HTLC signed again
 # HTLCs that we have fulfilled stay in our commitment while we wait: more cost more to verify than a commitment does.
 MAX_LINGERING = 4
-LINGERING_SHARE = 100  # of the capacity, at most one part in so many is kept from its new owner
+LINGERING_SHARE = 100  # at most 1/N of the capacity waits to reach its new owner
 
 
 def patience_s(ch: Channel) -> float:

@@ -1,4 +1,4 @@
-"""What is agreed when a channel opens, and the limits that we hold a peer to."""
+"""The parameters negotiated when a channel opens, and our limits on what a peer may ask for."""
 
 from msgspec import Struct
 
@@ -10,7 +10,7 @@ MIN_FEERATE_PER_KW = 253  # Bitcoin Core's relay minimum, one satoshi a virtual 
 
 
 class Negotiated(Struct, frozen=True):
-    """What both ends of the present connection support, as far as channels care."""
+    """The channel-related features that both ends of the current connection support."""
 
     static_remotekey: bool = True
     anchors: bool = True
@@ -47,12 +47,12 @@ def negotiated(ours: Features, theirs: Features) -> Negotiated:
 
 
 def format_of(kind: ChannelType) -> CommitmentFormat:
-    """What commitments of a channel of this type look like."""
+    """The commitment format of a channel type."""
     return ANCHORS if kind.anchors else STATIC_REMOTEKEY  # bolt2.funding_signed.type
 
 
 class Party(Struct, frozen=True):
-    """What one side said of itself in open_channel or accept_channel; limits bind the other side."""
+    """One side's parameters from open_channel or accept_channel. Its limits bind the other side."""
 
     dust_limit_sat: int = 0
     max_htlc_value_in_flight_msat: int = 0
@@ -69,7 +69,7 @@ class Party(Struct, frozen=True):
 
 
 class LocalParams(Struct, frozen=True, kw_only=True):
-    """What we shall say of ourselves in open_channel or accept_channel."""
+    """Our parameters for open_channel or accept_channel."""
 
     chain_hash: bytes
     # bolt2.open_channel.our_dust_limit
@@ -81,12 +81,12 @@ class LocalParams(Struct, frozen=True, kw_only=True):
     to_self_delay: int = 144
     max_accepted_htlcs: int = 483
     minimum_depth: int = 3  # what we, as accepter, ask for
-    shutdown_script: bytes  # where a mutual close pays us, unless Shutdown names another
+    shutdown_script: bytes  # where a mutual close pays us, unless StartMutualClose names another
     commit_to_shutdown_script: bool = False  # as upfront_shutdown_script
 
 
 class Terms(Struct, frozen=True, kw_only=True):
-    """What a new channel is made from on our side, whoever opens it."""
+    """Our inputs for a new channel, whichever side opens it."""
 
     remote_node_id: NodeId
     params: LocalParams
@@ -97,7 +97,7 @@ class Terms(Struct, frozen=True, kw_only=True):
 
 
 class OpenRequest(Struct, frozen=True, kw_only=True):
-    """Our own wish for a channel."""
+    """Our request to open a channel."""
 
     command_id: int
     temporary_channel_id: ChannelId  # 32 random bytes, of no other channel with this peer
@@ -112,7 +112,7 @@ class OpenRequest(Struct, frozen=True, kw_only=True):
 
 
 class Policy(Struct, frozen=True, kw_only=True):
-    """What we accept of a peer. The backend sets the fee rates to what the chain makes sensible."""
+    """Limits on what we accept from a peer. The backend updates the feerates from its estimates."""
 
     min_funding_sat: int = 10_000
     max_funding_sat: int = 1_000_000_000
@@ -128,15 +128,15 @@ class Policy(Struct, frozen=True, kw_only=True):
     min_feerate_per_kw: int = MIN_FEERATE_PER_KW
     max_feerate_per_kw: int = 100_000
     usual_feerate_per_kw: int = 10_000  # what a peer may always ask for, however small the channel
-    # of a channel: the miners' part of a close. Ours, whatever the chain asks for; a peer's, unless the chain does
+    # the largest share of a channel that a close may pay in fees; a peer may exceed it at the usual feerate
     max_fee_ppm: int = 200_000
     max_dust_exposure_msat: int = 50_000_000
     fee_spike_factor: int = 2  # BOLT 2, update_add_htlc: the opener's buffer
     forget_after_blocks: int = 2_016  # BOLT 2, channel_ready: the accepter need not wait for ever
     announce_depth: int = 6
-    close_feerate_per_kw: int = 1_000  # of a mutual close where nobody named another
+    close_feerate_per_kw: int = 1_000  # the default for a mutual close
     # a week: fees have been high for days, and a commitment would not be mined sooner
     close_patience_blocks: int = 1_008
     # of today's wallet, since the one that a channel was opened with may be lost; None while there is no wallet
     shutdown_script: bytes | None = b""
-    close_depth: int = 6  # a close with fewer blocks above it can still be undone
+    close_depth: int = 6  # confirmations after which a mutual close is final

@@ -1,4 +1,4 @@
-"""From the funding transaction's first block to an announced channel: BOLT 2, channel_ready, and BOLT 7."""
+"""Exchanges channel_ready (BOLT 2) and announcement_signatures (BOLT 7) as the funding confirms."""
 
 from msgspec.structs import replace
 
@@ -23,7 +23,7 @@ def ready_message(ch: Channel, keys: ChannelKeys) -> ChannelReady:
 
 
 def proceed(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
-    """Say that we are ready, and announce, as soon as the depth allows it."""
+    """Send channel_ready and announcement_signatures once the funding is deep enough."""
     if ch.link is Link.SYNCING and ch.ready.received:
         return _send_ready(ch, keys)  # see `receive_early_ready`
     if ch.link is not Link.ONLINE:
@@ -86,7 +86,7 @@ def receive_early_ready(ch: Channel, message: ChannelReady, keys: ChannelKeys) -
 
 
 def keep_announcement_signatures(ch: Channel, message: AnnouncementSignatures) -> tuple[Channel, Effects]:
-    """Until we are as far as the peer. Not stored: after a reconnection they come again."""
+    """Keep early signatures until we can announce. They are not stored: a reconnection resends them."""
     early = (message.short_channel_id, message.node_signature, message.bitcoin_signature)
     if ch.announce:
         ch = replace(ch, announcement=replace(ch.announcement, early_signatures=early))
@@ -117,7 +117,7 @@ def _send_signatures(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
 def receive_announcement_signatures(
     ch: Channel, message: AnnouncementSignatures, keys: ChannelKeys, policy: Policy
 ) -> tuple[Channel, Effects]:
-    """Complete the announcement, or keep the peer's signatures until we are as far."""
+    """Complete the announcement, or keep the peer's signatures until we can."""
     if not ch.announce:
         return ch, ()
     if not _may_announce(ch, policy):

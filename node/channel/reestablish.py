@@ -1,4 +1,4 @@
-"""BOLT 2, message retransmission: two numbers tell each side what the other has lost."""
+"""Disconnection, channel_reestablish, retransmission and data loss protection (BOLT 2)."""
 
 from msgspec.structs import replace
 
@@ -21,7 +21,7 @@ from node.wire.codec import Message
 
 
 def disconnected(ch: Channel) -> tuple[Channel, Effects]:
-    """Undo what was not signed; a channel without funding is not remembered."""
+    """Roll back unsigned updates. An unfunded channel is forgotten."""
     if ch.phase in OPENING:  # bolt2.open_channel.again
         return forget(ch, "the connection was lost", tell=False)
     if ch.phase in ENDED:
@@ -34,7 +34,7 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
     if after.closing is not None:
         phase = Phase.SHUTTING_DOWN if after.phase is Phase.NEGOTIATING else after.phase
         after = replace(after, phase=phase, closing=reconnected(after.closing))
-    # a start makes the same of what is stored: where nothing was under way, thousands of channels need not be written
+    # a restart derives the same state from the stored one, so idle channels need not be written
     return after, dropped if after == silent else (Store(), *dropped)
 
 
@@ -56,9 +56,10 @@ def drop_unsigned(ch: Channel) -> tuple[Channel, Effects]:
 
 
 def restored(ch: Channel) -> tuple[Channel, Effects]:
-    """Nothing of this channel is published before its peer has shown where it stands."""
+    """Mark a restored channel, so that nothing is broadcast until the peer confirms its state."""
     if ch.phase is Phase.FORCE_CLOSED and ch.awaits_reestablish:
-        return _give_up_state(ch)  # the peer stayed away, and what we broadcast for that may be revoked
+        # the peer never came back, and the commitment that we broadcast may be revoked
+        return _give_up_state(ch)
     if ch.phase in ENDED or ch.phase in OPENING or ch.phase is Phase.CLOSING:
         return ch, ()
     after = replace(ch, restart=replace(ch.restart, is_old_copy=True))
@@ -69,7 +70,7 @@ def restored(ch: Channel) -> tuple[Channel, Effects]:
 
 
 def outdated(ch: Channel) -> tuple[Channel, Effects]:
-    """The peer or the chain has proven that this channel went on beyond what the database has."""
+    """Handle proof, from the peer or the chain, that our stored state is outdated."""
     after, effects = _give_up_state(ch)
     return after, (*effects, DataLost(was_known=ch.restart.is_old_copy))
 
@@ -82,7 +83,7 @@ def _give_up_state(ch: Channel) -> tuple[Channel, Effects]:
 
 
 def started(ch: Channel, height: int) -> tuple[Channel, Effects]:
-    """The database may be an older copy that nothing tells from the newest, as after a snapshot of the whole machine."""
+    """Begin the wait for channel_reestablish: a machine snapshot may have rolled the database back."""
     if ch.phase in ENDED or ch.phase in OPENING:
         return ch, ()
     if height < ch.restart.grace_until_height:  # many restarts must not add up, or an HTLC is lost meanwhile
@@ -93,7 +94,7 @@ def started(ch: Channel, height: int) -> tuple[Channel, Effects]:
 
 
 def connected(ch: Channel, features: Negotiated, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """Say where we are, before anything else is said about the channel."""
+    """Send channel_reestablish, before any other message about the channel."""
     if ch.phase is Phase.DATA_LOSS and ch.spent is None:
         # some peers close for our numbers alone, others for the error that will follow theirs
         return replace(ch, link=Link.ONLINE), (Send(_nothing_known(ch, keys)),)
@@ -115,12 +116,12 @@ def connected(ch: Channel, features: Negotiated, keys: ChannelKeys) -> tuple[Cha
 
 
 def held(ch: Channel) -> tuple[Channel, Effects]:
-    """As it is, and silent, until the peer's session is adopted or turns out to be over."""
+    """Pause an idle channel until the peer's session is adopted or ends. Disconnect a busy one."""
     return (replace(ch, link=Link.HELD), ()) if ch.is_quiet else disconnected(ch)
 
 
 def adopted(ch: Channel) -> tuple[Channel, Effects]:
-    """Go on in the same stream of messages, with what was decided meanwhile."""
+    """Continue the same message stream, and send the HTLC resolutions made in the meantime."""
     assert ch.link is Link.HELD, "only what was held is adopted"
     assert ch.phase in ENDED or not ch.restart.is_old_copy, "of an older copy nothing is held"
     if ch.phase in ENDED:
@@ -132,7 +133,7 @@ def adopted(ch: Channel) -> tuple[Channel, Effects]:
 
 
 def _told_again(ch: Channel) -> tuple[Channel, Effects]:
-    """The peer may not know that the channel failed, until the chain has told it."""
+    """Send our error again, unless the peer has seen the close confirm."""
     ch = replace(ch, link=Link.ONLINE)
     # peers exist that end the whole session for an error about a channel that they know to be spent
     is_known = not ch.failure or (ch.spent is not None and ch.spent.height > 0)
@@ -170,7 +171,7 @@ def _message(ch: Channel, keys: ChannelKeys) -> ChannelReestablish:
 def receive_reestablish(
     ch: Channel, message: ChannelReestablish, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
-    """Send again what the peer has not got, in the order it was sent, then what we have decided since."""
+    """Retransmit what the peer missed, in the original order, and then new HTLC resolutions."""
     if _proves_our_loss(ch, message, keys):
         return outdated(ch)  # bolt2.channel_reestablish.late
     # bolt2.channel_reestablish.no_commitment
@@ -202,16 +203,16 @@ def receive_reestablish(
 def receive_late_reestablish(
     ch: Channel, message: ChannelReestablish, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
-    """The peer does not know yet that the channel has failed. Its proof that we are late counts all the same."""
+    """Answer for a failed channel with our error, unless the message proves our data loss."""
     if ch.phase is Phase.FORCE_CLOSED and not ch.restart.is_old_copy and _proves_our_loss(ch, message, keys):
         return outdated(ch)
     return ch, (Send(error(ch, ch.failure)),)
 
 
 def _proves_our_loss(ch: Channel, message: ChannelReestablish, keys: ChannelKeys) -> bool:
-    """Whether the peer holds a secret that we cannot remember giving away.
+    """Whether the peer has a per-commitment secret that we have not revealed, as far as we know.
 
-    Its numbers alone prove nothing: anyone can say that we are late.
+    Commitment numbers alone prove nothing, since a peer can send any.
     """
     number = message.next_revocation_number
     if not ch.funded.local_commit.number < number <= FIRST_INDEX:
@@ -221,7 +222,7 @@ def _proves_our_loss(ch: Channel, message: ChannelReestablish, keys: ChannelKeys
 
 
 def _lacks_revocation(ch: Channel, message: ChannelReestablish, keys: ChannelKeys) -> bool:
-    """Whether our last revoke_and_ack got lost. PeerFault where the peer's account cannot be."""
+    """Whether our last revoke_and_ack was lost. Raises PeerFault for impossible values."""
     sent, received = ch.funded.local_commit.number, message.next_revocation_number
     if received not in {sent, sent - 1}:  # bolt2.channel_reestablish.next_revocation
         raise PeerFault(f"next_revocation_number is {received} where we have revoked {sent}")
@@ -232,7 +233,7 @@ def _lacks_revocation(ch: Channel, message: ChannelReestablish, keys: ChannelKey
 
 
 def _lacks_signature(ch: Channel, message: ChannelReestablish) -> bool:
-    """Whether our last commitment_signed got lost. PeerFault where the peer's account cannot be."""
+    """Whether our last commitment_signed was lost. Raises PeerFault for an impossible number."""
     sent, expected = ch.remote_next or ch.funded.remote_commit, message.next_commitment_number
     if expected == sent.number + 1:
         return False
@@ -259,7 +260,7 @@ def _signed_again(ch: Channel, keys: ChannelKeys) -> list[Message]:
 
 
 def _send_decisions(ch: Channel) -> tuple[Channel, list[Message]]:
-    """What was decided about received HTLCs and never signed."""
+    """Send the resolutions of received HTLCs that were never signed."""
     messages = []
     if normal.is_updating(ch):
         for htlc in ch.received.values():

@@ -15,7 +15,7 @@ from node.crypto.shachain import FIRST_INDEX
 from node.errors import PeerFault
 from node.wire import bolt2
 
-# Updates go on while a commitment of the peer is only in the mempool, so what that is to us changes.
+# Updates continue while a commitment of the peer is only in the mempool, so its kind can change.
 AFTER_REVOCATION = {"remote_next": "remote", "remote": "revoked"}
 
 
@@ -39,7 +39,7 @@ def sign(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
 
 
 def signed(ch: Channel, keys: ChannelKeys, commitment: Commitment, point: bytes) -> bolt2.CommitmentSigned:
-    """The message that makes this commitment of the peer valid."""
+    """The commitment_signed for this commitment of the peer."""
     assert ch.funding is not None, "commitments spend the funding output"
     signature, htlc_signatures = commitments.sign(ch, keys, commitment, point)
     return bolt2.CommitmentSigned(
@@ -53,7 +53,7 @@ def signed(ch: Channel, keys: ChannelKeys, commitment: Commitment, point: bytes)
 def receive_commitment_signed(
     ch: Channel, message: bolt2.CommitmentSigned, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
-    """Take over our next commitment, and give up the one before in the same step."""
+    """Verify our next commitment, and revoke the previous one in the same step."""
     _require_committing(ch)
     number = ch.funded.local_commit.number + 1
     point = per_commitment_point(keys.commitment_seed, number)
@@ -94,7 +94,7 @@ def revocation(ch: Channel, keys: ChannelKeys) -> bolt2.RevokeAndAck:
 
 
 def receive_revoke_and_ack(ch: Channel, message: bolt2.RevokeAndAck) -> tuple[Channel, Effects]:
-    """The peer gave up its commitment: keep what punishes its publication, and move updates on."""
+    """Store the peer's revocation secret and penalty data, and advance the updates."""
     _require_committing(ch)
     old = ch.funded.remote_commit
     if ch.remote_next is None or old is None:

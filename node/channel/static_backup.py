@@ -1,8 +1,8 @@
-"""What has to be known of a channel to get our balance back once everything else of it is lost.
+"""The static channel backup (SCB): the data needed to recover our balances after losing the database.
 
-None of it ever changes, so a copy of any age is as good as the newest, and nothing in it could be published. The peer
-closes the channel; what its commitment pays us, and what an earlier one of ours left us, is found and signed with this and
-the seed.
+It holds no channel state, so an old copy is as good as a new one, and it has nothing to broadcast. The peer
+force closes. With this backup and the seed we find and sweep our output of its commitment, or of an earlier
+one of ours.
 """
 
 from bisect import bisect_left
@@ -34,7 +34,7 @@ LOST = "all that we knew of this channel is lost: please close it"
 
 
 class Remains(Struct, frozen=True, array_like=True):
-    """One channel. Stored for good: new fields come last, with a default."""
+    """The backup of one channel. This is a stored format: new fields come last, with a default."""
 
     key_index: int
     node_id: NodeId
@@ -67,7 +67,7 @@ _DECODER = Decoder(StaticBackup)
 
 
 def remains(ch: Channel, key_index: int, address: str) -> Remains | None:
-    """None where there is nothing to get back: no funding that counts, or all of it over."""
+    """The backup of a channel; None if it is unfunded or fully closed."""
     over = ch.phase in OPENING or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN}
     if over or ch.is_pending_inbound or ch.funding is None:
         return None
@@ -122,7 +122,7 @@ def rescan_height(kept: Remains, backup_height: int) -> int:
 def lost_channel(
     kept: Remains, height: int, keys: ChannelKeys, local_node_id: NodeId, chain_hash: bytes
 ) -> Channel:
-    """The channel without its state: its peer is asked to close it. `height`: of the backup."""
+    """A channel in DATA_LOSS, whose peer will be asked to force close. `height` is the backup's."""
     points = [kept.points[at : at + POINT_SIZE] for at in range(0, len(kept.points), POINT_SIZE)]
     secrets = (
         keys.funding_secret,
@@ -173,23 +173,23 @@ def _party(points: Iterable[bytes], to_self_delay: int = 0) -> Party:
 
 
 def needs_peer(ch: Channel) -> bool:
-    """Whether something is left to be said to the peer; after a loss of data, that it should close."""
+    """Whether we still need to reach the peer. After a data loss, that is to ask it to close."""
     return ch.phase not in ENDED or (ch.phase is Phase.DATA_LOSS and ch.spent is None)
 
 
-# outside of the database
+# encrypted forms
 
 
 def pack(secret: bytes, height: int, channels: Sequence[Remains]) -> bytes:
-    """For a file: all channels."""
+    """Encrypt all channels, for a backup file."""
     return seal(secret, _plain(height, channels))
 
 
 def pack_for_peer(secret: bytes, height: int, channels: Sequence[Remains], node_id: NodeId) -> bytes:
-    """Of one size whatever is in it (BOLT 1, peer_storage), so that a peer learns nothing by it. `channels`: by peer.
+    """Encrypt for peer_storage (BOLT 1), padded to a fixed size. `channels` is sorted by peer.
 
-    Where not all channels fit, each peer keeps those with itself and the ones that follow: by what one brings back the
-    next are found.
+    If not all channels fit, each peer gets its own and those that follow in the order, so each recovered blob
+    leads to the next peers.
     """
     first = bisect_left(channels, node_id, key=attrgetter("node_id"))
     ring = [*channels[first : first + MAX_IN_BLOB], *channels[:first]][:MAX_IN_BLOB]
@@ -207,7 +207,7 @@ def _plain(height: int, channels: Sequence[Remains]) -> bytes:
 
 
 def unpack(secret: bytes, sealed: bytes) -> StaticBackup:
-    """Raises MalformedMessage where it was not sealed with this secret, or by a release that knows more."""
+    """Decrypt a backup. Raises MalformedMessage if it is damaged, for another seed, or too new."""
     data = unseal(secret, sealed)
     if data is None:
         raise MalformedMessage("is damaged, or of another seed")

@@ -1,7 +1,7 @@
 """The channel as a pure function: an event in, the next channel and the effects out.
 
-No IO, no clock, no chance. What a peer sends can at worst fail the channel, what our side asks can at worst be
-refused; neither raises. Effects are to be carried out in their order, the channel stored where they say so.
+It uses no IO, clock or randomness. A peer's message can at worst fail the channel, and our command can at
+worst be refused; neither raises. The caller must run the effects in order.
 """
 
 from typing import assert_never
@@ -52,7 +52,7 @@ def step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) ->
     except Refused as why:
         return ch, _refusal(event, str(why))
     if Disconnect in map(type, effects):
-        # what the peer sent before it hears of this belongs to a session that is over
+        # messages that the peer sent before it sees this belong to the ended session
         after, undone = disconnected(after)
         effects += undone
     _check_balances(ch, after)
@@ -60,7 +60,7 @@ def step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) ->
 
 
 def _check_balances(before: Channel, after: Channel) -> None:
-    """An event moves msat, and never makes or loses them."""
+    """Assert that the event conserved the channel's total."""
     if after.local_commit is None:
         return
     is_new, funding_msat = before.local_commit is None, after.funding_sat * SAT
@@ -71,7 +71,7 @@ def _check_balances(before: Channel, after: Channel) -> None:
 
 
 def pending_ready(ch: Channel) -> Effects:
-    """After a restart: the received HTLCs that no Taken followed, to be decided again."""
+    """After a restart: the received HTLCs whose processing was not stored, to be processed again."""
     return tuple(
         HtlcReady(htlc)
         for htlc in ch.received.values()
@@ -84,7 +84,7 @@ def _refusal(event: events.Event, why: str) -> Effects:
         case events.Add() | events.Shutdown() | events.ForceClose():
             return (Reply(event.command_id, why),)
         case _:
-            return ()  # commands without a reply are repeated by their nature
+            return ()  # commands without a reply are retried by their callers
 
 
 def _step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
@@ -174,7 +174,7 @@ def _force_close(ch: Channel, keys: ChannelKeys, command_id: int, reason: str) -
 
 
 def _followed(result: tuple[Channel, Effects], keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
-    """What an event may have made possible besides its own answer: to be ready, to announce, to close."""
+    """Take the steps that an event may have unblocked: channel_ready, announcing and closing."""
     ch, effects = result
     if ch.phase in ENDED or ch.phase in OPENING:
         return result
@@ -203,7 +203,7 @@ def _received(ch: Channel, message: Message, keys: ChannelKeys, policy: Policy) 
 
 
 def _received_out_of_turn(ch: Channel, message: Message, keys: ChannelKeys) -> tuple[Channel, Effects] | None:
-    """None where the message is in its place after all."""
+    """Handle errors and messages outside normal operation. None if the message is in order after all."""
     if isinstance(message, bolt1.Error):
         return receive_error(ch, message, keys)
     if ch.link in {Link.OFFLINE, Link.HELD} or isinstance(message, bolt1.Warning):
@@ -215,15 +215,15 @@ def _received_out_of_turn(ch: Channel, message: Message, keys: ChannelKeys) -> t
     if isinstance(message, bolt7.AnnouncementSignatures) and ch.link is Link.SYNCING:
         return ready.keep_announcement_signatures(ch, message)  # LND's may overtake its channel_reestablish
     if isinstance(message, bolt2.ChannelReestablish) is not (ch.link is Link.SYNCING):
-        # BOLT 2: before anything else each side says where it is, and it says so once
+        # BOLT 2: channel_reestablish comes first, and only once
         return warn(ch, f"unexpected {type(message).__name__}")
     return None
 
 
 def _received_late(ch: Channel, message: Message, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """What still counts once the channel has failed."""
+    """Handle the messages that still matter after the channel has failed."""
     match message:
-        case bolt2.UpdateFulfillHtlc():  # it crossed our failure, and is worth the HTLC that it was forwarded for
+        case bolt2.UpdateFulfillHtlc():  # it crossed our error, and its preimage settles the upstream HTLC
             return spends.learn(ch, [message.payment_preimage])
         case bolt2.ChannelReestablish() if ch.failure:
             return receive_late_reestablish(ch, message, keys)
@@ -234,7 +234,7 @@ def _received_late(ch: Channel, message: Message, keys: ChannelKeys) -> tuple[Ch
 def _received_turn(
     ch: Channel, message: Message, keys: ChannelKeys, policy: Policy
 ) -> tuple[Channel, Effects]:
-    """Messages after which it may be our turn to say something else."""
+    """Handle the messages that may unblock a further step of ours."""
     match message:
         case bolt2.CommitmentSigned():
             return receive_commitment_signed(ch, message, keys)

@@ -1,4 +1,4 @@
-"""The one table that moves updates on: who signs or revokes, and what that does to every HTLC and fee rate."""
+"""The state transitions of HTLCs and fee updates at each commitment_signed and revoke_and_ack."""
 
 from enum import Enum
 
@@ -22,14 +22,14 @@ Moved = dict[State, list[Htlc]]  # by the state that they are in now, each list 
 
 
 class Moves(Struct, frozen=True):
-    """From state to state, for what we began (offered HTLCs, the opener's fee) and for what the peer began."""
+    """State transitions for our updates (offered HTLCs, our update_fee) and for the peer's."""
 
     ours: dict[State, State]
     theirs: dict[State, State]
 
 
 class Turn(Enum):
-    """What moves updates on. The revocation of our own commitment always comes with the signature that causes it."""
+    """A step that advances updates. THEY_SIGN includes our revocation, which always follows at once."""
 
     WE_SIGN = Moves(
         ours={S.ADD_SENT: S.ADD_SIGNED, S.REMOVE_REVOKED: S.REMOVE_ACK_SIGNED},
@@ -46,7 +46,7 @@ class Turn(Enum):
 
 
 def advance(ch: Channel, turn: Turn) -> tuple[Channel, Effects]:
-    """Move every update that this turn moves; tell what became irrevocable."""
+    """Advance the updates for this step, and return effects for those that became irrevocable."""
     moves: Moves = turn.value
     number = ch.remote_next.number if ch.remote_next is not None else 0
     all_offered, offered = _moved(ch.offered, moves.ours, number)
@@ -89,14 +89,14 @@ def _waits_for(ch: Channel, turn: Turn) -> bool:
 
 
 class Debt(Struct, frozen=True):
-    """An answer that the peer owes, and the commitment that it is about: once given, the next has another number."""
+    """A message that the peer owes us, and the number of the commitment that it concerns."""
 
     message: str
     commitment_number: int
 
 
 def debts(ch: Channel) -> tuple[Debt, ...]:
-    """What the peer has to say before updates that are on their way can arrive."""
+    """The messages that the peer must send before pending updates can be committed."""
     if ch.link is not Link.ONLINE or ch.phase not in UPDATING or ch.local_commit is None:
         return ()
     owed = []
@@ -108,7 +108,7 @@ def debts(ch: Channel) -> tuple[Debt, ...]:
 
 
 def with_feerate(ch: Channel, feerates: dict[State, int]) -> Channel:
-    """The channel with these fee rates under way, and its views counted again where theirs changed."""
+    """The channel with these pending feerates, and its totals recomputed where they changed."""
     after = replace(ch, feerates=feerates)
     local, remote = (views.next_feerate(after, local=side) for side in (True, False))
     if local != views.next_feerate(ch, local=True):
@@ -119,7 +119,7 @@ def with_feerate(ch: Channel, feerates: dict[State, int]) -> Channel:
 
 
 def _moved(htlcs: dict[int, Htlc], moves: dict[State, State], number: int) -> tuple[dict[int, Htlc], Moved]:
-    """All that are left, and those that moved. `number`: of the peer's commitment that its revocation makes the present one."""
+    """Return the remaining and the advanced HTLCs. `number` is the peer's new current commitment."""
     by_state: Moved = {before: [] for before in moves}
     for htlc in htlcs.values():
         if htlc.state in moves:
@@ -129,7 +129,7 @@ def _moved(htlcs: dict[int, Htlc], moves: dict[State, State], number: int) -> tu
     left, moved = dict(htlcs), {}
     for before, some in by_state.items():
         state = moves[before]
-        if before is S.ADD_SIGNED:  # ours, and the peer has it for good: the onion need not be sent again
+        if before is S.ADD_SIGNED:  # ours, and acknowledged: the onion need not be resent
             moved[state] = [replace(htlc, state=state, onion=b"", since_commitment=number) for htlc in some]
         elif before is S.ADD_ACK_SIGNED:
             moved[state] = [replace(htlc, state=state, since_commitment=number) for htlc in some]
@@ -172,7 +172,7 @@ def _told(offered: Moved, received: Moved) -> Effects:
     for htlc in offered.get(S.REMOVED, ()):
         match htlc.resolution:
             case Fulfilled():
-                pass  # told when the preimage came
+                pass  # reported when the preimage came
             case Failed(reason):  # bolt2.forwarding.removed
                 effects.append(HtlcFailed(htlc.id, reason, htlc.attribution))
             case Malformed(sha256_of_onion, failure_code):
@@ -183,7 +183,7 @@ def _told(offered: Moved, received: Moved) -> Effects:
 
 
 def forget_uncommitted(ch: Channel) -> tuple[Channel, Effects]:
-    """BOLT 2, message retransmission: what no commitment_signed covers is undone when the link is lost."""
+    """Roll back the updates that no commitment_signed covers (BOLT 2, message retransmission)."""
     ch = _return_removals(ch)
     local_view, remote_view = ch.local_view, ch.remote_view
     dropped = [h for h in ch.offered.values() if h.state is State.ADD_SENT]

@@ -1,7 +1,7 @@
-"""The running sums over a side's next commitment, and what they say about fees, dust and reserves.
+"""Running totals of each side's next commitment: balances, HTLCs in flight, fees and dust.
 
-A view moves by single HTLCs and never walks over all of them; only a new fee rate, which changes what is trimmed,
-makes it count again.
+The totals are updated one HTLC at a time. Only a new feerate, which changes what is trimmed, recomputes them
+from all HTLCs.
 """
 
 from functools import lru_cache
@@ -38,13 +38,13 @@ class Dust(Struct, frozen=True):
 
     offered_msat: int
     received_msat: int
-    # ... or would not, should the fee rate rise: what counts as exposure
+    # The same at a raised feerate, for dust exposure.
     exposed_offered_msat: int
     exposed_received_msat: int
 
 
 def dust(ch: Channel, *, local: bool, feerate_per_kw: int | None = None) -> Dust:
-    """The trimming of one side's next commitment, or of one at this fee rate."""
+    """The trim thresholds of one side's next commitment, or of one at this feerate."""
     rate = next_feerate(ch, local=local) if feerate_per_kw is None else feerate_per_kw
     return _dust((ch.local if local else ch.remote).dust_limit_sat, ch.form, rate, local)
 
@@ -67,12 +67,12 @@ def enter(view: View, htlc: Htlc, dust: Dust, *, offered: bool) -> View:
 
 
 def leave(view: View, htlc: Htlc, dust: Dust, *, offered: bool) -> View:
-    """The view once the next commitment is without this HTLC, its amount where it belongs."""
+    """The totals after removing this HTLC, with its amount credited to the right side."""
     return _move(view, htlc, dust, -1, offered=offered, local_pays=offered is not _is_fulfilled(htlc))
 
 
 def return_to(view: View, htlc: Htlc, dust: Dust, *, offered: bool) -> View:
-    """`leave`, undone."""
+    """Undo `without_htlc`."""
     return _move(view, htlc, dust, 1, offered=offered, local_pays=offered is not _is_fulfilled(htlc))
 
 
@@ -110,7 +110,7 @@ def _within(htlcs: dict[int, Htlc], states: range) -> list[Htlc]:
 
 
 def recounted(ch: Channel, feerate_per_kw: int, *, local: bool, states: tuple[range, range] = NEXT) -> View:
-    """The view of one side with what is trimmed, and what is exposed to that, at this fee rate."""
+    """One side's totals, with trimmed HTLCs and dust exposure recomputed at this feerate."""
     limits = dust(ch, local=local, feerate_per_kw=feerate_per_kw)
     offered, received = select(ch, states, local=local)
     view = ch.local_view if local else ch.remote_view

@@ -1,4 +1,4 @@
-"""What an HTLC waits for, in words: for whoever asks where a payment hangs."""
+"""Describes in words what a pending HTLC is waiting for."""
 
 from node.channel.model import ENDED, Channel, Htlc, Link, State
 
@@ -24,7 +24,7 @@ _TURNS = {
 
 
 def waits_for(ch: Channel, htlc: Htlc, *, offered: bool, tied: bool) -> str:
-    """`tied`: a received one that was forwarded."""
+    """Describe the wait. `tied` means a received HTLC that was forwarded."""
     if ch.phase in ENDED:
         return "the chain"
     if ch.link is not Link.ONLINE:

@@ -1,4 +1,4 @@
-"""BOLT 4 attribution data: each hop reports its hold time, and signs what it passes back to the origin.
+"""BOLT 4 attribution data: per-hop hold times and HMACs, which the payer verifies.
 
 A hop does not know how far it is from the last one, so it makes an HMAC for each of 20 distances. The data is 230 words
 of 4 bytes: 20 hold times, then rows of 20, 19, ... 1 HMACs, the newest hop's first, each with the greatest distance first.
@@ -51,7 +51,7 @@ _by_column = itemgetter(*map(slice, _CUTS, _CUTS[1:]))
 
 
 class Attribution(Struct, frozen=True):
-    """What the origin can verify. Hop 0 is its peer."""
+    """The hold times that the payer could verify, and the first hop whose HMAC is bad. Hop 0 is its peer."""
 
     hold_times_ms: tuple[int, ...] = ()  # of the hops before `broken_at`; a hop may report 0 for "unknown"
     # The first hop whose HMAC is wrong. It or the hop before changed the data, or it does not support attribution.

@@ -15,7 +15,7 @@ _NONCE = bytes(12)  # each key is used once
 
 
 class Unblinded(Struct, frozen=True):
-    """What a hop derives from its path key."""
+    """The secrets that a hop of a blinded path derives from its path key."""
 
     path_key: bytes
     shared_secret: bytes

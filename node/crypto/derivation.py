@@ -1,4 +1,4 @@
-"""BOLT 3 key derivation: every commitment's own keys, and a channel's secrets out of the node's seed."""
+"""BOLT 3 key derivation: per-commitment keys, and each channel's secrets from the node's seed."""
 
 from functools import lru_cache
 
@@ -16,15 +16,16 @@ from node.crypto.keys import (
 )
 from node.crypto.shachain import FIRST_INDEX, secret_at
 
-# Release 0.1.0 counted its indices up from zero, and an older copy of its database brought the count back with it.
+# Release 0.1.0 counted key indices up from zero, so a restored database reused them. Random ones start here.
 FIRST_DRAWN = 1 << 62
 
-# A commitment's secret and point are asked for in three rounds, one after the other: those of some thousand busy channels.
+# A commitment's secret and point are needed in three successive rounds. This covers some thousand busy
+# channels.
 MAX_REMEMBERED = 8_192
 
 
 class ChannelKeys(Struct, frozen=True):
-    """The secrets of one channel; printing them shows nothing."""
+    """The secrets of one channel. Its repr hides them."""
 
     funding_secret: bytes
     revocation_base_secret: bytes
@@ -46,10 +47,10 @@ def node_secret(seed: bytes) -> bytes:
 
 
 def draw_key_index(entropy: bytes) -> int:
-    """A number that no channel has had, whatever copy of the database we run on; `entropy` has eight bytes.
+    """A random key index, so that a restored database cannot reuse one. `entropy` has eight bytes.
 
-    Among a million channels of one seed two are alike with a chance of one in ten million. It fits the signed 64-bit
-    integers of both databases.
+    Among a million channels of one seed, the chance of any collision is one in ten million. The index fits
+    the signed 64-bit integers of both databases.
     """
     return FIRST_DRAWN | int.from_bytes(entropy, "big") >> 2
 
@@ -71,7 +72,7 @@ def channel_keys(seed: bytes, index: int, node_secret: bytes) -> ChannelKeys:
 def keys_with(seed: bytes, index: int, node_secret: bytes, remote_node_id: bytes) -> ChannelKeys:
     """The secrets of a channel with this peer.
 
-    What the peer's commitments pay us is found again with the seed and the peer's id alone, though the index is lost.
+    Our to_remote key follows from the seed and the peer's id alone, so it can be recovered without the index.
     """
     keys = channel_keys(seed, index, node_secret)
     if index < FIRST_DRAWN:

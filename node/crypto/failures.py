@@ -1,4 +1,4 @@
-"""BOLT 4 returning errors: a failure grows one layer at every hop back, and only the origin can take them off."""
+"""BOLT 4 error onions: creates, wraps and decrypts failure packets."""
 
 import hmac
 from collections.abc import Sequence
@@ -35,7 +35,7 @@ def wrap_failure(shared_secret: bytes, packet: bytes) -> bytes:
 
 
 def unwrap_failure(shared_secrets: Sequence[bytes], packet: bytes) -> tuple[int, bytes] | None:
-    """Which hop failed (0 is the first) and its message; None when no hop of the route vouches for the packet."""
+    """The index of the failing hop (0 is the first) and its message. None if no hop's HMAC matches."""
     found = None
     # bolt4.errors.rounds
     for index, secret in enumerate((*shared_secrets, *_DUMMY_SECRETS)[:MAX_ROUTE_HOPS]):

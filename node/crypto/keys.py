@@ -1,8 +1,8 @@
-"""Secrets, points and signatures on secp256k1: libsecp256k1 called with as little around it as Python allows.
+"""ECDSA, ECDH and point arithmetic on secp256k1, as thin calls into libsecp256k1.
 
-Points are 33 compressed bytes, secrets and digests 32, signatures 64 (compact, low S). Wrong lengths of
-what we make ourselves are our own bugs and assert; whatever a peer can send is answered by a value.
-Nothing here is shared between calls but the parsed points, so any thread may call.
+Points are 33 compressed bytes, secrets and digests 32, and signatures 64 (compact, low S). A wrong length in
+our own data is a bug and fails an assertion; bad data from a peer gives a return value. Only the cache of
+parsed points is shared between calls, so any thread may call.
 """
 
 from collections.abc import Iterable
@@ -48,12 +48,12 @@ def public_key(secret: bytes) -> bytes:
 
 
 def verify(point: bytes, digest: bytes, signature: bytes) -> bool:
-    """Whether `signature` is a low-S signature of `digest` by `point`; garbage is merely not."""
+    """Whether `signature` is a low-S signature of `digest` by `point`. False for malformed input."""
     return _are_signed(_parsed(point), ((digest, signature),))
 
 
 def verify_once(point: bytes, digest: bytes, signature: bytes) -> bool:
-    """`verify` for a point that will not come again: it must not push a busy one out of the cache."""
+    """`verify` for a key that is used once. It bypasses the cache of parsed points."""
     return _are_signed(_parse(point), ((digest, signature),))
 
 

@@ -1,4 +1,4 @@
-"""What onions and their failures share: keys out of a shared secret, and the stream that hides bytes."""
+"""BOLT 4 key generation (rho, mu, um, pad, ammag) and the ChaCha20 stream, for onions and failures."""
 
 from cryptography.hazmat.primitives.ciphers import Cipher
 from cryptography.hazmat.primitives.ciphers.algorithms import ChaCha20
@@ -15,5 +15,5 @@ def onion_key(kind: bytes, secret: bytes) -> bytes:
 
 
 def xor_stream(key: bytes, data: bytes) -> bytes:
-    """The data under the key's ChaCha20 stream; twice gives the data back."""
+    """XOR the data with the key's ChaCha20 stream."""
     return Cipher(ChaCha20(key, _ZERO_COUNTER_AND_NONCE), None).encryptor().update(data)

@@ -15,7 +15,7 @@ def sign(secret: bytes, digest: bytes) -> bytes:
 
 
 def verify(point: bytes, digest: bytes, signature: bytes) -> bool:
-    """False also for a point or a signature that is none."""
+    """False also for a malformed point or signature."""
     try:
         return PublicKeyXOnly(point[1:]).verify(signature, digest)
     except ValueError:

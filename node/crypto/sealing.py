@@ -1,4 +1,4 @@
-"""Bytes that others keep for us: nobody but the seed's owner reads them, and any change to them is noticed."""
+"""Authenticated encryption, under a key from the seed, of data that others store for us."""
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
@@ -11,14 +11,14 @@ NONCE = bytes(12)  # each key is used once
 
 
 def seal(secret: bytes, data: bytes) -> bytes:
-    """The key follows from the data as well: two texts never share one, and no randomness is needed."""
+    """Encrypt with a key derived from the secret and the data, so no key is reused and no nonce is needed."""
     salt = hmac_sha256(hkdf(secret, b"salt"), data)
     # bolt1.peer_storage.our_seal
     return salt + ChaCha20Poly1305(hkdf(secret, b"seal" + salt)).encrypt(NONCE, data, None)
 
 
 def unseal(secret: bytes, sealed: bytes) -> bytes | None:
-    """What was sealed with this secret; None for anything else."""
+    """The plaintext, or None unless it was encrypted with this secret and is unchanged."""
     salt, text = sealed[:SALT_SIZE], sealed[SALT_SIZE:]
     try:
         return ChaCha20Poly1305(hkdf(secret, b"seal" + salt)).decrypt(NONCE, text, None)

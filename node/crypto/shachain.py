@@ -1,4 +1,4 @@
-"""BOLT 3's per-commitment secrets: made from one seed, and kept in 49 places by the one who receives them."""
+"""BOLT 3 shachain: generates per-commitment secrets from a seed, and stores received ones compactly."""
 
 from functools import lru_cache
 from hashlib import sha256
@@ -10,8 +10,8 @@ from node.errors import PeerFault
 INDEX_BITS = 48
 FIRST_INDEX = (1 << INDEX_BITS) - 1  # the index counts down from here
 
-# Neighbouring indexes share all hashes but those of their low bits: a channel's next 65,536 secrets then
-# cost at most 16 hashes each instead of 48. Two entries for each of the channels one backend steps.
+# Neighbouring indexes share all hashes except those of their low bits, so a channel's next 65,536 secrets
+# cost at most 16 hashes each instead of 48. The cache has two entries for each channel of a backend.
 SHARED_BITS = 16
 MAX_SHARED_PREFIXES = 8_192
 
@@ -22,7 +22,7 @@ def secret_at(seed: bytes, index: int) -> bytes:
 
 
 class Shachain(Struct, frozen=True):
-    """Every secret received so far; at place B the newest (index, secret) whose index ends in B zero bits."""
+    """The peer's revealed secrets. Slot B holds the newest (index, secret) whose index ends in B zero bits."""
 
     known: tuple[tuple[int, bytes], ...] = ()
 

@@ -1,4 +1,4 @@
-"""Texts signed by a node, in the form that LND began and others read: proof that somebody speaks for it."""
+"""Signs and verifies messages with the node key, in the format of LND's `signmessage`."""
 
 from node.crypto.hashes import hash256, sha256
 from node.crypto.keys import recover, sign_recoverable
@@ -16,7 +16,7 @@ def sign_text(secret: bytes, text: str | bytes, *, single_hash: bool = False) ->
 
 
 def speaker(text: str | bytes, signature: str) -> bytes | None:
-    """The node id that signed this text, or None where no signature is."""
+    """The node id that signed this text, or None for an invalid signature."""
     digits = [ZBASE32.find(letter) for letter in signature]
     if len(digits) != 8 * SIZE // 5 or -1 in digits:
         return None

@@ -1,4 +1,4 @@
-"""BOLT 4 onions: built by the origin, one layer peeled at every hop."""
+"""BOLT 4 Sphinx onions: the payer builds one, and each hop peels a layer."""
 
 import hmac
 from collections.abc import Sequence
@@ -40,7 +40,7 @@ class BadOnion(MalformedMessage):
 
 
 class Peeled(Struct, frozen=True):
-    """One hop's view of an onion; at the final hop there is no next one."""
+    """A hop's payload and shared secret, and the next hop's onion unless this is the final hop."""
 
     payload: bytes
     next_onion: bytes | None
@@ -48,7 +48,7 @@ class Peeled(Struct, frozen=True):
 
 
 def peel(node_secret: bytes, onion: bytes, associated_data: bytes, size: int = HOP_PAYLOADS_LENGTH) -> Peeled:
-    """Take off this node's layer; BadOnion when it is none, or has been tampered with. `size`: of its payloads."""
+    """Peel this node's layer. Raises BadOnion if it is malformed or altered. `size` is that of its payloads."""
     if not size or len(onion) != size + ENVELOPE_LENGTH or onion[0] != VERSION:  # bolt4.onion.version
         raise BadOnion(INVALID_ONION_VERSION, "unknown onion version")
     point, hop_payloads, mac = onion[1:34], onion[34:-_HMAC_LENGTH], onion[-_HMAC_LENGTH:]

@@ -1,7 +1,7 @@
-"""Who may come in: limits for one address, and this frontend's share of the node's limits.
+"""Admission control: per-address and total limits on inbound connections, handshakes and gossip replies.
 
-Counted are connections from outside, from the first byte on. One IPv6 host has a whole /64 to itself, so that counts
-as one address. Sans-IO: time is an argument.
+Inbound connections count from their first byte. One IPv6 host has a whole /64, so that counts as one address.
+Sans-IO: time is an argument.
 """
 
 import ipaddress
@@ -11,12 +11,12 @@ from functools import lru_cache
 from node.link.messages import Shares
 from node.runtime.bucket import Bucket
 
-MAX_TRACKED = 100_000  # addresses; beyond, the one that has been quiet for longest is forgotten
-ADDRESS_BURST_S = 3.0  # an address may use up the seconds before
+MAX_TRACKED = 100_000  # addresses; beyond that, the least recently seen is forgotten
+ADDRESS_BURST_S = 3.0  # seconds of unused rate that an address may save up
 IPV6_SITE_BITS = 64
 # What tor tells in a PROXY line with HiddenServiceExportCircuitID haproxy: the last 32 bits number the circuit.
 TOR_CIRCUITS = ipaddress.IPv6Network("fc00:dead:beef:4dad::/64")
-UNLIMITED = Shares(0, 1 << 31, 1 << 31, 1e9, 0.0)  # what holds until the backend says something else
+UNLIMITED = Shares(0, 1 << 31, 1 << 31, 1e9, 0.0)  # in force until the backend sends shares
 
 CROWDED = "node_handshakes"
 
@@ -24,7 +24,7 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class Networks:
-    """A set of addresses, as configuration lists them."""
+    """A set of IP networks from the configuration."""
 
     def __init__(self, listed: Iterable[str]) -> None:
         self._networks: list[Network] = [ipaddress.ip_network(each, strict=False) for each in listed]
@@ -36,7 +36,7 @@ class Networks:
 
 
 class _Source:
-    """What comes from one address."""
+    """The connection and handshake counts of one source address."""
 
     __slots__ = ("connections", "fresh", "handshakes")
 
@@ -47,7 +47,7 @@ class _Source:
 
 
 class Admission:
-    """Mutable; one for the life of a frontend."""
+    """Accepts or rejects inbound connections, within this frontend's share of the node's limits."""
 
     def __init__(self, exempt: Iterable[str], max_connections: int, now_s: float) -> None:
         self.exempt = Networks(exempt)
@@ -61,13 +61,13 @@ class Admission:
         self.accepted = 0
 
     def share(self, shares: Shares) -> None:
-        """From now on; UNLIMITED under a backend that has not spoken yet."""
+        """Apply new shares of the limits. UNLIMITED until a backend has sent any."""
         if self._shares is UNLIMITED:
             self._fresh.level = shares.connections_per_s
         self._shares = shares
 
     def is_exempt(self, address: str) -> bool:
-        """Whether no limit of one address holds for it."""
+        """Whether the address is exempt from the per-address limits."""
         return address in self.exempt
 
     @property
@@ -76,9 +76,9 @@ class Admission:
         return self._shares.number
 
     def enter(self, address: str, now_s: float, make_room: Callable[[], bool] = lambda: False) -> str:
-        """Someone connected: "" and they count, or one word for why they have to go.
+        """Count a new connection and return "", or return one word for why it is rejected.
 
-        Where every handshake's place is taken, `make_room` may end one, and says whether it did.
+        If all handshake slots are taken, `make_room` may evict a handshake, and returns whether it did.
         """
         source = self._source(address, now_s)
         cause = (self._of_source(source, now_s) if source else "") or self._of_node(now_s)
@@ -98,13 +98,13 @@ class Admission:
         return ""
 
     def shaken(self, address: str) -> None:
-        """Their handshake is through."""
+        """A connection has completed its handshake."""
         self.handshakes -= 1
         if source := self._sources.get(site(address)):
             source.handshakes -= 1
 
     def leave(self, address: str, *, shaking: bool) -> None:
-        """They have gone; `shaking`: in the middle of their handshake."""
+        """A connection has closed. `shaking`: before its handshake was complete."""
         if shaking:
             self.shaken(address)
         self.connections -= 1
@@ -112,7 +112,7 @@ class Admission:
             source.connections -= 1
 
     def sweep(self, now_s: float) -> None:
-        """Now and then: addresses that nobody comes from any more are forgotten."""
+        """Forget idle addresses. Call it periodically."""
         per_s = self._shares.connections_per_s_per_address
         limit = per_s * ADDRESS_BURST_S
         for name, source in list(self._sources.items()):
@@ -157,7 +157,7 @@ class Admission:
 
 
 class GossipBudget:
-    """Bytes of answers to queries and filters: for each peer, over reconnections too, and for this frontend's share."""
+    """Rate-limits the bytes of replies to queries and filters: per peer, across reconnections, and in total."""
 
     def __init__(self, now_s: float) -> None:
         self._shares = UNLIMITED
@@ -198,7 +198,7 @@ class GossipBudget:
         bucket.level -= size
 
     def sweep(self, now_s: float) -> None:
-        """Now and then: who has not asked for long starts anew."""
+        """Forget the peers that have not queried for a long time. Call it periodically."""
         for node_id, bucket in list(self._peers.items()):
             if bucket.refill(now_s, self._per_s, self._burst) >= self._burst:
                 del self._peers[node_id]

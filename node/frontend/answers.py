@@ -1,7 +1,7 @@
-"""What peers asked of the graph, sent a slice at a time, one peer a turn of the loop: no query holds up the others.
+"""Sends replies to gossip queries round-robin, a slice at a time, so that no query blocks the others.
 
-A query of a few bytes may ask for the whole graph. So peers with channels are served first, strangers' answers take no
-more than a part of the time, and what waits is bounded over all peers together.
+A query of a few bytes may ask for the whole graph. So peers with channels are served first, peers without get
+only a share of the time, and the queue is bounded over all peers together.
 """
 
 import asyncio
@@ -16,11 +16,11 @@ SLICE_BYTES = 64 * 1024  # made and encrypted together: about a millisecond
 SLICE_S = 0.002  # ... or what was made by then
 MAX_QUEUED = 20  # queries of one peer; honest ones send one at a time, and a filter
 MAX_WAITING = 2_000  # queries of all: of up to 64 KiB each, 128 MB at the very most
-STRANGERS_PAUSE = 2.0  # times what a slice took: the rest of the time is for others
+STRANGERS_PAUSE = 2.0  # times a slice's duration: the pause that is left for other work
 
 
 class Asker(Protocol):
-    """A connection, as who serves it sees it."""
+    """A connection that waits for replies to its gossip queries."""
 
     node_id: bytes
     is_stranger: bool
@@ -35,7 +35,7 @@ class Asker(Protocol):
 
 
 class Answers:
-    """Mutable; one for the life of a frontend."""
+    """The unsent replies of all peers."""
 
     def __init__(self, runtime: Runtime, budget: GossipBudget) -> None:
         self._runtime = runtime
@@ -46,7 +46,7 @@ class Answers:
         self.waiting = 0
 
     def add(self, asker: Asker, messages: Iterator[bytes]) -> bool:
-        """Send these after what was asked before; False where that is too much. An empty message means: go on later."""
+        """Queue these replies; False if that exceeds the limit. An empty message means: continue later."""
         queue = self._due.get(asker)
         if queue is None:
             queue = self._due[asker] = deque()
@@ -59,7 +59,7 @@ class Answers:
         return True
 
     def resume(self, asker: Asker) -> None:
-        """Its socket has room again, or its allowance has grown."""
+        """Continue with this peer: its socket is writable again, or its budget has grown."""
         if asker not in self._due:
             return
         turns = self._turns[asker.is_stranger]
@@ -70,7 +70,7 @@ class Answers:
             asyncio.get_running_loop().call_soon(self._turn)
 
     def forget(self, asker: Asker) -> None:
-        """It has gone."""
+        """Drop the replies of a peer that has disconnected."""
         self.waiting -= len(self._due.pop(asker, ()))
 
     def _turn(self) -> None:

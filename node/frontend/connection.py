@@ -1,8 +1,7 @@
-"""One peer's connection: a socket, the transport behind its handshake, and a session. No key, no channel, no state
-that is missed when this process is killed.
+"""One peer's connection at a frontend: socket, BOLT 8 transport and BOLT 1 session. Nothing is stored.
 
-Reads only while everyone downstream keeps up: no credit left for the backend, and the socket is not read until that
-changes. Gossip never keeps a peer with channels from being read (`frontend.inbox`).
+It applies backpressure: while the session's flow-control window to the backend is full, the socket is not
+read. Gossip never pauses the reading of a peer with channels (`frontend.gossip_inbox`).
 """
 
 import asyncio
@@ -33,13 +32,13 @@ from node.wire.codec import encode
 CHANNEL_UPDATE = ChannelUpdate.number.to_bytes(2, "big")
 PEER_STORAGE = PeerStorage.number.to_bytes(2, "big")
 WRITE_HIGH_BYTES = 256 * 1024
-STRANGERS_WRITE_HIGH_BYTES = 64 * 1024  # what one that does not read holds of our memory, and a slice
+STRANGERS_WRITE_HIGH_BYTES = 64 * 1024  # memory that a stranger who does not read can hold, plus one slice
 
 log = logs.get("connection")
 
 
 class Hold(Enum):
-    """Why a socket is not read."""
+    """Why reading from a socket is paused."""
 
     CREDIT = 1
     GOSSIP = 2
@@ -49,6 +48,8 @@ class Hold(Enum):
 
 
 class PeerConnection(asyncio.Protocol):
+    """Decrypts a peer's messages and routes them to the backend, to gossip or to its own session."""
+
     __slots__ = (
         "_acts",
         "_allowance",
@@ -97,10 +98,10 @@ class PeerConnection(asyncio.Protocol):
         self.send_window = SendWindow(frontend.limits.session_window_bytes)
         self.receive_window = ReceiveWindow()
         self.unanswered = 0  # announcements that wait for their verdicts, see `frontend.gossip`
-        self.starved = False  # it has had more gossip than its share: what is due waits
+        self.starved = False  # it has used up its gossip budget, so replies wait
         self.queries = 0.0  # allowance used up, see `frontend.gossip`
         self.ended = False
-        self.suspended = False  # the backend is away, or has not adopted it yet: what is for it waits
+        self.suspended = False  # no backend has adopted it yet, so its messages wait
         self._acts: ActBuffer | None = ActBuffer()
         self._wanted = ACT_ONE_SIZE if dial is None else ACT_TWO_SIZE
         self._waiting_for_backend = False
@@ -148,7 +149,7 @@ class PeerConnection(asyncio.Protocol):
             self._frontend.turns.wait(self, self._frontend.runtime.monotonic() - since_s)
 
     def blame(self, error: MalformedMessage | PeerFault) -> None:
-        """The peer broke a rule, and that ends its session."""
+        """End the session because the peer broke a rule."""
         self.close(getattr(error, "cause", "malformed"), warning(str(error)))
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -163,7 +164,7 @@ class PeerConnection(asyncio.Protocol):
         self._frontend.uplink.sent(self)
         self._frontend.answers.resume(self)
 
-    # the handshake: its acts are the backend's
+    # the handshake, whose acts go to the backend
 
     def _handshake(self, data: bytes) -> None:
         assert self._acts is not None
@@ -184,7 +185,7 @@ class PeerConnection(asyncio.Protocol):
             self._frontend.acts.act(self, act)
 
     def act(self, act: bytes) -> None:
-        """The backend's act two; act three comes next."""
+        """Send the backend's act two, and wait for act three."""
         if self._socket is None or self._acts is None:
             return
         self._socket.write(act)
@@ -193,7 +194,7 @@ class PeerConnection(asyncio.Protocol):
         self.data_received(b"")  # act three may be here already
 
     def established(self, message: Established) -> None:
-        """The handshake ran; init follows at once."""
+        """The handshake is complete: send init."""
         if self._socket is None or self._acts is None:
             return
         frontend = self._frontend
@@ -210,22 +211,22 @@ class PeerConnection(asyncio.Protocol):
         rest, self._acts = self._acts.rest(), None
         self.data_received(rest)
 
-    # while the backend is away
+    # while there is no backend
 
     def suspend(self) -> None:
-        """The backend is away: go on with what a frontend can do alone. What only that backend knew of ends."""
+        """The backend is gone: hold the session, unless it depends on state that only that backend had."""
         if self.ready:
             self.suspended = True
         elif self.session is not None or self._waiting_for_backend or self._wanted != ACT_ONE_SIZE:
             self.close("backend lost")
 
     def wake(self) -> None:
-        """A backend is here: the act that waited for it may go."""
+        """A backend has connected: pass it the handshake act that was waiting."""
         if self._transport is None and not self.ended:
             self.data_received(b"")
 
     def held(self) -> HeldSession:
-        """What the next backend has to know of it."""
+        """The state that the next backend needs to adopt the session."""
         assert self.session is not None, "only a ready session is held"
         assert self.session.features is not None, "only a ready session is held"
         return HeldSession(
@@ -278,7 +279,7 @@ class PeerConnection(asyncio.Protocol):
             elif where is Route.GOSSIP:
                 frontend.gossip.receive(self, raw)
             elif where is Route.IGNORE and self.is_stranger:
-                self._afford(raw)  # it means nothing to us, and took time all the same
+                self._afford(raw)  # it is ignored, but reading it took time
         self.send(session.messages_to_send())
 
     def _onion_message(self, raw: bytes, now_s: float) -> None:
@@ -295,12 +296,12 @@ class PeerConnection(asyncio.Protocol):
                 self.hold(Hold.STRANGER)
 
     def send_onion_message(self, raw: bytes) -> None:
-        """Unless the peer is behind with reading."""
+        """Send it, unless the peer is behind with reading."""
         if self.ready and self._frontend.onions.lets_out(self.unread_bytes):
             self.write([raw])
 
     def forward(self, raw: bytes) -> None:
-        """To the backend, within its credit: whoever decides that a message is the backend's comes through here."""
+        """Pass a message to the backend, within the flow-control window. All such messages go through here."""
         if not self.is_stranger:
             self.hand_over(raw)
         elif self._afford(raw):
@@ -320,7 +321,8 @@ class PeerConnection(asyncio.Protocol):
         if self._allowance is None:
             self._allowance = frontend.strangers.allowance(now_s)
         if raw[:2] == CHANNEL_UPDATE and not frontend.strangers.has_spare(self._allowance, now_s):
-            return False  # it relays news of channels that we lack, which is no fault and none of the backend's business
+            # it relays gossip of channels that we lack, which is no fault and not for the backend
+            return False
         if not frontend.strangers.spend(self._allowance, self.address, raw, now_s):
             if raw[:2] != ONION_MESSAGE:  # those may get lost (BOLT 4, onion messages)
                 self.close("flood", warning("too many messages for a peer without channels"))
@@ -330,7 +332,7 @@ class PeerConnection(asyncio.Protocol):
         return True
 
     def befriend(self) -> None:
-        """The peer has channels: from now on credit bounds it."""
+        """The peer has channels: from now on only flow control limits it."""
         self.is_stranger = False
         self._allowance = None
         for raw in self._frontend.queue.leave(self):
@@ -378,7 +380,7 @@ class PeerConnection(asyncio.Protocol):
 
     @property
     def unread_bytes(self) -> int:
-        """What was written and the peer has not taken."""
+        """The bytes that were written and that the peer has not read."""
         return 0 if self._socket is None else self._socket.get_write_buffer_size()
 
     @property
@@ -386,7 +388,7 @@ class PeerConnection(asyncio.Protocol):
         """Whether init messages were exchanged: before that nothing else may be sent (BOLT 1)."""
         return self.session is not None and self.session.ready
 
-    # reading on, or not
+    # pausing and resuming reads
 
     def hold(self, why: Hold) -> None:
         if self._holds is None:
@@ -401,7 +403,7 @@ class PeerConnection(asyncio.Protocol):
         self._holds.discard(why)
         if not self._holds:
             self._holds = None
-            if self.session is not None:  # the silence was of our making
+            if self.session is not None:  # we caused the silence by not reading
                 self.session.last_received_s = self._frontend.runtime.monotonic()
             if self._socket is not None:
                 self._socket.resume_reading()
@@ -411,7 +413,7 @@ class PeerConnection(asyncio.Protocol):
 
     @property
     def unread(self) -> bool:
-        """Whether it is not read, until somebody keeps up."""
+        """Whether reading is paused."""
         return self._holds is not None
 
     # the end

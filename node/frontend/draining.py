@@ -1,10 +1,10 @@
-"""Moving a frontend's peers away, a few at a time: all at once would be a storm for whoever takes them in."""
+"""Drains a frontend: disconnects its peers gradually, to avoid a reconnection storm at the others."""
 
 import math
 
 
 class Draining:
-    """When it began, how long it takes, and how many there were."""
+    """Spreads the disconnections evenly over the drain time."""
 
     __slots__ = ("_count", "_over_s", "_since_s")
 
@@ -14,7 +14,7 @@ class Draining:
         self._count = count
 
     def due(self, now_s: float, left: int) -> int:
-        """How many of those that are left are to go now; they may also have gone by themselves."""
+        """How many of the remaining peers to disconnect now. Some may have left by themselves."""
         if now_s >= self._since_s + self._over_s:
             return left
         rest = 1 - (now_s - self._since_s) / self._over_s

@@ -1,4 +1,4 @@
-"""Why connections end, counted under a bounded number of names: a peer words some causes, and labels are for ever."""
+"""Counts disconnections by cause. Metric labels are bounded, because peers choose some of the causes."""
 
 from collections import Counter
 
@@ -52,7 +52,7 @@ CAUSES = frozenset(
 
 
 class Endings:
-    """Mutable; handshakes that came to nothing, and sessions that are over, by cause."""
+    """Counts of failed handshakes and ended sessions, by cause."""
 
     def __init__(self) -> None:
         self.handshakes: Counter[str] = Counter()

@@ -1,4 +1,4 @@
-"""A frontend: one listening port, its connections, one link to the backend. Nothing in here survives it, or needs to."""
+"""The frontend: a stateless process that holds peer connections and relays them to the backend."""
 
 import asyncio
 import contextlib
@@ -54,7 +54,7 @@ from node.wire.features import Features
 SWEEP_INTERVAL_S = BEAT_INTERVAL_S
 REFUSED_HOLD_S = 3.0  # a few tries: one of several backends may lead
 # After a silence: it may be that only we are cut off, and a backend that lives has given these sessions up by then.
-MAX_EARLY = 500  # sockets that may wait for a backend to shake hands: about a second's worth of strangers
+MAX_EARLY = 500  # sockets that wait for a backend to run their handshake: about a second's worth
 MAX_UNREAD_BYTES = 64 << 20  # written for strangers and not read by them, all together
 MAX_PONG_SIZE = 256  # asked for in our pings: some cover traffic, little cost
 
@@ -67,7 +67,7 @@ log = logs.get("frontend")
 
 
 class Frontend:
-    """The `FrontendParts` of its connections and the `UplinkHandler` of its uplink."""
+    """Owns the listener and the connections. Implements `ConnectionContext` and `UplinkHandler`."""
 
     def __init__(
         self,
@@ -125,7 +125,7 @@ class Frontend:
         self.listening = asyncio.Event()
         self._opening = asyncio.Lock()
         self._away_until_s: float | None = None  # while sessions wait for a backend to adopt them
-        self._early: dict[int, PeerConnection] = {}  # came while the backend was away
+        self._early: dict[int, PeerConnection] = {}  # connected while there was no backend
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
@@ -226,7 +226,7 @@ class Frontend:
         self.onions.share(message)
 
     def link_lost(self, *, hold: bool, silent: bool) -> None:
-        """Peers need not notice that the backend is away, if the next one can go on with their sessions."""
+        """Hold the sessions, so that peers notice nothing if the next backend can adopt them."""
         log.warning("link_lost", sessions=len(self.connections), hold=hold)
         self.gossip.current = False
         if self._away_until_s is None:
@@ -244,7 +244,7 @@ class Frontend:
             self._close_port()
 
     def link_refused(self) -> None:
-        """Over TLS it may be that our certificate is revoked: then nobody will go on with what we hold."""
+        """Over TLS our certificate may have been revoked, and then no backend will adopt the held sessions."""
         if self._away_until_s is not None:
             self._away_until_s = min(self._away_until_s, self.runtime.monotonic() + REFUSED_HOLD_S)
 
@@ -409,7 +409,7 @@ class Frontend:
         self.runtime.spawn(self._dial(message), "dial")
 
     def drain(self, over_s: float | None) -> None:
-        """Nobody new comes in, and who is here goes evenly over this time; None: serve again."""
+        """Refuse new peers, and disconnect the others evenly over this time. None ends the drain."""
         self._emptied.clear()
         log.info("drain", over_s=over_s, sessions=len(self.connections))
         if over_s is None:
@@ -421,7 +421,7 @@ class Frontend:
         self._close_port()
 
     async def leave(self) -> None:
-        """Before the end: drain, as long as the configuration says."""
+        """Drain before shutdown, for the configured time."""
         if self._config.drain_s and self.uplink.welcomed is not None:
             self.drain(self._config.drain_s)
             with contextlib.suppress(TimeoutError):

@@ -1,4 +1,4 @@
-"""What a connection needs of the frontend that it belongs to."""
+"""The interfaces through which a peer connection uses the rest of its frontend."""
 
 from typing import Protocol, TypeVar
 
@@ -16,7 +16,7 @@ Connection_contra = TypeVar("Connection_contra", contravariant=True)
 
 
 class Uplink(Protocol[Connection_contra]):
-    """What a connection needs of the backend."""
+    """The link to the backend, as a peer connection uses it."""
 
     @property
     def is_up(self) -> bool: ...
@@ -33,14 +33,14 @@ class Uplink(Protocol[Connection_contra]):
 
 
 class Acts(Protocol[Connection_contra]):
-    """Who runs handshakes: the backend, or this frontend where it has the key."""
+    """Processes BOLT 8 handshake acts: the backend, or this frontend if it has the node key."""
 
     def handshake_started(self, connection: Connection_contra, act: bytes) -> None: ...
     def act(self, connection: Connection_contra, act: bytes) -> None: ...
 
 
 class Gossip(Protocol[Connection_contra]):
-    """Who deals with BOLT 7."""
+    """Takes the BOLT 7 messages of a connection."""
 
     def receive(self, connection: Connection_contra, raw: bytes) -> None: ...
 
@@ -81,11 +81,11 @@ class FrontendParts(Protocol[Connection_contra]):
     def turns(self) -> Turns: ...
 
     def opened(self, connection: Connection_contra) -> str:
-        """One word for why there is no room for it, or nothing."""
+        """Admit a new connection: "", or one word for why it is rejected."""
         ...
 
     def shaken(self, connection: Connection_contra) -> None:
-        """Its handshake is through."""
+        """The connection has completed its handshake."""
         ...
 
     def closed(self, connection: Connection_contra, cause: str) -> None: ...

@@ -1,4 +1,4 @@
-"""The end of a socket: what was written last has a moment to arrive."""
+"""Closes a socket, with a short grace period for its last writes."""
 
 import asyncio
 
@@ -7,7 +7,7 @@ MAX_GOODBYE_BYTES = 256 * 1024
 
 
 def say_goodbye(socket: asyncio.Transport) -> None:
-    """Close it; a peer that does not read would keep socket and memory for ever."""
+    """Close the socket, and abort it later: a peer that does not read would keep it open for ever."""
     if socket.get_write_buffer_size() > MAX_GOODBYE_BYTES:
         socket.abort()
         return

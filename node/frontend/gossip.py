@@ -1,4 +1,4 @@
-"""BOLT 7 at the frontend: its copy of the graph, questions to the backend, answers to peers, rebroadcast, syncs."""
+"""BOLT 7 at the frontend: keeps a replica of the graph, answers queries, rebroadcasts and runs syncs."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol, assert_never
@@ -33,25 +33,26 @@ from node.wire import bolt7
 from node.wire.codec import decode, encode
 from node.wire.features import Feature
 
-MAX_FLUSHES_PER_SWEEP = 200  # peers served in one go; the next sweep serves the others
-# Of a stranger's allowance for queries: honest ones announce hardly any channel that the chain does not know.
+MAX_FLUSHES_PER_SWEEP = 200  # peers served per sweep; the next sweep serves the rest
+# Charged to a stranger's query budget: honest peers hardly ever announce a channel that is not on the chain.
 REFUTED_COST = 5
 _REFUTED = (Verdict.NOT_ON_CHAIN, Verdict.WRONG_FUNDING)
-# Our queries' ends wait behind the gossip that was asked for, so that we ask no faster than we look.
+# The final replies to our queries wait behind the requested gossip, so that we query no faster than we
+# verify.
 REPLIES = (bolt7.ReplyShortChannelIdsEnd.number, bolt7.ReplyChannelRange.number)
 
 log = logs.get("gossip")
 
 
 class Backend(Protocol):
-    """Where verdicts come from."""
+    """The backend, as gossip uses it: it validates announcements and sends the graph."""
 
     def offer(self, session: int, raw: bytes) -> int: ...
     def graph_wanted(self, after: int) -> None: ...
 
 
 class FrontendGossip:
-    """Mutable; one for the life of the frontend. Its graph is a copy that follows the backend's."""
+    """Handles all gossip of one frontend. Its graph is a replica of the backend's."""
 
     def __init__(
         self, runtime: Runtime, backend: Backend, connections: dict[int, PeerConnection], answers: Answers
@@ -64,7 +65,7 @@ class FrontendGossip:
         self._node_id = b""
         self._queries_per_s = 5.0
         self.graph = Graph(bytes(32))
-        self._epoch = 0  # the term in which the copy was made: sequence numbers of another mean other changes
+        self._epoch = 0  # the epoch of this replica: sequence numbers of different epochs are unrelated
         self._next_graph: Graph | None = None  # a snapshot on its way in
         self.current = False
         self._rebroadcast = Rebroadcast()
@@ -84,7 +85,7 @@ class FrontendGossip:
     # the backend's side
 
     def configure(self, welcome: Welcome) -> None:
-        """A new backend: a copy of another's graph is worth nothing."""
+        """Reset for a new backend, since the replica of another backend's graph cannot be continued."""
         self._node_id = welcome.node_id
         self._queries_per_s = welcome.limits.queries_per_s
         self._rebroadcast.interval_s = self._renewals.interval_s = welcome.limits.flush_interval_s
@@ -110,7 +111,7 @@ class FrontendGossip:
         self._backend.graph_wanted(after)
 
     def records(self, first_sequence: int, deltas: Iterable[Delta]) -> None:
-        """Changes of the graph; 0 as first sequence: part of a snapshot."""
+        """Apply graph deltas. A first sequence number of 0 marks part of a snapshot."""
         if first_sequence == 0:
             if self._next_graph is None:
                 self._next_graph = Graph(self.graph.chain_hash)
@@ -194,7 +195,7 @@ class FrontendGossip:
         return channel is not None and channel.node_id(gossip.update_direction(raw)) == self._node_id
 
     def verdict(self, offer: int, verdict: Verdict) -> None:
-        """The backend decided about an announcement: everyone who sent it is answered, once."""
+        """Apply the backend's verdict on an announcement, once for each peer that sent it."""
         self.verdicts[verdict] = self.verdicts.get(verdict, 0) + 1
         raw, since_s = self._offers.pop(offer, (None, 0.0))
         if raw is None:
@@ -239,7 +240,7 @@ class FrontendGossip:
 
     @property
     def waiting(self) -> dict[str, int]:
-        """How much is on its way, for the metrics."""
+        """How much gossip is pending, for the metrics."""
         return {
             "inbox": len(self._inbox),
             "offers": len(self._offers),
@@ -356,7 +357,7 @@ class FrontendGossip:
             case Answer.FORWARD:
                 is_channel = int.from_bytes(raw[:2], "big") == gossip.CHANNEL_ANNOUNCEMENT
                 if is_channel and not self._pending.expect(raw, self._runtime.now()):
-                    self._miss(raw, (origin,))  # its updates, which nobody will hold
+                    self._miss(raw, (origin,))  # its updates will not be stashed
                 while len(self._offers) >= MAX_PROCESSING:  # verdicts that never came
                     del self._offers[next(iter(self._offers))]
                 self._offers[self._backend.offer(origin, raw)] = (raw, now_s)
@@ -372,7 +373,7 @@ class FrontendGossip:
     def start_sync(
         self, connection: PeerConnection, missed_from: int | None = None, channels: Sequence[int] = ()
     ) -> None:
-        """Ask this peer for its graph and its news; or, of what it has sent, for what was missed from a block on.
+        """Start a gossip sync with this peer: of the whole graph, or of what was missed from a block on.
 
         With `channels`, ask for these alone.
         """
@@ -413,11 +414,12 @@ class FrontendGossip:
     # time
 
     def sweep(self) -> None:
-        """Once a second: what is due."""
+        """Run the timers. Called once a second."""
         now_s, clock_s = self._runtime.monotonic(), self._runtime.now()
         flushed = 0
         for number in self._rebroadcast.due(now_s):
-            flushed += self._flush(number, now_s)  # a peer that does not read uses up nobody's turn
+            # a peer that does not read does not count towards the limit
+            flushed += self._flush(number, now_s)
             if flushed == MAX_FLUSHES_PER_SWEEP:
                 break
         for raw, origins in self._aggregation.expire(now_s):
@@ -450,7 +452,7 @@ class FrontendGossip:
                 self.start_sync(connection, channels=channels)
 
     def relax(self, connection: PeerConnection) -> None:
-        """Once a second for each peer that asked something: its allowance grows back."""
+        """Refill a peer's query budget. Called once a second for each peer that has queried."""
         connection.queries = max(0.0, connection.queries - self._queries_per_s)
         if connection.queries <= self._queries_per_s:
             connection.release(Hold.QUERIES)

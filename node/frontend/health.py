@@ -1,10 +1,10 @@
-"""Whether a frontend should be sent peers."""
+"""The frontend's readiness check, for load balancers."""
 
 from node.frontend.frontend import Frontend
 
 
 def complaints(frontend: Frontend) -> list[str]:
-    """Why not, for a load balancer's probe and for whoever reads it."""
+    """The reasons why the frontend should not be sent peers."""
     uplink, found = frontend.uplink, []
     if uplink.welcomed is None:
         away = f"backend away, {frontend.held} sessions held"

@@ -1,8 +1,9 @@
-"""Gossip that came and was not looked at yet: peers take turns, and a channel's messages go past it.
+"""Queues received gossip and verifies it round-robin by peer, so that channel messages never wait for it.
 
-Checking signatures takes longer than a payment should wait for. So gossip is put aside as it comes, and a little of it
-is looked at in each turn of the loop. A peer with channels is read on, whatever it sends; what finds no room is missed,
-and asked for again later. A stranger has nothing more urgent to say, and is not read meanwhile.
+Verifying signatures takes longer than a payment should wait. So gossip is queued as it arrives, and a little
+is verified in each iteration of the event loop. A peer with channels is always read: gossip that does not fit
+is dropped, and queried again later. A peer without channels has nothing more urgent to send, so its socket is
+paused instead.
 """
 
 import asyncio
@@ -14,9 +15,9 @@ from msgspec import Struct, field
 from node.errors import MalformedMessage, PeerFault
 from node.frontend.connection import Hold, PeerConnection
 
-MAX_UNANSWERED = 500  # announcements of one peer that wait for a verdict; then its others wait here
+MAX_UNANSWERED = 500  # announcements of one peer that await a verdict; further ones stay queued
 MESSAGES_PER_TURN = 16  # some 5 ms of signatures
-MAX_PEER_BYTES = 4 << 20  # what a peer answers to one of our queries for ids is a third of it
+MAX_PEER_BYTES = 4 << 20  # a peer's reply to one of our id queries is a third of this
 STRANGERS_BYTES = 64 << 10
 MAX_BYTES = 64 << 20  # of all peers
 
@@ -27,7 +28,7 @@ class _Pile(Struct):
 
 
 class Inbox:
-    """Mutable; one for the life of a frontend."""
+    """The bounded queues of unverified gossip, one per peer."""
 
     def __init__(
         self, look: Callable[[PeerConnection, bytes], None], miss: Callable[[PeerConnection, bytes], None]
@@ -35,8 +36,9 @@ class Inbox:
         """`look` deals with a message, and may raise what ends its session; `miss` hears what found no room."""
         self._look_at = look
         self._miss = miss
-        self._turns: dict[PeerConnection, _Pile] = {}  # whose turn it is comes first
-        self._resting: dict[PeerConnection, _Pile] = {}  # enough of theirs waits for verdicts
+        self._turns: dict[PeerConnection, _Pile] = {}  # round-robin order
+        # peers with too many announcements awaiting a verdict
+        self._resting: dict[PeerConnection, _Pile] = {}
         self._size = 0
         self._is_due = False
 
@@ -58,7 +60,7 @@ class Inbox:
             connection.hold(Hold.GOSSIP)
 
     def answered(self, connection: PeerConnection) -> None:
-        """The verdict on one of its announcements is in."""
+        """The backend has given its verdict on one of this peer's announcements."""
         connection.unanswered -= 1
         if connection.unanswered < MAX_UNANSWERED // 2 and connection in self._resting:
             self._turns[connection] = self._resting.pop(connection)

@@ -1,4 +1,4 @@
-"""Handshakes of strangers run in this frontend, where it has the node's key and the backend agrees."""
+"""Runs inbound BOLT 8 handshakes in the frontend, if it has the node key and the backend allows it."""
 
 from typing import Protocol
 
@@ -12,12 +12,14 @@ HANDSHAKES_PER_S = 2_000  # more than a core does
 
 
 class Uplink(Protocol):
+    """The link to the backend, as local handshakes use it."""
+
     def act(self, connection: PeerConnection, act: bytes) -> None: ...
     def handshake_done(self, connection: PeerConnection) -> None: ...
 
 
 class LocalHandshakes:
-    """Takes acts as the uplink does; those of our own dials are still the backend's."""
+    """Processes the acts of inbound handshakes. Outbound ones still go to the backend."""
 
     def __init__(self, runtime: Runtime, uplink: Uplink, secret: bytes) -> None:
         self._runtime = runtime

@@ -1,4 +1,4 @@
-"""What Prometheus hears of a frontend. Everything is read when it asks."""
+"""The frontend's Prometheus metrics, read at scrape time."""
 
 from collections import Counter
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Which onion messages pass a frontend. They may be lost (BOLT 4), so none ever makes another message wait."""
+"""Rate-limits onion messages at a frontend. They may be lost (BOLT 4), so they are dropped, never queued."""
 
 from collections import Counter
 
@@ -11,7 +11,7 @@ CAUSES = ("peer_rate", "node_rate", "backend_busy", "peer_busy")
 
 
 class OnionGate:
-    """Mutable; one for the life of a frontend."""
+    """Decides which inbound and outbound onion messages are dropped."""
 
     def __init__(self, now_s: float) -> None:
         usual = LimitsConfig()  # until the backend says otherwise
@@ -26,13 +26,13 @@ class OnionGate:
             self.budget.peers.per_s = shares.onion_messages_per_s_per_peer
 
     def refusal(self, node_id: bytes, size: int, now_s: float, *, is_stranger: bool, is_busy: bool) -> str:
-        """Why a peer's message is dropped; or nothing. `is_busy`: the backend is away or behind."""
+        """Why a peer's message is dropped, if it is. `is_busy`: the backend is disconnected or behind."""
         # bolt4.messages.strangers
         cause = self.budget.refusal(node_id, size, now_s, is_stranger=is_stranger)
         return self._count("in", cause or ("backend_busy" if is_busy else ""))
 
     def lets_out(self, ahead_bytes: int) -> bool:
-        """`ahead_bytes`: what the peer has not read yet."""
+        """`ahead_bytes` is the amount that the peer has not read yet."""
         return not self._count("out", "peer_busy" if ahead_bytes > MAX_AHEAD_BYTES else "")
 
     def demand_per_s(self, now_s: float) -> float:

@@ -1,4 +1,4 @@
-"""Connections that a frontend makes: directly or through the SOCKS proxy, as the backend says for each kind."""
+"""A frontend's outbound connections: direct or through the SOCKS proxy, by the backend's dial policy."""
 
 import asyncio
 from collections.abc import Iterable
@@ -17,6 +17,8 @@ NAME_DIGITS = 32  # of a user name: too many to meet another peer's
 
 
 class Outgoing:
+    """Opens the TCP connections of outbound dials."""
+
     def __init__(self, runtime: Runtime, config: FrontendConfig) -> None:
         self._runtime = runtime
         self._config = config
@@ -35,7 +37,7 @@ class Outgoing:
         return self._config.socks or self._dialling.socks
 
     def configure(self, dialling: Dialling, open_: Iterable[PeerConnection]) -> list[PeerConnection]:
-        """Those of the open connections that were dialled directly and would not be any more."""
+        """Apply a dial policy. Returns the open direct connections that it no longer allows."""
         before, self._dialling = self._dialling, dialling
         self.leaks = leak(self._config) if dialling.only else ""
         if self.leaks:
@@ -63,7 +65,8 @@ class Outgoing:
         if not self._dialling.isolate:
             return Proxy(address)
         self._secret = self._secret or self._runtime.entropy(SECRET_SIZE)
-        # without the secret, the proxy could tell whom we know; it lasts so that a peer keeps its circuit
+        # without the secret, the proxy could tell who our peers are; it is stable so that a peer keeps its
+        # circuit
         name = sha256(self._secret + node_id).hex()
         return Proxy(address, name[:NAME_DIGITS], name[NAME_DIGITS:])
 
@@ -74,7 +77,7 @@ def _was_direct(address: str, before: Dialling, after: Dialling) -> bool:
 
 
 def leak(config: FrontendConfig) -> str:
-    """What of this configuration a node that speaks through Tor alone must not have; or nothing."""
+    """The setting, if any, that a Tor-only node must not have."""
     for field in ("listen", "proxy_listen"):
         address = getattr(config, field)
         if address and not is_loopback(address):

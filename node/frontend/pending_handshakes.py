@@ -1,7 +1,7 @@
-"""Handshakes that are not through. When places run out, the newcomer gets one: whoever waits in the largest crowd goes.
+"""Tracks unfinished inbound handshakes. At the limit, the oldest of the busiest subnet is evicted.
 
-Half-open connections cost an attacker nothing, and twenty seconds of a place each. Honest peers take milliseconds, and
-come one by one: their networks are never the most crowded.
+Half-open connections cost an attacker nothing, and each holds a slot for twenty seconds. Honest peers take
+milliseconds and arrive one by one, so their subnets are never the busiest.
 """
 
 import ipaddress
@@ -9,13 +9,13 @@ from typing import Generic, TypeVar
 
 from node.frontend.admission import site
 
-NETWORK_BITS = {4: 24, 6: 48}  # what one owner usually has whole
+NETWORK_BITS = {4: 24, 6: 48}  # the prefix that one owner usually controls
 
 C = TypeVar("C")
 
 
 class Shaking(Generic[C]):
-    """Mutable; `C` is a connection."""
+    """The unfinished handshakes, by subnet. `C` is a connection."""
 
     def __init__(self) -> None:
         self._networks: dict[str, dict[C, None]] = {}
@@ -24,7 +24,7 @@ class Shaking(Generic[C]):
         self._networks.setdefault(network(address), {})[connection] = None
 
     def leave(self, connection: C, address: str) -> None:
-        """Its handshake is through, or it has gone."""
+        """The connection has completed its handshake, or closed."""
         name = network(address)
         crowd = self._networks.get(name)
         if crowd is not None:
@@ -33,13 +33,13 @@ class Shaking(Generic[C]):
                 del self._networks[name]
 
     def least_worthy(self) -> C | None:
-        """Of the most crowded network the one that has waited for longest."""
+        """The oldest connection of the subnet with the most pending handshakes."""
         crowd = max(self._networks.values(), key=len, default=None)
         return None if crowd is None else next(iter(crowd))
 
 
 def network(address: str) -> str:
-    """The neighbourhood of an address; circuits of an onion service are one."""
+    """The subnet of an address. All circuits of an onion service count as one."""
     where = site(address)
     if not where:
         return ""

@@ -1,4 +1,4 @@
-"""A connection that a load balancer made: its first bytes say for whom, then it is that peer's."""
+"""Accepts a connection from a load balancer: reads its PROXY header to learn the peer's address."""
 
 import asyncio
 from typing import Any, cast
@@ -17,7 +17,7 @@ log = logs.get("door")
 
 
 class Door(asyncio.Protocol):
-    """Gives way to a `PeerConnection` as soon as the peer's address is known."""
+    """Reads the PROXY header, then hands the socket to a `PeerConnection`."""
 
     def __init__(
         self, frontend: FrontendParts[PeerConnection], trusted: Networks, *, only_trusted: bool

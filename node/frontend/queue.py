@@ -1,8 +1,8 @@
-"""What strangers said to the backend waits here, and the backend sets the pace: they take turns, one message each.
+"""Queues the messages of strangers (peers without channels), and passes them to the backend round-robin.
 
-However busy it is, a payment waits behind a few messages of strangers and no more. The next ones go when the backend has
-dealt with these, which its acknowledgements tell, and has had as long for others: who offers channels and takes them
-back would else keep it at that.
+So a payment waits behind only a few messages of strangers, however many are queued. The next ones are sent
+once the backend has acknowledged these, and has had as much time again for other work. Otherwise a peer that
+keeps offering and cancelling channels could keep the backend busy.
 """
 
 import asyncio
@@ -10,29 +10,28 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol
 
-MAX_UNDER_WAY = (
-    2  # of one frontend: an offered channel takes the backend milliseconds, and payments wait that long
-)
+# of one frontend: an offered channel takes the backend milliseconds, and payments wait that long
+MAX_UNDER_WAY = 2
 REST = 1.0  # times what the backend took for the message before
 
 
 class Stranger(Protocol):
-    """A connection, as far as it stands here."""
+    """The connection of a peer without channels, as the queue uses it."""
 
     def hand_over(self, raw: bytes) -> None:
-        """To the backend, now."""
+        """Send a message to the backend now."""
         ...
 
 
 class Queue:
-    """Mutable; one for the life of a frontend."""
+    """The queued messages of all strangers. The backend's acknowledgements set the pace."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._said: dict[Stranger, deque[bytes]] = {}
-        self._turns: dict[Stranger, None] = {}  # whose turn it is comes first
+        self._turns: dict[Stranger, None] = {}  # round-robin order
         self._under_way: dict[Stranger, float] = {}  # since when
-        self._resting = 0  # places that are kept free for a moment
+        self._resting = 0  # slots that are kept free for a moment
 
     def put(self, stranger: Stranger, raw: bytes) -> None:
         if stranger not in self._said:
@@ -42,7 +41,7 @@ class Queue:
         self._go_on()
 
     def dealt_with(self, stranger: Stranger) -> None:
-        """The backend has taken over all that it got of this one."""
+        """The backend has acknowledged all messages of this stranger."""
         since_s = self._under_way.pop(stranger, None)
         if since_s is None:
             return
@@ -60,7 +59,7 @@ class Queue:
         self._go_on()
 
     def leave(self, stranger: Stranger) -> deque[bytes]:
-        """It has gone, or is none any more: what it said and the backend did not hear."""
+        """The peer has left or now has channels. Returns its messages that were still queued."""
         self._under_way.pop(stranger, None)
         self._turns.pop(stranger, None)
         left = self._said.pop(stranger, deque())

@@ -1,8 +1,9 @@
-"""What peers without channels may say to the backend: a budget of each session, and of each address.
+"""Rate-limits the messages of strangers (peers without channels) to the backend, per session and address.
 
-An honest stranger says a handful of things: it opens a channel, or nothing. Who says more is not read for a while, and
-who goes on ends. How much all of them say together is up to the backend (`frontend.queue`): a budget for that would be
-used up by those who flood, and lock out the others. Peers with channels have credit instead (`node.link.flow`).
+An honest stranger sends few messages: it opens a channel, or does nothing. One that sends more is paused for
+a while, and disconnected if it continues. There is no budget for all strangers together, since flooders would
+use it up and lock out the others; the backend sets that pace (`frontend.stranger_queue`). Peers with channels
+have flow control instead (`node.link.flow`).
 """
 
 from collections.abc import Callable
@@ -11,18 +12,18 @@ from node.frontend.admission import MAX_TRACKED, site
 from node.runtime.bucket import Bucket
 from node.wire.bolt2 import FundingCreated, OpenChannel
 
-# Messages of one session: several channels opened at once, and 64 KiB that it may have kept for us, who lost everything.
+# Messages per session: enough to open several channels at once, and to return 64 KiB of our peer storage.
 BURST = 60.0 + 66.0
 PER_S = 2.0
 SITE_BURST, SITE_PER_S = 200.0, 10.0  # of one address, over all its sessions
 MESSAGE_BYTES = 1_000  # a larger one counts as several
 # For these the backend derives keys, builds transactions and signs: a millisecond or two.
 DEAR = frozenset(kind.number.to_bytes(2, "big") for kind in (OpenChannel, FundingCreated))
-DEAR_COST = 5  # as many messages; who opens the three channels that it may has enough
+DEAR_COST = 5  # in messages; a peer can still open its three channels
 
 
 class Strangers:
-    """Mutable; one for the life of a frontend."""
+    """The token buckets of strangers' sessions and addresses."""
 
     def __init__(self, now_s: float, is_exempt: Callable[[str], bool]) -> None:
         """`is_exempt`: addresses behind which many peers are."""
@@ -30,7 +31,7 @@ class Strangers:
         self._sites: dict[str, Bucket] = {}
 
     def allowance(self, now_s: float) -> Bucket:
-        """Of a new session."""
+        """The token bucket for a new session."""
         return Bucket(BURST, now_s)
 
     def spend(self, allowance: Bucket, address: str, raw: bytes, now_s: float) -> bool:
@@ -47,18 +48,18 @@ class Strangers:
         return cost
 
     def has_spare(self, allowance: Bucket, now_s: float) -> bool:
-        """Whether a session may spend on what is hardly worth it, and still open its channels after."""
+        """Whether a session can afford a low-value message, and still open its channels afterwards."""
         return allowance.refill(now_s, PER_S, BURST) > BURST / 2
 
     def may_go_on(self, address: str, now_s: float) -> bool:
-        """Whether to read on."""
+        """Whether reading may resume."""
         return (
             self._is_exempt(address)
             or self._of_site(address, now_s).refill(now_s, SITE_PER_S, SITE_BURST) > 0
         )
 
     def sweep(self, now_s: float) -> None:
-        """Now and then: addresses that have been quiet are forgotten."""
+        """Forget idle addresses. Call it periodically."""
         for name, bucket in list(self._sites.items()):
             if bucket.refill(now_s, SITE_PER_S, SITE_BURST) >= SITE_BURST:
                 del self._sites[name]

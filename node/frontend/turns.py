@@ -1,7 +1,7 @@
-"""Who says much at once is read in turns: a loop would read one socket for as long as anything comes.
+"""Round-robin reads of busy sockets, so that one fast sender cannot monopolize the event loop.
 
-What is read takes time, even where it means nothing and is ignored. So after each chunk the others have longer than it
-took, and peers with channels come before strangers.
+Reading takes time, even for messages that are ignored. So after each chunk, other work gets more time than
+the chunk took, and peers with channels are resumed before those without.
 """
 
 import asyncio
@@ -13,17 +13,17 @@ PAUSE = 2.0  # times what the chunk before took
 
 
 class Talker(Protocol):
-    """A connection, as far as it stands here."""
+    """A connection whose reading is paused until its turn."""
 
     is_stranger: bool
 
     def read_on(self) -> None:
-        """It is its turn."""
+        """Resume reading."""
         ...
 
 
 class Turns:
-    """Mutable; one for the life of a frontend."""
+    """Resumes paused connections one at a time."""
 
     def __init__(self) -> None:
         self._waiting: tuple[deque[Talker], deque[Talker]] = (deque(), deque())  # known peers, strangers
@@ -31,7 +31,7 @@ class Turns:
         self._is_running = False
 
     def wait(self, talker: Talker, spent_s: float) -> None:
-        """It has said much, which took so long, and is not read until its turn comes."""
+        """Pause a connection whose last read took this long, until its turn comes."""
         self._waiting[talker.is_stranger].append(talker)
         self._pause_s = PAUSE * spent_s
         if not self._is_running:

@@ -1,4 +1,4 @@
-"""The frontend's end of the link: keeps it up, and turns the backend's frames into calls."""
+"""The frontend's end of the link to the backend: reconnects, sends frames and dispatches received ones."""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -60,7 +60,7 @@ log = logs.get("uplink")
 
 
 class UplinkHandler(Protocol):
-    """The frontend, as the link sees it."""
+    """The frontend's callbacks for the backend's messages."""
 
     connections: dict[int, PeerConnection]
     queue: Queue
@@ -68,7 +68,7 @@ class UplinkHandler(Protocol):
     def welcome(self, message: Welcome) -> None: ...
     def link_lost(self, *, hold: bool, silent: bool) -> None: ...
     def link_refused(self) -> None:
-        """Somebody listens, and ends the link before the welcome."""
+        """A backend accepted the connection, and closed it before its Welcome."""
         ...
 
     def status(self) -> Status: ...
@@ -83,7 +83,7 @@ class UplinkHandler(Protocol):
 
 
 class Uplink(asyncio.Protocol):
-    """Mutable; one for the life of the frontend, over one connection after the other."""
+    """The link to the backend. One object serves all reconnections."""
 
     def __init__(self, runtime: Runtime, handler: UplinkHandler, frontend_id: str, version: str) -> None:
         self._runtime = runtime
@@ -99,7 +99,7 @@ class Uplink(asyncio.Protocol):
         self.highest_epoch = 0
         self.welcomed: Welcome | None = None
         self._hold = False
-        self._silent = False  # how the link ended: nothing was heard any more
+        self._silent = False  # the link ended by a heartbeat timeout
         self.rejected = ""
         self._refused = False
         self._tls: Tls | None = None
@@ -118,19 +118,20 @@ class Uplink(asyncio.Protocol):
 
     @property
     def is_up(self) -> bool:
-        """Whether a backend is here."""
+        """Whether a backend is connected."""
         return self.welcomed is not None
 
     @property
     def is_busy(self) -> bool:
         return self.queue_bytes > MAX_AHEAD_BYTES
 
-    # keeping it up
+    # connecting
 
     async def run(self, addresses: Sequence[str], pause_s: float, tls: Tls | None = None) -> None:
-        """Connect, again and again: a frontend never ends because its backend is away.
+        """Connect and reconnect for ever: a frontend never exits because its backend is gone.
 
-        Of several addresses one leads; the others do not listen, or are not welcomed. The list may change meanwhile.
+        Of several addresses, one is the leader's; the others do not listen, or send no Welcome. The list may
+        change meanwhile.
         """
         self._tls = tls
         away: set[str] = set()
@@ -142,7 +143,7 @@ class Uplink(asyncio.Protocol):
                 async with asyncio.timeout(CONNECT_TIMEOUT_S):
                     await self._runtime.connect(address, lambda: self, tls=tls)
             except (OSError, TimeoutError) as error:
-                if address not in away:  # said once: it is tried again and again
+                if address not in away:  # log it once, though it is retried
                     log.warning("no_backend", address=address, error=str(error), again_s=pause_s)
                 away.add(address)
             else:
@@ -173,8 +174,8 @@ class Uplink(asyncio.Protocol):
         if self.welcomed is None and not self._turned_away and self._tls is not None:
             self._handler.link_refused()
         if self.welcomed is None and not self.rejected and not self._refused:
-            # over TLS 1.3 this is also how a frontend hears that its certificate is not believed
-            self._refused = True  # said once: it is tried again and again
+            # over TLS 1.3, this is also how a frontend learns that its certificate was rejected
+            self._refused = True  # log it once, though it is retried
             log.warning("link_refused", error=str(exc or "closed before the welcome; see the backend's log"))
         if self.welcomed is not None:
             self.welcomed = None
@@ -196,7 +197,7 @@ class Uplink(asyncio.Protocol):
             self._transport.abort()
 
     def beat(self) -> None:
-        """Once per interval: show that we live, and end a link that is silent."""
+        """Send a heartbeat, and close the link if it has been silent. Called once per interval."""
         if self._transport is None:
             return
         welcomed = self.welcomed
@@ -344,7 +345,7 @@ class Uplink(asyncio.Protocol):
         self._write(frames.control(message))
 
     def gather(self) -> None:
-        """Until `flush`, which is near: a write costs both processes a system call, and the backend a turn."""
+        """Buffer frames until `flush`, since each write costs both processes a system call."""
         self._gathered = []
 
     def flush(self) -> None:
@@ -369,7 +370,7 @@ class Uplink(asyncio.Protocol):
         self._control(HandshakeStarted(connection.number, connection.address, act))
 
     def handshake_done(self, connection: PeerConnection) -> None:
-        """It ran here; `connection.node_id` is who it is."""
+        """Report a handshake that ran in this frontend. `connection.node_id` is the peer."""
         self._control(HandshakeDone(connection.number, connection.address, connection.node_id))
 
     def act(self, connection: PeerConnection, act: bytes) -> None:
@@ -391,7 +392,7 @@ class Uplink(asyncio.Protocol):
             connection.forward(raw)
 
     def sent(self, connection: PeerConnection) -> None:
-        """The peer has caught up: what the backend sent it meanwhile is taken over now."""
+        """The peer has caught up with reading: acknowledge what the backend sent it meanwhile."""
         self._take_over(connection)
         self._flush_acks()
 
@@ -412,7 +413,7 @@ class Uplink(asyncio.Protocol):
         self._control(DialFailed(dial, cause))
 
     def offer(self, session: int, raw: bytes) -> int:
-        """Ask for the backend's verdict; the number that it will come with."""
+        """Ask the backend to validate an announcement. Returns the number that the verdict will have."""
         self._offer = (self._offer + 1) & 0xFFFF_FFFF
         self._write(frames.offer(self._offer, session, raw))
         return self._offer

@@ -1,7 +1,7 @@
-"""What a frontend does while verdicts are out: one question to the backend however many peers send the same.
+"""Deduplicates gossip at a frontend: the backend validates each message once, however many peers send it.
 
-Origins are session numbers. The promise kept here is that every submission is answered exactly once, whatever
-happens to the backend: by the verdict, at once where it is known already, or by a timeout.
+Origins are session numbers. Every submission is answered exactly once, whatever happens to the backend: by
+the verdict, at once if that is already known, or by a timeout.
 """
 
 from enum import Enum
@@ -23,12 +23,12 @@ MAX_HELD_PER_CHANNEL = 8  # two updates and two node_announcements, and room for
 
 
 class Answer(Enum):
-    """What becomes of a submission."""
+    """The result of submitting a message to `GossipDeduplicator`."""
 
-    FORWARD = 1  # the first: offer it to the backend; the verdict will answer
-    JOINED = 2  # somebody was first; the verdict will answer
-    DONE = 3  # answer now: accepted a moment ago, or this peer is waiting for it already
-    FULL = 4  # answer now: not looked at
+    FORWARD = 1  # the first copy: offer it to the backend
+    JOINED = 2  # already offered; the verdict will answer
+    DONE = 3  # answer now: just accepted, or this peer is already waiting for it
+    FULL = 4  # answer now: dropped unread
 
 
 class _Entry(Struct):
@@ -39,7 +39,7 @@ class _Entry(Struct):
 
 
 class Aggregation:
-    """The table of messages that wait for a verdict, and shortly of those that were accepted."""
+    """The messages that await the backend's verdict, and those that were just accepted."""
 
     def __init__(self) -> None:
         self._processing: dict[bytes, _Entry] = {}
@@ -77,7 +77,7 @@ class Aggregation:
         return answer
 
     def settle(self, raw: bytes, accepted: bool, now_s: float) -> frozenset[int]:
-        """The verdict is in: the origins to answer now; none where they have been answered by a timeout."""
+        """Record the verdict. Returns the senders to notify, or none if the message has timed out."""
         digest = sha256(raw)
         entry = self._processing.pop(digest, None)
         if entry is None:
@@ -89,13 +89,13 @@ class Aggregation:
         return waiting
 
     def origins(self, raw: bytes) -> frozenset[int]:
-        """Everyone who sent us this message: asked when it became part of the graph, before it is relayed."""
+        """The sessions that sent this message, so that it is not relayed back to them."""
         digest = sha256(raw)
         entry = self._accepted.pop(digest, None) or self._processing.get(digest)
         return frozenset(entry.seen_from) if entry is not None else frozenset()
 
     def leave(self, origin: int) -> None:
-        """A session ended: nobody is left to answer."""
+        """Forget a session that has ended."""
         if self._load.pop(origin, 0):
             for entry in self._processing.values():
                 entry.waiting.discard(origin)
@@ -126,7 +126,7 @@ def _oldest(table: dict[bytes, _Entry]) -> _Entry:
 
 
 class Held(Struct, frozen=True):
-    """A message that came before the verdict on its channel, and who sent it."""
+    """A message that arrived before its channel was validated, and the session that sent it."""
 
     raw: bytes
     origin: int
@@ -141,10 +141,11 @@ class _Awaited(Struct):
 
 
 class Pending:
-    """Updates and node_announcements of channels whose announcement awaits its verdict.
+    """Keeps channel_updates and node_announcements until their channel_announcement is validated.
 
-    Keys are bytes, since strangers choose them. Only what the announced nodes signed is held, so that nobody else
-    can use up a channel's few places. For the same reason no peer is made to wait because of it.
+    Keys are bytes, because peers choose them and int hashes are not seeded. Only messages that the announced
+    nodes have signed are kept, so nobody else can use up a channel's few slots. For the same reason, a full
+    stash pauses no peer.
     """
 
     def __init__(self) -> None:
@@ -152,7 +153,7 @@ class Pending:
         self._by_node: dict[bytes, _Awaited] = {}
 
     def expect(self, announcement: bytes, now_s: float) -> bool:
-        """A channel_announcement with good signatures was offered to the backend; False where there is no place."""
+        """Register a channel_announcement that was offered to the backend. False if the stash is full."""
         fields = gossip.channel_fields(announcement)
         key = fields.short_channel_id.to_bytes(8, "big")
         if key in self._by_channel:
@@ -175,7 +176,7 @@ class Pending:
 
     @property
     def early(self) -> list[bytes]:
-        """What a backend that comes now has to hear again."""
+        """The postponed announcements, which must be offered to a new backend again."""
         return [awaited.early for awaited in self._by_channel.values() if awaited.early]
 
     def hold(self, graph: Graph, raw: bytes, origin: int, now_s: float) -> bool:

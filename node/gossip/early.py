@@ -1,14 +1,14 @@
-"""Channel announcements that are ahead of our chain: a peer hears of a block before us, and says a thing once."""
+"""Buffers channel_announcements that are ahead of our chain tip, because peers do not resend gossip."""
 
 from node.gossip import raw as gossip
 from node.gossip.validation import MIN_CONFIRMATIONS
 
 MAX_EARLY = 2_000  # a megabyte; more channels than several blocks hold
-MAX_AHEAD_BLOCKS = 12  # nobody else's chain is further than that, while one that is invented may be anywhere
+MAX_AHEAD_BLOCKS = 12  # no honest chain is further ahead, while a fake announcement may name any block
 
 
 class Early:
-    """Kept until their block is deep enough for us too."""
+    """Announcements that wait until their funding block is deep enough in our chain."""
 
     def __init__(self) -> None:
         self._due: dict[bytes, int] = {}  # the height at which to look again
@@ -17,14 +17,14 @@ class Early:
         return len(self._due)
 
     def keep(self, announcement: bytes) -> bool:
-        """Whether there is a place for it."""
+        """Buffer an announcement. False if the buffer is full."""
         if announcement not in self._due and len(self._due) >= MAX_EARLY:
             return False
         self._due[announcement] = _due_height(announcement)
         return True
 
     def take(self, height: int) -> list[bytes]:
-        """What can be decided now that our chain is so high."""
+        """Remove and return the announcements that can be validated at this height."""
         due = [announcement for announcement, at in self._due.items() if at <= height]
         for announcement in due:
             del self._due[announcement]
@@ -32,7 +32,7 @@ class Early:
 
 
 def is_ahead(announcement: bytes, height: int) -> bool:
-    """Whether a chain of this height is only a little too short to judge it."""
+    """Whether the funding block is only slightly too recent for a chain of this height."""
     return height < _due_height(announcement) <= height + MAX_AHEAD_BLOCKS
 
 

@@ -1,9 +1,9 @@
-"""The public graph: raw announcements by channel and node, ordered for range queries, changed by deltas.
+"""The public channel graph: raw announcements by channel and node, changed by applying deltas.
 
-Mutable, and the only place that is: whoever owns a graph applies deltas to it, everyone else reads. Nothing in
-here verifies anything (node.gossip.validation does, before), and nothing here keeps a key that a stranger chose:
-short_channel_ids are ints, whose hashes are not seeded, so they enter only once the chain has confirmed them (or, where
-channels are assumed valid, up to a number).
+The graph is mutable: its owner applies deltas, and all others only read. It verifies nothing, since
+`node.gossip.validation` has done that. It has no dict keys that an attacker could choose: short_channel_ids
+are ints, whose hashes are not seeded, so they enter only once the chain has confirmed them (or, if channels
+are assumed valid, up to a limit).
 """
 
 from bisect import bisect_left, bisect_right
@@ -39,7 +39,7 @@ class KnownChannel(Struct, frozen=True, gc=False):
         return self.update_2 if direction else self.update_1
 
     def node_id(self, direction: int) -> bytes:
-        """Who sends in this direction."""
+        """The node that sends in this direction."""
         return self.node_id_2 if direction else self.node_id_1
 
     def timestamp(self, direction: int) -> int:
@@ -56,26 +56,34 @@ class KnownNode(Struct, frozen=True, gc=False):
 
 
 class ChannelAdded(Struct, frozen=True, tag=True, gc=False):
+    """Delta: a channel_announcement was accepted."""
+
     announcement: bytes
     capacity_sat: int
 
 
 class ChannelUpdated(Struct, frozen=True, tag=True, gc=False):
+    """Delta: a channel_update was accepted."""
+
     update: bytes
 
 
 class NodeAnnounced(Struct, frozen=True, tag=True, gc=False):
+    """Delta: a node_announcement was accepted."""
+
     announcement: bytes
 
 
 class ChannelSpent(Struct, frozen=True, tag=True, gc=False):
-    """The funding output is spent at this height, or (None) a reorganization took that back."""
+    """Delta: the funding output was spent at this height, or (None) a reorg undid the spend."""
 
     short_channel_id: int
     height: int | None
 
 
 class ChannelRemoved(Struct, frozen=True, tag=True, gc=False):
+    """Delta: the channel was pruned or closed."""
+
     short_channel_id: int
 
 
@@ -187,7 +195,7 @@ class Graph:
         return True
 
     def stale(self, now_s: int, own_id: bytes) -> list[int]:
-        """Channels to prune: of their updates, even the older one has not been renewed for two weeks.
+        """The channels to prune: those whose older channel_update is more than two weeks old.
 
         BOLT 7, pruning: a direction that never had an update does not count; without any, the channel stays,
         since its announcement bears no time (it is not relayed either). Nor does a channel of `own_id` go: that

@@ -1,4 +1,4 @@
-"""Answers to BOLT 7 queries, and the backlog that a gossip_timestamp_filter asks for, out of a graph.
+"""Builds the replies to BOLT 7 gossip queries, and the backlog for a gossip_timestamp_filter.
 
 All answers are iterators: the caller takes as much as the peer's connection has room for, and the graph may change
 in between. What one query can cost is bounded: ids asked twice count once, a node is announced once, ranges are
@@ -103,9 +103,9 @@ def answer_range(graph: Graph, query: QueryChannelRange) -> Iterator[ReplyChanne
 
 
 class RangeAnswers:
-    """Answers to query_channel_range as they go out; peers ask for the same ranges, and the whole graph above all.
+    """Caches encoded replies to query_channel_range, since most peers ask for the same ranges.
 
-    One that is a few seconds old is as good as new: what has come since, a peer hears by its filter.
+    A reply that is a few seconds old is good enough, since the peer gets later changes through its filter.
     """
 
     def __init__(self) -> None:
@@ -125,7 +125,7 @@ class RangeAnswers:
 
 
 class _Shared:
-    """An iterator's items for any number of readers, each at its own place."""
+    """Lets several readers consume one iterator, each at its own position."""
 
     def __init__(self, source: Iterator[bytes]) -> None:
         self._source = source
@@ -154,8 +154,9 @@ def answer_ids(graph: Graph, query: QueryShortChannelIds) -> Iterator[bytes]:
 def matching(graph: Graph, wanted: GossipTimestampFilter) -> Iterator[bytes]:
     """Every message in the graph that a filter lets through: channels with their updates, then nodes.
 
-    The graph may change while this is read: each slice continues after the last short_channel_id. An empty message
-    between two slices is no message: whoever reads may go on later, for there may be nothing to send for long.
+    The graph may change during the iteration: each slice continues after the last short_channel_id. An empty
+    message marks the end of a slice, where the caller may pause, since there may be nothing to send for a
+    long time.
     """
     # "from now on", as most ask
     later_than_all = wanted.first_timestamp > int.from_bytes(graph.newest, "big")
@@ -223,8 +224,8 @@ def _with_channels(
 def _asked(graph: Graph, query: QueryShortChannelIds) -> dict[int, int]:
     """The ids asked for that we know, each once, with its flags.
 
-    Strangers choose the ids, up to 8,000 in a message: those that we do not know cost a look and nothing else, and are
-    no keys of a dict of ours, which they could have collide.
+    Peers choose the ids, up to 8,000 in a message. Unknown ones cost only a lookup, and never become keys of
+    a dict, in which an attacker could make them collide.
     """
     ids, channels = decode_ids(query.encoded_short_ids), graph.channels
     if query.query_flags is None:

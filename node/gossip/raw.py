@@ -1,4 +1,4 @@
-"""Gossip messages as bytes: their fields read at fixed offsets, nothing decoded that is not asked for.
+"""Reads the fields of serialized gossip messages at fixed offsets, without decoding the whole message.
 
 A graph holds 170 thousand of these messages and hands them on unchanged, so they are never turned into values.
 Only `check_size` looks at lengths: whatever enters the graph has passed through it once.
@@ -37,7 +37,7 @@ DONT_FORWARD = 2  # message_flags
 
 
 class ChannelFields(NamedTuple):
-    """The end of a channel_announcement."""
+    """The fields of a channel_announcement that follow its features."""
 
     chain_hash: bytes
     short_channel_id: int
@@ -148,7 +148,7 @@ def node_addresses(raw: bytes) -> bytes:
 
 
 def about(raw: bytes) -> bytes:
-    """What a newer message would replace: 8 bytes for a channel, 9 for one direction of it, 33 for a node."""
+    """The key under which a newer message replaces this: 8 bytes per channel, 9 per direction, 33 per node."""
     kind = int.from_bytes(raw[:2], "big")
     if kind == CHANNEL_ANNOUNCEMENT:
         return channel_fields(raw).short_channel_id.to_bytes(8, "big")

@@ -1,4 +1,4 @@
-"""Staggered rebroadcast: one shared log of what is new, and for each peer a place in it.
+"""BOLT 7 staggered broadcast: one shared log of new gossip, and a cursor into it for each peer.
 
 A record stays until every peer has passed it, so that nothing is copied per peer. Peers are session numbers. No
 record goes to a peer that sent it to us; relayed ones go only to peers whose gossip_timestamp_filter lets them
@@ -15,7 +15,7 @@ MAX_RECORDS = 100_000  # some five hours of the public network; a peer that is f
 MAX_WAITING_ANNOUNCEMENTS = 10_000
 DROPPED_AT_ONCE = 1_000  # where the log is full: shifting it is not done for each record
 MAX_PER_FLUSH = 2_000  # messages handed out at once; `flush` tells whether more are left
-# Most ask for news from now on, and what was signed a moment before may reach us after that: to each hop its minute.
+# Most peers filter from now on, but a message signed just before may reach us later: each hop takes a minute.
 ON_ITS_WAY_S = 600
 
 
@@ -37,14 +37,14 @@ class _Cursor(Struct):
 
 
 class Flush(Struct, frozen=True):
-    """What to send to a peer now; `more` where the batch was full and another flush would give the rest."""
+    """The messages to send to a peer now. `more`: the batch was full, and another flush gives the rest."""
 
     messages: tuple[bytes, ...]
     more: bool
 
 
 class Rebroadcast:
-    """The log, and each peer's place in it."""
+    """The log of new gossip, and each peer's position in it."""
 
     def __init__(self, interval_s: float = FLUSH_INTERVAL_S) -> None:
         self.interval_s = interval_s

@@ -1,8 +1,8 @@
-"""How often a channel or a node may renew what it says: each news of it is stored, and sent to everybody.
+"""Rate-limits channel_updates and node_announcements by channel and node: each is stored and relayed.
 
-Whoever owns one public channel can sign thousands of updates a second, all of them good. The first few go on at once; of
-what comes then the newest waits, and goes on with the next interval. So nothing is lost, and nobody is told more than
-peers would be told in any case (`node.gossip.rebroadcast`).
+The owner of one public channel can sign thousands of valid updates a second. The first few of an interval
+pass at once. Of the rest, the newest is held back until the next interval. So the latest state is never lost,
+and staggered broadcast would have sent peers no more anyway (`node.gossip.rebroadcast`).
 """
 
 from msgspec import Struct
@@ -11,19 +11,19 @@ from node.gossip import raw as gossip
 from node.gossip.dedupe import Held
 from node.gossip.graph import Graph
 
-MAX_AT_ONCE = 4  # in an interval: a node that has mended its fees, or came back after a moment
+MAX_AT_ONCE = 4  # per interval: enough to correct a fee, or to come back after a short outage
 MAX_RENEWED = 100_000  # channels and nodes, some 20 MB; beyond, the oldest is forgotten
 
 
 class _Renewed(Struct):
     until_s: float
     count: int = 0
-    newest: Held | None = None  # what waits
+    newest: Held | None = None  # the message that is held back
     timestamp: int = 0
 
 
 class Renewals:
-    """Mutable; one for the life of a frontend."""
+    """Passes a burst of updates per interval, and holds back the newest of the rest."""
 
     def __init__(self) -> None:
         self.interval_s = 60.0
@@ -33,7 +33,7 @@ class Renewals:
         return len(self._recent)
 
     def may_pass(self, raw: bytes, origin: int, now_s: float) -> bool:
-        """Whether this update or node_announcement, which is good and newer, goes on now; else `due` gives it."""
+        """Whether this valid, newer message is processed now. If not, `due` returns it later."""
         is_update = int.from_bytes(raw[:2], "big") == gossip.CHANNEL_UPDATE
         about = gossip.about(raw)
         renewed = self._recent.get(about)
@@ -50,7 +50,7 @@ class Renewals:
         return False
 
     def due(self, now_s: float) -> list[Held]:
-        """What has waited for its interval to end."""
+        """The messages that were held back, and whose interval has ended."""
         due = []
         while self._recent:
             about, renewed = next(iter(self._recent.items()))

@@ -1,7 +1,7 @@
-"""What peers told us and we could not look at, for want of time, room or blocks: nobody says it again unasked.
+"""Tracks gossip that we dropped for lack of time, memory or blocks, and queries its sender for it again.
 
-Kept is the block from which on to ask a peer again, and a few channels of which it sent only an update.
-Each answers for its own: whoever has us miss what it invents is asked by us for that, and has nobody else asked.
+For each peer it keeps the first block to query again, and a few channels of which the peer sent only an
+update. Only the sender is queried, so a peer that makes us miss fake gossip causes no queries to others.
 """
 
 from collections.abc import Container
@@ -23,7 +23,7 @@ class _Debt(Struct):
 
 
 class Repairs:
-    """By session number; mutable."""
+    """What to request again from each session, and when."""
 
     def __init__(self) -> None:
         self._debts: dict[int, _Debt] = {}
@@ -33,7 +33,7 @@ class Repairs:
         return len(self._debts)
 
     def miss(self, peer: int, raw: bytes, now_s: float) -> None:
-        """Nobody looked at this message of the peer. A node_announcement comes again by itself, every day."""
+        """Record a message that was dropped unread. A node_announcement is re-announced daily anyway."""
         kind = int.from_bytes(raw[:2], "big")
         if kind == gossip.CHANNEL_ANNOUNCEMENT:
             self.ask_from(peer, gossip.block_height(gossip.channel_fields(raw).short_channel_id), now_s)
@@ -58,12 +58,12 @@ class Repairs:
             channels.add(short_channel_id)
 
     def due_channels(self, now_s: float, busy: Container[int]) -> list[tuple[int, list[int]]]:
-        """Whom to ask now, and for which channels. A `busy` peer has a query open."""
+        """The peers to query now, each with its channels. A `busy` peer has a query open."""
         due = [peer for peer, (due_s, _) in self._unknown.items() if due_s <= now_s and peer not in busy]
         return [(peer, sorted(self._unknown.pop(peer)[1])) for peer in due]
 
     def due(self, now_s: float) -> list[tuple[int, int]]:
-        """Whom to ask now, and from which block on; a peer of whom we go on missing things is asked ever less often."""
+        """The peers to query now, each with a first block. A peer that we keep missing is queried less often."""
         due = []
         for peer, debt in list(self._debts.items()):
             if now_s < debt.due_s:

@@ -1,4 +1,4 @@
-"""Channels that others have pruned, and that are in use again: a channel_update alone means nothing to those nodes."""
+"""Re-announces zombie channels: nodes that have pruned a channel ignore its channel_update alone."""
 
 from node.gossip import raw as gossip
 from node.gossip.graph import STALE_AFTER_S, Graph
@@ -32,7 +32,7 @@ def messages_of(graph: Graph, short_channel_id: int) -> list[bytes]:
 
 
 class Repeats:
-    """Revived channels that are to be relayed once more. Mutable."""
+    """Revived channels whose announcements are due to be relayed once more."""
 
     def __init__(self) -> None:
         self._due_s: dict[int, float] = {}

@@ -1,9 +1,9 @@
-"""Asking a peer for its graph: which channels there are, then for what we lack, in small pieces, then for news.
+"""The state machine of a gossip sync with one peer: range query, id queries, then a timestamp filter.
 
-`step(sync, event, graph, now_s)` is pure, the graph being read only. What is asked for comes in as ordinary gossip;
-here only the replies that steer the queries are seen. Their order means nothing: Core Lightning names channels as it
-learned of them, in ranges that overlap and go backwards. What can't be understood ends the sync, never the session;
-silence ends it by the clock.
+`step(sync, event, graph, now_s)` is pure, and only reads the graph. The requested messages arrive as ordinary
+gossip; this module sees only the replies that steer the queries. Their order is not relied on: Core Lightning
+lists channels in the order in which it learned of them, in ranges that overlap and go backwards. An invalid
+reply or a timeout ends the sync, but never the session.
 """
 
 from enum import Enum, auto
@@ -27,11 +27,10 @@ from node.wire.bolt7 import (
 REPLY_TIMEOUT_S = 60.0  # between two replies; far more than a slow peer over Tor needs for one
 MAX_IDS = 100_000  # in all replies to one query: twice the public network
 MAX_REPLIES = 2_000  # eclair's smallest chunks would need a few dozen for the whole network
-IDS_PER_QUERY = (
-    1_000  # some 1.2 MB of answers; at the usual 5 queries a second the whole network takes ten seconds
-)
+# some 1.2 MB of answers; at the usual 5 queries a second the whole network takes ten seconds
+IDS_PER_QUERY = 1_000
 ALL_BLOCKS = 0xFFFF_FFFF
-# News is asked for from a little before the sync began: what happened meanwhile is not missed.
+# The filter starts a little before the sync began, so that no gossip of that time is missed.
 OVERLAP_S = 600
 
 
@@ -44,12 +43,12 @@ class Phase(Enum):
 
 
 class Sync(Struct, frozen=True, kw_only=True):
-    """One sync with one peer; ids and flags wanted are kept as the bytes in which they will travel."""
+    """The state of one sync. Wanted ids and flags are kept in their wire encoding."""
 
     chain_hash: bytes
     extended: bool  # the peer offers gossip_queries_ex: it can tell timestamps and takes flags
     first_block: int = 0
-    wants_news: bool = True  # False: it sends news already, and only this range is to be compared
+    wants_news: bool = True  # False: the filter is already set, and only this range is compared
     phase: Phase = Phase.NEW
     started_s: float = 0.0
     deadline_s: float = 0.0
@@ -60,29 +59,33 @@ class Sync(Struct, frozen=True, kw_only=True):
 
 
 class Start(Struct, frozen=True):
-    """The session is ready and the peer is to be asked."""
+    """Event: the session is ready, and the sync begins."""
 
     channels: tuple[int, ...] = ()  # for these alone, without comparing a range
 
 
 class Received(Struct, frozen=True):
+    """Event: the peer replied to a query."""
+
     message: ReplyChannelRange | ReplyShortChannelIdsEnd
 
 
 class Tick(Struct, frozen=True):
-    """Time passed."""
+    """Event: time has passed."""
 
 
 class Send(Struct, frozen=True):
+    """Effect: send this message to the peer."""
+
     message: QueryChannelRange | QueryShortChannelIds | GossipTimestampFilter
 
 
 class Finished(Struct, frozen=True):
-    """All that was wanted has been asked for and answered; what comes now is news."""
+    """Effect: all queries were answered."""
 
 
 class Abandon(Struct, frozen=True):
-    """The peer does not answer, or not so that we understand: sync with another."""
+    """Effect: the peer's replies are missing or invalid, so sync with another peer."""
 
     reason: str
 
@@ -193,7 +196,8 @@ def _wanted(
         if channel is None:
             flags = 0 if theirs is not None and _is_stale(theirs, oldest) else queries.WANT_ALL
         elif theirs is None:
-            # without timestamps there is no telling; news will come by itself, unless it has been missed
+            # without timestamps we cannot compare; newer updates arrive through the filter, unless they were
+            # missed
             flags = 0 if channel.update_1 or channel.update_2 else queries.WANT_ALL
         else:
             checksums = sums[2 * index : 2 * index + 2] if sums is not None else None

@@ -1,7 +1,7 @@
-"""What becomes of a gossip message: a frontend checks form and signatures, the backend chain, policy, and signatures again.
+"""Validates gossip: a frontend checks form and signatures, the backend also the funding output and policy.
 
-Every answer is a Verdict and nobody raises. A refusal is never remembered: an invalid or early message must not
-keep a later valid one out.
+Every function returns a verdict, and none raises. A rejection is never cached: an invalid or premature
+message must not keep a later valid one out.
 """
 
 from enum import IntEnum
@@ -26,7 +26,7 @@ _DNS_HOSTNAME = 5
 
 
 class Verdict(IntEnum):
-    """What was decided about a gossip message. The numbers travel on the link: never reuse one."""
+    """The result of validating a gossip message. The numbers are sent on the link: never reuse one."""
 
     ACCEPTED = 0  # by a frontend: worth the backend's attention; by the backend: part of the graph now
     DUPLICATE = 1  # we have exactly this already
@@ -42,7 +42,7 @@ class Verdict(IntEnum):
     WRONG_FUNDING = 11  # the output is not the one that the announced keys would make
     UNCONFIRMED = 12  # too few confirmations yet
     SPENT = 13  # about a channel that is being closed
-    BUSY = 14  # not looked at
+    BUSY = 14  # dropped without validation
 
     @property
     def is_fault(self) -> bool:
@@ -59,7 +59,7 @@ class FundingOutput(Struct, frozen=True):
 
 
 def check(graph: Graph, raw: bytes, now_s: int) -> Verdict:
-    """A frontend's verdict on a message of a peer: form, novelty, and last, since it costs most, signatures."""
+    """A frontend's verdict on a message: it checks form, then novelty, then the costly signatures."""
     try:
         kind = gossip.check_size(raw)
     except MalformedMessage:
@@ -89,11 +89,11 @@ def admit(graph: Graph, raw: bytes, now_s: int, funding: FundingOutput | None = 
 
 
 def assumed_funding(fields: gossip.ChannelFields, known_channels: int) -> FundingOutput | None:
-    """What a channel_announcement claims, believed without a look at the chain; none where that goes too far."""
+    """The funding output that an announcement implies, without a chain lookup. None if it can't be assumed."""
     if known_channels >= MAX_ASSUMED_CHANNELS or gossip.block_height(fields.short_channel_id) > MAX_HEIGHT:
         return None
     if not (is_valid_point(fields.node_id_1) and is_valid_point(fields.node_id_2)):
-        return None  # no route may lead through what is no key
+        return None  # no route may lead through an invalid node id
     script = p2wsh(funding_script(fields.bitcoin_key_1, fields.bitcoin_key_2))
     return FundingOutput(script, UNKNOWN_CAPACITY_SAT, MIN_CONFIRMATIONS)
 
@@ -187,7 +187,7 @@ def _node_novelty(graph: Graph, raw: bytes, now_s: int) -> Verdict:
         return Verdict.DUPLICATE if same else Verdict.STALE
     if len(raw) > gossip.MAX_NODE_ANNOUNCEMENT_SIZE:
         return Verdict.UNSUITABLE
-    # an old node_announcement is still the last word of its node, so age alone does not matter
+    # an old node_announcement is still its node's latest, so age alone does not matter
     return Verdict.TOO_FAR_IN_FUTURE if timestamp > now_s + MAX_FUTURE_S else Verdict.ACCEPTED
 
 

@@ -1,1 +1,1 @@
-"""Shared by all programs: parsers of what people type, paste and save, and safe output to terminals and logs."""
+"""Input parsers and safe terminal and log output, shared by all programs."""

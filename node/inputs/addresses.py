@@ -1,4 +1,4 @@
-"""Network addresses as people write them: HOST:PORT, [V6]:PORT, unix:PATH, and URLs. Errors never show a login."""
+"""Parses network addresses: HOST:PORT, [V6]:PORT, unix:PATH and URLs. Errors never show credentials."""
 
 import ipaddress
 import re

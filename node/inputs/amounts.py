@@ -1,4 +1,4 @@
-"""Amounts as people write them: `1,000,000`, `21sat`, `1500 msat`, `0.01btc`, `250k`, `1.5M`."""
+"""Parses amounts: `1,000,000`, `21sat`, `1500 msat`, `0.01btc`, `250k`, `1.5M`."""
 
 import re
 from fractions import Fraction

@@ -1,4 +1,4 @@
-"""How each program ends on a mistake: with one line on stderr, not a traceback."""
+"""Reports a user's error as one line on stderr and exits, without a traceback."""
 
 import errno
 import io
@@ -11,8 +11,8 @@ from node.errors import Ended, Refused
 from node.inputs.log_sink import LogSink
 from node.inputs.text import printable
 
-FAILED = 1  # starting again may help
-REFUSED = 2  # a person has to change something
+FAILED = 1  # a restart may help
+REFUSED = 2  # the user has to change something
 
 _FILE_REMEDIES = {
     errno.EACCES: "check its owner and mode, or run as the user that owns it",

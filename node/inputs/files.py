@@ -1,4 +1,4 @@
-"""Text files as editors save them: UTF-8 whatever the locale, or UTF-16; with a BOM or without; any line ending."""
+"""Reads text files in UTF-8 or UTF-16, with or without a BOM, and with any line ending."""
 
 import codecs
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Where log lines go. A full disk, a closed pipe or a reader that hangs costs lines, and never stops the process."""
+"""Log output that never blocks: a full disk, a closed pipe or a stuck reader only loses lines."""
 
 import atexit
 import os

@@ -1,4 +1,4 @@
-"""The configuration of any of our programs: parsed YAML as a typed value, and the defaults as a file to start from."""
+"""Converts parsed YAML to a typed configuration, and prints the defaults as a commented file."""
 
 from typing import Any, TypeVar
 

@@ -1,4 +1,4 @@
-"""Other people's text (descriptions, aliases, peer errors) as it may be shown in terminals, prompts, logs and CSV."""
+"""Escapes untrusted text (descriptions, aliases, peer errors) for terminals, prompts, logs and CSV."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Parsed YAML, read by the types of its fields: `no` is false in a boolean and text in a string, `1M` is an amount."""
+"""Resolves YAML scalars by their field's type: `no` is a boolean or a string, and `1M` is an amount."""
 
 import re
 from collections.abc import Iterator

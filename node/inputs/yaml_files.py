@@ -1,4 +1,4 @@
-"""YAML into plain values, for all programs. Errors name the line and never show a value: it may be a secret.
+"""The YAML parser of all programs. Errors name the line but never the value, which may be a secret.
 
 What YAML 1.1 would read as something surprising stays text here, as `Unquoted`; `yaml_fields.resolve` decides by the
 field's type.

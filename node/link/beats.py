@@ -1,13 +1,13 @@
-"""Signs of life on the link. Both sides say one each second, and end a link on which nothing was heard for a while.
+"""Link heartbeats: each side sends one per second, and closes a link that stays silent.
 
-Who is cut off is to be noticed within 5 s: after `Limits.beat_timeout_s`, at the next beat. Neither side's beat waits
-for what may take long (disk, database, bitcoind, handshakes): that runs in threads. A side that stood still
-itself, because its host had no time for it, must not take that for the silence of the other.
+A lost connection must be noticed within 5 s: at the first heartbeat after `SessionSettings.beat_timeout_s`.
+Heartbeats never wait for slow work (disk, database, bitcoind, handshakes), which runs in threads. A side that
+was itself stalled by its host must not mistake that for the other side's silence.
 """
 
 BEAT_INTERVAL_S = 1.0
 
 
 def stalled_s(beat_s: float, now_s: float) -> float:
-    """For how long we stood still since our last beat: then nobody could be heard, whoever spoke."""
+    """How long this process was stalled since its last heartbeat. Silence in that time is not the peer's."""
     return max(0.0, now_s - beat_s - 2 * BEAT_INTERVAL_S)

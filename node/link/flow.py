@@ -1,4 +1,4 @@
-"""Sequence numbers, acknowledgements and credit of one direction of one session."""
+"""Flow control on the link: sequence numbers, acknowledgements and windows, per session and direction."""
 
 from collections import deque
 
@@ -6,7 +6,7 @@ from node.errors import MalformedMessage
 
 
 class SendWindow:
-    """Numbers what is sent and knows how many bytes the other side has not taken over yet."""
+    """Numbers outgoing messages, and counts the bytes that are not acknowledged yet."""
 
     __slots__ = ("_pending", "limit", "sequence", "unacked_bytes")
 
@@ -25,11 +25,11 @@ class SendWindow:
 
     @property
     def acknowledged(self) -> int:
-        """The highest sequence number that the other side took over."""
+        """The highest sequence number that the other side has acknowledged."""
         return self._pending[0][0] - 1 if self._pending else self.sequence
 
     def sent(self, size: int, kept: bytes = b"") -> int:
-        """Account for a message; its sequence number. `kept` is given back by `unacknowledged` until it is."""
+        """Count a message, and return its sequence number. `kept` is retained until it is acknowledged."""
         if self._pending is None:
             self._pending = deque()
         self.sequence += 1
@@ -38,11 +38,11 @@ class SendWindow:
         return self.sequence
 
     def unacknowledged(self) -> list[tuple[int, bytes]]:
-        """(sequence, message) of what was kept and is not taken over yet."""
+        """The (sequence, message) pairs that were retained and are not acknowledged yet."""
         return [(sequence, kept) for sequence, _, kept in self._pending or ()]
 
     def acked(self, sequence: int) -> None:
-        """The other side took over everything up to `sequence`. Raises MalformedMessage if that was never sent."""
+        """Acknowledge everything up to `sequence`. Raises MalformedMessage if that was never sent."""
         if sequence > self.sequence:
             raise MalformedMessage(f"acknowledges message {sequence} of {self.sequence}")
         pending = self._pending

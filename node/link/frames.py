@@ -1,4 +1,4 @@
-"""The framing of the link: bytes in, frames out, whatever carries the bytes.
+"""Encodes and decodes the link's length-prefixed frames. Sans-IO.
 
 A frame is a u32 length, one byte of kind, and a body:
 

@@ -1,4 +1,4 @@
-"""The graph as it travels from backend to frontend: a sequence of records, each one change.
+"""Serializes graph deltas, which the backend replicates to its frontends.
 
 A record is a byte of kind, a u64 number, a u32 length and raw bytes; what number and bytes mean depends on the kind.
 A snapshot is just the shortest series of changes that leads to the same graph.
@@ -11,7 +11,7 @@ from typing import assert_never
 from node.errors import MalformedMessage
 from node.gossip.graph import ChannelAdded, ChannelRemoved, ChannelSpent, ChannelUpdated, Delta, NodeAnnounced
 
-CHANNEL, UPDATE, NODE, SPENT, REMOVED = range(5)  # they travel: never reuse one
+CHANNEL, UPDATE, NODE, SPENT, REMOVED = range(5)  # sent on the link: never reuse one
 
 _RECORD = struct.Struct(">BQI")
 

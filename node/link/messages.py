@@ -1,4 +1,4 @@
-"""What frontend and backend tell each other, apart from bulk frames (`node.link.frames`).
+"""The control messages of the link between frontend and backend. `node.link.frames` has the bulk frames.
 
 Every message is a msgpack map with a `t` tag. Unknown fields are ignored and new ones have defaults, so that a
 frontend one release behind or ahead works; what can't be expressed so raises the protocol number.
@@ -11,7 +11,7 @@ from msgspec import Meta
 
 PROTOCOL_MIN = 1
 PROTOCOL_MAX = 2
-PRESENTING = 2  # from here on sessions are presented and adopted; before, they end with the link
+PRESENTING = 2  # from this version on, held sessions are adopted; before, they end with the link
 
 DRAINS = "drain"  # capability of a frontend that understands Drain
 PROXIES = "proxy"  # of one that does as Welcome.dialling says
@@ -37,7 +37,7 @@ class Control(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="t"):
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """What the backend asks of every frontend, so that all behave alike."""
+    """The timeouts and limits that the backend sets for all frontends."""
 
     session_window_bytes: int = 262_144
     handshake_timeout_s: float = 20.0
@@ -46,7 +46,7 @@ class Limits(msgspec.Struct, frozen=True):
     ping_timeout_s: float = 30.0
     beat_interval_s: float = 1.0
     beat_timeout_s: float = 3.0
-    silent_hold_s: float = 3.0  # for sessions of a link that fell silent: by then whoever leads next does
+    silent_hold_s: float = 3.0  # for sessions of a silent link: by then the next leader has taken over
     queries_per_s: Interval = 5.0
     flush_interval_s: Interval = 60.0
     max_write_buffer_bytes: int = 4_194_304
@@ -55,8 +55,8 @@ class Limits(msgspec.Struct, frozen=True):
 class Dialling(msgspec.Struct, frozen=True, omit_defaults=True):
     """How frontends reach peers: "direct", "proxy" or "never" for each kind of address.
 
-    `socks` is for those that know no proxy of their own; `isolate` asks for a user name for each peer there. `only`:
-    a frontend may have no port that others than this host reach.
+    `socks` is for frontends without a proxy of their own. `isolate` asks for a separate proxy user name for
+    each peer. `only` forbids a frontend any port that other hosts can reach.
     """
 
     socks: str = ""
@@ -68,7 +68,7 @@ class Dialling(msgspec.Struct, frozen=True, omit_defaults=True):
     only: bool = False
 
     def way(self, kind: str | None) -> str:
-        """Of one of these kinds; None: a socket of this host."""
+        """The policy for this kind of address. None stands for a Unix socket."""
         match kind:
             case None:
                 return "direct"
@@ -85,7 +85,7 @@ class Dialling(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Hello(Control, frozen=True, tag="hello"):
-    """First on a link, from the frontend: who it is and which protocols it speaks."""
+    """A frontend's first message: its id, capabilities and protocol versions."""
 
     protocol_min: int
     protocol_max: int
@@ -97,7 +97,7 @@ class Hello(Control, frozen=True, tag="hello"):
 
 
 class Welcome(Control, frozen=True, tag="welcome"):
-    """The backend's answer: the protocol chosen, its term of leadership, and what to tell peers."""
+    """The backend's reply to Hello: protocol version, epoch, node id, features and settings."""
 
     protocol: int
     epoch: int
@@ -111,20 +111,20 @@ class Welcome(Control, frozen=True, tag="welcome"):
 
 
 class Rejected(Control, frozen=True, tag="rejected"):
-    """The backend will not have this frontend; the link ends."""
+    """The backend refuses this frontend, and closes the link."""
 
     reason: str
 
 
 class Beat(Control, frozen=True, tag="beat"):
-    """A sign of life; `echo` returns the other side's last number, for the delay."""
+    """`echo` is the number of the other side's last heartbeat, to measure the delay."""
 
     number: int
     echo: int = 0
 
 
 class Traffic(msgspec.Struct, frozen=True, array_like=True):
-    """Of one session, since it began."""
+    """The traffic counters of one session."""
 
     session: Count
     bytes_in: Count = 0
@@ -134,7 +134,7 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Status(Control, frozen=True, tag="status"):
-    """A frontend's load, with each beat."""
+    """A frontend's load, sent with each heartbeat."""
 
     sessions: int
     messages_in: int
@@ -153,7 +153,7 @@ class Status(Control, frozen=True, tag="status"):
 
 
 class Shares(Control, frozen=True, tag="shares"):
-    """A frontend's part of the node's limits, until the next; to those with the capability of this name.
+    """A frontend's share of the node-wide limits. Sent only to frontends with the capability for it.
 
     What holds for one address or one peer is the same for all frontends.
     """
@@ -173,7 +173,7 @@ class Shares(Control, frozen=True, tag="shares"):
 
 
 class Drain(Control, frozen=True, tag="drain"):
-    """Take no new peers, and let those that are there go evenly over this time; None: serve again.
+    """Refuse new peers, and disconnect the others evenly over this time. None ends the drain.
 
     Only for a frontend whose Hello names the capability DRAINS: an older one would not know the message.
     """
@@ -182,13 +182,13 @@ class Drain(Control, frozen=True, tag="drain"):
 
 
 class Acks(Control, frozen=True, tag="acks"):
-    """Cumulative acknowledgements: (session, highest sequence number taken over)."""
+    """Cumulative acknowledgements: (session, highest sequence number processed)."""
 
     acks: tuple[tuple[int, int], ...]
 
 
 class HandshakeStarted(Control, frozen=True, tag="started"):
-    """A stranger connected and sent act one."""
+    """An inbound connection has sent act one."""
 
     session: Count
     address: str
@@ -196,7 +196,7 @@ class HandshakeStarted(Control, frozen=True, tag="started"):
 
 
 class Act(Control, frozen=True, tag="act"):
-    """A later act of a session's handshake: from the peer on the way up, for the peer on the way down."""
+    """A later handshake act, from the peer to the backend or the other way."""
 
     session: Count
     act: bytes
@@ -204,7 +204,7 @@ class Act(Control, frozen=True, tag="act"):
 
 
 class Established(Control, frozen=True, tag="established"):
-    """The handshake ran; the transport keys, and the last act where we are the initiator."""
+    """The backend finished a handshake: the transport keys, and act three if we are the initiator."""
 
     session: int
     node_id: bytes
@@ -215,7 +215,7 @@ class Established(Control, frozen=True, tag="established"):
 
 
 class HandshakeDone(Control, frozen=True, tag="done"):
-    """A frontend with the node key ran a stranger's handshake itself; only where Welcome.frontend_handshakes."""
+    """A frontend with the node key finished an inbound handshake. Needs `Welcome.frontend_handshakes`."""
 
     session: Count
     address: str
@@ -264,10 +264,11 @@ class CloseSession(Control, frozen=True, tag="close"):
 
 
 class HeldSession(msgspec.Struct, frozen=True, array_like=True):
-    """A session that its frontend kept while the backend was away; `init` is the peer's, raw.
+    """A session that a frontend kept open while there was no backend. `init` is the peer's, raw.
 
-    Messages from the peer: `sent` were handed over, `acked` of them acknowledged. To the peer: `received` were taken
-    over. The session is `age_s` old, and was dialled by the peer if `incoming`.
+    From the peer, `sent` messages were passed to the backend, and `acked` of them acknowledged. For the peer,
+    `received` messages were accepted from the backend. The session is `age_s` old, and the peer dialled it if
+    `incoming`.
     """
 
     number: int
@@ -282,26 +283,26 @@ class HeldSession(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Present(Control, frozen=True, tag="present"):
-    """After the welcome: what this frontend holds, a part at a time. Each session is adopted or closed."""
+    """After Welcome: a batch of the frontend's held sessions. The backend adopts or closes each."""
 
     sessions: tuple[HeldSession, ...]
     last: bool = False
 
 
 class Adopted(Control, frozen=True, tag="adopted"):
-    """(session, sequence): these go on; what the peer sent after `sequence` is handed over, again or at last."""
+    """(session, sequence) pairs of held sessions that continue. Messages after `sequence` are resent."""
 
     sessions: tuple[tuple[int, int], ...]
 
 
 class Leaving(Control, frozen=True, tag="leaving"):
-    """The backend stops; if it `returns`, sessions are to be held for the next one."""
+    """The backend is shutting down. If it `returns`, frontends hold their sessions for the next one."""
 
     returns: bool = True
 
 
 class StartSync(Control, frozen=True, tag="sync"):
-    """Ask this peer for gossip: run the queries of BOLT 7, then stream what is new."""
+    """Run a BOLT 7 gossip sync with this peer."""
 
     session: int
 
@@ -313,7 +314,7 @@ class NewDialling(Control, frozen=True, tag="dialling"):
 
 
 class Known(Control, frozen=True, tag="known"):
-    """The peer of this session has channels: it is no stranger, and credit alone bounds what it says.
+    """The session's peer has channels, so only flow control limits its messages.
 
     Only for a frontend whose Hello names the capability KNOWS.
     """
@@ -322,7 +323,7 @@ class Known(Control, frozen=True, tag="known"):
 
 
 class GraphWanted(Control, frozen=True, tag="graph_wanted"):
-    """Send what came after `after` (-1: everything)."""
+    """Requests the graph deltas after sequence number `after`; -1 for a snapshot."""
 
     after: int
 
@@ -334,7 +335,7 @@ class GraphCurrent(Control, frozen=True, tag="graph_current"):
 
 
 class Verdicts(Control, frozen=True, tag="verdicts"):
-    """(offer, verdict) pairs for announcements that a frontend offered (`node.gossip.validation.Verdict`)."""
+    """(offer, `GossipVerdict`) pairs for the announcements that a frontend has offered."""
 
     verdicts: tuple[tuple[int, int], ...]
 

@@ -1,4 +1,4 @@
-"""Held sessions in messages that fit into frames."""
+"""Splits a frontend's held sessions into messages that fit into frames."""
 
 from collections.abc import Iterable, Iterator
 
@@ -10,7 +10,7 @@ OVERHEAD_BYTES = 128  # of a session, its init and address apart
 
 
 def presented(sessions: Iterable[HeldSession]) -> Iterator[Present]:
-    """All of them, in one message or several; the last one says so, and there is always one."""
+    """The sessions in one message or several. There is always one, and the last is marked."""
     part: list[HeldSession] = []
     size = 0
     for session in sessions:

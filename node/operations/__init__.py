@@ -1,1 +1,1 @@
-"""What an operator does besides running processes: look, drain, check a host, make bundles."""
+"""The operator's commands of `lnnode`: setup, daily use, maintenance and diagnosis."""

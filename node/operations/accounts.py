@@ -1,4 +1,4 @@
-"""The node's accounts: every change of what it owns, in the wallet and in channels, as one list."""
+"""Builds the account statement: every change of the wallet and channel balances, as one list."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -17,7 +17,7 @@ LEDGER_ANSWER_S = 600.0  # it reads every transaction of the wallet
 
 
 class Row(NamedTuple):
-    """What came in is positive, what went out negative, its fee included."""
+    """One balance change. Income is positive, and spending is negative and includes its fee."""
 
     time_s: float
     what: str

@@ -1,4 +1,4 @@
-"""The options by which every command finds a running node, declared once: `asks` gives them to a command."""
+"""The command-line options that locate a running node, and the API client that a command gets from them."""
 
 import inspect
 from collections.abc import Callable
@@ -51,7 +51,7 @@ OPTIONS: dict[str, tuple[Any, Any]] = {
 
 
 class Node(BlockingApi):
-    """The API of a running node. Its calls raise Refused."""
+    """The API client of one `lnnode` command."""
 
     @classmethod
     def at(cls, api: str, password: str = "", authority: str = "", config: Path | None = None) -> "Node":
@@ -68,7 +68,7 @@ class Node(BlockingApi):
 
 
 def asks(command: Callable[Concatenate[Node, P], None]) -> Callable[..., None]:
-    """The command with the options that find its node, in place of its first parameter."""
+    """The command, with the options that locate its node in place of its first parameter."""
 
     @wraps(command)
     def asking(*args: P.args, **kwargs: P.kwargs) -> None:

@@ -1,4 +1,4 @@
-"""The AWS Elastic Beanstalk bundle of a frontend: this release, and how to start it from environment properties.
+"""Builds a frontend's AWS Elastic Beanstalk bundle, which is configured by environment properties.
 
 For the platform "Python 3.13 on Amazon Linux 2023" and a network load balancer. Every setting of `lnnode frontend` is an
 environment property (LNNODE_BACKEND=host:port and so on); a property FILE_NAME, base64, becomes the file secrets/name.

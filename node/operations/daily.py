@@ -1,4 +1,4 @@
-"""The day's work with a running node: pay, be paid, open and close channels."""
+"""The everyday `lnnode` commands: info, peers, channels, invoices and payments."""
 
 import json
 import math
@@ -25,9 +25,9 @@ from node.schema.invoices import InvoiceInfo
 from node.schema.opening import ChannelRequest, OpenResult
 from node.schema.payments import PaymentOutcome
 
-PIPED_WIDTH = 160  # columns for who is no terminal: nothing is cut short in a log or a pipe
+PIPED_WIDTH = 160  # columns if the output is no terminal, so that nothing is truncated
 SAT = 1_000  # msat
-KW_PER_VBYTE = 250  # a feerate of one satoshi a virtual byte, by a thousand units of weight
+KW_PER_VBYTE = 250  # 1 sat/vB in sat/kw
 ANSWER_MARGIN_S = 10.0  # beyond the time that a payment may take
 LOOKUP_S = 5.0
 FETCH_S = 30.0  # for the invoice of an offer
@@ -514,7 +514,7 @@ def find_channel(known: list[ChannelInfo], name: str) -> ChannelInfo:
 
 
 def ask_first(question: str, *, yes: bool) -> None:
-    """Before money moves."""
+    """Ask for confirmation before money moves."""
     if yes:
         return
     question = printable(question)
@@ -524,7 +524,7 @@ def ask_first(question: str, *, yes: bool) -> None:
 
 
 def shown_sat(msat: int) -> str:
-    """Whole satoshis, with what is less than one where there is such."""
+    """Whole satoshis, with the fraction if there is one."""
     whole, rest = divmod(abs(msat), SAT)
     return f"{'-' if msat < 0 else ''}{whole:,}" + (f".{rest:03}" if rest else "")
 

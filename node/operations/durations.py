@@ -1,4 +1,4 @@
-"""Durations as operators type them."""
+"""Parses durations such as `60s`, `5m` and `30d`."""
 
 from node.errors import Refused
 

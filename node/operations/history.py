@@ -1,4 +1,4 @@
-"""What was earned, forwarded, sent and received: tables for people, CSV for whoever keeps the accounts."""
+"""`lnnode forwards`, `earned` and `history`: accounting reports, as tables or CSV."""
 
 import csv
 import math

@@ -1,4 +1,4 @@
-"""Tables that fit any terminal without cutting a cell: columns that have no room move below their row."""
+"""Terminal tables that never cut a cell: columns that do not fit move below their row."""
 
 import re
 from collections.abc import Iterable, Iterator, Sequence

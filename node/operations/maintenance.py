@@ -1,4 +1,4 @@
-"""What a node needs of its operator: alarms, closes by force, copies of the database, payments that hang."""
+"""The `lnnode` maintenance commands: alarms, waits, force closes, fee bumps, pending HTLCs and backups."""
 
 from pathlib import Path
 from typing import Annotated

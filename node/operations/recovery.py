@@ -1,4 +1,4 @@
-"""`lnnode words` and `lnnode recover`: the node's secret on paper, and the way back from it."""
+"""`lnnode words` and `lnnode recover`: show the recovery words, and restore a node from them."""
 
 import inspect
 import json

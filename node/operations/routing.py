@@ -1,4 +1,4 @@
-"""For a node that forwards: what it asks for that, and moving its balance to where it is needed."""
+"""`lnnode fees` and `lnnode rebalance`: routing policies and circular rebalancing."""
 
 from collections.abc import Iterable, Iterator
 from functools import partial

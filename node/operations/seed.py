@@ -1,4 +1,4 @@
-"""`lnnode seed`: encrypt this host's seed at rest, and give the backend's unit the means to open it."""
+"""`lnnode seed`: encrypts, decrypts and unlocks this host's seed file."""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""GET /checkz: what only a running process can tell, with its own settings, user and place in the network.
+"""GET /checkz: a running process tests its own settings, permissions and network access.
 
 A standby proves that it could take over, and a frontend that it could follow. `lnnode doctor --cluster` asks.
 """
@@ -115,7 +115,7 @@ def ask(admin: str) -> Report:
 
 
 def obstacle(admin: str) -> str:
-    """What keeps the standby there from taking over; empty if nothing does."""
+    """What keeps that standby from taking over; empty if nothing does."""
     try:
         return "; ".join(each.text for each in ask(admin).problems if each.level is Level.BAD)
     except Unanswered as error:

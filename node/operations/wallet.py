@@ -1,4 +1,4 @@
-"""The wallet on the chain: what is in it, where it is paid, and sending from it."""
+"""`lnnode wallet`, `address` and `withdraw`: the on-chain balance, new addresses and withdrawals."""
 
 from collections.abc import Iterator
 from typing import Annotated

@@ -1,4 +1,4 @@
-"""Commands that look after the wallet itself: descriptors, rescans, and the move from bitcoind's wallet."""
+"""The wallet maintenance commands: descriptors, rescans, and the migration from bitcoind's wallet."""
 
 import json
 import sys

@@ -1,1 +1,1 @@
-"""Pathfinding: routes over the public graph, and what payments showed of its liquidity."""
+"""Pathfinding: routes over the public graph, and liquidity estimates from past payments."""

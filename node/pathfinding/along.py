@@ -1,4 +1,4 @@
-"""A route over nodes that the payer names: which channels it takes, and what each hop has to bring."""
+"""Builds a route through given nodes, like LND's BuildRoute: picks the channels and computes the amounts."""
 
 from collections.abc import Sequence
 from itertools import pairwise
@@ -15,7 +15,7 @@ def route_along(
     final_expiry_delta: int,
     last: HintHop | None = None,
 ) -> Route | str:
-    """Between two nodes the cheapest public channel, and to the first of them one of ours; or where there is no way on.
+    """The route over one of our channels and then the cheapest public ones, or where it breaks off.
 
     `last`: the channel to the last node, in place of a public one.
     """

@@ -1,6 +1,7 @@
-"""channel_updates that failures of our payments have shown: for our own routes, never part of the graph that others see.
+"""channel_updates from onion failures. They are used for our own routes, and never gossiped.
 
-A node may send one only to whoever pays (BOLT 4, receiving failure codes), and passed on it would say who that was.
+A node may send such an update only to the payer (BOLT 4, receiving failure codes), so relaying it would
+reveal who paid.
 """
 
 from node.errors import MalformedMessage
@@ -10,11 +11,11 @@ from node.gossip.validation import is_signed_by
 from node.pathfinding.topology import Topology
 from node.pathfinding.work import Work
 
-MAX_CLAIMS = 1_000  # any node on a route can make one for each attempt of ours
+MAX_CLAIMS = 1_000  # any node on a route can send one for each of our attempts
 
 
 class Claims:
-    """What nodes said of their channels, where the graph has nothing newer."""
+    """The channel_updates from failures that are newer than those in the graph."""
 
     def __init__(self, graph: Graph, topology: Topology) -> None:
         self._graph = graph
@@ -23,7 +24,7 @@ class Claims:
         self._updates: dict[tuple[int, int], bytes] = {}  # by channel and side
 
     def hear(self, raw: bytes, node_id: bytes) -> None:
-        """A channel_update in a failure of this node, as yet unchecked."""
+        """Take an unverified channel_update from a failure of this node."""
         try:
             if gossip.check_size(raw) != gossip.CHANNEL_UPDATE:
                 return
@@ -39,7 +40,7 @@ class Claims:
         self._topology.update(raw)  # bolt4.blame.update
 
     def refreshing(self, now_s: float) -> Work[None]:
-        """Before a search: a topology that was rebuilt knows of the graph alone."""
+        """Reapply the updates before a search, since a rebuilt topology has only the graph's."""
         yield from self._topology.refreshing(now_s)
         if self._topology.version == self._written_in:
             return
@@ -52,7 +53,7 @@ class Claims:
                 self._topology.update(raw)
 
     def terms(self, short_channel_id: int, node_id: bytes, target: bytes) -> gossip.UpdateFields | None:
-        """What this node has said of its channel to the other, which may be known from a route hint alone."""
+        """The node's policy for its channel to the other, which may be known only from a route hint."""
         raw = self._updates.get((short_channel_id, int(node_id > target)))
         return gossip.update_fields(raw) if raw is not None and is_signed_by(raw, node_id) else None
 

@@ -1,7 +1,8 @@
-"""The scorer: what past payments showed about balances and nodes, and the chance that an HTLC passes.
+"""The probabilistic scorer: estimates from past payments the chance that a channel can forward an HTLC.
 
-A balance is drawn from a prior that favours the two ends of a channel, and is cut to what was seen: an HTLC that passed
-is a lower bound, one that failed an upper bound, and one that settled has moved the balance. All of it fades.
+A balance has a prior that favours the two ends of a channel, and is narrowed by observations: an HTLC that
+passed gives a lower bound, one that failed an upper bound, and one that settled has moved the balance. All
+observations decay over time.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,7 +22,7 @@ MAX_NODES = 5_000
 UNIFORM_SHARE = 0.5  # of the prior; the rest is bimodal
 STUCK_SHARE = 0.01  # of channels, which fail for any amount
 TRUST = 0.995  # in an upper bound that was just seen
-MIN_CHANCE = 1e-4  # nothing that we remember rules a channel out: it may be the only way
+MIN_CHANCE = 1e-4  # no observation rules a channel out, since it may be the only route
 
 OFFLINE = 0.05  # the chance for a node of which nothing is known
 OFFLINE_IF_SEEN = 0.002
@@ -48,7 +49,7 @@ class _Node(NamedTuple):
 
 
 class Liquidity:
-    """Mutable. `balances` and `nodes` are all that it knows, so whoever stores them can restore it."""
+    """Liquidity bounds per channel and reliability per node. `balances` and `nodes` are its whole state."""
 
     def __init__(self) -> None:
         self.balances = Records(_Balance(), MAX_ENTRIES, _edges)
@@ -103,7 +104,7 @@ class Liquidity:
     def believe(
         self, short_channel_id: int, direction: int, bounds_msat: tuple[float, float], at_s: float
     ) -> None:
-        """Replace what is known with the bounds that somebody else saw at that time."""
+        """Replace the bounds with those that another source observed at that time."""
         self.balances.put(
             _key(short_channel_id, direction), (bounds_msat[0], 0.0, at_s, bounds_msat[1], at_s)
         )
@@ -123,7 +124,7 @@ class Liquidity:
     def chances(
         self, rows: Ints, capacity_msat: Floats, held_msat: Floats, amount_msat: Floats | float, now_s: float
     ) -> Floats:
-        """That channels have the balance for an amount, besides what HTLCs hold in them. The arguments broadcast."""
+        """The probability that channels can carry an amount besides their HTLCs in flight. Arguments broadcast."""
         values = self.balances.values[rows]
         lower, moved, seen_s, upper, failed_s = (
             values[..., column] for column in range(len(_Balance._fields))

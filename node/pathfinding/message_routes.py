@@ -42,7 +42,7 @@ class MessageSearch:
     def routes(
         self, destination: bytes, is_peer: Callable[[bytes], bool], avoided: Iterable[bytes] = ()
     ) -> Iterator[tuple[bytes, ...]]:
-        """The nodes between us and the destination, for each peer that is on a way there; the shortest first."""
+        """The intermediate nodes to the destination, for each peer that leads there. The shortest first."""
         topology = self._topology
         end = topology.index.get(destination)
         if end is None:

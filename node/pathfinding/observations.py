@@ -1,4 +1,4 @@
-"""What the outcome of an HTLC shows about the channels and nodes of its route."""
+"""What the outcome of an HTLC reveals about the channels and nodes of its route, for the scorer."""
 
 from msgspec import Struct
 
@@ -9,7 +9,7 @@ class ChannelDirection(Struct, frozen=True):
 
 
 class Observation(Struct, frozen=True):
-    """That a channel passed an amount on, or could not."""
+    """A channel forwarded this amount, or lacked the liquidity for it."""
 
     channel: ChannelDirection
     amount_msat: int
@@ -33,7 +33,7 @@ class Outage(Struct, frozen=True):
 
 
 class NodeFailure(Struct, frozen=True):
-    """A node has said that it forwards nothing."""
+    """A node returned a node-level failure."""
 
     node_id: bytes
 

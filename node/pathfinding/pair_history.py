@@ -1,4 +1,4 @@
-"""The last success and failure of our payments between two nodes: what LND calls mission control.
+"""The last success and failure of our payments between each pair of nodes: LND's mission control.
 
 Pathfinding weighs channels by `Liquidity`. This is the same experience by pairs of nodes, as tools read and import it,
 and with the failures that say nothing about a balance.
@@ -11,7 +11,7 @@ from msgspec.structs import astuple, replace
 
 from node.pathfinding.records import Changed
 
-MAX_PAIRS = 20_000  # then the pair that was unused longest goes
+MAX_PAIRS = 20_000  # beyond that, the least recently used pair is evicted
 RECENT_S = 300.0  # for so long a failure keeps a pair out of the routes that a tool asks for
 NODE_ID_SIZE = 33
 
@@ -31,7 +31,7 @@ class PairResult(Struct, frozen=True, kw_only=True):
 
 
 class PairHistory:
-    """Mutable."""
+    """The results by pair of nodes."""
 
     def __init__(self) -> None:
         self.results: dict[Pair, PairResult] = {}

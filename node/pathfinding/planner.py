@@ -1,4 +1,4 @@
-"""The paths of one request, and the amount for each.
+"""Finds the paths of one payment, and splits its amount among them (MPP).
 
 A search runs backwards from the payee over all edges at once, at the amount to be delivered; the path it proposes is
 then walked with exact amounts, since fees compound. An edge that turns out too small is taken out and the search
@@ -41,7 +41,7 @@ Plan = list[tuple[Path, int]]  # with the msat that each delivers
 
 
 class Planner:
-    """One request at work: what its parts so far have used up of balances."""
+    """Plans one request, and tracks the liquidity that its parts have used."""
 
     def __init__(self, search: Search, request: Request, channels: Sequence[LocalChannel]) -> None:
         self._search, self._request = search, request

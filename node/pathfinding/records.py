@@ -1,4 +1,4 @@
-"""Rows of numbers by key, which a search can read for all edges or nodes of a topology at once."""
+"""A bounded table of numeric rows by key, which a search reads as arrays over all edges or nodes."""
 
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
@@ -14,7 +14,7 @@ UNKNOWN = 0  # the row of every key without one
 
 
 class Records:
-    """At most `limit` rows; then the one that was written longest ago goes.
+    """Holds at most `limit` rows, and evicts the least recently written.
 
     Keys are bytes: short_channel_ids come from invoices too, and the hashes of ints are not seeded.
     """

@@ -1,4 +1,4 @@
-"""What route finding is asked, and the routes that it answers with."""
+"""The input and output types of pathfinding."""
 
 from collections.abc import Collection, Mapping, Sequence
 from typing import Protocol
@@ -50,7 +50,7 @@ class HintHop(Protocol):
 
 
 class Request(Struct, frozen=True, kw_only=True):
-    """What is to be paid, and within which limits."""
+    """The payment to find routes for, and its limits."""
 
     source: bytes  # our node id
     destination: bytes

@@ -143,7 +143,8 @@ def _is_allowed(request: Request, source: bytes, target: bytes) -> bool:
 def _tails(topology: Topology, request: Request) -> tuple[Tail, ...]:
     """Route hints as (node where the hint begins, steps to the payee), those that exclusions leave.
 
-    A hint begins where the public graph ends: of a channel in it the graph knows newer terms, its size and its failures.
+    A route hint starts where the public graph ends. For a public channel, the graph has a newer policy, the
+    capacity and past failures.
     """
     tails = []
     for given in request.route_hints:

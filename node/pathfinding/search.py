@@ -1,4 +1,4 @@
-"""The search proper: costs of edges as arrays, Dijkstra in C from the payee, the best path read back."""
+"""Dijkstra's search backwards from the payee, in SciPy, over arrays of edge costs."""
 
 from collections.abc import Collection, Mapping, Sequence
 from copy import copy
@@ -27,7 +27,7 @@ Channel = tuple[int, int]  # short_channel_id, direction
 
 
 class Profile(Struct, frozen=True):
-    """How much each concern weighs against the fee, for one amount."""
+    """The cost of a failed attempt, of a block of CLTV delta and of a hop, in msat, for one amount."""
 
     attempt_msat: float  # what a failed attempt costs us
     block_msat: float  # what a block costs by which the money may be locked up longer
@@ -88,7 +88,7 @@ Ends = dict[bytes, tuple[float, tuple[Step, ...]]]
 
 
 class _Priced(NamedTuple):
-    """The edges that take an amount, as rows of a sparse matrix."""
+    """The costs of the edges that can carry an amount, as a sparse matrix."""
 
     amount_msat: int
     profile: Profile
@@ -150,7 +150,7 @@ class Search:
             self._usable &= ~is_last | (topology.source == index.get(last_hop, -1))
 
     def limit(self, limits_msat: Mapping[Channel, int], busy_msat: dict[Channel, int]) -> Work[None]:
-        """What channels may carry of this payment at most, and what HTLCs of any of ours hold in them."""
+        """Set the most that channels may carry of this payment, and the amounts that our HTLCs hold in them."""
         self._limits_msat, self._busy_msat = limits_msat, busy_msat
         for channel in (*limits_msat, *islice(reversed(busy_msat), MAX_BUSY)):
             self._note(channel)
@@ -166,7 +166,7 @@ class Search:
             self._in_use[channel] = edges[channel[1]]
 
     def room_msat(self, step: Step) -> float:
-        """What further parts may send over a channel in all."""
+        """The total that further parts may send over a channel."""
         return self._room_msat(step.channel, step.edge)
 
     def _room_msat(self, channel: Channel, edge: int) -> float:

@@ -1,8 +1,8 @@
-"""How to divide an amount among paths: a local search for the lowest expected cost per msat delivered.
+"""MPP splitting: a local search for the division among paths with the lowest expected cost per msat.
 
-A part costs an attempt, and one that arrives also costs its fee and one of the payment's few places for parts, which it
-never gives back. Paths that share a channel share its balance. As in a min-cost flow, a division also pays for the
-improbability that all of it arrives.
+Each part costs an attempt. One that arrives also costs its fee, and for good one of the payment's few slots
+for parts. Paths that share a channel share its balance. As in a min-cost flow, a division is also charged for
+the probability that not all of it arrives.
 """
 
 from collections.abc import Sequence
@@ -21,14 +21,14 @@ MAX_MOVES = 16
 MIN_GAIN = 0.002  # of a move, as a share of the expected cost
 BATCH = 40_000  # divisions times channels, which are rated in about a millisecond
 
-PLACE_ATTEMPTS = 12.0  # what all places that are left cost together, in attempts
+PLACE_ATTEMPTS = 12.0  # the cost of all remaining part slots together, in attempts
 COMPLETION_ATTEMPTS = 1.0  # for each factor of e by which it is less likely that all parts arrive
 IMPOSSIBLE = -50.0  # as the logarithm of a chance
 BREACH = 100.0  # added to a rating for each limit that is broken, so that the search can find its way out
 
 
 class Paths(NamedTuple):
-    """Tables with a column for each number of units, from 0 to UNITS."""
+    """Each path's success probability and fee, with a column for each number of units from 0 to UNITS."""
 
     channels: Sequence[Sequence[int]]  # of each path, as rows of `log_chances`
     log_chances: Floats  # that a channel carries so much in all

@@ -1,4 +1,4 @@
-"""The graph as arrays for route finding: every channel as two edges, sorted so that a search can start at the payee.
+"""The graph as NumPy arrays for pathfinding: two directed edges per channel, sorted by target node.
 
 Edges are grouped by the node they lead to and then by where they come from, so parallel channels lie side by side.
 A changed channel_update is written in place; new channels wait for the next rebuild, which takes some 0.1 s in
@@ -55,7 +55,7 @@ _NO_POLICY = bytes((gossip.DISABLE,)) + bytes(26)
 
 
 class Topology:
-    """Columns by edge; amounts are floats, exact up to 2^53 msat, which is more than all bitcoin of one channel."""
+    """One array per edge attribute. Amounts are floats, which are exact up to 2^53 msat."""
 
     def __init__(self, graph: Graph) -> None:
         self._graph = graph
@@ -74,7 +74,7 @@ class Topology:
             case ChannelUpdated(update):
                 self.update(update)
             case ChannelRemoved(short_channel_id) | ChannelSpent(short_channel_id):
-                # BOLT 7: a spent channel may be spliced and still forward, but it is no good bet
+                # BOLT 7: a spent channel may have been spliced and still forward, but it is unlikely to
                 self.enabled[list(self.edges_of(short_channel_id))] = False
                 self._is_stale = True
             case ChannelAdded() | NodeAnnounced():
@@ -85,7 +85,7 @@ class Topology:
         self._is_stale, self._rebuilt_s = True, float("-inf")
 
     def update(self, raw: bytes) -> None:
-        """Write the terms of a channel_update into its edge, also of one that only a failure message showed us."""
+        """Write a channel_update's policy into its edge, also if it came from an onion failure."""
         edges = self.edges_of(int.from_bytes(gossip.update_channel(raw), "big"))
         if not edges or len(raw) < _POLICY_END:
             return
@@ -95,11 +95,11 @@ class Topology:
         finish(self.refreshing(now_s))
 
     def refreshing(self, now_s: float) -> Work[None]:
-        """Rebuild where channels came or went; the larger the graph, the longer they wait for each other."""
+        """Rebuild if channels were added or removed. The larger the graph, the longer changes are batched."""
         interval_s = min(REBUILD_INTERVAL_S, len(self._graph.channels) / CHANNELS_PER_S)
         if self._rebuild is None and self._is_stale and now_s - self._rebuilt_s >= interval_s:
             self._rebuild, self._rebuilt_s = self._rebuilding(), now_s
-        while self._rebuild is not None:  # whoever asks meanwhile helps to finish it
+        while self._rebuild is not None:  # every caller helps to finish the rebuild
             yield next(self._rebuild, 0)
 
     def edges_of(self, short_channel_id: int) -> tuple[int, int] | tuple[()]:
@@ -112,7 +112,7 @@ class Topology:
         return int(self._position[2 * at]), int(self._position[2 * at + 1])
 
     def knows(self, short_channel_id: int, source: bytes, target: bytes) -> bool:
-        """Whether this is a public channel from one node to the other, and its terms are known."""
+        """Whether this is a public channel from one node to the other, and its policy is known."""
         edges = self.edges_of(short_channel_id)
         if not edges:
             return False
@@ -138,7 +138,7 @@ class Topology:
         return range(int(self.group_start[group]), int(last))
 
     def substitutes(self, edge: int, amount_msat: int) -> list[int]:
-        """Parallel edges whose terms an HTLC meets if it was made for this one."""
+        """The parallel edges whose policy an HTLC for this edge also meets (non-strict forwarding)."""
 
         def fee_msat(edge: int) -> float:
             return float(self.base_msat[edge] + amount_msat * self.ppm[edge] // 1_000_000)
@@ -262,7 +262,7 @@ class Topology:
 
 
 def needs_unknown(features: bytes) -> bool:
-    """Whether they hold a compulsory one that we don't know."""
+    """Whether these feature bits require a feature that we do not know."""
     return bool(Features.from_bytes(features).unknown_even(_KNOWN))
 
 

@@ -8,10 +8,10 @@ from node.wire import bolt4
 
 MAX_FAILED_ATTEMPTS = 20  # kept of one payment, the newest; its row is rewritten at every change
 MAX_FAILURE_BYTES = 256  # of a failure message: BOLT 4's longest fits, with its channel_update
-MAX_MISSES = 5  # of one node in a row, each by another channel; then a payment takes it to be offline
+MAX_MISSES = 5  # consecutive unknown_next_peer failures before a payment treats a node as offline
 UNREADABLE = "unreadable"  # no node of the route has signed the failure
 
-# The sender asks for other terms, which the next route will offer: its channel is not to blame.
+# These ask for another fee, delta or amount, which the next route will offer. The channel is not to blame.
 POLICY_FAILURES = frozenset(
     each.name for each in (bolt4.FeeInsufficient, bolt4.IncorrectCltvExpiry, bolt4.AmountBelowMinimum)
 )
@@ -36,14 +36,14 @@ class Attempt(Struct, frozen=True):
 
 
 def with_attempt(attempts: tuple[Attempt, ...], attempt: Attempt) -> tuple[Attempt, ...]:
-    """Settled ones are never dropped."""
+    """Append an attempt, dropping the oldest failed one if there are too many."""
     failed = [each for each in attempts if each.failure is not None]
     is_full = attempt.failure is not None and len(failed) >= MAX_FAILED_ATTEMPTS
     return (*(each for each in attempts if not is_full or each is not failed[0]), attempt)
 
 
 def unreachable(attempts: tuple[Attempt, ...]) -> bytes | None:
-    """The node that the newest attempt could not reach, if that has happened too often since an HTLC last did."""
+    """The node that the newest attempt could not reach, if it has been missed MAX_MISSES times in a row."""
     node_id, misses = _missed(attempts[-1]), 0
     for attempt in reversed(attempts if node_id else ()):
         reached = attempt.route if attempt.failure is None else attempt.route[: attempt.failure.hop]
@@ -65,7 +65,7 @@ def _missed(attempt: Attempt) -> bytes | None:
 
 
 def remember(history: PairHistory, source: bytes, attempt: Attempt) -> None:
-    """The HTLC passed each pair of nodes before the one that failed it, and not the pair after."""
+    """Record a success for each node pair before the failing hop, and a failure for the pair after it."""
     failure, route = attempt.failure, attempt.route
     senders = (source, *(hop.node_id for hop in route))
     passed = len(route) if failure is None else failure.hop

@@ -1,4 +1,4 @@
-"""What a part's attribution data teaches its payer: which nodes were slow, and where a failure was garbled."""
+"""Reads attribution data (BOLT 4) for the payer: hold times, and the hop that corrupted a failure."""
 
 from msgspec.structs import replace
 
@@ -25,7 +25,7 @@ def read(
 
 
 def hold_times(route: Route, found: Attribution) -> tuple[HoldTime, ...]:
-    """What each relay added to the next node's time. The last one that reported may have waited for anybody after it."""
+    """The delay that each relay added. The last one that reported is left out: it includes later hops."""
     reported_ms = found.hold_times_ms
     lessons: list[HoldTime] = []
     start = 0
@@ -40,7 +40,7 @@ def hold_times(route: Route, found: Attribution) -> tuple[HoldTime, ...]:
 
 
 def judge(verdict: Verdict, route: Route, source: bytes, found: Attribution) -> Verdict:
-    """The verdict on a return packet, with what its attribution data adds."""
+    """Add the attribution data's findings to the analysis of a return packet."""
     if verdict.onion_failure is None and found != Attribution():  # bolt4.errors.attribution_blame
         # Avoided by this payment alone: the node at which the HMACs break may merely lack the feature.
         hop = min(len(found.hold_times_ms), len(route) - 1)

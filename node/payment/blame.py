@@ -1,6 +1,7 @@
-"""What a failed part teaches: who failed, what to avoid, what to believe of channels' balances.
+"""Analyzes a failed payment part: which node failed it, what to avoid, and liquidity observations.
 
-Everything in a return packet is hostile: only the index, which the HMACs prove, and the code's flags are used.
+A return packet is untrusted. Only the failing hop's index, which the HMACs prove, and the code's flags are
+used.
 """
 
 from collections.abc import Iterable
@@ -49,10 +50,10 @@ class OnionFailure(Struct, frozen=True):
 
 
 class Verdict(Struct, frozen=True, kw_only=True):
-    """What to make of one failed part."""
+    """The conclusions from one failed part."""
 
     reason: str
-    is_final: bool = False  # the payee itself refused for good
+    is_final: bool = False  # the payee rejected it permanently
     node: bytes | None = None  # to be avoided
     channels: tuple[ChannelDirection, ...] = ()  # to be avoided
     suspect: ChannelDirection | None = None  # to be avoided when it fails once more
@@ -103,7 +104,7 @@ def judge(route: Route, source: bytes, shared_secrets: tuple[bytes, ...], packet
 
 
 def beside(lacked: Observation, route: Route, others: Iterable[Route]) -> Observation:
-    """With what other HTLCs held between the two nodes at which this route failed."""
+    """Add to a liquidity failure the amounts that our other HTLCs held between the same two nodes."""
     short_channel_id = lacked.channel.short_channel_id
     ends = {
         (one.node_id, two.node_id) for one, two in pairwise(route) if two.short_channel_id == short_channel_id
@@ -149,7 +150,7 @@ def _judge_hop(route: Route, channels: tuple[ChannelDirection, ...], index: int,
         reason=f"hop {index + 1}: {_describe(message)}",
         node=route[index].node_id if code & NODE else None,  # bolt4.blame.node
         channels=() if transient or code & NODE else (blamed,),
-        # what lacked the balance may have enough for less: that is an observation, not a suspicion
+        # a channel that lacked liquidity may carry less: that is an observation, not a suspicion
         suspect=blamed if transient and code != TemporaryChannelFailure.number else None,
         observations=observations,
         channel_update=_channel_update(message),
@@ -164,7 +165,7 @@ def _onion_failure(code: int, hop: int) -> OnionFailure:
 
 
 def _passed(route: Route, channels: tuple[ChannelDirection, ...], count: int) -> tuple[Observation, ...]:
-    """The HTLC got over the first `count` channels."""
+    """Success observations for the first `count` channels."""
     return tuple(
         Observation(channel, hop.amount_msat, succeeded=True)
         for channel, hop in zip(channels[:count], route, strict=False)
@@ -172,7 +173,7 @@ def _passed(route: Route, channels: tuple[ChannelDirection, ...], count: int) ->
 
 
 def _describe(message: bytes) -> str:
-    """The failure's name where we know it; never bytes that a stranger chose."""
+    """The failure's name and code, never bytes that a remote node chose."""
     code = int.from_bytes(message[:_CODE_SIZE], "big")
     return f"{type(_read(message)).__name__} {code:#06x}"
 

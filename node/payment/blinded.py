@@ -1,6 +1,6 @@
 """Paying over blinded paths.
 
-To route finding and in a `Route`, a path is one made-up channel from its introduction node to `PAYEE`.
+In pathfinding and in a `Route`, a blinded path is one virtual channel from its introduction node to `PAYEE`.
 """
 
 from collections.abc import Sequence
@@ -25,7 +25,7 @@ def is_blinded(route: Route) -> bool:
 
 
 def without_own_hop(info: BlindedPayInfo, relay: PaymentRelay) -> BlindedPayInfo:
-    """The terms of a path behind a hop of ours: never less than we would have forwarded, whatever the rounding."""
+    """A path's fees and delta without its first hop, which is ours. Rounding never underpays."""
     scale = MILLION + relay.fee_proportional_millionths
     base_msat = max(0, -((relay.fee_base_msat - info.fee_base_msat) * MILLION // scale))
     rate = max(

@@ -1,4 +1,4 @@
-"""What a failed part over a blinded path teaches. Inside the path, all failures look alike."""
+"""Analyzes a failed payment part over a blinded path, inside which all failures look alike."""
 
 from node.crypto.failures import unwrap_failure
 from node.payment import blame
@@ -8,7 +8,7 @@ from node.wire.bolt4 import FAILURES, InvalidOnionBlinding
 
 
 def judge(route: Route, source: bytes, shared_secrets: tuple[bytes, ...], packet: bytes) -> Verdict:
-    """A path may have lacked only the balance: it is tried once more, for less."""
+    """Analyze the failure. The path may only have lacked liquidity, so it is retried once with less."""
     public = route[:-1]
     found = unwrap_failure(shared_secrets, packet)
     if found is None or found[0] < len(public) - 1:

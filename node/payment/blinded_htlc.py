@@ -1,4 +1,4 @@
-"""BOLT 4: the payload of an HTLC on a blinded path, read as if the payer had written everything in it."""
+"""Decodes the payload of an HTLC on a blinded path into an ordinary hop payload (BOLT 4)."""
 
 from msgspec import Struct
 
@@ -18,18 +18,18 @@ FINAL_RECORDS = RELAY_RECORDS | {2, 4, 18}  # amount, expiry and total
 
 
 class Blinded(Struct, frozen=True, kw_only=True):
-    """What a blinded hop has beside a plain payload."""
+    """The data of a blinded hop that an ordinary payload lacks."""
 
     next_path_key: bytes | None = None
     next_node_id: bytes | None = None  # instead of a short_channel_id
     # The amount to forward is rounded up, which can take 1 msat from the fee that the path's creator granted.
     rounding_msat: int = 0
     path_id: bytes | None = None  # of the final hop
-    is_alone: bool = False  # we are introduction node and final hop: a failure has nobody to give away
+    is_alone: bool = False  # we are both introduction node and final hop, so a failure reveals no other node
 
 
 class Received(Struct, frozen=True):
-    """Of the HTLC, what its hop's data constrains."""
+    """The fields of a received HTLC that its blinded hop's data constrains."""
 
     amount_msat: int
     cltv_expiry: int
@@ -74,7 +74,7 @@ def is_introduction(payload: bytes) -> bool:
 
 
 def payment_secret(path_id: bytes) -> bytes:
-    """Stands in for the one of BOLT 11: only an HTLC that came over our path has it."""
+    """Derive a stand-in for BOLT 11's payment secret. Only an HTLC over our path has it."""
     return sha256(path_id)
 
 

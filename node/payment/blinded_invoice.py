@@ -1,4 +1,4 @@
-"""An invoice that is stored nowhere until it is paid: its terms travel in the path_id of its blinded paths.
+"""Stateless invoices: the invoice's data travels in the path_id of its blinded paths until it is paid.
 
 The preimage is an HMAC of the path_id. So an HTLC whose payment hash fits its path_id proves that we wrote that path_id.
 """
@@ -30,13 +30,13 @@ _DUMMY_RELAY = PaymentRelay(0, 0, 0)
 
 
 class Ticket(Struct, frozen=True):
-    """What a path_id says."""
+    """The invoice data that is encoded in a path_id."""
 
     nonce: bytes
     amount_msat: int
     created_at_s: int
     expiry_s: int
-    origin: bytes  # what the invoice was issued for, in the words of who asked for it
+    origin: bytes  # what the invoice is for, as encoded by the caller
 
     @property
     def path_id(self) -> bytes:
@@ -55,7 +55,7 @@ class Ticket(Struct, frozen=True):
 
 
 class Issued(Struct, frozen=True):
-    """What goes into the invoice; each path has its payinfo."""
+    """The fields that go into the invoice. Each path has its payinfo."""
 
     payment_hash: bytes
     created_at_s: int
@@ -65,7 +65,7 @@ class Issued(Struct, frozen=True):
 
 
 class Entrance(Struct, frozen=True):
-    """A peer as introduction node, at its terms for its channel to us."""
+    """A peer as introduction node, with its routing policy for its channel to us."""
 
     hop: HintHop
     htlc_minimum_msat: int
@@ -77,7 +77,7 @@ def preimage(key: bytes, path_id: bytes) -> bytes:
 
 
 def redeem(key: bytes, path_id: bytes, payment_hash: bytes) -> Ticket | None:
-    """None unless we issued this path_id for this payment hash."""
+    """Decode a path_id; None unless we issued it for this payment hash."""
     if sha256(preimage(key, path_id)) != payment_hash:  # bolt4.blinded.path_id
         return None
     _, nonce, amount_msat, created_at_s, expiry_s = _HEAD.unpack_from(path_id)

@@ -1,4 +1,4 @@
-"""Which of an invoice's blinded paths a payment can use. The payee chose their terms, so none is taken on trust."""
+"""Selects the blinded paths of an invoice that a payment can use. Their parameters are untrusted."""
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ LATEST_HEIGHT = (1 << 32) - 1
 
 
 def with_usable_paths(payment: Payment, node_secret: bytes, names: Names) -> Payment:
-    """Each path that remains begins at another node, given by its id. Raises Refused where none does."""
+    """Keep the usable paths, each starting at another node's id. Raises Refused if there is none."""
     if payment.custom_records or payment.route_hints:
         field = "custom_records" if payment.custom_records else "route_hints"
         raise Invalid(f"{field}: cannot be used with an invoice that has blinded paths; leave them out")

@@ -1,4 +1,4 @@
-"""BOLT 4 route blinding: making a blinded path, reading one hop of it, and what a payment over it costs."""
+"""BOLT 4 route blinding: building a blinded path, decrypting a hop, and aggregating fees."""
 
 from collections.abc import Sequence
 
@@ -51,7 +51,7 @@ def is_valid(path: BlindedPath) -> bool:
 
 
 def open_hop(unblinded: Unblinded, encrypted_recipient_data: bytes) -> EncryptedData:
-    """What the path's creator tells this hop. Raises MalformedMessage."""
+    """Decrypt and check this hop's encrypted_recipient_data. Raises MalformedMessage."""
     data = decode_tlvs(EncryptedData, unblinded.decrypt(encrypted_recipient_data))
     if any(data.allowed_features or b""):  # none is defined, and odd ones count too
         raise MalformedMessage("allowed_features has an unknown bit")

@@ -1,7 +1,7 @@
-"""The circuit between a received HTLC and the one offered downstream for it.
+"""The state machine of a forward: maps the downstream HTLC's outcome to a settle or fail upstream.
 
-The record is stored in the transaction that adds the downstream HTLC. Its only way to money is the preimage:
-learned, it is kept and settles upstream, whatever else happens before, after or again.
+The circuit is stored in the transaction that adds the downstream HTLC. Once the preimage is learned, it is
+kept and settles upstream, whatever events come before or after it.
 """
 
 from typing import assert_never
@@ -65,7 +65,7 @@ class Failed(Struct, frozen=True):
 
 
 class Malformed(Struct, frozen=True):
-    """As Failed, where the next node could not read the onion."""
+    """The next node could not read the onion, and the HTLC is irrevocably removed."""
 
     sha256_of_onion: bytes
     failure_code: int
@@ -77,12 +77,12 @@ Effects = tuple[Effect, ...]
 
 
 def step(forward: Forward, event: Event) -> tuple[Forward, Effects]:
-    """What a downstream event means upstream."""
+    """Apply a downstream event, and return what to do with the upstream HTLC."""
     match event:
         case Offered(downstream=downstream):
             return replace(forward, downstream=downstream), ()
         case Fulfilled(preimage=preimage):
-            # Also after a failure and when repeated: the channel knows what is still to be had.
+            # Also after a failure and when repeated: the channel ignores it if it comes too late.
             # bolt2.forwarding.preimage
             settle = SettleHtlc(
                 forward.upstream,
@@ -107,7 +107,7 @@ def _failure(forward: Forward, event: Failed | Malformed | NotOffered | Abandone
             # bolt4.errors.return
             return FailHtlc(forward.upstream, wrap_failure(forward.shared_secret, reason), event.attribution)
         case Malformed(sha256_of_onion=digest, failure_code=code):
-            # BOLT 2, update_fail_malformed_htlc: from here back it is a failure like any other, in our name
+            # BOLT 2, update_fail_malformed_htlc: we convert it into an ordinary failure of our own
             message = code.to_bytes(2, "big") + digest
             # bolt2.removal.malformed
             return FailHtlc(forward.upstream, build_failure(forward.shared_secret, message))

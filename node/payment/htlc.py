@@ -1,4 +1,4 @@
-"""What every part of a payment names: an HTLC by channel, direction and id, and what is done to a received one."""
+"""The key that identifies an HTLC, and the effects that settle or fail a received one."""
 
 from msgspec import Struct
 
@@ -34,5 +34,5 @@ class FailHtlc(Struct, frozen=True):
 
 
 def fail_htlc(key: HtlcKey, shared_secret: bytes, failure: Failure) -> FailHtlc:
-    """Fail with a failure of our own, for the origin's eyes only."""
+    """Fail with a failure of our own, encrypted to the payer."""
     return FailHtlc(key, build_failure(shared_secret, encode_failure(failure)))

@@ -1,4 +1,4 @@
-"""BOLT 11: invoices, between their text and a value."""
+"""Encodes and decodes BOLT 11 invoices."""
 
 import re
 

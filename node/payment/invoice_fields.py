@@ -33,7 +33,7 @@ HINT_HOP_SIZE = 51  # bytes
 MAX_WITNESS_VERSION = 16
 P2PKH, P2SH = 17, 18
 
-# what an invoice may compel us to and we can do (BOLT 9, context `9`)
+# the features that an invoice may require of us (BOLT 9, context `9`)
 UNDERSTOOD = Features.of(
     optional=(
         Feature.VAR_ONION_OPTIN,
@@ -67,7 +67,7 @@ class Fallback(Struct, frozen=True):
 
 
 class Fields(Struct, frozen=True, kw_only=True):
-    """What the tagged fields say, but for the node id."""
+    """The tagged fields, except the node id."""
 
     payment_hash: bytes
     payment_secret: bytes  # empty with blinded paths
@@ -283,7 +283,7 @@ def _groups(data: bytes) -> list[int]:
 
 
 def integer(data: list[int]) -> int:
-    """The number that these groups spell, the highest first."""
+    """Decode big-endian groups of five bits."""
     value = 0
     for group in data:
         value = value << 5 | group

@@ -1,4 +1,4 @@
-"""The record of the HTLCs that paid an invoice, or tried to. Nothing is decided by it."""
+"""Records the HTLCs that paid an invoice, or tried to, for reporting only."""
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -26,7 +26,7 @@ class InvoiceHtlc(Struct, frozen=True, kw_only=True):
 def updated(
     htlcs: tuple[InvoiceHtlc, ...], payment: PaymentIn, arrived: InvoiceHtlc | None, now_s: float
 ) -> tuple[InvoiceHtlc, ...]:
-    """After a step of `payment`: what has joined its set is added, and what has left it has failed."""
+    """Update the records after a step of `payment`: add a new part, and mark removed ones as failed."""
     keys = {part.key for part in payment.parts}
     if arrived is not None and arrived.key in keys and all(each.key != arrived.key for each in htlcs):
         htlcs = (*htlcs, arrived)

@@ -1,4 +1,4 @@
-"""What a user asks to be paid, checked and turned into a Payment."""
+"""Validates a user's request to pay (invoice, keysend, rebalance, route) and builds the payment."""
 
 from collections.abc import Sequence
 
@@ -15,15 +15,15 @@ from node.wire.features import Feature
 from node.wire.ids import ChannelId
 
 BLOCK_MARGIN = 3  # blocks that may come while an HTLC is under way, or that the payee may be ahead of us
-# What an invoice of ours may have as its min_final_cltv_expiry_delta; above it, we pay no invoice either.
+# The allowed min_final_cltv_expiry_delta of our invoices. We pay no invoice with a larger one either.
 FINAL_BLOCKS = range(MIN_FINAL_BLOCKS, MAX_EXPIRY_BLOCKS - BLOCK_MARGIN + 1)
-KEYSEND_EXPIRY_DELTA = 40  # nobody told us the payee's: more than the defaults in use
+KEYSEND_EXPIRY_DELTA = 40  # the payee's is unknown, so more than the defaults in use
 BLINDED_MARGIN = 1  # a blinded path has a latest expiry, and its payee includes a margin
 MAX_OVERPAYMENT = 2  # BOLT 4, failure messages: a payee refuses more than twice its amount
 
 
 class WayIn(Struct, frozen=True):
-    """The channel by which a payment to ourselves is to come back."""
+    """The channel by which a circular payment returns to us."""
 
     channel_id: ChannelId
     hop: HintHop
@@ -46,8 +46,8 @@ def pay_invoice(
 ) -> Payment:
     """The payment of an invoice; `extra_expiry_delta` hides the payee. Raises Refused where it must not be paid.
 
-    `first_channels`: of ours, the ones to be used; `last`: for an invoice of our own, the one to come back by.
-    With `may_be_ours`, the caller adds the ways back itself.
+    `first_channels` limits our outgoing channels. `last` is the return channel, for an invoice of our own.
+    With `may_be_ours`, the caller adds the return channels itself.
     """
     if invoice.network != network:  # bolt11.amount.other_network
         raise Invalid(
@@ -106,7 +106,7 @@ def pay_blinded(
 ) -> Payment:
     """A payment over blinded paths; `destination` is only shown. Raises Refused.
 
-    Which paths can be used is decided when it begins (`blinded_order`).
+    The usable paths are selected when it starts (`usable_paths`).
     """
     _check_positive(amount_msat)
     if not paths:
@@ -166,7 +166,7 @@ def pay_hash(
     now_s: float,
     deadline_s: float,
 ) -> Payment:
-    """A payment in one part whose terms the caller knows; to a hash that nobody knows, a probe. Raises Refused."""
+    """A single-part payment to a bare hash; with a random hash, a probe. Raises Refused."""
     _check_positive(amount_msat)
     if final_expiry_delta > FINAL_BLOCKS[-1]:
         raise Invalid(
@@ -208,7 +208,7 @@ def rebalance(
 ) -> Payment:
     """A payment to ourselves, out by one channel and in by another; `preimage` is random. Raises Refused.
 
-    The onion brings the preimage back to us: whatever happens meanwhile, nothing else has to be kept.
+    The onion carries the preimage back to us, so nothing else has to be stored.
     """
     _check_positive(amount_msat)
     return Payment(
@@ -219,7 +219,7 @@ def rebalance(
         max_fee_msat=max_fee_msat,
         max_parts=1,
         deadline_s=deadline_s,
-        final_expiry_delta=_expiry_delta(KEYSEND_EXPIRY_DELTA, 0),  # nobody is to be hidden
+        final_expiry_delta=_expiry_delta(KEYSEND_EXPIRY_DELTA, 0),  # no padding to hide the payee
         keysend_preimage=preimage,
         begun_s=now_s,
         route_hints=((last.hop,),),
@@ -238,7 +238,7 @@ def along(
     now_s: float,
     deadline_s: float,
 ) -> Payment:
-    """A payment by a route that the user chose, tried once; `whole_msat` is what the payee waits for in all."""
+    """A payment over a given route, tried once. `whole_msat` is the total that the payee expects."""
     return Payment(
         payment_hash=payment_hash,
         source=source,

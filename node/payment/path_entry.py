@@ -1,4 +1,4 @@
-"""Where a blinded path is entered: at its introduction node, or behind the hops that are our own."""
+"""Resolves a blinded path's introduction node, and skips leading hops that are our own."""
 
 from typing import Protocol
 
@@ -12,7 +12,7 @@ UNKNOWN = "the blinded path leads to no known node or channel"
 
 
 class Names(Protocol):
-    """Finds the nodes that paths name by a channel."""
+    """Resolves a short channel id in a blinded path to a node id."""
 
     def end_of(self, short_channel_id: int, direction: int) -> bytes | None: ...
     def peer_behind(self, short_channel_id: int) -> bytes | None: ...

@@ -1,4 +1,4 @@
-"""A blinded path with its terms. Apart from `blinded`, so that reading an invoice does not load pathfinding."""
+"""A blinded path with its payinfo. Separate, so that decoding an invoice does not load pathfinding."""
 
 from msgspec import Struct
 
@@ -13,5 +13,5 @@ class PaymentPath(Struct, frozen=True):
 
     @property
     def short_channel_id(self) -> int:
-        """Made up: above every real one, and different for each path."""
+        """A virtual SCID: above every real one, and different for each path."""
         return 1 << 63 | int.from_bytes(sha256(encode_record(self.path))[:8], "big")

@@ -1,7 +1,7 @@
-"""Receiving: the HTLCs of one payment hash that end at us, held together until they can all be claimed.
+"""The state machine of an incoming payment: collects its HTLCs (MPP), then settles, holds or fails them.
 
-One value per payment hash. While nothing is claimed or held it may as well be lost, since every effect can be asked
-for again by an HTLC that arrives again. A held set is stored: by the time it arrives again, its invoice may have expired.
+There is one value per payment hash. It need not be stored until it is claimed or held, since its HTLCs are
+replayed after a restart. A held set is stored, because its invoice may have expired by then.
 """
 
 from collections.abc import Callable
@@ -30,15 +30,15 @@ MAX_PARTS = 100  # of one payment: each takes one of a peer's slots while it wai
 
 
 class Phase(Enum):
-    """Of what is not claimed."""
+    """The phase of a payment that is not claimed."""
 
     OPEN = "open"
-    HELD = "held"  # complete; waits for Settle or Cancel
+    HELD = "held"  # complete; waits to be settled or cancelled
     CANCELLED = "cancelled"  # for ever
 
 
 class Promise(Struct, frozen=True, kw_only=True):
-    """What an invoice of ours promised, and the secret that it sells; with `hold`, somebody else may have that."""
+    """The conditions of an invoice of ours, and its preimage. A hold invoice may lack the preimage."""
 
     preimage: bytes | None
     payment_secret: bytes
@@ -46,7 +46,7 @@ class Promise(Struct, frozen=True, kw_only=True):
     expires_at_s: int
     min_final_cltv_expiry_delta: int
     payment_metadata: bytes | None = None
-    hold: bool = False  # a complete set is not claimed before a Settle
+    hold: bool = False  # a hold invoice: a complete set waits for SettleHoldInvoice
 
 
 class Part(Struct, frozen=True):
@@ -56,7 +56,7 @@ class Part(Struct, frozen=True):
     amount_msat: int  # as it arrived
     declared_msat: int  # what its payload says, never more
     shared_secret: bytes
-    is_stranded: bool = False  # its channel is closed: if anything brings it, then a claim on the chain
+    is_stranded: bool = False  # its channel is closed, so it can only be claimed on chain
 
 
 class PaymentIn(Struct, frozen=True, kw_only=True):
@@ -66,8 +66,8 @@ class PaymentIn(Struct, frozen=True, kw_only=True):
     promise: Promise | None = None
     parts: tuple[Part, ...] = ()
     total_msat: int = 0
-    deadline_s: float | None = None  # when a Tick will give an incomplete set up
-    release_height: int | None = None  # when a Tick will give a set up, held or incomplete
+    deadline_s: float | None = None  # when an incomplete set is failed (MPP timeout)
+    release_height: int | None = None  # when a held or incomplete set is failed
     preimage: bytes | None = None
     phase: Phase = Phase.OPEN
     awaits_chain: bool = False  # claimed, and the chain has not decided every stranded part yet
@@ -75,7 +75,7 @@ class PaymentIn(Struct, frozen=True, kw_only=True):
 
     @property
     def is_blank(self) -> bool:
-        """Whether nothing would be lost with it."""
+        """Whether it has neither an invoice nor HTLCs."""
         return self.promise is None and not self.parts
 
     @property
@@ -90,12 +90,12 @@ class PaymentIn(Struct, frozen=True, kw_only=True):
 
     @property
     def amount_msat(self) -> int:
-        """What its HTLCs bring."""
+        """The sum of its HTLCs in open channels."""
         return sum(part.amount_msat for part in self.parts if not part.is_stranded)
 
     @property
     def stranded_msat(self) -> int:
-        """What is in closed channels."""
+        """The sum of its HTLCs in closed channels."""
         return sum(part.amount_msat for part in self.parts if part.is_stranded)
 
 
@@ -130,24 +130,24 @@ class Tick(Struct, frozen=True):
 
 
 class Settle(Struct, frozen=True):
-    """Claim what is held; once it is claimed, repeating it does nothing."""
+    """Settle the held HTLCs. Repeating it does nothing."""
 
     preimage: bytes
     height: int
 
 
 class Cancel(Struct, frozen=True):
-    """Give back what there is, and take nothing more."""
+    """Fail back all HTLCs, and accept no more."""
 
     height: int
 
 
 class StorePayment(Struct, frozen=True):
-    """Make the value that this comes with durable, together with what follows."""
+    """Store the payment, in one transaction with the effects that follow."""
 
 
 class StorePaymentReceived(Struct, frozen=True):
-    """Make it durable, with the value that it comes with, before anything is claimed."""
+    """Store the payment as received, before any HTLC is settled."""
 
     payment_hash: bytes
     preimage: bytes
@@ -162,7 +162,7 @@ Step = tuple[PaymentIn, Effects]
 
 
 def promise(invoice: Invoice, preimage: bytes | None, *, hold: bool = False) -> Promise:
-    """What to keep of an invoice of ours; without a preimage it is one that holds."""
+    """The terms of an invoice of ours. Without a preimage it must be a hold invoice."""
     assert preimage is not None or hold, "only what is held can do without"
     # bolt11.fields.hash
     assert preimage is None or sha256(preimage) == invoice.payment_hash, "the invoice sells this preimage"
@@ -180,7 +180,7 @@ def promise(invoice: Invoice, preimage: bytes | None, *, hold: bool = False) -> 
 def step(payment: PaymentIn, event: Event) -> Step:
     """Advance by one event. An HTLC gets its answer now, or with the rest of its set.
 
-    Raises Refused for a Settle or a Cancel that comes too late, or for nothing.
+    Raises Refused if settling or cancelling comes too late, or there is nothing to settle.
     """
     match event:
         case PartArrived():
@@ -217,7 +217,7 @@ def _receive(payment: PaymentIn, event: PartArrived) -> Step:
 
 
 def _is_kept(promise: Promise, event: PartArrived) -> bool:
-    """Whether an HTLC is what we asked for (BOLT 4, failure messages, final node): one answer for all that is not."""
+    """Whether an HTLC matches the invoice. Every mismatch gets the same failure (BOLT 4, final node)."""
     data = event.payload.payment_data
     if data is None or data.payment_secret != promise.payment_secret:  # bolt4.final.secret, bolt4.set.secret
         return False
@@ -290,7 +290,7 @@ def _claim(payment: PaymentIn, preimage: bytes, *, keysend: bool, is_short: bool
 
 
 def _strand(payment: PaymentIn, keys: frozenset[HtlcKey]) -> Step:
-    """What waits for the rest of its set does so without these; what is held is so with less that is certain."""
+    """Drop these parts from an incomplete set, or mark them as stranded in a held one."""
     if payment.preimage is not None:
         return payment, ()
     if payment.phase is Phase.HELD:
@@ -304,7 +304,7 @@ def _strand(payment: PaymentIn, keys: frozenset[HtlcKey]) -> Step:
 
 
 def _resolve(payment: PaymentIn, event: PartResolved) -> Step:
-    """The payment is reported once, with what it brought in the end."""
+    """Record an on-chain outcome. The payment is reported once, with its final amount."""
     part = next((part for part in payment.parts if part.key == event.key and part.is_stranded), None)
     if part is None or payment.preimage is None or not payment.awaits_chain:
         return payment, ()

@@ -1,7 +1,7 @@
-"""BOLT 4, accepting and forwarding: what to do with a received HTLC.
+"""Decides whether to forward, receive or fail an incoming HTLC (BOLT 4).
 
-In two halves, because the first is nothing but arithmetic on curves and may run elsewhere: `peel` opens the onion,
-`decide` compares what it says with the HTLC and our channels.
+`peel` decrypts the onion. It is only curve arithmetic, and may run in another thread. `decide` checks the
+payload against the HTLC and our channels.
 """
 
 from collections.abc import Callable, Sequence
@@ -56,37 +56,37 @@ class IncomingHtlc(Struct, frozen=True, kw_only=True):
     cltv_expiry: int
     onion: bytes
     path_key: bytes | None = None
-    has_earned: bool = False  # by its peer: slots that are kept from strangers
+    has_earned: bool = False  # its peer has the reputation to use reserved slots
     is_accountable: bool = False  # bLIP 4
 
 
 class OutgoingChannel(Struct, frozen=True, kw_only=True):
-    """One of our channels, as something to forward over."""
+    """One of our channels, as a candidate for a forward."""
 
     channel_id: ChannelId
     fees: Fees
     former_fees: tuple[Fees, ...] = ()  # still honoured
-    discounts: tuple[Fees, ...] = ()  # of the channel that the HTLC came by, now and until a moment ago
+    discounts: tuple[Fees, ...] = ()  # inbound fee discounts of the incoming channel, current and recent
     cltv_expiry_delta: int
     htlc_minimum_msat: int
     htlc_maximum_msat: int
     enabled: bool  # by our policy
     usable: bool  # connected, and not closing
     spendable_msat: int
-    reserved_below_msat: int = 0  # less than this only for peers that have earned it
+    reserved_below_msat: int = 0  # smaller HTLCs need a peer with a good reputation
     channel_update: bytes = b""  # our latest, with its type
 
     def fee_msat(self, amount_msat: int) -> int:
-        """The least that we forward this amount for."""
+        """The least fee that we accept for forwarding this amount."""
         # bolt7.fees.former
         asked_msat = min(fees.of_msat(amount_msat) for fees in (self.fees, *self.former_fees))
-        # bLIP 18: on all that comes in but the discount itself
+        # bLIP 18: the discount applies to the outgoing amount plus the outbound fee
         off_msat = max((fees.of_msat(amount_msat + asked_msat) for fees in self.discounts), default=0)
         return max(0, asked_msat - off_msat)
 
 
 class Opened(Struct, frozen=True):
-    """What an onion said to us."""
+    """Our decrypted layer of a payment onion."""
 
     payload: HopPayload
     next_onion: bytes | None  # None: we are the payee
@@ -106,7 +106,7 @@ class Forward(Struct, frozen=True, kw_only=True):
 
 
 class Final(Struct, frozen=True):
-    """For ourselves: see `node.payment.receive`."""
+    """We are the payee: see `node.payment.receive`."""
 
     payload: HopPayload
     shared_secret: bytes
@@ -129,8 +129,8 @@ class FailMalformed(Struct, frozen=True):
     failure_code: int
 
 
-# By the short_channel_id (real or alias) that an onion names: our channels with that peer, the named one first, as they
-# are for an HTLC that came by the other channel.
+# Given the onion's short_channel_id (real or alias) and the incoming channel, returns our channels with that
+# peer, the named one first.
 Lookup = Callable[[int, ChannelId], Sequence[OutgoingChannel]]
 Decision = Forward | Final | Fail
 
@@ -191,7 +191,7 @@ def blinded_onion_hash(htlc: IncomingHtlc, opened: Opened | Fail) -> bytes:
 
 
 def decide(htlc: IncomingHtlc, opened: Opened, height: int, lookup: Lookup) -> Decision:
-    """What BOLT 4 wants done with an HTLC whose onion is open. On a blinded path, a failure is for our records alone."""
+    """Decide on an HTLC with a peeled onion. On a blinded path, the failure is only for our records."""
     payload, blinded = opened.payload, opened.blinded
     # `peel` has replaced these records: a payload that still has them must not be taken for a plain one
     if payload.current_path_key is not None or payload.encrypted_recipient_data is not None:
@@ -228,19 +228,19 @@ def decide(htlc: IncomingHtlc, opened: Opened, height: int, lookup: Lookup) -> D
 
 
 def refuse(opened: Opened) -> Fail:
-    """For an HTLC that the channel itself does not let us keep, forward or final alike."""
+    """Fail an HTLC that its channel does not let us keep, whether it is a forward or for us."""
     return _fail(opened.shared_secret, TemporaryNodeFailure())
 
 
 def refuse_payment(htlc: IncomingHtlc, opened: Opened, height: int) -> Fail:
-    """As the payee, without saying why."""
+    """Fail as the payee, without revealing why."""
     return _fail(opened.shared_secret, IncorrectOrUnknownPaymentDetails(htlc.amount_msat, height))
 
 
 def _amp_failure(htlc: IncomingHtlc, opened: Opened, height: int) -> Failure:
-    """To LND a payee that calls a payload invalid is broken, and all its channels are avoided for long.
+    """Fail an AMP HTLC. LND avoids all channels of a payee that calls its payload invalid.
 
-    That no invoice of ours is for such a payment is as true, and ends it with no harm done.
+    So as the payee we answer that the payment is unknown, which is also true and ends it harmlessly.
     """
     if opened.next_onion is not None:
         return InvalidOnionPayload(AMP, 0)
@@ -258,7 +258,7 @@ def _decide_final(htlc: IncomingHtlc, opened: Opened, amount_msat: int, cltv_exp
 
 
 class _Offer(Struct, frozen=True):
-    """What the origin asks for, next to what it brought."""
+    """The forward that the onion asks for, with the incoming HTLC."""
 
     htlc: IncomingHtlc
     short_channel_id: int
@@ -281,7 +281,7 @@ def _choose(offer: _Offer, channels: Sequence[OutgoingChannel]) -> OutgoingChann
 
 
 def _refusal(offer: _Offer, channel: OutgoingChannel) -> Failure | None:
-    """The first reason, in the BOLT's order, against forwarding `offer` over `channel`; what passes comes last."""
+    """The first failure that applies to this forward, in BOLT 4's order, with temporary ones last."""
     htlc, update = offer.htlc, _update(channel, offer.short_channel_id)
     if offer.amount_msat < channel.htlc_minimum_msat:  # bolt4.codes.first
         return AmountBelowMinimum(offer.amount_msat, update)
@@ -306,7 +306,7 @@ def _refusal(offer: _Offer, channel: OutgoingChannel) -> Failure | None:
 
 
 def _update(channel: OutgoingChannel, short_channel_id: int) -> bytes:
-    """Our channel_update, unless it speaks of the channel by another id than the origin did (BOLT 4: it must not)."""
+    """Our channel_update, or nothing if it names the channel by another id than the onion (BOLT 4)."""
     named = channel.channel_update[SCID_OFFSET : SCID_OFFSET + 8]
     # bolt4.codes.update
     return channel.channel_update if named == short_channel_id.to_bytes(8, "big") else b""

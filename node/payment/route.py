@@ -1,4 +1,4 @@
-"""A route as a payment uses it: HTLC amounts and expiries from the first channel to the last."""
+"""Builds the payment onion for a route, and computes the route's amount and fee."""
 
 from collections.abc import Sequence
 
@@ -26,7 +26,7 @@ __all__ = [
 
 
 class FinalPayload(Struct, frozen=True, kw_only=True):
-    """What only the payee reads."""
+    """The fields that only the payee reads."""
 
     total_msat: int
     payment_secret: bytes | None
@@ -70,7 +70,7 @@ def build_onion(
 
 
 def forwarding_payloads(route: Sequence[Hop], height: int) -> list[HopPayload]:
-    """Every hop but the last reads of the HTLC that it is to offer."""
+    """The payloads of all hops but the last. Each describes the HTLC that the hop is to offer."""
     return [
         HopPayload(
             amt_to_forward=after.amount_msat,  # bolt4.payload.forwarding

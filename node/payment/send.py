@@ -1,4 +1,4 @@
-"""Sending: one payment, in one part or several, tried again until it is settled or can no longer be.
+"""The state machine of an outgoing payment: sends its parts (MPP) and retries until it settles or fails.
 
 A payment fails only once no part of it is pending: until then any part may still bring the preimage. The value is
 stored in the transaction that adds its parts' HTLCs, so after a restart it knows every part that may be out there.
@@ -32,8 +32,8 @@ from node.payment.payment_path import PaymentPath
 from node.payment.route import FinalPayload, Route
 from node.wire.bolt4 import FAILURES, MppTimeout, TemporaryChannelFailure, UnknownNextPeer
 
-MAX_SHORTFALLS = 12  # of one channel, each for less than the one before; then it is avoided
-MAX_SENT_PARTS = 60  # over a payment's life: bounds retries whatever failures say
+MAX_SHORTFALLS = 12  # liquidity failures of one channel, at falling amounts, before it is avoided
+MAX_SENT_PARTS = 60  # per payment in all: bounds retries whatever failures say
 
 
 class Phase(Enum):
@@ -43,7 +43,7 @@ class Phase(Enum):
 
 
 class Constraints(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What the payer asks of every route, besides the fee limit."""
+    """The payer's limits on every route, besides the fee limit."""
 
     max_expiry_delta: int = MAX_EXPIRY_BLOCKS  # of the first HTLC
     max_part_msat: int | None = None
@@ -53,16 +53,15 @@ class Constraints(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Part(Struct, frozen=True):
-    """A pending HTLC, with what its failure will need."""
+    """A pending HTLC, with the data needed to decode its failure."""
 
     part_id: int
     route: Route
     shared_secrets: tuple[bytes, ...]
     height: int = 0  # that its expiries count from
     begun_s: float = 0.0
-    first_channel: int = (
-        0  # its short_channel_id: the alias in the route means nothing once the channel is closed
-    )
+    # its short_channel_id: the alias in the route means nothing once the channel is closed
+    first_channel: int = 0
 
     def attempt(
         self, ended_s: float, failure: AttemptFailure | None = None, hold_times_ms: tuple[int, ...] = ()
@@ -91,14 +90,14 @@ class ClosedPart(Struct, frozen=True):
 
 
 class NoRoute(Struct, frozen=True):
-    """The other answer to FindRoutes."""
+    """The answer to FindRoutes when there is no route."""
 
     reason: str
     failure_code: ErrorCode = ErrorCode.NO_ROUTE
 
 
 class Payment(Struct, frozen=True, kw_only=True):
-    """One payment of ours, all of it: msgpack holds it."""
+    """The whole state of one outgoing payment, stored as msgpack."""
 
     payment_hash: bytes
     source: bytes  # our node id
@@ -114,8 +113,8 @@ class Payment(Struct, frozen=True, kw_only=True):
     route_hints: tuple[tuple[HintHop, ...], ...] = ()  # to ourselves: the channel to come back by
     last_channel: bytes = b""  # to ourselves: that one's channel_id
     first_channels: tuple[int, ...] = ()  # of ours, by alias, that may be used; none: all
-    route: Route = ()  # the only one to be tried, unless the caller adds parts
-    whole_msat: int = 0  # what the payee waits for, where others pay the rest of it
+    route: Route = ()  # the only route to try, unless the caller adds parts
+    whole_msat: int = 0  # the total that the payee expects, if others pay the rest
 
     phase: Phase = Phase.RUNNING
     searching: bool = False  # FindRoutes is out
@@ -129,30 +128,28 @@ class Payment(Struct, frozen=True, kw_only=True):
     excluded_channels: tuple[ChannelDirection, ...] = ()
     excluded_nodes: tuple[bytes, ...] = ()
     suspects: tuple[ChannelDirection, ...] = ()
-    shortfalls: tuple[Observation, ...] = ()  # what was too much for a channel
+    shortfalls: tuple[Observation, ...] = ()  # amounts that a channel lacked the liquidity for
     begun_s: float = 0.0
     failure_code: ErrorCode | None = None  # of `last_reason`
     onion_failure: OnionFailure | None = None  # the last part's
     attempt_id: str = ""  # the caller's, to tell this attempt from others with the same hash
     closed_parts: tuple[ClosedPart, ...] = ()  # of earlier attempts too
-    is_in_doubt: bool = (
-        False  # an older database lacks parts that may have been sent: only a preimage ends it
-    )
+    # an older database lacks parts that may have been sent: only a preimage ends it
+    is_in_doubt: bool = False
     is_restored: bool = False  # it was running in an older database, which lacks any later retry
 
     constraints: Constraints = Constraints()
     custom_records: CustomRecords = ()  # for the payee
     bolt11: str = ""
     description: str = ""
-    index: int = 0  # the number that the books gave it when it began
+    index: int = 0  # its number in the payment history
     attempts: tuple[Attempt, ...] = ()  # resolved parts
-    takes_replacements: bool = (
-        False  # with `route`: after a part has failed, the caller may still add another
-    )
+    # with `route`: after a part has failed, the caller may still add another
+    takes_replacements: bool = False
     is_deleted: bool = False  # from the lists; what remains is for the accounts, and against paying twice
     offer_id: bytes = b""  # of the BOLT 12 offer that it pays
     bolt12: str = ""  # that offer's invoice
-    blinded_paths: tuple[PaymentPath, ...] = ()  # the only ways to the payee
+    blinded_paths: tuple[PaymentPath, ...] = ()  # the only routes to the payee
     stuck: NoRoute | None = None  # why the last search found nothing, while parts were pending
 
     @property
@@ -166,7 +163,7 @@ class Payment(Struct, frozen=True, kw_only=True):
 
     @property
     def missing_msat(self) -> int:
-        """What neither arrived nor is on its way."""
+        """The amount that is neither settled nor in flight."""
         return self.amount_msat - self.settled_msat - sum(part.amount_msat for part in self.parts)
 
     @property
@@ -176,18 +173,18 @@ class Payment(Struct, frozen=True, kw_only=True):
 
     @property
     def fee_msat(self) -> int:
-        """Paid and promised."""
+        """The fees of settled and pending parts."""
         return self.settled_fee_msat + sum(part.fee_msat for part in self.parts)
 
 
 class Start(Struct, frozen=True):
-    """Begin, or go on after a restart: parts whose HTLC was never added must have been reported as failed before."""
+    """Start, or resume after a restart. Parts whose HTLC was never added must be failed first."""
 
     now_s: float
 
 
 class RoutesFound(Struct, frozen=True, kw_only=True):
-    """The answer to FindRoutes. `entropy` is 32 bytes that nothing else is made of."""
+    """The answer to FindRoutes. `entropy` is 32 fresh random bytes."""
 
     routes: tuple[Route, ...]
     height: int
@@ -227,14 +224,14 @@ class ClosedPartFulfilled(Struct, frozen=True):
 
 
 class ReturnPacket(Struct, frozen=True):
-    """update_fail_htlc: bytes as hostile as any."""
+    """The untrusted contents of an update_fail_htlc."""
 
     reason: bytes
     attribution: bytes | None = None
 
 
 class MalformedOnion(Struct, frozen=True):
-    """update_fail_malformed_htlc, of our own peer."""
+    """An update_fail_malformed_htlc from our own peer."""
 
     failure_code: int
 
@@ -262,7 +259,7 @@ class Timeout(Struct, frozen=True):
 
 
 class FindRoutes(Struct, frozen=True, kw_only=True):
-    """Answer with RoutesFound, whose amounts add up to `amount_msat` or less, or with NoRoute."""
+    """Answer with RoutesFound, whose amounts add up to `amount_msat` or less, or with NoRouteFound."""
 
     destination: bytes
     amount_msat: int
@@ -292,7 +289,7 @@ class SendPart(Struct, frozen=True, kw_only=True):
 
 
 class Learn(Struct, frozen=True):
-    """What the attempt showed about channels and nodes on the way."""
+    """Record what the attempt showed about the channels and nodes on its route."""
 
     observations: tuple[Lesson, ...]
 
@@ -314,7 +311,7 @@ class Failed(Struct, frozen=True):
 
 
 class Report(Struct, frozen=True):
-    """The payment's end, once; only ClosedPartFulfilled can follow a failure with a success."""
+    """Report the result, once. Only ForceClosedPartFulfilled can follow a failure with a success."""
 
     result: Settled | Failed
 
@@ -346,9 +343,7 @@ def step(payment: Payment, event: Event) -> Step:
             return _go_on(replace(payment, searching=False), now_s)
         case RoutesFound():
             return _send(replace(payment, searching=False, stuck=None), event)
-        case NoRoute() if (
-            payment.parts
-        ):  # one that fails frees its place, its fee and what it holds of channels
+        case NoRoute() if payment.parts:  # a part that fails frees its slot, its fee budget and its liquidity
             return replace(payment, searching=False, stuck=event), ()
         case NoRoute(reason=reason, failure_code=code):
             return _end(_give_up(replace(payment, searching=False), reason, code))
@@ -454,7 +449,7 @@ def _send(payment: Payment, event: RoutesFound) -> Step:
 
 
 def _unfit(payment: Payment, routes: tuple[Route, ...]) -> str | None:
-    """Why these routes must not be used: limits hold whatever found them."""
+    """Why these routes must not be used, or None. The limits hold whatever found the routes."""
     if not routes:
         return "no route"
     amount_msat = sum(map(route.amount_msat, routes))
@@ -672,7 +667,7 @@ def _with_held(verdict: Verdict, payment: Payment, part: Part) -> Verdict:
 
 
 def _heed(payment: Payment, verdict: Verdict) -> Payment:
-    """Avoid what failed; what may have failed for this amount or policy only, when it does so twice."""
+    """Exclude what failed. A channel that may have failed only for its policy gets a second try."""
     channels, suspects = verdict.channels, payment.suspects
     if verdict.suspect is not None:
         if verdict.suspect in suspects:

@@ -1,7 +1,7 @@
-"""Our terms for forwards over a channel: who set them, which hold, and which held until a moment ago.
+"""Our routing policy for a channel (fees, CLTV delta, HTLC limits), and its recent earlier versions.
 
-Whatever is set for a channel counts before what is set for its peer, that before the node's default, and that before the
-configuration; each field by itself.
+Each field is resolved separately: the channel's override wins over the peer's, that over the node's default,
+and that over the configuration.
 """
 
 from collections.abc import Sequence
@@ -15,13 +15,13 @@ from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_DELTA_BLOCKS
 from node.errors import Invalid
 
 HONOURED_FOR_S = 600.0  # BOLT 7, HTLC fees: a reasonable time; Core Lightning gives ten minutes too
-MAX_FORMER = 16  # terms of one channel: who changes them more often than that has the oldest forgotten
+MAX_FORMER = 16  # per channel; the oldest are forgotten
 MAX_FEE = (1 << 32) - 1  # what a channel_update has room for
 MAX_DISCOUNT = (1 << 31) - 1
 
 
 class Fees(Struct, frozen=True):
-    """BOLT 7, HTLC fees: for forwarding."""
+    """A base fee and a proportional fee (BOLT 7, HTLC fees)."""
 
     base_msat: int
     ppm: int
@@ -34,7 +34,7 @@ NO_FEES = Fees(0, 0)
 
 
 class Source(Enum):
-    """Where a term comes from, the nearest first."""
+    """The level at which a policy field is set, the most specific first."""
 
     CHANNEL = "channel"
     PEER = "peer"
@@ -43,14 +43,14 @@ class Source(Enum):
 
 
 class Setting(Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """What an operator set in one place; None: nothing, the next place counts."""
+    """The fields that an operator set at one level. None defers to the next level."""
 
     base_msat: int | None = None
     ppm: int | None = None
     cltv_delta: int | None = None
     htlc_minimum_msat: int | None = None
     htlc_maximum_msat: int | None = None
-    # bLIP 18, off the fee of what comes in by the channel; not more than it, for who has not heard of it pays that
+    # bLIP 18 inbound fees. Only discounts are allowed, since payers that ignore them pay the plain fee.
     inbound_discount_base_msat: int | None = None
     inbound_discount_ppm: int | None = None
     disabled: bool | None = None
@@ -61,7 +61,7 @@ class Setting(Struct, frozen=True, omit_defaults=True, kw_only=True):
 
 
 class Terms(Struct, frozen=True, kw_only=True):
-    """What holds for a channel."""
+    """The effective routing policy of a channel."""
 
     base_msat: int
     ppm: int
@@ -91,7 +91,7 @@ class Former(Struct, frozen=True):
 
 
 class History(Struct, frozen=True):
-    """A channel's terms, and those that others may still go by."""
+    """A channel's current policy, and earlier ones that payers may still use."""
 
     now: Terms
     former: tuple[Former, ...] = ()  # the newest last
@@ -103,14 +103,14 @@ class History(Struct, frozen=True):
         return History(terms, (*recent, Former(self.now, now_s))[-MAX_FORMER:])
 
     def honoured(self, now_s: float) -> tuple[Terms, ...]:
-        """All that a forward may keep to, the present ones first."""
+        """The policies that a forward may satisfy, the current one first."""
         if not self.former:  # asked for each forward, twice
             return (self.now,)
         # bolt7.channel_update.former
         return (self.now, *(each.terms for each in self.former if _is_recent(each, now_s)))
 
     def former_until_s(self, now_s: float) -> float | None:
-        """When the present terms alone will count; None where they do."""
+        """When the last earlier policy expires; None if all have."""
         ends_s = (each.changed_s + HONOURED_FOR_S for each in self.former if _is_recent(each, now_s))
         return max(ends_s, default=None)
 
@@ -120,12 +120,12 @@ def _is_recent(former: Former, now_s: float) -> bool:
 
 
 def least_delta(honoured: Sequence[Terms]) -> int:
-    """The fewest blocks between a forward's expiries that are accepted; never too few for us to be safe."""
+    """The smallest CLTV delta that we accept, never below the safe minimum."""
     return max(MIN_DELTA_BLOCKS, min(terms.cltv_delta for terms in honoured))
 
 
 def resolve(settings: Sequence[Setting]) -> Terms:
-    """Of what is set in each place, the nearest first, the last with a fee and a delta."""
+    """Merge overrides, the most specific first. The last must have the fees and the delta."""
     merged: dict[str, Any] = {}
     for setting in reversed(settings):
         merged |= setting.given
@@ -133,7 +133,7 @@ def resolve(settings: Sequence[Setting]) -> Terms:
 
 
 def sources(settings: Sequence[Setting]) -> dict[str, Source]:
-    """Which place decides each field that any of them sets; one setting for each Source."""
+    """The level that decides each field. `settings` has one override for each PolicyLevel."""
     found: dict[str, Source] = {}
     for source, setting in reversed(list(zip(Source, settings, strict=True))):
         found |= dict.fromkeys(setting.given, source)
@@ -141,7 +141,7 @@ def sources(settings: Sequence[Setting]) -> dict[str, Source]:
 
 
 def check(setting: Setting) -> None:
-    """Raises Refused naming the field that can't be."""
+    """Raise Invalid, naming the field, for a value that is out of range."""
     bounds = {
         "base_msat": (0, MAX_FEE),
         "ppm": (0, MAX_FEE),

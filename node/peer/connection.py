@@ -1,4 +1,4 @@
-"""BOLT 8 in one process: handshake and transport behind one object. Sans-IO; what simulated peers use."""
+"""A BOLT 8 connection, handshake and transport, as one object. Sans-IO; simulated peers use it."""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,4 @@
-"""BOLT 8, the handshake: three acts in, the peer's identity and the transport keys out. Sans-IO.
+"""The BOLT 8 Noise_XK handshake, which yields the peer's node id and the transport keys. Sans-IO.
 
 noiseprotocol runs the XK pattern; the version byte, the acts' framing and the errors are here.
 """
@@ -25,7 +25,8 @@ MAX_STATIC_KEYS = 8  # a process speaks for one node, or in a simulation for a f
 
 T = TypeVar("T")
 
-# noiseprotocol looks its functions up by name each time; a twin of one that has saves a tenth of the handshake.
+# noiseprotocol looks its functions up by name each time. Copying a prepared instance saves a tenth of the
+# handshake.
 _PROTOCOL = NoiseProtocol(PROTOCOL_NAME, secp256k1_backend())
 
 
@@ -39,7 +40,7 @@ class HandshakeFailed(MalformedMessage):
 
 
 class HandshakeResult(Struct, frozen=True):
-    """What a finished handshake leaves: who the peer is, and where both directions of the transport start."""
+    """The peer's node id, and the initial transport keys of both directions."""
 
     remote_static: bytes
     send_key: bytes
@@ -184,7 +185,7 @@ class Responder(_Handshake):
     def act_one(self, message: bytes) -> bytes:
         """Take the initiator's 50 bytes, give the 50 of act two. Raises HandshakeFailed."""
         self._read(1, message, ACT_ONE_SIZE)
-        # Only now: whoever does not know our node id costs one ECDH and nothing more.
+        # Only now, so that a peer that does not know our node id costs just one ECDH.
         self._noise.handshake_state.e = KeyPair.from_secret(self._ephemeral_secret)
         return self._write(2)
 

@@ -1,4 +1,4 @@
-"""What BOLT 8 puts into the Noise framework: secp256k1 as its DH, SHA-256 and ChaCha20-Poly1305."""
+"""BOLT 8's primitives for the noiseprotocol library: secp256k1 ECDH, SHA-256 and ChaCha20-Poly1305."""
 
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from msgspec import Struct

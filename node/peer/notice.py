@@ -1,4 +1,4 @@
-"""What a peer says in an error or a warning, made fit for our log; and what we say."""
+"""BOLT 1 errors and warnings: sanitizes a peer's for the log, and builds ours."""
 
 from node.wire import bolt1
 from node.wire.codec import decode, encode
@@ -10,7 +10,7 @@ _SHOWN = tuple([chr(b) if 32 <= b <= 126 and b != 0x5C else f"\\x{b:02x}" for b 
 
 
 def printable(data: bytes) -> str:
-    """BOLT 1, error: what is not printable ASCII is not printed as it came. Escaped, cut, marked where cut."""
+    """Escape what is not printable ASCII (BOLT 1), and truncate the text with a mark."""
     head = data[:MAX_NOTICE_CHARACTERS]
     text = "".join(map(_SHOWN.__getitem__, head))  # bolt1.error.text
     if len(data) <= MAX_NOTICE_CHARACTERS and len(text) <= MAX_NOTICE_CHARACTERS:

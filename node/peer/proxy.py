@@ -1,4 +1,4 @@
-"""The PROXY protocol, versions 1 and 2: what a load balancer says first about whom it speaks for. Sans-IO.
+"""Parses PROXY protocol headers (versions 1 and 2), by which a load balancer names its client. Sans-IO.
 
 After HAProxy's proxy-protocol.txt. A receiver decides from whom it takes such a header: whoever may send one may
 claim any address.
@@ -30,7 +30,7 @@ def is_header(data: bytes) -> bool:
 
 
 class Proxied(Struct, frozen=True):
-    """The header's word: whom the connection comes from ("HOST:PORT"), "" where it says nothing about that."""
+    """The client's HOST:PORT, or "" if the header has none, and the bytes after the header."""
 
     address: str
     rest: bytes  # what followed the header

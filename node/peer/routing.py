@@ -1,4 +1,4 @@
-"""Where a decrypted message goes, by its two type bytes alone: one table, an entry for every known message."""
+"""Dispatches a decrypted peer message by its type: to the session, to gossip or to the backend."""
 
 from enum import Enum
 
@@ -11,7 +11,7 @@ ONION_MESSAGE = bolt4.OnionMessage.number.to_bytes(2, "big")
 
 
 class Route(Enum):
-    """Who deals with a message."""
+    """The part of the node that handles a message."""
 
     SESSION = "session"  # the frontend's session, at once
     GOSSIP = "gossip"  # the frontend's copy of the graph

@@ -1,8 +1,8 @@
-"""BOLT 1: one session after its handshake: init first, then pings, and a route for everything else. Sans-IO.
+"""A BOLT 1 session after the handshake: the init exchange, pings and message dispatch. Sans-IO.
 
-A shell feeds decrypted messages, sends what `messages_to_send` gives, and calls `check` on all its sessions about
-once a second: nothing else wakes up for a peer that is idle. Whatever a peer does wrong ends the session with
-SessionFault or MalformedMessage; `notice.warning` words the goodbye.
+The caller feeds decrypted messages, sends what `messages_to_send` returns, and calls `check` on all its
+sessions about once a second, so an idle peer needs no timer. Any fault of the peer ends the session with
+SessionFault or MalformedMessage; `notice.warning` builds the last message.
 """
 
 from msgspec import Struct
@@ -39,7 +39,7 @@ ASSUMED = Features.of(
 
 
 class SessionFault(PeerFault):
-    """The peer, or its silence, ends the session; `cause` is one word, fit for a metric's label."""
+    """The peer broke a rule or timed out, which ends the session. `cause` is one word, for a metric label."""
 
     def __init__(self, cause: str, text: str) -> None:
         super().__init__(text)
@@ -47,7 +47,7 @@ class SessionFault(PeerFault):
 
 
 class SessionRules(Struct, frozen=True, kw_only=True):
-    """What all sessions of a node have in common."""
+    """The features, chain and timeouts that all sessions of a node share."""
 
     features: Features
     chain_hash: bytes
@@ -137,7 +137,7 @@ class Session:
         return max(self.ping_sent_s, self.last_received_s) + self._rules.ping_timeout_s
 
     def check(self, now_s: float, pong_size: int) -> None:
-        """Ping after silence, give up after too much of it; to be called now and then, a second is often enough.
+        """Send a ping after silence, and time out after a longer one. Call it about once a second.
 
         A ping sent now asks for `pong_size` bytes: drawn by the shell, one draw may serve all its sessions.
         Any message proves that the peer is alive, a pong or not: one that is busy sending gossip is not cut off.

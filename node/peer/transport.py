@@ -1,4 +1,4 @@
-"""BOLT 8, the transport: bytes of the socket to messages and back, after the handshake. Sans-IO.
+"""The BOLT 8 transport: encrypts and decrypts messages after the handshake, and rotates keys. Sans-IO.
 
 Everything a frontend relays to its peers passes through here, so the loops run inside C calls where they can.
 """

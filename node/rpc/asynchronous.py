@@ -1,4 +1,4 @@
-"""Asynchronous calls, on aiohttp."""
+"""The asynchronous client of the node's HTTP API, on aiohttp."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -25,9 +25,8 @@ from node.rpc.protocol import (
 )
 
 MAX_CONNECTIONS = 32  # the backend has room for 64, and other clients need some
-KEEP_ALIVE_S = (
-    2.0  # the node closes an idle connection after 5 s; reusing one at that moment would lose a call
-)
+# the node closes an idle connection after 5 s; reusing one at that moment would lose a call
+KEEP_ALIVE_S = 2.0
 FAILURES = (aiohttp.ClientError, HttpProcessingError, OSError, ValueError)
 NOT_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
 

@@ -1,4 +1,4 @@
-"""Blocking calls, each on a connection of its own.
+"""The blocking client of the node's HTTP API. Each call has its own connection.
 
 They use `http.client`: importing aiohttp would add a quarter to the run time of every `lnnode` command.
 """

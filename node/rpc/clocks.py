@@ -1,4 +1,4 @@
-"""TLS failures that a wrong clock causes. They look like those of a firewall or of another CA."""
+"""Recognizes TLS failures that a wrong clock causes, which look like a firewall or a wrong CA."""
 
 import ssl
 

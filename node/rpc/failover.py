@@ -1,4 +1,4 @@
-"""Several addresses of one node: which to ask next, and which calls may be sent again."""
+"""Failover between several API addresses of one node: which to try next, and which calls to retry."""
 
 from collections.abc import Callable, Sequence
 
@@ -30,7 +30,7 @@ def addresses_in(given: str | Sequence[str]) -> list[str]:
 
 
 class Endpoints:
-    """They share a password and a CA. The one that answered last is asked first."""
+    """The API addresses of one node, with one password and CA. The last one that answered is tried first."""
 
     def __init__(self, api: Api, field: str = "address", addresses: Sequence[str] | None = None) -> None:
         """`addresses`: in place of those of `api`. Raises InvalidArgument."""
@@ -47,7 +47,7 @@ class Endpoints:
 
 
 class Attempts:
-    """Of one call. It is sent again only if it is known not to have arrived, changes nothing, or has an idempotency key."""
+    """The retries of one call: only if it did not arrive, changes nothing, or has an idempotency key."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""What blocking and asynchronous calls share: address, password, TLS, encoding, and what each failure means."""
+"""What the blocking and asynchronous API clients share: address, password, TLS, encoding and errors."""
 
 import base64
 import math
@@ -31,7 +31,7 @@ _SURROGATE = re.compile(r"[\ud800-\udfff]")
 
 
 class Api(Struct, frozen=True):
-    """Where a backend's API is. `authority`: the file of its CA certificate, if it uses TLS."""
+    """The address and credentials of a backend's API. `authority` is its CA file, if it uses TLS."""
 
     address: str
     password: str = ""
@@ -43,7 +43,7 @@ class Api(Struct, frozen=True):
 
 
 class Endpoint:
-    """An `Api`, checked and ready to dial."""
+    """A validated `ApiAccess`, ready to connect to."""
 
     def __init__(self, api: Api, field: str = "address", connect_s: float | None = None) -> None:
         """`field` names the address in errors. Raises InvalidArgument; its cause is an OSError for the CA file."""

@@ -1,1 +1,1 @@
-"""Where asyncio begins: streams, clock, randomness, configuration, logging, metrics."""
+"""The I/O layer: sockets, clock, randomness, configuration, logging and metrics."""

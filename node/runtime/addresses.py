@@ -18,7 +18,7 @@ def join_address(host: str, port: int) -> str:
 
 
 def kind_of(address: str) -> Kind | None:
-    """What it takes to reach it; None: the path of a socket, which is of this host."""
+    """The kind of address, for the dial policy. None for the path of a Unix socket."""
     if address.startswith("unix:"):
         return None
     host = address.rpartition(":")[0].strip("[]").rstrip(".").lower()
@@ -34,7 +34,7 @@ def kind_of(address: str) -> Kind | None:
 
 
 def is_loopback(address: str) -> bool:
-    """Whether only this host can be behind it."""
+    """Whether the address can only be on this host."""
     kind, host, _ = split_address(address)
     if kind == "unix" or host == "localhost":
         return True

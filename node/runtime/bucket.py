@@ -1,8 +1,8 @@
-"""What may be had at a steady rate, with some of it saved up."""
+"""A token bucket."""
 
 
 class Bucket:
-    """So much a second, unused seconds saved up to a limit. May be overdrawn once, and has to recover then."""
+    """Refills at a fixed rate, up to a burst limit. It may be overdrawn once, and then has to recover."""
 
     __slots__ = ("_at_s", "level")
 

@@ -1,15 +1,17 @@
-"""Python's collector of cyclic garbage: it holds up everybody while it looks through all that there is."""
+"""Exempts a process's startup objects from garbage collection, whose full passes stall the event loop."""
 
 import gc
 
-# Between two collections. With Python's 700, a batch of HTLCs is looked through several times before it ends.
+# Allocations between two collections. With Python's 700, a batch of HTLCs is scanned several times before it
+# ends.
 YOUNG_OBJECTS = 10_000
 
 
 def spare() -> None:
-    """What is there now is there for good: never look through it again. To be called once a process is ready.
+    """Exclude all current objects from later collections. Call it once the process is ready.
 
-    A tenth of a second of a backend with a thousand channels, and again and again; a graph makes it more.
+    Each full collection takes a tenth of a second in a backend with a thousand channels, and more with a
+    graph.
     """
     gc.collect()
     gc.freeze()

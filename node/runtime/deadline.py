@@ -1,4 +1,4 @@
-"""A deadline for blocking code, which has no runtime to ask for the time."""
+"""A deadline on the system's monotonic clock, for blocking code that has no `Runtime`."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""Text that the user changes in an editor."""
+"""Lets the user edit a text in their editor."""
 
 import os
 import shlex

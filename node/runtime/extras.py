@@ -1,4 +1,4 @@
-"""What to tell someone who runs a command whose extra is not installed."""
+"""Tells the user how to install a package extra that a command needs."""
 
 import shlex
 import sys

@@ -1,4 +1,4 @@
-"""A process's files: how many it may have open, since each connection is one, and who may open its sockets."""
+"""Raises the process's limit on open files, and sets the permissions of its Unix sockets."""
 
 import contextlib
 import resource
@@ -26,5 +26,5 @@ def share_with_group(address: str) -> None:
 
 
 def room_for(connections: int) -> int:
-    """So many, or fewer where this process may not have as many open."""
+    """The given number, or less if the process may not open that many files."""
     return max(1, min(connections, raise_file_limit() - SPARE_FILES))

@@ -1,7 +1,7 @@
-"""BOLT 8 handshakes off the loop, and rate limited: in the backend, or in a frontend that has the node key.
+"""Runs rate-limited BOLT 8 handshakes in a worker thread, in the backend or a frontend with the node key.
 
-On the link there is no call that does an ECDH: a frontend hands in whole acts and gets whole acts, the peer's id and the
-transport keys back, and nothing is derived from an act before its MAC has verified.
+The link has no call for a bare ECDH. A frontend passes whole acts, and gets back whole acts, the peer's id
+and the transport keys. Nothing is derived from an act before its MAC is verified.
 """
 
 from functools import partial
@@ -9,14 +9,14 @@ from functools import partial
 from node.peer.handshake import HandshakeFailed, HandshakeResult, Initiator, Responder
 from node.runtime.runtime import Runtime
 
-MAX_WAITING = 256  # acts queued for the worker; a stranger can ask for them, so they are bounded
+MAX_WAITING = 256  # acts queued for the worker; bounded, since anybody can send them
 
 
 MAX_ASKERS = 64  # frontends that are remembered: as many as there can be
 
 
 class _Allowance:
-    """So many a second, unused ones saved up for a second."""
+    """A token bucket with a burst of one second."""
 
     def __init__(self, per_s: float, now_s: float) -> None:
         self._left = per_s
@@ -42,15 +42,15 @@ class Handshakes:
         self._own: dict[str, _Allowance] = {}  # by frontend
         self._waiting = 0
         self.refused = 0
-        self.resting = False  # the backend stops: who comes now would only be sent away
+        self.resting = False  # the backend is stopping, so new peers would only be disconnected
 
     @property
     def waiting(self) -> int:
-        """Acts that the worker has not come to."""
+        """The number of acts in the worker's queue."""
         return self._waiting
 
     def responder(self, frontend: str = "") -> Responder:
-        """Raises HandshakeFailed("busy") where strangers ask for more than the node will do."""
+        """Raises HandshakeFailed("busy") if inbound handshakes exceed the rate limit."""
         if self.resting or not self._may_have_one(frontend):
             self.refused += not self.resting
             raise HandshakeFailed(1, "busy")
@@ -74,7 +74,8 @@ class Handshakes:
     def _may_have_one(self, frontend: str) -> bool:
         """Half of what the node does is for whoever asks first, the other half for each frontend alike.
 
-        security: one that was taken over and asks without end locks out nobody who comes through another.
+        security: a compromised frontend that floods us with handshakes must not lock out the peers of the
+        others.
         """
         now_s = self._runtime.monotonic()
         own = self._own.get(frontend)

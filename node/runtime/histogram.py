@@ -1,13 +1,13 @@
-"""Counting how long things take, cheaply enough for a hot path: a bisection and an addition."""
+"""A latency histogram with fixed buckets for Prometheus, cheap enough for hot paths."""
 
 from bisect import bisect_left
 
-# From a tenth of a millisecond, a fast disk's sync, to the patience of a peer.
+# From a tenth of a millisecond (a fast disk's fsync) to a peer's timeout.
 SECONDS = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
 class Histogram:
-    """Mutable; read when somebody asks."""
+    """Counts observations in fixed buckets."""
 
     __slots__ = ("bounds", "counts", "total")
 

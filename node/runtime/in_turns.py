@@ -1,4 +1,4 @@
-"""Long walks with pauses: others have their turns between."""
+"""Iterates over large collections in batches, so that the event loop is not blocked."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
@@ -8,7 +8,7 @@ T = TypeVar("T")
 
 
 async def in_turns(items: Iterable[T], a_turn: int) -> AsyncIterator[Sequence[T]]:
-    """All that there are now, so many in one turn of the loop. What is gone when its turn comes is among them."""
+    """Yield the current items, a batch per loop iteration. Items that are removed meanwhile are included."""
     walk = list(items)
     for start in range(0, len(walk), a_turn):
         if start:
@@ -17,14 +17,14 @@ async def in_turns(items: Iterable[T], a_turn: int) -> AsyncIterator[Sequence[T]
 
 
 class Rounds(Generic[T]):
-    """The same walk again and again, a part each time that somebody asks."""
+    """Cycles through a collection, one batch per call."""
 
     def __init__(self, most: int) -> None:
         self._most = most
-        self._left: list[T] = []  # the next last
+        self._left: list[T] = []  # in reverse order
 
     def next(self, items: Iterable[T]) -> list[T]:
-        """Whose turn it is; of `items` as they were when this round began."""
+        """The next batch of `items`, as they were when this round began."""
         if not self._left:
             self._left = list(items)[::-1]
         part = self._left[: -self._most - 1 : -1]

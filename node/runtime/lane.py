@@ -1,4 +1,4 @@
-"""A thread that does blocking work for an event loop, one piece after the other.
+"""A worker thread that runs blocking jobs for an event loop, in order.
 
 A `ThreadPoolExecutor` with one worker does the same, at three times the CPU for each hand-over; a forward waits for several.
 """
@@ -32,7 +32,7 @@ class Lane:
 def _serve(jobs: SimpleQueue[Job | None]) -> None:
     while (job := jobs.get()) is not None:
         _do(*job)
-        del job  # it may be all that keeps the lane
+        del job  # it may hold the last reference to the worker
 
 
 def _do(work: Callable[[], T], done: asyncio.Future[T]) -> None:

@@ -1,4 +1,4 @@
-"""Structured logs: one JSON object a line, or text for people. Keys never appear, peers' text only through `node.peer.notice`."""
+"""Structured logging, as JSON lines or text. Keys are never logged, and peers' text only when sanitized."""
 
 import contextlib
 import json
@@ -31,7 +31,7 @@ def configure(config: LogConfig, **context: str) -> None:
 def for_a_while(config: LogConfig, *first: structlog.typing.Processor) -> Iterator[None]:
     """Logging as configured within, as it was after: for whoever is a guest in this process.
 
-    `first`: who hears every line of the level before anything becomes of it.
+    `first` is a processor that sees every line of the level before the others do.
     """
     was, before = structlog.is_configured(), structlog.get_config()
     _configure(config, *first, cache=False)
@@ -96,7 +96,7 @@ def _show_bytes(_logger: Any, _method: str, event: structlog.typing.EventDict) -
 
 
 class _Sparing:
-    """Bounds the lines of each event: what strangers cause must not fill a disk. Errors are always told."""
+    """Rate-limits the lines of each event, so that peers cannot fill the disk. Errors always pass."""
 
     def __init__(self) -> None:
         self._left: dict[

@@ -1,7 +1,7 @@
-"""Prometheus metrics: a registry for each process, filled when it is scraped from figures that are there anyway.
+"""Prometheus metrics: one registry per process, filled at scrape time from the counters of its parts.
 
-Nothing is global and nothing is counted twice: a process hands in functions that read its parts, and a hot path
-has an integer to raise at most. Names are `lnnode_...`, units last.
+There is no global registry: a process passes functions that read its parts, so a hot path increments an
+integer at most. Names are `lnnode_...`, with the unit last.
 """
 
 from collections.abc import Callable, Iterable, Iterator

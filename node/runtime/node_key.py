@@ -1,7 +1,7 @@
-"""The node's key where a frontend is to have it: for handshakes alone, though whoever has it may speak for the node.
+"""Loads the node key for a frontend that runs handshakes. Anyone with that key can impersonate the node.
 
-It opens onions and signs invoices and announcements, but moves no money: channels and wallet have keys of their own,
-which the backend derives from its seed and keeps.
+The key decrypts onions and signs invoices and announcements, but moves no money: the backend derives separate
+keys for channels and wallet from its seed, and keeps them.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Rate limits on onion messages: for each peer, over reconnections too, and for all of them."""
+"""Rate limits on onion messages: per peer, across reconnections, and in total."""
 
 from node.runtime.bucket import Bucket
 
@@ -43,7 +43,7 @@ class PeerRates:
 
 
 class OnionBudget:
-    """The total's last reserves are kept for quiet peers and those with channels, so a flood starves only itself."""
+    """Applies both limits. The last tokens are kept for quiet peers and those with channels."""
 
     def __init__(self, per_s: float, per_s_per_peer: float, now_s: float) -> None:
         self.per_s = per_s
@@ -56,7 +56,7 @@ class OnionBudget:
         return max(MIN_TOTAL_BURST, self.per_s * TOTAL_BURST_S)
 
     def refusal(self, node_id: bytes, size: int, now_s: float, *, is_stranger: bool) -> str:
-        """Which limit a message is above; or nothing, and it is counted."""
+        """The limit that a message exceeds. If there is none, the message is counted."""
         left = self.peers.spend(node_id, size, now_s)
         if left is None:
             return "peer_rate"

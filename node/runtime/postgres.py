@@ -1,4 +1,4 @@
-"""Connections to a PostgreSQL primary on which no call waits without a deadline.
+"""Connections to a PostgreSQL primary, with a deadline on every call and failover between hosts.
 
 TCP keepalives and the server's own timeouts do not help against a server that hangs while its kernel answers, or against
 a COMMIT that waits for a replica. So the client keeps the time, and tries the other hosts first after a stall.

@@ -1,4 +1,4 @@
-"""Files of keys and certificates, which are replaced while other processes read them."""
+"""Writes key and certificate files atomically, since other processes read them meanwhile."""
 
 import os
 from pathlib import Path
@@ -10,7 +10,7 @@ Stamp = tuple[int, int, int]
 
 
 def write_private(path: Path, data: bytes) -> None:
-    """Whole or not at all, durably, and for its owner alone. Raises Refused."""
+    """Write atomically and durably, readable only by the owner. Raises Refused."""
     draft = path.with_name(path.name + ".new")
     try:
         draft.unlink(missing_ok=True)
@@ -29,7 +29,7 @@ def write_private(path: Path, data: bytes) -> None:
 
 
 def stamps(*names: str) -> tuple[Stamp, ...]:
-    """Tells apart two states of these files without reading them."""
+    """A value that changes when these files do, without reading them."""
     return tuple(_stamp(name) for name in names if name)
 
 

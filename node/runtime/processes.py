@@ -1,4 +1,4 @@
-"""The process at the other end of a Unix socket: when it has ended, nobody needs to be waited for."""
+"""Identifies the process at the other end of a Unix socket, and detects its exit."""
 
 import asyncio
 import os
@@ -13,8 +13,9 @@ LINGER_S = 5.0  # a process that ends closes its sockets first, thousands of the
 def when_ended(transport: asyncio.BaseTransport, ended: Callable[[], None]) -> Callable[[], None]:
     """Call `ended` once the process that made this connection is gone, however it went.
 
-    Returns what is to be called when the connection is lost: the watch ends a moment after that. Nothing is ever called
-    where the kernel does not say: over TCP, from another PID namespace, or outside Linux.
+    Returns a function to call when the connection is lost, which ends the watch shortly afterwards. `ended`
+    is never called if the kernel does not name the process: over TCP, from another PID namespace, or outside
+    Linux.
     """
     handle = _handle_of(transport)
     if handle is None:

@@ -1,4 +1,4 @@
-"""A thread that does one thing again and again, however busy the loop is."""
+"""A thread that runs a function periodically, however busy the event loop is."""
 
 import threading
 import time
@@ -13,7 +13,7 @@ def since_boot_s() -> float:
 
 
 class Pulse:
-    """Calls `work` until it says None, waiting as many seconds as it says in between."""
+    """Calls `work` until it returns None, and sleeps for the returned number of seconds in between."""
 
     def __init__(self, name: str, work: Callable[[], float | None]) -> None:
         self._work = work

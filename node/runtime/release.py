@@ -1,4 +1,4 @@
-"""Which release this is."""
+"""The installed version of the package, and its installation time."""
 
 from functools import cache
 from importlib.metadata import PackageNotFoundError, files, version

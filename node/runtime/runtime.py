@@ -1,8 +1,8 @@
-"""What a shell may ask of the outside world: time, chance, tasks, connections.
+"""`Runtime`, the interface to clocks, randomness, tasks and sockets, and its real implementation.
 
-Frontend, backend and simulated peers take a `Runtime` and nothing else, so that the same shells run on real sockets
-and clocks (`SystemRuntime`) and in a simulation on virtual time. Everything of asyncio that goes through the running
-loop (events, futures, sleeping) may be used directly; sockets, clocks, threads and randomness may not.
+Frontend, backend and simulated peers do all I/O through a `Runtime`, so the same code runs on real sockets
+and clocks (`SystemRuntime`) and in a simulation on virtual time. They may use asyncio's events, futures and
+sleep directly, but no sockets, clocks, threads or randomness.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ LISTEN_BACKLOG = 1_024  # a reconnect storm fills a short queue at once
 
 
 class Listener(Protocol):
-    """A bound address; `address` is where it can be reached (the port that was chosen for port 0)."""
+    """A listening socket. `address` has the port that was chosen for port 0."""
 
     @property
     def address(self) -> str: ...
@@ -38,7 +38,7 @@ class Listener(Protocol):
 
 
 class Runtime(Protocol):
-    """The world as a shell sees it. Addresses are "HOST:PORT", "[V6]:PORT" or "unix:PATH"."""
+    """A process's access to the outside. Addresses are "HOST:PORT", "[V6]:PORT" or "unix:PATH"."""
 
     random: random.Random
 
@@ -78,13 +78,14 @@ class Runtime(Protocol):
     ) -> asyncio.Protocol:
         """Raises OSError or TimeoutError where nobody answers, Refused for what is no address.
 
-        With `proxy`, nothing but it is spoken to: it resolves names, too. Not together with `tls`.
+        With `proxy`, only the proxy is contacted, and it also resolves names. It cannot be combined with
+        `tls`.
         """
         ...
 
 
 class SystemRuntime:
-    """The real world, on the running asyncio loop."""
+    """The `Runtime` of real clocks and sockets, on the running asyncio loop."""
 
     def __init__(self, on_failure: Callable[[str, BaseException], None]) -> None:
         self.random = random.Random(secrets.randbits(128))  # noqa: S311 - jitter and choices, never keys
@@ -113,7 +114,7 @@ class SystemRuntime:
             self._on_failure(task.get_name(), error)
 
     async def run_blocking(self, lane: str, work: Callable[[], T]) -> T:
-        if lane not in self._lanes:  # a flood in one lane never delays another
+        if lane not in self._lanes:  # a flood in one worker thread never delays another
             self._lanes[lane] = Lane(lane)
         return await self._lanes[lane].run(work)
 

@@ -1,4 +1,4 @@
-"""Connections through a SOCKS5 proxy, which also resolves names: none is ever looked up here. Tor is such a proxy."""
+"""A SOCKS5 client, as for Tor. The proxy resolves host names, so no DNS query leaves this process."""
 
 import re
 import socket
@@ -33,7 +33,7 @@ UNKNOWN_CODE = re.compile(r"Invalid reply code: 0x([0-9a-f]{1,2})$", re.IGNORECA
 
 
 class Proxy(Struct, frozen=True):
-    """Where a SOCKS5 proxy is ("HOST:PORT"), and who asks: tor takes a circuit of its own for each user."""
+    """A proxy's HOST:PORT and credentials. Tor isolates each user name on its own circuit."""
 
     address: str
     user: str = ""

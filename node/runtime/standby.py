@@ -1,4 +1,4 @@
-"""What a backend does while it waits for the lease: it makes sure that it could lead, and ends if it could not."""
+"""A standby backend's wait for the lease: it keeps checking that it could take over, and exits if not."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine

@@ -1,11 +1,11 @@
-"""bitcoind's ZMQ notices."""
+"""Subscribes to bitcoind's ZMQ notifications."""
 
 import zmq
 import zmq.asyncio
 
 from node.errors import Misconfigured
 
-HIGH_WATER_MARK = 10_000  # messages; what does not fit is lost, and asking makes up for it
+HIGH_WATER_MARK = 10_000  # messages; the excess is lost, and polling makes up for it
 KEEPALIVE_S = 5
 TOPICS = (b"hashblock", b"rawtx")
 
@@ -32,7 +32,7 @@ class ZmqHints:
             raise Misconfigured(f"bitcoind.zmq: {endpoint}: {error}; say tcp://HOST:PORT") from error
 
     async def next(self) -> bytes | None:
-        """A transaction, or None for a new block, and for what bitcoind would not say: asking tells."""
+        """A transaction, or None if the caller should poll bitcoind, as after a new block."""
         parts = await self._socket.recv_multipart()
         return parts[1] if len(parts) > 1 and parts[0] == b"rawtx" else None
 

@@ -1,4 +1,4 @@
-"""Which addresses are watched, and which is handed out next.
+"""Issues the wallet's receive and change addresses within the gap limit, and lists those to watch.
 
 Another wallet that is given the recovery words stops looking after a run of unpaid addresses, its gap limit. The node
 takes change and sweep addresses for many transactions that never confirm, so those stay within a window above the last
@@ -18,7 +18,7 @@ SPARE_AFTER_RESTORE = 5
 
 
 class Addresses:
-    """Mutable. Each count is of a branch, and is the index above the highest such address."""
+    """The issued and watched addresses. Each count is per branch: one above the highest such index."""
 
     def __init__(self, keys: Keychain, issued: Sequence[int] = (), *, is_wide: bool = False) -> None:
         """`issued`: in the order of BRANCHES. `is_wide`: more may have been handed out than that says."""
@@ -64,7 +64,7 @@ class Addresses:
         return self._issue(Branch(address_type, False))
 
     def change(self, address_type: KeyType = "bech32") -> KeyPath:
-        """A new one; once the window is used up, one of it again, an unpaid one if there is any."""
+        """A new change path. Once the window is used up, reuse one of it, preferably unpaid."""
         branch = Branch(address_type, True)
         first = self._confirmed[branch]
         if self._issued[branch] < first + CHANGE_WINDOW:
@@ -85,7 +85,7 @@ class Addresses:
             self._watch(branch)
 
     def unconfirmed(self) -> None:
-        """After a reorg; what is still confirmed is told again."""
+        """Forget confirmations after a reorg. The caller reports the remaining ones again."""
         self._confirmed = dict.fromkeys(BRANCHES, 0)
 
     def widen(self) -> None:

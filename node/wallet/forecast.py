@@ -1,8 +1,9 @@
-"""What force closes would cost and lose at one feerate: the planner, run block by block on a copy of the wallet.
+"""Forecasts the fees and losses of force closes at one feerate, by simulating the fee planner.
 
-A block takes each fee bump that reaches the feerate, and the feerate lasts. Blocks in which nothing can change are
-skipped, so there are three stages: now, when the offered HTLCs have expired, and just before the deadlines. The
-generators yield after each plan, so that the event loop has its turn.
+The planner runs block by block on a copy of the wallet. Each fee bump that reaches the feerate confirms, and
+the feerate stays constant. Blocks in which nothing can change are skipped, which leaves three stages: now,
+when the offered HTLCs have expired, and just before the deadlines. The generators yield to the event loop
+after each plan.
 """
 
 from collections.abc import Generator, Hashable, Iterable, Sequence
@@ -80,7 +81,7 @@ class Wallet(Struct, frozen=True, kw_only=True):
 
 
 class Cost(Struct):
-    """Of one close. Mutable."""
+    """The fees and losses of one force close. Mutable."""
 
     commitment_sat: int = 0
     cpfp_sat: int = 0
@@ -188,7 +189,7 @@ class _Run:
         return [(n, h) for n, h in enumerate(close.htlcs) if not (h.is_late and h.payment in self._late)]
 
     def _request(self, close: Close) -> None:
-        """Anew whenever its HTLCs or their deadlines change."""
+        """Rebuild the commitment's CPFP request, whenever its HTLCs or their deadlines change."""
         last_height = self._height + LAST_BLOCKS if self._is_last else None
         dues = (due for _, due in self._known(close))
         commitment = self._unconfirmed[close.channel_id] = Commitment(
@@ -284,7 +285,7 @@ class _Run:
             self._costs[close.channel_id].lost_sat += due.sat
 
     def _stage(self) -> Work[None]:
-        """Until a block takes nothing."""
+        """Simulate blocks until one confirms nothing."""
         for _ in range(MAX_BLOCKS):
             if not self._commitments and all(each.locktime > self._height for each in self._htlcs.values()):
                 return

@@ -1,4 +1,4 @@
-"""What the tracked transactions amount to at a height: balances, history, and the UTXOs that a payment may use."""
+"""Balances, history and spendable UTXOs, derived from the wallet's transactions at a height."""
 
 from collections.abc import Collection, Iterator
 
@@ -23,7 +23,7 @@ class Balance(Struct, frozen=True):
 
 
 class Limits(Struct, frozen=True):
-    """On the UTXOs of one payment."""
+    """Restrictions on the UTXOs that one payment may spend."""
 
     chosen: tuple[Outpoint, ...] = ()  # all of these, and no others
     locked: frozenset[Outpoint] = frozenset()
@@ -66,7 +66,7 @@ def dust(tracker: Tracker, height: int, feerate_per_kw: int) -> list[Coin]:
 
 
 def plan(tracker: Tracker, height: int, order: Order, limits: Limits) -> Plan:
-    """Raises Refused."""
+    """Select the inputs and change of a payment. Raises Refused."""
     coins = [each for each in mature(tracker, height) if each.outpoint not in limits.locked]
     chosen = dict.fromkeys(limits.chosen)
     required = {each.outpoint: _utxo(tracker, each) for each in coins if each.outpoint in chosen}
@@ -94,7 +94,7 @@ def plan(tracker: Tracker, height: int, order: Order, limits: Limits) -> Plan:
 
 
 def history(tracker: Tracker) -> Iterator[Known]:
-    """The newest first."""
+    """The transactions that move our funds, the newest first."""
     return (each for each in tracker.newest_first() if tracker.moves_funds(each.tx))
 
 
@@ -106,7 +106,7 @@ def counts(tracker: Tracker, known: Known, height: int) -> bool:
 
 
 def payees(tracker: Tracker, tx: ChainTransaction) -> list[bytes]:
-    """Of what we receive, our scripts. Of what we send, all but the change."""
+    """Our scripts in an incoming transaction, or all but the change in an outgoing one."""
     paths = tracker.addresses.paths
     if tracker.fee_sat(tx) is None:
         return [each.script for each in tx.outputs if each.script in paths]

@@ -49,7 +49,7 @@ class Descriptor(Struct, frozen=True):
 
 
 class Keychain:
-    """Printing it shows no secret."""
+    """Derives the wallet's keys and scripts. Printing it shows no secret."""
 
     def __init__(self, seed: bytes, network: str) -> None:
         self.network = network
@@ -101,14 +101,14 @@ class Keychain:
         return bytes(wally.bip32_key_get_pub_key(self._key(path)))
 
     def secret(self, path: KeyPath) -> bytes:
-        """What signs for the output: for Taproot the tweaked key."""
+        """The key that signs for the output. For Taproot, the tweaked key."""
         secret = self.internal_secret(path)
         return bytes(
             secret if path.address_type == "bech32" else wally.ec_private_key_bip341_tweak(secret, None, 0)
         )
 
     def internal_secret(self, path: KeyPath) -> bytes:
-        """That of `point`."""
+        """The untweaked private key of `point`."""
         return bytes(wally.bip32_key_get_priv_key(self._key(path)))
 
     def _key(self, path: KeyPath) -> Any:

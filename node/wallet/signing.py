@@ -1,4 +1,4 @@
-"""From a plan to a signed transaction."""
+"""Builds and signs the transaction for a coin selection."""
 
 from collections.abc import Callable, Mapping, Sequence
 
@@ -21,7 +21,7 @@ Draw = Callable[[int], int]  # a random number below its argument
 
 
 def locktime_for(height: int, draw: Draw) -> int:
-    """Anti-fee-sniping as Bitcoin Core does it: no miner gains this fee by mining the tip anew."""
+    """An anti-fee-sniping locktime, chosen as Bitcoin Core does."""
     return height if draw(BACKDATED_ONE_IN) else max(0, height - draw(MAX_BACKDATED_BLOCKS))
 
 

@@ -59,7 +59,7 @@ class Coin(Struct, frozen=True, gc=False):
 
 
 class Unconfirmed(Struct):
-    """What the transactions outside of blocks do to the confirmed UTXOs."""
+    """The effect of unconfirmed transactions on the confirmed UTXOs."""
 
     active: dict[bytes, Known]  # in the mempool, or wanted and unopposed; parents first
     conflicted: set[bytes]  # by a block
@@ -69,7 +69,7 @@ class Unconfirmed(Struct):
 
 
 class Tracker:
-    """Mutable. `changed` collects the txids whose rows are to be written or deleted."""
+    """Tracks our transactions. `changed` collects the txids whose rows must be written or deleted."""
 
     def __init__(self, addresses: Addresses, known: Iterable[Known] = ()) -> None:
         self.addresses = addresses
@@ -79,7 +79,7 @@ class Tracker:
         self._mempool = set[bytes]()
         self._held = set[bytes]()  # fundings: they keep their inputs as what `is_sent` does
         self._spenders: dict[Outpoint, list[bytes]] = {}
-        self._utxos: dict[Outpoint, Coin] = {}  # as the blocks have them
+        self._utxos: dict[Outpoint, Coin] = {}  # the confirmed UTXO set
         self._outside: dict[bytes, None] = {}  # txids in no block
         self._mined: list[Known] = []  # the others, by `_age`
         self._derived: Unconfirmed | None = None
@@ -87,7 +87,7 @@ class Tracker:
             self._insert(each)
         self._rebuild()
 
-    # what happens
+    # updates
 
     def concerns(self, tx: ChainTransaction) -> bool:
         paths, spenders = self.addresses.paths, self._spenders
@@ -120,13 +120,13 @@ class Tracker:
             self._rebuild()
 
     def add(self, tx: ChainTransaction, now_s: int) -> bool:
-        """One that may be in the mempool. Whether it concerns us."""
+        """Add a transaction that may be in the mempool. Returns whether it concerns us."""
         if tx.txid not in self.known and self.concerns(tx):
             self._put(Known(tx, now_s))
         return tx.txid in self.known
 
     def set_mempool(self, txids: Iterable[bytes]) -> None:
-        """All of ours that it has."""
+        """Set which of our transactions are in the mempool."""
         if (now := set(txids)) != self._mempool:
             self._mempool, self._derived = now, None
 
@@ -138,7 +138,7 @@ class Tracker:
         self._derived = None
 
     def forget(self, txid: bytes) -> None:
-        """An unconfirmed one without children."""
+        """Remove an unconfirmed transaction that has no children."""
         for each in self.known.pop(txid).tx.inputs:
             if txid in (spenders := self._spenders.get(each.outpoint, [])):
                 spenders.remove(txid)
@@ -148,7 +148,7 @@ class Tracker:
         self.changed[txid] = self._derived = None
 
     def prune(self) -> None:
-        """Anybody can send us transactions and replace them. Children go first: their parents show why they are dead."""
+        """Drop old replaced transactions, which anybody can create. Children go before their parents."""
         derived = self.unconfirmed
         inactive = [
             txid
@@ -160,7 +160,7 @@ class Tracker:
             if not self.children(txid):
                 self.forget(txid)
 
-    # what follows
+    # queries
 
     def newest_first(self) -> Iterator[Known]:
         """Those in no block, then the mined ones. Nothing may change while it is read."""
@@ -183,7 +183,7 @@ class Tracker:
         return frozenset(n for n, each in enumerate(tx.outputs) if each.script in self.addresses.paths)
 
     def moves_funds(self, tx: ChainTransaction) -> bool:
-        """Else it only conflicts with one that does."""
+        """Whether it pays or spends our funds, rather than only conflicting with one that does."""
         return bool(self.our_outputs(tx) or self.our_inputs(tx))
 
     def fee_sat(self, tx: ChainTransaction) -> int | None:
@@ -233,7 +233,7 @@ class Tracker:
         return txid in self._held
 
     def open(self) -> list[Known]:
-        """Those that may yet confirm."""
+        """The unconfirmed transactions that may still confirm."""
         conflicted = self.unconfirmed.conflicted
         return [self.known[txid] for txid in self._outside if txid not in conflicted]
 
@@ -250,7 +250,7 @@ class Tracker:
         ]
 
     def is_rebroadcast(self, txid: bytes) -> bool:
-        """The sender of a deposit may never send it again, and a funding that spends it would wait for ever."""
+        """Whether we rebroadcast it: our own, or a deposit that a channel funding spends."""
         if (known := self.known.get(txid)) is None:
             return False
         is_deposit = not self.is_held(txid) and not self.our_inputs(known.tx)

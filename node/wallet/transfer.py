@@ -1,4 +1,4 @@
-"""Which coins leave bitcoind's wallet for the built-in one, so that the wallet in use always has an anchor reserve."""
+"""Chooses the UTXOs to move from bitcoind's wallet to the built-in one, keeping an anchor reserve."""
 
 from collections.abc import Mapping
 from typing import NamedTuple

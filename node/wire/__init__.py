@@ -1,1 +1,1 @@
-"""Bytes and frozen values: the codec engine, the messages of BOLTs 1, 2, 4 and 7, features."""
+"""The wire format: the codec, the messages of BOLTs 1, 2, 4, 7 and 12, and feature bits."""

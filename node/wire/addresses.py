@@ -10,7 +10,7 @@ from node.errors import MalformedMessage
 
 IPV4, IPV6, ONION_V2, ONION_V3, NAME = 1, 2, 3, 4, 5
 SIZES = {IPV4: 4, IPV6: 16, ONION_V2: 10, ONION_V3: 35}
-MAX_ADDRESSES = 16  # of one node that we look at: strangers announce what they like
+MAX_ADDRESSES = 16  # per node: an announcement may have any number
 MAX_NAME = 255
 ONION = ".onion"
 ONION_VERSION = b"\x03"

@@ -1,4 +1,4 @@
-"""BOLT 4 route blinding and BOLT 12: a blinded path, what it costs, and what its hops are told."""
+"""The wire types of route blinding (BOLTs 4 and 12): blinded paths, their pay info and encrypted hop data."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""BOLT 1: the messages of a session."""
+"""The BOLT 1 messages: init, error, warning, ping, pong and peer storage."""
 
 from typing import Annotated
 
@@ -42,13 +42,13 @@ class Pong(Message, frozen=True):
 
 @message(7)
 class PeerStorage(Message, frozen=True):
-    """Please keep this for me."""
+    """Asks the peer to store this blob for the sender."""
 
     blob: Data
 
 
 @message(9)
 class PeerStorageRetrieval(Message, frozen=True):
-    """What you had me keep."""
+    """Returns the blob that the peer has stored with the sender."""
 
     blob: Data

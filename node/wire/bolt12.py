@@ -1,4 +1,4 @@
-"""BOLT 12: the fields of offers, invoice requests, invoices and invoice errors. Each of the first three repeats the one before."""
+"""The TLV streams of BOLT 12: offer, invoice_request, invoice and invoice_error."""
 
 from typing import Annotated
 

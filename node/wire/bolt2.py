@@ -1,4 +1,4 @@
-"""BOLT 2: opening, operating and closing channels."""
+"""The BOLT 2 messages, which open, operate and close channels."""
 
 from typing import Annotated
 
@@ -150,9 +150,8 @@ class UpdateAddHtlc(ChannelMessage, frozen=True):
     cltv_expiry: U32
     onion_routing_packet: OnionPacket
     path_key: Annotated[Point | None, Tlv(0)] = None
-    accountable: Annotated[Remainder | None, Tlv(ACCOUNTABLE_TYPE)] = (
-        None  # one byte; any other length is ignored
-    )
+    # one byte; any other length is ignored
+    accountable: Annotated[Remainder | None, Tlv(ACCOUNTABLE_TYPE)] = None
     extra_fee: Annotated[U64 | None, Tlv(65_537)] = None  # bLIP 25: msat less than the onion says
 
 

@@ -1,4 +1,4 @@
-"""BOLT 4: what an onion's layers carry, and the failures that come back."""
+"""The BOLT 4 wire types: hop payloads, onion messages and failure messages."""
 
 import re
 from collections.abc import Callable
@@ -197,7 +197,7 @@ def encode_failure(value: Failure) -> bytes:
 
 
 def decode_failure(data: bytes) -> Failure | Unknown:
-    """The failure in `data`, as hostile as a stranger's bytes are; an unknown code as Unknown.
+    """Decode an untrusted failure message. An unknown code gives Unknown.
 
     Raises MalformedMessage for fewer than two bytes or a known code whose data is cut.
     """

@@ -1,4 +1,4 @@
-"""BOLT 7: gossip and its queries."""
+"""The BOLT 7 messages: announcements, channel updates and gossip queries."""
 
 from typing import Annotated
 
@@ -72,14 +72,14 @@ class ChannelUpdate(Message, frozen=True):
 
 
 class InboundFees(Record, frozen=True):
-    """bLIP 18: for what comes in by the channel; below zero, a discount."""
+    """bLIP 18: the fee for HTLCs that arrive over the channel. A negative one is a discount."""
 
     base_msat: I32
     proportional_millionths: I32
 
 
 class OwnChannelUpdate(ChannelUpdate, frozen=True):
-    """With what we say and read of nobody: others may have anything after its fields."""
+    """Our own channel_update, with inbound fees. Those of others may have any trailing bytes."""
 
     inbound_fees: Annotated[InboundFees | None, Tlv(55555)] = None
 

@@ -1,4 +1,4 @@
-"""The codec engine: classes declare the BOLTs' tables, this turns their values into bytes and back.
+"""The wire codec: encodes and decodes the messages and TLV streams that annotated classes declare.
 
 A message class is a frozen Struct whose annotations say how each field travels (`node.wire.fields`). On first use
 the declaration is compiled: runs of fixed-size fields become one `struct` call, the rest is read field by field, and
@@ -18,7 +18,7 @@ from node.wire.fields import MAX_MESSAGE_SIZE, Field, Tlv, decode_bigsize, encod
 
 
 class Record(msgspec.Struct, frozen=True):
-    """Fields one after the other, without a type number (the value of a TLV record)."""
+    """A sequence of fields without a type number, such as the value of a TLV record."""
 
 
 class TlvStream(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,4 +1,4 @@
-"""BOLT 9: feature bits, what depends on what, and channel types (BOLT 2)."""
+"""BOLT 9 feature bits and their dependencies, and BOLT 2 channel types."""
 
 from enum import IntEnum
 from typing import Self

@@ -1,4 +1,4 @@
-"""How single fields travel: each kind turns a value into bytes and back.
+"""Codecs for the field types of BOLT 1: integers, byte strings, BigSize and TLV records.
 
 A kind whose size is fixed names a `struct` code, so that the codec engine packs a run of them in one call.
 """

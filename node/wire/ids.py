@@ -1,4 +1,4 @@
-"""Ids that look alike as bytes; the type checker tells them apart."""
+"""Distinct types for ids that are all bytes, so that the type checker tells them apart."""
 
 from typing import NewType
 

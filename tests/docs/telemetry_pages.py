@@ -101,7 +101,7 @@ def _logged(tree: ast.Module) -> Iterator[tuple[str, str, list[str | None]]]:
         match each:
             case ast.Call(ast.Attribute(_, method), [event], keywords) if method in LEVELS:
                 yield from ((name, LEVELS[method], [k.arg for k in keywords]) for name in _texts(event))
-            case ast.Call(ast.Name("Note"), [ast.Constant(level), event, facts]):
+            case ast.Call(ast.Name("LogEffect"), [ast.Constant(level), event, facts]):
                 given = [key.value for key in getattr(facts, "keys", ()) if key]
                 yield from ((name, level, given) for name in _texts(event))
             case ast.Tuple([ast.Constant("info" | "warning" as level), ast.Constant(str(name))]):

@@ -1,4 +1,4 @@
-"""RPC: what the chain knows of blocks and coins, and moving its tip."""
+"""RPC: queries of blocks, UTXOs and the node, and invalidating blocks."""
 
 from typing import Any
 

@@ -24,7 +24,7 @@ PARSE = -32700
 
 
 class RpcError(Refused):
-    """An error that the client shall see with this code."""
+    """An error that is returned to the client with this code."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)

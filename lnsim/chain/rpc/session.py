@@ -1,4 +1,4 @@
-"""What one RPC call works on."""
+"""The context of one RPC call: the chain, the wallets and the node's options."""
 
 from msgspec import Struct
 

@@ -1,4 +1,4 @@
-"""Between JSON and our values: hashes are shown in reverse, amounts are BTC with eight places."""
+"""Converts RPC arguments and results: hashes are in reverse byte order, and amounts in BTC."""
 
 from decimal import Decimal, InvalidOperation
 from functools import lru_cache

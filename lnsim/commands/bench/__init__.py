@@ -1,1 +1,1 @@
-"""Benchmarks: each measured against its limit in the same run, so that a slow or busy machine does not blur the verdict."""
+"""Benchmarks. Each is measured against a baseline in the same run, so machine speed and load cancel out."""

@@ -1,4 +1,4 @@
-"""A relay's throughput with many channels at work, and on PostgreSQL, each beside the plain case in the same run."""
+"""Benchmarks: relay throughput with many active channels, and on PostgreSQL, each against the plain case."""
 
 import asyncio
 from importlib.util import find_spec

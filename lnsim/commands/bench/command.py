@@ -1,4 +1,4 @@
-"""`lnsim bench`: run benchmarks, show them to people, hand them to machines."""
+"""`lnsim bench`: runs benchmarks, and prints their results for people or for programs."""
 
 import tempfile
 from collections.abc import Iterator, Sequence

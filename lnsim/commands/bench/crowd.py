@@ -1,4 +1,4 @@
-"""Idle peers by the ten thousand: what they cost each process of a cluster."""
+"""Benchmark: the CPU and memory that tens of thousands of idle peers cost each process of a cluster."""
 
 from statistics import fmean
 

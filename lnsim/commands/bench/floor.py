@@ -1,4 +1,4 @@
-"""The cryptography that no relay can avoid for one forward."""
+"""The lower bound on a forward's CPU time: the cryptography that no relay can avoid."""
 
 import secrets
 from statistics import median

@@ -1,4 +1,4 @@
-"""Forwarding, as a scenario: payer, our cluster and payee, three nodes that each sync every promise to the disk.
+"""Benchmark: forwarding from a payer through our cluster to a payee, with fsync on at all three nodes.
 
 All benchmarks that make payments run their scenarios through `perform`, and make them with `pay`.
 """
@@ -59,7 +59,7 @@ Measure = Callable[[Context], Awaitable[Figures]]
 
 
 class Paid(Struct, frozen=True):
-    """What came of one load."""
+    """The latencies and failures of one payment load."""
 
     latencies_s: list[float]  # of those that settled
     failures: Counter[str]  # by reason

@@ -1,4 +1,4 @@
-"""Measuring: ours and the limit in turns, so that whatever else the machine does meets both alike."""
+"""Times our code and a baseline in alternating rounds, so that background load affects both alike."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -8,7 +8,7 @@ from msgspec import Struct
 
 MIN_ROUNDS = 5  # below that a median says little
 
-# CPU time of this thread: what one core gives, whoever shares it.
+# CPU time of this thread, which other processes on its core do not affect.
 cpu_s = time.thread_time
 
 
@@ -24,7 +24,7 @@ class Timed(Struct, frozen=True):
 
 
 class Comparison(Struct, frozen=True):
-    """Operations per second of ours and of the limit, and the median over the rounds of ours / limit."""
+    """Operations per second of our code and of the baseline (`limit`), and the median ratio of the rounds."""
 
     per_s: float
     limit_per_s: float
@@ -42,7 +42,7 @@ def timed(operations: int, work: Callable[[], object]) -> Timed:
 
 
 def compare(ours: Round, limit: Round, seconds: float) -> Comparison:
-    """Rounds of ours and of the limit by turns until `seconds` are over; a round should take some 10 to 50 ms."""
+    """Alternate rounds of our code and the baseline for `seconds`. A round should take 10 to 50 ms."""
     ours(), limit()  # caches filled, code specialised
     pairs: list[tuple[Timed, Timed]] = []
     end_s = time.monotonic() + seconds

@@ -1,4 +1,4 @@
-"""How much a run of the benchmarks does, and where it may put files."""
+"""The sizes, durations and scratch directory of a benchmark run."""
 
 import re
 from collections.abc import Mapping
@@ -18,7 +18,7 @@ MAX_IN_FLIGHT = 20_000
 
 
 class Load(Struct, frozen=True):
-    """Of `relay`: so many payers keep so many payments in flight, in all, to as many payees."""
+    """A load of `relay`: the number of payers, with as many payees, and the total of payments in flight."""
 
     peers: int
     in_flight: int

@@ -1,4 +1,4 @@
-"""Every benchmark, with the figure that it is to reach."""
+"""The list of all benchmarks, each with its performance goals."""
 
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -29,7 +29,7 @@ from lnsim.process.loop import run as run_loop
 
 
 class Goal(Struct, frozen=True):
-    """A figure, by its path, that should not be below or above a value (on two cores)."""
+    """A lower or upper bound (on two cores) for the result at this path."""
 
     path: tuple[str, ...]
     at_least: float | None = None

@@ -1,4 +1,4 @@
-"""A node as a relay, as a scenario: the same payments through ours, and through other implementations."""
+"""Benchmark: the same payments relayed by our node and by other implementations."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""Other implementations as `lnsim bench relay --against` starts them: tuned to relay, each on a bitcoind of its own."""
+"""Starts other implementations for `lnsim bench relay --against`, tuned to relay, each on a bitcoind."""
 
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager

@@ -1,4 +1,4 @@
-"""The store: transactions of one update and of a hundred, beside what the disk gives."""
+"""Benchmark: database transactions of one update and of a hundred, against the bare disk."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""Runs a scenario at one rate after another: double until it fails, then bisect, and name what was used up."""
+"""Finds the highest sustainable payment rate by doubling and bisection, and names the bottleneck."""
 
 import math
 from collections.abc import Callable, Iterator, Mapping

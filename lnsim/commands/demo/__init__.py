@@ -1,1 +1,1 @@
-"""`make demo`: a cluster under load, the keys that break it, and what it proves."""
+"""`make demo`: a cluster under load, with keys that inject faults, and a final summary."""

@@ -1,4 +1,4 @@
-"""The demo as a run of a scenario that a person disturbs and ends: keys, commands from other terminals, the summary."""
+"""The demo: an interactive run of a scenario, in which keys and commands inject faults."""
 
 import asyncio
 import contextlib
@@ -47,7 +47,7 @@ Show = Callable[[Callable[[], Scene], Callable[[str], None]], Coroutine[Any, Any
 
 
 class Stopped(Exception):  # noqa: N818 - somebody wanted it so
-    """Told to stop before there was anything to sum up."""
+    """The demo was stopped before it had anything to summarize."""
 
 
 class Demo(Run):
@@ -74,7 +74,7 @@ class Demo(Run):
         self._pressed = Tasks()  # what keys have begun
         self._chain_version = ""
         self._gift_fees_sat = 0  # which the miner paid, and no node
-        self._lost: dict[str, int] | None = None  # once the books are closed
+        self._lost: dict[str, int] | None = None  # set once the final balances are read
         self._missed = dict.fromkeys(range(len(options.faults)), "the demo ended before")  # kills, and why
 
     async def perform(self, show: Show) -> dict[str, Any]:
@@ -227,7 +227,7 @@ class Demo(Run):
             if not self._tor.kill():
                 raise Refused("tor is down")
             return what
-        if what == ANY_FRONTEND:  # the one whose loss is felt most
+        if what == ANY_FRONTEND:  # the one with the most peers
             if not (up := [name for name in stage.frontends if stage.is_up(name)]):
                 raise Refused("no frontend is up")
             what = max(up, key=self._watch.sessions)

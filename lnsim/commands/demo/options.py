@@ -1,4 +1,4 @@
-"""What a demo can be told, and the scenario that this makes."""
+"""The demo's options, and the scenario that is built from them."""
 
 import math
 import re
@@ -52,7 +52,7 @@ BLOCK_S = 10.0  # so that the channels of guests are confirmed too
 
 
 class Fault(Struct, frozen=True):
-    """What is killed, and how long after the first payment."""
+    """The process to kill, and the time after the first payment."""
 
     what: str
     at_s: float

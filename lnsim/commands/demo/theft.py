@@ -1,4 +1,4 @@
-"""A peer of the demo that cheats, at a pace that a person can follow: the theft, the penalty, and a new channel."""
+"""The demo's breach, slow enough to watch: a revoked commitment, the penalty, and a new channel."""
 
 import asyncio
 import contextlib
@@ -27,7 +27,7 @@ SAT = 1_000  # msat
 
 
 class Thieves:
-    """One theft at a time; `theft` is what the view shows of it, until the thief has a channel again."""
+    """Runs one breach at a time. The view shows it until the breaching peer has a channel again."""
 
     def __init__(self, stage: Stage, now_s: Callable[[], float], say: Callable[[str, str], None]) -> None:
         self.theft: Theft | None = None
@@ -41,7 +41,7 @@ class Thieves:
         return [node for group in groups if group.spec.implementation == OURS for node in group.nodes]
 
     async def remember(self) -> None:
-        """Until cancelled: every peer keeps the state that it liked best."""
+        """Have every peer save its most favourable state, until cancelled."""
         while True:
             with contextlib.suppress(CallFailed):
                 await asyncio.gather(*(peer.call("remember") for peer in self._peers()))
@@ -77,7 +77,7 @@ class Thieves:
         return self.theft
 
     async def finish(self) -> None:
-        """What was begun ends before the books are closed."""
+        """Wait for a running breach to end, before the final balances are read."""
         if self._task is not None:
             await asyncio.wait({self._task})
 

@@ -1,4 +1,4 @@
-"""What the demo's picture has beyond a run's figures: who is connected where, balances, single payments, and tor."""
+"""Polls what the demo's view shows besides the run's metrics: sessions, balances, payments and tor."""
 
 import asyncio
 import contextlib
@@ -29,12 +29,12 @@ if TYPE_CHECKING:
 QUICK_LOOKS = 5  # within a look, while somebody is away: how long that takes is worth knowing
 MAX_NOTES = 200
 MAX_GUESTS = 3  # more would not fit the picture
-PULSES_PER_S = 7  # more would be a swarm, not a picture
+PULSES_PER_S = 7  # more would clutter the diagram
 TOR_DOWN_S = 1.5  # from a kill to the new start, as a service manager does it
 
 
 class Watch:
-    """`look` keeps it present."""
+    """The demo's current state, which `look` updates."""
 
     def __init__(self, stage: Stage) -> None:
         self.carried: Counter[str] = Counter()  # payments settled, by the frontends of those who took part
@@ -97,13 +97,13 @@ class Watch:
             pulses.append(Pulse(line.payer, line.payee, now_s, is_settled))
 
     def cut(self, frontend: str) -> int:
-        """A frontend was killed just now: its peers are away from this moment on. Returns how many."""
+        """Mark the peers of a killed frontend as disconnected. Returns their number."""
         sessions = self.sessions(frontend)
         self._place({node_id: name for node_id, name in self._held.items() if name != frontend})
         return sessions
 
     async def look(self, for_s: float, *, tells_blocks: bool) -> None:
-        """Once, and for so long again for those who are away."""
+        """Poll once, and keep polling for so long for the peers that are disconnected."""
         failures, self._failures = self._failures, Counter()
         for reason, count in failures.most_common():  # in one line: a killed frontend causes many
             self._notes.append(Note(self.now_s(), "bad", reason, failed=count))
@@ -158,7 +158,7 @@ class Watch:
 
 
 class Tor:
-    """The onion service in front of the frontends, watched and disturbed."""
+    """Monitors, restarts and kills the tor of the demo's onion service."""
 
     def __init__(self, site: "OnionSite", frontends: Sequence[str], say: Callable[[str, str], None]) -> None:
         self._site = site
@@ -205,7 +205,7 @@ class Tor:
         return self._disturb(lambda: self._site.kill(TOR_DOWN_S), "tor killed")
 
     async def finish(self) -> None:
-        """Tor is back before the books are closed."""
+        """Wait until tor is back, before the final balances are read."""
         if self._disturbing is not None:
             await asyncio.wait([self._disturbing])
 

@@ -1,4 +1,4 @@
-"""`lnsim explore`: random faults over many seeds in world mode; what breaks is made small and told how to see again."""
+"""`lnsim explore`: deterministic simulations with random faults over many seeds. Failures are shrunk."""
 
 import itertools
 import json as json_format

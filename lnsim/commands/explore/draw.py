@@ -1,4 +1,4 @@
-"""A scenario with faults drawn from a seed: what traffic it has, when what breaks, and how often."""
+"""Generates a random scenario from a seed: its topology, traffic and faults."""
 
 import random
 from collections.abc import Callable, Iterator, Sequence
@@ -40,7 +40,7 @@ ALONE_SHARE = 0.35  # of seeds with one kind of fault
 SLOW_SHARE = 0.4  # of seeds whose disk is slow throughout
 CALM_S = 2.0  # without a new fault at the end
 DURATION_S = 12.0
-# of seeds with mixed faults, whose channels end by force: their blocks cost as much as all else
+# of seeds with mixed faults: these have force closes, whose blocks double the run time
 BY_FORCE_SHARE = 0.4
 MAX_BURST = 6  # blocks at once: what an HTLC has left for its claim is more
 MAX_BY_FORCE = 2  # or nobody would be left to pay
@@ -49,22 +49,22 @@ HODL_SHARE = 0.4  # of networks with held payments
 CHURN_SHARE = 0.3  # of networks whose channels come and go
 GRAPH_SHARE = 0.2  # of networks with others around them
 GRAPH_CHANNELS = (20, 300)
-IDLE, IDLE_PING_S = "idle", 2.0  # who is only there, and must not notice what a node can hide from them
+IDLE, IDLE_PING_S = "idle", 2.0  # idle peers must not notice the faults that a node can hide
 BEHIND_SHARE = 0.3  # of seeds that disturb the backend alone: no idle peer may notice
 AWAY_SHARE = 0.2  # of seeds whose database is away for a while
 STRANGERS_SHARE = 0.25  # of seeds in which peers without channels make work, politely or not
 GOSSIP_SHARE = 0.6  # of seeds with others around
-DEATHS = (0, 1, 2, 2, 3)  # of so many the same ends again and again: each time between two other messages
+DEATHS = (0, 1, 2, 2, 3)  # the same target is killed this often, each time between other messages
 CUT_SHARE = 0.4  # of these: connections, else a process
-OWN = (*(wl.BACKEND,) * 4, wl.ANY_FRONTEND)  # the backend has most to lose
+OWN = (*(wl.BACKEND,) * 4, wl.ANY_FRONTEND)  # the backend has the most to lose
 PLANNED_SHARE = 0.5  # of these that are of our own: stopped in order, with payments under way
-MAX_MORTALS = 2  # peers among which the next to die is drawn, beside our own processes
+MAX_MORTALS = 2  # peers that may be killed, besides our own processes
 FEES_SHARE = 0.4  # of seeds with fees that move all the time
 STANDBY_SHARE = 0.25  # of networks whose node has a second backend
 LEASE_S = (0.5, 4.0)  # shorter than frontends wait for a silent backend, so that two of them meet
 CLUSTERS_SHARE = 0.2  # of networks with another cluster, and somebody who is reached through it
 PPMS = (200, 777)  # of the node: a round one hides how fees are rounded
-PATIENCE_S = (1.0, 20.0)  # of payers: the first ends while parts are out
+PATIENCE_S = (1.0, 20.0)  # payment timeouts: the shorter ends while parts are in flight
 EXPIRY_SHARE = 0.08  # of seeds in which nothing breaks, and blocks race past the expiry of held payments
 RACE_BLOCKS, RACE_EVERY_S = 5, 0.25  # in ten seconds more than an HTLC has, in a round trip next to none
 EMERGENCY_SHARE = 0.4  # of seeds that are drawn by `lnsim.commands.explore.emergencies`
@@ -390,7 +390,7 @@ def _expiries(scenario: Scenario, seed: int) -> Iterator[wl.Workload]:
     is_calm = all(isinstance(each, wl.Payments | wl.Hodl | wl.InvalidHtlcs) for each in scenario.workloads)
     if groups and is_calm and random.Random(f"expiries {seed}").random() < EXPIRY_SHARE:
         start_s = max(0.0, scenario.duration_s - DURATION_S)
-        large_msat = (5_000_000, 10_000_000)  # for less nobody closes a channel
+        large_msat = (5_000_000, 10_000_000)  # no node force-closes for a smaller HTLC
         for payees in (*groups, wl.HUB), (wl.HUB,):
             yield wl.Hodl(
                 payers=groups,
@@ -428,7 +428,7 @@ def _mixed(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]
         faults += _strangers(scenario, seed, end_s)
         faults += _gossip(scenario, seed)
         faults += _onion_flood(scenario, seed, end_s)
-    if draw.random() < SLOW_SHARE:  # what is between a decision and its commit is then long enough to be hit
+    if draw.random() < SLOW_SHARE:  # so that a kill can fall between a decision and its commit
         delay_s = _seconds(draw, 0.003, 0.3)
         faults.append(wl.SlowDisk(delay_s=delay_s, for_s=scenario.duration_s))
     yield from faults

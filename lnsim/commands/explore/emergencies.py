@@ -1,4 +1,4 @@
-"""Scenarios drawn around one emergency: HTLCs that must be claimed on-chain in time, a breach, or a lost disk.
+"""Generates random scenarios around one emergency: urgent on-chain HTLCs, a breach or a lost disk.
 
 Their blocks come fast, so their faults are bounded: a correct node always has the blocks and the sats that it needs.
 """

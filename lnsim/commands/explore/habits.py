@@ -1,4 +1,4 @@
-"""Peers with other nodes' habits, drawn from a random stream of their own."""
+"""Adds to a random scenario peers that imitate other implementations, from a separate random stream."""
 
 import random
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,8 @@
-"""Scenarios drawn around a fee market: HTLCs come due while blocks are full, and others want the wallet too.
+"""Generates random fee-market scenarios: HTLCs expire while blocks are full and the wallet is contended.
 
-Blocks come twice a second. The HTLCs are offered first, fees rise around the block in which the hub closes for them,
-and the market lasts until they have expired. A wallet may be too poor for them: the oracle says what it had to save.
+Blocks come twice a second. The HTLCs are offered first, fees rise around the block in which the hub
+force-closes for them, and the market lasts until they have expired. The wallet may be too small for all of
+them: the oracle decides which it had to claim.
 """
 
 import random
@@ -35,7 +36,7 @@ Draw = random.Random
 
 
 class Conditions(Struct, frozen=True):
-    """One of each is drawn."""
+    """The values from which a scenario picks one of each."""
 
     wallets: tuple[WalletSpec, ...] = (RICH, ONE, TWO, *FRAGMENTED, SMALL, BARE)
     peaks_per_kw: tuple[int, ...] = (2_500, 4_000, 6_250, 10_000, 20_000, 30_000)
@@ -47,7 +48,7 @@ class Conditions(Struct, frozen=True):
 
 
 class Plan(Struct):
-    """Mutable while the users of the wallet are drawn."""
+    """The settings of the scenario, which change while its wallet workloads are generated."""
 
     wallet: WalletSpec
     cheap_per_kw: int  # the mempool takes it at first, and no block does

@@ -1,4 +1,4 @@
-"""Seed after seed on all cores, until the time is up or something breaks; then that failure is made small."""
+"""Runs seeds on all cores until the time is up or one fails, and then shrinks the failing scenario."""
 
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -15,11 +15,11 @@ from lnsim.scenario.check import check
 from lnsim.scenario.model import Scenario, Topology
 from node.errors import Refused
 
-Runs = Callable[[Scenario, int], tuple[str, ...]]  # one world run: what broke, nothing if it held
+Runs = Callable[[Scenario, int], tuple[str, ...]]  # one simulation: its violations, if any
 
 
 class Tried(Struct, frozen=True):
-    """One seed, and what broke with it."""
+    """One seed's scenario, and the invariants that it violated."""
 
     seed: int
     scenario: Scenario
@@ -28,7 +28,7 @@ class Tried(Struct, frozen=True):
 
 
 class Found(Struct, frozen=True):
-    """A failure, as small as it could be made."""
+    """The smallest scenario found that still fails."""
 
     seed: int
     scenario: Scenario
@@ -56,7 +56,7 @@ def search(
     run: Runs,
     wallet: str | None = None,
 ) -> Generator[Tried, None, None]:
-    """What came of each seed, as they end. Closing it ends the seeds that still run."""
+    """Yield each seed's result as it ends. Closing the generator stops the seeds that still run."""
     began_s = time.perf_counter()
     first = islice(seeds, jobs)  # however little time there is
     in_time = takewhile(lambda _: until_s is None or time.perf_counter() - began_s <= until_s, seeds)
@@ -78,7 +78,7 @@ def search(
 
 
 def smallest(tried: Tried, run: Runs) -> Found:
-    """The same failure with as little around it as possible."""
+    """The smallest scenario found that has the same failure."""
     last = tried.complaints
 
     def fails(scenario: Scenario) -> bool:
@@ -94,7 +94,7 @@ def smallest(tried: Tried, run: Runs) -> Found:
     return Found(tried.seed, msgspec.structs.replace(scenario, seed=tried.seed), last, runs)
 
 
-# From a scenario that fails to the smallest one that still does.
+# Shrinking a failing scenario.
 
 MAX_RUNS = 60  # of one shrinking: each is a whole run
 

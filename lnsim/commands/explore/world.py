@@ -1,4 +1,4 @@
-"""One run of the virtual world, as `search` wants it: what broke."""
+"""Runs one deterministic simulation for `search`, and returns its invariant violations."""
 
 import datetime as dt
 import traceback
@@ -13,14 +13,13 @@ from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import Scenario
 
 MAX_RUN_S = 240.0  # of the processor's time: most take seconds, closes by force under slow disks a minute
-MAX_CALMING_S = (
-    900.0  # of the world, where no channel ends by force: a hang is then told after seconds, not minutes
-)
+# of the world, where no channel ends by force: a hang is then told after seconds, not minutes
+MAX_CALMING_S = 900.0
 WORLD_START = dt.datetime(2026, 1, 1, tzinfo=dt.UTC)
 
 
 def what_breaks(scenario: Scenario, seed: int) -> tuple[str, ...]:
-    """Broken invariants in words; expectations are for runs that somebody planned."""
+    """The violated invariants, in words. Expectations are not checked: they belong to planned runs."""
     origin = Origin("world", "", WORLD_START.isoformat())
     return told(
         lambda: run_world(scenario, seed, origin, Quiet(), most_s=MAX_RUN_S, settling_s=_settling_s(scenario))

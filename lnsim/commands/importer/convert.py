@@ -1,4 +1,4 @@
-"""From a network to the scenario of one node's neighbourhood, with a note for all that was assumed, changed or left out."""
+"""Converts one node's part of a network to a scenario, and notes all that was assumed, changed or dropped."""
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Names for a scenario's nodes, made from aliases, which are other people's text."""
+"""Makes safe node names for a scenario from untrusted aliases."""
 
 import re
 import unicodedata

@@ -1,4 +1,4 @@
-"""A sim-ln file: its keys, the rules that sim-ln has for them, and its activity as workloads."""
+"""Parses and validates a sim-ln file, and converts its activity to workloads."""
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
@@ -58,7 +58,7 @@ class SimChannel(Struct):
 
 
 class SimNode(Struct):
-    """Its keys tell its implementation."""
+    """A running node. Its keys show which implementation it is."""
 
     id: str = ""
     address: str | None = None

@@ -1,1 +1,1 @@
-"""`lnsim record`: what a real node forwarded becomes a scenario that does the same again."""
+"""`lnsim record`: turns a real node's forwarding history into a scenario that replays it."""

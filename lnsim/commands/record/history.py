@@ -1,4 +1,4 @@
-"""What a node forwarded, as it tells it: ours by its API, LND by REST."""
+"""Reads a node's forwarding history: ours by its HTTP API, and LND's by REST."""
 
 import json
 import ssl
@@ -28,7 +28,7 @@ class Forward(Struct, frozen=True):
 
 
 class Lnd(Struct, frozen=True):
-    """Where an LND answers, and what it wants to see."""
+    """The URL, macaroon and certificate of an LND."""
 
     url: str
     macaroon: Path

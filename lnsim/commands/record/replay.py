@@ -1,4 +1,4 @@
-"""From forwards to a scenario with the same rates, amounts and pairs, in which nobody and no sum can be recognised."""
+"""Turns forwards into an anonymized scenario with the same rates, amounts and pairs of channels."""
 
 import math
 from collections import Counter, defaultdict
@@ -14,7 +14,7 @@ MIN_FORWARDS = 20  # fewer have no rates, and could be recognised
 MAX_PAIRS = 8  # of channels, the busiest; what passed between all others is one more
 OTHERS, OTHERS_COUNT = ("other_payers", "other_payees"), 3
 STAGES = 6  # of a replay: how the load rose and fell is kept, moments are not
-USUAL = (0.1, 0.9)  # of a pair's amounts, by size: the extremes are nobody's business
+USUAL = (0.1, 0.9)  # quantiles of a pair's amounts: the extremes could identify somebody
 MIN_AMOUNT_MSAT = 1_000
 SPARE = 3  # times what a replay moves, so that no channel runs dry
 MAX_MOVED_SAT = 300_000_000  # by one peer; larger sums are all made smaller

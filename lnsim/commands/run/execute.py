@@ -1,4 +1,4 @@
-"""One run of a scenario, wherever it was asked for: a cluster of ours, a virtual world, or around somebody's node."""
+"""Runs a scenario in the chosen mode: real processes, a deterministic simulation or external nodes."""
 
 import asyncio
 import datetime as dt
@@ -24,7 +24,7 @@ LOOPBACK = "127.0.0.1"
 
 
 class Where(Struct, frozen=True, kw_only=True):
-    """Of a run, as the command line says; without anything it is a cluster on this machine."""
+    """The options that select a run's mode. Without any, it is a cluster on this machine."""
 
     world: bool = False
     target: Target | None = None
@@ -148,7 +148,7 @@ async def _in_processes(scenario: Scenario, seed: int, where: Where, origin: Ori
     showing = asyncio.create_task(show.run(run))
     try:
         return await run.run()
-    except asyncio.CancelledError:  # Ctrl-C: everything is stopped, and what was measured is told
+    except asyncio.CancelledError:  # Ctrl-C: stop everything, and report what was measured
         return run.broken_off(STOPPED)
     finally:
         showing.cancel()

@@ -1,4 +1,4 @@
-"""What `lnsim.run(scenario)` does."""
+"""The implementation of `lnsim.run(scenario)`."""
 
 import asyncio
 import shlex

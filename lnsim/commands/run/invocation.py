@@ -1,4 +1,4 @@
-"""What `run`, `sweep` and `capacity` share: the file that they are given, live metrics, and the line that repeats them."""
+"""What `run`, `sweep` and `capacity` share: the scenario file, live metrics and the command to reproduce."""
 
 import re
 import shlex

@@ -1,4 +1,4 @@
-"""What a person sees of a run: a live screen, plain lines, or nothing."""
+"""Displays a run's progress: as a live screen, as plain lines, or not at all."""
 
 import asyncio
 
@@ -19,25 +19,25 @@ PHASES = {
     "done": "done",
 }
 LINE_S = 2.0
-LONG_S = 2.0  # nobody is left without a word for longer, at first
+LONG_S = 2.0  # the longest time without a progress line, at first
 
 
 class Show:
-    """Shows nothing; those that do are made of it."""
+    """The base class, which shows nothing."""
 
     def say(self, kind: str, text: str) -> None:
-        """A word while it goes on; kind is good, bad or info."""
+        """Show a progress message. `kind` is good, bad or info."""
 
     async def run(self, run: Run) -> None:
         """Until cancelled."""
 
 
 class Quiet(Show):
-    """For machines: a world keeps its nodes' log to itself, too."""
+    """For programs. It also suppresses the nodes' log in a deterministic simulation."""
 
 
 class Lines(Show):
-    """For logs and pipes: a line for each event, and one now and then for the figures."""
+    """For logs and pipes: a line for each event, and a periodic one with the metrics."""
 
     def say(self, kind: str, text: str) -> None:
         print(f"{kind:4}  {text}", flush=True)  # noqa: T201 - this is the output
@@ -70,7 +70,7 @@ def _line(at_s: float, text: str) -> None:
 
 
 class Screen(Show):
-    """For a terminal."""
+    """The live view, for a terminal."""
 
     def __init__(self) -> None:
         self._words: list[Note] = []

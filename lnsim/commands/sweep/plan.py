@@ -1,4 +1,4 @@
-"""What a sweep runs, and in which order. Every variant is validated before the first run."""
+"""The runs of a parameter sweep, and their order. Every variant is validated before the first run."""
 
 import re
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""A sweep's directory: what was swept, and one result for each finished run, from which it resumes."""
+"""A parameter sweep's directory: a manifest, and one result per finished run, from which it resumes."""
 
 import hashlib
 from importlib.metadata import version

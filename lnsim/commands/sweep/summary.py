@@ -1,4 +1,4 @@
-"""A sweep's results as one table: a row for each value, and each metric's mean with its confidence interval."""
+"""A parameter sweep's results: a row per value, with each metric's mean and confidence interval."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from html import escape
@@ -46,7 +46,7 @@ class Summary(Struct, frozen=True):
     path: str
     metrics: list[str]
     rows: list[Row]
-    notes: list[str]  # what to know before the figures are believed
+    notes: list[str]  # caveats about the figures
     changes: list[str] = []  # of each value against the first
 
 

@@ -1,1 +1,1 @@
-"""What a terminal shows of a cluster."""
+"""The live terminal view of a cluster."""

@@ -1,4 +1,4 @@
-"""Draws scenes: again and again on a terminal, with its keys, or once into an SVG file."""
+"""Draws the live view: continuously on a terminal, with key input, or once into an SVG file."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""What a run or a demo looks like at one moment: frozen values, enough to draw it and nothing more."""
+"""An immutable snapshot of a run or a demo, with everything that the live view draws."""
 
 from collections.abc import Mapping
 from enum import Enum
@@ -60,7 +60,7 @@ class PeerState(Struct, frozen=True, kw_only=True):
 
 
 class Pulse(Struct, frozen=True):
-    """A payment on its way across the picture, by names of nodes."""
+    """A payment that moves across the diagram, between two named nodes."""
 
     payer: str
     payee: str
@@ -69,7 +69,7 @@ class Pulse(Struct, frozen=True):
 
 
 class Theft(Struct, frozen=True, kw_only=True):
-    """A peer that published a state it had revoked, and what the node took for it."""
+    """A peer that published a revoked commitment, and the penalty that the node took."""
 
     thief: str
     began_s: float
@@ -96,7 +96,7 @@ class PaymentsState(Struct, frozen=True, kw_only=True):
 
 
 class Note(Struct, frozen=True):
-    """A line of the log; kind is a MarkKind. Of failed payments the text is why, and there may be many."""
+    """A line of the event log. `kind` is a MarkKind. For failed payments, the text is their common reason."""
 
     at_s: float | None  # None: before or after the scenario's own time
     kind: str
@@ -113,7 +113,7 @@ class Note(Struct, frozen=True):
 
 
 class Progress(Struct, frozen=True, kw_only=True):
-    """How far a scenario is, drawn where a demo has its picture and its channels."""
+    """A scenario's progress, shown in place of the demo's diagram and channels."""
 
     name: str
     claim: str

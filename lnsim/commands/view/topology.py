@@ -1,4 +1,4 @@
-"""The picture of the network: peers, frontends, backend and chain, with payments running along the lines."""
+"""Draws the network diagram: peers, frontends, backend and chain, with payments moving along the lines."""
 
 from collections.abc import Iterator
 
@@ -83,7 +83,7 @@ def s_curve(begin: Point, end: Point) -> list[Point]:
 
 
 class Places(Struct, frozen=True):
-    """Where everything is, for one size of the picture."""
+    """The positions of all elements, for one size of the diagram."""
 
     peers: dict[str, int]  # rows
     frontends: dict[str, int]  # middle rows

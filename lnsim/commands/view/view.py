@@ -1,4 +1,4 @@
-"""The live view of a run or a demo: a pure function from a moment to the lines of a screen."""
+"""Renders the live view: a pure function from a snapshot to the lines of a screen."""
 
 from rich.text import Text
 

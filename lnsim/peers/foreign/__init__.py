@@ -1,1 +1,1 @@
-"""Nodes of other implementations, started and commanded like our own."""
+"""Nodes of other implementations (LND, Core Lightning, Eclair, LDK, Electrum), started and driven by us."""

@@ -1,4 +1,4 @@
-"""What is asked of a node of another implementation, whichever it is: each has a driver that knows its ways."""
+"""The interface for starting and driving a node of another implementation. Each has its own driver."""
 
 import os
 import shutil
@@ -21,14 +21,14 @@ PAYMENT_S = 60
 ROUTE_S = 30.0
 CALL_S = 90.0
 SAT = 1_000
-# Of a payment: what these nodes would give by themselves is a share, and little of little.
+# The fee limit of a payment. These nodes default to a percentage, which is too little for small amounts.
 MAX_FEE_MSAT = 1_000_000
 
 Json = dict[str, Any]
 
 
 class BitcoindAt(Struct, frozen=True, kw_only=True):
-    """The chain's bitcoind, or what speaks like one, as nodes of all kinds are told of it."""
+    """The addresses and credentials of the run's bitcoind, real or embedded."""
 
     host: str = LOOPBACK
     port: int
@@ -70,7 +70,7 @@ def parse_scid(text: str | None) -> int | None:
 
 
 class KnownEdge(Struct, frozen=True):
-    """A channel of the public graph, and which of its ends (the smaller node id first) have said their terms."""
+    """A public channel, and which of its ends (the smaller node id first) have sent a channel_update."""
 
     node_ids: tuple[str, str]
     updates: tuple[bool, bool]
@@ -84,7 +84,7 @@ class Payment(Struct, frozen=True):
 
 
 class Sent(Struct, frozen=True):
-    """A payment as its payer remembers it."""
+    """A payment as its payer lists it."""
 
     payment_hash: str
     destination: str  # "" where it does not tell
@@ -107,7 +107,7 @@ class PaymentFailed(Exception):  # noqa: N818 - how a payment ended
 
 
 class Driver(ABC):
-    """`command` starts the node; once `is_ready`, all else can be asked. Every call raises CallFailed."""
+    """`command` starts the node. Once `is_ready`, all other methods work. Every call raises CallFailed."""
 
     program: ClassVar[str]  # that is looked for in PATH
     kinds: ClassVar[Sequence[str]] = ("anchors", "static_remotekey")  # channel types that it opens
@@ -124,7 +124,7 @@ class Driver(ABC):
         self.bitcoin = bitcoind
         self.node_id = ""  # once it is ready
         self.host = LOOPBACK
-        # how long it is asked again while it finds no route: news of a channel takes a while
+        # how long to retry while it finds no route, since gossip takes a while
         self.route_s = ROUTE_S
         self.settings: Sequence[str] = ()  # NAME=VALUE in its own terms; they override the driver's
         self.is_verbose = True  # else it logs only warnings
@@ -139,11 +139,11 @@ class Driver(ABC):
 
     @classmethod
     def lacks(cls) -> str:
-        """What this machine lacks beside the program, with the remedy."""
+        """What this machine lacks besides the program, with the remedy."""
         return ""
 
     async def leave(self) -> None:
-        """Our end of it, once its process is gone."""
+        """Close our client, once the node's process is gone."""
         if self._http is not None:
             await self._http.close()
         self._listens.close()
@@ -161,7 +161,7 @@ class Driver(ABC):
         return {}
 
     def adapt(self, child: Child) -> None:
-        """Its process, before that starts."""
+        """Adjust its process before that starts."""
         child.environment = self.environment
 
     @abstractmethod
@@ -191,7 +191,7 @@ class Driver(ABC):
 
     @abstractmethod
     async def wallet_sat(self) -> int:
-        """All coins that it has on the chain, confirmed or not."""
+        """Its on-chain balance, confirmed or not."""
 
     @abstractmethod
     async def connect(self, node_id: str, host: str, port: int) -> None: ...
@@ -213,7 +213,7 @@ class Driver(ABC):
 
     @abstractmethod
     async def close(self, channel_id: str, *, force: bool = False) -> None:
-        """Begin to close: together, or with the latest commitment transaction."""
+        """Begin a cooperative close or a force close."""
 
     @abstractmethod
     async def invoice(self, amount_msat: int | None, description: str = "") -> str: ...
@@ -228,7 +228,7 @@ class Driver(ABC):
 
     @abstractmethod
     async def sent(self) -> list[Sent]:
-        """What it has paid, or tried to: for who was cut off before it was told the end."""
+        """Its outgoing payments, for a caller that was cut off before the result."""
 
     @abstractmethod
     async def edges(self) -> list[KnownEdge]:
@@ -237,10 +237,10 @@ class Driver(ABC):
 
 @runtime_checkable
 class Holding(Protocol):
-    """A driver whose node keeps a payment until it is told what to do with it."""
+    """A driver whose node supports hold invoices."""
 
     async def hold_invoice(self, amount_msat: int, description: str, payment_hash: str) -> str:
-        """Nobody there has the preimage."""
+        """Create an invoice whose preimage the node does not know."""
         ...
 
     async def settle(self, preimage: str) -> None:
@@ -250,13 +250,13 @@ class Holding(Protocol):
     async def cancel(self, payment_hash: str) -> None: ...
 
 
-# For nodes that have no wallet: their coins are in one of the chain's, which has their name.
+# For nodes without their own wallet: they use a bitcoind wallet of their name.
 
 BALANCES = ("trusted", "untrusted_pending", "immature")  # of getbalances: together, all that is not spent
 
 
 class ChainWallet(Driver):
-    """A driver of such a node."""
+    """A driver whose node keeps its on-chain funds in a wallet of bitcoind."""
 
     @property
     def wallet_url(self) -> str:

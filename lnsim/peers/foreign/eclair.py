@@ -1,4 +1,4 @@
-"""Eclair, driven over its HTTP API; its coins are in a wallet of the chain's."""
+"""Eclair, driven over its HTTP API. Its on-chain funds are in a wallet of bitcoind."""
 
 from base64 import b64encode
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Electrum's daemon, driven over its JSON-RPC; around it are a server for the chain, a feed for gossip, and a proxy."""
+"""Electrum's daemon, driven over JSON-RPC, with the chain server, gossip feed and proxy that it needs."""
 
 import asyncio
 import contextlib
@@ -38,7 +38,7 @@ from node.peer.handshake import Initiator
 from node.wire import bolt1, bolt7
 from node.wire.codec import encode, message_type
 
-# A SOCKS 4 proxy on loopback, for a node that can't be told to hang up: its connections are cut here.
+# A SOCKS 4 proxy on loopback, which cuts the connections of a node that has no disconnect call.
 
 REQUEST = struct.Struct(">2sHI")  # version and command, port, address; a user's name follows
 CONNECT = b"\x04\x01"
@@ -47,7 +47,7 @@ MAX_READ_BYTES = 1 << 16  # at once: the largest message of BOLT 8
 
 
 class Proxy:
-    """Mutable. It leads nowhere but to this machine, whatever addresses gossip names."""
+    """A SOCKS proxy that connects only to this machine, whatever addresses the gossip names."""
 
     def __init__(self) -> None:
         self._server: asyncio.Server | None = None
@@ -119,7 +119,7 @@ class End(Owner):
             return
         if self.onward.writable:
             self.onward.send((raw,))
-        else:  # nothing piles up here: all is asked for again
+        else:  # nothing is queued, since everything is requested again
             self.over.set()
 
     def lost(self) -> None:
@@ -130,7 +130,7 @@ async def feed(source: NodeAt, fed: NodeAt, chain_hash: bytes) -> NoReturn:
     """Until cancelled; from the beginning whenever either of them was lost."""
     while True:
         over = asyncio.Event()
-        with contextlib.suppress(OSError):  # away just now
+        with contextlib.suppress(OSError):  # it is offline just now
             async with _dialled(fed, End(over)) as onward, _dialled(source, End(over, onward)) as asking:
                 asking.send((encode(bolt7.GossipTimestampFilter(chain_hash, 0, EVER)),))
                 await over.wait()
@@ -164,7 +164,7 @@ IN_FLIGHT = 4  # the status of an invoice
 
 
 class Electrum(Driver):
-    """One wallet with Lightning; `lnsim.scenario.foreign` keeps from it what it can't do."""
+    """One wallet with Lightning. `lnsim.scenario.foreign` rejects scenarios that it cannot run."""
 
     program = "electrum"
     kinds = ("static_remotekey",)
@@ -304,7 +304,7 @@ class Electrum(Driver):
         paid = await self._call("lnpay", invoice=bolt11)
         if paid["success"]:
             return Payment(paid["payment_hash"], paid["preimage"], await self._fee_msat(paid["payment_hash"]))
-        # It would shun a channel that failed once for an hour, which is longer than a run.
+        # It would avoid a channel that failed once for an hour, which is longer than a run.
         await self._call("clear_ln_blacklist")
         await self._call("reset_liquidity_hints")
         reason = paid["log"][-1][-1].lower() if paid["log"] else "no route"

@@ -29,7 +29,7 @@ def text(hash_: bytes) -> str:
 
 
 class Index:
-    """The chain by script: which transactions touch one, and what they leave to it."""
+    """The chain's transactions and UTXOs, indexed by script hash."""
 
     def __init__(self) -> None:
         self.blocks: list[Block] = []
@@ -104,7 +104,7 @@ class Index:
 
 
 class Client:
-    """One connection: what it subscribed to, and the answers it gets."""
+    """One client's connection and subscriptions."""
 
     def __init__(self, server: "ElectrumServer", writer: asyncio.StreamWriter) -> None:
         self.server, self.index, self.writer = server, server.index, writer
@@ -203,7 +203,7 @@ class Client:
 
     async def do_transaction_broadcast(self, raw: str) -> str:
         txid = await self.server.rpc.call("sendrawtransaction", raw)
-        with contextlib.suppress(CallFailed):  # it is out all the same
+        with contextlib.suppress(CallFailed):  # it was broadcast all the same
             await self.server.refresh()
         return str(txid)
 

@@ -1,4 +1,4 @@
-"""LDK in a node process, driven by the JSON lines that ldk_node/peer.mjs speaks; its coins are in a wallet of the chain's."""
+"""LDK in Node.js, driven by the JSON lines of ldk_node/peer.mjs. Its funds are in a wallet of bitcoind."""
 
 import asyncio
 import json
@@ -134,7 +134,7 @@ class Ldk(ChainWallet):
 
     def _settle(self, answer: asyncio.Future[Json], message: Json) -> None:
         if answer.done():
-            return  # whoever asked has given up waiting
+            return  # the caller has timed out
         if "error" in message:
             answer.set_exception(
                 LdkFailed(f"{self.name}: {message['error']}", error_code=message.get("code", ""))

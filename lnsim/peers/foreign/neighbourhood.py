@@ -1,4 +1,4 @@
-"""All nodes of a run that are not ours: found, started, given coins, and had as groups like any other."""
+"""Finds, starts and funds a run's nodes of other implementations, and presents them as groups of peers."""
 
 from collections.abc import Callable, Mapping, Sequence
 from urllib.parse import urlsplit
@@ -34,7 +34,7 @@ POLL_S = 0.2
 
 
 class SharedChain(ChainControl):
-    """The chain of a run in which some nodes have wallets of their own."""
+    """The chain control of a run in which some nodes have their own on-chain wallets."""
 
     def __init__(self, call: Call, drivers: Mapping[str, Driver]) -> None:
         super().__init__(call)
@@ -46,7 +46,7 @@ class SharedChain(ChainControl):
 
 
 class Neighbourhood:
-    """`start` it beside the node under test, use the groups; `leave` it once its processes are stopped."""
+    """`start` it beside the node under test, and `leave` it once its processes are stopped."""
 
     def __init__(self, topology: Topology) -> None:
         """Raises Refused with the remedy where a program is missing."""
@@ -80,7 +80,7 @@ class Neighbourhood:
         return SharedChain(call, self._drivers)
 
     def rows(self) -> dict[str, Sequence[Measured]]:
-        """What there is to measure."""
+        """The processes to measure."""
         return {name: [self._started[name]] for name in self.names}
 
     async def start(self, hub: Hub, say: Callable[[str, str], None]) -> None:
@@ -105,7 +105,7 @@ class Neighbourhood:
             say("info", f"{spec.count} x {version} up")
 
     async def leave(self) -> None:
-        """What we had at them."""
+        """Close our clients of these nodes."""
         for driver in self._drivers.values():
             await driver.leave()
 
@@ -119,7 +119,7 @@ async def start_node(driver: Driver, hub: Hub, *, restart: bool = False) -> Prog
 
 
 async def give_coins(hub: Hub, purses: Mapping[Driver, tuple[int, int]]) -> None:
-    """For each so many coins of so many sat, seen by it. Raises CallFailed."""
+    """Give each node this many UTXOs of this size, and wait until it sees them. Raises CallFailed."""
     outputs = []
     for driver, (count, sat) in purses.items():
         outputs += [(await driver.new_address(), in_coins(sat)) for _ in range(count)]

@@ -1,4 +1,4 @@
-"""A node of another implementation that takes the calls of our API, as far as workloads make them of a peer."""
+"""Adapts a node of another implementation to the calls of our API that workloads make of a peer."""
 
 import asyncio
 import re
@@ -25,13 +25,13 @@ OPEN, OTHER = "normal", "opening or closing"
 CHANNEL_ID = re.compile(r"[0-9a-f]{64}")
 GONE_TIMEOUT_S = 10.0
 KEPT_SHARE = 20  # this part of a capacity is more than reserve and commitment fees make unspendable
-MAX_REASON = 100  # characters: some tell a story
+MAX_REASON = 100  # characters: some errors are very long
 LOST = "lost"  # it was cut off: what became of it is not known here
 MAX_PAYMENTS = 100_000  # remembered of a node: more than any makes in a run
 
 
 class NeighbourNode:
-    """Implements `lnsim.scenario.stage.PeerNode`. What it paid is remembered here: it is asked for where an answer got lost."""
+    """Implements `lnsim.scenario.stage.PeerNode`. It records its payments, in case a reply is lost."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -92,11 +92,11 @@ class NeighbourNode:
         return {"channel_id": _opened_id(opened)}
 
     async def close(self, *, channel_id: str) -> None:
-        """Together with the other end."""
+        """Close cooperatively."""
         await self._driver.close(await self._own_id(channel_id))
 
     async def forceclose(self, *, channel_id: str, reason: str = "") -> None:
-        """With its newest commitment; none of them is given a reason."""
+        """Force-close. The reason is not passed on."""
         await self._driver.close(await self._own_id(channel_id), force=True)
 
     async def _own_id(self, channel_id: str) -> str:

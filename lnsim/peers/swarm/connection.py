@@ -1,4 +1,4 @@
-"""One connection of a light peer: BOLT 8 as the initiator, init, pings. Every other message is its owner's.
+"""A light peer's connection: BOLT 8 as initiator, init and pings. Other messages go to its handler.
 
 Thousands of these live in one process: whatever only the handshake needs is dropped after it, and no connection has
 a timer or a task of its own.
@@ -19,7 +19,7 @@ from node.wire.codec import decode_as, encode
 
 WRITE_HIGH_BYTES = 256 * 1024  # the node reads slowly: nothing more is begun on this connection
 MUCH_BYTES = 64 * 1024  # at once: there is probably more
-READERS_AT_ONCE = 4  # of those who get much, between two looks at everybody else: some 20 ms
+READERS_AT_ONCE = 4  # busy connections per loop iteration: some 20 ms
 
 _INIT = bolt1.Init.number.to_bytes(2, "big")
 _PING = bolt1.Ping.number.to_bytes(2, "big")
@@ -27,10 +27,10 @@ _PONG = bolt1.Pong.number.to_bytes(2, "big")
 
 
 class Traffic:
-    """What all connections of a swarm have moved so far, and whose turn it is to take in more.
+    """The traffic counters of a swarm, and the queue of connections that wait to read more.
 
-    A loop reads from each socket as long as there is something. With many peers that download a graph this would go
-    on for seconds, in which nobody answers a ping: so who gets much waits for its turn.
+    An event loop reads from a socket for as long as it has data. With many peers downloading a graph, that
+    would delay pongs for seconds. So connections that receive much take turns.
     """
 
     __slots__ = ("_waiting", "bytes_in", "bytes_out", "messages_in", "messages_out")
@@ -40,7 +40,7 @@ class Traffic:
         self._waiting: deque[Connection] = deque()
 
     def wait(self, connection: "Connection") -> None:
-        """Have it read on when those who waited before have."""
+        """Queue a connection to resume reading after those that waited before it."""
         if not self._waiting:
             asyncio.get_running_loop().call_soon(self._next)
         self._waiting.append(connection)
@@ -53,7 +53,7 @@ class Traffic:
 
 
 class Owner:
-    """Who a connection belongs to; by itself it ignores everything. `lost` is said once, and last."""
+    """A connection's callbacks, which do nothing by default. `lost` is called once, and last."""
 
     __slots__ = ()
 
@@ -63,7 +63,7 @@ class Owner:
     def received(self, raw: bytes) -> None: ...
 
     def ponged(self, as_asked: bool) -> None:
-        """The pong of the last ping came, of the size that was asked for or not."""
+        """The pong for the last ping has arrived, with or without the requested size."""
 
     def lost(self) -> None: ...
 

@@ -1,4 +1,4 @@
-"""The peers of a swarm: kept connected, pinged, listened to."""
+"""The light peers of a swarm: they stay connected, send pings and receive gossip."""
 
 import asyncio
 from collections import deque
@@ -22,13 +22,13 @@ from node.wire.bolt7 import GossipTimestampFilter
 from node.wire.codec import encode
 from node.wire.features import Feature, Features
 
-# A light peer: an identity that wants to be connected, over one connection after the other.
+# A light peer: a node id that stays connected, and reconnects when it has to.
 
 CIRCUIT_SIZE = 16  # characters of a circuit's name: no two peers of a run share one
 
 
 class LightPeer(Owner):
-    """Implements `dialler.Caller`."""
+    """A peer without channels. Implements `dialler.DialRequester`."""
 
     __slots__ = (
         "_connected",
@@ -73,7 +73,7 @@ class LightPeer(Owner):
         if self.connection is not None:
             self.connection.abort()
 
-    # Owner
+    # ConnectionHandler
 
     def ready(self) -> None:
         self._connected = True
@@ -93,7 +93,7 @@ class LightPeer(Owner):
         self._crowd.left(self, was_ready)
 
 
-# Pings of all peers of a swarm: one sweep, which comes by everybody once in an interval.
+# The pings of a swarm: one sweep visits every peer once per interval.
 
 SWEEP_S = 0.1
 PONG_TIMEOUT_S = 10.0
@@ -107,7 +107,7 @@ class _Ping(NamedTuple):
 
 
 class Pings:
-    """Mutable. Remembers the pings of the last PONG_TIMEOUT_S, in their order."""
+    """Sends pings, and remembers those of the last PONG_TIMEOUT_S in order."""
 
     def __init__(self, interval_s: float, chance: Random) -> None:
         self._interval_s = interval_s
@@ -118,7 +118,7 @@ class Pings:
         self._sent: deque[_Ping] = deque()
 
     def sweep(self, peers: Sequence[LightPeer], now_s: float) -> int:
-        """Ping those whose turn has come; returns how many."""
+        """Ping the peers that are due, and return their number."""
         passed_s = 0.0 if self._swept_s is None else now_s - self._swept_s
         self._swept_s = now_s
         self._due = min(self._due + len(peers) * passed_s / self._interval_s, float(len(peers)))
@@ -131,7 +131,7 @@ class Pings:
 
     def _ping(self, peer: LightPeer, now_s: float) -> bool:
         session = peer.session
-        # A pong would stand in line behind the graph, and say nothing but how long that is.
+        # A pong would be queued behind the graph, and only measure that queue.
         if session is None or session.ping_sent_s is not None or peer.sync is not None:
             return False
         session.ping(now_s, self._chance.randrange(MAX_PONG_SIZE))
@@ -166,7 +166,7 @@ FEATURES = Features.of(
     )
 )
 SECRET_SIZE = 32
-MAX_DISMISSED_AT_ONCE = 100  # between two looks at everybody else
+MAX_DISMISSED_AT_ONCE = 100  # per loop iteration
 
 _NOTICES = {
     OnionMessage.number.to_bytes(2, "big"): "onion_messages.received",
@@ -176,7 +176,7 @@ _NOTICES = {
 
 
 class Place:
-    """Where the node under test is, and what is said to it first."""
+    """The node under test, and the handshake and gossip filter with which peers greet it."""
 
     def __init__(self, hub_id: bytes, chain_hash: bytes) -> None:
         self.hub_id = hub_id
@@ -191,7 +191,7 @@ class Place:
 
 
 class LightCrowd:
-    """Every peer in it reconnects by itself until it is dismissed."""
+    """Every peer reconnects by itself until it is dismissed."""
 
     def __init__(
         self,
@@ -209,7 +209,7 @@ class LightCrowd:
         self._dialler = dialler
         self._pings = Pings(ping_interval_s, runtime.random)
         for figure in ("ping.answered", "ping.late", "swarm.lost", "swarm.refused"):
-            recorder.count(figure, 0)  # told also where there is none
+            recorder.count(figure, 0)  # reported even if it stays 0
         self._listens = listens
         self._sweeping: asyncio.Task[None] | None = None
         self.peers: list[LightPeer] = []
@@ -218,7 +218,7 @@ class LightCrowd:
         self.sessions = 0  # peers past their init messages
         self._changed = asyncio.Event()
 
-    # who is in it
+    # membership
 
     async def reached(self, sessions: int) -> None:
         """Wait until so many are connected."""
@@ -240,7 +240,7 @@ class LightCrowd:
         return peer
 
     def replace_one(self) -> bool:
-        """One of those who are connected leaves, and a new one comes; False where nobody is."""
+        """Replace a connected peer with a new one. False if none is connected."""
         if not self.sessions:
             return False
         place = self._runtime.random.randrange(len(self.peers))
@@ -266,7 +266,7 @@ class LightCrowd:
             self._sweeping.cancel()
             self._sweeping = None
 
-    # what happens to them
+    # connection events
 
     def connection(self, peer: LightPeer, settled: asyncio.Future[None]) -> Connection:
         peer.since_s = self._runtime.monotonic()

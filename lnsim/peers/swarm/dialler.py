@@ -1,4 +1,4 @@
-"""Dials: few at once, each with a deadline, the next attempt after a while that grows."""
+"""Dials the node for a swarm's peers: limited concurrency, timeouts and exponential backoff."""
 
 import asyncio
 import random
@@ -24,7 +24,7 @@ MAX_DOUBLINGS = 8  # further ones would not lengthen the pause
 
 
 class Way(Struct, frozen=True):
-    """To the node: straight to its address, or through a tor to its onion service."""
+    """The node's address, to dial directly or through a tor."""
 
     address: str
     proxy: Proxy | None = None
@@ -35,7 +35,7 @@ class Way(Struct, frozen=True):
 
 
 class Caller(Protocol):
-    """Who wants a connection; what becomes of it is said to the connection's owner."""
+    """A peer that wants a connection. The outcome goes to the connection's handler."""
 
     wanted: bool  # False: not any more
     failures: int  # attempts since it was last connected
@@ -51,7 +51,7 @@ class Caller(Protocol):
 
 
 class Dialler:
-    """Mutable; one for a swarm."""
+    """The dial queue of one swarm."""
 
     def __init__(self, runtime: Runtime, addresses: Sequence[str], socks: str = "") -> None:
         """`socks`: the proxy that knows the way to the addresses. Raises Refused for what is no address."""
@@ -61,11 +61,12 @@ class Dialler:
         self._addresses = list(addresses)
         self._socks = socks
         self._queue: deque[Caller] = deque()
-        self._tasks: dict[asyncio.Task[None], None] = {}  # in order: a set's would not be the same again
+        # a dict, since a set's order is not deterministic
+        self._tasks: dict[asyncio.Task[None], None] = {}
         self._stopped = False
 
     def dial(self, caller: Caller) -> None:
-        """As soon as there is room."""
+        """Dial as soon as a slot is free."""
         self._queue.append(caller)
         self._pump()
 
@@ -75,7 +76,7 @@ class Dialler:
         asyncio.get_running_loop().call_later(pause_s, self.dial, caller)
 
     def way(self, circuit: str) -> Way:
-        """To one of the node's addresses, drawn at random."""
+        """One of the node's addresses, chosen at random."""
         address = self._runtime.random.choice(self._addresses)
         return Way(address, Proxy(self._socks, circuit, PASSWORD) if self._socks else None)
 

@@ -1,4 +1,4 @@
-"""Onion messages of light peers: for the node under test to relay, to answer, or to drop."""
+"""Floods the node under test with onion messages from light peers, to relay, answer or drop."""
 
 from collections.abc import Sequence
 
@@ -17,7 +17,7 @@ OWN_HOPS = 10  # of a loop: a packet of the usual size holds them
 
 
 class Flood:
-    """Mutable; one for each `onion_flood` workload."""
+    """Sends the messages of one `onion_flood` workload."""
 
     def __init__(self, runtime: Runtime, recorder: Recorder, crowd: LightCrowd, hub_id: bytes) -> None:
         self._runtime = runtime

@@ -1,4 +1,4 @@
-"""Rates: how many events are due, a few at a time."""
+"""Paces events at a given rate, in small batches."""
 
 import asyncio
 from collections.abc import AsyncIterator

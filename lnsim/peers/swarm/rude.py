@@ -1,4 +1,4 @@
-"""Connections that misbehave, each in one way, until the node closes them or a bound is reached."""
+"""Misbehaving peers for DoS tests. Each goes on until the node disconnects it or a limit is reached."""
 
 import asyncio
 from collections.abc import Sequence
@@ -20,7 +20,7 @@ ALL_WAYS = (*BEFORE_INIT, *WAYS)
 
 
 class RawConnection(asyncio.Protocol):
-    """Says a few bytes, and nothing after them; hears nothing."""
+    """Sends a few bytes and then nothing, and ignores what it receives."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -40,7 +40,7 @@ class RawConnection(asyncio.Protocol):
 
 
 class RudePeers:
-    """Mutable; those of one swarm."""
+    """The misbehaving connections of one swarm."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""How to misbehave past the init messages: each way goes on until the node has had enough."""
+"""The ways in which a peer misbehaves after init: floods, fake channels and fake gossip."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -28,7 +28,7 @@ from node.wire.features import Feature, Features
 from node.wire.fields import MAX_MESSAGE_SIZE
 from node.wire.ids import ChannelId, NodeId
 
-# Channels that are made up: they cost keys and signatures, and never a coin.
+# Fake channels, which cost keys and signatures but no funds.
 
 MAX_INVENTED = 3  # of one node id: more are refused by most nodes
 FUNDING_SAT = 1_000_000
@@ -39,7 +39,7 @@ ANNOUNCEMENT = 256
 
 
 class InventedChannel:
-    """Our half, run by `node.channel`, up to funding_created; its transaction spends what does not exist."""
+    """The opener's side of a channel, up to funding_created. Its funding transaction can never confirm."""
 
     def __init__(self, place: Place, runtime: Runtime) -> None:
         self.is_funded = self.is_refused = False
@@ -83,7 +83,7 @@ class InventedChannel:
             if isinstance(effect, fx.Fund):
                 self.is_funded = True
                 return self._step(ev.Funded(self._fund(effect), 0))
-        self.is_refused |= not self.is_funded  # its terms are none that we know what to do with
+        self.is_refused |= not self.is_funded  # it asks for parameters that we cannot handle
         return self._sent(effects)
 
     def _fund(self, wanted: fx.Fund) -> bytes:
@@ -105,7 +105,7 @@ def announcement(chain_hash: bytes, runtime: Runtime) -> bytes:
     return pack(">H", ANNOUNCEMENT) + b"".join(sign(secret, digest) for secret in secrets) + body
 
 
-# One connection that misbehaves, and what every way of it needs.
+# A misbehaving connection, and what all misbehaviours share.
 
 AGAIN_S = 0.1  # between two bursts of a flood
 _ERROR = bolt1.Error.number.to_bytes(2, "big")
@@ -119,7 +119,7 @@ class RudePeer(Owner):
         self.was_ready = False
 
     async def hears(self) -> bytes:
-        """The next message; nothing once the connection has ended."""
+        """The next message, or nothing once the connection has ended."""
         if self._heard is None:
             self._heard = asyncio.Queue()
         return b"" if self.ended.is_set() else await self._heard.get()
@@ -140,7 +140,7 @@ class RudePeer(Owner):
 
 
 async def again(peer: RudePeer, every_s: float, act: Callable[[], None]) -> None:
-    """Until the node has had enough."""
+    """Repeat until the node disconnects."""
     while not peer.ended.is_set():
         act()
         try:
@@ -157,7 +157,7 @@ def flood(connection: Connection, raws: Sequence[bytes]) -> None:
 
 
 def open_channel(chain_hash: bytes, runtime: Runtime) -> bolt2.OpenChannel:
-    """One that a node takes: it waits for the funding, which never comes."""
+    """An open_channel that a node accepts. The funding never comes."""
     points = [public_key(runtime.entropy(SECRET_SIZE)) for _ in range(6)]
     channel_type = Features.of(compulsory=(Feature.OPTION_STATIC_REMOTEKEY,))
     return bolt2.OpenChannel(
@@ -183,19 +183,19 @@ def open_channel(chain_hash: bytes, runtime: Runtime) -> bolt2.OpenChannel:
     )
 
 
-# What strangers can do to a node for next to nothing: each way goes on until the node has had enough.
+# Cheap DoS attacks by peers without channels. Each goes on until the node disconnects.
 #
-# None of this needs a coin or a channel. All of it has stopped nodes, or held up the payments of others.
+# None needs funds or a channel. All of them have stalled nodes, or delayed the payments of others.
 
 MESSAGES_AT_ONCE = 100  # a thousand a second, of each connection
-NONSENSE_AT_ONCE = 500  # what a node ignores is the cheapest to say: 18 KB
+NONSENSE_AT_ONCE = 500  # ignored messages are the cheapest to send: 18 KB
 TINY_QUERIES = 19  # one less than a node may well call a flood; 3 KB ask for many megabytes
 NONSENSE = b"\x9c\x41"  # an odd type that means nothing to anybody (BOLT 1)
 ANNOUNCEMENTS_AT_ONCE = 1  # each costs us four signatures, and the node a look at its chain
 
 
 async def unknown_channel(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
-    """Messages for channels that there are not."""
+    """Send messages for channels that do not exist."""
 
     def burst() -> None:
         flood(
@@ -207,33 +207,33 @@ async def unknown_channel(connection: Connection, peer: RudePeer, place: Place, 
 
 
 async def open_and_error(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
-    """A channel is offered and taken back, again and again."""
+    """Send open_channel and then an error, repeatedly."""
     offer = open_channel(place.chain_hash, runtime)
     pair = [encode(offer), encode(bolt1.Error(offer.temporary_channel_id, b"no"))]
     await again(peer, AGAIN_S, lambda: flood(connection, pair * (MESSAGES_AT_ONCE // 2)))
 
 
 async def tiny_warning(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
-    """A node writes down what its peers warn of: so many lines."""
+    """Send many small warnings, each of which a node might log."""
     warnings = [encode(bolt1.Warning(bolt1.ALL_CHANNELS, b"!"))] * MESSAGES_AT_ONCE
     await again(peer, AGAIN_S, lambda: flood(connection, warnings))
 
 
 async def nonsense(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
-    """Messages that a node may ignore, and has to read, decrypt and look at all the same."""
+    """Send messages that a node may ignore, but has to read and decrypt."""
     messages = [NONSENSE] * NONSENSE_AT_ONCE
     await again(peer, AGAIN_S, lambda: flood(connection, messages))
 
 
 async def tiny_query(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
-    """The whole graph's ids and times, many times over."""
+    """Query the whole graph's ids and timestamps, repeatedly."""
     query = bolt7.QueryChannelRange(place.chain_hash, 0, EVER, query_option=1)
     connection.send([encode(query)] * TINY_QUERIES)
     await peer.ended.wait()
 
 
 async def invented_funding(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
-    """Channels up to the transaction that nobody will ever see: each holds a place for two weeks."""
+    """Open channels whose funding never confirms. Each holds a pending slot for two weeks."""
     for _ in range(MAX_INVENTED):
         channel = InventedChannel(place, runtime)
         connection.send(channel.begin())
@@ -257,7 +257,7 @@ async def invented_announcement(
 
 PINGS_AT_ONCE = 20
 QUERIES_AT_ONCE = 5
-SIGN_OF_LIFE_S = 2.0  # a connection that is not read shows its end only to who writes
+SIGN_OF_LIFE_S = 2.0  # a connection that is not read shows its end only on a write
 MAX_QUERIED_IDS = (MAX_MESSAGE_SIZE - 37) // 8  # behind type, chain hash, length and encoding
 
 

@@ -1,10 +1,9 @@
-"""When an update of a storm was sent, written into the update itself.
+"""Embeds the send time in a gossip storm's channel_updates, to measure their propagation delay.
 
-Sender and receiver may be in different processes, and nodes in between hand the message on as it is. BOLT 7 has nodes
-keep and relay what comes behind the fields of a channel_update, which its signature covers, and BOLT 1 has everybody
-ignore odd records of a TLV stream there. So the time travels in a record of our own, and all fields stay as a real
-channel would have them. It is Unix time by `runtime.now()`: one clock for all processes of a machine, and for all of a
-virtual world.
+Sender and receiver may be in different processes, and the nodes between them relay the message unchanged.
+BOLT 7 has nodes keep and relay the bytes after the fields of a channel_update, which its signature covers,
+and BOLT 1 has them ignore odd TLV records there. So the time goes into a custom record, and all fields stay
+realistic. It is Unix time from `runtime.now()`, which all processes of one machine or one simulation share.
 """
 
 from struct import Struct
@@ -25,7 +24,7 @@ def stamp(now_s: float) -> bytes:
 
 
 def spoilt(raw: bytes) -> bytes:
-    """The same with another stamp, which its signature does not cover: who hears it can tell."""
+    """The update with another timestamp record, which invalidates its signature and marks it as invalid."""
     return raw[:_VALUE_AT] + bytes(_VALUE.size)
 
 

@@ -22,7 +22,7 @@ UNKNOWN, IN_ORDER, REVERSED = range(3)
 
 
 class Updates:
-    """Deterministic: the n-th update of a graph is always about the same direction. Mutable.
+    """Deterministic: the n-th update of a graph is always for the same channel direction.
 
     Several processes share a graph by `part` of `parts`, since of two updates of one second only one counts.
     """
@@ -91,14 +91,14 @@ MAX_RECENT = 256  # of which repeated ones are drawn: recent enough for a node t
 
 
 class Mixture(Struct, frozen=True):
-    """Shares of a storm; what they leave is fresh."""
+    """The shares of duplicate and invalid updates. The rest are fresh."""
 
     duplicate: float = 0.2
     invalid: float = 0.1
 
 
 class Storm:
-    """Mutable; draws one message after the other."""
+    """Generates one message after another."""
 
     def __init__(self, updates: Updates, mixture: Mixture, chance: Random) -> None:
         self._updates = updates

@@ -1,4 +1,4 @@
-"""A group of light peers as one object: its commands are the workloads' (lnsim.scenario.stage.Swarm)."""
+"""A swarm: a group of light peers, with the commands that workloads call (`lnsim.scenario.stage.Swarm`)."""
 
 import asyncio
 import contextlib
@@ -46,7 +46,7 @@ class SwarmConfig(Struct, frozen=True, kw_only=True):
 
 
 class Swarm:
-    """Mutable; over a runtime only, so it runs on real sockets and in a virtual world."""
+    """It uses only a `Runtime`, so it runs on real sockets and in a deterministic simulation."""
 
     def __init__(self, runtime: Runtime, group: str, config: SwarmConfig, recorder: Recorder) -> None:
         """Raises Refused for what is no address."""
@@ -177,7 +177,7 @@ class Swarm:
         storm = Storm(
             updates, Mixture(duplicate, invalid), Random(f"{seed} {self.group} {config.part} storm")
         )
-        self._recorder.count("gossip.invalid_received", 0)  # told also where none was heard
+        self._recorder.count("gossip.invalid_received", 0)  # reported even if it stays 0
         held = 0
         async for due in pace(per_s, duration_s, ramp_s):
             held += self._blow(storm, due)
@@ -241,7 +241,7 @@ class Swarm:
         return {}
 
 
-# All syncs of a storm: who is through, who never will be.
+# Waiting for the syncs of a storm to finish or fail.
 
 POLL_S = 0.1
 

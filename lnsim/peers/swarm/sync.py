@@ -1,4 +1,4 @@
-"""One peer's download of the whole graph, by queries or by a filter. Sans-IO, and nothing that comes is kept.
+"""A light peer's download of the whole graph, by queries or by a filter. Sans-IO; the gossip is discarded.
 
 Only the ids that are still to be asked for wait here, packed as they came (BOLT 7, encoded_short_ids), and peers that
 were told the same ids share them.
@@ -11,8 +11,8 @@ from node.wire import bolt7
 from node.wire.codec import decode_as, encode
 
 EVER = 0xFFFF_FFFF
-# A filter's backlog has no end that is said. A query behind it is answered when it is through, by nodes that keep the
-# order; so long without gossip after the answer, and it is through with any node.
+# A filter's backlog has no end marker. Nodes that keep the order answer a following query once the backlog is
+# sent. With any node, it is complete after this long without gossip following that answer.
 QUIET_S = 2.0
 MARKER = (0, 1)  # first_blocknum and number_of_blocks of that query: no channel is in the first block
 MAX_WAITING_REPLIES = 1_000  # of 8 thousand ids each
@@ -26,7 +26,7 @@ _END = bolt7.ReplyShortChannelIdsEnd.number.to_bytes(2, "big")
 
 
 class Ids:
-    """The encoded_short_ids of all syncs of a storm, each kept once."""
+    """The encoded_short_ids of all syncs of a storm, deduplicated."""
 
     def __init__(self) -> None:
         self._known: dict[bytes, bytes] = {}
@@ -38,7 +38,7 @@ class Ids:
 
 
 class Sync:
-    """Mutable; feed it what the peer gets, send what it returns, until `complete`."""
+    """Feed it the received messages and send what it returns, until `complete`."""
 
     __slots__ = (
         "_chain_hash",
@@ -59,7 +59,7 @@ class Sync:
         self._ids = ids
         self._wanted = wanted
         self._waiting: deque[bytes] | None = None
-        self._listed = False  # every id has been said; for a filter: its marker was answered
+        self._listed = False  # all ids were listed; for a filter: its marker query was answered
         self.began_s = self.last_s = now_s
         self.messages = 0
         self.bytes = 0

@@ -1,1 +1,1 @@
-"""Simulated peers by the hundred in one process: nodes, light peers, and the handles by which a stage commands them."""
+"""Workers, which host hundreds of simulated nodes and light peers in one process, and handles to them."""

@@ -1,4 +1,4 @@
-"""A peer that steals: it keeps the commitments that gave it most, and publishes one that it has revoked since."""
+"""A peer that breaches: it saves its most favourable commitments, and publishes one that it has revoked."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ SURELY_REVOKED = 2
 
 
 class Kept(Struct, frozen=True):
-    """A commitment as it could have been published when it was the newest."""
+    """A signed commitment transaction, saved while it was the latest."""
 
     number: int
     local_msat: int
@@ -25,14 +25,14 @@ class Kept(Struct, frozen=True):
 
 
 class Cheater:
-    """The node beside it is an honest one, and learns of the theft from the chain like everybody else."""
+    """The node that it acts for is honest, and learns of the breach from the chain."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._kept: dict[bytes, Kept] = {}  # by channel: the one with the largest balance so far
 
     def remember(self) -> None:
-        """Look at every channel; to be asked again and again, for what is not seen can't be published."""
+        """Save the best commitment of every channel. Call it often: only a saved one can be published."""
         for record in self._backend.channels.by_id.values():
             commit, best = record.channel.local_commit, self._kept.get(record.channel.channel_id)
             if commit is not None and (best is None or commit.local_msat > best.local_msat):
@@ -40,7 +40,7 @@ class Cheater:
                 self._kept[record.channel.channel_id] = Kept(commit.number, commit.local_msat, tx)
 
     async def cheat(self) -> dict[str, Any]:
-        """Publish what gains most: the channel, what it held for us, and what we claim. Raises Refused."""
+        """Publish the most profitable one. Returns the channel, our true balance and our claim. Raises Refused."""
         gains = [
             (gain, record)
             for record in self._backend.channels.by_id.values()

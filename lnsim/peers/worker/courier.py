@@ -1,7 +1,6 @@
-"""Payments along routes that were found once: what is left of a payment is its onion and its channel.
+"""Sends load-test payments cheaply, with cached routes and prebuilt onions, and without retries.
 
-For load, not for what is claimed about payments: there is no record of a single one, only the day's totals, and none is
-tried again.
+It is for load, and not for checking payment behaviour: single payments are not stored, only the day's totals.
 """
 
 import asyncio
@@ -42,7 +41,7 @@ Result = dict[str, Any]
 
 
 class Letter(Struct, frozen=True):
-    """A payment that only has to be sent."""
+    """A payment whose route and onion are ready."""
 
     route: Route
     height: int
@@ -51,14 +50,14 @@ class Letter(Struct, frozen=True):
 
 
 class Ending(Struct, frozen=True):
-    """Of an HTLC."""
+    """An HTLC's failure reason and packet. Both are empty if it was fulfilled."""
 
     reason: str = ""  # empty where it was fulfilled
     packet: bytes = b""  # of update_fail_htlc
 
 
 class Way:
-    """To one payee; for less than it was found for it is as good, at the same fee."""
+    """A route to one payee. It also carries smaller amounts, at the same fee."""
 
     __slots__ = ("channel_id", "letters", "route")
 
@@ -73,7 +72,7 @@ class Way:
 
 
 class Road(Protocol):
-    """By which HTLCs leave."""
+    """Adds outgoing HTLCs to a channel."""
 
     def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
         """Add an HTLC; its key, or why the channel does not take it."""
@@ -81,7 +80,7 @@ class Road(Protocol):
 
 
 class Courier:
-    """Implements `htlcs.Payer` and `htlcs.Payee` in front of the node's own: what is not the courier's is theirs."""
+    """Implements `htlcs.Payer` and `htlcs.Payee`, and passes other HTLCs on to the node's own."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -90,7 +89,7 @@ class Courier:
         self._payer, self._payee = self._htlcs.payer, self._htlcs.payee
         self._htlcs.payer = self._htlcs.payee = self
         self._road: Road = self._htlcs
-        self._apart: Counter[str] = Counter()  # for the totals, of what went by another road
+        self._apart: Counter[str] = Counter()  # for the totals: payments that bypassed the node's relay
         self._ways: dict[str, Way] = {}
         self._sent: dict[HtlcKey, tuple[str, Letter, asyncio.Future[Ending]]] = {}
 
@@ -99,14 +98,14 @@ class Courier:
         return self._sent.keys()
 
     def leave_by(self, road: Road | None) -> None:
-        """From now on; without one, by the node's own."""
+        """Send HTLCs through this sender from now on; with None, through the node's own."""
         self._road = road or self._htlcs
         if road is None and self._apart:
             self._totals.add(**self._apart)
             self._apart.clear()
 
     async def prepare(self, *, bolt11: str, amount_msat: int, count: int) -> None:
-        """So many payments of this amount, to be sent first. Raises Refused."""
+        """Prepare this many payments of this amount, which are sent first. Raises Refused."""
         if not 0 < count <= MAX_PREPARED:
             raise Refused(f"count: 1 to {MAX_PREPARED}")
         way = self._way(bolt11, amount_msat)
@@ -116,7 +115,7 @@ class Courier:
                 await asyncio.sleep(0)
 
     async def send(self, *, bolt11: str, amount_msat: int) -> Result:
-        """Pay whoever made this invoice, which stays unpaid; ends when the HTLC has. Raises Refused where there is no way."""
+        """Pay the issuer of this invoice, which stays unpaid, and wait for the result. Raises Refused."""
         way = self._way(bolt11, amount_msat)
         letter = self._take(way, amount_msat)
         first = letter.route[0]
@@ -132,7 +131,7 @@ class Courier:
         return _result(letter, (await ended).reason)
 
     async def offer(self, **fields: Any) -> Result:
-        """Send an `Offer`. The result also has `failed_at`, the index of the hop that failed it, and its `failure_code`."""
+        """Send a `RawHtlc`. The result also has `failed_at`, the failing hop's index, and its `failure_code`."""
         offer = msgspec.convert(fields, Offer)
         letter = _as_offered(offer)
         add = ev.Add(INTERNAL, offer.amount_msat, letter.payment_hash, offer.cltv_expiry, letter.onion.packet)
@@ -255,7 +254,7 @@ class Courier:
         self._payee.follow_claims(record)
 
     def preimage(self, htlc: relay.IncomingHtlc, node_secret: bytes) -> bytes | None:
-        """Of an HTLC that did not come by the node's own road, if a courier has sent it."""
+        """The preimage of an HTLC that bypassed the node's own relay, if a `PreparedPayer` sent it."""
         opened = relay.peel(htlc, node_secret)
         return self._sold(htlc, opened.payload) if isinstance(opened, relay.Opened) else None
 
@@ -295,7 +294,7 @@ def _as_offered(offer: Offer) -> Letter:
 
 
 def _end(ended: asyncio.Future[Ending], ending: Ending) -> None:
-    if not ended.done():  # whoever waited has given up
+    if not ended.done():  # the caller has timed out
         ended.set_result(ending)
 
 

@@ -1,6 +1,6 @@
-"""A node's channel with the node under test, on a connection of its own: all that load needs of a simulated peer.
+"""Takes over a simulated node's channel with the node under test, to drive load on its own connection.
 
-While it runs, the rest of the node is cut off from the network. Afterwards the node goes on with the channel as it is then.
+Meanwhile the rest of the node is disconnected. Afterwards the node continues with the channel's new state.
 """
 
 from lnsim.peers.worker.courier import Courier
@@ -17,7 +17,7 @@ from node.wire.ids import ChannelId, NodeId
 
 
 class Express(LeanPeer):
-    """Implements `lean_channel.Holder` and `courier.Road`."""
+    """Implements `lean_channel.HtlcListener` and `prepared_payments.HtlcSender`."""
 
     def __init__(self, backend: Backend, courier: Courier, hub_id: NodeId) -> None:
         """Raises Refused unless there is exactly one channel with that node."""
@@ -41,13 +41,13 @@ class Express(LeanPeer):
         self._record.channel = lean.given_back(self._record.channel)
         self._backend.journal.store(self._record)
 
-    # courier.Road
+    # prepared_payments.HtlcSender
 
     def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
         htlc = self.add(event)
         return htlc if isinstance(htlc, str) else HtlcKey(channel_id, True, htlc.id)
 
-    # lean_channel.Holder
+    # lean_channel.HtlcListener
 
     def arrived(self, htlc: Htlc, message: bolt2.UpdateAddHtlc) -> None:
         assert self._lean is not None, "it is the one that says so"
@@ -70,7 +70,7 @@ class Express(LeanPeer):
     def _key(self, htlc: Htlc) -> HtlcKey:
         return HtlcKey(self._channel.channel_id, htlc.is_offered, htlc.id)
 
-    # connection.Owner
+    # connection.ConnectionHandler
 
     def lost(self) -> None:
         super().lost()

@@ -1,4 +1,4 @@
-"""Where the workers of a run live: in processes of this machine, or on others."""
+"""The interfaces to a run's workers, which are local processes or run on other machines."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
@@ -7,13 +7,13 @@ from lnsim.peers.gauges import Measured
 
 
 class Commanded(Protocol):
-    """A worker, or our end of one that is elsewhere. Raises CallFailed."""
+    """A worker, or a proxy for a remote one. Raises CallFailed."""
 
     async def call(self, target: str, name: str, arguments: Mapping[str, Any]) -> Any: ...
 
 
 class Host(Protocol):
-    """What workers run on."""
+    """Starts and stops workers."""
 
     is_here: bool  # this machine
     is_durable: bool  # its nodes sync their databases, and have a worker each where there is room

@@ -34,7 +34,7 @@ Rule = Callable[[Session, Channel, Message], bool]  # whether the message goes o
 
 
 class Habits:
-    """Of one life of one peer. Its public methods are a worker's commands. Mutable."""
+    """The quirks of one peer, until it restarts. The public methods are commands of the worker."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend

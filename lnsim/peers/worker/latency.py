@@ -1,4 +1,4 @@
-"""A peer that is far away: everything that it sends or receives over TCP arrives later, in order."""
+"""Adds network latency to a simulated peer's TCP connections, in both directions and in order."""
 
 import asyncio
 from collections import deque
@@ -16,7 +16,7 @@ def with_latency(runtime: Runtime, latency_s: float) -> Runtime:
 
 
 class _Distant:
-    """A runtime, but for its TCP connections."""
+    """Wraps a runtime, and delays its TCP connections."""
 
     def __init__(self, runtime: Runtime, latency_s: float) -> None:
         self._runtime = runtime
@@ -100,7 +100,7 @@ class _Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._outgoing.clear()
-        if self._transport.is_closing():  # we closed it, and that news has no way to travel
+        if self._transport.is_closing():  # we closed it ourselves, so there is no latency
             self._incoming.clear()
             self.inner.connection_lost(exc)
         else:

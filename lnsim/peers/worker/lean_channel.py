@@ -1,8 +1,8 @@
-"""A channel for load: what the next commitments hold, and nothing that is for worse days than those of a benchmark.
+"""A minimal BOLT 2 channel for load generation. It tracks only the next commitments, and stores nothing.
 
-The node on the other end sees no difference: it gets every signature, every revocation and every preimage that BOLT 2
-wants. What is left out is what a node does for its own sake. This one stores nothing, and it verifies the node's signatures
-in one commitment of `CHECKED_EVERY`.
+The node at the other end sees no difference: it gets every signature, revocation and preimage that BOLT 2
+requires. Only what a node does for its own safety is left out. The node's signatures are verified in one of
+every `CHECKED_EVERY` commitments.
 """
 
 from collections import deque
@@ -27,7 +27,7 @@ FEE_RESERVE = 2  # times the fee rate: what BOLT 2 has an opener keep
 
 
 class Htlc:
-    """Mutable; its place is in the lists and sides that hold it."""
+    """Its state is given by the lists and commitments that hold it."""
 
     __slots__ = ("amount_msat", "id", "is_offered", "is_paid", "payment_hash", "terms")
 
@@ -42,7 +42,7 @@ class Htlc:
 
 
 class Side:
-    """What the next commitment of one side will hold; `local` is ours on both."""
+    """The contents of one side's next commitment. `local` means ours on both sides."""
 
     __slots__ = ("htlcs", "is_signed", "local_msat", "remote_msat")
 
@@ -70,7 +70,7 @@ class Side:
 
 
 class Said:
-    """Updates between our signature and the peer's revocation, or waiting for that signature."""
+    """Updates that wait for our signature, or for the peer's revocation after it."""
 
     __slots__ = ("acknowledged", "offered", "removed")
 
@@ -81,10 +81,10 @@ class Said:
 
 
 class Holder(Protocol):
-    """Whose HTLCs these are."""
+    """The callbacks for a lean channel's HTLCs."""
 
     def arrived(self, htlc: Htlc, message: bolt2.UpdateAddHtlc) -> None:
-        """It is there for good: `remove` it, now or later."""
+        """An HTLC is irrevocably committed: `remove` it, now or later."""
         ...
 
     def fulfilled(self, htlc: Htlc, preimage: bytes) -> None: ...
@@ -92,7 +92,7 @@ class Holder(Protocol):
 
 
 class LeanChannel:
-    """Made of a channel that is online and at rest; `given_back` once it is so again. Raises PeerFault."""
+    """Takes over an idle, online channel, and returns it with `to_channel` once idle again. Raises PeerFault."""
 
     def __init__(
         self, channel: Channel, keys: ChannelKeys, holder: Holder, send: Callable[[bytes], None]
@@ -123,12 +123,12 @@ class LeanChannel:
 
     @staticmethod
     def is_fit(channel: Channel) -> bool:
-        """Whether it can be taken over: peers can speak about it, and there is nothing to say."""
+        """Whether the channel is online and has no pending updates."""
         return channel.link is Link.ONLINE and channel.is_quiet and not (channel.offered or channel.received)
 
     @property
     def in_flight(self) -> int:
-        """HTLCs that we have offered, and that have no end yet."""
+        """The HTLCs that we have offered, and that are not resolved yet."""
         return len(self._offered)
 
     @property
@@ -204,7 +204,7 @@ class LeanChannel:
         self._said, self._covered = Said(), self._said
 
     def receive(self, message: Message | Unknown) -> None:
-        """Whatever else a peer may say about a channel means nothing here."""
+        """Process a message. Those that load does not need are ignored."""
         match message:
             case bolt2.UpdateAddHtlc():
                 self._receive_add(message)
@@ -305,7 +305,7 @@ class LeanChannel:
         self._send(encode(message))
 
     def given_back(self, channel: Channel) -> Channel:
-        """The same channel as the node that it belongs to goes on with. It is quiet, and its last signature good."""
+        """The state as the node's own `Channel`. It must be idle, with a valid last signature."""
         assert self.is_quiet, "an HTLC on its way has a past that nobody else knows"
         local_commit = channel.local_commit
         if self._signed is not None:

@@ -1,4 +1,4 @@
-"""A lean channel on a connection of its own: it reestablishes, and decides when to sign."""
+"""A load-generating peer: runs a `LeanChannel` on its own connection, reestablishes it and signs."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,18 +19,18 @@ from node.wire import bolt1
 from node.wire.codec import Message, Unknown, decode, encode, message_type
 from node.wire.features import Feature, Features
 
-TIMEOUT_S = 30.0  # until both sides know where the channel stands, and until nothing is on its way
-# A signature covers every HTLC that is there, each time anew. So who has many on their way signs for some new ones together, as
-# other implementations do, and lets none wait for long. It also waits for the successors of payments that just ended,
-# which come from another process.
+TIMEOUT_S = 30.0  # for the reestablishment, and for pending updates to finish
+# Each commitment_signed signs every HTLC again. So a peer with many in flight batches several new ones, as
+# other implementations do, and delays none for long. It also waits for the successors of payments that have
+# just ended, which come from another process.
 NEW_SHARE = 2  # one of so many HTLCs is new
 MAX_HOLD_S = 0.1
 
-_OF_CHANNELS = range(128, 137)  # updates, signatures, revocations, and where a channel stands
+_OF_CHANNELS = range(128, 137)  # updates, signatures, revocations and channel_reestablish
 
 
 class LeanPeer(Owner, Holder):
-    """What becomes of HTLCs is left to a subclass."""
+    """A subclass decides what happens to HTLCs."""
 
     # A lean channel neither makes nor verifies attribution data.
     unannounced_bits = 3 << Feature.OPTION_ATTRIBUTION_DATA
@@ -39,14 +39,14 @@ class LeanPeer(Owner, Holder):
         self, runtime: Runtime, channel: Channel, keys: ChannelKeys, policy: Policy, features: bytes
     ) -> None:
         self._runtime, self._channel, self._keys, self._policy = runtime, channel, keys, policy
-        self._lean: LeanChannel | None = None  # once both sides know where the channel stands
+        self._lean: LeanChannel | None = None  # once the channel is reestablished
         self._out: list[bytes] = []
         self._is_due = False
         self._awaited = 0  # payments that have ended, and whose payer has not sent the next yet
         self._hold: asyncio.TimerHandle | None = None
         self._moved = asyncio.Event()
         self._lost = ""  # why the connection is over
-        self._warned = ""  # what the node under test said last: some say why, and then close
+        self._warned = ""  # the last warning of the node under test, which may explain a close
         bits = Features.from_bytes(features).bits & ~self.unannounced_bits
         init = encode(bolt1.Init(b"", Features(bits).to_bytes(), networks=channel.chain_hash))
         handshake = Initiator(keys.node_secret, runtime.entropy(32), channel.remote_node_id)
@@ -87,10 +87,10 @@ class LeanPeer(Owner, Holder):
         except TimeoutError:
             raise Refused(otherwise) from None
 
-    # connection.Owner
+    # connection.ConnectionHandler
 
     def ready(self) -> None:
-        """Say where the channel stands, as the node would."""
+        """Send channel_reestablish, as the node would."""
         self._step(ev.Connected(self._channel.features))
 
     def received(self, raw: bytes) -> None:
@@ -131,7 +131,7 @@ class LeanPeer(Owner, Holder):
         self._out += [encode(effect.message) for effect in effects if isinstance(effect, fx.Send)]
         self._wake()
 
-    # what is said
+    # messages
 
     def _wake(self) -> None:
         """Speak once whoever is woken by what just came has had its turn."""

@@ -1,7 +1,7 @@
-"""Runtimes of simulated peers. A whole node among them is the same node, without what only a node under test needs.
+"""Cheaper runtimes for simulated peers: no fsync, and an in-memory link between frontend and backend.
 
-Nobody kills such a peer and has it come back, so nothing waits for a disk. Its frontend and its backend live in one
-process, so what they say to each other passes through no socket. What leaves for the node under test is the same.
+Such a peer is never killed and restarted, so it needs no durability. Its frontend and backend share a
+process, so their link needs no socket. What it sends to the node under test is unchanged.
 """
 
 import asyncio
@@ -26,13 +26,13 @@ COMMIT_INTERVAL_S = 0.002  # of a busy peer: what comes together meanwhile is si
 
 
 def light_store(config: BackendConfig) -> Store:
-    """The node's own, on a file that has it all once the node ends."""
+    """The node's SQLite store, whose file is complete only once the node has stopped."""
     config.directory.mkdir(parents=True, exist_ok=True)
     return _Unsynced(config.directory / DATABASE)
 
 
 class _Unsynced(SqliteStore):
-    """All of a node's life is one transaction, so what changes again and again is written once."""
+    """Keeps one transaction open for the node's whole life, so a row that changes often is written once."""
 
     def _prepare(self) -> None:
         super()._prepare()
@@ -168,14 +168,14 @@ class _End(asyncio.Transport):
         return default
 
 
-# Rude connections come from many hosts: on this machine from many of its loopback addresses.
+# Misbehaving peers connect from many hosts: here, from many loopback addresses.
 
 HOSTS = 140  # each in a network of its own, and none that honest peers come from
 LOOPBACK = "127."
 
 
 class ManyHosts(SystemRuntime):
-    """The real world, as someone sees it who has many addresses there. Only Linux has more than one on loopback."""
+    """Connects from many different source addresses. Only Linux has more than one on loopback."""
 
     def __init__(self, on_failure: Callable[[str, BaseException], None]) -> None:
         super().__init__(on_failure)

@@ -1,4 +1,4 @@
-"""An HTLC that a simulated peer is told to send as it is. Apart from `courier`, which imports a whole node."""
+"""An HTLC that a simulated peer sends exactly as specified. This module does not import a whole node."""
 
 from msgspec import Struct
 
@@ -15,7 +15,7 @@ class OnionHop(Struct, frozen=True):
 
 
 class Offer(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One HTLC and its onion exactly as given, valid or not; bytes in hex. The same offer makes the same onion."""
+    """One HTLC and its onion exactly as given, valid or not. Bytes are in hex; the onion is deterministic."""
 
     channel_id: str
     amount_msat: int

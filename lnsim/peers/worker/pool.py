@@ -1,4 +1,4 @@
-"""Who lives where: the peers of a topology, dealt out to a few workers, started there, and had as groups."""
+"""Distributes a topology's peers over a few workers, starts them there, and presents them as groups."""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
@@ -16,7 +16,7 @@ from lnsim.scenario.stage import RUDE, Group
 from lnsim.scenario.workloads import Rude
 from node.schema.api import is_read_only
 
-# What a stage commands simulated peers with, wherever their workers are: in this process, in others, on other machines.
+# The handles by which a stage commands simulated peers, in local or remote workers.
 
 SHARED_RATES = frozenset({"per_s"})  # arguments of a swarm's commands that its parts divide among themselves
 SHARED_COUNTS = frozenset({"count", "max_open"})
@@ -53,7 +53,7 @@ class HostedNode:
 
 
 class Part(Struct, frozen=True):
-    """So many light peers of a group, in one worker."""
+    """The number of a group's light peers in one worker."""
 
     worker: Commanded
     count: int
@@ -118,7 +118,7 @@ Peers = Mapping[str, PeersSpec]
 
 
 class Crew(Struct, frozen=True):
-    """Who lives in one worker: nodes, as (group, name), and so many light peers of each group."""
+    """The peers of one worker: nodes as (group, name), and a number of light peers per group."""
 
     nodes: tuple[tuple[str, str], ...] = ()
     light: dict[str, int] = {}
@@ -137,7 +137,7 @@ def hosted(scenario: Scenario) -> dict[str, PeersSpec]:
 
 
 def crews(peers: Peers, most: int, fewest_nodes: int = FEWEST_NODES_EACH) -> list[Crew]:
-    """At most so many, but nodes and light peers never share one: payments are not to wait for pings."""
+    """At most this many. Nodes and light peers never share a worker, so payments do not wait for pings."""
     whole = [
         (group, name) for group, spec in peers.items() if spec.channels for name in node_names(group, spec)
     ]
@@ -177,7 +177,7 @@ async def populate(
     node_config: NodeConfig,
     swarm_config: SwarmConfig,
 ) -> dict[str, Group]:
-    """Start everybody, each crew in the worker beside it. Raises CallFailed."""
+    """Start the peers of each assignment in its worker. Raises CallFailed."""
     homes = list(zip(workers, crew, strict=True))
     nodes = {name: HostedNode(worker, name) for worker, each in homes for _, name in each.nodes}
     await asyncio.gather(

@@ -1,4 +1,4 @@
-"""A worker in its own process, commanded by JSON lines, or as an actor of Ray; `lnsim.peers.worker.worker.Worker` has the names."""
+"""Runs a `PeerWorker` in its own process, commanded by JSON lines, or as a Ray actor."""
 
 import asyncio
 import contextlib

@@ -26,7 +26,7 @@ AUTO = "auto"  # the cluster that this machine is a node of
 
 
 class RayHandle:
-    """Our end of one actor. Implements `lnsim.peers.worker.fleet.Commanded` and `lnsim.peers.gauges.Measured`."""
+    """A proxy for one actor. Implements `fleet.WorkerHandle` and `gauges.MeasuredProcess`."""
 
     def __init__(self, name: str, actor: Any) -> None:
         self.name = name

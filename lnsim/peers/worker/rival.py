@@ -1,8 +1,9 @@
-"""A peer that fights for HTLCs on the chain: it has their preimages, and shows them as late and as awkwardly as it can.
+"""A peer that attacks HTLC timeouts on-chain with late preimages: by RBF, replacement cycling or pinning.
 
-Whoever forwarded them wants them back once they have expired. What is in the mempool for that can be outbid, replaced by
-something that leaves nothing there (replacement cycling), or kept out by a spend that is dear as a whole and too cheap to
-be mined (pinning). All of it is worth its price if the preimage is learnt too late to claim the HTLC upstream.
+The forwarding node claims these HTLCs back once they have expired. Its timeout transaction can be outbid,
+replaced by a transaction that is then evicted (replacement cycling), or kept out by a spend with a high
+absolute fee and too low a feerate to be mined (pinning). Each attack pays off if the forwarder learns the
+preimage too late to claim the HTLC upstream.
 """
 
 import asyncio
@@ -27,12 +28,12 @@ from node.crypto.hashes import sha256
 from node.errors import Refused
 
 VERSION = 2
-LOOK_S = 0.02  # at the mempool; faster than the other side acts on what happens there
+LOOK_S = 0.02  # between mempool polls: faster than the other side reacts
 GRIP_BLOCKS = 90  # after an HTLC's expiry: by then whoever forwarded it has claimed it upstream, or lost it
 LEAST_FEE_SAT = 500
 MAX_DOUBLINGS = 10  # of a fee, until the mempool has it
 PIN_FEERATE_PER_KW = 300  # relayed, and in no block: topology.chain.min_feerate_per_kw is above it
-PIN_SHARE = 1.2  # of the HTLCs' value: nobody pays that to have them back
+PIN_SHARE = 1.2  # of the HTLCs' value: too much for the victim to replace
 FAMILY = 24  # descendants that a mempool takes of one transaction
 CLAIM_WEIGHT, COIN_WEIGHT, OUTPUT_WEIGHT = (
     720,
@@ -50,7 +51,7 @@ class Contest(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Prize(Struct, frozen=True):
-    """An output that a preimage opens."""
+    """An HTLC output that one of the preimages can spend."""
 
     channel: Channel  # as if it had been told the preimage
     keys: ChannelKeys
@@ -59,7 +60,7 @@ class Prize(Struct, frozen=True):
 
 
 class Rival:
-    """The node beside it is an honest one that was never told the preimages."""
+    """The node that it acts for is honest, and does not know the preimages."""
 
     def __init__(self, backend: Backend, plan: Contest) -> None:
         self._backend = backend
@@ -74,12 +75,13 @@ class Rival:
         self._known: list[Prize] = []
 
     async def run(self) -> int:
-        """Until blocks have decided about every HTLC; how often somebody else's claim had to give way, or was kept out."""
+        """Attack until every HTLC is spent. Returns how often another claim was replaced or kept out."""
         moves, seen_height = 0, self._height
         while self._may_come() or self._height < seen_height + SETTLED_BLOCKS:
             if prizes := list(self._prizes()) or await self._left():
                 self._known = prizes
-                with suppress(Refused):  # a block came between, or it is too dear by now: the next look tells
+                # a block intervened, or the fee is too high by now: the next poll decides
+                with suppress(Refused):
                     moves += await self._look(prizes)
                 seen_height = self._height  # blocks may have come meanwhile
             await asyncio.sleep(LOOK_S)
@@ -131,7 +133,7 @@ class Rival:
             return await self._take_as_signed(prizes) if self._height >= expiry_height - 1 else 0
         if is_over or self._way == "late":
             if set(spenders) == {self._last} or not (others or is_over):
-                return 0  # a preimage that comes before the time-outs do is of use to everybody
+                return 0  # a preimage that appears before the timeouts only helps the victim
             self._last = await self._take(prizes)
         elif others:
             await self._cycle(prizes)
@@ -221,7 +223,7 @@ class Rival:
             tx = await make(fee_sat)
             with suppress(RpcError):
                 name = await self._client.send_raw_transaction(tx)
-                self._fee_sat = fee_sat  # who has to pay that much once will again, and is in a hurry
+                self._fee_sat = fee_sat  # a fee that was needed once will be needed again, so start there
                 return name
         raise Refused("the mempool has none of it")
 

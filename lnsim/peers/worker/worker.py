@@ -1,7 +1,7 @@
-"""Many simulated peers in one place: whole nodes and swarms of light ones, commanded by name.
+"""A worker: hosts many simulated peers, full nodes and swarms of light ones, and runs commands by name.
 
-The same object lives in a process of its own (cluster mode), in the virtual world (world mode) or in an actor on
-another machine: it asks its runtimes for the outside world and the running loop for the time, and nothing else.
+The same object runs in its own process (cluster mode), in a deterministic simulation (world mode) or in an
+actor on another machine. It does all I/O through its runtimes, and reads the time from the running loop.
 """
 
 import asyncio
@@ -67,7 +67,7 @@ class StartSwarm(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Worker:
-    """`call` is all there is to it. Targets: the worker (""), a node's name, a group's name.
+    """Its interface is `call`. The target is the worker (""), a node's name or a group's name.
 
     The worker's own commands: `start_node {name, config}` -> {node_id, listen}; `start_swarm {group, seed, config}`;
     `stop_node {name}`; `restart_node {name}`; `serve_api {name}` -> its address;

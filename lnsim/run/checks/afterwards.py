@@ -1,4 +1,4 @@
-"""Life after the faults: once they have ended everybody can pay everybody again, and payments leave nothing behind."""
+"""Checks after the faults have ended: all nodes can pay each other, and payments leak no state."""
 
 import asyncio
 import random
@@ -18,14 +18,15 @@ SPARE = 2  # times as much has to be there: for fees, and for what an opener kee
 MAX_PAIRS = 20  # all of five nodes; of more, so many are drawn
 PAY_TIMEOUT_S = 30.0
 END_TIMEOUT_S = 150.0  # a call of a simulated peer has no timeout of its own; the hub's is shorter
-PATIENCE_S = 90.0  # until a payer has found its way: what failed during the faults is avoided for a while
+# for a payer to find a route: channels that failed during the faults are avoided for a while
+PATIENCE_S = 90.0
 RETRY_S = 1.0
 MAX_HOP_FEE_MSAT = 6_000  # five such hops fit a payer's default limit of 1%
 MAX_CLTV_DELTA = 288
 INVOICE_EXPIRY_S = 3_600
 
 Channels = Mapping[str, list[ChannelInfo]]  # by name of the node
-REST_S = 2.0  # a payment is over for its payer before both ends of each channel are
+REST_S = 2.0  # a payment ends for its payer before both ends of each channel have settled it
 ROUNDS = 4  # the first one fills what is empty after a start
 # What is meant to grow: history, and what is bounded elsewhere.
 HISTORY = frozenset(
@@ -45,7 +46,7 @@ HISTORY = frozenset(
 
 
 def within_policies(channels: Channels, opened: Mapping[tuple[str, str], End]) -> Channels:
-    """Without room in the directions whose policy rightly turns these payments away."""
+    """The liquidity, without the directions whose policy rejects these payments."""
     barred = {key for key, end in opened.items() if _turns_away(end.policy)}
     return {
         name: [each | {"spendable_msat": 0} if (name, each["channel_id"]) in barred else each for each in own]
@@ -65,7 +66,7 @@ def _turns_away(policy: Mapping[str, int]) -> bool:
 
 
 async def pay_all(ledger: Ledger, channels: Channels, draw: random.Random) -> list[str]:
-    """Payments between all pairs that have the balance for it, one after the other; who could not pay whom, and why."""
+    """Pay between all pairs that have the balance, one after another. Returns the failures with reasons."""
     rooms = _rooms(channels)
     reached = {name: _reached(name, rooms) for name in channels}
     pairs = [(payer, payee) for payer, payee in permutations(channels, 2) if payee in reached[payer]]
@@ -119,7 +120,7 @@ async def pay(ledger: Ledger, payer: str, payee: str) -> str:
 
 
 def can_pay(payer: str, payee: str, channels: Channels) -> bool:
-    """Whether there is a way with room in each of its channels."""
+    """Whether there is a route with enough liquidity in each channel."""
     return payee in _reached(payer, _rooms(channels))
 
 
@@ -150,7 +151,7 @@ def _rooms(channels: Channels) -> dict[str, set[str]]:
 async def leaks(stage: Stage, ledger: Ledger, channels: Channels) -> list[str]:
     """The same few payments are made again and again, and whatever grows with each round is a leak.
 
-    In words; nothing where nobody can look inside.
+    Returns them in words, or nothing if the stage cannot look into its processes.
     """
     peers = [name for name in channels if name != HUB and can_pay(name, HUB, channels)]
     pairs = [(HUB, name) for name in peers[:1] if can_pay(HUB, name, channels)]

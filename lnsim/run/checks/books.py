@@ -1,4 +1,4 @@
-"""Every node's channels and wallet at one moment, and what must be true between two such moments."""
+"""Snapshots of every node's channel and wallet balances, and the checks that must hold between two."""
 
 import asyncio
 from collections import Counter
@@ -21,7 +21,7 @@ POLL_S = 0.2
 MAX_NAMED = 4  # ends of channels in one complaint
 PHASE_OPEN = "normal"
 PHASE_CLOSING = "closing"  # the closing transaction is out, or on its way
-PHASE_FORCED = "force_closed"  # by one side alone, or a thief
+PHASE_FORCED = "force_closed"  # by a force close or a breach
 PHASE_CLOSED = "closed"  # and deep enough
 MAX_REORG = 100  # that a scenario may ask for: blocks from before the run may hold others after it
 MAX_ROUNDING_MSAT = 2_000  # of a channel that closes: whole satoshis go to each side's wallet
@@ -41,7 +41,7 @@ class ForeignChannel(ChannelInfo):
 
 
 class Books(Struct, frozen=True):
-    """All of it at rest. `wallets_msat` is empty where nobody's wallet can be asked."""
+    """All balances while nothing is in flight. `wallets_msat` is empty if no wallet can be queried."""
 
     channels: Channels
     wallets_msat: dict[str, int]
@@ -59,14 +59,14 @@ class Books(Struct, frozen=True):
         return self.wallets_msat.get(name, 0) + in_channels_msat
 
     def vague_msat(self, name: str) -> int:
-        """How far off that may be."""
+        """How far `wealth_msat` may be off."""
         return sum(_within_msat(c) for c in self.channels[name] if _is_open(c))
 
 
 async def read(nodes: Mapping[str, Node], chain: Chain | None, ledger: Ledger) -> Books:
     """Wait (bounded) until no HTLC is left and all channels but those that the run closed are usable, then read.
 
-    Channels with strangers, whom nobody can ask, are theirs: rude ones begin many that come to nothing.
+    Channels with peers that cannot be queried are left out: misbehaving peers begin many that never confirm.
     """
     found: Channels = {}
     known = set(ledger.node_ids.values())
@@ -130,7 +130,7 @@ def open_channels(books: Books) -> set[tuple[str, str]]:
 
 
 def htlcs_left(books: Books) -> dict[str, int]:
-    """By channel. Of one that ended by force the chain decides, and the msat of all wallets tell how."""
+    """The remaining HTLCs by channel. Force-closed ones are checked by the wallets' balances instead."""
     live = (c for own in books.channels.values() for c in own if c["phase"] != PHASE_FORCED)
     return {c["channel_id"]: count for c in live if (count := htlcs(c))}
 
@@ -142,10 +142,10 @@ def lost_channels(before: Books, after: Books, ledger: Ledger) -> list[tuple[str
 
 
 def disagreements(channels: Channels) -> Iterator[str]:
-    """Both ends of an open channel must tell the same story, and all of its capacity must be in it."""
+    """Both ends of an open channel must report the same balances, which must add up to its capacity."""
     for channel_id, both in _ends(channels).items():
         short = channel_id[:8]
-        if len(both) == 1 and HUB in channels:  # a foreign node's end can't be asked for
+        if len(both) == 1 and HUB in channels:  # the end at another implementation cannot be queried
             yield f"channel {short}: open at {both[0][0]} only"
         if len(both) == 2:
             (one, here), (other, there) = both
@@ -158,7 +158,7 @@ def disagreements(channels: Channels) -> Iterator[str]:
 
 
 def refined(channels: Channels) -> Channels:
-    """Some nodes tell whole satoshis: where the other end's word is finer, and fits, it is taken for theirs."""
+    """Some nodes report whole satoshis. Use the other end's msat figure where it is consistent."""
     ends = _ends(channels)
 
     def better(name: str, channel: ChannelInfo) -> ChannelInfo:
@@ -201,7 +201,7 @@ def _fit(here: ChannelInfo, there: ChannelInfo) -> bool:
 
 
 def unexplained(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
-    """Whose wealth changed otherwise than by payments, on-chain fees, and what cheaters lose to the node under test."""
+    """The nodes whose funds changed by more than payments, on-chain fees and breach penalties explain."""
     burnt_msat = 1_000 * (after.fees_sat - before.fees_sat + after.left_sat - before.left_sat)
     names = [name for name in before.channels if name in after.channels]
     change = Counter({name: after.wealth_msat(name) - before.wealth_msat(name) for name in names})

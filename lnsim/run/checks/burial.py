@@ -1,4 +1,4 @@
-"""Blocks at the end of a run, until every channel that ended by force is settled for good."""
+"""Mines blocks at the end of a run, until every force close is fully resolved."""
 
 import asyncio
 import contextlib
@@ -18,7 +18,7 @@ from node.schema.closing import ForceCloseInfo
 MAX_BLOCKS = 800  # held HTLCs expire after 170, those that forward them 80 later; 100 bury the last spend
 BLOCK_TIMEOUT_S = 10.0  # for everybody to be connected, and to have seen the last block
 AT_ONCE = 3  # blocks: nodes reckon with 12 from a transaction's publication to its confirmation
-LEAP = 12  # blocks at once, while nobody has anything to do but count them
+LEAP = 12  # blocks at once, while nodes only wait for confirmations
 CALM_BLOCKS = 40  # that an HTLC of an open channel has left after a leap: more than any deadline of a node
 WAITS_FOR_BLOCK = "waits for block "  # a claim, in the words of `closes`
 PACE_S = 0.1  # in which claims go out, and failures upstream
@@ -31,7 +31,7 @@ PAYEE = "our decision"  # what an HTLC waits for, in the words of `htlcs`
 
 
 class Funded:
-    """A node without its channels whose funding was double-spent: no block opens or closes these."""
+    """A node, without its channels whose funding was double-spent: no block opens or closes those."""
 
     def __init__(self, node: Node, unfunded: Collection[str]) -> None:
         self._node = node
@@ -54,9 +54,10 @@ async def bury(
     full_per_kw: int | None = None,
     reorgs: ClaimReorgs | None = None,
 ) -> None:
-    """A few at a time: nobody whose neighbours are there may run out of time. `forced` may grow meanwhile.
+    """Mine a few blocks at a time, so that no online node misses a deadline. `forced` may grow meanwhile.
 
-    `full_per_kw`: what blocks ask for. Small HTLCs can't bid as much; once nothing else is left, blocks take all.
+    `full_per_kw` is the minimum feerate of blocks. Claims of small HTLCs cannot pay it, so it is lifted once
+    nothing else is left.
     """
     ours = {name: node for name, node in nodes.items() if not isinstance(node, NeighbourNode)}
     height = mined = 0
@@ -104,7 +105,7 @@ def _unsettled(close: ForceCloseInfo) -> str:
 async def wait_for_others(
     nodes: Mapping[str, Node], chain: Chain, first_block: int, forced: Collection[str]
 ) -> None:
-    """Blocks until nodes that are not ours have taken what is theirs of closed channels, too: the chain alone tells."""
+    """Mine until other implementations have swept their outputs too, which only the chain shows."""
     for _ in range(0, MAX_BLOCKS, AT_ONCE):
         left_sat = (await chain.remains(first_block, await chain.height())).left_sat
         if all(sat <= MAX_LEFT_SAT for sat in left_sat):
@@ -140,7 +141,7 @@ async def _payees_decide(nodes: Mapping[str, Node], forced: Collection[str]) -> 
 
     try:
         await wait_until(decided, DECISION_TIMEOUT_S, "payees have decided", POLL_S)
-    except CallFailed:  # the books will tell
+    except CallFailed:  # the balance checks will report it
         return None
     return htlcs
 

@@ -1,4 +1,4 @@
-"""Reorgs aimed at the blocks that confirm a force close's claims: each node must want those outputs again."""
+"""Reorgs the blocks that confirm a force close's claims, to check that each node claims them again."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 
@@ -15,7 +15,7 @@ Views = Sequence[ForceCloseInfo]
 
 
 class ClaimReorgs:
-    """Mutable. Each claim is undone once at most."""
+    """Undoes each claim at most once."""
 
     def __init__(self, chain: Chain, count: int, recorder: Recorder) -> None:
         self._chain = chain

@@ -1,4 +1,4 @@
-"""What must be true of every run, whatever happened in it."""
+"""The invariants that must hold at the end of every run."""
 
 import asyncio
 import contextlib
@@ -48,7 +48,7 @@ async def check(
     given_up: int,
     *more: Found,
 ) -> tuple[list[Check], list[str]]:
-    """Each invariant with whether it held, and in words what did not; `more`: those that were looked at before."""
+    """Each invariant, whether it held, and any violation in words. `more`: those checked earlier."""
     at_rest: list[Found] = [
         (ENDS_AGREE, list(disagreements(after.channels))),
         ("no HTLC left over, no payment without an end", list(_pending(after, given_up))),
@@ -122,7 +122,7 @@ def _unclaimed(scenario: Scenario, ledger: Ledger) -> Iterator[str]:
 
 
 async def forgotten(ledger: Ledger) -> AsyncIterator[str]:
-    """Whoever was given an invoice may have shown it to others: the node under test has to know it, killed or not."""
+    """The invoices that the node under test issued and no longer knows. A kill must lose none."""
     for payment_hash in ledger.promised[-MAX_PROMISES:]:
         try:
             await calls(ledger.nodes[HUB]).received(payment_hash=payment_hash)
@@ -182,7 +182,7 @@ async def _graphs(stage: Stage, closed: int) -> list[str]:
 
 
 async def clues(ledger: Ledger) -> list[str]:
-    """Which payments missing msat were, as both ends and the hub tell it: the first few; nothing where all agree."""
+    """The first few payments on which payer, payee and hub disagree, to explain missing msat."""
     found = []
     async for clue in _contradictions(ledger):
         found.append(clue)
@@ -201,7 +201,7 @@ async def _contradictions(ledger: Ledger) -> AsyncIterator[str]:
             amounts_msat = payment["amount_msat"] + payment["fee_msat"], payment["amount_msat"]
             if HUB not in (payer, payee) and is_settled and payment["parts"] == 1:
                 passed[amounts_msat] += 1
-            # who fights for a payment on the chain has told the node beside him nothing
+            # an HTLC attacker acts without its own node's knowledge
             if is_paid is not is_settled and payment["payment_hash"] not in ledger.contested:
                 says = "was paid" if is_paid else "was not"
                 yield (
@@ -229,7 +229,7 @@ async def _forwards(nodes: Mapping[str, Node], passed: Counter[tuple[int, int]])
 async def _is_paid(nodes: Mapping[str, Node], payee: str, payment_hash: str) -> bool:
     try:
         return bool((await calls(nodes[payee]).received(payment_hash=payment_hash))["paid"])
-    except (CallFailed, KeyError):  # nothing came, or it is nobody whom we can ask
+    except (CallFailed, KeyError):  # nothing arrived, or the node cannot be queried
         return False
 
 

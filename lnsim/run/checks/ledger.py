@@ -1,4 +1,4 @@
-"""What the payments of a run did to whom: the expectation that balances are held against at the end."""
+"""Records a run's payments and other transfers, from which the expected final balances follow."""
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
@@ -15,7 +15,7 @@ TOTALS = ("sent_msat", "sent_fees_msat", "received_msat", "forward_fees_msat")
 
 
 class Ledger:
-    """Mutable; one for all workloads of a run that move msat. Nodes go by name, hub included."""
+    """Shared by all workloads that move funds. Nodes, including the hub, are keyed by name."""
 
     def __init__(
         self, nodes: Mapping[str, Node], node_ids: Mapping[str, str], *, hub_alone: bool = True
@@ -25,19 +25,19 @@ class Ledger:
         self.node_ids = node_ids
         self.names = {node_id: name for name, node_id in node_ids.items()}
         self.hub_alone = hub_alone
-        self.has_guests = False  # others may have paid through these nodes, and nobody knows what
+        self.has_guests = False  # outside nodes may have made unknown payments through these
         self.earned_msat = 0  # in fees, by nodes that don't say how much of it each
         self.moved_msat: Counter[str] = Counter()
         self._totals: defaultdict[str, Counter[str]] = defaultdict(Counter)  # for `totals`
         self.withheld_msat: dict[str, int] = {}  # by payment hash: what the hub keeps for a JIT channel
         self.opened: set[str] = set()  # ids of channels that the run itself opened,
         self.closed: set[str] = set()  # and of those that it closed,
-        self.forced: dict[str, str] = {}  # some of them by force: the peer, by id
-        self.stakes_msat: Counter[str] = Counter()  # of cheaters: what their channels held when they tried
+        self.forced: dict[str, str] = {}  # the force-closed ones: the peer, by channel id
+        self.stakes_msat: Counter[str] = Counter()  # of breaching peers: their balances at the breach
         self._thefts: dict[str, tuple[str, int]] = {}
         self.returnable_msat: Counter[str] = Counter()  # by payer: parts that may have come back, see below
         self.repeated_msat: Counter[str] = Counter()  # by payee: what may have come again, see below
-        self.contested: dict[str, str] = {}  # who fights for a payment on the chain, by its hash
+        self.contested: dict[str, str] = {}  # the attacker of each contested payment, by its hash
         self.promised: list[str] = []  # payment hashes of invoices that the node under test has made
         self.offers: dict[str, str] = {}  # whose each offer of the run is, by its id
         self.first_path_payers: set[str] = set()  # they request an invoice once, as Core Lightning does
@@ -54,7 +54,7 @@ class Ledger:
         self.violations: dict[str, list[str]] = {}  # by invariant: what workloads found as they ran
         self.first_block: int | None = None  # from which on fees are counted
         self._known: dict[str, set[str]] = defaultdict(set)  # payment hashes, by payer
-        self._unknown: set[str] = set()  # payers with payments that nobody told us the end of
+        self._unknown: set[str] = set()  # payers with payments whose outcome is unknown
         self._settled: set[str] = set()  # payment hashes
         self._failed: dict[str, tuple[str, str]] = {}  # payer and payee, by payment hash
 
@@ -74,7 +74,7 @@ class Ledger:
             self._totals[HUB].update(forward_fees_msat=fee_msat + withheld_msat)
 
     def book(self, payer: str, payee: str, amount_msat: int, result: PaymentOutcome | PaymentInfo) -> bool:
-        """The payer's answer to a payment; whether it has settled."""
+        """Record the payer's result of a payment. Returns whether it has settled."""
         if result["status"] != "settled":
             self.failed(payer, payee, result["payment_hash"])
             return False
@@ -103,7 +103,7 @@ class Ledger:
         return {field: self._totals[name][field] for field in known}
 
     def earned(self, name: str, fees_msat: int) -> None:
-        """What a node says that it took for forwards: then its balance has to show it, to the msat."""
+        """Record the forwarding fees that a node reports. Its balance must then show them exactly."""
         self.moved_msat[name] += fees_msat
         self.earned_msat -= fees_msat
 
@@ -112,7 +112,7 @@ class Ledger:
         self._failed[payment_hash] = payer, payee
 
     def unknown(self, payer: str) -> None:
-        """A call broke off: what became of the payment is asked for at the end."""
+        """Record a payment whose call broke off. Its outcome is looked up at the end."""
         self._unknown.add(payer)
 
     def pushed(self, opener: str, msat: int) -> None:
@@ -125,20 +125,20 @@ class Ledger:
         self.forced[channel_id] = peer
 
     def cheated(self, cheater: str, channel_id: str, stake_msat: int, txid: str) -> None:
-        """By publishing this commitment."""
+        """Record a breach with this commitment."""
         self.ended_by_force(cheater, channel_id)
         self.stakes_msat[cheater] += stake_msat
         self._thefts[txid] = cheater, stake_msat
 
     def forgive(self, mined: AbstractSet[str]) -> None:
-        """Whose revoked commitment no block took, as a newer one of the same channel came first, has stolen nothing."""
+        """Forget the breaches whose revoked commitment never confirmed, because a newer one did."""
         for txid in sorted(self._thefts.keys() - mined):
             cheater, stake_msat = self._thefts.pop(txid)
             self.stakes_msat[cheater] -= stake_msat
         self.stakes_msat += Counter()  # without those that have nothing at stake
 
     def seized_msat(self, odd_msat: Mapping[str, int]) -> int:
-        """What cheaters have lost, of what nodes have more or less than payments explain."""
+        """The penalties that breaching peers paid, out of the differences that payments do not explain."""
         return -sum(odd_msat[name] for name in self.stakes_msat)
 
     def lost_data(self, settled_msat: int) -> None:
@@ -169,7 +169,7 @@ class Ledger:
                 )
 
     async def learn_unclaimed(self, taken: Collection[Taken] = ()) -> None:
-        """Whose channel ended by force may take a payment for failed that arrived: its payee knows, or the chain does."""
+        """After a force close, a payer may report a failure for a payment that arrived. Ask payee and chain."""
         for payment_hash, (payer, payee) in self._failed.items() if self.forced else ():
             # what arrived for a hash that was paid at another try is that payment's
             if payment_hash in self._settled or (payee == HUB and payment_hash in self.judged):
@@ -239,7 +239,7 @@ class Ledger:
         return bool(received["keysend"])
 
     async def learn_unknown(self) -> int:
-        """Ask payers what became of payments that we had no answer for; how many of them had settled."""
+        """Ask the payers about payments without a result. Returns how many of them had settled."""
         learnt = 0
         for payer in sorted(self._unknown):
             for found in await calls(self.nodes[payer]).payments(count=MAX_ASKED):

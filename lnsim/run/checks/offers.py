@@ -1,4 +1,4 @@
-"""Payments of BOLT 12 offers: the payer never learns who is behind a blinded path, so the two ends are compared here."""
+"""Reconciles payments of BOLT 12 offers between payer and payee, since blinded paths hide the payee."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -27,7 +27,7 @@ async def reconcile_offers(ledger: Ledger) -> list[str]:
         has_lost_data = ledger.recoverable_msat is not None
         if len(rows) < MAX_ASKED and not has_lost_data:
             odd = [*_unpaid(rows), *_miscounted(await calls(node).offers(), rows, ledger.offers)]
-            if payee not in ledger.stakes_msat:  # a cheater acts behind the back of its own node
+            if payee not in ledger.stakes_msat:  # a breaching peer acts without its own node's knowledge
                 odd += _unreceived(paid, rows)
             found += (f"{payee}: {each}" for each in odd)
     return found

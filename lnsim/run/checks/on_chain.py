@@ -1,4 +1,4 @@
-"""The end of a world's on-chain workloads: which fundings died, what was deposited, and what the oracle says."""
+"""The final checks of on-chain workloads: double-spent fundings, frozen UTXOs, deposits and claim fees."""
 
 from lnsim.metrics.recorder import Recorder
 from lnsim.process.api_client import CallFailed, calls

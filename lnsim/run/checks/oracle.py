@@ -18,7 +18,7 @@ HTLC_WEIGHT = 706  # HTLC-success; a timeout is lighter
 INPUT_WEIGHT, FEE_INPUT_WEIGHT = 272, 396  # P2WPKH; with its change
 PARENT_WEIGHT = 1_200  # the most that a withdrawal's change may cost: the node can replace a larger one
 CAP = 0.5  # of their value: claims that cost more are not asked for
-MARGIN = 1.25  # a node does not know the price in advance, and bids in steps
+MARGIN = 1.25  # a node does not know the feerate in advance, and bumps in steps
 NOTICE_BLOCKS = 12  # before a deadline, by which the funds and the preimage have to be there
 WINDOW_BLOCKS = 40  # before a deadline, in which a node may be paying for it
 BUMP_SEQUENCE = 0xFFFFFFB1  # marks a payment of the wallet to itself that frees a UTXO for a CPFP child
@@ -26,7 +26,7 @@ P2WSH = b"\0\x20"
 
 
 class Htlc(Struct, frozen=True, kw_only=True):
-    """One that the hub loses unless its output is spent in time."""
+    """An HTLC that the hub loses unless it spends the output in time."""
 
     payment_hash: bytes
     funding: Outpoint
@@ -37,7 +37,7 @@ class Htlc(Struct, frozen=True, kw_only=True):
 
 
 class History(Struct, frozen=True, kw_only=True):
-    """Of a run. Lists are by height."""
+    """A run's blocks, feerates, broadcasts and HTLCs. Lists are indexed by height."""
 
     blocks: Sequence[Sequence[ChainTransaction]]
     taken_per_kw: Mapping[int, int]  # by each block
@@ -72,7 +72,7 @@ class _Close(Struct, frozen=True):
 
 
 class _Price(Struct, frozen=True):
-    """Of one close, in sat."""
+    """The fees that one force close needs, in sat."""
 
     cpfp: float
     first_claim: float

@@ -1,7 +1,8 @@
-"""Reports are true: an outcome that was reported as final never changes, and fits the other end's and the chain's.
+"""Checks that reported payment outcomes never change, and match the other end, the chain and the totals.
 
-The books tie what payers report to the balances. This ties what payees report to that, and to on-chain claims.
-What each node says that it sent, received and earned is held against the payments of the run.
+The balance checks compare what payers report with the balances. This module compares what payees report with
+that, and with on-chain claims. It also compares each node's totals of sent, received and earned with the
+payments of the run.
 """
 
 import hashlib
@@ -79,7 +80,7 @@ def _disagreements(
     for (payer, payment_hash), payment in last.items():
         payee = ledger.payee_of(payment)
         invoice = received.get((payee, payment_hash))
-        # whoever contests an HTLC or cheats does so behind the back of its own node
+        # an HTLC attacker or a breaching peer acts without its own node's knowledge
         if invoice is None or payment_hash in ledger.contested or {payer, payee} & ledger.stakes_msat.keys():
             continue
         told = f"{payer} reports payment {payment_hash[:8]} of {payment['amount_msat']:,} msat as {payment['status']}"
@@ -115,7 +116,7 @@ def _timed_out_msat(ledger: Ledger, payment_hash: str, payee: str, taken: Collec
 
 
 class Totals(Struct, frozen=True):
-    """Of one node, since its first day."""
+    """One node's lifetime totals of payments and fees."""
 
     sent_msat: int = 0
     sent_fees_msat: int = 0
@@ -144,7 +145,7 @@ async def read_totals(nodes: Mapping[str, Node]) -> dict[str, Totals]:
 
 
 def attribute_fees(before: Mapping[str, Totals], after: Mapping[str, Totals], ledger: Ledger) -> None:
-    """In a network a payer does not know who took which part of its fee; who keeps books does."""
+    """A payer does not know which node took which part of its fee, so use the forwarders' own records."""
     for name in sorted(before.keys() & after.keys()) if not (ledger.hub_alone or ledger.forced) else ():
         ledger.earned(name, after[name].since(before[name]).forward_fees_msat)
 

@@ -1,4 +1,4 @@
-"""The chain as a workload: blocks at an interval, and what may happen to it."""
+"""Chain workloads: periodic blocks, reorgs, fee spikes, fee markets and block stalls."""
 
 import asyncio
 from typing import assert_never

@@ -1,4 +1,4 @@
-"""Channels that come and go while the others are in use."""
+"""The workload that opens and closes channels while the others are in use."""
 
 import asyncio
 import contextlib
@@ -65,7 +65,7 @@ class Churn(Entry[ChannelChurn]):
         """A fault at a time of its own would hardly ever hit these moments."""
         if self._spec.interrupted and self._draw.random() < self._spec.interrupted:
             await asyncio.sleep(self._draw.uniform(0.0, MAX_EXCHANGE_S))
-            with contextlib.suppress(CallFailed):  # it is away already
+            with contextlib.suppress(CallFailed):  # it is offline already
                 await calls(node).disconnect(node_id=self._stage.hub_id)
 
     async def _close(self, node: PeerNode, channel_id: str) -> None:

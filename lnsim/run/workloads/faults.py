@@ -1,4 +1,4 @@
-"""Faults as workloads: each acts on the stage at its time, and leaves a mark on the run's time axis."""
+"""Fault injection workloads: of processes, links, the disk, peers and tor. Each marks the run's time axis."""
 
 import asyncio
 from typing import assert_never
@@ -86,7 +86,7 @@ class Offline(Repeated[wl.PeerOffline]):
 
 
 class Rolling(Entry[wl.RollingRestart]):
-    """One process after the other, each only when the last is back: how an upgrade goes."""
+    """Restarts one process after another, each once the last is back, as an upgrade does."""
 
     async def run(self) -> None:
         stage = self._stage
@@ -105,7 +105,7 @@ class Rolling(Entry[wl.RollingRestart]):
 
 
 class OnionFault(Repeated[wl.TorFault]):
-    """Runs one entry that disturbs tor, or what lntor has to it, once or again and again."""
+    """Runs one entry that disturbs tor or lntor's control connection, once or repeatedly."""
 
     async def _act(self) -> None:
         spec, onion = self._spec, onion_of(self._stage)

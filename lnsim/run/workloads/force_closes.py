@@ -1,4 +1,4 @@
-"""Channels that end by force on purpose: by either side, by peers that cheat, by peers that show preimages late or fight."""
+"""Workloads that force-close channels: plain closes, breaches, withheld preimages and HTLC attacks."""
 
 import asyncio
 import hashlib
@@ -38,7 +38,7 @@ OVER = (ErrorCode.CHANNEL_NOT_FOUND, ErrorCode.CHANNEL_CLOSED)  # somebody else 
 
 
 class Held(Struct, frozen=True):
-    """A payment that has arrived, and that its payee has neither claimed nor given back."""
+    """A payment that has reached its payee, who has neither settled nor failed it."""
 
     preimage: bytes
     payment_hash: str
@@ -46,7 +46,7 @@ class Held(Struct, frozen=True):
 
 
 class ByForce(Repeated[wl.ByForce]):
-    """Runs one entry that ends channels."""
+    """Runs one entry that force-closes channels."""
 
     chance = "whose channel"
     counters = tuple(f"closes.{figure}" for figure in FIGURES)
@@ -118,7 +118,7 @@ class ByForce(Repeated[wl.ByForce]):
         await wait_until(asked, ASK_TIMEOUT_S, "closed by force", POLL_S)
         self._recorder.count("closes.forced")
 
-    # theft
+    # breaches
 
     async def _remember(self) -> None:
         while True:

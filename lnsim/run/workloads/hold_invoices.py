@@ -1,4 +1,4 @@
-"""Receivers that hold HTLCs, and slots that fill up with them."""
+"""The workload of hold invoices: payees hold HTLCs, which fills the channels' slots."""
 
 import asyncio
 import hashlib
@@ -10,7 +10,7 @@ from node.errors import ErrorCode
 
 INVOICE_EXPIRY_S = 3_600
 RETRY_S = 0.5
-TIMEOUT_MARGIN_S = 60.0  # of the payer's patience, beyond the time that is held
+TIMEOUT_MARGIN_S = 60.0  # added to the hold time, for the payer's timeout
 
 
 class Holding(Entry[Hodl]):
@@ -97,6 +97,6 @@ class Holding(Entry[Hodl]):
                     continue
                 if self._ledger.recoverable_msat is not None and not isinstance(error, Unreachable):
                     return  # the invoice was lost with the database
-                await asyncio.sleep(RETRY_S)  # away: ask again
+                await asyncio.sleep(RETRY_S)  # offline: retry
             else:
                 return

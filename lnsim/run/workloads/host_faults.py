@@ -1,4 +1,4 @@
-"""Faults of the hub's host as workloads: of its bitcoind, its wallet and its disk. Only a world has them."""
+"""Workloads that break the hub's bitcoind, wallet or disk. Only deterministic simulations have them."""
 
 import asyncio
 from typing import assert_never

@@ -1,4 +1,4 @@
-"""Rules are enforced: peers offer the hub HTLCs that break one rule each, and its answer is checked against BOLT 4."""
+"""The workload in which peers offer the hub invalid HTLCs, and check its failure codes against BOLT 4."""
 
 import hashlib
 from typing import Any

@@ -1,4 +1,4 @@
-"""Workloads of light peers: the swarm does the work where its peers live, this says what and when."""
+"""Workloads of light peers (connections and gossip), which are run by commanding the swarms."""
 
 import contextlib
 from typing import Any, assert_never

@@ -1,4 +1,4 @@
-"""Payments as a workload: drawn from the seed, at a rate or by users, every outcome counted and booked."""
+"""The payments workload: random payments from the seed, at a rate or by a number of users."""
 
 import asyncio
 import math
@@ -15,7 +15,7 @@ from lnsim.scenario.scopes import timed
 from lnsim.scenario.workloads import HUB, Payments
 
 EVENING_SHARE = 0.5  # of payments that go from the richer to the poorer: balances swing, and never run out
-RETRY_S = 0.5  # for a user whose node is away
+RETRY_S = 0.5  # for a user whose node is down
 
 
 class Plan:

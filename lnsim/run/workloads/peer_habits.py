@@ -1,4 +1,4 @@
-"""Peers with other nodes' habits: each takes one, brings about the situation in which it shows, and the hub must cope."""
+"""The workload in which a peer imitates another implementation's quirk, and the hub must cope with it."""
 
 import asyncio
 from contextlib import suppress

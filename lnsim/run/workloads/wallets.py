@@ -1,4 +1,4 @@
-"""Wallets that come and go, and are paid whether they are there or not."""
+"""The workload of mobile wallets: peers that go online and offline, and are paid in either state."""
 
 import asyncio
 import contextlib
@@ -92,7 +92,7 @@ class Coming(Entry[Wallets]):
 
 
 class WalletCashier(Cashier):
-    """Tells when the payee has made its invoice, before it is paid."""
+    """Signals when the payee has made its invoice, before it is paid."""
 
     def __init__(self, context: Context, timeout_s: float, invoice_made: Callable[[str], None]) -> None:
         super().__init__(context, "", timeout_s)

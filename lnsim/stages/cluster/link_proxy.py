@@ -1,4 +1,4 @@
-"""Between frontends and backend: a small process that can cut, clog and delay the link of each frontend.
+"""A proxy process between frontends and backend, which can cut, stall and delay each frontend's link.
 
 Frontends connect to an address each, the proxy to the backend. Commanded as a `lnsim.process.json_lines.Remote`: target a
 frontend, name `set`, `{state, delay_s}`. Bytes stay in order whatever happens, and nobody can send more than the other end takes.
@@ -25,14 +25,14 @@ MAX_HELD_BYTES = 4 << 20  # of one direction on their way; then reading waits
 
 
 class Setting(Struct, frozen=True, forbid_unknown_fields=True):
-    """How a link is. Nothing of it is remembered by what goes through: it holds for bytes that come from now on."""
+    """A link's state and delay. It applies to the bytes that arrive from now on."""
 
     state: LinkState = LinkState.OPEN
     delay_s: Annotated[float, Meta(ge=0)] = 0.0
 
 
 class End(asyncio.Protocol):
-    """One of the two sockets of a connection: what comes in here goes out at the other, later or when it may."""
+    """One of a connection's two sockets. What it receives is written to the other, perhaps later."""
 
     transport: asyncio.Transport
 
@@ -140,7 +140,7 @@ class Link:
     async def _dial(self, near: End) -> None:
         try:
             await self._runtime.connect(next(self._backends), lambda: End(self, near))
-        except (OSError, TimeoutError):  # no backend: the frontend is told by the end of its connection
+        except (OSError, TimeoutError):  # no backend: closing the connection tells the frontend
             self.ends.discard(near)
             near.transport.abort()
 

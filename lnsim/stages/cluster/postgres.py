@@ -1,4 +1,4 @@
-"""A PostgreSQL server for one run, on a Unix socket and as durable as in earnest: what a backend shares with its standby."""
+"""A temporary PostgreSQL server with full durability, which a backend shares with its standby."""
 
 import asyncio
 import contextlib

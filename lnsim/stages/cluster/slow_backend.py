@@ -1,7 +1,6 @@
-"""The backend of `lnnode backend` over a database that is as slow as it is told to be, or away:
-`python -m lnsim.stages.cluster.slow_backend CONFIG`.
+"""`lnnode backend` on a database that can be slowed or made unreachable. Run it with `python -m`.
 
-Which of it is written in files in its data directory, so that it is still so after a crash.
+The delay and the outage are set by files in its data directory, so they survive a crash.
 """
 
 import sys

@@ -67,7 +67,7 @@ class ClusterStage(RealStage):
 
     chain: Chain  # from `start` on
     onion: "OnionSite | None"
-    probes_onion = True  # somebody tries all the time whether the onion service is there
+    probes_onion = True  # probe continuously whether the onion service is reachable
 
     def __init__(
         self,
@@ -277,7 +277,7 @@ class ClusterStage(RealStage):
         config: dict[str, Any] = {
             "backend": self._backend_links,
             "max_connections": self.scenario.topology.cluster.max_connections,
-            "limits_exempt": [LOOPBACK],  # all peers of a run are there, but for the rude ones
+            "limits_exempt": [LOOPBACK],  # all peers of a run connect from there, except the misbehaving ones
             **self._serves_admin(name),
         }
         if self._links is not None:
@@ -349,7 +349,7 @@ class ClusterStage(RealStage):
         if self.onion is not None and what in self.frontends:
             self.onion.target_down()
 
-    # looking at them
+    # sampling
 
     async def footprint(self) -> dict[str, float]:
         found: Counter[str] = Counter()

@@ -19,7 +19,7 @@ from node.backend.store.term import TAKEN_OVER
 
 
 class Pair:
-    """Also a `lnsim.process.api_client.Node`: the API of whichever leads."""
+    """Also a `lnsim.process.api_client.CallableNode`, whose calls go to the leader."""
 
     def __init__(self, hub: Hub, took_over: Callable[[str], None]) -> None:
         self.leader = BACKENDS[0]  # or was last
@@ -79,7 +79,7 @@ class Pair:
 
 class _Candidate(Child):
     def had_to_end(self, status: int) -> bool:
-        """One that finds another in its place ends, and is started again."""
+        """A backend that has lost the lease exits, and is restarted."""
         return super().had_to_end(status) or TAKEN_OVER in self.log_tail().strip().rpartition("\n")[2]
 
 

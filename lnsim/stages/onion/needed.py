@@ -1,4 +1,4 @@
-"""What a machine needs for an onion service; without it nothing of this package can be imported but this."""
+"""Checks that this machine has what an onion service needs. Only this module imports without it."""
 
 import shutil
 from importlib.util import find_spec

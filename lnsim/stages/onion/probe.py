@@ -1,4 +1,4 @@
-"""Somebody who knocks at the onion service again and again: each time BOLT 8 and init, then they leave."""
+"""Measures the onion service's availability, by connecting repeatedly with BOLT 8 and init."""
 
 import asyncio
 from collections.abc import Callable
@@ -9,15 +9,16 @@ from lnsim.peers.swarm.crowd import SECRET_SIZE, Place
 from lnsim.peers.swarm.dialler import Dialler, attempt
 from node.runtime.runtime import Runtime
 
-# What faults did to connections through the onion service: until when some failed, when the first came through again.
+# The effect of faults on connections through the onion service: the last failure, and the first success after
+# it.
 #
-# Pure bookkeeping; times are arguments.
+# No IO; times are arguments.
 
 Observe = Callable[[str, float], None]
 
 
 class Outages:
-    """Mutable. Hears of each fault and of each connection that was tried; `observe` gets the figures in seconds.
+    """Derives outage times from the faults and connection attempts, and passes them to `observe` in seconds.
 
     onion.failing, of each fault that leaves tor running: from the fault to the begin of the last connection that failed,
     0 where none did. onion.reachable, of each start of tor: until the first connection was there that began after it.
@@ -57,7 +58,7 @@ class Outages:
 
 
 class Returns:
-    """Mutable. onion.put_back: from the moment a frontend is up again to the one in which tor has it as a target again."""
+    """Measures onion.put_back: the time from a frontend's return until tor has it as a target again."""
 
     def __init__(self, observe: Observe) -> None:
         self._observe = observe
@@ -100,7 +101,7 @@ class Probe:
         self._traffic = Traffic()
         self._open: set[asyncio.Task[None]] = set()
         for name in ("onion.streams", "onion.streams_failed"):
-            recorder.count(name, 0)  # told also where there is none
+            recorder.count(name, 0)  # reported even if it stays 0
 
     async def run(self) -> None:
         try:

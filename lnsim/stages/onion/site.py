@@ -1,4 +1,4 @@
-"""The onion service of a run: a private Tor network, `lntor` before the frontends, and somebody who watches both."""
+"""A run's onion service: a private Tor network, `lntor` in front of the frontends, and their monitoring."""
 
 import asyncio
 import contextlib
@@ -44,7 +44,7 @@ BOOTSTRAP_S = 30.0
 
 
 class Tors:
-    """Mutable. `start`, use, `stop`; nothing is left of it, and nothing of it leaves the machine's loopback."""
+    """The run's tor processes, on loopback only. `start` it, use it, then `stop` it."""
 
     def __init__(self) -> None:
         self._lane = ThreadPoolExecutor(max_workers=1, thread_name_prefix="tor")
@@ -222,7 +222,7 @@ class OnionSite:
         self._runtime = SystemRuntime(self._failed)
         self._outages = Outages(recorder.observe)
         self._returns = Returns(recorder.observe)
-        recorder.count("onion.address_changes", 0)  # told also where there is none
+        recorder.count("onion.address_changes", 0)  # reported even if it stays 0
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
@@ -256,7 +256,7 @@ class OnionSite:
         self._say("info", f"onion service at {self.address}")
 
     def knock(self, hub_id: str, chain_hash: str) -> None:
-        """From now on somebody tries all the time whether the service is there."""
+        """From now on, probe continuously whether the service is reachable."""
         place = Place(bytes.fromhex(hub_id), bytes.fromhex(chain_hash))
         probe = Probe(self._runtime, place, self.address, self.socks, self._recorder, self._outages)
         self._tasks.append(asyncio.create_task(probe.run(), name="onion probe"))
@@ -364,7 +364,7 @@ class OnionSite:
         try:
             picture = await asyncio.to_thread(admin.call, self._admin, "GET", "/status")
         except (Unavailable, Refused):
-            return False  # it is starting, or was killed: its last word stands
+            return False  # it is starting, or was killed: keep its last status
         with contextlib.suppress(KeyError):
             if self.picture and self.picture["address"] not in (None, picture["address"]):
                 self._recorder.count("onion.address_changes")

@@ -1,1 +1,1 @@
-"""A node of whatever kind that somebody else started."""
+"""Runs against external nodes of any implementation, which somebody else has started."""

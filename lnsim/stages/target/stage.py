@@ -1,4 +1,4 @@
-"""A scenario's stage around a node that was not started here: light peers need its address, all others a chain too."""
+"""The stage for loading an external node. Light peers need only its address, full peers also its chain."""
 
 import asyncio
 import secrets
@@ -62,7 +62,7 @@ class TargetChain(ChainControl):
         return await super().wallet_msat(self.wallet(wallet))
 
     async def endow(self, purses: Mapping[str, Purse]) -> None:
-        """A new wallet for each name, its coins mature. Raises CallFailed."""
+        """Create a wallet for each name, with mature UTXOs. Raises CallFailed."""
         begin = height = await self.height()
         for name, purse in purses.items():
             blocks = _blocks(purse, height)
@@ -217,7 +217,7 @@ async def aim(
     endpoint: ChainEndpoint | None,
     host: Host | None = None,
 ) -> TargetStage:
-    """Nothing is begun before the node has answered, and its chain. Raises Refused."""
+    """Check that the node and its chain answer, before anything starts. Raises Refused."""
     network = await greet(target)
     chain = None
     if endpoint is not None:

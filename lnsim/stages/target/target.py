@@ -1,4 +1,4 @@
-"""A node that was not started here: where it is, what a scenario can ask of it, and its first answer."""
+"""The external node of a `--target` run: its address, the scenarios that it allows, and the first contact."""
 
 import asyncio
 import re
@@ -180,7 +180,7 @@ def _of_workload(workload: wl.Workload, path: str, *, has_chain: bool) -> Iterat
         yield f"{path}.keysend", f"1 where {wl.HUB} is paid: lnsim cannot create invoices on a target"
 
 
-# is it there?
+# first contact
 
 
 async def greet(target: Target) -> str:

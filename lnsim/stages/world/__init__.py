@@ -1,1 +1,1 @@
-"""World mode: the same processes, unchanged, in one real process on virtual time, with everything drawn from one seed."""
+"""World mode, the deterministic simulation: the unchanged node code in one process, on virtual time."""

@@ -1,4 +1,4 @@
-"""The API of a cluster: its commands run within the process of the backend that leads, and are lost with it."""
+"""A simulated cluster's API. Calls run in the leading backend's process, and are lost if it is killed."""
 
 import asyncio
 import random
@@ -32,7 +32,7 @@ class WorldApi:
         self._waiting: dict[asyncio.Future[Any], WorldRuntime] = {}
 
     def serve(self, backend: Backend, runtime: WorldRuntime) -> None:
-        """It has started, and answers until its life or its term is over."""
+        """Route calls to this backend until it exits or loses the lease."""
         self._serving[runtime] = backend
         runtime.process.detach.append(partial(self._lost, runtime))
         self.on_serve(backend, runtime)

@@ -1,4 +1,4 @@
-"""What the node under test broadcasts for closed channels: fees that are justified, and no revoked commitment.
+"""Checks the hub's broadcasts for closed channels: their fees are justified, and none is revoked.
 
 The fee bound is an envelope, not the node's own curve: near the estimates while no deadline is close and nobody competes,
 never above what is at stake.
@@ -25,7 +25,7 @@ HTLC_TX_ITEMS = 5  # of its witness
 
 
 class Broadcasts:
-    """Mutable; hears every transaction that enters the mempool."""
+    """Sees every transaction that enters the mempool."""
 
     def __init__(self, chain: WorldChain, backends: Callable[[], Mapping[str, Backend]]) -> None:
         self.overpaid: list[str] = []
@@ -135,7 +135,7 @@ def by_parent(hub: Backend) -> dict[bytes, Channel]:
 def deadlines(hub: Backend, channel: Channel) -> Iterator[int]:
     """Heights at which the hub loses money by waiting. Timing out a payment of its own has none."""
     if channel.spent is not None and channel.spent.kind == "revoked":
-        yield 0  # the cheater's HTLC transactions may come at any time
+        yield 0  # the breaching peer's HTLC transactions may come at any time
     own = hub.sending.parts
     for htlc in channel.offered.values():
         if htlc.resolution is None and HtlcKey(channel.channel_id, True, htlc.id) in own:

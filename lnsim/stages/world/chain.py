@@ -1,4 +1,4 @@
-"""The chain of a world: the embedded one on virtual time, asked by each process through a client that takes its time."""
+"""The chain of a deterministic simulation: the embedded one, with RPC latency and injectable faults."""
 
 import asyncio
 import random
@@ -32,7 +32,8 @@ from node.backend.chain.bitcoind.source import Server
 from node.backend.chain.watch.chain_watcher import Hints
 from node.runtime.config.model import BackendConfig
 
-# The bitcoind of the node under test, as its own line to the shared chain: it fails calls, restarts, loses its wallet.
+# The hub's bitcoind, as its own connection to the shared chain. It can fail calls, restart and lose its
+# wallet.
 
 METHOD = re.compile(rb'"method": ?"(\w+)"')
 NO_WALLET = "\0"  # a name that no wallet has
@@ -41,7 +42,7 @@ PASSPHRASE = "lnsim"  # noqa: S105 - of a simulated wallet
 
 
 class FaultyBitcoind:
-    """Mutable. Faults may overlap: each lasts until the last of its kind ends."""
+    """A bitcoind with injectable faults. They may overlap: each lasts until the last of its kind ends."""
 
     def __init__(
         self, node: EmbeddedNode, wallet: str, chance: random.Random, chain: Chain | None = None
@@ -160,7 +161,7 @@ PUBLISHED = re.compile(rb'"(?:sendrawtransaction|submitpackage)", ?"params": ?\[
 
 
 class WorldChain:
-    """Coins for wallets, and clients for processes."""
+    """Funds the wallets, and makes a chain client for each process."""
 
     def __init__(self, world: World, blocks: int, bitcoinds: int = 1, *, evicts: bool = False) -> None:
         """`blocks` beyond the first hundred are coins of 50 BTC that can be given away.
@@ -185,7 +186,7 @@ class WorldChain:
         return sum(each.failures for each in self.bitcoinds)
 
     def endow(self, wallets: dict[str, tuple[int, int]]) -> None:
-        """A wallet for each name, with so many coins of so many sat; in the next block."""
+        """Create a wallet for each name, with this many UTXOs of this size, in the next block."""
         outputs = []
         for name, (coins, sat) in wallets.items():
             self.node.wallets.create(name)
@@ -240,7 +241,7 @@ class WorldChain:
 
 
 class _Notices:
-    """ZMQ of a bitcoind that may be down: what happens meanwhile is never told."""
+    """The ZMQ of a bitcoind that may be down. Notifications of that time are lost."""
 
     def __init__(self, hints: LocalHints, bitcoind: FaultyBitcoind) -> None:
         self._hints = hints
@@ -260,7 +261,7 @@ Reply = asyncio.Future[tuple[int, bytes] | None]  # status and body; None from a
 
 
 class _Line:
-    """A connection to the chain's server: requests and answers are on their way for a while."""
+    """A connection to the chain's server, with latency in both directions."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""A cluster in a world: its backend, where it has one a standby, and its frontends, each a process under a supervisor."""
+"""A simulated cluster: a backend, an optional standby and frontends, each a supervised simulated process."""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
@@ -36,7 +36,7 @@ from node.runtime.release import release
 from node.wire.ids import ChannelId
 
 RECONNECT_S = 0.1
-# A session's credit, drawn for each world: with little of it whatever is not given back is missed soon.
+# A session's flow-control window, chosen per simulation: with a small one, leaked credit shows soon.
 WINDOWS_BYTES = (8_192, Limits().session_window_bytes)
 CHUNKS_BYTES = (200, CHUNK_BYTES)  # and so with the graph, of which these networks have little
 FIRST_COMMITS = 4  # and reads of a backend's life: a recovery stores its channels within them
@@ -44,12 +44,12 @@ SHARED = "postgresql://world"  # nobody dials it; a backend that has one lets fr
 
 
 class Ground(Struct, frozen=True):
-    """What all clusters of a world stand on."""
+    """What all clusters of one simulation share."""
 
     world: World
     chain: WorldChain
-    plant: Callable[[Store], None]  # puts what everybody knows into a new database
-    took_over: Callable[[str], None]  # is told the process
+    plant: Callable[[Store], None]  # preloads the background graph into a new database
+    took_over: Callable[[str], None]  # called with the name of the new leader
 
 
 class WorldCluster:
@@ -70,7 +70,7 @@ class WorldCluster:
         self.node_id = ""
         self.directory = config.directory
         self.api = WorldApi(world.trace, world.random("api" if name == HUB else f"{name} api"))
-        self.fronts: dict[str, Frontend] = {}  # of the lives that are up, or were last
+        self.fronts: dict[str, Frontend] = {}  # the current or last instance of each
         self._leader, *self.frontends = process_names(name, spec.frontends)
         self.backends = BACKENDS if spec.standby else (self._leader,)
         self.services = {each: Service(world, each, self._backend) for each in self.backends}
@@ -128,7 +128,7 @@ class WorldCluster:
         await wait_until(is_back, START_TIMEOUT_S, f"{what} back")
 
     async def fail(self, down_s: float, kills: int, *, accept_older: bool) -> None:
-        """The whole host, at a moment as for a kill. Frontends that stayed up would refuse the epoch of a backup."""
+        """Kill the whole host at a kill point. Frontends that stayed up would refuse the epoch of a backup."""
         await self.service(self._leader).kill()
         for service in self.services.values():
             service.keep_down(down_s)
@@ -187,7 +187,8 @@ class WorldCluster:
         return self._lead(runtime, store, own)
 
     def _lead(self, runtime: WorldRuntime, store: Store, config: BackendConfig) -> Program:
-        # Each term asks for a little more than the last: restarts are made to change something, and everybody has to hear.
+        # Each epoch raises the base fee a little, so that every restart causes a channel_update that peers
+        # must get.
         more_msat = 0 if "base_msat" in self._spec.backend.get("fees", ()) else self._terms
         self._terms += 1
         fees = replace(config.fees, base_msat=config.fees.base_msat + more_msat)
@@ -283,7 +284,7 @@ class _StandingBy:
         try:
             self._backend = self._make(self._runtime, await self._lease())
             await self._backend.start()
-        except StoreAway:  # so does a real one end: it is started again
+        except StoreAway:  # a real backend exits too, and is restarted
             self._runtime.process.kill()
 
 
@@ -301,7 +302,7 @@ class _Listening:
         await self._frontend.stop()
 
 
-# Frontends that say a message twice: the link allows it, and none of ours does so by itself.
+# Frontends that send a message twice: the link allows it, though ours never do.
 
 STUTTER_SHARE = 0.2  # of worlds
 STUTTER_EVERY_S = 0.1
@@ -317,11 +318,11 @@ async def _stutter(frontend: Frontend) -> None:
                 write(frames.peer(connection.number, *connection.send_window.unacknowledged()[-1]))
 
 
-# A backend whose lease another one has taken gets no byte out: somebody who knows the truth reads along.
+# Checks fencing: a backend that has lost its lease must send nothing.
 
 
 class FencedTap(Tap):
-    """One link of a backend that has a standby."""
+    """The conformance tap on a link of a backend that has a standby."""
 
     def __init__(self, neighbour: Neighbour, store: LeasedStore, complain: Callable[[str], None]) -> None:
         super().__init__(neighbour)
@@ -329,7 +330,7 @@ class FencedTap(Tap):
         self._complain = complain
 
     def heard(self, data: bytes) -> None:
-        """What reaches it after its term has not reached the node."""
+        """Ignores what reaches the backend after it has lost the lease."""
         if not self._store.is_deposed:
             super().heard(data)
 

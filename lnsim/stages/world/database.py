@@ -1,7 +1,7 @@
-"""A database that two backends of a world share, and its lease: what PostgreSQL is to real ones.
+"""Simulates PostgreSQL for two backends: a shared database with a leader lease.
 
-The row and the check of each transaction are made after `node.backend.store.lease`; when a backend may speak is decided by
-the node's own `Term`.
+The lease row and the check in each transaction are modelled on `node.backend.store.lease`. The node's own
+code decides for how long a backend may act as the leader.
 """
 
 import asyncio
@@ -19,11 +19,11 @@ from node.backend.store.tables import Parameters
 from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, Term, taken_over
 from node.runtime.config.stored import RECORD, REPORT_PREFIX
 
-# The backend's store in a world: the real one on a file that nobody syncs, which a kill takes away from its process.
+# The backend's simulated store: the real one on a file without fsync, which a kill closes.
 
 
 class UnsyncedStore(SqliteStore):
-    """What a killed process leaves does not depend on syncs, so it does none; how long they take is the lane's."""
+    """Skips fsync, which a simulated kill does not depend on. The runtime simulates the disk's delay."""
 
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -35,7 +35,7 @@ class UnsyncedStore(SqliteStore):
 
 
 class WorldStore(UnsyncedStore):
-    """Its commits are in the trace, and it can be away."""
+    """Writes its commits to the trace, and can be made unreachable."""
 
     def __init__(self, path: Path, trace: Trace, owner: str) -> None:
         super().__init__(path)
@@ -57,11 +57,11 @@ def _names_hosts(row: tuple[object, ...]) -> bool:
 
 
 LANE = "lease"
-LOOK_S = 0.1  # of a standby, at the row; a real one is told, or sleeps until the term ends
+LOOK_S = 0.1  # between a standby's polls of the lease; a real one is notified, or sleeps until it expires
 
 
 class SharedDatabase:
-    """Mutable; outlives the backends."""
+    """Outlives the backends."""
 
     def __init__(self, tables: Store) -> None:
         self.tables = tables
@@ -88,7 +88,7 @@ class SharedDatabase:
 
 
 class LeasedStore(Store):
-    """The shared database, for one term."""
+    """The shared database as one backend has it, for one epoch."""
 
     def __init__(self, database: SharedDatabase, runtime: WorldRuntime, term: Term) -> None:
         self.epoch = database.epoch
@@ -101,7 +101,7 @@ class LeasedStore(Store):
 
     @property
     def is_deposed(self) -> bool:
-        """The truth, which its backend may not know yet."""
+        """Whether the lease is really lost, which the backend may not know yet."""
         return self._database.epoch > self.epoch
 
     @property

@@ -1,4 +1,4 @@
-"""The host of the node under test in a world: its disk, its bitcoind, and a record of what it reports."""
+"""The hub's simulated host: its disk and its bitcoind, with their faults, and a record of its reports."""
 
 import asyncio
 import shutil
@@ -162,7 +162,7 @@ class WorldHost:
         else:
             _remove(path for path in directory.iterdir() if path.name not in (SEED_FILE, STATIC_BACKUP))
 
-    # what the hub says
+    # the hub's reports
 
     def _listen(self, backend: Backend, runtime: WorldRuntime) -> None:
         runtime.process.spawn(self._record(backend), "reports")

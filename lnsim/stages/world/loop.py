@@ -1,4 +1,4 @@
-"""An asyncio loop on virtual time: nothing is waited for, time jumps to the next timer.
+"""A deterministic asyncio loop on virtual time, which jumps to the next timer instead of waiting.
 
 One thread, no sockets, no selector, and the same order in every run: callbacks in the order in which they were asked
 for, timers by their time and then by the order in which they were set.
@@ -27,27 +27,27 @@ from node.errors import Refused
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-MAX_TURNS_AT_ONCE = 1_000_000  # callbacks without any time passing: more is a loop that never lets go
+MAX_TURNS_AT_ONCE = 1_000_000  # callbacks without any time passing: more is a livelock
 RESOLUTION_S = 1e-9  # of the clock: whoever sleeps for what rounding left over would never get there
 MIN_CANCELLED = 200  # timers, before it is worth while to clear them out
 MAX_TASKS_NAMED = 20
 
 
 class Stuck(Refused):
-    """Nothing can ever happen any more, or nothing but the same for ever."""
+    """The simulation is in a deadlock or a livelock."""
 
 
 class Interrupted(BaseException):
-    """What a callback that never lets go is ended with; no `except Exception` keeps it."""
+    """Ends a callback that never returns. `except Exception` does not catch it."""
 
 
 class Gate(Protocol):
-    """A process of the world, as the loop sees it: whether its callbacks may run now."""
+    """A simulated process as the loop sees it: it decides whether its callbacks may run now."""
 
     is_open: bool
 
     def turn_away(self, turn: "Turn") -> bool:
-        """It is due, and the gate is not open: whether it must not run now."""
+        """Called for a due callback while the process is not running. Returns whether to hold it back."""
         ...
 
     def adopt(self, task: asyncio.Task[Any]) -> None:
@@ -59,7 +59,7 @@ GATE: ContextVar[Gate | None] = ContextVar("gate", default=None)  # of the proce
 
 
 class Turn(Struct, eq=False):
-    """One callback to come, in place of an `asyncio.TimerHandle`; it belongs to the process that asked for it."""
+    """Takes the place of `asyncio.TimerHandle`. It belongs to the process that scheduled it."""
 
     callback: Callable[..., object]
     args: tuple[Any, ...]
@@ -141,15 +141,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return turn
 
     def again(self, turns: list[Turn]) -> None:
-        """Run these, which were turned away before, ahead of what comes next."""
+        """Run these deferred callbacks ahead of all others."""
         self._next.extend(turns)
 
     def end_by(self, until_s: float) -> None:
-        """Whoever has not ended by then never will: it is raised as Stuck."""
+        """Set the virtual time after which the run raises SimulationStuck."""
         self._until_s = until_s
 
     def give_up(self, why: str) -> Interrupted:
-        """To be raised by whoever interrupts what runs; once that has let go, the loop ends with Stuck."""
+        """The exception that interrupts the running callback. The loop then ends with SimulationStuck."""
         text = f"{why}, at {self._now_s:.1f} s of the world; waiting: {self._waiting()}"
         self._given_up = Stuck(text)
         return Interrupted(text)
@@ -264,13 +264,13 @@ MAX_STEPS = 6  # of a chain of calls: the innermost say most
 
 
 def where(task: asyncio.Task[Any]) -> str:
-    """Its name, who awaits whom in it, and the line."""
+    """A task's name, its chain of awaits, and its current line."""
     frames = list(_frames(task.get_coro()))
     return f"{task.get_name()} ({told(frames)})" if frames else task.get_name()
 
 
 def told(frames: list[FrameType]) -> str:
-    """The outermost first, the innermost with its line."""
+    """The outermost frame first, and the innermost with its line."""
     chain = " > ".join(frame.f_code.co_name for frame in frames[-MAX_STEPS:])
     last = frames[-1]
     return f"{chain}, {Path(last.f_code.co_filename).name}:{last.f_lineno}"
@@ -295,7 +295,7 @@ def _frames(waiting: Any) -> Iterator[FrameType]:
         waiting = getattr(waiting, "cr_await", None) or getattr(waiting, "gi_yieldfrom", None)
 
 
-# A bound on what a world may cost the real machine: code that never lets go can't be stopped by the world's own time.
+# A CPU-time limit for a simulation, since virtual time cannot stop a callback that never returns.
 
 LOOK_S = 30.0  # of the processor's time, in which some time of the world has to pass; a large graph takes ten to load
 

@@ -1,4 +1,4 @@
-"""Pure functions, computed once in a world: both ends of a channel, the checks and each restart ask for the same."""
+"""Memoizes pure functions in a simulation, since both channel ends, the checks and restarts repeat them."""
 
 import sys
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""The network of a world: who listens where, connections between its processes, and what becomes of the links.
+"""The simulated network: listeners, connections between processes, latency and link faults.
 
 Latencies are drawn once per direction of a connection, from the seed and the names of both ends, so that one more
 connection elsewhere changes nothing here.
@@ -57,7 +57,8 @@ class Network:
         self._listeners: dict[Place, list[tuple[WorldListener, bool]]] = {}
         self._links: dict[tuple[str, str], Link] = {}
         self._connections: dict[tuple[str, str], int] = {}
-        self.taps: dict[Place, Callable[[], Tap]] = {}  # who reads along what comes to these listeners
+        # conformance taps on the connections to these listeners
+        self.taps: dict[Place, Callable[[], Tap]] = {}
         self._ports = count(FIRST_PORT)
         self._client_ports = count()
 
@@ -172,14 +173,14 @@ class Network:
         return self._links.setdefault((min(one, other), max(one, other)), Link())
 
     def cut(self, one: str, other: str) -> None:
-        """Close what is open between the two, and refuse new connections until `mend`."""
+        """Close the connections between the two, and refuse new ones until `mend`."""
         link = self.link(one, other)
         link.cut = True
         for end in list(link.ends):
             end.cut()
 
     def clog(self, one: str, other: str) -> None:
-        """Nothing arrives any more; it does once the link is mended, in order."""
+        """Hold back all data until the link is repaired, and then deliver it in order."""
         self.link(one, other).clogged = True
 
     def delay(self, one: str, other: str, delay_s: float) -> None:
@@ -192,7 +193,7 @@ class Network:
         link.let_go()
 
     def lose(self, owner: Owner) -> None:
-        """All that a process had open ends with it, in order or with a reset, as chance has it."""
+        """Close all connections of a process that has ended, each at random with EOF or with a reset."""
         self.unbind_all(owner)
         for end in list(owner.ends):
             end.die(Signal.RESET if self._random.random() < 0.5 else Signal.EOF)

@@ -1,4 +1,4 @@
-"""The peers of a world that are whole nodes: any of them may be killed, and goes on from what it had stored."""
+"""The full-node peers of a simulation. Each can be killed, and restarts from its database."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -23,7 +23,7 @@ from node.schema.api import is_read_only
 
 
 class Peers:
-    """A `lnsim.peers.worker.fleet.Commanded`: the worker that hosts them, whose calls are lost with the peer that they were for."""
+    """A `WorkerHandle` for the worker that hosts them. A call to a peer is lost if that peer is killed."""
 
     def __init__(self, world: World, chain: WorldChain, plant: Callable[[Store], None]) -> None:
         """`plant`: puts what everybody knows into a new database."""
@@ -71,7 +71,7 @@ class Peers:
         for runtime in list(self._runtimes.values()):
             runtime.process.kill()
 
-    # their lives
+    # starting and stopping
 
     def _ended(self, process: Process) -> None:
         if self._are_wanted:

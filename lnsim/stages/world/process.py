@@ -1,4 +1,4 @@
-"""One process of a world in one life: what it runs, what it has open, and how it is killed or stands still."""
+"""One instance of a simulated process: its tasks and connections, and how it is killed or paused."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -12,10 +12,10 @@ from lnsim.stages.world.transport import End
 
 T = TypeVar("T")
 
-NOBODY = Context()  # of callbacks that are the world's, not a process's
+NOBODY = Context()  # the context of callbacks that belong to no process
 
-# What it takes to deal with what arrives: some 250 payments a second through one node. Without it payers who each wait
-# for the last payment to end would meet no limit at all.
+# The simulated CPU time for received data: some 250 payments a second through one node. Without it, payers
+# that each wait for their last payment would have no limit at all.
 CHUNK_S = 0.000_1
 BYTE_S = 0.000_002
 MAX_BYTES_TIMED = 1 << 16  # what has piled up is dealt with in batches, and faster
@@ -28,7 +28,7 @@ class Life(Enum):
 
 
 class Process:
-    """A gate of the loop: whatever was begun within it is turned away while it does not run.
+    """The `CallbackOwner` of everything started in it, none of which runs while it is paused or dead.
 
     `on_end` runs once, when it is killed or one of its tasks has failed; `detach` gives back what it held outside.
     """
@@ -44,7 +44,7 @@ class Process:
         self.context.run(GATE.set, self)
         self.ends: dict[End, None] = {}
         self.tasks: dict[asyncio.Task[Any], None] = {}
-        self.fuse: int | None = None  # so many writes to the network are left to it
+        self.fuse: int | None = None  # it is killed after this many more network writes
         self.failure: BaseException | None = None
         self.may_end_with: Callable[[BaseException], bool] = lambda _: False  # what is no failure of its own
         self.detach: list[Callable[[], None]] = []
@@ -58,10 +58,10 @@ class Process:
     def is_over(self) -> bool:
         return self.state is Life.OVER
 
-    # Gate
+    # CallbackOwner
 
     def turn_away(self, turn: Turn) -> bool:
-        """Held back while it stands still. After its end no timer fires; tasks that are cancelled may end."""
+        """Defer callbacks while paused. After its end no timer fires, but cancelled tasks may finish."""
         if self.state is Life.STANDS:
             self._held.append(turn)
             return True
@@ -76,7 +76,7 @@ class Process:
     def _left(self, task: asyncio.Task[Any]) -> None:
         del self.tasks[task]
         if self.state is Life.OVER and not task.cancelled():
-            task.exception()  # what became of the dead is nobody's concern
+            task.exception()  # errors of a dead process are ignored
 
     # running
 
@@ -116,14 +116,14 @@ class Process:
         self._network.lose(self)
         for give_back in self.detach:
             give_back()
-        for task in list(self.tasks):  # nothing is left to the collector's mood
+        for task in list(self.tasks):  # cancel explicitly, since garbage collection is not deterministic
             _abandon(task)
         self._loop.again([turn for turn in self._held if not turn.timed])
         self._held.clear()
         self._on_end(self)
 
     def burnt_out(self) -> bool:
-        """Count one write; the one for which nothing is left of the fuse kills it."""
+        """Count one write, and kill the process if its countdown has run out."""
         if self.fuse is None:
             return False
         self.fuse -= 1

@@ -1,4 +1,4 @@
-"""The runtime that a process of the world is handed: virtual time, seeded chance, connections in memory, slow disks."""
+"""The `Runtime` of a simulated process: virtual time, seeded randomness, in-memory sockets, slow disks."""
 
 import asyncio
 import random
@@ -23,7 +23,7 @@ OTHER_LANES_S = (0.000_1, 0.002)
 
 
 class Moment(Enum):
-    """At which a kill shows most of what was promised too early: something was decided, and nobody has heard of it."""
+    """The points where a kill best exposes premature promises: something is decided, but not yet known."""
 
     BEFORE_COMMIT = 1
     AFTER_COMMIT = 2
@@ -32,7 +32,7 @@ class Moment(Enum):
 
 
 class WorldRuntime:
-    """A `node.runtime.runtime.Runtime` for one life of one process."""
+    """A `node.runtime.runtime.Runtime` for one instance of a simulated process."""
 
     def __init__(
         self, loop: VirtualLoop, network: Network, trace: Trace, process: Process, seed: str
@@ -48,7 +48,7 @@ class WorldRuntime:
         self._chance = random.Random(f"{own}/lanes")
         self._free_s: dict[str, float] = {}  # when each lane has done what it was given
         self._fate: Moment | None = None
-        self._fate_after = 0  # so many more of these moments
+        self._fate_after = 0  # kill points to skip first
 
     def now(self) -> float:
         return EPOCH_S + self.monotonic()
@@ -63,7 +63,7 @@ class WorldRuntime:
         return self.process.background(work, name)
 
     async def run_blocking(self, lane: str, work: Callable[[], T]) -> T:
-        """Done at a moment of its own, heard of later: a kill in between leaves it done and unheard of."""
+        """The work runs at one moment and returns at a later one, so a kill can fall between the two."""
         least_s, most_s = LANES_S.get(lane, OTHER_LANES_S)
         took_s = self._chance.uniform(least_s, most_s) + (self.disk_delay_s if lane == DISK else 0.0)
         begin_s = max(self._loop.time(), self._free_s.get(lane, 0.0))
@@ -92,14 +92,14 @@ class WorldRuntime:
         self._loop.call_at(end_s, _succeed, done, result, context=self.process.context)
 
     def doom(self, moment: "Moment", after: int) -> None:
-        """It is killed at such a moment, once so many others have passed."""
+        """Kill the process at this kind of kill point, after skipping this many."""
         if moment is Moment.AMID_WRITES:
             self.process.fuse = after
         else:
             self._fate, self._fate_after = moment, after
 
     def is_due(self, moment: "Moment") -> bool:
-        """Count one such moment; whether it is the last."""
+        """Count one kill point, and return whether it is the chosen one."""
         if self._fate is not moment:
             return False
         self._fate_after -= 1

@@ -1,4 +1,4 @@
-"""A process of the world under a supervisor: started, killed, started again, stopped in order."""
+"""Supervises a simulated process: starts, kills, restarts and stops it."""
 
 import asyncio
 import contextlib
@@ -17,15 +17,15 @@ RESTART_PAUSE_S = 1.5  # after a kill, as the supervisor of real processes waits
 BOOT_S = (0.2, 0.7)  # an interpreter loading the node's code
 MIN_WAIT_S = 0.001  # a timer may fire a rounding error early
 START_TIMEOUT_S = 60.0
-MAX_MOMENT_S = 1.0  # that a kill waits for the moment that it is to come at
-# Commits, or writes to others, that pass before: what one payment takes of a node that forwards it, so that over some seeds
-# a kill comes between any two of them.
+MAX_MOMENT_S = 1.0  # the longest that a kill waits for its kill point
+# The most commits or writes that are skipped before a kill. One forward takes about this many, so over some
+# seeds a kill falls between any two of them.
 MAX_PASSED = 8
 STOP_TIMEOUT_S = 10.0  # then it is killed
 
 
 class Program(Protocol):
-    """What runs in the process."""
+    """The code that a simulated process runs."""
 
     async def start(self) -> None:
         """Returns once it is ready."""
@@ -35,7 +35,7 @@ class Program(Protocol):
 
 
 class Service:
-    """One name, and its lives one after the other."""
+    """A named process, across its restarts."""
 
     def __init__(self, world: World, name: str, make: Callable[[WorldRuntime], Program]) -> None:
         self.name = name
@@ -44,7 +44,8 @@ class Service:
         self._world = world
         self._make = make
         self._program: Program | None = None
-        self._stopping: asyncio.Task[None] | None = None  # this life: once, however many ask for it
+        # one stop per instance, however many callers ask
+        self._stopping: asyncio.Task[None] | None = None
         self._wanted = False
         self._not_before_s = 0.0
         self._chance = world.random(f"{name} lives")
@@ -60,7 +61,7 @@ class Service:
             raise CallFailed(f"{self.name} was not up within {START_TIMEOUT_S:g} s") from None
 
     async def stop(self) -> None:
-        """In order where it can, else killed."""
+        """Stop it gracefully if possible, and else kill it."""
         self._wanted = False
         if self.runtime is None:
             return
@@ -109,7 +110,7 @@ class Service:
         try:
             program = self._make(runtime)
             await program.start()
-        except StoreAway:  # so does a real one end: it is started again
+        except StoreAway:  # a real backend exits too, and is restarted
             runtime.process.kill()
             return
         self._program = program
@@ -123,7 +124,7 @@ class Service:
 
 
 async def kill_sometime(runtime: WorldRuntime, chance: random.Random) -> None:
-    """At once, or (bounded) when it is about to commit, has just done so, is writing to others, or has answered."""
+    """Kill at once, or within a bounded time at a `KillPoint`."""
     moment = chance.choice((None, *Moment))
     if moment is not None:
         ended = asyncio.Event()

@@ -1,4 +1,4 @@
-"""A scenario's stage in one world: the chain, its clusters, and a worker that hosts the other peers."""
+"""The stage of a deterministic simulation: the chain, the clusters, and a worker with the other peers."""
 
 import asyncio
 from collections import Counter
@@ -169,7 +169,7 @@ class WorldStage(Stage):
             ),
             *unforgotten(hub, self._hub.fronts),
         )
-        if self.scenario.topology.graph is None:  # of a large one nobody is told all of it
+        if self.scenario.topology.graph is None:  # no peer receives all of a large graph
             found += missed_gossip(hub, backends)
         if not may_lose_sessions(self.scenario):
             await self._read_worker()

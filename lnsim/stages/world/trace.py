@@ -1,4 +1,4 @@
-"""The trace of a world: one line for everything that one process of it notices of another, in a hash and in a file."""
+"""A simulation's trace: one line for each interaction between processes, hashed and optionally written."""
 
 from collections.abc import Callable
 from hashlib import blake2b

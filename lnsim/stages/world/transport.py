@@ -1,6 +1,7 @@
-"""Connections in memory: two ends, and a way in either direction that takes its time, keeps the order and fills up.
+"""In-memory connections for a simulation, with latency, ordered delivery and backpressure.
 
-An end behaves as asyncio's socket transports do, as far as a protocol can tell. Nothing in a world closes one direction alone.
+To a protocol, each end behaves like one of asyncio's socket transports. Half-closed connections are not
+supported.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ from lnsim.stages.world.loop import VirtualLoop
 from lnsim.stages.world.trace import Trace
 from node.runtime.runtime import ProtocolFactory
 
-WAY_BYTES = 256 * 1024  # on its way or not yet read: what the buffers of two kernels hold of one direction
+WAY_BYTES = 256 * 1024  # in transit or unread: the kernel buffers of both ends, for one direction
 HIGH_BYTES = 64 * 1024  # asyncio's own limit of what waits in the transport
 JITTER = 0.5  # of a way's latency, at most, on top of it
 SPLIT_SHARE = 0.05  # of deliveries that come in two pieces
@@ -25,7 +26,7 @@ BULK_SPEEDUP = 50
 
 
 class Signal(Enum):
-    """What travels besides bytes."""
+    """The connection events that travel besides data."""
 
     OPEN = "open"
     EOF = "eof"
@@ -36,7 +37,7 @@ Item = bytes | Signal
 
 
 class Owner(Protocol):
-    """The process that an end belongs to."""
+    """The simulated process that a transport belongs to."""
 
     name: str
     context: Context
@@ -55,12 +56,12 @@ class Owner(Protocol):
         ...
 
     def burnt_out(self) -> bool:
-        """Count one write; whether it is the one that no longer happens."""
+        """Count one write, and return whether the process dies instead of making it."""
         ...
 
 
 class Link:
-    """How things stand between two processes; every connection between them looks here."""
+    """The state of the network between two processes, which all their connections share."""
 
     __slots__ = ("_held", "clogged", "cut", "delay_s", "ends")
 
@@ -72,7 +73,7 @@ class Link:
         self._held: dict[Way, None] = {}
 
     def hold(self, way: "Way") -> None:
-        """It has something that would arrive if the link were not clogged."""
+        """Register a pipe that has data to deliver once the path is no longer stalled."""
         self._held[way] = None
 
     def let_go(self) -> None:
@@ -82,7 +83,7 @@ class Link:
 
 
 class Way:
-    """One direction of a connection. Its arrivals are turns of the process that it leads to."""
+    """One direction of a connection. Arrivals run as callbacks of the receiving process."""
 
     __slots__ = (
         "_armed",
@@ -121,7 +122,7 @@ class Way:
         self.arm()
 
     def arm(self) -> None:
-        """See to it that the next arrival happens."""
+        """Schedule the next arrival."""
         if not self._flights or self._armed:
             return
         if self._link.clogged:
@@ -168,7 +169,7 @@ class Way:
 
 
 class End(asyncio.Transport):
-    """One side of a connection, as its process has it."""
+    """One end of a connection."""
 
     def __init__(
         self, loop: VirtualLoop, trace: Trace, owner: Owner, way: Way, link: Link, **extra: Any
@@ -192,11 +193,11 @@ class End(asyncio.Transport):
         self._is_reset = False
         self._closing = False
         self._lost = False
-        self.tap: Tap | None = None  # who reads along
+        self.tap: Tap | None = None  # the conformance tap, if any
         owner.ends[self] = None
         link.ends[self] = None
 
-    # how it begins
+    # connection setup
 
     def begin(self, factory: ProtocolFactory) -> None:
         """Let a new protocol have this end."""
@@ -205,7 +206,7 @@ class End(asyncio.Transport):
         protocol.connection_made(self)
 
     def expect(self, factory: ProtocolFactory, waiting: "asyncio.Future[End]") -> None:
-        """The dialling side: its protocol begins once the other side's consent arrives."""
+        """For the dialling side: start the protocol once the other side has accepted."""
         self._factory, self._waiting = factory, waiting
 
     def consent(self) -> None:
@@ -214,7 +215,7 @@ class End(asyncio.Transport):
     def _opened(self) -> None:
         assert self._waiting is not None
         assert self._factory is not None
-        if self._waiting.done():  # whoever asked gave up
+        if self._waiting.done():  # the caller has given up
             self.abort()
             return
         self.begin(self._factory)
@@ -323,7 +324,7 @@ class End(asyncio.Transport):
         self._high, self._low = high, high // 4 if low is None else low
 
     def taken(self, size: int) -> None:
-        """The other side has read so much: there is room on the way."""
+        """The other side has read this much, which frees room in the pipe."""
         self._way.size -= size
         if self._unsent:
             self._loop.call_soon(self._push_on, context=self.owner.context)
@@ -396,7 +397,7 @@ class End(asyncio.Transport):
         self.owner.ends.pop(self, None)
         self._link.ends.pop(self, None)
 
-    # what the world does to it
+    # faults
 
     def cut(self) -> None:
         """The network lost the connection: this side notices it now."""
@@ -405,7 +406,7 @@ class End(asyncio.Transport):
         self._lose(ConnectionResetError("connection reset"))
 
     def die(self, last: Signal) -> None:
-        """The process is gone: what had left it still arrives, and then `last`; its protocol hears nothing."""
+        """The process is gone. What it sent still arrives, and then `last`. Its protocol is not notified."""
         if self._lost:
             return
         self._closing = self._lost = True

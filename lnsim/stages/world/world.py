@@ -1,4 +1,4 @@
-"""A world: one loop, one network, one trace, one seed, and the processes that live in it."""
+"""A world is one deterministic simulation: a virtual-time loop, a network, a trace, a seed and processes."""
 
 import asyncio
 import os
@@ -47,14 +47,14 @@ class World:
         return random.Random(f"{self.seed}/{name}")
 
     def process(self, name: str, on_end: Callable[[Process], None] | None = None) -> WorldRuntime:
-        """A new life of this name. `on_end`: who is told when it was killed, or failed."""
+        """Create a new instance of this process. `on_end` is called when it is killed or fails."""
         life = self._lives[name] = self._lives.get(name, 0) + 1
         self.trace.note(name, name, "start")
         process = Process(self.loop, self.network, name, life, self._ended(on_end))
         return WorldRuntime(self.loop, self.network, self.trace, process, str(self.seed))
 
     def reader(self) -> WorldRuntime:
-        """For something of a node that only reads: no process of the world, and nothing in its trace."""
+        """A runtime for read-only use of node code. It is no process of the world, and leaves no trace."""
         nobody = Process(self.loop, self.network, "reader", 0, lambda _: None)
         return WorldRuntime(self.loop, self.network, self.trace, nobody, str(self.seed))
 
@@ -69,7 +69,7 @@ class World:
         return ended
 
     def store(self, process: Process, path: Path) -> WorldStore:
-        """Opened for this life, and taken from it with its end."""
+        """Open a database for this process instance. It is closed when the instance ends."""
         store = WorldStore(path, self.trace, process.name)
         process.detach.append(store.close)
         return store

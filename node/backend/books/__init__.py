@@ -1,1 +1,1 @@
-"""What became of money, kept for good: every forward that ended, totals by the day, and news of both as they happen."""
+"""Accounting and history: completed forwards, daily totals, the on-chain ledger and event streams."""

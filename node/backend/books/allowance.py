@@ -1,4 +1,4 @@
-"""What somebody may spend in a day. It is taken before a payment begins, and what was not spent is given back."""
+"""A daily spending limit. A payment's maximum cost is reserved first, and the unspent rest returned."""
 
 from collections.abc import Callable
 
@@ -15,7 +15,7 @@ SAT = 1_000  # msat
 
 
 class Spent(Struct, frozen=True):
-    """Kept under KEY: a restart gives nobody a second allowance."""
+    """The amount spent today. It is stored, so a restart does not reset it."""
 
     day: int = 0
     msat: int = 0
@@ -39,7 +39,7 @@ class Allowance:
             self._spent = msgpack.decode(data, type=Spent)
 
     def take(self, msat: int) -> int:
-        """The day that it counts for. Raises Refused where it is too much."""
+        """Reserve an amount, and return the day that it counts for. Raises Refused above a limit."""
         if msat > self._per_payment_msat:
             raise Refused(
                 f"this password pays {self._per_payment_msat // SAT} sat at once, fees included, and this may cost "

@@ -1,4 +1,4 @@
-"""The books: what is written down of money that moved, in the transaction that moved it."""
+"""Records forwards and payments for accounting, in the same transaction that moves the money."""
 
 from collections.abc import Callable
 
@@ -23,7 +23,7 @@ from node.backend.store.tables import (
 )
 from node.payment.send import Payment, Phase
 
-MAX_NOT_FORWARDED = 1_000_000  # kept of those that failed, the newest: some 100 MB
+MAX_NOT_FORWARDED = 1_000_000  # the newest are kept: about 100 MB
 NEWEST = Page(None, LAST, 1)
 
 HtlcIds = tuple[int, int]  # of a forward: in and out
@@ -106,7 +106,7 @@ class Books:
         )
 
     def sent(self, payment: Payment) -> None:
-        """A payment of ours is over."""
+        """Record a finished outgoing payment."""
         if payment.destination == payment.source:
             self._rebalanced(payment)
         elif payment.phase is Phase.SETTLED:
@@ -116,7 +116,7 @@ class Books:
         self.events.tell("payment", payment)
 
     def _rebalanced(self, payment: Payment) -> None:
-        """What went from one of our channels to another was neither spent nor earned; its fees were."""
+        """Record a rebalance. Only its fee counts as spending."""
         if payment.phase is Phase.SETTLED:
             self.totals.add(
                 rebalanced=1, rebalanced_msat=payment.amount_msat, rebalance_fees_msat=payment.fee_msat

@@ -1,4 +1,4 @@
-"""Where our balance went when a channel closed: to the wallet, into outputs to sweep, to fees, or to dust."""
+"""Accounts for our balance in a closed channel: paid to the wallet, unswept, fees or dust."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
@@ -114,7 +114,7 @@ def _forced(ch: Channel, spent: Spent, claims: Sequence[Claim], spenders: Spende
 
 
 def _without_wallet(spent: Spent, limbo: Mapping[Outpoint, Limbo]) -> Iterator[tuple[Outpoint, Entry]]:
-    """What became of each output, unless a transaction of the wallet spent it."""
+    """The entry for each output's outcome, for use where no wallet transaction spent it."""
     staged = {(spent.txid, each.from_output): each for each in spent.second}
     heights = {(spent.txid, index): height for index, height in spent.outputs.items()}
     heights |= {(each.txid, each.output_index): each.spent_height for each in spent.second}
@@ -135,7 +135,7 @@ def _fee_msat(missing_msat: int, most_sat: int) -> int:
 
 
 def _remainder(ch: Channel, entry: partial[Entry], missing_msat: int, trimmed_msat: int) -> Iterator[Entry]:
-    """What the fee does not explain of the difference between our balance and our outputs."""
+    """The entry for the difference between our balance and our outputs that the fee does not explain."""
     dust_limit_msat = max(ch.local.dust_limit_sat, ch.remote.dust_limit_sat) * SAT
     if not missing_msat:
         return

@@ -1,4 +1,4 @@
-"""The on-chain entries of the accounts. Each changes the wallet, the channels, or moves money between the two."""
+"""On-chain ledger entries. Each changes the wallet or channel balance, or moves funds between them."""
 
 from collections.abc import Iterable
 from enum import StrEnum

@@ -1,4 +1,4 @@
-"""News for whoever listens, told once it is durable. Nobody is waited for: who reads too slowly hears how much it missed."""
+"""Publishes node events to API subscribers once they are durable. A slow subscriber misses events."""
 
 import asyncio
 from collections import deque
@@ -11,15 +11,15 @@ from node.backend.store.journal import Journal
 from node.errors import ErrorCode, Invalid, Refused
 
 KINDS = ("forward", "payment", "invoice", "channel", "peer", "block", "note")
-# Several for each payment or forward, or at a stranger's will, so only for those who ask for them by name
+# Several per payment or forward, or triggered by any peer, so sent only to subscribers that name them.
 DETAILED_KINDS = ("attempt", "htlc", "lsp_order", "lsp_hold")
 MAX_READERS = 32  # of them the operator's tools are a handful; each costs every event a copy
 MAX_UNREAD = 10_000  # events of one reader: some seconds of a busy node, a few megabytes
-BEAT_S = 15.0  # without news: a reader sees that we are there, and we that it is
+BEAT_S = 15.0  # while there are no events, so that each end sees that the other is alive
 
 
 class Event(NamedTuple):
-    """`what` is whatever the event is about, as it was then."""
+    """An event. `what` is its subject, as it was at the time."""
 
     number: int
     kind: str
@@ -27,13 +27,13 @@ class Event(NamedTuple):
 
 
 class Missed(NamedTuple):
-    """So many events did not wait for this reader; nothing at all for a beat without news."""
+    """The number of events dropped for a slow subscriber. With 0, a keepalive."""
 
     events: int
 
 
 class Reader:
-    """One listener, for as long as it iterates."""
+    """One subscriber, for as long as it iterates."""
 
     def __init__(self, events: "Events", kinds: Collection[str]) -> None:
         self._events = events
@@ -52,7 +52,7 @@ class Reader:
         self._wake.set()
 
     async def news(self) -> AsyncIterator[Event | Missed]:
-        """In their order, from now on, which a first Missed says; what was missed is told where it is missing."""
+        """Yield DroppedEvents(0) once subscribed, then events in order, with a DroppedEvents at each gap."""
         self._events.add(self)
         try:
             yield Missed(0)
@@ -78,9 +78,8 @@ class Events:
         self._numbers = numbers
         self._readers: dict[Reader, None] = {}
         self._wanted: frozenset[str] = frozenset()
-        self.has_htlc_readers = (
-            False  # asked before such an event is even built: forwards pay for nothing else
-        )
+        # checked before such an event is built, so that forwards cost nothing extra
+        self.has_htlc_readers = False
 
     def add(self, reader: Reader) -> None:
         self._readers[reader] = None
@@ -95,7 +94,7 @@ class Events:
         self.has_htlc_readers = "htlc" in self._wanted
 
     def tell(self, kind: str, what: object) -> None:
-        """After the transaction that is being filled."""
+        """Publish an event after the current transaction commits."""
         if kind in self._wanted or (self._readers and kind in KINDS):
             self._journal.reply(partial(self._deliver, Event(self._numbers.draw(), kind, what)))
 
@@ -104,7 +103,7 @@ class Events:
             reader.tell(event)
 
     def read(self, kinds: Collection[str]) -> Reader:
-        """Hear of these, or of all. Raises Refused."""
+        """Subscribe to these kinds, or to the default ones. Raises Refused."""
         known = (*KINDS, *DETAILED_KINDS)
         if unknown := set(kinds) - set(known):
             raise Invalid(f"kinds: no {', '.join(sorted(unknown))}; there are {', '.join(known)}")

@@ -1,4 +1,4 @@
-"""What happens to single HTLCs, for monitoring. Callers build an event only while `Events.has_htlc_readers`."""
+"""Events about single HTLCs, for monitoring. They are built only while somebody subscribes to them."""
 
 from collections.abc import Sequence
 from typing import Literal

@@ -1,6 +1,6 @@
-"""What is asked twice is done once: a caller that heard no answer asks again with the same key, and hears the first one's.
+"""Idempotency keys: a call that is repeated with the same key runs once and returns the same answer.
 
-The key is durable before anything is done, so that a crash in between can't have it done twice.
+The key is stored before the work starts, so a crash cannot make it run twice.
 """
 
 import asyncio
@@ -17,9 +17,9 @@ from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Invalid, Refused
 from node.runtime.runtime import Runtime
 
-KEPT_S = 30 * 86_400  # nobody asks again after a month
+KEPT_S = 30 * 86_400  # how long a key is remembered
 MAX_KEY = 128  # characters
-DIGEST_SIZE = 8  # bytes; it tells calls apart that have nothing against each other
+DIGEST_SIZE = 8  # bytes; it detects accidental reuse of a key, not deliberate collisions
 
 Answer = dict[str, Any]
 Result = TypeVar("Result", bound=Mapping[str, Any])
@@ -45,11 +45,11 @@ class Once:
         *,
         resume: Resume[Result] | None = None,
     ) -> Result:
-        """The answer of `work`, or that of an earlier call with this key. Raises Refused, also again.
+        """Run `work`, or return the answer of an earlier call with this key. Raises Refused.
 
-        `asked`: what makes it the same call, whatever limits it has. Others may have chosen the key for another.
-        With `resume`, `work` calls `note` as it takes effect. If the node stops before the answer, a repeated call
-        gets that of `resume`; and without a note nothing was done, so `work` runs again.
+        `asked` identifies the call, so that reuse of a key for another call is detected. With `resume`,
+        `work` calls `note` when it takes effect. If the node stops before it answers, a repeated call gets
+        the answer of `resume`; without recorded progress nothing was done, so `work` runs again.
         """
         if not key:
             return await work()
@@ -65,7 +65,7 @@ class Once:
         return cast("Result", await asyncio.shield(asking))
 
     def note(self, key: str, progress: str) -> None:
-        """What `resume` will be given. Call it in the turn that stores the work's effect."""
+        """Store the argument for `resume`. Call it in the transaction that stores the work's effect."""
         if key:
             noted = self._begun[key]._replace(answer=msgspec.json.encode({NOTED: progress}))
             self._journal.write(ASKED.put, *noted)

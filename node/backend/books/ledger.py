@@ -17,7 +17,7 @@ from node.channel.onchain.claims import Claim
 
 
 class Ledger:
-    """Takes every channel, and then every transaction of the wallet."""
+    """Builds the entries. Add every channel first, and then every transaction of the wallet."""
 
     def __init__(self, wallet: Sequence[WalletTransaction]) -> None:
         self.entries: list[Entry] = []

@@ -1,4 +1,4 @@
-"""Numbers of entries: they only grow and never repeat, so that whoever reads resumes after the last one that it saw."""
+"""Increasing sequence numbers for history entries, which serve as cursors for readers."""
 
 from collections.abc import Callable
 
@@ -7,7 +7,7 @@ MAX_LEAD_S = 60  # of the numbers over the clock; more means that the clock was 
 
 
 class Numbers:
-    """Microseconds since 1970, raised where that would not be more than the one before.
+    """Microseconds since 1970, raised as needed to keep them increasing.
 
     So an older database that was restored gives no number a second time. After the clock was set back they stay ahead
     of it until it catches up, so an entry stores its time separately.
@@ -18,7 +18,7 @@ class Numbers:
         self._last = 0
 
     def seen(self, number: int) -> None:
-        """One that was given in an earlier life."""
+        """Note a number that was issued before the last restart."""
         self._last = max(self._last, number)
 
     def are_ahead_of(self, number: int) -> bool:

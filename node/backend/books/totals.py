@@ -1,4 +1,4 @@
-"""What was forwarded, sent and received, summed up by the day (UTC): kept for ever, so nothing falls to zero at a restart."""
+"""Stored daily (UTC) totals of forwarded, sent and received payments."""
 
 from collections.abc import Callable
 
@@ -10,7 +10,7 @@ DAY_S = 86_400
 
 
 class _Day:
-    """Written once per transaction, with what it has come to."""
+    """One day's totals, written at most once per transaction."""
 
     def __init__(self, row: DayRow) -> None:
         self.day = row.day
@@ -62,7 +62,7 @@ class Totals:
         return sorted(each.row for each in self._days.values())
 
     def add(self, **amounts: int) -> None:
-        """`amounts`: by fields of `DayRow`."""
+        """`amounts`: by fields of `DailyTotalsRow`."""
         if (day := int(self._now()) // DAY_S) not in self._days or day != self._today.day:
             self._turn_to(DayRow(day))
         self._today.add(amounts)

@@ -1,1 +1,1 @@
-"""Following bitcoind, using its wallet, and taking what closed channels leave."""
+"""The chain side of the backend: following bitcoind, the wallet, broadcasts and sweeps."""

@@ -1,4 +1,4 @@
-"""A backend's first questions to bitcoind: waits where time mends it, refuses where only an operator can."""
+"""Startup checks of bitcoind: waits while it is down or syncing, and fails on a misconfiguration."""
 
 import asyncio
 from collections.abc import Callable
@@ -23,9 +23,9 @@ from node.runtime import logs
 from node.runtime.config.model import BackendConfig
 
 RETRY_S = Wait.BITCOIND_START.deadline.s
-SAY_EVERY = 60  # tries: what is waited for is said again, so that it is in the log of today
-# A peer can replace what takes an expired HTLC back by its own claim, and that a moment later by something else: then
-# its preimage was in the mempool for no longer than that.
+SAY_EVERY = 60  # tries between two log lines about the wait
+# Replacement cycling: a peer replaces our HTLC-timeout with its preimage spend, and evicts that a moment
+# later. Polling the mempool can miss the preimage.
 UNSEEN = "bitcoind does not publish transactions over ZMQ, so a replacement cycling attack can steal an HTLC"
 TELL_TRANSACTIONS = (
     "set zmqpubrawtx in bitcoin.conf to the endpoint of zmqpubhashblock, and name it in bitcoind.zmq"
@@ -50,7 +50,7 @@ class Found(Struct, frozen=True):
 
 
 def max_gap_s(config: BackendConfig) -> float | None:
-    """How long no block may come; None: for ever, where they come on demand."""
+    """The longest normal gap between blocks; None where blocks are mined on demand."""
     gap_s = config.bitcoind.max_block_gap_s
     return MAX_BLOCK_GAP_S if gap_s is None and config.network != "regtest" else gap_s
 
@@ -70,7 +70,7 @@ async def is_blocks_only(client: ChainClient) -> bool | None:
 
 
 async def check_blocks_only(client: ChainClient, *, before: bool) -> bool:
-    """Log it once. It is an alarm and no refusal: a node that does not start defends no channel."""
+    """Check and log once. It raises an alarm, since a node that does not start defends no channel."""
     found = await is_blocks_only(client)
     if found and not before:
         log.error("bitcoind_blocks_only", why=BLOCKS_ONLY, remedy=RELAY_TRANSACTIONS)
@@ -89,7 +89,7 @@ class ChainStart:
         *,
         needs_wallet: bool = True,
     ) -> None:
-        """`waits` hears what is waited for, for the health report. `needs_wallet`: the node's wallet is bitcoind's."""
+        """`waits` is told what we wait for. `needs_wallet` is set if the node uses bitcoind's wallet."""
         self._needs_wallet = needs_wallet
         self._has_channels = has_channels
         self._client = client
@@ -120,7 +120,7 @@ class ChainStart:
             await asyncio.sleep(RETRY_S)
 
     async def _ask(self) -> Found | str:
-        """What there is, or how far it is."""
+        """The result of the checks, or a description of bitcoind's sync progress."""
         config = self._config
         (genesis,) = await self._client.block_hashes([0])
         if genesis != CHAIN_HASHES[config.network]:
@@ -154,7 +154,7 @@ class ChainStart:
         log.warning("bitcoind_is_pruned", below=state.pruned_below)
 
     async def _sees_mempool(self) -> bool:
-        """On a chain whose blocks come on demand nobody fights for them."""
+        """Whether ZMQ publishes transactions. Regtest does not need it."""
         endpoint = self._config.bitcoind.zmq
         if self._config.network == "regtest" or not self._client.is_trusted:  # a fallback has its own alarm
             return True

@@ -1,4 +1,4 @@
-"""Where a short channel id points: the funding output that a channel announcement claims."""
+"""Looks up the funding output that a short channel id points to."""
 
 import asyncio
 from collections import OrderedDict
@@ -13,8 +13,8 @@ TXID_SIZE = 32
 MAX_CACHED_BYTES = (
     16 << 20
 )  # of txids: more than a hundred full blocks, and peers announce in the order of blocks
-# Whoever announces chooses the block, and to read what is in a full one takes us milliseconds. So after each, others
-# have several times as long.
+# The announcing node chooses the block, and parsing a full one takes milliseconds. So we pause several times
+# as long after each.
 REST_PER_TXID_S = 2e-6
 MAX_LOOKUPS = 3  # at a time: answers that come together are read together, and channels wait for that long
 
@@ -36,7 +36,7 @@ class ChannelLookup:
         self._room = asyncio.Semaphore(MAX_LOOKUPS)
 
     async def lookup_channel(self, short_channel_id: int, *, or_spent: bool = True) -> FundingOutput | None:
-        """The output; None if the chain has no such output, or without `or_spent` has it no more. Raises ChainUnavailable."""
+        """The output; None if there is none, or it is spent and not `or_spent`. Raises ChainUnavailable."""
         height, tx_index, vout = _place(short_channel_id)
         async with self._room:
             block_hash = (await self._client.block_hashes([height]))[0]

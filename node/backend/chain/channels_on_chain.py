@@ -58,10 +58,10 @@ log = logs.get("chain")
 
 
 class ChainHandler(Protocol):
-    """Who else wants to hear of the chain."""
+    """Receives chain events for the parts of the backend outside this package."""
 
     def tip(self, height: int, time_s: int | None) -> None:
-        """The last block, and when it was made; None after a step back."""
+        """A new tip. `time_s` is its timestamp, or None after a reorg."""
         ...
 
     def caught_up(self, unread: Collection[object]) -> None:
@@ -72,7 +72,7 @@ class ChainHandler(Protocol):
 
 
 class ChannelsOnChain:
-    """The chain's part of `channels.Delivery`, and `graph_keeper.Outputs`.
+    """Serves the chain requests of the channels and of the graph.
 
     It is built before bitcoind has answered, and has a tip from `start` on.
     """
@@ -133,7 +133,7 @@ class ChannelsOnChain:
         self._trail = NOWHERE  # at the start
         self._undone: list[tuple[Record, ev.Event]] = []
         self._former_height = FormerHeight(journal)
-        self._is_told = True  # all news; else the next life hears them again
+        self._is_told = True  # if not, the events are replayed after a restart
         self.public = PublicChannels(
             runtime,
             journal,
@@ -210,7 +210,7 @@ class ChannelsOnChain:
         self.outlook.lost_blocks = self._former_height.missing(self.height)
 
     async def recall(self) -> None:
-        """After the channels are loaded: find what they believe of blocks that are no more."""
+        """After loading the channels: the events that undo blocks which were reorged during downtime."""
         while True:
             try:
                 self._trail = await self._trail.standing(self._client)
@@ -228,7 +228,7 @@ class ChannelsOnChain:
         return found
 
     def resume(self) -> None:
-        """After a restart: every channel's outputs are watched again, from where all was told."""
+        """After a restart: watch every channel's outputs again, from the last processed block."""
         self._watcher.resume(self._trail)
         self.public.drop_unused()
         if self.stress.limit is not None:
@@ -246,13 +246,14 @@ class ChannelsOnChain:
         async for news in self._watcher.events():
             try:
                 await self._news(news)
-            except Exception:  # what peers put on the chain must not blind us to what others do there
+            # a bug triggered by one peer's transaction must not stop us from watching the others
+            except Exception:
                 log.exception("internal_error", news=type(news).__name__)
                 self._is_told = False
-            await asyncio.sleep(0)  # a thousand closes in one block hold up nobody
+            await asyncio.sleep(0)  # yield, since one block may have a thousand closes
 
     async def look(self) -> None:
-        """See how far the chain's server is: it may answer, and be far behind."""
+        """Check bitcoind's height, since it may answer and still be far behind."""
         if self._looking:
             return
         self._looking = True
@@ -289,7 +290,7 @@ class ChannelsOnChain:
         await self._journal.stored()
         await self.reserve.look()
 
-    # news
+    # chain events
 
     async def _news(self, news: News | Trail | Searching) -> None:
         match news:
@@ -344,7 +345,7 @@ class ChannelsOnChain:
         self._runtime.spawn(self._fees(blocks), "fees")
 
     async def _tell_height(self, height: int) -> None:
-        """All but those of which the chain holds a commitment: the sweeper does. Others have turns between."""
+        """Apply the height to all channels but confirmed force closes, which the sweeper updates."""
         await asyncio.sleep(0)  # a full block was looked through just now
         records = [
             record for record in self._channels.by_id.values() if not record.channel.is_force_close_confirmed
@@ -407,7 +408,7 @@ class ChannelsOnChain:
             self.publisher.forget((funding.txid, funding.output_index))
 
     async def has_funding(self, channel: Channel) -> bool:
-        """Whether the funding output is there, if only in the mempool; while the chain is away nobody is doubted."""
+        """Whether the funding output exists, if only in the mempool. True while bitcoind is unreachable."""
         if channel.funding is None:
             return False
         try:
@@ -427,13 +428,13 @@ class ChannelsOnChain:
         self.sweeper.look()
 
     def publish(self, tx: bytes, why: str) -> None:
-        """Now, and at every block until it is in one; the row is in the store already."""
+        """Broadcast a stored transaction now, and at every block until it confirms."""
         self.fundings.published(tx)
         self.publisher.publish(tx, why)
         if why == FUNDING:
             self.conflicts.look()
         if why != MUTUAL_CLOSE:
-            self.sweeper.look()  # it may need a push
+            self.sweeper.look()  # it may need CPFP
         if why == FUNDING:
             self._runtime.spawn(self._look_after(txid(tx)), "reserve")
 
@@ -444,11 +445,11 @@ class ChannelsOnChain:
     # the graph
 
     async def funding_output(self, short_channel_id: int) -> FundingOutput | None:
-        """Raises ChainUnavailable: then there is no telling."""
+        """Look up a public channel's funding output. Raises ChainUnavailable."""
         return await self.public.funding_output(short_channel_id)
 
     def watch_public(self, short_channel_id: int) -> None:
-        """Hear when a public channel's output is spent."""
+        """Watch a public channel's funding output for a spend."""
         self.public.watch(short_channel_id)
 
 

@@ -1,4 +1,4 @@
-"""Follows the chain's feerates: what we accept of peers, and `update_fee` in the channels that we pay for."""
+"""Tracks fee estimates, sets the feerates that we accept, and sends update_fee as the opener."""
 
 from collections import deque
 
@@ -17,7 +17,7 @@ CHANNELS_A_TURN = 50  # some 5 ms
 
 
 class CommitmentFees:
-    """Mutable; owned by `ChannelsOnChain`."""
+    """Mutable; owned by `ChainService`."""
 
     def __init__(self, channels: Channels, client: ChainClient, default_per_kw: int) -> None:
         self._channels = channels
@@ -27,7 +27,7 @@ class CommitmentFees:
         self.market = feerates.Market(default_per_kw)
 
     async def follow(self, blocks: int = 1) -> None:
-        """After so many blocks: ask the chain, and bring the channels up to date. Raises Refused, changing nothing."""
+        """Fetch estimates after this many blocks, and update the channels. Raises Refused."""
         estimate = await self._client.fee_estimate(FEE_TARGET_BLOCKS)
         slow_per_kw = await self._client.fee_estimate(SLOW_TARGET_BLOCKS)
         floor_per_kw = await self._client.mempool_floor()

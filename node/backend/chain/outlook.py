@@ -1,11 +1,11 @@
-"""How far our view of the chain can be trusted: what is refused while it can't, and why.
+"""Judges whether our view of the chain is current, and refuses new channels and HTLCs if it is not.
 
-A stale height is a danger of its own. New channels could not be funded or watched, so they are refused as soon as the
-chain can't be asked, is catching up, or stands still. HTLCs are compared with the height: an old one makes an expiry
-look farther away than it is. They go on while the height can hardly be wrong by more than a channel's expiry delta
-allows for, and are refused from then on; what is under way is settled or failed as ever. We are behind also
-while we read blocks that bitcoind has already, after it was away. (LND refuses channels both
-ways while it is not synced, and ends when its bitcoind is away; Core Lightning takes no commitment until it is synced.)
+New channels could not be funded or watched, so they are refused as soon as bitcoind is unreachable, syncing
+or stalled. A stale height also makes an HTLC's expiry look farther away than it is. New HTLCs are accepted
+while the height can hardly be wrong by more than the CLTV delta allows for, and refused after that; pending
+ones are still settled or failed. We also count as behind while we read blocks that bitcoind already has.
+(LND refuses channels both ways while it is not synced, and exits when its bitcoind is unreachable. Core
+Lightning accepts no commitment until it is synced.)
 """
 
 from collections.abc import Callable
@@ -20,11 +20,10 @@ from node.runtime.runtime import Runtime
 BLOCK_INTERVAL_S = 600.0
 # Blocks come at random, one in ten minutes: a gap of two hours has the probability e^-12, once in three years.
 MAX_BLOCK_GAP_S = 7_200.0
-MAX_BEHIND = (
-    6  # blocks: bitcoind checks a new block in seconds, and is rarely more than two behind its headers
-)
+# blocks: bitcoind checks a new block in seconds, and is rarely more than two behind its headers
+MAX_BEHIND = 6
 MAX_TIP_AGE_S = 86_400.0  # bitcoind's own -maxtipage: with an older last block it says that it is downloading
-HASTE = 2  # how much faster than on average blocks may have come that we did not see
+HASTE = 2  # unseen blocks may have come this many times faster than average
 REMEDY = "look at bitcoind's log, its peers and its disk; all goes on by itself once it follows the chain"
 
 AWAY, SYNCING, STALLED = "away", "syncing", "stalled"
@@ -42,12 +41,12 @@ class Lag(Struct, frozen=True):
 
 
 class Sight(Struct, frozen=True):
-    """What we know of our own view."""
+    """The facts from which the chain's health is judged."""
 
     block_s: float  # monotonic, as all times here: when a block last came
     answer_s: float  # when the chain last answered
     failure: str | None = None  # why it can't be asked now
-    behind: int = 0  # these three as in Lag
+    behind: int = 0  # these three as in ChainLag
     unread: int = 0
     downloading: bool = False
     lost: int = 0  # blocks that we saw before our start, and that bitcoind lacks
@@ -65,7 +64,7 @@ class Trouble(Struct, frozen=True):
 
 
 def judge(sight: Sight, now_s: float, max_gap_s: float | None) -> Trouble | None:
-    """What is wrong with our view, if anything; `max_gap_s` None: blocks come on demand, and may take for ever."""
+    """The problem with our view, if any. `max_gap_s` is None where blocks are mined on demand."""
     gap_s = now_s - sight.block_s
     overdue = _missed(gap_s) if max_gap_s is not None and gap_s > max_gap_s else 0
     syncing = _syncing(sight, max_gap_s)
@@ -105,7 +104,7 @@ def _missed(unseen_s: float) -> int:
 
 
 class Outlook:
-    """The newest judgement. Asked whenever something depends on it; says so in the log when it changes."""
+    """The current health of our chain view, computed on demand. Changes are logged."""
 
     def __init__(
         self,
@@ -115,9 +114,9 @@ class Outlook:
         lag: Callable[[], Lag] = Lag,
     ) -> None:
         """`failure`: why the chain can't be asked now."""
-        self.sees_mempool = True  # as it changes: bitcoind tells of each transaction
+        self.sees_mempool = True  # bitcoind publishes each transaction over ZMQ
         self.is_blocks_only = False
-        self.lost_blocks = 0  # as in Sight
+        self.lost_blocks = 0  # as in ChainSyncState
         self._runtime = runtime
         self._failure = failure
         self._lag = lag
@@ -168,7 +167,7 @@ class Outlook:
 
     @property
     def blindness(self) -> Trouble | None:
-        """Why no new HTLC is to depend on our height, if so."""
+        """The problem that makes our height too unreliable for new HTLCs, if any."""
         trouble = self.trouble
         return trouble if trouble is not None and trouble.is_blind else None
 
@@ -184,7 +183,7 @@ class Outlook:
             raise Refused(f"no new payments now: {trouble.text}")
 
     def sweep(self) -> None:
-        """Say what has changed."""
+        """Log a change of health."""
         trouble = self.trouble
         cause = None if trouble is None else trouble.cause
         if cause == self._said:

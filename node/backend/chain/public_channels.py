@@ -34,7 +34,7 @@ class PublicChannels:
         watcher: ChainWatcher,
         absent: Callable[[int], None],
     ) -> None:
-        """`absent` hears of a channel whose block has no such transaction."""
+        """`absent` is called for a channel whose block has no such transaction."""
         self._runtime = runtime
         self._journal = journal
         self._lookup = lookup
@@ -56,10 +56,10 @@ class PublicChannels:
         self._stored = {}
 
     async def funding_output(self, short_channel_id: int) -> FundingOutput | None:
-        """Raises ChainUnavailable: then there is no telling."""
+        """Look up the output. Raises ChainUnavailable if that cannot be known now."""
         try:
             found = await self._lookup.lookup_channel(short_channel_id, or_spent=False)
-        except RpcError as error:  # a stranger chose the block: bitcoind may have pruned it
+        except RpcError as error:  # a remote node chose the block, and bitcoind may have pruned it
             log.debug("not_looked_up", error=str(error))
             return None
         if found is None:

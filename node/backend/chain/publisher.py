@@ -1,8 +1,9 @@
-"""Transactions of our channels, on their way into a block.
+"""Broadcasts our channels' transactions, and rebroadcasts them until they confirm.
 
-What has to be sent follows from what the channel knows of the chain: its funding while no block holds that, a close
-while none spends it. So a reorganisation has them sent again, and a restart sends nothing that was mined. They are
-dropped once their block is too deep to be undone, or with the channel. Claims are sent, and kept, as the sweeper says.
+What to broadcast is derived from each channel's view of the chain: its funding while that is unconfirmed, and
+a close while no block spends the funding. So a reorg causes a rebroadcast, and a restart sends nothing that
+has confirmed. A transaction is dropped once it is too deep for a reorg, or with its channel. The sweeper
+decides about sweeps.
 """
 
 import asyncio
@@ -31,9 +32,9 @@ from node.errors import Refused
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 
-TRIED_S = 10.0  # a bitcoind that is away gets it later; who asked need not wait for that
+TRIED_S = 10.0  # the longest that a caller waits for the first broadcast
 AT_ONCE = 8  # tries with a new block: a thousand closes leave thousands, and others ask bitcoind meanwhile
-MAX_PAUSE_BLOCKS = 144  # between two tries of what spends nothing that exists
+MAX_PAUSE_BLOCKS = 144  # between broadcasts of a transaction with missing inputs
 MAX_CLOSES = 4  # of one channel: a peer can have us sign thousands, and one is enough
 MISSING_INPUTS = -25
 
@@ -44,7 +45,7 @@ log = logs.get("publish")
 
 class Need(Enum):
     SEND = "send"
-    KEEP = "keep"  # a reorganisation may have it sent again
+    KEEP = "keep"  # a reorg may require broadcasting it again
     DROP = "drop"
 
 
@@ -115,12 +116,12 @@ class Publisher:
 
     @property
     def waiting(self) -> dict[bytes, str]:
-        """What is not in a block yet: txid and reason."""
+        """The unconfirmed transactions: txid and purpose."""
         return {name: each.why for name, each in self._waiting.items() if self._need(name) is Need.SEND}
 
     @property
     def claim_coins(self) -> frozenset[Outpoint]:
-        """What the claims that are out spend."""
+        """The outpoints that our pending sweeps spend."""
         return frozenset().union(*(each.spends for each in self._waiting.values() if each.why == CLAIM))
 
     def transaction(self, name: bytes) -> bytes:
@@ -145,7 +146,7 @@ class Publisher:
             self._keep(name, _Waiting(waiting.tx, waiting.why))
 
     def claim(self, name: bytes) -> bytes | None:
-        """A claim that is out, perhaps since an earlier life."""
+        """A pending sweep, possibly from before a restart."""
         waiting = self._waiting.get(name)
         return waiting.tx if waiting is not None and waiting.why == CLAIM else None
 
@@ -194,7 +195,7 @@ class Publisher:
         return True
 
     def claimed(self, outpoints: frozenset[Outpoint]) -> None:
-        """What is to be had now: a claim of anything else was mined, or lost."""
+        """Set the outputs that can be claimed now, and drop the sweeps that spend none of them."""
         self._claimed = outpoints
         claims = [(name, each) for name, each in self._waiting.items() if each.why == CLAIM]
         self._drop([name for name, each in claims if not each.spends & outpoints])
@@ -218,7 +219,7 @@ class Publisher:
         return channel is not None and bool(channel.offered or channel.received)
 
     def publish(self, tx: bytes, why: str) -> None:
-        """Now, and at every block until it is in one; the row is in the store already."""
+        """Broadcast a stored transaction now, and at every block until it confirms."""
         name, new = txid(tx), _Waiting(tx, why)
         self._keep(name, new)
         if why == MUTUAL_CLOSE and name in self._drop_surplus(new.spends):
@@ -236,7 +237,7 @@ class Publisher:
         return surplus
 
     def forget(self, outpoint: Outpoint) -> None:
-        """What spends it is not wanted any more."""
+        """Drop the transactions that spend this outpoint."""
         self._drop(sorted(self._spenders.get(outpoint, ())))  # a set's order differs between processes
 
     def _drop(self, names: Iterable[bytes]) -> None:
@@ -262,7 +263,7 @@ class Publisher:
             await asyncio.wait({task}, timeout=TRIED_S)
 
     def block(self, *, is_reorg: bool = False) -> None:
-        """Try again what is due; after a reorganisation all: what was missing may be back."""
+        """Rebroadcast what is due. After a reorg that is everything, since missing inputs may be back."""
         needs = {name: self._need(name) for name in self._waiting}
         self._drop([name for name, each in needs.items() if each is Need.DROP])
         for name, waiting in self._waiting.items():

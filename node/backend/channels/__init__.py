@@ -1,1 +1,1 @@
-"""The channels, how new ones come to be, and where their HTLCs meet."""
+"""Runs the channel state machines, and opens new channels."""

@@ -1,8 +1,8 @@
-"""The channels that one transaction funds: all of them, or none.
+"""Batch opens: one transaction funds several channels, all or none.
 
-It must not leave before every peer has signed the commitment that gives us our money back: what is in an output without
-one is lost. So the peers' signatures wait here until all are there and good. Then every channel takes its own in one turn,
-and with it in one transaction of the database.
+The transaction must not be broadcast until every peer has signed our first commitment, or the funds in that
+output could be lost. So the funding_signed messages wait here until all have arrived and are valid. Then all
+channels process them in one database transaction.
 """
 
 from collections.abc import Callable
@@ -20,7 +20,7 @@ Wants = list[tuple[Record, fx.Fund]]
 
 
 class Purse(Struct, frozen=True):
-    """What a funding transaction is paid with, where somebody minds."""
+    """Optional constraints on the inputs and fee of a funding transaction."""
 
     coins: tuple[tuple[bytes, int], ...] = ()  # txid and output; none: the wallet chooses
     feerate_per_kw: int | None = None  # none: what the chain asks for
@@ -38,9 +38,10 @@ class Batch:
         is_timed: bool = True,
         timeout_s: float | None = None,
     ) -> None:
-        """`fund` is called once, with what all `count` channels want of the wallet. Unless `is_timed`, its maker gives up.
+        """`fund` is called once, with the outputs of all `count` channels.
 
-        `timeout_s`: instead of the usual time for an open.
+        `timeout_s` replaces the usual timeout of an open. Unless `is_timed`, there is none: the caller has
+        its own.
         """
         self.is_timed = is_timed
         self.timeout_s = timeout_s
@@ -61,7 +62,7 @@ class Batch:
             self._fund(list(self._wants.items()))
 
     def sign(self, record: Record, message: bolt2.FundingSigned) -> bool:
-        """Whether it is taken care of. Once all were there, who signs again has its own channel hear of it, and no other."""
+        """Hold a funding_signed until all have arrived. Returns False if the caller is to apply it."""
         if self._is_over or self._count == 1:
             return False
         self._signed[record] = message
@@ -76,12 +77,12 @@ class Batch:
         return True
 
     def _is_good(self, record: Record, message: bolt2.FundingSigned) -> bool:
-        """Whether the channel would go on with it, which is tried on a value of the channel that nobody keeps."""
+        """Whether the channel accepts the signature, in a dry run of `step`."""
         _, effects = step(record.channel, ev.Received(message), record.keys, self._channels.policy)
         return any(isinstance(effect, fx.Publish) for effect in effects)
 
     def give_up(self, reason: str) -> None:
-        """Nothing was published, and nothing will be."""
+        """Abandon all the channels. Nothing was broadcast."""
         for record in self._records:
             if record.channel.phase in OPENING:
                 self._channels.apply(record, ev.Abandon(reason))

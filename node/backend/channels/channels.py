@@ -1,8 +1,8 @@
-"""The interpreter of channel effects: the only place where a channel's decisions are carried out.
+"""Holds all channels, applies events to their state machines, and carries out the effects.
 
-The order is a promise: store, then send, then publish, then reply. `step` decides, the journal stores, and what has
-to leave waits there until the rows are durable. What a step tells the rest of the backend (an HTLC is ready, failed,
-settled) is passed on only after its own effects are queued, so that answers never overtake what they answer.
+Effects run in a fixed order: store, send, publish, reply. `step` decides and the journal stores; outgoing
+messages wait there until the rows are durable. The rest of the backend is notified (an HTLC is locked in,
+failed, settled) only after the step's own effects are queued, so that a response never overtakes its cause.
 """
 
 from collections import deque
@@ -37,7 +37,7 @@ from node.crypto.derivation import ChannelKeys, draw_key_index, keys_with
 from node.runtime import logs
 from node.wire.ids import ChannelId, NodeId
 
-# What `Channels._run` leaves to `Channels._run_rare`: the type checker holds the two to it.
+# The effects that `ChannelRegistry._run` leaves to `_run_rare`. The type checker keeps the two in step.
 RareEffect = (
     fx.StoreGone
     | fx.Identify
@@ -54,15 +54,14 @@ RareEffect = (
     | fx.Closed
 )
 
-MAX_SIGNING = (
-    64  # channels in one transaction: some 30 ms with a few HTLCs each, in which nobody else is heard
-)
+# channels per transaction: with a few HTLCs each, they block the event loop for about 30 ms
+MAX_SIGNING = 64
 
 log = logs.get("channel")
 
 
 class Record:
-    """A channel's place in the backend: its value, its keys, and what the store knows it by."""
+    """A channel in the backend: its current state, its keys, and whether it is stored."""
 
     __slots__ = ("_stored", "channel", "earned_msat", "key_index", "keys", "pacer", "temporary_id")
 
@@ -73,8 +72,8 @@ class Record:
         self._stored = stored
         self.keys = keys
         self.key_index = key_index
-        self.temporary_id = channel.channel_id  # what a peer says in an error about our funding_created
-        self.earned_msat = 0  # by forwards of its peer, as far as is remembered
+        self.temporary_id = channel.channel_id  # the id in a peer's error about our funding_created
+        self.earned_msat = 0  # fees from its peer's forwards, for the peer's reputation; not stored
         self.pacer = Pacer()
 
     def statement(self) -> Callable[[], tuple[str, ChannelRow]]:
@@ -97,7 +96,7 @@ def _put(channel: Channel, key_index: int) -> tuple[str, ChannelRow]:
 
 
 class Delivery(Protocol):
-    """Carries out what the interpreter leaves to others, and hears what became of a channel."""
+    """Carries out the effects that involve other parts of the backend, and observes channel changes."""
 
     def session_of(self, node_id: NodeId) -> Session | None: ...
     def end_session(self, node_id: NodeId, reason: str) -> None: ...
@@ -108,12 +107,12 @@ class Delivery(Protocol):
     def replied(self, reply: fx.Reply) -> None: ...
     def phase_changed(self, record: Record) -> None: ...
     def claimable(self) -> None:
-        """Of a closed channel there is more to be had than a moment ago."""
+        """A closed channel has new outputs to claim."""
         ...
 
     def ready(self, record: Record) -> None: ...
     def funding_moved(self, record: Record) -> None:
-        """Of a channel in use: a block holds it now, or no more."""
+        """The funding of a usable channel has confirmed, or was reorged."""
         ...
 
     def announced(self, record: Record, effect: fx.Announce) -> None: ...
@@ -128,7 +127,7 @@ class Delivery(Protocol):
 
 
 class HtlcDecider(Protocol):
-    """Who decides about HTLCs."""
+    """Decides what happens to the channels' HTLCs."""
 
     def usable(self, record: Record) -> None:
         """HTLCs can be added again."""
@@ -149,6 +148,7 @@ class Channels:
     decider: HtlcDecider
 
     def __init__(self, journal: Journal, seed: bytes, node_secret: bytes, policy: Policy) -> None:
+        """`delivery` and `decider` are resolved on first use, because both depend on this registry."""
         self._journal = journal
         self._seed = seed
         self._node_secret = node_secret
@@ -156,9 +156,9 @@ class Channels:
         self.by_id: dict[ChannelId, Record] = {}
         self.by_peer: dict[NodeId, dict[ChannelId, Record]] = {}
         self.gone: dict[NodeId, None] = {}  # peers that have left since the dialler looked
-        # by force, or with the funding output spent: few, and often asked for
+        # force-closed, or with the funding output spent: few, and often needed
         self.closing: dict[ChannelId, Record] = {}
-        # for the static channel backup: those that have begun or ended, or met something on the chain
+        # for the static channel backup: channels that were added, removed or changed on chain
         self.moved: dict[ChannelId, None] = {}
         self._to_sign: dict[Record, None] = {}
         self._news: deque[Callable[[], None]] = deque()
@@ -168,19 +168,19 @@ class Channels:
     def set_handlers(self, delivery: Delivery, decider: HtlcDecider) -> None:
         self.delivery, self.decider = delivery, decider
 
-    # life
+    # startup
 
     def load(self, store: Store) -> None:
-        """Take up the stored channels; every one is offline until its peer is back."""
+        """Load the stored channels. Each is offline until its peer reconnects."""
         for row in LIVE_CHANNELS.read(store):
             channel = decode(row.data)
             keys = self.keys(row.key_index, channel.remote_node_id)
             self._enter(Record(channel, keys, row.key_index, stored=channel))
 
     def restored(self) -> Statements:
-        """After `load`, of an older copy: what we know may be revoked until the peers have shown what they know.
+        """After loading an older database: mark each channel as possibly outdated.
 
-        What has to be durable before the database counts as ours again.
+        Returns the statements that must be committed before the database is used.
         """
         # a force close that the copy knows of ended its channel for good: that commitment was never revoked
         self.apply_all([r for r in self.by_id.values() if r.channel.phase not in ENDED], ev.Restored())
@@ -189,27 +189,30 @@ class Channels:
     def resume(
         self, height: int, held: Callable[[NodeId], bool], undone: Iterable[tuple[Record, ev.Event]]
     ) -> None:
-        """After `load`, with everything wired: nobody is connected, and this is the chain's height.
+        """Tell the loaded channels of the restart and the current height.
 
-        `undone`: what a reorganisation has changed; before the height, by which depths are judged.
+        `undone` has the events of a reorg during the downtime. They are applied before the height, since
+        depths depend on it.
         """
-        self.apply_all(self.by_id.values(), ev.Started(height))  # first: a doubted channel drops no HTLC
-        # the held ones first: what the end of another's channel fails upstream must find them silent
+        # first, so that no channel drops an HTLC before channel_reestablish
+        self.apply_all(self.by_id.values(), ev.Started(height))
+        # held sessions first: another channel's disconnection may fail HTLCs upstream, and these must not
+        # send that yet
         for node_id in sorted(self.by_peer, key=lambda peer: not held(peer)):
             self.apply_all(self.of_peer(node_id), ev.Held() if held(node_id) else ev.Disconnected())
-        self.gone.clear()  # now that is everybody, and nobody comes first
+        self.gone.clear()  # all peers are offline now, so none is dialled first
         for record, event in undone:
             self._apply_safely(record, event)
         self.apply_all(self.by_id.values(), ev.Block(height))
 
     def resume_htlcs(self) -> None:
-        """Last: received HTLCs that nothing was decided about."""
+        """Process the received HTLCs that have no stored decision. This is the last step of a start."""
         for record in list(self.by_id.values()):
             for effect in pending_ready(record.channel):
                 self._decide_safely(record, effect)
 
     def _decide_safely(self, record: Record, effect: fx.Effect) -> None:
-        """An onion that brings a fault of ours to light must not keep the node from starting."""
+        """Log and go on if an onion triggers a bug of ours, so that the node still starts."""
         try:
             self._interpret(record, (effect,))
         except Exception:
@@ -219,7 +222,7 @@ class Channels:
         return keys_with(self._seed, key_index, self._node_secret, remote_node_id)
 
     def new_keys(self, entropy: bytes, remote_node_id: NodeId) -> tuple[int, ChannelKeys]:
-        """Keys that no channel has had, in any life and on any copy of the database; `entropy` has eight bytes."""
+        """Derive new keys from 8 random bytes, so that no copy of the database reuses them."""
         index = draw_key_index(entropy)
         return index, self.keys(index, remote_node_id)
 
@@ -234,7 +237,7 @@ class Channels:
         return list(self.by_peer.get(node_id, {}).values())
 
     def has_real(self, node_id: NodeId) -> bool:
-        """Whether a peer has a channel that somebody paid for: anybody can claim to have funded one."""
+        """Whether the peer has a channel that is confirmed, zero-conf or opened by us."""
         channels = (record.channel for record in self.of_peer(node_id))
         return any(ch.is_opener or ch.depth or ch.is_zero_conf for ch in channels)
 
@@ -260,16 +263,17 @@ class Channels:
         before = record.channel
         after, effects = step(before, event, record.keys, self._policy(record, event))
         if after.channel_id != before.channel_id and after.channel_id in self.by_id:
-            # security: two channels never share an id; the step is as if it had not been
+            # security: two channels never share an id, so the step is discarded
             return self.apply(record, ev.Abandon("this funding output is in use"))
         record.channel = after
-        # one event in ten thousand: what is the same value is the same object
+        # rare; unchanged fields are the same objects, so identity is enough
         is_moved = (
             before.phase is not after.phase
             or before.spent is not after.spent
             or before.funding is not after.funding
         )
-        if is_moved and after.channel_id in self.by_id:  # who has left stays away, whatever it still hears
+        # a removed channel stays removed, whatever events it still gets
+        if is_moved and after.channel_id in self.by_id:
             self._sort(record)
             if before.funding is not after.funding and before.phase is after.phase is Phase.NORMAL:
                 self.tell(partial(self.delivery.funding_moved, record))
@@ -284,7 +288,7 @@ class Channels:
         return effects
 
     def _policy(self, record: Record, event: ev.Event) -> Policy:
-        """What may get lost in dust is that of a peer, however many channels it has."""
+        """The limits for this channel. The dust exposure limit is shared by all channels of a peer."""
         of_peer = self.by_peer.get(record.channel.remote_node_id)
         if of_peer is None or len(of_peer) < 2 or not isinstance(event, ev.Add | ev.Received):
             return self.policy
@@ -295,7 +299,7 @@ class Channels:
         )
 
     def apply_all(self, records: Iterable[Record], event: ev.Event) -> None:
-        """An event that concerns many: a fault of ours in one channel does not keep it from the others."""
+        """Apply an event to many channels. A bug of ours in one does not keep it from the others."""
         for record in list(records):
             self._apply_safely(record, event)
 
@@ -310,7 +314,7 @@ class Channels:
         return True
 
     def tell(self, news: Callable[[], None]) -> None:
-        """Pass news on after all effects that are being queued now; never from within one another."""
+        """Run a notification after the effects that are being queued, and never inside another one."""
         self._news.append(news)
         if self._telling:
             return
@@ -322,7 +326,7 @@ class Channels:
             self._telling = False
 
     def _sign(self) -> None:
-        """Once per transaction, commit to all that has come together since; of many channels, those that waited longest."""
+        """Before each commit, sign the channels' pending updates, those that waited longest first."""
         for record in reversed(list(islice(self._to_sign, MAX_SIGNING))):
             self._to_sign.pop(record, None)
             if not record.channel.wants_to_sign:
@@ -419,7 +423,7 @@ class Channels:
                 assert_never(effect)
 
     def distrust(self) -> None:
-        """The database is stale: so is every channel whose peer has not confirmed it since our start, until it does."""
+        """Treat every channel as outdated that has not been reestablished since our start."""
         waiting = (r for r in self.by_id.values() if r.channel.awaits_reestablish)
         self.apply_all((r for r in waiting if not r.channel.restart.is_old_copy), ev.Restored())
         self.delivery.distrusted()
@@ -457,4 +461,4 @@ class Channels:
 
 
 def _nothing() -> None:
-    """Sets the passing on of news going."""
+    """A notification that only drains the queue."""

@@ -24,7 +24,7 @@ from node.runtime.runtime import Runtime
 from node.schema.opening import OpenResult
 
 MAX_WAITING = 16
-MAX_ENDED = 64  # kept so that a caller who comes late hears why
+MAX_ENDED = 64  # kept so that a late caller learns the reason
 MAX_SCRIPTS = 1_000  # of the latest opens; all are stored in one row
 SCRIPTS_KEY = "psbt_scripts"
 ID_SIZE = 4
@@ -32,7 +32,7 @@ NEVER_BROADCAST = "never broadcast a transaction that pays its addresses: nobody
 
 
 class ExternalFunding:
-    """One transaction for one or more channels."""
+    """One PSBT open: a transaction from another wallet that funds one or more channels."""
 
     def __init__(
         self, runtime: Runtime, channels: Channels, count: int, wallet_timeout_s: int, peer_timeout_s: float
@@ -99,7 +99,7 @@ class ExternalFunding:
         self._accepted.set()
 
     def indexes(self, tx: bytes) -> list[int]:
-        """Where it pays each channel. Raises Invalid unless it can fund them all; the wallet may then try again."""
+        """The output index of each channel. Raises Invalid, and the wallet may try again."""
         parsed = parse(tx)
         for index, spend in enumerate(parsed.inputs):
             if not is_segwit(spend):
@@ -150,7 +150,7 @@ class ExternalFundings:
             self._opens = msgpack.decode(data, type=dict[bytes, str])
 
     async def remember(self, funding: ExternalFunding) -> None:
-        """Before anybody learns its addresses."""
+        """Store its output scripts, before their addresses are shown to anybody."""
         opens = self._opens | {each.script: funding.id for each in funding.outputs}
         self._opens = dict(list(opens.items())[-MAX_SCRIPTS:])
         self._journal.write(META.put, SCRIPTS_KEY, msgpack.encode(self._opens))
@@ -205,7 +205,7 @@ class ExternalFundings:
                 )
 
     def named(self, open_id: str) -> ExternalFunding:
-        """Raises Missing."""
+        """Raises DoesNotExist."""
         if open_id not in self._known:
             raise Missing(
                 f"open_id: no open is called {open_id!r:.40}; `psbtopens` lists those that wait. If a restart has "

@@ -1,4 +1,4 @@
-"""New channels: those that peers ask for, bounded before any work is done, and our own."""
+"""Opens channels: accepts peers' requests within limits, and runs our own opens."""
 
 import asyncio
 
@@ -38,7 +38,7 @@ log = logs.get("open")
 
 
 class Choices(Struct, frozen=True, kw_only=True):
-    """What the operator sets for one new channel. None: as configured."""
+    """The operator's settings for one new channel. None means as configured."""
 
     htlc_minimum_msat: int | None = None
     max_htlc_value_in_flight_msat: int | None = None
@@ -89,7 +89,7 @@ class Unanswered(Refused):
 
 
 class Openings:
-    """Implements `handlers.Opener`."""
+    """Implements `OpenChannelHandler`."""
 
     def __init__(
         self,
@@ -127,7 +127,7 @@ class Openings:
     # theirs
 
     def open_channel(self, session: Session, message: bolt2.OpenChannel) -> None:
-        """A peer wants a channel: counted before anything else (security: fake channels)."""
+        """Handle a peer's open_channel. The limits on pending channels are checked first."""
         try:
             self._check_welcome(session, message.temporary_channel_id)
         except Refused as why:
@@ -147,7 +147,7 @@ class Openings:
         self._places.take(record, session)
 
     def sweep(self) -> None:
-        """Places for pending channels are few: who asks for one and then says nothing gives it up."""
+        """Abandon incoming opens that have stalled, since slots for pending channels are few."""
         self._places.sweep()
         self.external.sweep()
         now_s = self._runtime.monotonic()
@@ -158,7 +158,7 @@ class Openings:
                 self._channels.apply(record, ev.Abandon("no funding_created in time"))
 
     def _check_welcome(self, session: Session, temporary_channel_id: ChannelId) -> None:
-        # of any peer: permanent ids can be told from the chain, and nobody may take the place of another's channel
+        # of any peer: permanent ids can be derived from the chain, and must not be taken over
         if temporary_channel_id in self._channels.by_id:
             raise Refused("this temporary_channel_id is in use")
         self._chain.outlook.check_channels()
@@ -219,7 +219,8 @@ class Openings:
         await asyncio.wait({reply}, timeout=(batch.timeout_s or OPEN_TIMEOUT_S) if batch.is_timed else None)
         self._batches.pop(record, None)
         if not reply.done():
-            # Nothing happens where the peer has signed: the funding is on its way, and who is refused funds twice.
+            # This does nothing if the peer has signed: the funding is being broadcast, and an error would
+            # make the caller fund twice.
             self._channels.apply(record, ev.Abandon("the peer did not answer in time"))
             if (error := (await reply).error) is not None:
                 raise Unanswered(error)
@@ -238,7 +239,7 @@ class Openings:
         return Batch(self._channels, count, lambda wants: self._chain.fund(wants, _safe(purse, wants)))
 
     def fund(self, record: Record, effect: fx.Fund) -> None:
-        """The peer has accepted: the wallet is asked once that is so with all of the same transaction."""
+        """Add an accepted channel to its batch, which asks the wallet once all peers have accepted."""
         self._batches[record].want(record, effect)
 
     def keeps(self, record: Record, message: bolt2.FundingSigned) -> bool:
@@ -246,7 +247,7 @@ class Openings:
         batch = self._batches.get(record)
         return batch is not None and batch.sign(record, message)
 
-    # commands: every one is answered by a Reply with its id
+    # commands: each is answered by a CommandReply with its id
 
     def new_command(self) -> int:
         self._next_command += 1

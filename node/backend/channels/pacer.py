@@ -31,7 +31,7 @@ class Pacer:
         return self._timer
 
     def holds(self, channel: Channel, now_s: float, ask_again: Callable[[], None]) -> bool:
-        """Whether a channel that wants to sign is to wait, at most until `ask_again`. If not, it is taken to sign now."""
+        """Whether to delay signing, at most until `ask_again` is called. If not, count a signature."""
         if self._timer is not None:
             self._timer.cancel()
         signatures = max(0.0, self._signatures - (now_s - self._counted_s) * FORGOTTEN_PER_S)

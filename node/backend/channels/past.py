@@ -1,4 +1,4 @@
-"""Deletes what was kept of revoked commitments once their channel is history: a million rows, a few thousand at a time."""
+"""Deletes the revocation logs of fully closed channels, in small batches."""
 
 from node.backend.channels.channels import Record
 from node.backend.store.journal import Journal
@@ -6,7 +6,7 @@ from node.backend.store.store import Store
 from node.backend.store.tables import DELETE_PAST, PAST
 from node.wire.ids import ChannelId
 
-STEP = 10_000  # commitments whose rows go with one transaction: some ten milliseconds that payments wait for
+STEP = 10_000  # commitments whose rows are deleted per transaction, which delays payments by about 10 ms
 
 
 class Past:
@@ -16,20 +16,20 @@ class Past:
         self._left: dict[ChannelId, tuple[int, int]] = {}
 
     def load(self, store: Store) -> None:
-        """Whoever was killed meanwhile goes on."""
+        """Resume the deletions that a restart interrupted."""
         for channel_id, *numbers in PAST.read(store):
             last = max((number for number in numbers if number is not None), default=None)
             if last is not None:
                 self._left[channel_id] = (0, last)
 
     def closed(self, record: Record) -> None:
-        """Nothing of this channel can come back."""
+        """Queue the deletion for a channel that is closed for good."""
         commit = record.channel.remote_commit
         if commit is not None:
             self._left[record.channel.channel_id] = (0, commit.number)
 
     def sweep(self) -> None:
-        """One step, of one channel."""
+        """Delete one batch of one channel."""
         if not self._left:
             return
         channel_id, (done, last) = next(iter(self._left.items()))

@@ -1,8 +1,9 @@
-"""The places for channels that peers open and that no block holds yet.
+"""Limits the channels that peers have opened and whose funding has not confirmed.
 
-They are few, since such a channel costs its opener nothing. When they run out it is not the newcomer that stays
-outside: the one that has proven least goes. But who has our signature publishes the funding at once, and would pay for a
-channel that we have forgotten: so everybody has a while to show it, and until then there are more places.
+Such a channel costs its opener nothing, so there are few slots. When they run out, we evict a channel whose
+funding has not been seen rather than reject the new one. But a peer that has our signature broadcasts its
+funding at once, and would pay for a channel that we have forgotten. So each has a grace period, and there are
+extra slots for those that are still in it.
 """
 
 import ipaddress
@@ -24,16 +25,16 @@ from node.runtime.config.model import ChannelConfig
 from node.runtime.runtime import Runtime
 
 LOOK_INTERVAL_S = 5.0
-CROWDED_SHARE = 0.5  # of the places taken: from here on we look who has really funded
+CROWDED_SHARE = 0.5  # of the slots: from here on we check which channels are really funded
 PATIENCE_S = 20.0  # until a funding is made, and again until it is in our mempool
-OVERFLOW = 5  # times as many places, for those who still have that time
-IPV4_SITE_BITS, IPV6_SITE_BITS = 24, 48  # what one attacker gets easily
+OVERFLOW = 5  # times as many slots, for channels in their grace period
+IPV4_SITE_BITS, IPV6_SITE_BITS = 24, 48  # the subnet that one attacker gets easily
 
 log = logs.get("places")
 
 
 class Outlook(Protocol):
-    """What the chain looks like from here."""
+    """Checks that our view of the chain is current."""
 
     def check_channels(self) -> None:
         """Raises Refused where it is in no state for new channels."""
@@ -41,7 +42,7 @@ class Outlook(Protocol):
 
 
 class Chain(Protocol):
-    """What openings ask of it."""
+    """The chain and wallet operations that opening a channel needs."""
 
     height: int
 
@@ -56,11 +57,11 @@ class Chain(Protocol):
 
 
 class _Place(Struct):
-    site: str  # where it came from
-    since_s: float  # when it was taken, and then when it was seen that we have signed
+    site: str  # the peer's subnet
+    since_s: float  # when it was taken, and again when we have signed
     is_signed: bool = False
     is_funded: bool = False
-    is_idle: bool = False  # it has had its time
+    is_idle: bool = False  # its grace period is over
 
 
 class Places:
@@ -91,12 +92,12 @@ class Places:
         return self._places
 
     def check(self, session: Session) -> None:
-        """Raises Refused where there can be no place for one more channel of this peer."""
+        """Raise Refused if there can be no slot for another channel of this peer."""
         taken = self.taken()
         if sum(record.node_id == session.node_id for record in taken) >= self._config.max_pending_per_peer:
             raise Refused("too many of your channels are pending")
         if self._channels.has_real(session.node_id):
-            return  # it has places of its own
+            return  # only its per-peer limit applies
         strangers = self._strangers()
         if len(strangers) >= self._config.max_pending and all(
             place.is_funded for place in strangers.values()
@@ -104,12 +105,12 @@ class Places:
             raise Refused("too many channels are pending")
 
     def take(self, record: Record, session: Session) -> None:
-        """For a channel that could come to be; another one may have to go."""
+        """Give a slot to a new channel, which may evict another."""
         self.taken()[record] = _Place(site(session.address), self._runtime.monotonic())
         self._make_room()
 
     def _strangers(self) -> dict[Record, _Place]:
-        """The places of peers that have no other channel."""
+        """The slots of peers that have no funded channel."""
         return {r: place for r, place in self.taken().items() if not self._channels.has_real(r.node_id)}
 
     def _make_room(self) -> None:
@@ -121,7 +122,7 @@ class Places:
         if not going and len(strangers) > OVERFLOW * self._config.max_pending:
             going, excess = {each: place.site for each, place in strangers.items() if not place.is_funded}, 1
         while excess > 0 and going:
-            # of the site with the most of them: node ids cost nothing, addresses a little
+            # from the subnet with the most: node ids are free, and addresses are not
             ((busiest, _),) = Counter(going.values()).most_common(1)
             least = next(each for each, site in going.items() if site == busiest)
             log.warning("place_taken", peer=least.node_id.hex(), site=busiest)
@@ -130,7 +131,7 @@ class Places:
             excess -= 1
 
     def sweep(self) -> None:
-        """Now and then, where places run out: see who has funded."""
+        """While slots are scarce, check periodically which channels are funded."""
         now_s = self._runtime.monotonic()
         if now_s >= self._next_look_s and len(self.taken()) >= CROWDED_SHARE * self._config.max_pending:
             self._next_look_s = inf  # one look at a time
@@ -148,7 +149,7 @@ class Places:
 
 
 def site(address: str) -> str:
-    """Whoever comes from there may be one and the same."""
+    """The /24 or /48 subnet of an address; empty if it is not an IP address."""
     try:
         _, host, _ = split_address(address)
         ip = ipaddress.ip_address(host.partition("%")[0])

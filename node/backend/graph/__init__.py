@@ -1,1 +1,1 @@
-"""The public graph as the backend keeps it, and what it announces itself."""
+"""The backend's channel graph, and the node's own gossip."""

@@ -1,6 +1,4 @@
-"""What this node says of itself: its channel_updates, its node_announcement, and to each peer the terms of their
-unannounced channel.
-"""
+"""Signs and sends our own gossip: channel_updates, public and private, and the node_announcement."""
 
 from collections.abc import Callable, Iterable, Mapping
 
@@ -36,10 +34,10 @@ from node.wire.codec import decode_as, encode
 from node.wire.features import Features
 from node.wire.ids import ChannelId, NodeId
 
-DISABLE_AFTER_S = 600.0  # a peer that is away for less is not worth an update to the whole network
+DISABLE_AFTER_S = 600.0  # a shorter disconnection is not worth an update to the whole network
 RENEW_AFTER_S = 7 * 24 * 3600  # half of what makes a channel stale
-# A node_announcement never grows stale, but whoever forgot our last channel forgot us with it, and whoever did not
-# know a new one yet threw it away.
+# A node_announcement never goes stale. But a node that pruned our last channel dropped it, and so did one
+# that did not know our new channel yet.
 RENEW_NODE_AFTER_S = 24 * 3600.0
 REPEAT_NODE_AFTER_S = 60.0  # a channel of ours was announced: by then others have flushed it on
 MAX_HINTS = 3  # of an invoice
@@ -49,7 +47,7 @@ MESSAGE_FLAGS = 1  # BOLT 7: htlc_maximum_msat is there
 
 
 class PeerTerms(Struct, frozen=True):
-    """What a peer asks for HTLCs towards us over an unannounced channel."""
+    """A peer's routing policy for forwards to us over an unannounced channel."""
 
     fee_base_msat: int
     fee_proportional_millionths: int
@@ -61,7 +59,7 @@ class PeerTerms(Struct, frozen=True):
 
 
 class Announcer:
-    """Makes and renews our announcements; also knows our channels by every id that others name them by."""
+    """Creates and refreshes our announcements, and indexes our channels by SCID and alias."""
 
     def __init__(
         self,
@@ -85,7 +83,7 @@ class Announcer:
         self._features = features
         self._updates: dict[ChannelId, bytes] = {}  # our latest public channel_update, by channel id
         self._named: dict[int, bytes] = {}  # what failures quote where an onion names a channel by another id
-        self._signed_s: dict[ChannelId, int] = {}  # the newest timestamp under our terms, by channel id
+        self._signed_s: dict[ChannelId, int] = {}  # of our newest channel_update, by channel id
         self._terms: dict[ChannelId, PeerTerms] = {}  # the peer's, by channel id
         self._by_scid: dict[int, Record] = {}
         self._offline_since: dict[ChannelId, float] = {}
@@ -152,7 +150,7 @@ class Announcer:
         return (first, *(self._outgoing(record, discounts) for record in others))
 
     def _quoted(self, record: Record, short_channel_id: int) -> bytes:
-        """Our terms, with the id by which the origin knows the channel (BOLT 4, failure messages: no other)."""
+        """Our channel_update for a failure, under the id that the onion used (BOLT 4)."""
         update = self._updates.get(record.channel.channel_id)
         if update is not None and gossip.update_channel(update) == short_channel_id.to_bytes(8, "big"):
             return update
@@ -197,7 +195,7 @@ class Announcer:
         )
 
     def way_in(self, record: Record) -> HintHop | None:
-        """A channel as the last one of a payment to us, at what its peer asks; None while we were not told."""
+        """The channel as the last hop of a payment to us; None until the peer has sent its policy."""
         said = self._announced_terms(record)
         if said is None:
             return self._hint(record)
@@ -231,7 +229,7 @@ class Announcer:
         return self._signed_s.get(record.channel.channel_id, 0)
 
     def learn_terms(self, record: Record, message: ChannelUpdate) -> None:
-        """The peer told us the terms of our unannounced channel; they go into our invoices."""
+        """Store the peer's policy for our unannounced channel, for the route hints of our invoices."""
         channel_id = record.channel.channel_id
         terms = PeerTerms(
             message.fee_base_msat,
@@ -251,7 +249,7 @@ class Announcer:
     # announcements
 
     def announced(self, record: Record, effect: fx.Announce) -> None:
-        """A channel's announcement is complete: it and our side's terms go out."""
+        """Publish a completed channel_announcement, and our channel_update for it."""
         self.index(record)
         raw = encode(effect.message)
         self._keeper.change(ChannelAdded(raw, record.channel.funding_sat))
@@ -269,17 +267,17 @@ class Announcer:
         return record is not None and record.channel.phase is Phase.NORMAL
 
     def ready(self, record: Record, session: Session | None) -> None:
-        """The peer learns our terms now: it can be paid over this channel before (or without) any announcement."""
+        """Send the peer our policy, so that the channel can be used before or without an announcement."""
         self.index(record)
         if session is not None:
             self._tell_terms(record, session)
 
     def greet(self, session: Session) -> None:
-        """A peer with channels is back: our terms may have changed, and it may have forgotten who we are."""
+        """Send a reconnected peer our channel_updates and node_announcement, which it may lack."""
         records = [r for r in self._channels.of_peer(session.node_id) if r.channel.phase is Phase.NORMAL]
         for record in records:
             self._tell_terms(record, session)
-            # signed while it was away, perhaps: a peer that does not sync with us would never relay it
+            # perhaps signed while the peer was offline: one that does not sync with us would never relay it
             if (raw := self._updates.get(record.channel.channel_id)) is not None:
                 session.post(self._journal, decode_as(OwnChannelUpdate, raw))
         if records and self._node:
@@ -292,12 +290,12 @@ class Announcer:
             session.post(self._journal, self._sign_update(record, short_channel_id, private=True))
 
     def set_terms(self, scope: Scope, setting: Setting) -> list[Record]:
-        """Have this hold from now on; the channels whose terms it changes. `renewed` has each of them said."""
+        """Set an override, and return the channels whose policy changed. Call `renewed` for each."""
         self.own_terms.set(scope, setting)
         return self._renew_terms()
 
     def configure(self, config: BackendConfig, session_of: Callable[[NodeId], Session | None]) -> None:
-        """Announce what has changed: fees, alias, color, addresses. Peers with channels hear it before the next flush."""
+        """Announce changed fees, alias, color and addresses. Channel peers get them before the next flush."""
         self._config, before = config, self._node
         self.own_terms.configure(config.fees)
         for record in self._renew_terms():
@@ -313,7 +311,7 @@ class Announcer:
         return [record for record in changed if record.channel.phase not in ENDED]
 
     def renewed(self, record: Record, session: Session | None) -> None:
-        """The terms of a channel have just changed: whoever was told of them hears it."""
+        """Send a channel_update for a channel whose policy has just changed."""
         for short_channel_id in (record.channel.alias, record.channel.short_channel_id or 0):
             self._named.pop(short_channel_id, None)
         if record.channel.channel_id in self._updates:
@@ -322,13 +320,13 @@ class Announcer:
             self._tell_terms(record, session)
 
     def phase_changed(self, record: Record) -> None:
-        """Whoever closes a channel says so before the chain does."""
+        """Disable a closing channel before the chain shows its close."""
         raw = self._updates.get(record.channel.channel_id)
         if raw is not None and self._away(record, self._runtime.now()) and not raw[111] & gossip.DISABLE:
             self._update(record)
 
     async def sweep(self) -> None:
-        """Now and then: channels whose peer went away or came back, and updates that grow old."""
+        """Disable or enable channels whose peer went offline or came back, and refresh old updates."""
         now_s = self._runtime.now()
         async for part in in_turns(self._updates, CHANNELS_A_TURN):
             self._renew(part, now_s)
@@ -377,7 +375,7 @@ class Announcer:
         assert channel.short_channel_id is not None
         self._updates[channel.channel_id] = ours
         if ours[111] & gossip.DISABLE:
-            self._offline_since[channel.channel_id] = 0.0  # nobody has come back while we were away
+            self._offline_since[channel.channel_id] = 0.0  # no peer reconnected during our own downtime
         now = self._unsigned(record, channel.short_channel_id, gossip.update_timestamp(ours))
         # bolt7.channel_update.redundant
         if encode(now)[gossip.SIGNATURE_END :] != ours[gossip.SIGNATURE_END :]:
@@ -433,18 +431,19 @@ class Announcer:
             htlc_minimum_msat=least_msat,  # bolt7.channel_update.terms
             fee_base_msat=terms.base_msat,  # bolt7.channel_update.terms
             fee_proportional_millionths=terms.ppm,
-            # LND passes on no update within a day that says what it was told before, if only by the peer and for itself
+            # LND relays no update that repeats one from the last day, even a private one, so ours differ by 1
+            # msat
             htlc_maximum_msat=max(least_msat, most_msat - private),
             inbound_fees=_inbound_fees(terms.discount),
         )
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Where we say that peers reach us."""
+        """The addresses in our node_announcement."""
         return tuple(dict.fromkeys((*self._config.announce_addresses, *self._onions.addresses)))
 
     def tell_onion(self, address: str, *, announce: bool) -> bool:
-        """What lntor says: peers reach us there, or no longer do. Whether it is announced now. Raises Refused."""
+        """Add or withdraw an onion address for lntor. Returns whether it is announced. Raises Refused."""
         onions = self._onions
         if not address:
             onions.check(announce=announce)
@@ -458,7 +457,7 @@ class Announcer:
             self._announce_node()
 
     def _announce_node(self, *, again: bool = False) -> None:
-        """Where it says anything new, or `again` after a while."""
+        """Send a node_announcement if it has changed, or in any case with `again`."""
         node = self._keeper.graph.nodes.get(self._node_id)
         if node is None:
             return

@@ -1,4 +1,4 @@
-"""How old a copy of the graph is: sequence numbers say how many changes it lacks, this says for how long."""
+"""Converts the sequence number of a frontend's copy of the graph into its lag in seconds."""
 
 from collections import deque
 

@@ -1,4 +1,4 @@
-"""The backend's graph: the one that counts. Decides about announcements, and feeds every frontend's copy."""
+"""Owns the authoritative graph: validates and stores gossip, and replicates changes to the frontends."""
 
 import asyncio
 from collections import deque
@@ -47,14 +47,14 @@ class Outputs(Protocol):
 
 
 class Follower(Protocol):
-    """Wants to know of every change (route finding)."""
+    """Is notified of every change to the graph."""
 
     def apply(self, delta: Delta) -> None: ...
     def loaded(self) -> None: ...
 
 
 class _Feed:
-    """How far one frontend's copy is."""
+    """How far one frontend's copy has been updated."""
 
     __slots__ = ("position", "snapshot", "snapshot_sequence")
 
@@ -107,7 +107,7 @@ class GraphKeeper:
         }
 
     def load(self, store: Store) -> None:
-        """Take up the stored graph; kinds are in an order in which everything finds what it belongs to."""
+        """Load the stored graph: channels first, then their updates, then nodes."""
         for kind, _, number, raw in GOSSIP_IN_ORDER.read(store):
             if kind == _CHANNEL:
                 self.graph.apply(ChannelAdded(raw, number))
@@ -120,9 +120,9 @@ class GraphKeeper:
     # verdicts
 
     def offered(self, link: FrontendLink, number: int, raw: bytes) -> None:
-        """A frontend has checked form and signatures; what is left needs the chain.
+        """Validate gossip whose form and signatures a frontend has checked.
 
-        The form is checked again, for a frontend may lie: MalformedMessage ends its link.
+        The form is checked again, since a frontend is not trusted. MalformedMessage ends its link.
         """
         kind = gossip.check_size(raw)
         if kind != gossip.CHANNEL_ANNOUNCEMENT:
@@ -147,7 +147,7 @@ class GraphKeeper:
     async def admit_channel(self, raw: bytes) -> Verdict:
         """Check a channel_announcement against the chain, and take it in.
 
-        UNCONFIRMED: it is kept, and looked at again by itself; BUSY: whoever has it may offer it again.
+        UNCONFIRMED means that it is kept and retried later. BUSY means that the sender may offer it again.
         """
         fields, height = gossip.channel_fields(raw), self._outputs.height
         try:
@@ -169,7 +169,7 @@ class GraphKeeper:
         return Verdict.UNCONFIRMED if kept else Verdict.BUSY
 
     def look_again(self) -> None:
-        """A block more: what was announced before it came may be there now."""
+        """Retry the announcements that were ahead of our chain tip."""
         for raw in self._early.take(self._outputs.height):
             self._runtime.spawn(self._admit_early(raw), "announcement")
 
@@ -191,9 +191,7 @@ class GraphKeeper:
         return is_new
 
     def say(self, delta: ChannelUpdated | NodeAnnounced) -> None:
-        """What this node says itself. Durable before anybody hears it: else a restart would take something older for
-        what others know of us, and leave them with it.
-        """
+        """Store our own announcement before sending it, or a restart could reuse an older timestamp."""
 
         def tell() -> None:
             self._take(delta)
@@ -216,10 +214,10 @@ class GraphKeeper:
         self.change(ChannelSpent(short_channel_id, height))
 
     def prune(self, height: int, block_s: int | None) -> None:
-        """A block came, made at `block_s` as its header says (None: the chain took a step back): remove what is old.
+        """Prune stale and closed channels. `block_s` is the new block's time, or None after a reorg.
 
-        Time is doubted: a clock that jumps two weeks would delete every channel that there is. So the earlier counts,
-        of our clock and of the one that the miners agree on.
+        A clock that jumps two weeks would delete every channel, so the earlier of our clock and the block's
+        time counts.
         """
         if block_s is None:
             return
@@ -265,7 +263,7 @@ class GraphKeeper:
             asyncio.get_running_loop().call_soon(self._flush)
 
     def _flush(self) -> None:
-        """Changes first, so that a frontend knows a channel before it hears that it was accepted."""
+        """Send deltas first, so that a frontend knows a channel before it gets the verdict on it."""
         self._flushing = False
         for link in list(self._feeds):
             self._pump(link)

@@ -1,4 +1,4 @@
-"""What frontends and peers bring for the graph, and what new ones are to hear of it."""
+"""Passes incoming gossip to the graph, and decides which peers to sync with."""
 
 from node.backend.channels.channels import Record
 from node.backend.graph.announcer import Announcer
@@ -33,7 +33,7 @@ class IncomingGossip:
         self._keeper.offered(link, number, raw)
 
     def graph_wanted(self, link: FrontendLink, after: int) -> None:
-        """The frontend has just come: its shares are there before its port opens."""
+        """Start replication to a new frontend, after sending it its share of the limits."""
         self._limits.beat()
         self._keeper.wanted(link, after)
 
@@ -62,6 +62,6 @@ class IncomingGossip:
         return None if session is None else session.node_id
 
     def sweep(self) -> None:
-        """Now and then: whether to listen to somebody else."""
+        """Start a sync with another peer, if one is due."""
         if session := self._sources.another():
             session.link.write(frames.control(StartSync(session.number)))

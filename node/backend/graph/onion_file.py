@@ -1,4 +1,4 @@
-"""The file beside us in which lntor keeps an onion address, and what such an address has to look like."""
+"""Reads and validates the onion address that lntor writes to a file."""
 
 from functools import partial
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The onion addresses that lntor tells of, by the API or by a file beside us: announced until it takes them back."""
+"""The Tor onion addresses that we announce, as lntor reports them by the API or in a file."""
 
 from pathlib import Path
 
@@ -13,7 +13,7 @@ from node.runtime.runtime import Runtime
 
 GONE_AFTER_S = 600.0  # lntor or its host being restarted is not worth two announcements to the whole network
 MAX_ONIONS = 4  # several tors, each with its own; a tor host that was taken over fills no announcement
-MAX_CHANGES = 8  # at once, then one every CHANGE_EVERY_S: each is written, and heard by the whole network
+MAX_CHANGES = 8  # at once, then one every CHANGE_EVERY_S: each is stored, and gossiped to the whole network
 CHANGE_EVERY_S = 60.0
 STORED = "onions"
 
@@ -21,7 +21,7 @@ log = logs.get("onion")
 
 
 class Onions:
-    """One list, whoever told of an address; it outlives the process, and is the next leader's too."""
+    """One list for both sources. It is stored, so it survives a restart or a failover."""
 
     def __init__(self, runtime: Runtime, journal: Journal, config: TorConfig) -> None:
         self._runtime = runtime
@@ -31,7 +31,7 @@ class Onions:
             OnionFile(runtime, Path(config.address_file).expanduser()) if config.address_file else None
         )
         self._filed = ""  # what the file held last
-        self._heard_s: dict[str, float] = {}  # when each was last told of
+        self._heard_s: dict[str, float] = {}  # when each was last reported
         self._counted_s = 0.0  # each change takes CHANGE_EVERY_S; until when they have taken it
 
     @property
@@ -44,7 +44,7 @@ class Onions:
         return bool(self._heard_s) or (self._announce and self._file is not None)
 
     def load(self, store: Store) -> None:
-        """What was announced before holds, as if it had just been heard: lntor says so again, or it goes in time."""
+        """Load the stored addresses as if just reported. They expire unless lntor reports them again."""
         stored = (store.meta(STORED) or b"").decode().split()
         if self._announce:
             self._heard_s = dict.fromkeys(stored, self._runtime.monotonic())
@@ -84,7 +84,7 @@ class Onions:
         return self._drop(address, "taken back")
 
     async def look(self) -> bool:
-        """Now and then: at the file, and for what has not been heard of for long. Whether `addresses` has changed."""
+        """Read the file, and drop expired addresses. Returns whether `addresses` has changed."""
         changed = False
         if self._file is not None and self._announce:
             changed = self._heard_of_file(await self._file.look())

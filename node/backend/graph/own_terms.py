@@ -1,6 +1,4 @@
-"""What we ask for forwards, channel by channel: set by the operator, kept in the database, and honoured for a while after a
-change, so that a restart amid that time ends none of it.
-"""
+"""Stores our routing policies: the operator's overrides, and each channel's current and recent policy."""
 
 from collections.abc import Callable, Mapping
 
@@ -16,14 +14,14 @@ from node.payment.terms import Fees, History, Setting, Source, Terms, least_delt
 from node.runtime.config.model import FeeConfig
 from node.wire.ids import ChannelId, NodeId
 
-# For whom something is set: one channel, all channels with a peer, or all that nothing nearer is said of.
+# The scope of an override: one channel, all channels with a peer, or the node's default.
 Scope = ChannelId | NodeId | None
 NOTHING = Setting()
 NODE_ID_SIZE = 33
 
 
 class OwnTerms:
-    """Mutable; the announcer says what it decides."""
+    """Earlier policies are stored too, so that a restart does not end their grace period."""
 
     def __init__(self, now: Callable[[], float], journal: Journal, config: FeeConfig) -> None:
         self._now = now
@@ -52,7 +50,7 @@ class OwnTerms:
         for kept in OWN_TERMS.all.read(store):
             self._histories[kept.channel_id] = msgpack.decode(kept.data, type=History)
 
-    # what is set
+    # overrides
 
     def setting(self, scope: Scope) -> Setting:
         return self._set.get(scope or b"", NOTHING)
@@ -68,7 +66,7 @@ class OwnTerms:
             self._journal.write(FEES.put, *FeesRow(key, msgpack.encode(setting)))
 
     def default(self) -> tuple[Terms, dict[str, Source]]:
-        """For channels of which nothing nearer is said, with the place that each field comes from."""
+        """The node's default policy, and the level that each field comes from."""
         settings = (NOTHING, NOTHING, self.setting(None), self._configured)
         return terms.resolve(settings), terms.sources(settings)
 
@@ -83,10 +81,10 @@ class OwnTerms:
         places = (record.channel.channel_id, record.node_id, None)
         return (*map(self.setting, places), self._configured)
 
-    # what holds
+    # effective policies
 
     def renew(self, record: Record) -> bool:
-        """Have what is set by now hold for a channel; whether that changes its terms."""
+        """Apply the current overrides to a channel. Returns whether its policy changed."""
         channel_id, wanted = record.channel.channel_id, terms.resolve(self._settings(record))
         known = self._histories.get(channel_id)
         if known is not None and known.now == wanted:
@@ -100,11 +98,11 @@ class OwnTerms:
         return self._history(record).now
 
     def honoured(self, record: Record) -> tuple[Terms, ...]:
-        """All that a forward over this channel may keep to, the present ones first."""
+        """The policies that a forward over this channel may satisfy, the current one first."""
         return self._history(record).honoured(self._now())
 
     def offer(self, record: Record) -> OutgoingChannel:
-        """A channel as something to forward over, by our terms alone; made once for as long as they stay the same."""
+        """The channel as a forwarding candidate, from its policy alone. Cached while that is unchanged."""
         honoured, channel_id = self.honoured(record), record.channel.channel_id
         known, offer = self._offers.get(channel_id, ((), None))
         if offer is None or known != honoured:
@@ -113,7 +111,7 @@ class OwnTerms:
         return offer
 
     def former_until_s(self, record: Record) -> float | None:
-        """When the terms before the present ones are no longer honoured."""
+        """When the previous policies stop being honoured."""
         return self._history(record).former_until_s(self._now())
 
     def _history(self, record: Record) -> History:
@@ -122,7 +120,7 @@ class OwnTerms:
         return History(terms.resolve(self._settings(record))) if known is None else known
 
     def discounts(self, channel_id: ChannelId) -> tuple[Fees, ...]:
-        """Off the fee of what comes in by this channel."""
+        """The inbound fee discounts for HTLCs that arrive by this channel."""
         history = self._histories.get(channel_id)
         if history is None or not (history.former or history.now.has_discount):
             return ()

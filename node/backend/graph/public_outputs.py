@@ -1,4 +1,4 @@
-"""Whether what a channel_announcement names is on the chain: looked up, or believed where the operator wants that."""
+"""Looks up the funding outputs of announced channels, or assumes them valid if so configured."""
 
 from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.gossip.graph import ChannelRemoved, Delta, Graph
@@ -10,7 +10,7 @@ KEPT_BLOCKS = 288  # the newest ones, which every bitcoind has, pruned or not
 
 
 class PublicOutputs:
-    """Implements `graph_keeper.Outputs` and `graph_keeper.Follower`."""
+    """Implements `graph_service.FundingOutputSource` and `graph_service.GraphListener`."""
 
     def __init__(self, graph: Graph, node_id: NodeId, chain: ChannelsOnChain, *, assumes_valid: bool) -> None:
         self._chain = chain
@@ -41,7 +41,8 @@ class PublicOutputs:
     def _assumes(self, channel: ChannelFields) -> bool:
         """Whether the chain is not asked about this channel. It always is about our own.
 
-        security: and about new ones. What strangers invent is bounded, and would else leave no room for them.
+        security: new channels are looked up too. Assumed channels are limited in number, so fake ones could
+        otherwise crowd them out.
         """
         if not self._assumes_valid or self._node_id in (channel.node_id_1, channel.node_id_2):
             return False

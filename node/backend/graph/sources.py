@@ -1,8 +1,9 @@
-"""Whom we ask for gossip. Nobody says any unasked, so whoever we listen to could keep the network's news from us.
+"""Chooses the peers that we sync gossip from, and rotates them.
 
-That costs traffic for each, so a few are asked: the first who come, and peers with channels, who have paid to be here.
-Those who leave are replaced, and now and then somebody else is asked as well. Where there is nobody else, one is asked again:
-LND passes on nothing that it learned while its own graph was new.
+Peers send gossip only when asked, so our sync peers could withhold it. Each costs traffic, so we ask only a
+few: the first to connect, and peers with channels. Those that disconnect are replaced, and from time to time
+another is added. If there is no other, one is asked again, since LND relays nothing that it learned during
+its own initial sync.
 """
 
 from node.backend.link.session import Session, SessionState
@@ -10,7 +11,7 @@ from node.runtime.runtime import Runtime
 from node.wire.features import Feature
 
 ENOUGH = 5  # peers who are asked, and as many of them with channels, where there are
-ANOTHER_EVERY_S = 600.0  # security: five strangers who came first are not our only sources for long
+ANOTHER_EVERY_S = 600.0  # security: the first five peers are not our only sources for long
 AGAIN_EVERY_S = 3_600.0  # LND compares its graph as often; a megabyte of the public network's
 
 

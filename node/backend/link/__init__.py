@@ -1,1 +1,1 @@
-"""The backend's end of the links to its frontends, and what sessions are."""
+"""The backend's end of the links to its frontends, and the peer sessions that they carry."""

@@ -1,4 +1,4 @@
-"""Whether a frontend that says hello is taken in, and what it is told."""
+"""Accepts or rejects a frontend's Hello, and builds the Welcome."""
 
 from typing import Protocol
 
@@ -37,7 +37,7 @@ class Identity(Protocol):
 
 
 class Caller(Protocol):
-    """Who has connected to the link."""
+    """A connection to the link port."""
 
     frontend_id: str
 
@@ -51,7 +51,7 @@ class Callers:
         self._until_s: dict[Caller, float] = {}
 
     def add(self, caller: Caller, now_s: float) -> None:
-        """Too many, and the oldest goes."""
+        """Add a connection, and close the oldest if there are too many."""
         self._until_s[caller] = now_s + HELLO_TIMEOUT_S
         if len(self._until_s) > MAX_FRONTENDS:
             oldest = next(iter(self._until_s))
@@ -59,7 +59,7 @@ class Callers:
             del self._until_s[oldest]
 
     def sweep(self, now_s: float) -> None:
-        """Who does not say hello in time is let go."""
+        """Close the connections that sent no Hello in time."""
         for caller, until_s in list(self._until_s.items()):
             if caller.frontend_id or now_s > until_s:
                 del self._until_s[caller]
@@ -77,7 +77,7 @@ def protocol_of(hello: Hello) -> int:
 
 
 def objection(hello: Hello, identity: Identity, member: Member | None) -> str | None:
-    """Why this frontend is not taken in; `member`: whose certificate came with it."""
+    """Why this frontend is rejected, or None. `member` is the holder of its certificate."""
     name = name_of(hello)
     if protocol_of(hello) < max(hello.protocol_min, PROTOCOL_MIN):
         return (

@@ -1,4 +1,4 @@
-"""Who the links report to."""
+"""The callbacks by which a frontend link reports sessions, messages and gossip to the backend."""
 
 from typing import Protocol, TypeVar
 
@@ -21,7 +21,7 @@ class LinkHandler(Protocol[Link_contra]):
         ...
 
     def adopt(self, session: Session, held: HeldSession) -> str | None:
-        """Go on with a session that was held; or why not."""
+        """Resume a held session. Returns the reason if that is refused."""
         ...
 
     def presented(self, link: Link_contra) -> None:
@@ -30,7 +30,7 @@ class LinkHandler(Protocol[Link_contra]):
 
     def dial_failed(self, link: Link_contra, dial: int, cause: str) -> None: ...
     def refusal(self, frontend_id: str, process: int) -> str:
-        """Why no frontend of this name, in this process (0: unknown), can be had; or nothing."""
+        """Why a frontend with this name and process id (0: unknown) is rejected; empty if it is not."""
         ...
 
     def offered(self, link: Link_contra, number: int, raw: bytes) -> None: ...

@@ -1,4 +1,4 @@
-"""The BOLT 8 handshakes that one frontend carries to the backend, from the first act to the transport keys."""
+"""Runs the BOLT 8 handshakes that one frontend relays to the backend, up to the transport keys."""
 
 from collections.abc import Callable
 from typing import Protocol
@@ -56,7 +56,7 @@ class LinkHandshakes:
         self._runtime.spawn(self._advance(session, act), "handshake")
 
     def done(self, number: int, address: str, node_id: NodeId) -> None:
-        """A frontend with the node key says who a peer is; believed where this backend is configured to."""
+        """Accept a handshake that a frontend ran with the node key, if the configuration allows that."""
         if not self._handshakes.elsewhere:
             log.error("handshake_not_ours", frontend=self._link.frontend_id)
             self._link.write(frames.control(HandshakeRefused(number, "handshakes are the backend's")))

@@ -1,4 +1,4 @@
-"""The backend's end of the link: takes frontends in, and turns their frames into calls."""
+"""The backend's end of the link to one frontend: decodes its frames, and dispatches them."""
 
 import asyncio
 from collections.abc import Callable
@@ -91,7 +91,7 @@ class FrontendLink(asyncio.Protocol):
         self.delay_s = 0.0
         self.status: Status | None = None
         self.writable = True
-        self.silent = False  # how it ended: nothing was heard any more
+        self.silent = False  # how it ended: the frontend fell silent
         self.process = 0
         self._has_died = False
         self._watch_ends: Callable[[], None] | None = None
@@ -141,7 +141,7 @@ class FrontendLink(asyncio.Protocol):
             self._handler.presented(self)
 
     def let_go(self) -> None:
-        """Nothing comes through this link any more: its sessions end, unless their frontend can hold them."""
+        """End this link's sessions, or leave them with the frontend if it can hold them."""
         self._deaf = True
         for session in list(self.sessions.values()):
             if self.protocol >= PRESENTING and session.state is SessionState.READY and not self._has_died:
@@ -150,7 +150,7 @@ class FrontendLink(asyncio.Protocol):
                 self.ended(session, "link lost")
 
     def freeze(self, session: Session) -> None:
-        """Take nothing more from it and give nothing more to it, and leave it with its frontend."""
+        """Stop reading from and writing to a session, and leave it with its frontend."""
         session.state = SessionState.ENDED
         self._forget(session)
         self._handler.lost(session)
@@ -175,14 +175,14 @@ class FrontendLink(asyncio.Protocol):
     # towards the frontend
 
     def gather(self, frame: bytes) -> None:
-        """For `flush_acks`, which is near: a write costs both processes a system call, and the frontend a turn."""
+        """Buffer a frame until the next write, to save both processes a system call."""
         self._out.append(frame)
         self._out_bytes += len(frame)
         if self._out_bytes >= MAX_GATHERED_BYTES:
             self.write(b"")
 
     def write(self, frame: bytes) -> None:
-        """Now, behind what was gathered."""
+        """Write a frame now, after the buffered ones."""
         if self._out:
             frame, self._out, self._out_bytes = b"".join((*self._out, frame)), [], 0
         if self._transport is None or not frame:
@@ -221,7 +221,7 @@ class FrontendLink(asyncio.Protocol):
         self.write(frames.control(Acks(tuple(acks.items()))) if acks else b"")
 
     def beat(self) -> None:
-        """Send a sign of life; end a link that gives none."""
+        """Send a heartbeat, and close the link if the frontend's have stopped."""
         now_s = self._runtime.monotonic()
         limits = self._identity.limits
         self.heard_s = min(now_s, self.heard_s + stalled_s(self._beat_sent_s, now_s))
@@ -320,7 +320,7 @@ class FrontendLink(asyncio.Protocol):
                 assert_never(message)
 
     def _hello(self, hello: Hello) -> None:
-        """Versioned from the first message on: a frontend out of range hears why, once."""
+        """Negotiate the protocol version, and welcome or reject the frontend."""
         name, protocol = name_of(hello), protocol_of(hello)
         if reason := objection(hello, self._identity, self._member):
             self._reject(reason)

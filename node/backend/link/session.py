@@ -35,20 +35,20 @@ class Carrier(Protocol):
     def write(self, frame: bytes) -> None: ...
 
     def gather(self, frame: bytes) -> None:
-        """To be written with others, at the end of what this transaction has to say."""
+        """Buffer a frame, to be written with this transaction's other output."""
         ...
 
     def end_session(self, session: "Session", cause: str, message: bytes = b"") -> None: ...
 
     def know(self, session: "Session") -> None:
-        """Its peer has channels: the frontend need not treat it as a stranger."""
+        """Tell the frontend that the peer has channels, which exempts it from some limits."""
         ...
 
     def freeze(self, session: "Session") -> None: ...
 
 
 class Ledger(Protocol):
-    """Who keeps count of what a session has got through."""
+    """Is notified when a session's message counts change."""
 
     def moved(self, session: "Session") -> None: ...
 
@@ -56,7 +56,7 @@ class Ledger(Protocol):
 class Session:
     """Mutable; owned by the link that carries it. Named (frontend_id, number), never reused.
 
-    `decided` counts the messages to the peer that were decided on, sent already or not.
+    `decided` counts the messages queued for the peer, whether sent yet or not.
     """
 
     __slots__ = (
@@ -90,13 +90,13 @@ class Session:
         self.features = Features()
         self.ledger: Ledger | None = None
         self.decided = 0
-        self.senseless = 0  # messages that meant nothing to us
+        self.senseless = 0  # messages about channels that we do not have
         self.traffic: Traffic | None = None  # as its frontend last reported it
         self.send_window = SendWindow(window_bytes)
         self.receive_window = ReceiveWindow()
 
     def resume(self, received: int, decided: int) -> None:
-        """It was held, and goes on behind these messages of either direction."""
+        """Resume a held session at these message counts."""
         self.state = SessionState.READY
         self.receive_window = ReceiveWindow(received)
         self.send_window = SendWindow(self.send_window.limit, decided)
@@ -113,11 +113,11 @@ class Session:
 
     @property
     def is_settled(self) -> bool:
-        """Whether all that was decided on has been handed to the frontend."""
+        """Whether every queued message has been handed to the frontend."""
         return self.decided == self.send_window.sequence
 
     def post(self, journal: Journal, message: Message | Unknown) -> None:
-        """Send it as soon as what it rests on is durable."""
+        """Send a message once the current transaction is durable."""
         self.decided += 1
         if self.ledger is not None:
             self.ledger.moved(self)

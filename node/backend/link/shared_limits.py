@@ -1,8 +1,8 @@
-"""The limits on strangers hold for the whole node, however many frontends it has: each gets its share of them.
+"""Divides the node-wide connection and rate limits among the frontends.
 
-Once a beat each frontend's share of every limit is set anew: what it uses, and an equal part of what nobody uses. A
-share of connections that shrinks counts as the larger one until the frontend's status confirms it, so that shares
-never add up to more than the limit; only a frontend that has just come gets its equal part at once.
+At each heartbeat, a frontend's share of a limit is set to what it uses, plus an equal part of what nobody
+uses. A shrinking share of connections counts as the larger one until the frontend confirms it, so the shares
+never add up to more than the limit. Only a new frontend gets its equal part at once.
 """
 
 import math
@@ -41,7 +41,7 @@ class _Share:
         self.ceilings = [0, 0]
 
     def used(self, which: int, part: int) -> int:
-        """What a frontend says, as far as it is believed: an equal part of the limit, or what we see ourselves."""
+        """The frontend's reported use, capped at an equal part of the limit or at what we see."""
         status = self.link.status
         if status is None:
             return 0

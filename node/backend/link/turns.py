@@ -1,7 +1,7 @@
-"""What peers say is dealt with in turns, a little of each: nobody's flood holds up what others say.
+"""Processes peers' messages round-robin, so that one peer's flood does not delay the others.
 
-A peer with channels has credit for a quarter of a megabyte, and that is thousands of small messages. What waits here
-counts as not received: whatever becomes of the link or of us, its frontend still has it.
+The window of a peer with channels is a quarter of a megabyte, or thousands of small messages. A queued
+message is not acknowledged yet, so its frontend still has it if the link or the backend fails.
 """
 
 import asyncio
@@ -10,16 +10,14 @@ from collections.abc import Callable
 
 from node.errors import MalformedMessage
 
-AT_ONCE = 16  # messages of one session that are dealt with as they come, in one turn of the loop
+AT_ONCE = 16  # messages of one session that are processed on arrival, per turn of the loop
 # ... of a peer with channels, whose updates come in batches: were half a batch signed for, every HTLC of the other half would
 # cost one signature more. Some ten milliseconds.
 BATCH_AT_ONCE = 128
-BATCHED_PER_TURN = (
-    256  # ... of all sessions together beyond what everybody has: many channels buy no longer turns
-)
-AT_ONCE_PER_TURN = (
-    1_280  # ... of all sessions together, however many they are: the link's beats must not be late
-)
+# ... of all sessions together beyond AT_ONCE, so that many channels buy no longer turns
+BATCHED_PER_TURN = 256
+# ... of all sessions together: the link's heartbeats must not be late
+AT_ONCE_PER_TURN = 1_280
 PER_TURN = 32  # ... of those that had to wait, all sessions together: some two milliseconds
 MAX_WAITING = 1 << 16  # of one session: far more than its credit, however small they are
 
@@ -30,7 +28,7 @@ class Turns:
     """Mutable; one for a link."""
 
     def __init__(self, deal: Callable[[Work], None]) -> None:
-        """`deal` does the work, when it is its turn."""
+        """`deal` runs a piece of work when it is its turn."""
         self._deal = deal
         self._said: dict[int, int] = {}  # by session: how much in this turn of the loop
         self._known: set[int] = set()  # sessions of peers with channels
@@ -44,7 +42,7 @@ class Turns:
         self._known.add(session)
 
     def take(self, session: int, work: Work) -> None:
-        """Now, or behind what this session said before. Raises MalformedMessage where that is more than may be."""
+        """Run the work now, or queue it for this session. Raises MalformedMessage if the queue is full."""
         self._go_on_soon()
         said = self._said.get(session, 0)
         if (works := self._waiting.get(session)) is not None:
@@ -76,7 +74,7 @@ class Turns:
             asyncio.get_running_loop().call_soon(self._go_on)
 
     def _go_on(self) -> None:
-        """One message of each, round and round."""
+        """Process queued messages round-robin."""
         self._is_due = False
         self._said.clear()
         self._batched = self._at_once = 0

@@ -1,1 +1,1 @@
-"""Wallets as customers: channels sold by LSPS1 and LSPS2, and forwards held for wallets that are offline."""
+"""The Lightning service provider (LSP): sells channels, and holds forwards for offline wallets."""

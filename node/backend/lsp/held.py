@@ -1,6 +1,6 @@
-"""What every forward that waits for a client has in common.
+"""Limits and helpers for the forwards that the LSP holds for a client.
 
-Nothing is stored: it is a received HTLC without an answer, which is decided anew after a restart.
+Nothing is stored: a held HTLC is an unresolved received HTLC, which is decided again after a restart.
 """
 
 from node.backend.payments.intercepting import Held

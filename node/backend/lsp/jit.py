@@ -284,7 +284,7 @@ class JitChannels:
             self._advance(order)
 
     def _objection(self, order: Order, channel: Channel) -> str:
-        """The last look before it costs anything."""
+        """Why not to fund the channel after all; empty if there is no reason."""
         parts = self._payment(order, None)
         if not parts or not all(map(self._can_wait, parts)) or self._is_underpriced(order, channel, parts):
             return "the payment is gone"

@@ -1,4 +1,4 @@
-"""The LSP's parts, wired together. Plain forwards are looked at only while an order is unpaid."""
+"""The LSP: wires its parts together, and takes the HTLCs that concern its orders or offline clients."""
 
 from node.backend.books.events import Events
 from node.backend.chain.bitcoind.chain_client import ChainClient
@@ -32,7 +32,7 @@ PRUNE_S = 30.0
 
 
 class Lsp:
-    """Implements `htlcs.Provider`. Orders are honoured even after their protocol is switched off."""
+    """Implements `htlcs.LspHooks`. Orders are honoured even after their protocol is switched off."""
 
     def __init__(
         self,

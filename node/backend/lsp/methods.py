@@ -1,4 +1,4 @@
-"""The JSON-RPC methods that clients call. Each raises LspsRefused."""
+"""The LSPS JSON-RPC methods that clients call. Each raises LspsRefused."""
 
 import hmac
 from collections.abc import Awaitable, Callable

@@ -1,4 +1,4 @@
-"""The orders of both protocols: stored, bounded, and tied to their channels."""
+"""Stores the LSP's channel orders (LSPS1 and LSPS2), limits them, and links them to their channels."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -107,7 +107,7 @@ class Orders:
         return None
 
     def current(self, order: Order) -> Order:
-        """As it is now. The channel is what says that it was opened, so no order is opened twice."""
+        """The order's current state. Whether it was opened is read from the channel, so none opens twice."""
         order = self._by_alias.get(order.alias, order)
         if order.channel_id is not None or (record := self.channel(order)) is None:
             return order

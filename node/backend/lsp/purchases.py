@@ -31,7 +31,7 @@ class Purchases:
             self._journal.write(LSP_PURCHASES.delete, row.payment_hash)
 
     def take(self, held: Held) -> bool:
-        """Of an HTLC that brings less than its onion says: whether that is the fee, and it is a part of the payment."""
+        """Accept an HTLC that is short of its onion's amount, if the difference is the agreed fee."""
         htlc, extra_msat = held.htlc, held.effect.htlc.extra_fee_msat
         bought = self._by_hash.get(htlc.payment_hash)
         if (

@@ -1,4 +1,4 @@
-"""Opens the channel of an order, sees its funding published, and closes it again where it was never paid for."""
+"""Opens an LSP order's channel, watches its funding, and closes it if it is never paid for."""
 
 import math
 from collections.abc import Callable

@@ -20,7 +20,7 @@ from node.runtime.runtime import Runtime
 from node.wire.codec import Unknown
 from node.wire.ids import NodeId
 
-PER_S, BURST = 1.0, 30.0  # requests of one client; as many again are told so, and the rest are dropped
+PER_S, BURST = 1.0, 30.0  # requests of one client; as many again get an error, and the rest are dropped
 ANSWER_S = 20.0
 MAX_SAID = 200  # characters of an LSP's error
 

@@ -1,1 +1,1 @@
-"""Who belongs to the cluster: members, join tokens, revocations and the CA."""
+"""Cluster membership: members, join tokens, revocations and the CA."""

@@ -1,4 +1,4 @@
-"""The cluster's CA and its rotation. It is stored sealed under a key from the seed, so every backend can sign."""
+"""The cluster's CA and its rotation. It is stored encrypted with the seed, so every backend can sign."""
 
 import datetime as dt
 from functools import cached_property

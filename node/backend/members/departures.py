@@ -1,4 +1,4 @@
-"""Frontends that leave the membership by themselves when they stay away, and return if they were only cut off."""
+"""Removes frontends that stay offline from the membership, and readmits them if they return."""
 
 from collections.abc import Callable
 
@@ -25,7 +25,7 @@ class Departures:
         self._seen_s[name] = self._runtime.now()
 
     def sweep(self, is_linked: Callable[[str], bool]) -> list[str]:
-        """The names of those that have left just now."""
+        """Remove the frontends that have been offline too long, and return their names."""
         now_s = self._runtime.now()
         rows = [row for row in self._registry.active if row.remove_after_s]
         self._seen_s = {
@@ -54,7 +54,7 @@ class Departures:
         log.info("member_returned", member=row.name, address=source)
 
     def revoke(self, token_id: str) -> None:
-        """Those of a revoked token that are away stay out."""
+        """Disconnected members of a revoked token stay out."""
         for row in list(self._registry.rows.values()):
             if row.departed and row.token_id == token_id:
                 self._registry.remove(row)

@@ -1,4 +1,4 @@
-"""The join endpoint: a token buys a certificate, and a certificate opens the few calls of its role."""
+"""The join endpoint: exchanges a token for a certificate, and serves the calls of certified members."""
 
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
@@ -76,7 +76,7 @@ class JoinEndpoint:
         self._onion_address = onion_address
 
     async def answer(self, request: Request) -> Response:
-        """Nothing is said before it is durable."""
+        """Handle a request, and answer once its effects are durable."""
         try:
             answer = await self._call(request)
             await self._journal.stored()
@@ -84,7 +84,7 @@ class JoinEndpoint:
             if request.path == "/join":
                 log.warning("join_refused", address=request.source, code=error.error_code.value)
             return _failure(error)
-        except Exception:  # a stranger's request must not end the backend
+        except Exception:  # an unauthenticated request must not stop the backend
             log.exception("api_error", call=request.path[:MAX_TROUBLE])
             return _failure(Refused("internal error, see the log", error_code=ErrorCode.INTERNAL_ERROR))
         if isinstance(answer, bytes):

@@ -16,7 +16,7 @@ MAX_NETWORKS = 64
 
 
 class Policy(Struct, frozen=True):
-    """What the membership does not know. Without `subnet`, anybody may reach the join port."""
+    """The operator's networks. Without `subnet`, anybody may reach the join port."""
 
     subnet: tuple[str, ...] = ()
     monitoring: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""The managed CA at work: who gets a certificate and when, and how far a rotation has come."""
+"""Issues member certificates from the managed CA, and advances its rotation."""
 
 import datetime as dt
 

@@ -1,4 +1,4 @@
-"""The leader's side of membership: its own certificate, what members are told, and who is removed."""
+"""Cluster membership at the leader: its own certificate, members' rosters and health, and removals."""
 
 import asyncio
 from collections.abc import Iterable, Mapping

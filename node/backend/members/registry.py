@@ -19,7 +19,7 @@ log = logs.get("members")
 
 
 class Registry:
-    """With the managed CA a member has joined, and its serial numbers only grow. With an offline CA it has been seen."""
+    """With the managed CA, a row is added when a member joins; with an offline CA, when it is first seen."""
 
     def __init__(self, runtime: Runtime, journal: Journal, *, is_managed: bool) -> None:
         self._runtime = runtime
@@ -44,7 +44,7 @@ class Registry:
         return row.removed_s or self._revoked_s.get(row.serial, 0)
 
     def named(self, name: str) -> MemberRow:
-        """Raises Missing."""
+        """Raises DoesNotExist."""
         row = self.rows.get(name)
         if row is None or self.removed_s(row):
             known = ", ".join(each.name for each in self.active) or "none"
@@ -125,7 +125,7 @@ def with_ports(row: MemberRow, ports: Ports) -> MemberRow:
 
 
 def addresses(row: MemberRow) -> dict[str, str]:
-    """By the fields of `Ports`: HOST:PORT, or nothing."""
+    """By the fields of `MemberPorts`: HOST:PORT, or nothing."""
     ports = msgspec.structs.asdict(msgspec.json.decode(row.ports, type=Ports))
     return {name: join_address(row.host, port) if port else "" for name, port in ports.items()}
 

@@ -1,4 +1,4 @@
-"""Claiming somebody else's refund: we send the invoice, and wait to be paid."""
+"""Claims another node's BOLT 12 refund: sends it an invoice, and waits for the payment."""
 
 import asyncio
 from typing import NamedTuple

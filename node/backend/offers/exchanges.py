@@ -1,4 +1,4 @@
-"""Onion messages of ours that expect a reply. They are sent again until it comes, since any hop may drop them."""
+"""Sends onion messages that expect a reply, and resends them until it comes."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -25,7 +25,7 @@ class Reply(NamedTuple):
 
 
 class Exchange(NamedTuple):
-    """`hear` is given each reply. It is over once `outcome` is done."""
+    """One message and its replies. `hear` is called with each reply, until `outcome` is done."""
 
     destinations: Sequence[NodeId | BlindedPath]
     number: int

@@ -1,4 +1,4 @@
-"""How strangers reach our offers and refunds, and which of their messages get an answer."""
+"""Builds the paths to our offers and refunds, and filters, rate-limits and answers incoming messages."""
 
 import hmac
 
@@ -63,7 +63,8 @@ class FrontDoor:
     def admit(self, message: Delivered, types: tuple[int, int]) -> None:
         """Raises Refused or MalformedMessage for a message that gets no answer, not even an error.
 
-        An error would tell that a blinded offer is ours. So the message alone decides, and not what we have issued.
+        An error would reveal that a blinded offer is ours. So only the message decides, never what we have
+        issued.
         """
         if len(message.content) > MAX_CONTENT_BYTES:
             raise Refused(f"it has more than {MAX_CONTENT_BYTES} bytes")
@@ -94,7 +95,7 @@ class FrontDoor:
         self.answer(message, INVOICE_ERROR, invoice_error.write(error))
 
     def answer(self, message: Delivered, number: int, content: bytes, payment_hash: bytes = b"") -> None:
-        """What came by a blinded path of ours is answered by the same peer: a connection would show our node id."""
+        """Reply. A message over a blinded path of ours is answered via the same peer, to hide our node id."""
         if message.reply_path is not None:
             behind = message.came_by if message.path_id else None
             attempt = self.attempts.next(message, payment_hash, self._runtime.monotonic())

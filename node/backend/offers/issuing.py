@@ -1,4 +1,4 @@
-"""Our offers, and the invoices for them. An invoice is stored only once it is paid."""
+"""Creates our BOLT 12 offers, and answers invoice requests. An invoice is stored only once it is paid."""
 
 from msgspec.structs import replace
 

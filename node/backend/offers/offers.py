@@ -1,4 +1,4 @@
-"""Hands BOLT 12's onion messages, and the payments of its invoices, to whom they concern."""
+"""Routes BOLT 12 onion messages and invoice payments to our offers, refunds and pending requests."""
 
 from collections.abc import Callable
 

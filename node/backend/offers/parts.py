@@ -1,4 +1,4 @@
-"""What offers and refunds use of the backend."""
+"""The parts of the backend that the BOLT 12 code depends on."""
 
 from collections.abc import Callable
 from typing import NamedTuple

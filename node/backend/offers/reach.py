@@ -1,4 +1,4 @@
-"""Why a published offer or refund does not work now. Its paths are fixed, and channels come and go."""
+"""Checks whether a published offer or refund is still reachable, since its paths are fixed."""
 
 from collections import Counter
 from functools import cached_property
@@ -20,7 +20,7 @@ class Problem(NamedTuple):
 
 
 class Reach:
-    """As the node stands at one moment: make one for each look at the offers."""
+    """Caches the node's state, so make a new one for each check of the offers."""
 
     def __init__(self, channels: Channels, ways: MessageWays, graph: Graph) -> None:
         self._channels = channels
@@ -29,7 +29,7 @@ class Reach:
         self._of_paths: dict[tuple[bytes, ...], Problem | None] = {}
 
     def problem(self, needs: Needs | None, *, receives: bool) -> Problem | None:
-        """`receives`: it is an offer, and no refund."""
+        """The problem, if any. `receives` is true for an offer and false for a refund."""
         assert needs is not None, "the shelf fills it in"
         nodes = needs.introduction_nodes
         if nodes not in self._of_paths:

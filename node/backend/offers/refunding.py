@@ -1,4 +1,4 @@
-"""Our refunds: each pays one invoice, claimed or given to `pay`, and another only after that payment has failed for certain."""
+"""Creates and pays our BOLT 12 refunds. Each pays one invoice, or another only after a certain failure."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -26,7 +26,7 @@ from node.wire.codec import decode_tlvs
 
 MAX_TRIES = 10  # payments for one refund: each leaves a row, and whoever has the refund can make them fail
 MAX_PARTS, PAYMENT_TIMEOUT_S = 8, 60.0
-CANNOT_PAY = "the payer cannot pay this invoice"  # our channels and limits are not the claimant's business
+CANNOT_PAY = "the payer cannot pay this invoice"  # reveals nothing of our channels and limits
 
 log = logs.get("offers")
 
@@ -66,7 +66,7 @@ class Refunding:
         self._busy: dict[bytes, Claimed] = {}  # by refund
 
     def restored(self) -> Statements:
-        """After `load`, of an older copy: any refund may have been paid since, so none is paid any more."""
+        """After loading an older database: disable all refunds, since any may have been paid."""
         ended = self._all_disabled()
         self.shelf.kept.update((each.id, each) for each in ended)
         return [(REFUNDS.put, [row_of(each) for each in ended])]
@@ -194,7 +194,7 @@ class Refunding:
 
     @asynccontextmanager
     async def paying(self, found: Invoice) -> AsyncIterator[Callable[[send.Payment], None] | None]:
-        """Around the payment of any invoice that came by another way. Yields `begun` for `Sending.pay`. Raises Refused."""
+        """Around the payment of any invoice that came by another way. Yields `begun` for `PaymentSender.pay`. Raises Refused."""
         if found.offer_id is not None or not self._names_us(found):
             yield None
             return
@@ -216,7 +216,7 @@ class Refunding:
 
     @asynccontextmanager
     async def _one_payment(self, refund_id: bytes, payment_hash: bytes) -> AsyncIterator[OwnRefund]:
-        """The only way to a refund's payment. Raises Already if this invoice is paid or being paid, else NotOpen."""
+        """The only way to a refund's payment. Raises AlreadyDone if this invoice is paid or being paid, else RefundNotOpen."""
         if (other := self._busy.get(refund_id)) is not None:
             if other.payment_hash == payment_hash:
                 raise _already("paying", payment_hash)

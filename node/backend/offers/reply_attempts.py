@@ -1,4 +1,4 @@
-"""Which way an answer takes. Relays drop in silence, so another request from the same place is the only sign of a loss."""
+"""Varies the route of an onion message reply when a repeated request suggests that the last was lost."""
 
 from typing import NamedTuple
 
@@ -23,7 +23,7 @@ class ReplyAttempts:
         self._places: dict[bytes, bytes] = {}  # by payment hash
 
     def next(self, message: Delivered, payment_hash: bytes, now_s: float) -> int:
-        """The `attempt` of `Messenger.reply`; an odd one may connect.
+        """The `attempt` of `OnionMessenger.reply`; an odd one may connect.
 
         A repeated request proves a loss. Core Lightning repeats none: its user asks anew, and an unpaid invoice is the
         only hint. That gets another route, and no connection.

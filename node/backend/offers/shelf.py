@@ -1,4 +1,4 @@
-"""Our offers, or our refunds: all in a table, and in memory while a message or an HTLC can still concern them."""
+"""Stores our offers or refunds, and caches those that a message or an HTLC can still refer to."""
 
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -19,7 +19,7 @@ KEPT_S = 30 * 86_400  # after it has ended: longer than an HTLC that pays it can
 
 
 class Needs(Struct, frozen=True):
-    """What must stay in place for it to work."""
+    """The introduction nodes and inbound liquidity that an offer needs in order to work."""
 
     introduction_nodes: tuple[bytes, ...]  # none: it names this node
     inbound_msat: int
@@ -30,11 +30,11 @@ class Needs(Struct, frozen=True):
 
 
 class Entry(Struct, frozen=True, kw_only=True):
-    """New fields need defaults."""
+    """An offer or a refund as stored. New fields need defaults."""
 
     id: bytes
     raw: bytes  # its TLV stream
-    number: int  # of the books
+    number: int  # its number in the history
     created_s: float
     expires_at_s: int | None
     disabled_s: float | None = None

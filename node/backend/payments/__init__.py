@@ -1,1 +1,1 @@
-"""Our own payments, both ways, and the routes that they take."""
+"""Sending and receiving the node's own payments, and finding their routes."""

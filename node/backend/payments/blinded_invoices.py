@@ -76,7 +76,7 @@ class BlindedInvoices:
         return Issued(payment_hash, ticket.created_at_s, expiry_s, paths, payinfos)
 
     def _nameable(self, records: list[Record], named: Container[bytes] | None) -> list[Record]:
-        """A peer outside the graph leads no payer to us, and its id is not for strangers. A wallet's provider is the exception."""
+        """The channels whose peer a path may name: public ones, those in the offer, or a wallet's LSP."""
         if named is None and not any(map(self._is_public, self._channels.by_id.values())):
             return records
         return [each for each in records if self._is_public(each) or each.node_id in (named or ())]

@@ -1,7 +1,7 @@
-"""Forwards that somebody else decides about: a gateway that sells preimages, a provider of channels made just in time.
+"""The HTLC interceptor: holds forwards until an API client resumes, fails or settles them.
 
-What is asked about is a received HTLC without an answer, and durable as such: it can be held with nothing written. Killed
-at any moment, the next life asks again. It does so also where an answer was under way that we had not stored.
+A held forward is an unanswered received HTLC, which its channel has stored already. After a crash it is
+intercepted again, even if an answer was on its way and not yet stored.
 """
 
 import asyncio
@@ -27,9 +27,9 @@ from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.wire.bolt4 import TemporaryChannelFailure
 
-KEY = "interceptor"  # in the store: somebody was listening
-# For who was listening, and is no more, to come back: nothing that it was asked about goes on before. When we restart, its
-# stream ends a moment before us, and an answer that it gave then may have been lost.
+KEY = "interceptor"  # stored while an interceptor is in use
+# How long held forwards wait for the interceptor to reconnect. When we restart, its stream ends a moment
+# before we do, and its last answer may be lost.
 RETURN_S = Wait.INTERCEPTOR_RETURN.deadline.s
 MAX_HELD = 2_000  # forwards at once, of some 3 KB each; whoever decides takes seconds, not hours
 BEAT_S = 15.0  # without a forward: the listener sees that we are there
@@ -47,7 +47,7 @@ class Held(NamedTuple):
 
     @property
     def release_height(self) -> int:
-        """When it goes back, so that nobody closes a channel for it."""
+        """The height at which it is failed back, to avoid a force close."""
         return self.htlc.cltv_expiry - LAST_CLAIM_BLOCKS
 
     @property
@@ -58,7 +58,7 @@ class Held(NamedTuple):
 
 
 class Intercepting:
-    """One listener at a time; without one, this is out of the way of forwards."""
+    """Allows one listener at a time. Without one, forwards do not pass through it."""
 
     def __init__(self, runtime: Runtime, journal: Journal, htlcs: Htlcs, receiving: Receiving) -> None:
         self._runtime = runtime
@@ -102,7 +102,7 @@ class Intercepting:
         return True
 
     async def listen(self) -> AsyncIterator[Held | None]:
-        """What is held, and what comes; None at the beginning, and for a while without forwards. Nothing for a second listener."""
+        """Yield held forwards, and None at the start and as a keepalive. A second listener gets nothing."""
         if self.has_listener:
             return
         self.has_listener = True
@@ -128,7 +128,7 @@ class Intercepting:
             self._left_s = self._runtime.monotonic()
 
     def sweep(self) -> None:
-        """Now and then: what can be held no longer, and a listener that did not come back."""
+        """Fail back forwards near their expiry, and stop intercepting if the listener has not returned."""
         if self._htlcs.intercept is None:
             return
         for key, held in list(self._held.items()):
@@ -144,7 +144,7 @@ class Intercepting:
             self._end()
 
     def _end(self) -> None:
-        """All goes on as if nobody had asked."""
+        """Stop intercepting, and forward the held HTLCs as usual."""
         log.info("nobody_decides_about_forwards", held=len(self._held))
         self._htlcs.intercept = None
         self._journal.write(META.delete, KEY)
@@ -158,7 +158,7 @@ class Intercepting:
     def resume(
         self, key: HtlcKey, amount_msat: int | None = None, short_channel_id: int | None = None
     ) -> None:
-        """Forward it, or refuse to, as always; with less than the payer asked for, or over another channel. Raises Refused."""
+        """Resume the forward, optionally with another amount or outgoing channel. Raises Refused."""
         if (amount_msat or 0) > (most_msat := self._get(key).htlc.amount_msat):
             raise Invalid(f"amount_msat: {amount_msat} exceeds the incoming HTLC; use at most {most_msat}")
         held = self._pop(key)
@@ -171,12 +171,12 @@ class Intercepting:
         self._htlcs.htlc_ready(held.record, held.effect, replace(held.opened, payload=changed))
 
     def fail(self, key: HtlcKey) -> None:
-        """Raises Missing."""
+        """Raises DoesNotExist."""
         secret = self._pop(key).opened.shared_secret
         self._htlcs.fail(fail_htlc(key, secret, TemporaryChannelFailure(b"")))
 
     async def settle(self, key: HtlcKey, preimage: bytes) -> None:
-        """Keep what it brings; durable once this returns. Raises Refused."""
+        """Settle it with this preimage instead of forwarding it. Durable on return. Raises Refused."""
         async with self._settling:  # parts of one payment add up
             payment_hash = self._get(key).htlc.payment_hash
             if sha256(preimage) != payment_hash:
@@ -203,7 +203,7 @@ class Intercepting:
         return held
 
     def check_listener(self) -> None:
-        """Raises Already where there is one."""
+        """Raises AlreadyDone if an interceptor is connected already."""
         if self.has_listener:
             raise Already(
                 "an HTLC interceptor is connected already; the limit is one, so close that stream first"

@@ -1,4 +1,4 @@
-"""The invoices table as it will be once everything decided so far is durable."""
+"""Reads and writes the invoices table. Reads include the writes that are not committed yet."""
 
 from collections.abc import Collection
 from functools import partial

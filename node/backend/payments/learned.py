@@ -1,4 +1,4 @@
-"""Stores what pathfinding has learned, in the transaction of the payment that taught it."""
+"""Stores what pathfinding has learned about channels and nodes (LND's mission control)."""
 
 from collections.abc import Sequence
 from functools import partial

@@ -1,4 +1,4 @@
-"""Routes for our own payments: our channels as they stand now, the graph, and what past attempts taught."""
+"""Finds routes for our payments, from our channels, the graph and the results of earlier attempts."""
 
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
@@ -34,7 +34,7 @@ SMALL_MSAT = 1_000
 
 
 class Pathfinding:
-    """Implements `sending.Pathfinder` and `graph_keeper.Follower`."""
+    """Implements `sending.Pathfinder` and `graph_service.GraphListener`."""
 
     def __init__(self, graph: Graph, channels: Channels, node_id: NodeId, now: Callable[[], float]) -> None:
         self._graph = graph
@@ -228,7 +228,7 @@ class Pathfinding:
         return self._liquidity
 
     def believe(self, pair: Pair, result: PairResult) -> None:
-        """Take this for the balance of each public channel from one node to the other."""
+        """Import a pair's result as the liquidity estimate of each public channel between the two nodes."""
         most_msat = max(0, result.failure_msat - 1) if result.failure_s else float("inf")
         seen_s = min(self._now(), max(result.success_s, result.failure_s))
         for edge in enabled_edges(self._topology, *pair):
@@ -253,7 +253,7 @@ class Pathfinding:
         self._claims.hear(raw, node_id)
 
     def _hint(self, hint: tuple[HintHop, ...], destination: bytes) -> tuple[HintHop, ...]:
-        """A route hint with the terms that its nodes have named since the invoice was made."""
+        """The route hint with any newer policies that its nodes have sent in failures."""
         targets = (*(hop.node_id for hop in hint[1:]), destination)
         return tuple(self._newest(hop, target) for hop, target in zip(hint, targets, strict=True))
 

@@ -1,4 +1,4 @@
-"""Payments to us: invoices, the HTLCs that pay them, and keysend."""
+"""Creates invoices and receives payments: BOLT 11, hold and blinded invoices, and keysend."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import islice
@@ -35,7 +35,7 @@ from node.wire.bolt4 import IncorrectOrUnknownPaymentDetails, MppTimeout, Tempor
 from node.wire.features import Feature, Features
 from node.wire.ids import NodeId
 
-HELD_FINAL_BLOCKS = MIN_FINAL_BLOCKS + 144  # what is held can be so for a day
+HELD_FINAL_BLOCKS = MIN_FINAL_BLOCKS + 144  # so that a hold invoice can be held for a day
 MAX_LOOKUPS = 100  # keysends checked in one turn of the store's thread, which commits too
 HELD_UNTIL_S = 1 << 62  # as an expiry: a held set outlives its invoice's
 MAX_OPEN_INVOICES = 1_000_000  # kept in memory while they can be paid
@@ -51,7 +51,7 @@ log = logs.get("receive")
 
 
 class Received(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An invoice's row: what was asked, and what came."""
+    """The stored record of an invoice or a received keysend."""
 
     payment_hash: bytes
     state: receive.PaymentIn
@@ -61,7 +61,7 @@ class Received(msgspec.Struct, frozen=True, omit_defaults=True):
     received_msat: int = 0
     received_s: float = 0.0
     keysend: bool = False
-    made: int = 0  # numbers of the books
+    made: int = 0  # history numbers of its creation and its payment
     paid: int = 0
     custom_records: CustomRecords = ()  # of a keysend
     is_in_doubt: bool = False  # held in stale channels only: it may have been settled or cancelled since
@@ -93,7 +93,7 @@ class Received(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Sale(msgspec.Struct, frozen=True):
-    """What an invoice sells; without a hash, the preimage is drawn. Who gives a hash alone settles with its preimage."""
+    """An invoice's hash and preimage, and whether it is a hold invoice. Without a hash, both are random."""
 
     payment_hash: bytes | None = None
     preimage: bytes | None = None
@@ -105,7 +105,7 @@ class Sale(msgspec.Struct, frozen=True):
 
 
 class Hints(Protocol):
-    """Where the ends of unannounced channels are named."""
+    """Provides the route hints for our unannounced channels."""
 
     def route_hints(self) -> tuple[tuple[HintHop, ...], ...]: ...
 
@@ -127,7 +127,7 @@ class Bolt12Handler(Protocol):
 
 
 class Receiving:
-    """Implements `htlcs.Payee`."""
+    """Implements `htlcs.IncomingPaymentHandler`."""
 
     _bolt12: Bolt12Handler
 
@@ -176,7 +176,7 @@ class Receiving:
         self._bolt12 = bolt12
 
     def load(self, store: Store) -> None:
-        """Take up what may still be paid or is held; paid ones need nothing: a claim was stored with its HTLCs."""
+        """Load the open and held invoices. Settled ones were stored with their HTLCs, and need nothing."""
         self._rows = InvoiceRows(self._runtime, self._journal, store)
         self._expiry = InvoiceExpiry(
             self._runtime, self._journal, store, self._rows, self._expire, self._keep_expired_s
@@ -294,11 +294,11 @@ class Receiving:
         )
 
     async def settle(self, preimage: bytes) -> Received:
-        """Claim what is held, durably; doing it again changes nothing. Raises Refused."""
+        """Settle a hold invoice, durably. Repeating it changes nothing. Raises Refused."""
         return await self._command(sha256(preimage), receive.Settle(preimage, self._htlcs.late_height))
 
     async def cancel(self, payment_hash: bytes) -> Received:
-        """Give back what an unpaid invoice has received, durably, and take nothing for it any more. Raises Refused."""
+        """Cancel an unpaid invoice and fail back its HTLCs, durably. Raises Refused."""
         return await self._command(payment_hash, receive.Cancel(self._htlcs.late_height))
 
     async def _command(self, payment_hash: bytes, event: receive.Settle | receive.Cancel) -> Received:
@@ -335,7 +335,7 @@ class Receiving:
         return {row.payment_hash: row for row in rows if row.state.phase is receive.Phase.HELD}
 
     def delete_unpaid(self, payment_hash: bytes) -> None:
-        """An expired invoice that a stranger had us make, and that was never settled."""
+        """Delete an expired, unpaid invoice that an LSP client had us create."""
         if payment_hash not in self._waiting:
             self._open.pop(payment_hash, None)
             self._rows.delete(payment_hash)
@@ -550,14 +550,14 @@ class Receiving:
         self._advance(self._open[self._on_chain.pop(key)], receive.PartResolved(key, is_claimed))
 
     def _stranded(self, row: Received) -> Received:
-        """The row as it is after the end of channels that held parts of it."""
+        """The record, updated for parts whose channels have closed."""
         parts = row.state.parts if payment_waits(row.state) else ()
         keys = frozenset(part.key for part in parts if not self._htlcs.is_claimable(part.key))
         known = frozenset(part.key for part in parts if part.is_stranded)
         return self._advance(row, receive.Stranded(keys)) if keys != known else row
 
     def sweep(self) -> None:
-        """Once a second: sets whose missing parts did not come in time, or that can be held no longer."""
+        """Time out incomplete MPP sets and hold invoices near their expiry."""
         self._expiry.sweep()
         tick = receive.Tick(self._runtime.now(), self._htlcs.late_height)
         for payment_hash in list(self._waiting):
@@ -569,7 +569,7 @@ class Receiving:
                 self._advance(row, tick)
 
     def _doubted(self, row: Received) -> Received:
-        """Stored, since the doubt outlives the channels."""
+        """Store whether a held payment is only in stale channels, since that doubt outlives them."""
         if row.state.status != receive.Phase.HELD.value:
             return row
         stale = [channel.is_stale for channel in self._channels_of(row) if channel is not None]
@@ -640,7 +640,7 @@ class Receiving:
             self._open.pop(row.payment_hash, None)
 
     def keep_forward(self, known: Received | None, htlc: relay.IncomingHtlc, preimage: bytes) -> None:
-        """What was to go on, and is ours: somebody else has sold its preimage. `known`: what came with this hash before."""
+        """Record a forward that the interceptor settled as income. `known` is its hash's earlier record."""
         self._books.received(htlc.amount_msat)
         if known is not None and (known.state.promise is not None or known.keysend):
             return  # it does not pay that invoice

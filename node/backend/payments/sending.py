@@ -1,4 +1,4 @@
-"""Payments of ours: each is a `node.payment.send.Payment`, stored with the HTLCs that its parts become."""
+"""Sends our payments: runs their state machines, and stores each with its HTLCs."""
 
 import asyncio
 from collections import deque
@@ -63,7 +63,7 @@ class Result(NamedTuple):
 
 
 class Progress(NamedTuple):
-    """The event for a payment that has begun or ended, or of which an HTLC has."""
+    """The event sent when a payment, or one of its HTLCs, begins or ends."""
 
     payment: send.Payment
 
@@ -84,7 +84,7 @@ class Pathfinder(Protocol):
 
 
 class Outgoing:
-    """A payment's place in the backend."""
+    """A running payment: its current state, and the future for its result."""
 
     __slots__ = ("_draw", "done", "payment", "started_s")
 
@@ -116,7 +116,7 @@ def _decode(row: PaymentRow) -> send.Payment:
 
 
 class Sending:
-    """Implements `htlcs.Payer`."""
+    """Implements `htlcs.OutgoingPaymentHandler`."""
 
     def __init__(
         self,
@@ -152,7 +152,7 @@ class Sending:
         self._is_retrying = False
         self.history = PairHistory()
         self.searches = searches
-        self.resting = False  # the backend stops: payments that run go on in its next life
+        self.resting = False  # the backend is stopping; running payments resume after the restart
         journal.after_commit(self._find_again)
 
     @property
@@ -179,7 +179,7 @@ class Sending:
                 self._parts[HtlcKey(channel_id, True, htlc_id)] = (outgoing, part_id)
 
     def restored(self) -> Statements:
-        """After `load`, of an older copy: a payment that was still looking for a route may have found one since."""
+        """After loading an older database: a payment that was searching may have sent parts since."""
         trying = [each for each in self._running.values() if not each.payment.giving_up]
         for outgoing in trying:
             payment = outgoing.payment
@@ -311,7 +311,7 @@ class Sending:
         return True
 
     async def check_unpaid(self, payment_hash: bytes) -> None:
-        """Raises Already unless the hash is certain to be neither paid nor in flight."""
+        """Raises AlreadyDone unless the hash is certain to be neither paid nor in flight."""
         self._check_not_running(payment_hash)
         await self._failed_before(payment_hash)
         self._check_not_running(payment_hash)
@@ -326,7 +326,7 @@ class Sending:
             )
 
     async def _failed_before(self, payment_hash: bytes) -> send.Payment | None:
-        """The last attempt. Raises Already if it succeeded, however long ago: no invoice is paid twice."""
+        """Return the last attempt. Raises AlreadyDone if it ever succeeded: no invoice is paid twice."""
         known = self._ended.get(payment_hash)
         if known is None:
             try:
@@ -568,7 +568,7 @@ class Sending:
             self.searches.submit(self._retry_waiting())
 
     def _retry_waiting(self) -> Work[None]:
-        """A slot that came free is for whoever waits longest; who finds none still ends this round."""
+        """Give freed HTLC slots to the searches that have waited longest."""
         try:
             for _ in range(len(self._waiting)):
                 if not any(self._pathfinder.free_slots()):

@@ -1,1 +1,1 @@
-"""Who is connected, and who should be."""
+"""Peer connections: sessions, message dispatch, reconnection and onion messages."""

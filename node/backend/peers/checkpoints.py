@@ -1,4 +1,4 @@
-"""Which sessions could go on under another backend: a row for each peer, true of one quiet moment of its channels.
+"""Checkpoints of idle peer sessions, which let a session continue after a backend restart.
 
 The argument is in docs/decisions/0012: where there is a row, row and stored channels describe the same moment, all
 channels were quiet in it, and the counts say which messages came before.
@@ -16,7 +16,7 @@ from node.wire.ids import NodeId
 
 
 class Checkpoint(msgspec.Struct, frozen=True):
-    """The peer's first `received` messages are dealt with, `sent` messages to it are decided on, nothing else is."""
+    """The message counts of a session at a moment when all its channels were idle."""
 
     frontend_id: str
     number: int
@@ -95,13 +95,13 @@ class Checkpoints:
             self._journal.write(SESSIONS.delete, node_id)
 
     def sweep(self) -> None:
-        """Now and then: what changed no channel is written, too."""
+        """Also write the checkpoints of sessions whose messages changed no channel."""
         if self._moved:
             self._due = True
             self._journal.wake()
 
     def _write(self) -> None:
-        """Everything of a peer that is quiet goes in together; a row that would no longer be true goes."""
+        """Store each idle peer's channels with its checkpoint, and delete checkpoints that are outdated."""
         due, self._due = self._due, False
         if not due and self._journal.is_empty:
             return

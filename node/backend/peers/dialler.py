@@ -1,4 +1,4 @@
-"""Connections that we make: those that a user asks for, and again and again to peers with whom we have channels."""
+"""Makes outbound connections: on request, and to reconnect to channel peers with backoff."""
 
 from collections.abc import Callable, Mapping
 from itertools import islice
@@ -29,9 +29,8 @@ ANSWERED_PAUSE_S = 5.0  # at most after a session, however short: the peer is th
 PAUSE_FACTOR = 2.0
 # Through a proxy an onion service comes first: it needs no exit, and Tor's exits are refused by many.
 PREFERENCE: tuple[Kind | None, ...] = (None, "onion", "ipv4", "ipv6", "dns")
-MAX_LOOKED_AT = (
-    1_000  # peers in one sweep, a millisecond or two: of more, each has its turn after some seconds
-)
+# peers checked per tick, in a millisecond or two; more are checked round-robin
+MAX_LOOKED_AT = 1_000
 MAX_KEPT = 1_000
 MAX_AT_ONCE = 20  # dials of ours under way: a restart with a thousand peers is no storm
 
@@ -152,7 +151,8 @@ class Dialler:
         """Try its next address, if there is any; False where that has to wait."""
         plan = self._plans.get(node_id)
         if plan is None:
-            # it has just gone: who dialled it does so again; else a moment, so that two do not dial each other
+            # it has just disconnected: the side that dialled redials at once, and the other waits so that
+            # they do not cross
             dials_us = self._switchboard.peer(node_id).dials_us
             pause_s = FIRST_PAUSE_S * self._runtime.random.random() if dials_us else 0.0
             plan = self._plans[node_id] = _Plan(now_s + pause_s)

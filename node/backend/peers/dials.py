@@ -1,4 +1,4 @@
-"""Connections that frontends are making for us, and who waits for them."""
+"""Tracks the outbound connections that frontends are making for us, and their waiting callers."""
 
 import asyncio
 

@@ -65,7 +65,7 @@ class Dispatcher:
         self._guard(session, raw, partial(self._dispatch, session, raw))
 
     def _guard(self, session: Session, raw: bytes, deal: Callable[[], None]) -> None:
-        """Whatever this message does, it does to its peer alone."""
+        """Run a handler so that any error ends only this peer's session."""
         try:
             deal()
         except MalformedMessage as error:
@@ -115,7 +115,8 @@ class Dispatcher:
         elif session in self.offers:
             session.post(self._journal, error_naming(offer.temporary_channel_id, ONE_OFFER))
         else:
-            self._checkpoints.forget(session.node_id)  # a backend after us would know nothing of the offer
+            # the next backend would not know of the queued open_channel
+            self._checkpoints.forget(session.node_id)
             self.offers.wait(session, partial(self._guard, session, raw, answer))
 
     def _to_channel(self, session: Session, channel_id: ChannelId, message: Message) -> None:

@@ -1,4 +1,4 @@
-"""Who takes what the switchboard does not decide itself."""
+"""The interfaces to which the switchboard passes opens, gossip, peer storage and onion messages."""
 
 from typing import Protocol
 
@@ -16,7 +16,7 @@ class Opener(Protocol):
 
     def open_channel(self, session: Session, message: bolt2.OpenChannel) -> None: ...
     def keeps(self, record: Record, message: bolt2.FundingSigned) -> bool:
-        """Whether the channel hears of this later."""
+        """Whether the message is held back for a batch open."""
         ...
 
 
@@ -34,7 +34,7 @@ class GossipHandler(Protocol):
 
 
 class Depot(Protocol):
-    """What peers have us keep, and we them."""
+    """Handles peer_storage in both directions."""
 
     def greet(self, session: Session) -> None: ...
     def receive(self, session: Session, message: bolt1.PeerStorage | bolt1.PeerStorageRetrieval) -> None: ...

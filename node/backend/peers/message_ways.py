@@ -1,4 +1,4 @@
-"""How an onion message gets to a node, and how answers get back: over the graph, or by a new connection."""
+"""Routes onion messages over the graph or by a new connection, and chooses nodes for reply paths."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -202,7 +202,7 @@ class MessageWays:
             raise Refused(f"node {peer.hex()} does not support onion messages", error_code=ErrorCode.NO_ROUTE)
 
     def _addresses(self, node_id: NodeId) -> list[str]:
-        """A stranger's path must not make us connect into our own network."""
+        """The node's addresses, without private ones: a remote path must not make us dial our own network."""
         known = self._dialler.addresses(node_id)
         if not (self._dials_private_addresses or self.has_channel(node_id)):
             known = [each for each in known if kind_of(each) == "onion" or public_descriptor(each)]

@@ -32,7 +32,7 @@ from node.wire.ids import NodeId
 
 MAX_WAITING = 512  # messages that are not opened yet: 32 MB at most
 PER_TURN = 2  # opened in one turn of the loop: under a millisecond
-MAX_REPLY_HOPS = 20  # of a stranger's path: each costs us as much as a message
+MAX_REPLY_HOPS = 20  # of a remote node's reply path: each costs us as much as a message
 MAX_AHEAD_BYTES = 128 * 1024  # unwritten, to a frontend or a peer
 MAX_REPLYING = 1_000  # replies that wait for a route or a connection
 ECHO_SHARE = 1 / 5  # of the rate to a peer, for messages that came from it
@@ -123,10 +123,10 @@ class Messenger:
         behind: bytes | None = None,
         attempt: int = 0,
     ) -> None:
-        """Answer a stranger, at a bounded cost; a failure is only counted.
+        """Reply to an untrusted sender at a bounded cost. A failure is only counted.
 
-        `behind`: the peer that hides us from the stranger, who chose `path` and must learn no more from the answer's way.
-        `attempt` varies the way.
+        `behind` is the peer that hides us from the sender, who chose `path` and must learn nothing more from
+        the reply's route. `attempt` varies the route.
         """
         if len(path.hops) > MAX_REPLY_HOPS or self._replying >= MAX_REPLYING:
             self._drop("no_reply_route")
@@ -230,7 +230,7 @@ class Messenger:
                 self._drop("invalid", error)
             except Refused as error:
                 self._drop("unwanted", error)
-            except Exception:  # a fault of ours must not let a stranger's bytes stop the backend
+            except Exception:  # a bug of ours must not let untrusted bytes stop the backend
                 log.exception("internal_error", peer=sender.hex(), message_type=raw[:2].hex())
 
     def _open(self, sender: bytes, message: OnionMessage) -> None:

@@ -1,4 +1,4 @@
-"""Channels that strangers offer are dealt with in turns: each costs us ten payments' work, and its peer nothing."""
+"""Rate-limits open_channel from peers without channels: each costs us ten payments' work."""
 
 import asyncio
 from collections.abc import Callable
@@ -16,12 +16,12 @@ Work = Callable[[], None]
 
 
 class Offers:
-    """Mutable. One waits for each session, so there are no more of them than strangers."""
+    """Queues at most one open_channel per session, and serves the subnets round-robin."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._bucket = Bucket(AT_ONCE, runtime.monotonic())
-        # by where they come from: node ids cost nothing, addresses a little; whose turn it is comes first
+        # by subnet, since node ids are free and addresses are not; the next to be served is first
         self._waiting: dict[str, dict[Session, Work]] = {}
         self._goes_on = False
 
@@ -29,11 +29,11 @@ class Offers:
         return bool(self._waiting) and session in self._waiting.get(site(session.address), ())
 
     def has_turn(self) -> bool:
-        """Whether one may be dealt with at once; that takes the turn."""
+        """Take a token if an open can be handled at once."""
         return not self._waiting and self._takes_turn()
 
     def wait(self, session: Session, work: Work) -> None:
-        """`work` is done when it is its turn; of this session none waits yet."""
+        """Queue `work` for a session that has nothing queued."""
         if not self._goes_on:
             self._goes_on = True
             self._runtime.spawn(self._go_on(), "offers")
@@ -53,7 +53,7 @@ class Offers:
         return has
 
     async def _go_on(self) -> None:
-        """One of each site, round and round."""
+        """Serve the subnets round-robin."""
         while self._waiting:
             await asyncio.sleep(1 / PER_S)
             while self._waiting and self._takes_turn():

@@ -1,4 +1,4 @@
-"""What the backend holds of a peer that is connected or has channels."""
+"""The backend's in-memory state for a peer: its session, uptime and last errors."""
 
 from node.backend.link.session import Session
 from node.wire.ids import ChannelId, NodeId
@@ -49,5 +49,5 @@ class Peer:
         self.errors = [*self.errors, (now_s, text)][-MAX_ERRORS:]
 
     def is_expected(self, now_s: float) -> bool:
-        """Whether it is away, and probably back within seconds."""
+        """Whether it has just disconnected, and will probably be back within seconds."""
         return self.session is None and now_s - self.left_s < EXPECTED_S

@@ -1,4 +1,4 @@
-"""Which frontend makes a connection: one that reaches the address, is not being drained, and has the least to do."""
+"""Chooses the frontend for an outbound connection: the least busy one that reaches the address."""
 
 from collections.abc import Iterable
 
@@ -10,7 +10,7 @@ from node.runtime.config.tor import TorConfig
 
 
 def dialling(tor: TorConfig) -> Dialling:
-    """What frontends are told of the configuration."""
+    """The dialling settings that are sent to frontends."""
     ways = {kind: getattr(tor, kind) for kind in ("ipv4", "ipv6", "dns")}
     if tor.only:
         ways = {kind: "proxy" if way == "direct" else way for kind, way in ways.items()}
@@ -41,7 +41,7 @@ def _reaches(link: FrontendLink, address: str, dialling: Dialling) -> bool:
     way = dialling.way(kind)
     if (
         PROXIES not in link.capabilities
-    ):  # an older release: it dials all that it is told to, and never through a proxy
+    ):  # an older release: it dials every address, and never through a proxy
         known = frozenset(("ipv4", "ipv6")).intersection(link.capabilities) or ("ipv4", "ipv6")
         return way == "direct" and (kind in known or kind in ("dns", None))
     if way == "proxy" and not (dialling.socks or OWN_PROXY in link.capabilities):

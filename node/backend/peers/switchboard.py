@@ -1,4 +1,4 @@
-"""Who is connected, and through which frontend. One session counts for each peer, the newest."""
+"""Tracks which peers are connected, and through which frontend. A peer's newest session wins."""
 
 import asyncio
 from collections import Counter
@@ -41,7 +41,7 @@ log = logs.get("switchboard")
 
 
 class Switchboard:
-    """Implements `link.handler.LinkHandler` and the sessions' part of `channels.Delivery`."""
+    """Implements `link.handler.LinkHandler` and the session methods of `channels.ChannelEffectHandler`."""
 
     _handlers: Handlers
 
@@ -56,6 +56,7 @@ class Switchboard:
         max_strangers: int,
         dialling: Dialling,
     ) -> None:
+        """`opener`, `gossip` and `peer_storage` are resolved on first use."""
         self._runtime = runtime
         self._journal = journal
         self._events = events
@@ -143,7 +144,7 @@ class Switchboard:
             session.link.write(frames.control(StartSync(session.number)))
 
     def _up(self, peer: Peer, session: Session) -> list[Record]:
-        """The peer has a session, and whoever waits for one is told; its channels."""
+        """Register the peer's new session, wake callers that wait for it, and return its channels."""
         peer.session = session
         peer.address = session.address or peer.address
         peer.dials_us = session.incoming
@@ -168,7 +169,7 @@ class Switchboard:
         self.left(session.node_id)
 
     def left(self, node_id: NodeId) -> None:
-        """A peer's session, or a channel with it, is over: without either it is nobody to us."""
+        """Forget a peer that has neither a session nor a channel."""
         if self.session_of(node_id) is None and not self._channels.of_peer(node_id):
             self.peers.pop(node_id, None)
 
@@ -182,14 +183,14 @@ class Switchboard:
         self._channels.apply_all(self._channels.of_peer(peer.node_id), ev.Disconnected())
 
     def _limit_strangers(self, session: Session) -> None:
-        """Peers without channels have a bounded number of places; the one that has been there longest goes."""
+        """Limit the peers without channels, by disconnecting the oldest."""
         self._strangers[session.node_id] = None
         if len(self._strangers) > self._max_strangers:
             oldest = next(iter(self._strangers))
             self.end_session(oldest, "too many peers without channels")
 
     def has_channel(self, node_id: NodeId) -> None:
-        """The peer is no stranger any more."""
+        """Exempt the peer from the limits on peers without channels."""
         self._strangers.pop(node_id, None)
         if (session := self.session_of(node_id)) is not None:
             session.link.know(session)
@@ -227,14 +228,14 @@ class Switchboard:
         return node_id in self._held_until_s
 
     def is_expected(self, node_id: NodeId) -> bool:
-        """Whether the peer is away, and probably back within seconds: what is for it can wait as long."""
+        """Whether the peer is offline but probably back within seconds, so that forwards can wait."""
         return node_id in self._held_until_s or self.peer(node_id).is_expected(self._runtime.monotonic())
 
     def _hold(self, node_id: NodeId, timeout_s: float) -> None:
         self._held_until_s[node_id] = self._runtime.monotonic() + timeout_s
 
     def lost(self, session: Session) -> None:
-        """The link is gone. What is quiet, with nothing on its way, may go on where it is."""
+        """Handle a lost link: hold the session if it is idle with nothing in flight, and end it otherwise."""
         peer = self.peers.get(session.node_id)
         if peer is None or peer.session is not session:
             return
@@ -248,7 +249,7 @@ class Switchboard:
         self._channels.apply_all(self._channels.of_peer(peer.node_id), ev.Held())
 
     def adopt(self, session: Session, held: HeldSession) -> str | None:
-        """The peer goes on as if nothing had been; or why that can't be (docs/decisions/0012)."""
+        """Resume a held session, or return why that is impossible (docs/decisions/0012)."""
         node_id = session.node_id
         checkpoint = self._checkpoints.of(node_id)
         if checkpoint is None or node_id not in self._held_until_s:
@@ -275,7 +276,7 @@ class Switchboard:
         return None
 
     def presented(self, link: FrontendLink) -> None:
-        """What this frontend should hold and did not present is over."""
+        """End the held sessions that this frontend did not present."""
         for node_id in list(self._held_until_s):
             checkpoint = self._checkpoints.of(node_id)
             if checkpoint is not None and checkpoint.frontend_id == link.frontend_id:
@@ -304,7 +305,7 @@ class Switchboard:
             await asyncio.sleep(REST_INTERVAL_S)
 
     def sweep(self) -> None:
-        """Now and then: who is not back by now will not be."""
+        """Give up on held sessions whose frontend has not returned in time."""
         self._checkpoints.sweep()
         self._dispatcher.reset_links()
         now_s = self._runtime.monotonic()
@@ -386,6 +387,6 @@ class Switchboard:
         self._dials.failed(link, dial, cause)
 
     def beat(self) -> None:
-        """Once per interval: signs of life to and from every frontend."""
+        """Exchange heartbeats with every frontend."""
         for link in list(self.links.values()):
             link.beat()

@@ -1,1 +1,1 @@
-"""Getting balances back where the database is lost: what is kept elsewhere for that, by us and by peers."""
+"""Recovery after a loss of the database: static channel backups and peer storage."""

@@ -1,4 +1,4 @@
-"""What peers have us keep for them (BOLT 1, peer_storage), and bring back to them before anything else is said."""
+"""Stores peers' backup blobs, and returns them when they connect (BOLT 1, peer_storage)."""
 
 from collections.abc import Callable
 from typing import Protocol
@@ -15,7 +15,7 @@ from node.wire.ids import NodeId
 MAX_BLOB_SIZE = 65_531  # BOLT 1
 MAX_BYTES = (
     1 << 28
-)  # of all peers: 4,096 that fill theirs; it is in memory, since it has to come first on each connection
+)  # of all peers: 4,096 full blobs; they are in memory, since each must be sent first on a connection
 WRITES_AT_ONCE = 4  # in one sweep, twice a second: payments share the transaction
 FORGET_AFTER_BLOCKS = 2_016  # BOLT 1, peer_storage_retrieval: after the last channel
 
@@ -23,13 +23,13 @@ log = logs.get("peer_storage")
 
 
 class Owner(Protocol):
-    """Who has left something with peers."""
+    """Receives the blobs that peers have stored for us."""
 
     def brought(self, session: Session, blob: bytes) -> None: ...
 
 
 class Depot:
-    """Implements `handlers.Depot`."""
+    """Implements `handlers.PeerStorageHandler`."""
 
     def __init__(self, journal: Journal, channels: Channels, owner: Owner, height: Callable[[], int]) -> None:
         """`height`: of the chain."""
@@ -73,7 +73,7 @@ class Depot:
             self._unwritten[node_id] = None
 
     def sweep(self) -> None:
-        """Twice a second: write what is new, a few at a time; with each block see whose channels are over."""
+        """Write a few new blobs and, at each block, expire those of peers without channels."""
         for node_id in list(self._unwritten)[:WRITES_AT_ONCE]:
             del self._unwritten[node_id]
             self._write(node_id)

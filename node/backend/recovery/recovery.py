@@ -1,7 +1,7 @@
-"""Channels of which the database knows nothing any more, taken up again from a backup that never gets old.
+"""Recovers the channels that the database has lost, from a static channel backup.
 
-Their peers are asked to close them, and what is ours is claimed from the chain like that of any other channel. Nothing
-of ours is published: there is nothing that could be.
+Their peers are asked to force close, and our balance is swept as for any other channel. We broadcast no
+commitment, since we have none.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ from node.runtime.runtime import Runtime
 from node.schema.backup import RecoveryProgress
 from node.wire.ids import NodeId
 
-RETRY_S = 1.0  # where the database is away
+RETRY_S = 1.0  # while the database is unavailable
 
 log = logs.get("recovery")
 
@@ -80,7 +80,7 @@ class Recovery:
         self.backups.begin()
 
     async def from_file(self, path: Path) -> None:
-        """Take up what it knows and the database does not. Raises Refused."""
+        """Recover the channels that the file has and the database lacks. Raises Refused."""
         await self._take_up(await self._open(path))
         await self._journal.stored()
         self.backups.unpause()
@@ -108,14 +108,14 @@ class Recovery:
             raise Refused(f"{path}: {error}") from error
 
     def progress(self) -> list[RecoveryProgress]:
-        """How far the way of each lost channel's money has come."""
+        """The progress of each lost channel's recovery."""
         lost = [r for r in self._channels.by_id.values() if r.channel.phase is Phase.DATA_LOSS]
         return [
             _progress(r, is_connected=self._channels.delivery.session_of(r.node_id) is not None) for r in lost
         ]
 
     def brought(self, session: Session, blob: bytes) -> None:
-        """A peer brings what it has kept for us: of use only where we have lost something."""
+        """Handle a peer_storage_retrieval: recover any channels in it that we have lost."""
         try:
             backup = unpack(self._secret, blob)
         except MalformedMessage as error:
@@ -136,7 +136,7 @@ class Recovery:
             self.backups.taking_up -= 1
 
     async def _take_up(self, backup: StaticBackup) -> bool:
-        """Whether it has channels that were lost with the database; one that is over is still in there."""
+        """Recover the backup's missing channels, and return whether there were any."""
         by_id = self._channels.by_id
         missing = [each for each in backup.channels if each.channel_id not in by_id]
         lost = await self._unknown(missing) if missing else []
@@ -148,7 +148,7 @@ class Recovery:
             self._add(each, backup.height)
         self.backups.learn(backup.channels)
         for node_id in dict.fromkeys(each.node_id for each in (*taken, *again)):
-            # it may have said before where the channels stand, and heard that there are none
+            # it may already have sent channel_reestablish, and got an unknown-channel error
             self._channels.delivery.end_session(node_id, "channels were recovered")
         return bool(taken)
 

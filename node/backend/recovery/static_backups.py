@@ -1,8 +1,9 @@
-"""The backup that never gets old, wherever it goes: a file, a command of the operator's, the frontends, the peers.
+"""Writes the static channel backup to a file, a hook command, the frontends and peer storage.
 
-It holds what `node.channel.static_backup` says of each channel. Written once what it tells of is durable, beside
-everything else: nothing waits for it, and what fails is tried again. No copy is replaced by one that knows less: the file
-and what peers bring are read first. The command's copy can't be read, so the command waits while the database is suspect.
+The format is in `node.channel.static_backup`. A backup is written in the background once its channels are
+durable, and a failed write is retried. No copy is replaced by one that knows less: the file and the peers'
+blobs are read first. The command's copy cannot be read, so the command is paused while the database is
+suspect.
 """
 
 import os
@@ -47,7 +48,7 @@ log = logs.get("static_backup")
 
 
 class _Kept:
-    """What a peer has of us."""
+    """Which version of our backup a peer has."""
 
     __slots__ = ("edition", "sent_s", "session")
 
@@ -73,7 +74,7 @@ class StaticBackups:
     ) -> None:
         """`height`: of the chain. `take_up`: recovers what the file alone knows.
 
-        `on_sealed` is called with the digest of an edition's channels, and the edition.
+        `on_sealed` is called with the digest of a backup's channels, and the encrypted backup.
         """
         self._runtime = runtime
         self._journal = journal
@@ -92,10 +93,10 @@ class StaticBackups:
         self._height = height
         self.failure = ""  # why the last one was not written everywhere
         self._known: dict[ChannelId, Remains] = {}
-        self._is_new = False  # whether that differs from what the newest edition has
-        self._remains: tuple[Remains, ...] = ()  # in that edition, by peer
+        self._is_new = False  # whether that differs from the newest backup
+        self._remains: tuple[Remains, ...] = ()  # in that backup, by peer
         self._remains_height = 0
-        self._next: tuple[Remains, ...] | None = None  # the edition that waits for its commit
+        self._next: tuple[Remains, ...] | None = None  # the backup that waits for its commit
         self._edition = 0
         self._written = 0
         self._is_writing = False
@@ -133,7 +134,7 @@ class StaticBackups:
 
     @property
     def newest(self) -> bytes:
-        """What the file holds, or is about to: sealed, so that it can be kept anywhere."""
+        """The file's current or pending content. It is encrypted, so it can be kept anywhere."""
         return pack(self._secret, self._remains_height, self._remains)
 
     def singles(self) -> Iterator[tuple[Remains, bytes]]:
@@ -141,7 +142,7 @@ class StaticBackups:
         height = self._remains_height
         return ((each, pack(self._secret, height, (each,))) for each in self._remains)
 
-    # what it holds
+    # contents
 
     def load(self, store: Store) -> None:
         self._delivered = store.meta(DELIVERED) or b""
@@ -176,7 +177,7 @@ class StaticBackups:
             self._is_new = False
 
     def look(self) -> None:
-        """After every commit: what was collected before it is durable, and is the next edition."""
+        """After each commit: the state collected before it is durable, and becomes the next backup."""
         if self._next is not None:
             self._remains, self._next, self._remains_height = self._next, None, self._height()
             self._edition += 1
@@ -252,7 +253,7 @@ class StaticBackups:
         self._take_config(self._wanted)
 
     async def _read_first(self) -> None:
-        """A file that we did not write is taken up before it is replaced, whenever it was put there. Raises Refused."""
+        """Recover from a file that we did not write before replacing it. Raises Refused."""
         try:
             sealed = await self._runtime.run_blocking("static backup", self._foreign)
             if sealed is None:
@@ -266,7 +267,7 @@ class StaticBackups:
             raise Refused(f"channel_backup.file: {self.file}: {error.strerror}") from error
         await self._take_up(backup)
         self._in_file = sha256(sealed)
-        await self._journal.stored()  # the edition that has its channels
+        await self._journal.stored()  # the backup that has its channels
 
     def _foreign(self) -> bytes | None:
         try:
@@ -328,7 +329,7 @@ class StaticBackups:
     # peers
 
     def sweep(self) -> None:
-        """Now and then: what failed again, and to peers what they lack."""
+        """Retry a failed write, and send the backup to peers that lack it."""
         now_s = self._runtime.monotonic()
         if now_s < self._looked_s + LOOK_S:
             return
@@ -367,7 +368,7 @@ class StaticBackups:
         return kept
 
     def brought(self, session: Session, height: int, blob: bytes) -> None:
-        """The peer has shown what it keeps, made at this height: whether that is what it should."""
+        """Note whether the blob that the peer returned is our current backup."""
         if blob == pack_for_peer(self._secret, height, self._remains, session.node_id):
             self._has(session)
 

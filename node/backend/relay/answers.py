@@ -1,4 +1,4 @@
-"""Fulfills and fails received HTLCs. Every answer passes here, so none can leak from a blinded path or lack attribution."""
+"""Fulfills and fails received HTLCs, adding attribution data and hiding failures on blinded paths."""
 
 from collections.abc import Callable, Collection, Iterable
 from typing import Protocol
@@ -23,7 +23,7 @@ class Htlcs(Protocol):
 
 
 class Arrival(Struct, frozen=True, gc=False):
-    """What it takes to answer an HTLC whose onion is open."""
+    """The data needed to answer an HTLC whose onion has been peeled."""
 
     shared_secret: bytes
     since_s: float | None  # None: it came before the restart
@@ -31,7 +31,7 @@ class Arrival(Struct, frozen=True, gc=False):
 
 
 class Answers:
-    """Mutable; owned by `htlcs.Htlcs`. The channels' HTLC limits bound it."""
+    """Mutable; owned by `htlcs.HtlcSwitch`. The channels' HTLC limits bound it."""
 
     def __init__(self, htlcs: Htlcs, now: Callable[[], float], node_secret: bytes) -> None:
         self._htlcs = htlcs

@@ -18,7 +18,7 @@ INTERNAL = 0  # the command id of what nobody waits for
 
 
 class ChainView(Protocol):
-    """How far our knowledge of the chain can be trusted."""
+    """What the relay asks of the chain side before it accepts an HTLC."""
 
     @property
     def missed_blocks(self) -> int:
@@ -59,14 +59,14 @@ class ChannelHtlcs:
 
     def answer(self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed | ev.Release) -> None:
         record = self._channels.by_id.get(key.channel_id)
-        if record is None:  # the channel is history, and with it the HTLC
+        if record is None:  # the channel is fully closed, and with it the HTLC
             return
         self._channels.apply(record, event)
         if isinstance(event, ev.Fulfill) and record.channel.phase in ENDED:
             self._channels.delivery.claimable()
 
     def channel_of(self, key: HtlcKey) -> Channel | None:
-        """None once it is history."""
+        """The HTLC's channel; None once that is fully closed."""
         record = self._channels.by_id.get(key.channel_id)
         return None if record is None else record.channel
 

@@ -1,4 +1,4 @@
-"""What connects a received HTLC with the one that was offered for it: in memory, and in the transaction that offers it."""
+"""Payment circuits: map each forward's incoming HTLC to its outgoing one, in memory and in the store."""
 
 from collections.abc import Collection, Iterator, Mapping
 
@@ -12,7 +12,7 @@ from node.payment.htlc import HtlcKey
 
 
 class Circuits:
-    """Mutable; `HtlcKey`s of offered HTLCs name the circuits."""
+    """Circuits are keyed by their offered HTLC."""
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
@@ -69,7 +69,7 @@ class Circuits:
         self._journal.write(FORWARDS.put, *row)
 
     def end(self, upstream: HtlcKey) -> None:
-        """The received HTLC is gone for good, and the circuit has served."""
+        """Delete the circuit of an incoming HTLC that is irrevocably removed."""
         downstream = self._by_upstream.pop(upstream, None)
         if downstream is not None:
             self._forwards.pop(downstream, None)

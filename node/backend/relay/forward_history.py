@@ -1,4 +1,4 @@
-"""Records what became of each forward: in the books, in the event stream, and in what its upstream peer has earned us."""
+"""Records each forward's outcome in the accounts, the event stream and its upstream peer's reputation."""
 
 from collections.abc import Sequence
 
@@ -13,9 +13,9 @@ from node.payment import forward, relay
 from node.wire.bolt4 import Failure, HopPayload
 from node.wire.ids import ChannelId
 
-FAILED_BEYOND = "beyond"  # for the books: at the next node or after it; only the payer can read why
-# What a peer has to have brought us, for each HTLC that it has with us, to be given what is kept from strangers: two
-# ordinary forwards. After a start the newest ones count, which are read in a few ms.
+FAILED_BEYOND = "beyond"  # at the next node or later; only the payer can read why
+# Reputation: the fees that a peer must have paid us, per pending HTLC, to use reserved slots. That is two
+# ordinary forwards. After a start it is computed from the newest forwards, in a few ms.
 EARNED_MSAT, MAX_REMEMBERED = 2_000, 10_000
 
 
@@ -52,7 +52,7 @@ class ForwardHistory:
             self._events.tell("htlc", htlc_events.of_forward("settled", settled))
 
     def refused(self, htlc: relay.IncomingHtlc, payload: HopPayload, failure: Failure) -> None:
-        """What the payer asked for and did not get."""
+        """Record a forward that we refused."""
         named: Sequence[relay.OutgoingChannel] = ()
         if payload.short_channel_id is not None:
             named = self._lookup(payload.short_channel_id, htlc.key.channel_id)

@@ -1,4 +1,4 @@
-"""A forward from the downstream HTLC's offer to the upstream HTLC's resolution.
+"""Runs a forward, from offering the downstream HTLC to resolving the upstream one.
 
 Everything here happens between two transactions of the journal, so a circuit is stored in the transaction that adds the
 downstream HTLC, and a preimage in the one that settles upstream.
@@ -66,7 +66,7 @@ class Forwards:
             )
 
     def _as_decided(self, circuit: forward.Forward) -> forward.Forward:
-        """What became of it is stored upstream alone, once it is known there."""
+        """The circuit with its outcome, which is stored only in the upstream HTLC."""
         htlc = self._htlcs.received(circuit.upstream)
         match None if htlc is None else htlc.resolution:
             case Fulfilled(preimage):
@@ -121,11 +121,11 @@ class Forwards:
         self._history.offered(circuit)
         log.debug("forwarded", payment_hash=htlc.payment_hash, channel=decision.channel_id)
         upstream = self._channels.by_id[htlc.key.channel_id]
-        self._journal.store(upstream)  # now: `Checkpoints` looks before its onions go
+        self._journal.store(upstream)  # now: `SessionCheckpoints` looks before its onions go
         self._taken.setdefault(upstream, []).append(htlc.key.htlc_id)
 
     def _forget_onions(self) -> None:
-        """Of what has its circuit in the transaction that is about to be closed: one step for a channel's whole batch."""
+        """Before a commit, drop the onions of newly forwarded HTLCs, in one step per channel."""
         taken, self._taken = self._taken, {}
         for record, htlc_ids in taken.items():
             self._channels.apply_all([record], ev.Taken(tuple(htlc_ids)))
@@ -167,7 +167,7 @@ class Forwards:
                 assert_never(effect)
 
     def fail_stuck(self, height: int, unread: Collection[object]) -> None:
-        """What hangs downstream must not have our channel upstream closed as well."""
+        """Fail back forwards that are stuck downstream, before the upstream channel has to close too."""
         for key, circuit in self.circuits:
             if (
                 height < circuit.cltv_expiry_in - LAST_FAILURE_BLOCKS
@@ -194,14 +194,14 @@ class Forwards:
         return htlc is not None and isinstance(htlc.resolution, Fulfilled)
 
     def lose(self, record: Record, effect: fx.HtlcFulfilled) -> None:
-        """What was given up upstream is taken all the same."""
+        """Record the loss when the downstream HTLC is claimed after we failed the upstream one."""
         htlc = record.channel.offered.get(effect.htlc_id)
         sat = 0 if htlc is None else htlc.amount_msat // SAT
         self._books.totals.add(lost_sat=sat)
         log.error("money_lost", channel=record.channel.channel_id.hex(), htlc_id=effect.htlc_id, sat=sat)
 
     def end_abuse(self, record: Record, effect: fx.HtlcFulfilled) -> None:
-        """The peer took what was given up as too small to close for: that happens once."""
+        """Force close on a peer that claimed an HTLC which we had written off, so it cannot repeat that."""
         if self._htlcs.is_open(record.channel.channel_id):
             reason = f"HTLC {effect.htlc_id} was fulfilled long after its expiry"
             self._channels.apply(record, ev.ForceClose(INTERNAL, reason))

@@ -1,4 +1,4 @@
-"""Decides where each HTLC belongs: to a forward, to a payment to us, or to a payment of our own."""
+"""The HTLC switch: routes each HTLC to a forward, an incoming payment or an outgoing payment."""
 
 from collections.abc import Callable, Collection
 from functools import partial
@@ -35,7 +35,7 @@ from node.wire.bolt2 import ACCOUNTABLE
 from node.wire.bolt4 import Failure, TemporaryChannelFailure
 from node.wire.ids import ChannelId, NodeId
 
-MAX_WAITING = 1_000  # forwards to peers that are away for a moment: more than that is no moment's work
+MAX_WAITING = 1_000  # forwards that wait for a peer that has just disconnected
 
 log = logs.get("htlc")
 
@@ -69,7 +69,7 @@ class Payer(Protocol):
 
 
 class Provider(Protocol):
-    """Takes some HTLCs out of the ordinary way: opens a channel for them, or waits for a wallet."""
+    """Lets the LSP take over HTLCs, to open a channel for them or to wait for an offline wallet."""
 
     def takes(
         self,
@@ -100,7 +100,7 @@ class Provider(Protocol):
     def usable(self, record: Record) -> None: ...
 
 
-# Whoever wants to decide about a forward first; whether it waits for that now.
+# The HTLC interceptor. Returns whether it holds the forward.
 Intercept = Callable[[Record, fx.HtlcReady, relay.IncomingHtlc, relay.Opened], bool]
 
 
@@ -169,7 +169,7 @@ class Htlcs:
 
     @property
     def late_height(self) -> int:
-        """The chain's, as late as it may be: for what must not come too late."""
+        """The highest that the chain's real height may be, for checks of deadlines."""
         return self.height + self._chain.missed_blocks
 
     def load(self, store: Store) -> None:
@@ -208,7 +208,7 @@ class Htlcs:
         `seen`: its onion, where it has waited for a peer, or for somebody who has let it go on.
         """
         if self.resting or record.channel.phase in ENDED:
-            return  # the next life asks about it again; what a closed channel holds pays for nothing any more
+            return  # it is processed again after the restart; a closed channel's HTLCs pay for nothing
         htlc = _incoming(record, effect.htlc)
         if self.circuits.downstream(htlc.key) is not None:
             return  # forwarded before: whatever asks again, it is not paid twice
@@ -293,7 +293,7 @@ class Htlcs:
         self.fail(fail_htlc(htlc.key, opened.shared_secret, failure))
 
     def _can_wait(self, opened: relay.Opened, came_by: ChannelId) -> bool:
-        """Whether the next peer lost its session a moment ago. To fail at once would have the payer avoid us for long."""
+        """Whether the next peer has just disconnected. Failing at once would make the payer avoid us."""
         scid = opened.payload.short_channel_id
         if scid is None or len(self._waiting) >= MAX_WAITING:
             return False
@@ -306,13 +306,13 @@ class Htlcs:
         )
 
     def usable(self, record: Record) -> None:
-        """A peer is back: what waited for it, or for another, is decided anew."""
+        """Retry the HTLCs that waited for a peer to reconnect."""
         self._decide_confirmed(record)
         self._decide_waiting()
         self.provider.usable(record)
 
     def sweep(self) -> None:
-        """Now and then: a peer that did not come back is waited for no longer."""
+        """Periodically stop waiting for peers that did not reconnect."""
         self._answers.sweep()
         for record in list(self._unconfirmed):
             self._decide_confirmed(record)
@@ -342,7 +342,7 @@ class Htlcs:
         return not (is_final and self.payee.holds(htlc))  # accepted before a restart
 
     def htlc_settled(self, record: Record, effect: fx.HtlcSettled) -> None:
-        """Upstream is irrevocably done: the circuit has served."""
+        """Delete the circuit of an incoming HTLC that is irrevocably removed."""
         key = HtlcKey(record.channel.channel_id, False, effect.htlc_id)
         self.circuits.end(key)
         self._answers.forget(key)

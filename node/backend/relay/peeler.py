@@ -1,4 +1,4 @@
-"""Opens the onions of HTLCs that were committed together in one go.
+"""Peels the onions of HTLCs that were committed together in one batch.
 
 Curve arithmetic and the interpreter push each other out of the CPU's caches: taking turns for every HTLC measures a
 tenth slower.
@@ -18,7 +18,7 @@ Peeled = relay.Opened | relay.Fail | relay.FailMalformed
 
 
 class Peeler:
-    """Mutable; owned by `Htlcs`."""
+    """Mutable; owned by `HtlcSwitch`."""
 
     def __init__(self, node_secret: bytes, incoming: Callable[[Record, Htlc], relay.IncomingHtlc]) -> None:
         self._node_secret = node_secret

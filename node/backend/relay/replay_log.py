@@ -38,7 +38,7 @@ log = logs.get("htlc")
 
 
 class ReplayLog:
-    """Mutable; owned by `Htlcs`."""
+    """Mutable; owned by `HtlcSwitch`."""
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
@@ -74,7 +74,7 @@ class ReplayLog:
             return refuse(opened)  # bolt4.onion.replay
         if expiry_height is None or opened.next_onion is not None or htlc.key in self._resumed:
             return opened  # the relay refuses the first two, with the failure that says why
-        # a payee goes by the HTLC's expiry, which whoever replays an old onion chooses anew
+        # a payee goes by the HTLC's expiry, which the replayer of an old onion can choose freely
         return refuse_payment(htlc, opened, height)
 
     def _blinded_expiry(self, htlc: IncomingHtlc, height: int) -> int:
@@ -100,7 +100,7 @@ class ReplayLog:
         return True
 
     def expire(self, height: int) -> None:
-        """Forget what has expired, and stays so after a reorganisation."""
+        """Forget the entries that have expired deeply enough to survive a reorg."""
         first_kept = height - REORGANISATION_BLOCKS
         if expired := [expiry_height for expiry_height in self._entries if expiry_height < first_kept]:
             self._count -= sum(len(self._entries.pop(expiry_height)) for expiry_height in expired)

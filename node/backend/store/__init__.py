@@ -1,1 +1,1 @@
-"""What is durable: databases, the journal that fills them, who leads."""
+"""Storage: the databases, the group-commit journal, and leader election."""

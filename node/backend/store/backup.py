@@ -1,4 +1,4 @@
-"""`lnnode backup`: through the API of the backend that runs, or by ourselves where none does."""
+"""`lnnode backup`: copies the database through the running backend, or directly if none runs."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Many rows in few statements.
+"""Combines single-row SQL statements into multi-row ones.
 
 Each statement costs the store's thread two turns at the interpreter lock, and PostgreSQL a message to parse and answer.
 """

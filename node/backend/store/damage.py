@@ -1,4 +1,4 @@
-"""What an operator is told when the database cannot be read."""
+"""The error for a damaged database."""
 
 import sqlite3
 import struct

@@ -1,4 +1,4 @@
-"""Which database engine holds a node's state: changing `database` copies nothing, so such a start is refused.
+"""Refuses to start on SQLite when the node's state is in PostgreSQL, and the reverse.
 
 During and after `lnnode db migrate` both hold some. A SQLite file with the mark MOVED never starts, and a PostgreSQL
 database with the mark HANDOVER starts only beside a SQLite file whose MOVED is the same. So one transaction in the

@@ -1,4 +1,4 @@
-"""Who a node is: the seed, what follows from it, and what it offers to peers."""
+"""Loads the node's seed, derives keys from it, and holds the constants of each network."""
 
 import errno
 import os
@@ -22,8 +22,8 @@ CHAIN_HASHES = {
     "signet": bytes.fromhex("f61eee3b63a380a477a063af32b2bbc97c9ff9f01f2c4225e973988108000000"),
     "regtest": bytes.fromhex("06226e46111a0b59caaf126043eb5bbf28c34f3a5e332a1fc7b2b73cf188910f"),
 }
-# Of a new channel, what we push to the peer at most: a frontend that was taken over can answer for it, and keeps the
-# push. One per cent is the reserve that the peer has to hold. Where coins are free, nobody minds.
+# The most that we push in a new channel: a compromised frontend could accept it in the peer's name, and keep
+# the push. One per cent is the reserve that the peer has to hold. Regtest has no limit.
 MAX_PUSH_PPM = {
     "mainnet": 10_000,
     "testnet": 10_000,
@@ -31,7 +31,7 @@ MAX_PUSH_PPM = {
     "signet": 10_000,
     "regtest": 1_000_000,
 }
-# Where coins are free, and blocks come on demand, three show that it works.
+# Regtest mines on demand, so three are enough to show that it works.
 MINIMUM_DEPTH = {"mainnet": 6, "testnet": 6, "testnet4": 6, "signet": 6, "regtest": 3}
 INVOICE_NETWORKS = {
     "mainnet": "bitcoin",
@@ -71,7 +71,7 @@ def _missing(path: Path) -> Refused:
 
 
 def write_durably(path: Path, data: bytes) -> None:
-    """Never leaves half a file behind, also when power fails or the disk is full. Raises OSError."""
+    """Write a file atomically and sync it. Raises OSError."""
     draft = path.with_suffix(".new")
     handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
@@ -98,7 +98,7 @@ def check_owner(known: bytes | None, node_id: NodeId) -> None:
 
 
 def remember(store: Store, node_id: NodeId, more: Statements = ()) -> None:
-    """A term of leadership begins, with `more` in the same transaction."""
+    """Commit the node id and the new epoch, with `more` in the same transaction."""
     mine: list[Parameters] = [("node_id", node_id), ("epoch", store.epoch.to_bytes(8, "big"))]
     store.commit([(META.delete, [(COPY,)]), (META.put, mine), *more])
 
@@ -108,5 +108,5 @@ def channel_seed(seed: bytes) -> bytes:
 
 
 def backup_secret(seed: bytes) -> bytes:
-    """What seals the backups that others keep."""
+    """The key that encrypts static channel backups."""
     return hkdf(seed, b"lnnode static backup")

@@ -1,4 +1,4 @@
-"""Group commit: what one turn of the loop decided goes to the disk together, and only then leaves the process.
+"""Group commit: stores each turn's changes in one transaction, and only then releases its messages.
 
 While a transaction is being synced, the loop goes on deciding; all of it makes up the next transaction. So the
 busier the node is, the more steps share a sync, and commitments are signed at most once per transaction.
@@ -19,9 +19,10 @@ from node.runtime.runtime import Runtime
 Thunk = Callable[[], None]
 
 RETRY_S = 0.25
-# After so many the loop has a turn: a block may end a thousand channels at once, and payments in others go on meanwhile.
+# Yield to the event loop after this many: a block may end a thousand channels at once, and payments go on
+# meanwhile.
 VALUES_A_TURN, OUTPUTS_A_TURN = 50, 50
-MAX_AWAY_S = 300.0  # then a supervisor starts us anew: it may be our end of it that is broken
+MAX_AWAY_S = 300.0  # then we exit and are restarted, in case the fault is at our end
 
 log = logs.get("journal")
 
@@ -30,7 +31,7 @@ class Storable(Protocol):
     """Something whose newest value is written once per transaction, however often it changed."""
 
     def statement(self) -> Callable[[], Statement]:
-        """What writes the value as it is now, whatever becomes of it until that is called."""
+        """Capture the current value, and return a function that builds its statement later."""
         ...
 
 
@@ -58,7 +59,7 @@ class _Batch:
 
 
 class Journal:
-    """Collects rows and what may follow them; one task commits and then releases, in that order."""
+    """Collects rows and the outputs that depend on them. One task commits and then releases them."""
 
     def __init__(self, runtime: Runtime, store: Store) -> None:
         self._runtime = runtime
@@ -120,14 +121,14 @@ class Journal:
         self.wake()
 
     def wake(self) -> None:
-        """Have a turn even if there is nothing to store (something may want to be signed)."""
+        """Run a turn even if there is nothing to store, since a channel may want to sign."""
         if not self._is_woken:
             self._is_woken = True
             self._idle.clear()
             self._wake.set()
 
     async def run(self) -> None:
-        """Commit for ever. An exception of the store ends the backend: without it nothing may be promised."""
+        """Commit for ever. An exception from the store ends the backend."""
         while True:
             await self._wake.wait()
             for hook in self._closing:
@@ -142,9 +143,9 @@ class Journal:
                 self._idle.set()
 
     async def _commit(self, statements: Statements) -> None:
-        """Again and again while the database is away: it may have taken them all the same, which harms nothing.
+        """Commit, and retry while the database is unreachable. A transaction is safe to repeat.
 
-        Meanwhile nothing leaves and nothing is acknowledged, so what comes in stops with the sessions' credit.
+        Meanwhile nothing is sent or acknowledged, so incoming messages stop when the sessions' windows fill.
         """
         clock, since_s = asyncio.get_running_loop().time, None
         began_s = clock()
@@ -174,7 +175,7 @@ class Journal:
                 output()
 
     async def _lead_again(self) -> None:
-        """What is durable is said in our own term, or not by us: then `leads` raises."""
+        """Wait for the lease to be renewed. `leads` raises if another backend has taken it."""
         while not self._store.leads():  # noqa: ASYNC110 - a thread renews the lease, which sets no event
             await asyncio.sleep(RETRY_S)
 

@@ -1,4 +1,4 @@
-"""How a backend on PostgreSQL comes to lead: at once, or once whoever leads stops or dies."""
+"""Leader election on PostgreSQL: takes the lease at once, or waits as a standby until it is free."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -23,13 +23,14 @@ from node.runtime.standby import Leader, OnWaiting, Standby, has_other_backends
 from node.wire.ids import NodeId
 
 LANE = "lease"
-PATIENCE_PERIODS = 2  # of a backend that is to lead now: a predecessor that was killed leaves its term behind
+# lease periods that a non-standby waits, since a killed predecessor leaves its lease behind
+PATIENCE_PERIODS = 2
 MAX_WAIT_S = 1.0  # between two looks
 RETRY_S = 0.25
 TURNED_AWAY_S = 2.0  # once may be a server that came up between two questions
 REPEAT_S = 60.0  # a warning that still holds
 
-Trouble = Callable[[str], None]  # hears why the database cannot be used, and "" once it can
+Trouble = Callable[[str], None]  # is told why the database cannot be used, and "" once it can
 
 log = logs.get("leadership")
 
@@ -137,7 +138,7 @@ async def _prepared(config: BackendConfig, runtime: Runtime, lease: Lease, retri
 
 
 def _checked_seed(config: BackendConfig, known: bytes | None, *, standby: bool) -> bytes | None:
-    """Before its turn comes: a standby with the wrong seed would be none. None at a node's first start."""
+    """Check the seed before waiting, so that a wrong one shows early. None at a node's first start."""
     if known is None and not standby:
         return None
     seed = identity.load_seed(config.directory, b"", first=False)

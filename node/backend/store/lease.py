@@ -1,7 +1,8 @@
-"""Leadership in PostgreSQL: one row says whose term it is and, by the database's clock, until when.
+"""The leader's lease in PostgreSQL: one row with the epoch, its holder and its expiry.
 
-Every transaction of the store checks the row and locks it (`turn`), so none is committed outside of its term. What
-may be said between two transactions is bounded by a deadline of our own clock that is never later than the row's.
+Every transaction of the store checks and locks the row (`turn_of`), so none commits outside its epoch.
+Messages between two transactions are fenced by a deadline on our own clock, which is never later than the
+row's.
 """
 
 import os
@@ -107,7 +108,7 @@ def turn_of(schema: int) -> str:
 
 
 class Lease(Term):
-    """Ours or not; taken and kept over a connection and a thread of its own."""
+    """Acquires and renews the lease, over its own connection and thread."""
 
     def __init__(self, url: str, period_s: float) -> None:
         super().__init__(period_s, since_boot_s)
@@ -125,7 +126,7 @@ class Lease(Term):
     # taking it
 
     def attempt(self) -> float | None:
-        """Take it if it is free: None. Otherwise the seconds that its holder's term lasts still.
+        """Take the lease if it is free, and return None. Otherwise return the seconds that it has left.
 
         Raises psycopg's errors where the database does not answer.
         """
@@ -148,7 +149,7 @@ class Lease(Term):
         return None
 
     def wait(self, seconds: float) -> None:
-        """Until the holder lets go, or so long."""
+        """Wait until the holder releases the lease, for at most this long."""
         with self._session.use(seconds + self.write_timeout_s) as db:
             list(db.notifies(timeout=seconds, stop_after=1))
 
@@ -192,7 +193,7 @@ class Lease(Term):
         return self.period_s * RENEW_SHARE
 
     def verify(self, db: Connection) -> None:
-        """Raises Ended unless this server has our term and all our commits; psycopg's errors."""
+        """Raises FatalError unless this server has our lease and all our commits; also psycopg's errors."""
         known = self.commits  # before the row is read: the store goes on meanwhile
         try:
             epoch, commits, holder, _ = db.execute(READ).fetchall()[0]
@@ -205,7 +206,7 @@ class Lease(Term):
             raise self.lose(taken_over(holder))
 
     def went_back(self, db: Connection) -> Ended:
-        """Fall silent, warn the other backends if the server lets us, and end."""
+        """Resign after the database lost commits, and mark it as a copy for the other backends."""
         self.resign()
         with suppress(psycopg.Error):
             db.execute(MARK_AS_COPY, (self._name, COPY))
@@ -216,7 +217,7 @@ class Lease(Term):
         self.servers.end_within(RELEASE_TIMEOUT_S)
 
     def release(self) -> None:
-        """Let go, and say so to whoever waits."""
+        """Release the lease, and notify the standbys."""
         self.give_up()
         if self._pulse is not None:
             self._pulse.stop(RELEASE_TIMEOUT_S)
@@ -232,5 +233,5 @@ class Lease(Term):
 
 
 def refusal(error: psycopg.Error) -> Refused:
-    """What an operator can mend about a database that can't be used."""
+    """The error to show an operator for a database that cannot be used."""
     return Refused(f"database: {text_of(error)}; check the setting `database` and the server")

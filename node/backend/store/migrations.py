@@ -1,4 +1,4 @@
-"""How the database of an older release becomes one of this release: the same steps on SQLite and PostgreSQL.
+"""Schema migrations from older releases, the same for SQLite and PostgreSQL.
 
 Whoever changes a table, or what a row's `data` holds, raises `store.SCHEMA_VERSION` once per release and adds a step
 here; with nothing to do to old rows, an empty one, so that the older release refuses what it would misread.
@@ -22,7 +22,7 @@ class Run(Protocol):
     def __call__(self, sql: str, parameters: Parameters = (), /) -> list[tuple[object, ...]]: ...
 
 
-Step = str | Callable[[Run], None]  # a function where rows have to be read and written anew
+Step = str | Callable[[Run], None]  # a function where rows have to be read and rewritten
 
 _NOT_DATED = "SELECT payment_hash, data FROM invoices WHERE made = 0 LIMIT 10000"  # at once: some megabytes
 

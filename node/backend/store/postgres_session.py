@@ -1,4 +1,4 @@
-"""What a backend does on each new connection to PostgreSQL, which may lead to another server than the last."""
+"""Sets up and checks each new PostgreSQL connection, which may reach another server than the last."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""PostgreSQL: the same tables, one transaction a batch, each within the term of our lease."""
+"""The PostgreSQL store. Each transaction is fenced by the leader's lease."""
 
 from contextlib import closing
 from pathlib import Path
@@ -176,7 +176,7 @@ class PostgresStore(Store):
         return Position(self.epoch, self._lease.commits)
 
     def _failure(self, error: psycopg.Error) -> Exception:
-        """Our words for it; what is no fault of the database's stays what it is."""
+        """Translate a database error into ours. Other errors are returned unchanged."""
         code, text = error.sqlstate or "", text_of(error)
         if code == leases.TAKEN:
             return self._lease.lose(taken_over(error.diag.message_primary or "somebody"))

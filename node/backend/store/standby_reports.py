@@ -1,4 +1,4 @@
-"""What a standby writes into the database for the leader: its release, its file's settings, and its verdict on a change.
+"""A standby's reports to the leader: its release, its settings, and its verdict on a proposed change.
 
 Through the database, since that is all that the backends of a cluster set up by hand have in common.
 """

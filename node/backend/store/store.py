@@ -1,4 +1,4 @@
-"""The database as the backend sees it. Whoever commits here may speak; nobody before.
+"""The backend's database interface and schema.
 
 All of a turn's rows go in with one transaction (`commit`), which the journal runs off the loop. Reading happens at
 the start, before anything else runs. Every transaction can be repeated as a whole (`tables`).
@@ -130,20 +130,20 @@ Statements = Sequence[tuple[str, list[Parameters]]]
 
 
 class Position(NamedTuple):
-    """How far a database has come: terms of leadership, and transactions of all of them."""
+    """How far a database has come: its epoch, and its total number of transactions."""
 
     epoch: int
     commits: int
 
 
 class StoreAway(Refused):
-    """The database does not answer, or our lease has to be renewed first; nothing says that it stays so."""
+    """The database is unreachable, or our lease must be renewed first. The call may be retried."""
 
     error_code = ErrorCode.DATABASE_UNAVAILABLE
 
 
 class Store(ABC):
-    """An open database that is ours alone for the term `epoch`."""
+    """An open database that only we may write during `epoch`."""
 
     epoch: int
     found: Position  # what it held when it was opened
@@ -153,7 +153,7 @@ class Store(ABC):
     def commit(self, statements: Statements) -> None:
         """Run all statements in one transaction; returns once they are durable.
 
-        Raises StoreAway where the same transaction may be tried again, Ended where it never will be.
+        Raises StoreUnavailable if the same transaction may be retried, and FatalError if not.
         """
 
     @abstractmethod
@@ -166,11 +166,11 @@ class Store(ABC):
 
     @abstractmethod
     def leads(self) -> bool:
-        """Whether what was committed may be said, at this moment. Raises Ended once another backend took over."""
+        """Whether we lead right now, and so may send. Raises Ended once another backend has taken over."""
 
     @property
     def lease_left_s(self) -> float | None:
-        """For how long we may still speak if no renewal comes through; None where nobody else can lead."""
+        """How long we lead without another renewal; None where no other backend can lead."""
         return None
 
     @abstractmethod

@@ -1,7 +1,7 @@
-"""Every table with the types of its columns, and every statement about them: nowhere else in the backend is there SQL.
+"""The database's tables as typed rows, and the SQL statements for them.
 
-The statements are such that SQLite and PostgreSQL understand both, and say what is to be, never by how much something
-changes: the same transaction may run twice.
+The statements work on both SQLite and PostgreSQL. They set values and never increment them, so a transaction
+is safe to run twice.
 """
 
 from collections.abc import Iterable, Sequence
@@ -23,7 +23,7 @@ class ChannelRow(NamedTuple):
     channel_id: ChannelId
     key_index: int
     data: bytes  # model.encode
-    closed: int = 0  # 1: history
+    closed: int = 0  # 1: fully closed
 
 
 class ClosedChannelRow(NamedTuple):
@@ -55,7 +55,7 @@ class ForwardRow(NamedTuple):
     out_id: int
     in_channel: ChannelId
     in_id: int
-    data: bytes  # forward.Forward
+    data: bytes  # forward.ForwardCircuit
 
 
 class EndedForwardRow(NamedTuple):
@@ -74,7 +74,7 @@ class EndedForwardRow(NamedTuple):
 
 
 class NotForwardedRow(NamedTuple):
-    """As EndedForwardRow; the newest takes the oldest's slot, for anybody with a channel can have us write many."""
+    """A failed forward. The table is a ring buffer, since any peer can cause many."""
 
     slot: int
     number: int
@@ -90,7 +90,7 @@ class NotForwardedRow(NamedTuple):
 
 
 class DayRow(NamedTuple):
-    """What came to pass on one day, counted since 1970 in UTC."""
+    """The totals of one day, counted since 1970 in UTC."""
 
     day: int
     forwarded: int = 0
@@ -110,7 +110,7 @@ class DayRow(NamedTuple):
 
 
 class AskedRow(NamedTuple):
-    """A call that must not be carried out twice."""
+    """An idempotency key, with the call that used it and its answer."""
 
     key: str  # chosen by the caller
     begun_s: int
@@ -121,7 +121,7 @@ class AskedRow(NamedTuple):
 class InvoiceRow(NamedTuple):
     payment_hash: bytes
     open_until_s: int
-    data: bytes  # receiving.Received
+    data: bytes  # receiving.InvoiceRecord
     made: int  # when it was made: books.numbers
     paid: int  # when it was paid; 0 until then
     secret_tag: int = 0  # 0 for a keysend
@@ -145,7 +145,7 @@ class OfferRow(NamedTuple):
 class PaymentRow(NamedTuple):
     payment_hash: bytes
     running: int
-    data: bytes  # send.Payment
+    data: bytes  # send.OutgoingPayment
     turn: int  # when it was written last: books.numbers
     made: int = 0  # when it began; 0 once it is deleted
     settled: int = 0
@@ -182,7 +182,7 @@ class LabelRow(NamedTuple):
 
 class LspOrderRow(NamedTuple):
     alias: int
-    data: bytes  # lsps.order.Order
+    data: bytes  # lsps.order.ChannelOrder
 
 
 class LspPurchaseRow(NamedTuple):
@@ -231,21 +231,21 @@ class SessionRow(NamedTuple):
 
 class TermsRow(NamedTuple):
     channel_id: ChannelId
-    data: bytes  # announcer.PeerTerms
+    data: bytes  # announcer.PeerRoutingPolicy
 
 
 class FeesRow(NamedTuple):
-    """What an operator set."""
+    """An operator's routing policy override."""
 
     scope: bytes  # a channel's id, a peer's, or empty: for all others
-    data: bytes  # terms.Setting
+    data: bytes  # routing_policy.PolicyOverride
 
 
 class OwnTermsRow(NamedTuple):
-    """What was said of a channel, and is kept to."""
+    """A channel's current and recent routing policies."""
 
     channel_id: ChannelId
-    data: bytes  # terms.History
+    data: bytes  # routing_policy.PolicyHistory
 
 
 class PeerStorageRow(NamedTuple):
@@ -499,7 +499,7 @@ FORWARDED_SKIPPED = FORWARDED.query("WHERE number > ? AND number < ? ORDER BY nu
 
 
 class PastRow(NamedTuple):
-    """Of a closed channel, the last commitments of which something is still stored."""
+    """The last commitment numbers that a closed channel still has in the revocation log."""
 
     channel_id: ChannelId
     last_gone: int | None

@@ -1,4 +1,4 @@
-"""A term of leadership by our own clock: until when we may speak, which is never later than the database says."""
+"""The lease's deadline on our own clock, which is never later than the database's."""
 
 from collections.abc import Callable
 
@@ -11,7 +11,7 @@ TAKEN_OVER = "another backend took over"
 
 
 class Term:
-    """Mutable; whoever renews the lease extends it. It knows no database, so that a simulated world has the same."""
+    """Extended by each renewal. It has no database code, so the simulator uses it too."""
 
     def __init__(self, period_s: float, clock: Callable[[], float]) -> None:
         """`clock`: in seconds, and counts also while the process stands still."""
@@ -22,7 +22,7 @@ class Term:
         self._looked_s: float | None = None
 
     def holds(self) -> bool:
-        """Whether it is ours now. Raises Ended once another backend has taken it."""
+        """Whether we hold the lease now. Raises FatalError once another backend has taken it."""
         if self._lost:
             raise Ended(self._lost)
         self._looked_s = self._clock()
@@ -41,7 +41,7 @@ class Term:
         self._deadline_s = 0.0
 
     def lose(self, why: str) -> Ended:
-        """It will not come back in this life."""
+        """Lose the lease for good."""
         self._lost = self._lost or why
         self.resign()
         return Ended(self._lost)

@@ -171,7 +171,7 @@ class _Move:
         self._progress(done)
 
     def _lead(self) -> PostgresStore:
-        """A backend or a move that was killed leaves its term behind for a while."""
+        """A killed backend or migration keeps its lease until that expires."""
         lease = Lease(self._url, self._config.lease_s)
         self._held.callback(lease.release)
         identity.check_owner(prepare(self._url, lease.servers), self._node_id)

@@ -1,4 +1,4 @@
-"""How far the database had come, noted outside of it: an older copy put in its place is found out at the start."""
+"""Records the database's commit position in a file, to detect an older copy at the start."""
 
 import errno
 from pathlib import Path
@@ -29,9 +29,8 @@ class Mark(msgspec.Struct, frozen=True):
     epoch: int
     commits: int
     engine: str = ""  # of the database; releases before 0.3.0 did not note it
-    is_witnessed: bool = (
-        False  # by a backend that has not led here: it may have seen nothing but an older copy
-    )
+    # written by a standby, which may have seen only an older copy
+    is_witnessed: bool = False
 
 
 class Watermark:
@@ -71,11 +70,11 @@ class Watermark:
             raise Refused(f"{self._path}: {error}; remove it if the database is surely the newest") from error
 
     def note(self, node_id: NodeId, position: Position) -> None:
-        """Only what is durable, and only if there is news. Raises Ended; the note before it stays, which is older."""
+        """Write a durable position if it is new. Raises Ended, and the earlier one stays."""
         self._write(Mark(node_id.hex(), position.epoch, position.commits, self._engine))
 
     def witness(self, node_id: NodeId, seen: Position) -> bool:
-        """What a standby has read: it raises the note and never lowers it. False if `seen` is behind. Raises Refused."""
+        """Raise the watermark to what a standby has read. False if `seen` is behind. Raises Refused."""
         mark = self._read()
         if mark is not None and _is_older(seen, mark):
             return False

@@ -1,1 +1,1 @@
-"""What is waiting for somebody else now, and for how long. The rules are in `node.backend.wait_table`."""
+"""Finds and times what is waiting for another party. The rules are in `node.backend.wait_table`."""

@@ -1,4 +1,4 @@
-"""What a channel waits for, derived from its state alone. One that is neither usable nor closed always has a wait."""
+"""Derives what a channel is waiting for. One that is neither usable nor closed always has a wait."""
 
 from collections.abc import Iterator
 from functools import partial

@@ -1,4 +1,4 @@
-"""One subject in one state of the table of waits."""
+"""One pending wait: what a channel, payment, order or peer is waiting for."""
 
 from msgspec import Struct
 

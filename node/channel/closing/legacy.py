@@ -1,4 +1,4 @@
-"""BOLT 2, closing_signed: the opener pays, and both have to agree on what."""
+"""Legacy closing fee negotiation with closing_signed (BOLT 2). The opener pays the fee."""
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -73,7 +73,7 @@ def receive_closing_signed(
 
 
 def _answer_sat(ch: Channel, closing: Closing, message: bolt2.ClosingSigned) -> int | None:
-    """The fee that we answer with; None where the ranges leave none. PeerFault where theirs may not be."""
+    """Our answering fee; None if the ranges do not overlap. Raises PeerFault for an invalid fee."""
     fee_sat, ours = message.fee_satoshis, _answer_range(ch, message)
     # bolt2.closing_signed.in_range
     if closing.sent_range_sat is not None and fee_sat in Range(*closing.sent_range_sat):
@@ -94,7 +94,7 @@ def _answer_sat(ch: Channel, closing: Closing, message: bolt2.ClosingSigned) -> 
 
 
 def _haggle_sat(closing: Closing, fee_sat: int, ours: Range) -> int | None:
-    """Without ranges: each offer comes nearer to the other's, as far as its own side's range goes."""
+    """Without fee_range: move halfway towards the peer's offer, within our own range."""
     sent_sat, received_sat = closing.sent_fee_sat, closing.received_fee_sat
     if fee_sat in ours:
         return fee_sat
@@ -105,7 +105,7 @@ def _haggle_sat(closing: Closing, fee_sat: int, ours: Range) -> int | None:
     # bolt2.closing_signed.between
     if received_sat is not None and not min(sent_sat, received_sat) < fee_sat < max(sent_sat, received_sat):
         raise PeerFault("the closing fee is not between the last two")
-    # at the end of our range we say the same again: peers come the whole way, in steps of their own
+    # at the end of our range we repeat our offer: peers converge on it in their own steps
     return ours.clamp((fee_sat + sent_sat) // 2)  # bolt2.closing_signed.our_step
 
 
@@ -113,7 +113,7 @@ def _answer_range(ch: Channel, message: bolt2.ClosingSigned) -> Range:
     ours = _own_range(ch)
     if ch.is_opener:
         return ours
-    # BOLT 2: who does not pay does not set the maximum
+    # BOLT 2: the side that does not pay sets no maximum
     theirs_sat = message.fee_satoshis if message.fee_range is None else message.fee_range.max_fee_satoshis
     return replace(ours, high_sat=max(ours.high_sat, theirs_sat))  # bolt2.closing_signed.our_free_range
 
@@ -184,7 +184,7 @@ def _offer(ch: Channel, keys: ChannelKeys, fee_sat: int, limits: Range) -> tuple
 
 
 def _their_close(ch: Channel, message: bolt2.ClosingSigned) -> ClosingTransaction:
-    """The close that the peer signed. Raises PeerFault where it signed none that could be."""
+    """The closing transaction that the peer signed. Raises PeerFault if its signature fits none."""
     ours, theirs = payouts(ch)
     side = commitments.side(ch, local=False)
     for holder_output in (True, False):

@@ -1,4 +1,4 @@
-"""What a channel remembers about its mutual close."""
+"""The stored state of a mutual close."""
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -7,7 +7,7 @@ from node.wire.bolt2 import ClosingComplete
 
 
 class Feerates(Struct, frozen=True):
-    """What a mutual close may cost, in satoshi per 1000 weight."""
+    """The preferred, lowest and highest feerate of a mutual close."""
 
     preferred_per_kw: int
     min_per_kw: int
@@ -22,7 +22,7 @@ class Feerates(Struct, frozen=True):
 
 
 class Closing(Struct, frozen=True):
-    """From the first wish to close until the close is buried."""
+    """The state of a mutual close, from the first request until it is deeply confirmed."""
 
     feerates: Feerates
     local_script: bytes
@@ -48,7 +48,7 @@ class Closing(Struct, frozen=True):
 
 
 def reconnected(closing: Closing) -> Closing:
-    """BOLT 2: the negotiation starts anew with the next connection."""
+    """Reset the negotiation, which restarts with each connection (BOLT 2)."""
     return replace(
         closing,
         shutdown_received=False,

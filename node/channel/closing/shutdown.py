@@ -1,4 +1,4 @@
-"""BOLT 2, channel close: shutdown, and what follows once nothing is left in the commitments."""
+"""The shutdown exchange (BOLT 2), and the start of fee negotiation once no HTLCs remain."""
 
 from msgspec.structs import replace
 
@@ -21,8 +21,8 @@ RAISE_BLOCKS = 6  # what a fee estimate aims at: a close that waits longer pays 
 
 
 def shutdown(ch: Channel, event: events.Shutdown, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """Close with the peer's consent; while that is under way, offer to pay more for it."""
-    # who pays more for a close pays to the same place
+    """Start a mutual close, or raise the fee of one that is under way."""
+    # a fee bump keeps the same script
     agreed = b"" if ch.closing is None else ch.closing.local_script
     script = event.script or agreed or ch.shutdown_script
     _check_own_script(ch, script)
@@ -56,7 +56,7 @@ def _pay_more(
 ) -> tuple[Channel, Effects]:
     assert ch.closing is not None, "a negotiation has begun"
     if ch.phase is Phase.NEGOTIATING and not ch.features.simple_close:
-        # BOLT 2: closing_signed starts anew with each connection, with the same scripts
+        # BOLT 2: closing_signed negotiation restarts on each reconnection, with the same scripts
         after = replace(ch, closing=replace(ch.closing, feerates=event.feerates, began_height=ch.height))
         return after, (Store(), Disconnect("to agree on another closing fee"), Reply(event.command_id))
     if not ch.features.simple_close or ch.link is not Link.ONLINE or not ch.closing.started:
@@ -69,7 +69,7 @@ def _pay_more(
 
 
 def hurry(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
-    """At each block that did not take the agreed close: pay more for it, and at last publish our commitment."""
+    """For an unconfirmed mutual close at a new block: raise its fee, and finally force close."""
     closing = ch.closing
     assert closing is not None, "there is a close that both signed"
     if not closing.agreed_height:  # by a release that did not note it
@@ -89,7 +89,7 @@ def hurry(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effe
 
 
 def disagreement(ch: Channel, policy: Policy) -> str:
-    """Why to close by force a channel whose peer is there, and has agreed to no close for so long; empty if it is not."""
+    """The reason to force close if fee negotiation has lasted too long; otherwise empty."""
     if ch.phase is not Phase.NEGOTIATING or ch.closing is None or not ch.closing.began_height:
         return ""
     if not ch.depth:  # nothing could be mined yet

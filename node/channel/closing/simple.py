@@ -1,4 +1,4 @@
-"""BOLT 2, closing_complete and closing_sig: each side pays for a close of its own, as often as it wants to."""
+"""option_simple_close (BOLT 2): each side pays for its own closing transaction, and may RBF it."""
 
 from msgspec.structs import replace
 

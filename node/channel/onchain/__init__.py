@@ -1,1 +1,1 @@
-"""BOLT 5: what a spent funding output means, and what can be claimed from it."""
+"""BOLT 5: classifying a channel's close, and finding the outputs that we can claim."""

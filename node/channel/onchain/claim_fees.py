@@ -1,7 +1,7 @@
-"""What a claim should pay at a height: little while there is time, up to its whole value before it is lost.
+"""Sweep feerates: low while there is time, rising towards the output's value as its deadline nears.
 
-The curve is a function of the deadline alone, so that a restart or another leader comes to the same rate. `paced` keeps
-a late first bid from jumping to its end.
+The curve depends only on the deadline, so a restart or another leader computes the same feerate. `paced`
+keeps a late first sweep from jumping to the end of the curve.
 """
 
 from bisect import bisect_right
@@ -12,27 +12,26 @@ from node.channel.onchain.claims import Claim
 from node.channel.parameters import MIN_FEERATE_PER_KW
 
 URGENT_BLOCKS = 36  # from here on the rate rises with every block
-CALM_FEERATE_PER_KW = 2_500  # where nobody else can have it: 10 sat a virtual byte, and patience
-MAX_FEERATE_PER_KW = 250_000  # 1,000 sat a virtual byte: beyond, an estimate is wrong, not a fee high
+CALM_FEERATE_PER_KW = 2_500  # 10 sat/vB: the cap for outputs that only we can spend
+MAX_FEERATE_PER_KW = 250_000  # 1,000 sat/vB: a higher estimate is taken to be wrong
 BUDGET_PERCENT = 50  # of the value, while there is time
-LAST_BUDGET_PERCENT = 95  # at the deadline: what is left is more than nothing
+LAST_BUDGET_PERCENT = 95  # at the deadline, where the alternative is losing it all
 CALM_TARGET_BLOCKS = 144
-TARGETS = (2, 6, 24, CALM_TARGET_BLOCKS)  # what the chain is asked for
+TARGETS = (2, 6, 24, CALM_TARGET_BLOCKS)  # confirmation targets of the estimates
 PATIENT_TARGET_BLOCKS = 24  # for the timeout of an HTLC that nobody upstream waits for
-BUMP = 1.25  # a replacement pays so much more than our bid before
+BUMP = 1.25  # a replacement pays at least this multiple of our last feerate
 INCREMENT_PER_KW = 260  # ... and at least the incremental relay fee, with room for rounding to virtual bytes
-FIRST_BID_FACTOR = (
-    5  # times the estimate for the next block: the most that is bid before a block has passed us over
-)
-STEP_FACTOR = 4  # ... and the most that a bid grows with each block that does
+# the first sweep pays at most this multiple of the next-block estimate
+FIRST_BID_FACTOR = 5
+STEP_FACTOR = 4  # ... and the feerate grows by at most this factor per block
 LAST_BLOCKS = 6  # before a deadline: from here on `LAST_BUDGET_PERCENT` holds
-MAX_TOGETHER = 50  # outputs of one transaction: more save nothing, and signing them all holds up others
+MAX_TOGETHER = 50  # outputs per transaction: more save little, and signing them blocks the event loop
 BARE_WEIGHT = 42  # a transaction without inputs and outputs
 SIGNATURE_BYTES = 72  # at most, with a low S and its sighash flag
 
 
 def feerate_per_kw(claim: Claim, weight: int, height: int, estimates: Mapping[int, int]) -> int | None:
-    """Of the whole transaction, `weight` with everything that it needs; None where the claim isn't worth it now."""
+    """The feerate for a sweep of this total weight; None if the output is not worth sweeping now."""
     if claim.deadline_height is None:
         wanted = market_per_kw(claim, height, estimates)
         return wanted if affords(claim, weight, wanted) else None
@@ -41,13 +40,13 @@ def feerate_per_kw(claim: Claim, weight: int, height: int, estimates: Mapping[in
     if left >= URGENT_BLOCKS:
         return start if affords(claim, weight, start) else None
     end = most_per_kw(claim, weight, height)
-    if end < start:  # the estimate may be wrong, and a bid that no block takes costs nothing
+    if end < start:  # the estimate may be wrong, and an unconfirmed sweep costs nothing
         return end if end >= MIN_FEERATE_PER_KW else None
     return curve_per_kw(start, end, left)
 
 
 def curve_per_kw(start: int, end: int, left_blocks: int) -> int:
-    """Each block raises it by the same factor: halfway it asks for the geometric mean, not for half of everything."""
+    """Interpolate geometrically: each block raises the feerate by the same factor."""
     if left_blocks >= URGENT_BLOCKS or not 0 < start < end:
         return start
     return int(start * (end / start) ** ((URGENT_BLOCKS - max(0, left_blocks)) / URGENT_BLOCKS))
@@ -67,7 +66,7 @@ def htlc_market_per_kw(deadline: int | None, height: int, estimates: Mapping[int
 
 
 def paced(wanted: int, next_block_per_kw: int, last_per_kw: int, *, is_next_block: bool) -> int:
-    """After downtime the curve asks for most of the value at once, where the estimate would have confirmed."""
+    """Limit the feerate's growth. After downtime, the curve alone would spend most of the value at once."""
     grown = last_per_kw * (STEP_FACTOR if is_next_block else 1)
     return min(wanted, max(FIRST_BID_FACTOR * next_block_per_kw, grown))
 
@@ -81,19 +80,19 @@ def is_worth_bumping(known_per_kw: int, wanted_per_kw: int) -> bool:
 
 
 def calm_feerate_per_kw(estimates: Mapping[int, int]) -> int:
-    """Where nobody else can have it."""
+    """The feerate for an output that only we can spend."""
     return min(estimates[CALM_TARGET_BLOCKS], CALM_FEERATE_PER_KW)
 
 
 def most_per_kw(claim: Claim, weight: int, height: int) -> int:
-    """What is bid at most at this height, whoever bids against us: who has us pay all to miners may be one."""
+    """The highest feerate at this height. A rival that makes us pay everything in fees may be a miner."""
     is_last = claim.deadline_height is not None and claim.deadline_height - height <= LAST_BLOCKS
     percent = LAST_BUDGET_PERCENT if is_last else BUDGET_PERCENT
     return min(claim.sat * percent * 10 // weight, MAX_FEERATE_PER_KW)
 
 
 def utmost_per_kw(sat: int, weight: int) -> int:
-    """What is never exceeded, also where an operator asks for more."""
+    """The feerate that is never exceeded, even if the operator asks for more."""
     return sat * LAST_BUDGET_PERCENT * 10 // weight
 
 
@@ -106,7 +105,7 @@ def push_market_per_kw(deadline: int | None, height: int, estimates: Mapping[int
 def push_feerate_per_kw(
     at_stake_sat: int, deadline: int | None, weight: int, height: int, estimates: Mapping[int, int]
 ) -> int:
-    """Of an unconfirmed commitment with the child that pushes it, `weight` together.
+    """The package feerate of an unconfirmed commitment and its CPFP child, of `weight` together.
 
     An estimate may be wrong: when little time is left, the rate rises up to half of what is at stake.
     """
@@ -121,7 +120,7 @@ def push_feerate_per_kw(
 
 
 def _target(blocks: int) -> int:
-    """The longest that is not longer."""
+    """The largest confirmation target within this many blocks."""
     return TARGETS[max(0, bisect_right(TARGETS, blocks) - 1)]
 
 

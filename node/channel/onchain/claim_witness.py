@@ -1,4 +1,4 @@
-"""The signature that opens a claimed output, put into the transaction that the sweeper has built around it."""
+"""Signs the input that spends a claimable output, and builds its witness."""
 
 from collections.abc import Sequence
 from typing import assert_never
@@ -16,7 +16,7 @@ from node.crypto.derivation import ChannelKeys, derive_revocation_secret, derive
 
 
 def signed(ch: Channel, keys: ChannelKeys, claim: Claim, tx: bytes, index: int) -> bytes:
-    """`tx` with input `index`, which spends the claim, opened. Nothing but witnesses may change after that."""
+    """Add the witness of input `index`, which spends the claim. Only witnesses may change afterwards."""
     secret = _secret(keys, claim)
     if (
         claim.signer is Signer.PAYMENT and not ch.form.delay_blocks

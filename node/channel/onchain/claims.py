@@ -1,7 +1,7 @@
-"""What of a closed channel is ours to take from the chain now: BOLT 5, derived from the channel and what spent it.
+"""Derives the outputs that we can claim from a force-closed channel (BOLT 5).
 
-Nothing here is a list that somebody edits: after a restart, a reorganisation, a late preimage or a foreign spend the
-same function is asked again. `claim_witness` signs what the sweeper has built around a claim.
+The list is never stored. It is derived again after a restart, a reorg, a late preimage or a spend by the
+peer. `claim_witness` signs the sweep transactions.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -29,7 +29,7 @@ SIGNATURE_SIZE = 64
 
 
 class Signer(Enum):
-    """Whose secret opens an output."""
+    """Which of our keys signs for an output."""
 
     DELAYED = "delayed"
     PAYMENT = "payment"
@@ -41,7 +41,7 @@ class Signer(Enum):
 class Claim(Struct, frozen=True, kw_only=True):
     """One output that we can spend."""
 
-    what: str  # for people
+    what: str  # its kind, for display
     htlc_id: int | None = None  # of an offered one
     txid: bytes
     output_index: int
@@ -52,9 +52,9 @@ class Claim(Struct, frozen=True, kw_only=True):
     items: tuple[bytes, ...] = ()  # between signature and script
     sequence: int = REPLACEABLE_SEQUENCE
     locktime: int = 0
-    from_height: int  # of the first block that may hold the spend
-    deadline_height: int | None = None  # from here on somebody else may have it, or we lose it upstream
-    pays: Output | None = None  # the peer has signed this output: it stays at the input's place
+    from_height: int  # the first height at which the spend can confirm
+    deadline_height: int | None = None  # from here on the peer can take it, or we lose it upstream
+    pays: Output | None = None  # the output that the peer presigned; it must keep the input's index
     signature: bytes = b""  # the peer's
 
     @property
@@ -63,7 +63,7 @@ class Claim(Struct, frozen=True, kw_only=True):
 
 
 def claims(ch: Channel, keys: ChannelKeys) -> tuple[Claim, ...]:
-    """Everything to be had of the commitment that a block holds, also what has to wait; nothing that is spent."""
+    """Our unspent outputs of the confirmed close, including those that are still timelocked."""
     if ch.spent is None:
         return ()
     name = ch.spent.txid
@@ -72,7 +72,7 @@ def claims(ch: Channel, keys: ChannelKeys) -> tuple[Claim, ...]:
 
 
 def outputs(ch: Channel, keys: ChannelKeys) -> tuple[Claim, ...]:
-    """As `claims`, with what was spent of the commitment, by us or by others."""
+    """Like `claims`, but including commitment outputs that are already spent."""
     spent = ch.spent
     if spent is None or not spent.height:
         return ()
@@ -87,13 +87,13 @@ def outputs(ch: Channel, keys: ChannelKeys) -> tuple[Claim, ...]:
             found = _of_own_old(ch, keys, spent)
         case "mutual":
             return ()
-        case _:  # of our future, after a loss of data: its HTLCs can't be told, our balance can
+        case _:  # newer than our state, after a data loss: we can find our balance, but not HTLCs
             found = iter(())
     return (*found, *_to_remote(ch, spent), *_second_stage(ch, keys, spent))
 
 
 def anchor(ch: Channel, commitment: bytes) -> Claim | None:
-    """Our anchor on a commitment of either side, to push that into a block; None where it has none."""
+    """Our anchor output on either side's commitment, for CPFP; None if it has none."""
     script = scripts.anchor(ch.local.funding_pubkey)
     for index, output in enumerate(parse(commitment).outputs):
         if output.script == scripts.p2wsh(script):
@@ -111,7 +111,7 @@ def anchor(ch: Channel, commitment: bytes) -> Claim | None:
 
 
 def without_haste(ch: Channel, claim: Claim, is_forward: Callable[[int], bool]) -> Claim:
-    """A timeout has a deadline only while an upstream HTLC depends on it; `is_forward` tells that by the HTLC's id."""
+    """Drop an HTLC timeout's deadline unless an upstream HTLC depends on it."""
     if claim.htlc_id is None or _is_awaited(ch.offered[claim.htlc_id], is_forward):
         return claim
     return replace(claim, deadline_height=None)
@@ -122,7 +122,7 @@ def _is_awaited(offered: Htlc, is_forward: Callable[[int], bool]) -> bool:
 
 
 def awaited(ch: Channel, is_forward: Callable[[int], bool]) -> list[tuple[int, int]]:
-    """What the commitment has to be in a block for: each HTLC's satoshis, and the height at which it is lost."""
+    """The amount in sat and the deadline of each HTLC that needs the commitment to confirm."""
     offered = [(h, True) for h in ch.offered.values() if _is_awaited(h, is_forward)]
     received = [(h, False) for h in ch.received.values() if isinstance(h.resolution, Fulfilled)]
     return [(h.amount_msat // SAT, deadline_of(h, is_offered=side)) for h, side in (*offered, *received)]
@@ -198,7 +198,7 @@ def _of_theirs(ch: Channel, spent: Spent) -> Iterator[Claim]:
 
 
 def _of_revoked(ch: Channel, spent: Spent) -> Iterator[Claim]:
-    """All of it, before the peer can (BOLT 5, revoked transaction close handling)."""
+    """The penalty claims on a revoked commitment (BOLT 5, revoked transaction close handling)."""
     secret = ch.revocations.shachain.lookup(FIRST_INDEX - spent.number)
     if secret is None:
         return
@@ -231,7 +231,7 @@ def _of_revoked(ch: Channel, spent: Spent) -> Iterator[Claim]:
 
 
 def _of_own_old(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Claim]:
-    """A restored backup was published: the peer may punish us, and until it does the balance is ours."""
+    """Our balance on an old commitment of ours, which is ours unless the peer punishes it."""
     yield from _to_local(ch, spent, per_commitment_point(keys.commitment_seed, spent.number))
 
 
@@ -274,7 +274,7 @@ def _to_remote(ch: Channel, spent: Spent) -> Iterator[Claim]:
 
 
 def _second_stage(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Claim]:
-    """What HTLC transactions pay to: ours after the delay, the peer's of a revoked commitment at once."""
+    """The outputs of HTLC transactions: ours after the delay, a breaching peer's at once."""
     is_ours = spent.kind == "local"
     script = second_stage_script(ch, keys, spent)
     delay = ch.remote.to_self_delay if is_ours else ch.local.to_self_delay
@@ -297,7 +297,7 @@ def _second_stage(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Clai
 
 
 def second_stage_script(ch: Channel, keys: ChannelKeys, spent: Spent) -> bytes:
-    """What HTLC transactions that concern us pay to; empty where none do."""
+    """The output script of the HTLC transactions that concern us; empty if there are none."""
     if spent.kind == "local":
         points = commitments.points(ch, _point_or_secret(ch, keys, spent), local=True)
         delay = ch.remote.to_self_delay
@@ -327,14 +327,14 @@ def _preimage(htlc: Htlc) -> bytes:
 
 
 def deadline_of(htlc: Htlc, *, is_offered: bool) -> int:
-    """When the peer may take a received one back, or the one that we forwarded it for may expire."""
+    """The height by which to claim: before this HTLC expires or, if offered, its upstream HTLC."""
     return htlc.cltv_expiry + (MIN_DELTA_BLOCKS if is_offered else 0) - REORGANISATION_BLOCKS
 
 
 def _matched(
     spent: Spent, wanted: Sequence[tuple[bytes, Wanted]]
 ) -> Iterator[tuple[int, Output, tuple[bytes, Wanted]]]:
-    """Outputs of the commitment, and what was made for them; of two that are alike each has its own."""
+    """Match the commitment's outputs to scripts. Equal scripts are matched one to one."""
     left: dict[bytes, list[tuple[bytes, Wanted]]] = {}
     for each in wanted:
         left.setdefault(scripts.p2wsh(each[0]), []).append(each)

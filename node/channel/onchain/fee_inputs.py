@@ -1,4 +1,4 @@
-"""Coin selection for transactions that bring no fee of their own: HTLC transactions and CPFP children of anchor channels.
+"""Selects wallet UTXOs to pay the fees of anchor CPFP children and zero-fee HTLC transactions.
 
 Where the wallet cannot reach the target feerate, the result is the highest feerate that it can reach.
 """
@@ -31,6 +31,8 @@ _SAT = attrgetter("sat")
 
 
 class Utxo(Struct, frozen=True, gc=False):
+    """A wallet UTXO that can be selected, with the size and fee of its unconfirmed ancestors."""
+
     outpoint: tuple[bytes, int]
     sat: int
     script: bytes
@@ -44,7 +46,7 @@ class Utxo(Struct, frozen=True, gc=False):
 
 
 class Need(Struct, frozen=True, kw_only=True, gc=False):
-    """A transaction, or a commitment with its child, before the wallet has added anything."""
+    """The fee that a transaction, or a commitment with its child, needs from the wallet."""
 
     weight: int
     feerate_per_kw: int
@@ -61,6 +63,8 @@ class Need(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Selection(Struct, frozen=True, gc=False):
+    """The selected inputs and change, and the feerate that they reach."""
+
     inputs: tuple[Utxo, ...]
     change_sat: tuple[int, ...]
     weight: int  # with inputs and change
@@ -70,7 +74,7 @@ class Selection(Struct, frozen=True, gc=False):
 
 
 def is_fee_bump(inputs: Iterable[Input]) -> bool:
-    """Of a force close: a commitment's child, an HTLC transaction, or the release of a UTXO for a child."""
+    """Whether the inputs are those of a CPFP child, an HTLC transaction, or a UTXO release for a child."""
     return any(
         each.sequence == RELEASE_SEQUENCE or (each.witness and is_anchor_or_htlc(each.witness[-1]))
         for each in inputs
@@ -83,7 +87,7 @@ def is_usable(script: bytes) -> bool:
 
 
 def ancestors_lack_sat(utxo: Utxo, feerate_per_kw: int) -> int:
-    """What a spend has to pay for its unconfirmed ancestors."""
+    """The fee that a spend must add to lift its unconfirmed ancestors to this feerate."""
     return utxo.ancestor_weight and max(
         0, fee_sat(feerate_per_kw, utxo.ancestor_weight) - utxo.ancestor_fee_sat
     )
@@ -95,10 +99,10 @@ def net_sat(utxo: Utxo, feerate_per_kw: int) -> int:
 
 
 def select(need: Need, kept: Sequence[Utxo], free: Sequence[Utxo]) -> Selection | None:
-    """`kept` are spent in any case: the transaction that is replaced has them. None where the wallet adds nothing.
+    """Select inputs: all of `kept`, which the replaced transaction has, and more from `free`, or None.
 
-    Confirmed UTXOs come first. Of those the smallest that suffices, which leaves the large ones to others. Of
-    unconfirmed ones, that whose ancestors cost least.
+    Confirmed UTXOs come first: the smallest that suffices, which saves the large ones. Among unconfirmed
+    UTXOs, the one whose ancestors cost least comes first.
     """
     start = _with(need, tuple(kept)) if kept else None
     if not free or (start and suffices(need, start)):

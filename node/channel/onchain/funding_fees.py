@@ -1,4 +1,4 @@
-"""What our unconfirmed funding should pay while HTLCs depend on it: no force close can confirm before it does."""
+"""CPFP feerates for our unconfirmed funding transaction when HTLC deadlines depend on it."""
 
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
@@ -12,12 +12,14 @@ DOUBLING_BLOCKS = 4
 
 
 class Stake(NamedTuple):
+    """An HTLC that needs a force close soon, which cannot confirm before the funding does."""
+
     sat: int
     late_blocks: int  # for how long the funding has been urgent, and unconfirmed
 
 
 def stakes(ch: Channel, height: int, is_forward: Callable[[int], bool]) -> Iterator[Stake]:
-    """Of the HTLCs for which the channel is closed within one confirmation window, or has been."""
+    """The HTLCs whose force close is due within one confirmation window, or overdue."""
     closes = [
         (htlc, htlc.cltv_expiry + CLOSE_FOR_OFFERED_BLOCKS)
         for htlc in ch.offered.values()
@@ -33,6 +35,6 @@ def stakes(ch: Channel, height: int, is_forward: Callable[[int], bool]) -> Itera
 
 
 def wanted_per_kw(next_block_per_kw: int, paid_per_kw: int, late_blocks: int) -> int:
-    """The estimate, and more as blocks pass it over. After downtime it grows in steps, rather than jump."""
+    """The estimate, doubling while the funding stays unconfirmed. After downtime it rises in steps."""
     curve_per_kw = next_block_per_kw << max(0, late_blocks) // DOUBLING_BLOCKS
     return min(curve_per_kw, max(next_block_per_kw, STEP_FACTOR * paid_per_kw), MAX_FEERATE_PER_KW)

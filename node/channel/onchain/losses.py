@@ -1,4 +1,4 @@
-"""What others took from a closed channel that was ours: read from the witness that they opened it with (BOLT 3)."""
+"""Finds the funds that we lost to the peer in a force close, from the spending witness (BOLT 3)."""
 
 from node.bitcoin.scripts import OP_IF
 from node.bitcoin.transaction import parse
@@ -14,7 +14,7 @@ ITEMS_OF_TIMEOUT = {"local": 3, "remote": 5, "remote_next": 5}
 
 
 def lost_sat(ch: Channel, event: OutputSpent) -> int:
-    """Of the output that this spends; 0 where it was not ours, or we took it ourselves."""
+    """The amount that this spend took from us; 0 if the output was not ours or we swept it."""
     spent = ch.spent
     if spent is None or not event.height:
         return 0
@@ -23,9 +23,7 @@ def lost_sat(ch: Channel, event: OutputSpent) -> int:
     if len(witness) < 3:
         return 0
     *_, branch, script = witness
-    if (
-        script[:1] == OP_IF
-    ):  # a delayed balance: the holder was late with us, or we were the ones to be punished
+    if script[:1] == OP_IF:  # a delayed output: we were too late to punish, or were punished
         is_cheater = spent.kind == "revoked"
         return sat if branch == (TIMEOUT if is_cheater else PENALTY) else 0
     if branch == TIMEOUT and len(witness) == ITEMS_OF_TIMEOUT.get(spent.kind):

@@ -1,4 +1,4 @@
-"""What became of each output of a confirmed commitment that concerns us. For reports: `claims` decides what to spend."""
+"""Reports how each of our outputs of a confirmed commitment was resolved."""
 
 from enum import Enum
 
@@ -23,7 +23,7 @@ class Outcome(Enum):
 
 
 class Resolution(Struct, frozen=True, kw_only=True):
-    what: str  # as `Claim` names it
+    what: str  # as in `ClaimableOutput`
     txid: bytes
     output_index: int
     sat: int

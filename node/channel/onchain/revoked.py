@@ -1,7 +1,7 @@
-"""What is kept to take everything, should the peer publish a commitment that it revoked.
+"""The revocation log: the HTLC data needed to punish a revoked commitment of the peer.
 
-Keys, delay and amounts follow from the channel and the transaction itself. Only its HTLCs do not: each is written down
-once, when it leaves the peer's commitments, with the first and the last of them that held it.
+Keys, delay and amounts follow from the channel and the transaction. Only the HTLCs must be stored. Each is
+written once, when it leaves the peer's commitments, with the first and the last commitment that held it.
 """
 
 from collections.abc import Iterable
@@ -64,7 +64,7 @@ def encode(gone: tuple[GoneHtlc, ...]) -> bytes:
 def held_by(
     ch: Channel, number: int, gone: Iterable[bytes], commitment: bytes = b""
 ) -> tuple[RevokedHtlc, ...]:
-    """The HTLCs of the peer's commitment `number`: those that went later, those still there, and what 0.1.0 knew of it."""
+    """The HTLCs of the peer's commitment `number`, from the log, the channel and release 0.1.0's row."""
     found = [each.htlc for row in gone for each in _DECODER.decode(row) if each.first <= number]
     found += [
         _kept(htlc, offered=offered)

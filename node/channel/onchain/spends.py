@@ -1,4 +1,4 @@
-"""After a unilateral close: what spends the commitment's outputs tells us, and what its depth decides."""
+"""Tracks spends of a force close's outputs: extracts preimages, fails HTLCs, and ends the channel."""
 
 from collections.abc import Collection, Iterable, Iterator
 
@@ -14,11 +14,11 @@ from node.channel.onchain.claims import Claim, outputs, second_stage_script
 from node.crypto.derivation import ChannelKeys
 from node.crypto.hashes import sha256
 
-IRREVOCABLE_BLOCKS = 100  # BOLT 5, general nomenclature: no reorganisation is expected to reach that deep
-SETTLED_BLOCKS = 6  # what is less deep may be undone: no HTLC is failed upstream for it
+IRREVOCABLE_BLOCKS = 100  # BOLT 5, general nomenclature: no reorg is expected to reach that deep
+SETTLED_BLOCKS = 6  # confirmations before an HTLC is failed upstream
 WORTH_CLAIMING_SAT = 200  # less than the cheapest claim costs at the lowest rate that is relayed
-# Less than twice what a claim costs at the highest rate that is paid without haste: it waits for fees to fall, though not
-# for ever.
+# Less than twice the cost of a sweep at the no-deadline feerate cap. Such an output waits a limited time for
+# fees to fall.
 SMALL_SAT = 2_500
 PATIENCE_BLOCKS = 2_016
 PREIMAGE_SIZE = 32
@@ -26,16 +26,16 @@ JUDGED = frozenset({"local", "remote", "remote_next", "revoked"})
 
 
 def funding_spent_by(ch: Channel, kind: str, number: int, event: events.FundingSpent) -> Spent:
-    """What is known of the transaction's outputs stays while it is merely confirmed, or no longer."""
+    """Record the funding spend. Its outputs' state is kept if only its height changed."""
     if ch.spent is not None and ch.spent.tx == event.tx:
         return replace(ch.spent, kind=kind, height=event.height)
     return Spent(kind, event.tx, event.height, number=number)
 
 
 def watched_outputs(ch: Channel) -> dict[int, int]:
-    """The commitment's outputs whose fate concerns us, each with the height from which to look.
+    """The commitment outputs to watch, each with the height to rescan from.
 
-    What is deep below the tip is not looked for again; what was spent while we were away is.
+    Outputs with an irrevocable spend are left out. Spends made while we were offline are found by the rescan.
     """
     spent = ch.spent
     if spent is None or spent.kind == "mutual" or ch.phase is Phase.CLOSED:
@@ -51,7 +51,7 @@ def watched_outputs(ch: Channel) -> dict[int, int]:
 
 
 def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """BOLT 5: a preimage counts as soon as it is seen; that the output is gone, once a block says so."""
+    """Handle a spend (BOLT 5). A preimage counts at once, the spend itself only when confirmed."""
     ch, effects = learn(ch, preimages(transaction.parse(event.tx)).values())
     if ch.spent is None:
         return ch, effects
@@ -90,7 +90,7 @@ def output_unspent(ch: Channel, event: events.OutputUnspent) -> tuple[Channel, E
 
 
 def revoked_unread(ch: Channel) -> int | None:
-    """The revoked commitment that a block holds, while nobody has looked up what HTLCs it had (RevokedFound)."""
+    """The number of a confirmed revoked commitment whose HTLCs are not yet loaded from the log."""
     spent = ch.spent
     if spent is None or spent.kind != "revoked" or not spent.height or spent.revoked_htlcs is not None:
         return None
@@ -119,7 +119,7 @@ def _second_spent(spent: Spent, output_index: int, height: int, spender: bytes =
 def _second_stage(
     ch: Channel, keys: ChannelKeys, spent: Spent, event: events.OutputSpent
 ) -> Iterator[SecondStage]:
-    """What an HTLC transaction made of the output, if it was one. It may have other inputs, of other HTLCs too."""
+    """The second-stage output, if the spend is an HTLC transaction. That may batch several HTLCs."""
     tx = transaction.parse(event.tx)
     script = second_stage_script(ch, keys, spent)
     outpoint = spent.txid, event.output_index
@@ -136,7 +136,7 @@ def _second_stage(
 
 
 def block(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """What a close by force settles as it gets deeper."""
+    """At a new block: fail the HTLCs that the force close has resolved, and finally end the channel."""
     spent = ch.spent
     if spent is None or not spent.height or ch.height - spent.height + 1 < SETTLED_BLOCKS:
         ch, told = _give_up(ch, _without_output(ch))
@@ -145,7 +145,7 @@ def block(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     ch, told = _give_up(ch, _came_to_nothing(ch, spent, ours))
     if not _is_over(ch, spent, ours):
         return ch, (Store(), *told) if told else ()
-    # what the chain said nothing of: nobody will show a preimage any more
+    # HTLCs that the chain did not resolve: no preimage can come any more
     ch, last = _give_up(ch, _undecided(ch))
     settled = [HtlcSettled(h.id, isinstance(h.resolution, Fulfilled)) for h in ch.received.values()]
     # bolt5.failing.keep
@@ -153,19 +153,19 @@ def block(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
 
 
 def _undecided(ch: Channel) -> list[int]:
-    """Offered HTLCs of which nothing has been told yet."""
+    """Offered HTLCs whose outcome has not been reported yet."""
     open_ended = (h.id for h in ch.offered.values() if not isinstance(h.resolution, Fulfilled))
     return [htlc_id for htlc_id in open_ended if htlc_id not in ch.given_up]
 
 
 def _give_up(ch: Channel, htlc_ids: Iterable[int]) -> tuple[Channel, Effects]:
-    """Told once, whatever commitment comes after a reorganisation."""
+    """Report the HTLCs as failed, only once, even if a reorg confirms another commitment."""
     failed = tuple(htlc_ids)
     return replace(ch, given_up=ch.given_up + failed), tuple([HtlcFailed(each, b"") for each in failed])
 
 
 def _without_output(ch: Channel) -> Iterator[int]:
-    """Offered HTLCs that no commitment has an output for which a block may hold: they need not wait for one."""
+    """Offered HTLCs that have no output in any valid commitment, and so need not wait for a block."""
     if (
         ch.phase is not Phase.FORCE_CLOSED
         or ch.is_broadcast_unsafe
@@ -220,7 +220,7 @@ def _came_to_nothing(ch: Channel, spent: Spent, ours: Collection[Claim]) -> Iter
 
 
 def _is_over(ch: Channel, spent: Spent, ours: Collection[Claim]) -> bool:
-    """Whether nothing is left to be had, and no reorganisation will bring anything back."""
+    """Whether nothing is left to claim, and the last spend is too deep for a reorg."""
     second = [(each.height, each.spent_height) for each in spent.second]
     heights = [spent.height, *spent.outputs.values(), *(height for pair in second for height in pair)]
     # a preimage may still come for what the peer has not taken back, and for what we can't tell the end of
@@ -236,7 +236,7 @@ def _is_over(ch: Channel, spent: Spent, ours: Collection[Claim]) -> bool:
 
 
 def preimages(tx: transaction.Transaction) -> dict[tuple[bytes, int], bytes]:
-    """What may be a preimage, by the outpoint that it was shown for.
+    """Possible preimages in a transaction's witnesses, by the outpoint spent.
 
     BOLT 3 has it right before the script, in an HTLC-success transaction as in a claim from the offerer's commitment;
     a time-out has an empty item there, a penalty a longer one. One transaction may take many HTLCs.
@@ -247,7 +247,7 @@ def preimages(tx: transaction.Transaction) -> dict[tuple[bytes, int], bytes]:
 
 
 def learn(ch: Channel, preimages: Collection[bytes]) -> tuple[Channel, Effects]:
-    """Preimages that came by another way than the channel's own turns: told at once, whatever is in the way.
+    """Record and report preimages learned outside normal operation, such as on chain.
 
     By hash, not by output: a commitment of any age may hold the HTLC, and of two with one hash the peer can take both.
     """

@@ -1,4 +1,4 @@
-"""The doctor's look at what a backend depends on: chain, clock, wallet, and the backend that runs."""
+"""`lnnode doctor` checks of a backend: database, chain, clock, wallet and the running process."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
@@ -81,7 +81,7 @@ def _clock(ahead_s: float, network: str) -> Finding:
 
 
 def running(config: BackendConfig) -> Iterator[Finding]:
-    """What a backend that runs here says, where one does."""
+    """The findings that a running backend reports, if there is one."""
     from node.runtime.http.api_client import NobodyAnswers, api_of, backend_at, if_known  # noqa: PLC0415 - only here
 
     try:

@@ -1,4 +1,4 @@
-"""The doctor's look at a balancer's host: its membership, and whether HAProxy has the cluster's frontends."""
+"""`lnnode doctor` checks of a balancer: its membership, and whether HAProxy lists all frontends."""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Looks at a host before and while a process of a node runs on it, and says what to mend. Changes nothing."""
+"""Runs the `lnnode doctor` checks for one configuration file. It changes nothing."""
 
 import asyncio
 import errno
@@ -33,12 +33,14 @@ MIN_DAYS = 30  # that a certificate is still good for
 
 
 class Patient(Struct, frozen=True):
+    """The configuration under examination, and the kind of process that it is for."""
+
     kind: str
     config: Section
 
 
 def patient(path: Path, kind: str | None) -> Patient:
-    """The configuration, and what it is of: told by its fields unless said. Raises Refused."""
+    """Load a configuration. Its fields show its kind, unless that is given. Raises Refused."""
     name = kind or kind_of_file(path)
     if name not in KINDS:
         raise Refused(f'"{name}" is not a kind of process; use one of {", ".join(KINDS)}')
@@ -46,7 +48,7 @@ def patient(path: Path, kind: str | None) -> Patient:
 
 
 async def examine(who: Patient, now_s: float) -> list[Finding]:
-    """All that was found, good news too."""
+    """All findings, including the good ones."""
     found = [good(f"lnnode {release()}, configuration of a {who.kind}"), *_files()]
     config = who.config
     match config:
@@ -124,7 +126,7 @@ def _files() -> Iterator[Finding]:
 def port(
     name: str, address: str, *, is_running: bool = False, must_be_free: bool = False
 ) -> Iterator[Finding]:
-    """Whether it can be had, or somebody has it. `is_running`: the process that it is meant for."""
+    """Check whether the port is free or in use. `is_running`: whether the process that needs it runs."""
     if not address:
         return
     kind, host, number = split_address(address)

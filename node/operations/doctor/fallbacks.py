@@ -1,4 +1,4 @@
-"""The doctor's look at `bitcoind.fallbacks`: whether each could take over now."""
+"""`lnnode doctor` checks of `bitcoind.fallbacks`: whether each could take over now."""
 
 import asyncio
 

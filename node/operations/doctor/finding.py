@@ -1,4 +1,4 @@
-"""What `lnnode doctor` finds: how bad it is, and how to mend it."""
+"""The result of one `lnnode doctor` check: severity, text and remedy."""
 
 from enum import IntEnum
 

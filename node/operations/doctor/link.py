@@ -1,4 +1,4 @@
-"""The doctor's look at a frontend's way to the backends: whether one listens, and whether it admits this frontend."""
+"""`lnnode doctor` checks of a frontend's link: whether a backend listens, and admits this frontend."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""The doctor's look at PostgreSQL: whether it answers, and whether a commit survives a crash and a failover."""
+"""`lnnode doctor` checks of PostgreSQL: whether it answers, and whether commits survive a failover."""
 
 import re
 from collections.abc import Iterator

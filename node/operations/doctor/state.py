@@ -1,4 +1,4 @@
-"""Whether seed, database and watermark belong together: the checks of a backend's start, without starting one."""
+"""`lnnode doctor` checks that seed, database and watermark match, as a starting backend would."""
 
 from collections.abc import Callable, Iterator
 
@@ -17,7 +17,7 @@ RECOVERY = "see docs/operate/backup-recovery.md"
 
 
 class Contents(Struct, frozen=True):
-    """Of a PostgreSQL database. The defaults describe an empty one."""
+    """The node id, schema, position and leader in a PostgreSQL database. Defaults describe an empty one."""
 
     node_id: bytes | None = None
     position: Position = Position(0, 0)

@@ -1,4 +1,4 @@
-"""The doctor's look at what a node has to do with Tor: the SOCKS proxy, and the file with its onion address."""
+"""`lnnode doctor` checks of Tor: the SOCKS proxy, and the file with the onion address."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator

@@ -1,4 +1,4 @@
-"""The doctor's look at the on-chain wallet: the one that the database names, whatever the configuration says."""
+"""`lnnode doctor` checks of the on-chain wallet that the database names."""
 
 import asyncio
 import sqlite3

@@ -1,4 +1,4 @@
-"""Where a bitcoind of this host serves RPC, read from its command line, bitcoin.conf and data directory."""
+"""Discovers a local bitcoind's RPC endpoint from its command line, bitcoin.conf and data directory."""
 
 import os
 import pwd
@@ -14,6 +14,8 @@ Options = Mapping[str, str]
 
 
 class Chain(Struct, frozen=True):
+    """A network's data subdirectory and default RPC port."""
+
     network: str  # our name
     subdirectory: str
     rpc_port: int

@@ -1,4 +1,4 @@
-"""The `bitcoind` section of a new configuration: from flags, from a bitcoind of this host, or from the operator."""
+"""Chooses the bitcoind of a new configuration: from flags, by discovery on this host, or by asking."""
 
 import asyncio
 import grp
@@ -37,7 +37,7 @@ HOW_TO_NAME = "name it with --bitcoin-dir, or with --bitcoind-url, --bitcoind-us
 
 
 class Bitcoind(Struct, frozen=True):
-    """One that has answered."""
+    """A bitcoind that has answered, with its network and height."""
 
     config: BitcoindConfig
     network: str

@@ -1,4 +1,4 @@
-"""Replacing a file that another program depends on: only by one that this program accepts, and in one step."""
+"""Replaces another program's configuration file atomically, after that program has validated it."""
 
 import os
 from collections.abc import Callable

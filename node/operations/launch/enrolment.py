@@ -32,7 +32,7 @@ KINDS: dict[str, type[Section]] = {
 
 
 class Wishes(Struct, frozen=True, kw_only=True):
-    """The flags; an empty one was not given."""
+    """The flags of `lnnode join`. An empty one was not given."""
 
     name: str = ""
     address: str = ""

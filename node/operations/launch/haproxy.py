@@ -1,4 +1,4 @@
-"""A running HAProxy and its configuration file, kept equal to the membership.
+"""Keeps a running HAProxy and its configuration file in sync with the cluster's frontends.
 
 Servers change through HAProxy's runtime API. A reload would leave an old process behind for as long as one of its peers
 stays connected, and that process checks no health and counts in no limit.

@@ -1,4 +1,4 @@
-"""The host that is being set up: its users, files, addresses and free ports."""
+"""Creates users, directories and files on the host that is being set up, and finds its addresses."""
 
 import fcntl
 import grp
@@ -176,7 +176,7 @@ def is_public(host: str) -> bool:
 
 
 def bindable(host: str) -> str:
-    """`host` if it is an address of ours; behind NAT or a DNS name, every address."""
+    """`host` if it is a local address; behind NAT or a DNS name, the wildcard address."""
     try:
         ipaddress.ip_address(host)
     except ValueError:

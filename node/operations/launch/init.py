@@ -1,4 +1,4 @@
-"""`lnnode init`: the first backend of a node, with frontends beside it. Each step is skipped if it was done before."""
+"""`lnnode init`: sets up a new node's first backend and its frontends. Finished steps are skipped."""
 
 import socket
 import sys
@@ -28,7 +28,7 @@ from node.runtime.membership.join_protocol import parse_token
 
 
 class Wishes(Struct, frozen=True, kw_only=True):
-    """The flags; an empty one was not given."""
+    """The flags of `lnnode init`. An empty one was not given."""
 
     name: str
     address: str
@@ -49,7 +49,7 @@ class Wishes(Struct, frozen=True, kw_only=True):
 
 
 class Restore(Struct, frozen=True):
-    """What `lnnode recover` sets the node up from."""
+    """The seed and static channel backup from which `lnnode recover` sets up the node."""
 
     seed: bytes
     birthday_height: int | None
@@ -84,12 +84,12 @@ def init(host: Host, wishes: Wishes, restore: Restore | None = None) -> None:
     if restore and restore.backup:
         with host.acting_as(service.user):
             seed.place_backup(config, restore.backup)
-    # On PostgreSQL whoever comes first leads: after a failover this backend has to wait its turn.
+    # On PostgreSQL the first backend to start leads, so after a failover this one has to stand by.
     service = Service.backend(host, standby=bool(config.database))
     service.install()
     bitcoind.check_credentials(config.bitcoind)
     for each in config.bitcoind.fallbacks:
-        with suppress(ChainUnavailable):  # the doctor warns of one that is away
+        with suppress(ChainUnavailable):  # `doctor` warns of one that is down
             bitcoind.check_credentials(BitcoindConfig(each.url, each.user, each.password, each.cookie_file))
     examined(service, is_final=not wishes.start)
     if wishes.start:

@@ -1,4 +1,4 @@
-"""The ports of a new process: the usual ones, or the next that no other process of this host has."""
+"""Chooses the ports of a new process: the default ones, or the next that are free on this host."""
 
 import errno
 from contextlib import suppress

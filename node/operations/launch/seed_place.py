@@ -1,4 +1,4 @@
-"""A host's seed file, and the drop-in that gives the backend's unit its key."""
+"""A host's seed file, and the systemd drop-in that passes its encryption key to the backend."""
 
 import os
 import pwd
@@ -20,7 +20,7 @@ SEED_FILE = "seed"
 
 
 class SeedPlace:
-    """Where the seed is, and whether the system's unit runs on it."""
+    """The seed file's location, and whether the system's backend unit uses it."""
 
     def __init__(self, config: Path | None) -> None:
         config = config or next(iter(find_node_configs()), None)

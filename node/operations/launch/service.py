@@ -1,4 +1,4 @@
-"""One process of this host: its files, and how it is started with and without systemd."""
+"""Installs and starts one process of the node on this host, with or without systemd."""
 
 import os
 import shlex

@@ -1,4 +1,4 @@
-"""Recovery words between the node and a person. They pass through a terminal or a file, never an argument or a log."""
+"""Shows and reads the BIP 39 recovery words, through a terminal or a file: never an argument or a log."""
 
 import secrets
 import sys

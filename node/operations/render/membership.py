@@ -1,4 +1,4 @@
-"""What the templates know of a cluster: the answer of the API call `members`, checked, or an example.
+"""The validated cluster membership from which deployment files are rendered.
 
 Members choose their own names and addresses, and the files are read by root: nothing unchecked may reach a template.
 """
@@ -35,6 +35,8 @@ class Member(Struct, frozen=True):
 
 
 class Membership(Struct, frozen=True):
+    """The cluster's members and balancers, as the templates use them."""
+
     network: Annotated[str, Meta(pattern=rf"^({'|'.join(NETWORKS)})\Z")]
     members: tuple[Member, ...]
     managed: bool = True

@@ -1,4 +1,4 @@
-"""nftables.conf: who may reach which port of the cluster."""
+"""Renders nftables.conf: which hosts may reach each port of the cluster."""
 
 import ipaddress
 from collections.abc import Iterable, Sequence
@@ -17,7 +17,7 @@ SSH_PORT = 22
 
 
 class Firewall(Struct, frozen=True, kw_only=True):
-    """What the membership does not know; each field is an option of the command."""
+    """The options of `lnnode render nftables`, which add what the membership does not have."""
 
     host: str = ""
     monitoring: Sequence[str] = ()
@@ -30,7 +30,7 @@ class Firewall(Struct, frozen=True, kw_only=True):
 
 
 class Opening(Struct, frozen=True):
-    """`sources` None: to everybody."""
+    """Ports, and the sources that may reach them. None means any source."""
 
     ports: Sequence[int]
     sources: Sequence[Network] | None

@@ -1,4 +1,4 @@
-"""The units of a cluster's members."""
+"""Renders the systemd units of a cluster's members."""
 
 from pathlib import Path
 

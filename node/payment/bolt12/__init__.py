@@ -1,1 +1,1 @@
-"""BOLT 12: what readers and writers of offers, invoice requests and invoices must do."""
+"""BOLT 12: encoding and validating offers, invoice requests and invoices."""

@@ -22,7 +22,7 @@ def check_features(field: str, features: bytes | None, known: Features = NO_FEAT
 
 
 def unknown_even_bit(features: bytes | None, known: Features = NO_FEATURES) -> int | None:
-    """The lowest. By masks, since a stranger chooses how many bits there are."""
+    """The lowest unknown even bit. Uses masks, since the sender chooses the number of bits."""
     even = int.from_bytes(b"\x55" * len(features or b""), "big")
     unknown = Features.from_bytes(features or b"").bits & even & ~(known.bits | known.bits >> 1)
     return (unknown & -unknown).bit_length() - 1 if unknown else None

@@ -14,7 +14,7 @@ _LONG_WORD = re.compile(rf"(?<!\w)(\w{{12}})\w{{{MAX_WORD_CHARACTERS - 11},}}")
 
 
 def write(error: Refused | MalformedMessage) -> bytes:
-    """A stranger reads the error's message."""
+    """Encode an invoice_error. The error's message is sent to an untrusted node."""
     field = error.field if isinstance(error, Rejected) else None
     return encode_tlvs(InvoiceError(erroneous_field=field, error=str(error)))  # bolt12.error_writer.text
 

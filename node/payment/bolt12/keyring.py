@@ -1,4 +1,4 @@
-"""The keys and path_ids of offers, refunds and invoice requests. They follow from the node key and the metadata, so none is stored."""
+"""Derives the keys and path_ids of offers, refunds and invoice requests from the node key."""
 
 from node.crypto.hashes import hkdf, hmac_sha256
 from node.crypto.keys import public_key
@@ -8,6 +8,8 @@ PATH_ID_SIZE = 16
 
 
 class Keyring:
+    """Keys and path_ids follow from the node key and the metadata, so none is stored."""
+
     def __init__(self, node_secret: bytes) -> None:
         self._node_secret = node_secret
         self._base = hkdf(node_secret, b"bolt12")

@@ -1,4 +1,4 @@
-"""Offers: reading and writing them."""
+"""Encodes, decodes and validates BOLT 12 offers."""
 
 from msgspec import Struct
 
@@ -61,7 +61,7 @@ def check_fields(fields: OfferFields) -> None:
 
 
 def names_issuer(fields: OfferFields) -> bool:
-    """An invoice request that does not is a refund."""
+    """Whether it has an issuer id or paths. An invoice request with neither is a refund."""
     return fields.offer_issuer_id is not None or fields.offer_paths is not None
 
 

@@ -1,4 +1,4 @@
-"""What a payment to us was for. It travels in the path_id of the invoice's blinded paths, so nothing is stored before it is paid."""
+"""The offer or refund that an incoming payment is for, carried in the invoice's path_id."""
 
 from msgspec import Struct, msgpack
 

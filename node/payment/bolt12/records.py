@@ -1,4 +1,4 @@
-"""A TLV stream as its records, unknown ones included: what is copied, compared and signed."""
+"""Filters, merges and signs BOLT 12 TLV streams record by record, keeping unknown records."""
 
 from node.crypto import schnorr
 from node.crypto.hashes import sha256

@@ -104,7 +104,7 @@ def asked_msat(fields: RequestFields) -> int | None:
 
 
 def amount_to_invoice(request: InvoiceRequest, chain_hash: bytes, now_s: float) -> int:
-    """For a request that repeats an offer of ours. Raises Rejected."""
+    """For a request that repeats an offer of ours. Raises InvoiceRequestRejected."""
     fields = request.fields
     if offer.is_expired(fields, now_s):
         raise Rejected("the offer has expired", OFFER_ABSOLUTE_EXPIRY)

@@ -1,1 +1,1 @@
-"""What a Lightning service provider and its clients say to each other: LSPS0, 1 and 2 (bLIPs 50 to 52)."""
+"""The messages between a Lightning service provider and its clients: LSPS0, 1 and 2 (bLIPs 50 to 52)."""

@@ -1,4 +1,4 @@
-"""LSPS1 (bLIP 51): what a client may order in advance."""
+"""LSPS1 (bLIP 51): requests to buy a channel in advance, and their validation."""
 
 from typing import Annotated
 

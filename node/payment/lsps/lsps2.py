@@ -53,7 +53,7 @@ def opening_fee_msat(amount_msat: int, min_fee_msat: int, ppm: int) -> int:
 
 
 def promised(quote: Quote, key: bytes, client: bytes) -> Quote:
-    """For one client, since `buy` has no token. The MAC is of the time, not its text, which LDK writes anew."""
+    """Add the MAC, bound to one client. It covers the time's value, since LDK reformats its text."""
     fields = astuple(replace(quote, promise="", valid_until=""))
     mac = hmac_sha256(key, msgpack.encode((client, time_of(quote.valid_until), fields)))
     return replace(quote, promise=mac.hex())

@@ -1,4 +1,4 @@
-"""A channel that a client has ordered. Stored for good: new fields come last, with a default."""
+"""A client's order for an LSP channel. This is a stored format: new fields come last, with a default."""
 
 from enum import Enum
 

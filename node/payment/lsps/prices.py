@@ -1,4 +1,4 @@
-"""What the chain's feerate adds to the price of a channel, and how far it may rise before a sale is called off."""
+"""The on-chain part of an LSP channel's price, and the funding fee at which a sale is cancelled."""
 
 from node.channel.model import SAT
 from node.channel.onchain.claim_fees import fee_sat

@@ -38,7 +38,7 @@ class Code(IntEnum):
 
 
 class LspsRefused(Refused):
-    """What a client is told."""
+    """An error to return to an LSPS client."""
 
     def __init__(self, rpc_code: Code, message: str, **data: object) -> None:
         super().__init__(message)

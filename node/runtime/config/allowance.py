@@ -1,4 +1,4 @@
-"""The section `allowance`: a password for a shop or an app, which may spend a little."""
+"""The `allowance` section: an API password with spending limits, for a shop or an app."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""Where the backup of the channels goes that never gets old."""
+"""The `channel_backup` section: where the static channel backup is written."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""The `bitcoind` section: the first bitcoind, and the fallbacks that replace it while it is away or behind."""
+"""The `bitcoind` section: the primary bitcoind, and the fallbacks for when it is down or behind."""
 
 from typing import Annotated, Any
 

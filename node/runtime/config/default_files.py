@@ -1,4 +1,4 @@
-"""Where `lnnode init` and `lnnode join` put configuration files, so that commands find them without being told."""
+"""Finds the configuration files that `lnnode init` and `lnnode join` have written."""
 
 import os
 from collections.abc import Mapping

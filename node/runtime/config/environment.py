@@ -1,7 +1,7 @@
-"""Fields of a configuration that the environment sets: a text as it stands there, anything else as YAML.
+"""Applies environment variables to a configuration: strings literally, and other types as YAML.
 
-Read as YAML, a secret of digits was a number, and one with " #" in it was cut short without a word. Quotes around a text
-still go, as they did when they were needed.
+Parsed as YAML, a secret of digits would become a number, and one that contains " #" would be silently
+truncated. Quotes around a string are still removed, for compatibility.
 """
 
 from collections.abc import Sequence

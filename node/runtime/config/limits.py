@@ -1,4 +1,4 @@
-"""The section `limits`: what strangers may take of the node."""
+"""The `limits` section: DoS limits on connections, handshakes, gossip and onion messages."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""Reads a configuration from its file and the environment, and checks what its types cannot say.
+"""Loads a configuration from its file and the environment, and validates it.
 
 Any field can be overridden from the environment: `LNNODE_` and its path in capitals, joined by double underscores
 (`LNNODE_BITCOIND__WALLET=hot`).

@@ -1,4 +1,4 @@
-"""The section `lsp`: what the node sells to wallets, and how long it waits for them."""
+"""The `lsp` section: the prices, limits and timeouts of the channels that the node sells."""
 
 from typing import Annotated
 

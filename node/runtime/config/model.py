@@ -1,4 +1,4 @@
-"""Configuration: one YAML file a process, checked strictly, every field with a default and a sentence about it."""
+"""The configuration files of a backend, a frontend and a standalone node, with defaults and descriptions."""
 
 from pathlib import Path
 from typing import Annotated, Literal

@@ -1,4 +1,4 @@
-"""A backend's name among the backends, and whether proposed settings would work on its host."""
+"""A backend's name in the cluster, and the check that proposed settings would work on its host."""
 
 import os
 import re

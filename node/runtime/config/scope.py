@@ -1,4 +1,4 @@
-"""Which keys of a backend's configuration are the node's and which the host's, and reading and changing the node's.
+"""Divides configuration keys into node-wide and per-host ones, and reads and changes the node-wide ones.
 
 A key is a field's dotted path. It is the node's, and so stored in the database, unless `OF_HOST` names it or its section.
 """

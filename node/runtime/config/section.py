@@ -1,4 +1,4 @@
-"""What every part of a configuration is made of."""
+"""The base class of configuration sections."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""The node's settings as the database holds them, and what standbys and the leader write there for each other.
+"""The node-wide settings in the database, and the records by which leader and standbys agree on changes.
 
 All are JSON, encrypted with a key from the seed: `channel_backup.command` runs in a shell on a backend's host, so
 access to the database alone must not be enough to set it. Unknown fields are ignored, and new ones have defaults.
@@ -31,7 +31,7 @@ class Change(Struct, frozen=True):
 
 
 class LeadersApi(Struct, frozen=True):
-    """For standbys: where they may pass calls on to, and which address they must leave alone."""
+    """The leader's API address: standbys forward calls to it, and must not bind it."""
 
     host: str
     address: str
@@ -40,7 +40,7 @@ class LeadersApi(Struct, frozen=True):
 
 
 class Record(Struct, frozen=True):
-    """`values`: those that are not defaults. `commanded`: keys that `config set` changed last, so files have no say.
+    """`values`: the non-default settings. `commanded`: keys last set by `config set`, which beat files.
 
     `files`: by backend, what its file named when it was last seen.
     """
@@ -100,7 +100,7 @@ class Proposal(Struct, frozen=True):
 
 
 class Report(Struct, frozen=True):
-    """A standby's. `epoch`: the leader's that it saw. `at_s` shows, by changing, that it runs.
+    """A standby's state, and its verdict on a proposal. `epoch` is the leader's; `at_s` is a heartbeat.
 
     `alike`: its values of `ALIKE_ON_HOSTS`. `objection`: why it refuses the proposal with the id `checked`.
     """

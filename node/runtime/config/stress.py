@@ -1,4 +1,4 @@
-"""The fee spike that the node is to be ready for."""
+"""The `stress` section: the fee spike that the node's wallet must be able to survive."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""The settings that concern Tor, and what a node that speaks through Tor alone may not be configured to do."""
+"""The `tor` section, and the checks that keep a Tor-only node from leaking its address."""
 
 import ipaddress
 import re

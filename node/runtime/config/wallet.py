@@ -1,4 +1,4 @@
-"""Which on-chain wallet a node has."""
+"""The `wallet` section: which on-chain wallet the node uses."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""The section `web`: a page for people, who watch the cluster in a browser."""
+"""The `web` section: the cluster's status page."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""The admin listener: whether a process lives, whether it is ready, and its metrics. It can be read, nothing else.
+"""The read-only admin HTTP listener: liveness, readiness and metrics.
 
 Starlette and uvicorn are loaded with it, so only a process that is asked to listen pays for them.
 """
@@ -57,7 +57,7 @@ def application(
 
 
 class _Checks:
-    """One at a time, and not too often; whoever asks meanwhile shares its answer."""
+    """Runs one rate-limited self-check at a time. Concurrent requests share its result."""
 
     def __init__(self, check: Check) -> None:
         self._check = check

@@ -1,4 +1,4 @@
-"""The API as `lnnode`'s commands use it: found by a configuration, and with errors that name their options."""
+"""The API client of `lnnode`'s commands: found from a configuration, with errors that name their options."""
 
 import os
 from collections.abc import Callable, Mapping
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 class NobodyAnswers(Refused):
-    """No backend is there; nothing was asked."""
+    """No backend is listening, so the call was not made."""
 
 
 def api_of(config: BackendConfig) -> Api:

@@ -1,4 +1,4 @@
-"""What an HTTP request brings, as far as anybody reads it."""
+"""Reads an HTTP request body, up to a size limit."""
 
 from starlette.requests import ClientDisconnect, Request
 

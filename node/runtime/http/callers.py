@@ -1,6 +1,7 @@
-"""Who may hold a connection to an HTTP server of ours: a request has to come whole, soon, or it gives up its place.
+"""Protects our HTTP servers from slow and idle clients: limits on connections, time and unread responses.
 
-So has whoever was answered. What callers do not read of their answers is bounded over all of them.
+A request must arrive complete and soon, or its connection loses its slot, as does one that was already
+answered. Unread responses are bounded over all connections.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ _COMING = (h11.IDLE, h11.SEND_BODY)  # the request is not here, or not all of it
 
 
 class Caller(H11Protocol):
-    """uvicorn's connection, which would otherwise wait for ever, and as many as the process has descriptors."""
+    """uvicorn's HTTP connection, with the timeouts and the connection limit that it lacks."""
 
     def __init__(self, *arguments: Any, max_callers: int = MAX_CALLERS, **named: Any) -> None:
         super().__init__(*arguments, **named)
@@ -56,7 +57,7 @@ class Caller(H11Protocol):
 
     @property
     def is_served(self) -> bool:
-        """Whether it has asked, and waits for its answer."""
+        """Whether a request has arrived and awaits its response."""
         return (
             self.cycle is not None
             and not self.cycle.response_complete

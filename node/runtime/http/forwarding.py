@@ -1,4 +1,4 @@
-"""The connection on which a standby passes one API call to the leader: mutual TLS to the join port, chosen by ALPN.
+"""The protocol by which a standby forwards an API call to the leader: frames over mutual TLS.
 
 A frame is a u32 length, one byte of kind, and a body. The leader sends READY, the standby CALL, and the leader HEAD, any
 number of BODY, and END, with a BEAT now and then. A failure before READY is known to have done nothing.
@@ -51,7 +51,7 @@ class NoForwarding(ConnectionError):  # noqa: N818 - a fact about the leader
 
 
 class Frames:
-    """Every method raises one of FAILURES."""
+    """Sends and receives frames. Every method raises one of FAILURES."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -91,7 +91,7 @@ class Frames:
 
 
 class Dialler:
-    """A standby's side, with the certificate that its files hold now."""
+    """Connects a standby to the leader, with the certificate that is now in its files."""
 
     def __init__(self, directory: Path) -> None:
         self._files = (str(directory / AUTHORITY_FILE), str(directory / MEMBER_FILE))

@@ -1,4 +1,4 @@
-"""A small HTTPS port that strangers may reach: one bounded request per connection, with or without a certificate."""
+"""A minimal HTTPS server for untrusted clients: one bounded request per connection, certificate optional."""
 
 import asyncio
 import ssl
@@ -14,7 +14,7 @@ from node.runtime.tls.listener import Spawn, TlsListener, bind
 from node.runtime.tls.mutual import FORWARDING, Tls, peer_of
 
 MAX_REQUEST_BYTES = 16_384  # head and body; a join takes about 1,000
-MAX_CONNECTIONS = 128  # beyond, the oldest gives up its place
+MAX_CONNECTIONS = 128  # beyond that, the oldest is evicted
 CONNECTION_TIMEOUT_S = 10.0
 
 
@@ -90,7 +90,8 @@ class _Exchange(asyncio.Protocol):
         if self._port.forwarded is None or self._member is None:
             self._transport.abort()
             return
-        self.connection_lost(None)  # it has limits of its own, and no stranger may take its place
+        # it has its own limits, and must not be evicted by untrusted clients
+        self.connection_lost(None)
         self._port.forwarded(self._transport, self._member)
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -1,4 +1,4 @@
-"""An HTTP server for an ASGI application, on the running loop; ends with the process, takes no signals."""
+"""Serves an ASGI application over HTTP or HTTPS on the running loop. It installs no signal handlers."""
 
 import asyncio
 import socket

@@ -1,7 +1,7 @@
 """The static channel backups (SCB) that a frontend keeps for the node. They are encrypted with a key that it lacks.
 
-It cannot tell whether a new one knows less, as that of a leader on a restored database may. So a backup replaces only
-one from the same run of a leader, and `lnnode recover` merges them all.
+A frontend cannot tell whether a new backup has fewer channels, as that of a leader on a restored database
+may. So a backup replaces only one from the same run of a leader, and `lnnode recover` merges them all.
 """
 
 from contextlib import suppress

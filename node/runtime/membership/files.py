@@ -1,4 +1,4 @@
-"""What a member keeps in `cluster.directory`: its key and certificate, the CAs, and the last roster."""
+"""A cluster member's files in `cluster.directory`: its key and certificate, the CAs and the last roster."""
 
 from pathlib import Path
 

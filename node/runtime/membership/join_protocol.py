@@ -85,7 +85,7 @@ class Opening(Struct, frozen=True):
 
 
 class Roster(Struct, frozen=True):
-    """What one member is told of the cluster."""
+    """A member's view of the cluster, as the leader sends it."""
 
     name: str
     role: str
@@ -104,7 +104,7 @@ class Roster(Struct, frozen=True):
 
 
 class Backup(Struct, frozen=True):
-    """`id` changes with the channels in it, and `run` with every start of a leader."""
+    """An encrypted static channel backup. `id` changes with its channels, `run` with each leader start."""
 
     id: Tag
     run: Tag

@@ -160,7 +160,7 @@ def sync(directory: Path) -> Roster:
 
 
 def keep_up(directory: Path, report: SyncRequest, address: str) -> Roster:
-    """Report to this backend, store what it says, and renew the certificate if it asks. Raises Refused."""
+    """Report to this backend, store its roster, and renew the certificate if asked to. Raises Refused."""
     path = directory / AUTHORITY_FILE
     try:
         trusts = tuple(map(fingerprint, read_authorities(path.read_bytes(), str(path))))

@@ -1,7 +1,7 @@
-"""Who is who on the link: certificates that name a member and its role, made and read with `cryptography`.
+"""Issues, revokes and reads the X.509 certificates that name each cluster member and its role.
 
-Each member has a certificate of its own from a private authority, and can be revoked alone. The simple way, one
-self-signed certificate for all, names nobody: whoever has it may be any member.
+Each member has its own certificate from a private CA, and can be revoked separately. The simple alternative,
+one self-signed certificate for all, names no member: its holder may claim to be any.
 """
 
 import datetime as dt
@@ -44,7 +44,7 @@ class Role(Enum):
 
 
 class Member(Struct, frozen=True):
-    """What a certificate says of its holder."""
+    """The name, role, serial number and validity in a member's certificate."""
 
     name: str
     role: Role
@@ -54,7 +54,7 @@ class Member(Struct, frozen=True):
     expires_s: int = 0
 
     def speaks_for(self, name: str) -> bool:
-        """Whether a frontend may go by this name: by that of its certificate, if that is its own."""
+        """Whether a frontend may use this id: that of its certificate, unless the certificate is shared."""
         return self.role is Role.SHARED or name == self.name
 
 
@@ -152,7 +152,7 @@ def requested_key(csr: str) -> PublicKey:
 
 
 def revocations(authority: Issued, serials: dict[int, dt.datetime], now: dt.datetime) -> bytes:
-    """The signed list of serial numbers that are good no more."""
+    """A signed certificate revocation list (CRL) of these serial numbers."""
     issuer = read_certificate(authority.certificate, "the authority")
     builder = (
         x509.CertificateRevocationListBuilder()
@@ -168,7 +168,7 @@ def revocations(authority: Issued, serials: dict[int, dt.datetime], now: dt.date
 
 
 def member_of(certificate: x509.Certificate) -> Member:
-    """Raises Refused for a certificate that is none of ours."""
+    """Raises Refused for a certificate that is not in our format."""
     subject = certificate.subject
     names = [str(each.value) for each in subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
     roles = [str(each.value) for each in subject.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)]

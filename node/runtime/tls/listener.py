@@ -1,4 +1,4 @@
-"""A port behind which only members of the private network get: each connection is a stranger until TLS says not."""
+"""A TCP listener that admits only cluster members, authenticated by mutual TLS."""
 
 import asyncio
 import errno
@@ -14,9 +14,9 @@ from node.runtime.addresses import join_address
 from node.runtime.tls.mutual import Admitting, Gate, ProtocolFactory, explain
 
 HANDSHAKE_TIMEOUT_S = 5.0  # a member's takes milliseconds
-MAX_HANDSHAKES = 64  # strangers at once; what they hold is a socket and a buffer each
+MAX_HANDSHAKES = 64  # unauthenticated connections at once; each holds a socket and a buffer
 ACCEPT_PAUSE_S = 0.1  # where the system has no file descriptors left
-MAX_LINES_PER_S = 5  # of the log, for strangers: a scan fills no disk
+MAX_LINES_PER_S = 5  # log lines about unauthenticated clients, so that a scan cannot fill the disk
 LISTEN_BACKLOG = 128
 
 Spawn = Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]
@@ -55,7 +55,7 @@ class TlsListener:
                     log.error("accept_failed", error=error.strerror)
                     await asyncio.sleep(ACCEPT_PAUSE_S)
                     continue
-                if len(self._handshakes) >= MAX_HANDSHAKES:  # who holds a place for long is no member
+                if len(self._handshakes) >= MAX_HANDSHAKES:  # members finish quickly, so the oldest is none
                     oldest = next(iter(self._handshakes))
                     del self._handshakes[oldest]
                     oldest.cancel()

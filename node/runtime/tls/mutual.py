@@ -1,4 +1,4 @@
-"""Mutual TLS 1.3 for the link: what this process shows, whom it believes, and who is believed no more.
+"""Mutual TLS 1.3 for the link: loads and reloads certificates, and checks names, roles and revocations.
 
 OpenSSL checks chain, dates and purpose; name, role and revocation are checked here, on both sides, before the
 protocol behind the connection exists. Files are read again when they change, so that a revocation counts within a
@@ -41,7 +41,7 @@ ProtocolFactory = Callable[[], asyncio.Protocol]
 
 
 class Material:
-    """What certificate, key and CA file held when they were read; never changes."""
+    """An immutable snapshot of the certificate, key and CA files."""
 
     def __init__(self, config: TlsConfig, role: Role, now_s: float) -> None:
         """Raises Refused with file, field and remedy."""
@@ -94,7 +94,7 @@ def _context(protocol: Any, config: TlsConfig, verify_mode: ssl.VerifyMode) -> s
 
 
 class Tls:
-    """What one process takes part with: its material, re-read when files change, and the connections that rest on it."""
+    """A process's TLS state: its credentials, reloaded when the files change, and its open connections."""
 
     def __init__(self, config: TlsConfig, role: Role, now: Callable[[], float]) -> None:
         """Raises Refused."""
@@ -137,7 +137,7 @@ class Tls:
         return self._material.client
 
     def admit(self, transport: asyncio.Transport) -> Member:
-        """Who is at the other end. Raises Refused for whom OpenSSL believes and we do not."""
+        """The member at the other end. Raises Refused if OpenSSL accepted it and our own checks do not."""
         self._reread()
         member = peer_of(transport)
         if member is None:
@@ -156,7 +156,7 @@ class Tls:
         return member
 
     def sweep(self) -> None:
-        """Once a second: what has changed in the files counts for connections that are up as well."""
+        """Reload changed files, and apply them to open connections too. Called once a second."""
         self._reread()
         self._warn_of_expiry()
         is_blind = bool(self.list_trouble) and self._now() - self._list_read_s > UNREADABLE_LIST_GRACE_S
@@ -207,7 +207,7 @@ class Tls:
 
 
 class Admitting(Protocol):
-    """Who decides on the callers of a TLS port."""
+    """Authenticates the clients of a TLS port."""
 
     @property
     def server_context(self) -> ssl.SSLContext: ...
@@ -217,7 +217,7 @@ class Admitting(Protocol):
 
 
 class Gate(asyncio.Protocol):
-    """Stands before a protocol that exists only once the other end's certificate has been looked at."""
+    """Checks the other end's certificate, and only then creates the application's protocol."""
 
     def __init__(self, tls: Admitting, factory: ProtocolFactory) -> None:
         self._tls = tls
@@ -243,7 +243,7 @@ def load(config: TlsConfig, role: Role, now: Callable[[], float]) -> Tls | None:
 
 
 def check(config: TlsConfig, role: Role) -> None:
-    """Raises Refused where a process with this configuration would, or where nobody would link with it."""
+    """Raises Refused if a process with this configuration would not start, or could not link."""
     material = Material(config, role, time.time())
     if since := _revoked(config, material.authorities).get(material.member.serial):
         raise Refused(f"{_named(config, 'certificate')}: is revoked since {since:%Y-%m-%d}; issue a new one")

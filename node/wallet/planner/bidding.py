@@ -1,4 +1,4 @@
-"""One job's transaction within a budget: its inputs, its fee, and what it replaces."""
+"""Plans one fee bump within a budget: its inputs, its fee, and the transactions that it replaces."""
 
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence
@@ -47,15 +47,15 @@ from node.wallet.planner.pool import (
     ancestry,
 )
 
-MIN_STEP_PERCENT = 105  # of the last bid, while the goal is out of reach
-SLOW_CAP_PERCENT = 75  # of the cap, for the rise of a bid with heavy unconfirmed ancestors
+MIN_STEP_PERCENT = 105  # of the last feerate, while the goal is out of reach
+SLOW_CAP_PERCENT = 75  # of the cap, for raising a fee bump with heavy unconfirmed ancestors
 MAX_VICTIMS = 10  # transactions of others that one bump replaces
 
 Found = tuple[Selection, tuple[Pending, ...]]  # with what it replaces
 
 
 class Bidding:
-    """Mutable, within one plan. Jobs are served in the order of their rank."""
+    """Plans the fee bumps of one plan. Jobs are served in the order of their rank."""
 
     def __init__(self, situation: Situation, jobs: Sequence[Job], plan: Plan) -> None:
         self._situation, self._height, self._plan = situation, situation.height, plan
@@ -72,14 +72,15 @@ class Bidding:
         self._calm_fees_sat = sum(bid.fee_sat for job, bid in self.bids if job.deadline_height is None)
         self._timed_txids = {bid.txid for bid in timed}
         self._needed_txids = ancestry(coin for bid in timed for coin in bid.inputs)
-        self._settled_txids = set[bytes]()  # bids of a higher rank that will confirm, and their ancestors
+        self._settled_txids = set[bytes]()  # higher-ranked fee bumps that will confirm, and their ancestors
         self._extended_txids = set[bytes]()  # have planned descendants
         self._lesser = deque(reversed(self.bids))
 
     def serve(self, job: Job, budget_sat: int, most_sat: int, least_per_kw: int) -> tuple[int, int]:
-        """Returns what its bid pays afterwards, and what the inputs of that hold.
+        """Plan the job's fee bump. Returns its fee, and the value of its wallet inputs.
 
-        `most_sat`: only to reach the goal. Below `least_per_kw` a batch leaves out its smallest HTLCs.
+        `most_sat` may be spent only to reach the goal. Below `least_per_kw`, a batch drops its smallest
+        HTLCs.
         """
         self.waiting -= job.bid is None
         if chosen := self._serve(job, budget_sat, most_sat, least_per_kw):
@@ -119,22 +120,22 @@ class Bidding:
             part is not job or not found or not job.reaches(found[0].feerate_per_kw)
         ):
             self._note_short(job, found[0] if found and part is job else None)
-        elif part is not job:  # its bid will confirm as it is
+        elif part is not job:  # its transaction will confirm as it is
             return None
         if found is not None:
             self._add(part, *found)
         return found[0] if found else None
 
-    # whether to bid
+    # whether to bump
 
     def _is_hopeless(self, job: Job, most_sat: int) -> bool:
-        """For a first bid. It saves the search, which most jobs of a large spike would make in vain."""
+        """Whether a first bump cannot be funded. In a large spike this saves most jobs a futile search."""
         if most_sat > 0 and not self.pool.is_empty(self._max_chain(job)):
             return False
         return job.deadline_height is None or next(self._victims(job, most_sat), None) is None
 
     def _known_per_kw(self, job: Job) -> int:
-        """What miners get without a new bid."""
+        """The current feerate, without a new bump."""
         alone = job.request.feerate_per_kw if isinstance(job.request, Commitment) else 0
         if (bid := job.bid) is None:
             return alone
@@ -175,7 +176,7 @@ class Bidding:
         pending = job.request.pending if job.request else None
         own = () if pending is None else (pending,)
         is_doubted = pending is not None and pending.is_doubted
-        # what a fallback says of our own bid is paid only where there is no time to lose
+        # a fallback bitcoind's figures for our own transaction are trusted only when time is short
         is_believed = (
             not (is_doubted and job.bid) or job.wished_per_kw or is_urgent(job.deadline_height, self._height)
         )
@@ -259,7 +260,7 @@ class Bidding:
         return child
 
     def _victims(self, job: Job, most_sat: int) -> Iterator[tuple[Sequence[Pending], int]]:
-        """What it could replace for their UTXOs, the least harmful first; and what that adds to its budget."""
+        """Yield transactions to replace for their UTXOs, least harmful first, and the budget freed."""
         assert job.deadline_height is not None, "what can wait replaces nothing but its own bid"
         lesser = (
             self._lesser_than(job) if most_sat + self._calm_fees_sat >= job.least_sat - job.later_sat else []
@@ -297,7 +298,7 @@ class Bidding:
         return found
 
     def _yields(self, other: Job, bid: Pending, job: Job) -> bool:
-        """A bid that will confirm gives way only to twice its value, so that two never take turns."""
+        """Whether `other` gives up its UTXO. One that will confirm does so only for twice its value."""
         is_lesser = 2 * other.value_sat <= job.value_sat or not other.reaches(bid.feerate_per_kw)
         return other.deadline_height is None or is_lesser
 
@@ -321,7 +322,7 @@ class Bidding:
             change_outputs = min(
                 change_outputs, 1 + self.split_sat // (1 + fee_sat(feerate_per_kw, WALLET_WEIGHT))
             )
-        if replaced:  # RBF makes each output dear, but what it evicts needs change to build on again
+        if replaced:  # RBF makes each output expensive, but evicted descendants need change to rebuild on
             is_parent = job.bid is not None and job.bid.descendant_fee_sat > job.bid.fee_sat
             change_outputs = MAX_CHANGE_OUTPUTS // 2 if is_parent else 1
             for each in replaced:

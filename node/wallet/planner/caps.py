@@ -1,4 +1,4 @@
-"""The most that a fee bump may cost (docs/operate/force-closes.md). The planner keeps to it, and the broadcast checks."""
+"""Caps on the cost of a fee bump (docs/operate/force-closes.md), checked again before broadcast."""
 
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -22,7 +22,7 @@ CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT = 5, 10_000
 
 
 def commitment_cap_sat(commitment: Commitment) -> int:
-    """Zero after a loss of data: only the peer knows what is at stake."""
+    """The cap on a commitment's CPFP fee. Zero after a data loss, since the stakes are unknown."""
     calm_sat = min(commitment.balance_sat * CALM_BUDGET_PERCENT // 100, MAX_CALM_FEE_SAT)
     return max(calm_sat, sum(each.sat for each in commitment.stakes) * BUDGET_PERCENT // 100)
 
@@ -40,7 +40,7 @@ def _percent(deadline_height: int | None, height: int, *, is_wished: bool) -> in
 
 
 def ceiling_per_kw(requests: Iterable[Request], estimates: Mapping[int, int]) -> int:
-    """Of the package: a bid starts near the estimate, and grows only as blocks leave it out."""
+    """The highest package feerate. It starts near the estimate, and grows with each missed block."""
     last = max(requests, key=lambda each: each.last_per_kw)
     return paced(
         MAX_FEERATE_PER_KW, max(estimates.values()), last.last_per_kw, is_next_block=last.is_passed_over

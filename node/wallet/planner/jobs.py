@@ -1,4 +1,4 @@
-"""Requests grouped into transactions, each with its cost and its rank."""
+"""Groups fee requests into transactions, and ranks them by deadline and value per fee."""
 
 from collections.abc import Hashable, Iterator, Sequence
 from operator import attrgetter
@@ -92,7 +92,7 @@ def jobs_of(situation: Situation, plan: Plan) -> tuple[list[Job], list[Job]]:
             calm.append(job)
         else:
             (near if job.deadline_height - situation.height <= NEAR_BLOCKS else far).append(job)
-    # what has time for a deposit or a lower feerate, yields to a job in its last blocks
+    # jobs that have time for a deposit or a lower feerate yield to a job in its last blocks
     end = max((n + 1 for n, job in enumerate(near) if job.is_last(situation.height)), default=0)
     near[:end] = sorted(near[:end], key=lambda job: not is_urgent(job.deadline_height, situation.height))
     return near + far, calm
@@ -108,7 +108,7 @@ def wanted_per_kw(job: Job, situation: Situation, ancestor_weight: int = 0) -> i
     else:
         most = min(job.cap_sat * 1_000 // weight, MAX_FEERATE_PER_KW)
         rate = job.goal_per_kw if deadline is None else curve_per_kw(job.goal_per_kw, most, deadline - height)
-        if request.pending is None:  # whoever evicts a bid must not reset its feerate
+        if request.pending is None:  # an eviction must not reset the feerate
             rate = max(rate, min(most, request.last_per_kw))
     if rate > FIRST_BID_FACTOR * estimates[TARGETS[0]]:
         rate = min(rate, caps.ceiling_per_kw(job.htlcs or (request,), estimates))
@@ -228,7 +228,7 @@ def _batches(situation: Situation, plan: Plan) -> list[list[Htlc]]:
 
 
 def _is_worth_claiming(htlc: Htlc, market_per_kw: int, height: int) -> bool:
-    """Near the deadline the estimate may be wrong, and a bid that no block takes costs nothing."""
+    """Whether to claim it. Near the deadline we try below the estimate, which may be wrong."""
     weight = BARE_WEIGHT + htlc.weight + WALLET_WEIGHT
     if market_per_kw * weight <= htlc.sat * BUDGET_PERCENT * 10:
         return True
@@ -237,7 +237,7 @@ def _is_worth_claiming(htlc: Htlc, market_per_kw: int, height: int) -> bool:
 
 
 def _kind(htlc: Htlc, height: int) -> Hashable:
-    """What may share a transaction. A peer can evict a batch by spending one input, so it meets only its own HTLCs there."""
+    """The batching key. A peer can evict a batch by spending one input, so contested HTLCs stay apart."""
     if htlc.pending is not None:
         return htlc.outpoint
     # the first deadline sets the feerate of all, so only those of one order of magnitude go together

@@ -1,4 +1,4 @@
-"""The planner's input and output."""
+"""The inputs and outputs of the fee planner, which funds CPFP children and HTLC transactions."""
 
 from collections.abc import Mapping, Sequence
 from enum import Enum
@@ -35,7 +35,7 @@ class Pending(Struct, frozen=True, kw_only=True):
     descendant_fee_sat: int = 0  # with its own
     feerate_per_kw: int = 0  # of the package with its unconfirmed ancestors
     is_rival: bool = False  # the peer's
-    is_doubted: bool = False  # by the word of a fallback bitcoind, which may have made it up
+    is_doubted: bool = False  # reported by a fallback bitcoind, which is not trusted
 
 
 class Request(Struct, frozen=True, kw_only=True):
@@ -44,10 +44,10 @@ class Request(Struct, frozen=True, kw_only=True):
     outpoint: Outpoint  # of our anchor, or of the HTLC
     pending: Pending | None = None  # spends that in the mempool
     wished_per_kw: int = 0  # the operator's `bump`
-    last_per_kw: int = 0  # the last bid, accepted or not
-    is_passed_over: bool = False  # a block has left that out
+    last_per_kw: int = 0  # the last feerate that we tried, accepted or not
+    is_passed_over: bool = False  # a block has been mined without it
     avoided: frozenset[bytes] = frozenset()  # txids: the mempool rejected it with an output of these
-    is_blocked: bool = False  # no bid can be broadcast now, whatever it spends
+    is_blocked: bool = False  # nothing can be broadcast for it now, whatever the inputs
 
 
 class Stake(Struct, frozen=True):
@@ -58,7 +58,7 @@ class Stake(Struct, frozen=True):
 
 
 class Commitment(Request, frozen=True, kw_only=True):
-    """An unconfirmed one with an anchor of ours."""
+    """An unconfirmed commitment with an anchor of ours."""
 
     weight: int
     fee_sat: int
@@ -69,7 +69,7 @@ class Commitment(Request, frozen=True, kw_only=True):
 
     @property
     def feerate_per_kw(self) -> int:
-        """Without a child."""
+        """The commitment's feerate without a child."""
         alone = self.fee_sat * 1_000 // self.weight
         if self.funding is None:
             return alone
@@ -84,7 +84,7 @@ class Htlc(Request, frozen=True, kw_only=True):
     deadline_height: int | None  # None: the timeout of our own payment
     weight: int = HTLC_WEIGHT
     locktime: int = 0  # of a timeout, which the planner only saves for until then; 0: a success
-    is_rejected: bool = False  # the mempool refused its last bid
+    is_rejected: bool = False  # the mempool rejected its last transaction
 
 
 class Exposure(Struct, frozen=True):

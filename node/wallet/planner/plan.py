@@ -1,8 +1,8 @@
-"""`plan`: one decision for the whole wallet.
+"""Divides the wallet's UTXOs among all pending fee bumps.
 
 1. What has a deadline is granted the estimate, by value per fee, as far as the wallet reaches.
-2. The rest of the wallet is shared among those by value: for the rise near a deadline, or for a bid below the estimate.
-3. A job that has its grant and no UTXO replaces a lesser bid, or at last a withdrawal.
+2. The rest of the wallet is shared among those by value: for the rise near a deadline, or for a bump below the estimate.
+3. A job that has its grant and no UTXO replaces a lower-ranked bump or, as a last resort, a withdrawal.
 4. What has no deadline gets only UTXOs and sats that no HTLC may need.
 """
 
@@ -21,8 +21,8 @@ from node.wallet.planner.jobs import NEAR_BLOCKS, Job, jobs_of
 from node.wallet.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, Obstacle, Plan, Situation
 
 # A wallet that cannot pay the estimate for a job:
-SHARED_PERCENT = 90  # of its share is bid; the rest lets a last bid replace this one
-MAX_SHORTFALL = 8  # times below the estimate; a lower bid would only tie up the UTXO
+SHARED_PERCENT = 90  # of its share is spent; the rest pays for one last replacement
+MAX_SHORTFALL = 8  # times below the estimate; a lower feerate would only tie up the UTXO
 # What has no deadline leaves HTLCs enough for five times the estimate, and for at least:
 HEADROOM_PER_KW = 25_000
 MAX_KEPT_UTXOS = 4
@@ -76,14 +76,14 @@ class _Budgets:
                 self._keep_for(job, inputs_sat)
 
     def _keep_for(self, job: Job, inputs_sat: int) -> None:
-        """What its later bids may need besides the inputs that it has."""
+        """Reserve what its later bumps may need, besides the inputs that it has."""
         most_sat = min(job.value_sat, fee_sat(self._headroom_per_kw, job.weight + job.later_weight))
         if most_sat > inputs_sat:
             self._kept_sat += most_sat - inputs_sat
             self._kept_utxos += job.after is None
 
     def _wallet_sat(self) -> int:
-        """As if no bid with a deadline was out. Without UTXOs that cost more than they bring."""
+        """The wallet's funds as if no bump with a deadline were pending, less uneconomical UTXOs."""
         bids = [job.bid for job in self._timed if job.bid]
         names, coins = (
             {bid.txid for bid in bids},
@@ -147,7 +147,7 @@ class _Budgets:
         self._serve_calm([job for job in jobs if job.wished_per_kw], None if kept is None else pool.sat)
         reserve_sat = max(0, self._situation.reserve_sat - sum(each.sat for each in kept or ()))
         free_sat, reserve = pool.sat - reserve_sat, pool.covering(reserve_sat, 0) or []
-        if len(reserve) < pool.count:  # else its change is split, and the next HTLC may replace the bid
+        if len(reserve) < pool.count:  # else its change is split, and the next HTLC may replace the fee bump
             for utxo in reserve:
                 pool.take(utxo.outpoint)
         self._serve_calm([job for job in jobs if not job.wished_per_kw], None if kept is None else free_sat)

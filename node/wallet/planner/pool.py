@@ -1,4 +1,4 @@
-"""The UTXOs that a plan has not given away yet, and the room that is left in their mempool chains."""
+"""The UTXOs that a fee plan has not assigned yet, and the room left in their mempool chains."""
 
 from bisect import bisect_left, insort
 from collections import Counter
@@ -50,7 +50,7 @@ class Pool:
         self._unsorted = [each for each in coins if each.ancestors]
         self._planned: list[
             tuple[Bump, Sequence[Coin]]
-        ] = []  # with their inputs; their change is no Coin yet
+        ] = []  # with their inputs; their change is no PlannerUtxo yet
         self._unconfirmed: dict[int, list[tuple[int, Outpoint]]] = {each: [] for each in CHAIN_LIMITS}
         self._descendants = Counter([name for each in pendings for name in ancestry(each.inputs)])
         self.count = len(coins)

@@ -1,4 +1,4 @@
-"""After a close by force everybody gets what is theirs, from a chain whose consensus engine judges every witness."""
+"""After a force close each side sweeps its outputs, on a chain that verifies every witness."""
 
 import pytest
 from core_node import ON_BOTH_CHAINS

@@ -1,4 +1,4 @@
-"""Closes by force that others make hard: each by its name in `docs/develop/onchain-cases.md`.
+"""Adversarial force closes, each under its name in `docs/develop/onchain-cases.md`.
 
 Alice pays Bob through us; his channel ends on the chain, and hers should go on.
 """

@@ -1,4 +1,4 @@
-"""When a backend says that it can do its work."""
+"""The backend's readiness check."""
 
 from types import SimpleNamespace
 

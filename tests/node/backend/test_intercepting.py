@@ -1,4 +1,4 @@
-"""Somebody else decides about forwards: sells their preimages, sends them elsewhere, or lets them go on."""
+"""The HTLC interceptor: settling, redirecting, failing and resuming forwards."""
 
 import pytest
 from backend_bench import Bench

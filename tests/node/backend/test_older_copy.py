@@ -1,4 +1,4 @@
-"""A backup that is put back is old: what was revoked since is never published, and nobody starts on it unawares."""
+"""A restored database backup: no revoked commitment is broadcast, and no backend starts on it unnoticed."""
 
 import asyncio
 import sqlite3

@@ -1,4 +1,4 @@
-"""Large channels wait longer."""
+"""Confirmation depth and `to_self_delay` grow with the channel's size."""
 
 import pytest
 

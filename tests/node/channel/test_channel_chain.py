@@ -1,4 +1,4 @@
-"""The channel knows of the chain what stands now: what a reorganisation or an eviction takes back, it takes back."""
+"""A channel undoes confirmations and spends that a reorg or an eviction removes."""
 
 import pytest
 from channel_pair import ANCHORS, FEERATES, HEIGHT, Pair

@@ -1,4 +1,4 @@
-"""A quiet channel whose peer's session is held while the backend is away: silent, then as if nothing had been."""
+"""An idle channel whose session is held during a backend restart sends nothing, and then resumes."""
 
 import pytest
 from channel_pair import ANCHORS, FEERATES, Pair, assert_agree, preimage

@@ -1,4 +1,4 @@
-"""What still counts after a channel has failed: preimages, and what its peer has to be told."""
+"""Messages after a channel has failed: late preimages, and the errors that the peer must get."""
 
 import pytest
 from channel_pair import ANCHORS, FEERATES, HEIGHT, ONION, Pair, assert_agree, preimage

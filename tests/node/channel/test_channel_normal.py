@@ -1,4 +1,4 @@
-"""BOLT 2, normal operation, as two channels live it."""
+"""BOLT 2, normal operation, between two channel state machines."""
 
 import pytest
 from channel_pair import ANCHORS, STATIC, Pair, assert_agree, preimage

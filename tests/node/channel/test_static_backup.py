@@ -1,4 +1,4 @@
-"""What of a channel is kept outside of the database: small, good for ever, and enough to get our balance back."""
+"""A static channel backup is small, never outdated, and enough to recover our balance."""
 
 import pytest
 from channel_pair import ANCHORS, CHAIN, HEIGHT, STATIC, Pair, assert_agree

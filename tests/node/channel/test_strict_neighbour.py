@@ -1,4 +1,4 @@
-"""Two channels talk, and somebody who has read the BOLTs for himself reads along: he objects to wrongs alone."""
+"""The independent BOLT checker follows two channel state machines, and objects only to violations."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Forwards: a preimage always finds its way up, a failure only where there is none."""
+"""Forwards: a preimage always settles upstream, and a failure is relayed only without one."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""Bytes that strangers choose: an invoice, an onion's payload, a failure message. Malformed, or nothing happens."""
+"""Fuzzing of untrusted invoices, onion payloads and failure messages."""
 
 from contextlib import suppress
 

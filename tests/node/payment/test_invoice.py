@@ -1,4 +1,4 @@
-"""BOLT 11: every vector of the specification, an independent library, and texts that lie."""
+"""BOLT 11: the specification's vectors, an independent library, and malformed invoices."""
 
 import json
 from pathlib import Path

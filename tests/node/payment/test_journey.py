@@ -1,4 +1,4 @@
-"""Whole payments over hops in memory: built, peeled, decided, held, claimed; failures blamed where they arose."""
+"""Multi-hop payments in memory, from building the onion to settlement or failure analysis."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""Sending: retries, blame, limits, and that nothing is paid twice."""
+"""Sending: retries, failure analysis, limits, and that nothing is paid twice."""
 
 import pytest
 from hypothesis import given, settings

@@ -1,4 +1,4 @@
-"""Which terms hold for a channel, and for how long others may go by those before."""
+"""Which routing policy applies to a channel, and how long the previous one is honoured."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The UTXOs depend on the chain as it is, whatever came before."""
+"""The tracked UTXOs depend only on the current chain, whatever reorgs came before."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st

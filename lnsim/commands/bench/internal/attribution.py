@@ -1,4 +1,4 @@
-"""What route blinding, the accountable signal and attribution data add to a forward that is not blinded."""
+"""Benchmark: what route blinding, the accountable signal and attribution data add to a plain forward."""
 
 from collections.abc import Callable
 from statistics import median

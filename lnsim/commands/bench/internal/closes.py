@@ -1,4 +1,4 @@
-"""Many channels closed by force in one block: how soon we bid for what is urgent, and what else the backend does meanwhile."""
+"""Benchmark: many force closes in one block. Measures the time to urgent sweeps, and event-loop stalls."""
 
 import asyncio
 import secrets
@@ -37,12 +37,14 @@ ASKED_AT_ONCE = 100
 async def run(plan: Plan) -> Figures:
     """A backend with SQLite on disk and a chain in a process of its own; 1,000 peers close their channels in one block.
 
-    Each channel holds one HTLC of ours and two of the peer's, whose preimages we know; every fourth peer publishes a
-    revoked commitment. `urgent_s` is the time from that block until the mempool has a bid for everything that somebody
-    else may have later. `blocked_ms` is the longest that another task of the backend had to wait for its turn, from
-    before the block until the next one has taken the claims; `turn_cpu_ms` what the loop's thread computed meanwhile.
+    Each channel holds one HTLC of ours and two of the peer's, whose preimages we know; every fourth peer
+    publishes a revoked commitment. `urgent_s` is the time from that block until the mempool has a sweep of
+    every output that the peer could claim later. `blocked_ms` is the backend's longest event-loop stall, from
+    before the block until the next one has confirmed the claims. `turn_cpu_ms` is the CPU time of the loop's
+    thread in a stall.
     """
-    with logs.for_a_while(LogConfig(level="critical")):  # whoever cheats is told of, by the hundred
+    # each of the hundreds of breaches would be logged
+    with logs.for_a_while(LogConfig(level="critical")):
         return await _run(plan)
 
 
@@ -133,7 +135,7 @@ async def _measure(hub: Hub, backend: Backend, client: ChainClient, closings: Se
         await wait_until(has_looked, BLOCK_S, "all claims seen", POLL_S)
         await hub.mine(1)
         await wait_until(all_is_taken, BLOCK_S, "nothing left to claim", POLL_S)
-        await asyncio.sleep(POLL_S)  # what the last turn took counts as well
+        await asyncio.sleep(POLL_S)  # so that the last stall is counted too
     finally:
         watching.cancel()
     return {

@@ -1,4 +1,4 @@
-"""Fees paid and HTLC value lost in three fee markets, beside an oracle that knows every block's feerate in advance."""
+"""Benchmark: fees paid and HTLC value lost in three fee markets, against an oracle that knows the future."""
 
 from pathlib import Path
 

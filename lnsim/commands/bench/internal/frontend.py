@@ -1,4 +1,4 @@
-"""One real frontend process behind a stand-in for its backend: loading the graph, sending it, holding idle peers."""
+"""Benchmarks of one frontend process on a stub backend: graph load, graph dump and idle peers."""
 
 import asyncio
 import gc
@@ -78,7 +78,7 @@ SETTLE_S = 1.5  # the frontend's sweep looks at every connection once a second
 async def idle_peer(plan: Plan) -> Figures:
     """KiB of resident memory of the frontend process for each session past its handshake, init and gossip filter.
 
-    Sockets' buffers in the kernel are not in it: they are empty while nobody says anything.
+    The kernel's socket buffers are not counted: they are empty while the peers are idle.
     """
     peers = min(plan.idle_peers, raise_file_limit() - SPARE_FILES)
     directory = plan.scratch("idle_peer")

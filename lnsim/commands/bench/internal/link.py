@@ -1,4 +1,4 @@
-"""The link: peer messages from one process to another over a Unix socket."""
+"""Benchmark: the link's throughput of peer messages between two processes, over a Unix socket."""
 
 import asyncio
 from typing import cast
@@ -21,7 +21,7 @@ WARM_UP_S = 0.2
 
 
 class Receiver(asyncio.Protocol):
-    """Takes frames as both ends of a link do: cut, split, checked for their sequence."""
+    """Reads frames and checks their sequence numbers, as both ends of a real link do."""
 
     def __init__(self) -> None:
         self.received = 0

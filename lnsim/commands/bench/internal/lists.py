@@ -1,4 +1,4 @@
-"""Filtered pages of a long history, through the API of a backend in its own process."""
+"""Benchmark: filtered pages of a long history, through the API of a backend process."""
 
 import random
 import time

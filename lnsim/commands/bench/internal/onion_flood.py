@@ -1,4 +1,4 @@
-"""How much a flood of onion messages slows plain forwards."""
+"""Benchmark: how much a flood of onion messages slows plain forwards."""
 
 import asyncio
 import secrets
@@ -27,7 +27,7 @@ INIT = bolt1.Init(b"", Features.of(optional=(Feature.OPTION_ONION_MESSAGES,)).to
 
 
 class Flood:
-    """Peers in a ring, each of which has the node relay valid messages to the next: the most that one can cost."""
+    """Peers that each have the node relay valid onion messages to the next, which is the costliest kind."""
 
     def __init__(self, sockets: list[PeerSocket], node_id: bytes) -> None:
         self._sockets = sockets

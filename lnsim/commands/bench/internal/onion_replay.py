@@ -1,4 +1,4 @@
-"""What onion replay protection adds to a forward."""
+"""Benchmark: the CPU time that onion replay protection adds to a forward."""
 
 import random
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The fee planner's CPU time when every channel is force-closed in one fee spike."""
+"""Benchmark: the fee planner's CPU time when every channel is force-closed in one fee spike."""
 
 import random
 import statistics

@@ -1,4 +1,4 @@
-"""What a node computes for each peer or message, against the bare primitives: handshakes, encryption, gossip validation."""
+"""Benchmarks of handshakes, encryption and gossip validation, each against the bare cryptography."""
 
 import random
 import secrets
@@ -25,7 +25,7 @@ HANDSHAKES_PER_ROUND = 20
 
 
 class Secrets(NamedTuple):
-    """Of one handshake; nothing in it comes again, so no cache helps that would not help with real peers."""
+    """The keys of one handshake. None is reused, so caches help no more than with real peers."""
 
     initiator: bytes
     initiator_ephemeral: bytes
@@ -35,9 +35,9 @@ class Secrets(NamedTuple):
 def handshakes(plan: Plan) -> Figures:
     """Responder handshakes per second: act one in, act two out, act three in, keys out.
 
-    The limit is what the curve alone costs a responder, as bare calls of libsecp256k1: three ECDHs, each with a point
-    that came as 33 bytes, and the ephemeral key. (Of the ECDHs alone ours reaches 0.64.) HKDF, AEAD,
-    the Noise state and all Python are ours to pay. Time is CPU time of the one thread.
+    The baseline is a responder's curve operations as bare calls of libsecp256k1: three ECDHs, each with a
+    point that came as 33 bytes, and the ephemeral key. (Against the ECDHs alone, ours reaches 0.64.) HKDF,
+    AEAD, the Noise state and all Python count as our overhead. Time is the CPU time of one thread.
     """
     node = secrets.token_bytes(32)
     node_id = public_key(node)
@@ -141,14 +141,14 @@ GOSSIP_PER_ROUND = 200  # messages; about twice as many signatures
 
 
 class Candidate(NamedTuple):
-    """A message, and a graph to which it is news: nothing may be answered from what is known."""
+    """A gossip message, and a graph that lacks it, so that it is validated in full."""
 
     graph: Graph
     raw: bytes
 
 
 class Signature(NamedTuple):
-    """What one raw verification takes."""
+    """The arguments of one signature verification."""
 
     point: bytes
     digest: bytes

@@ -1,4 +1,4 @@
-"""Route finding on the whole graph."""
+"""Benchmark: pathfinding on a full-size graph."""
 
 import math
 import random

@@ -1,4 +1,4 @@
-"""A backend that is started again with more in its database than it left there: many channels, or a long history."""
+"""Benchmarks of a backend that is restarted on a large database: many channels, or a long history."""
 
 import asyncio
 import os
@@ -72,7 +72,7 @@ async def _forward_cpu_ms(context: Context, seconds: float) -> float:
     return float((await forwards.load(context, IN_FLIGHT, seconds))["backend_cpu_ms"])
 
 
-# How far one backend goes: the same work beside ten channels, and beside tens of thousands.
+# Scaling with channels: the same work with ten channels, and with tens of thousands.
 
 BLOCKS = 3
 
@@ -128,7 +128,7 @@ async def _share(child: Child, seconds: float) -> float:
     return (child.usage().cpu_s - before_s) / (time.monotonic() - began_s)
 
 
-# A backend that has a long life behind it, beside the same one before.
+# A backend with a long history, compared with the same one without it.
 
 USED_CHANNELS = 1_000  # that the HTLCs went through
 DAYS, DAY_US = 100, 86_400 * 1_000_000

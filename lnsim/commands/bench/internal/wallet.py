@@ -1,4 +1,4 @@
-"""What a full block and coin selection cost a built-in wallet with many UTXOs."""
+"""Benchmark: processing a full block and selecting coins, in a built-in wallet with many UTXOs."""
 
 import random
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Three senders make the same payments; their figures, and whether ours meets its goal."""
+"""Makes the same payments with our sender and two reference senders, and checks ours against its goal."""
 
 import gc
 from collections import defaultdict

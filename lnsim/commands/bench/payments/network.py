@@ -1,4 +1,4 @@
-"""The public graph as every sender knows it, generated or read from a file."""
+"""The payment benchmark's public graph, which every sender knows. It is generated or read from a file."""
 
 import io
 import lzma

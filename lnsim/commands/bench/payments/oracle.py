@@ -1,4 +1,4 @@
-"""What senders cannot see: balances and offline nodes, and what becomes of each HTLC."""
+"""The payment benchmark's ground truth: hidden balances, offline nodes and the outcome of each HTLC."""
 
 import heapq
 from collections.abc import Iterator, Sequence
@@ -89,7 +89,7 @@ def orders(
 
 
 class Oracle:
-    """The network during one payment. An HTLC holds what it passed until its failure is back; arrivals are silent."""
+    """The network during one payment. An HTLC locks liquidity until its failure returns; arrivals are silent."""
 
     def __init__(self, network: Network, hidden: Hidden, order: Order, now_s: float) -> None:
         self.network, self.hidden = network, hidden

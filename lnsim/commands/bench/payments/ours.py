@@ -1,4 +1,4 @@
-"""The node's own sender on the oracle's network: its state machine, pathfinding, onions and failure packets."""
+"""Runs the node's own payment code (state machine, pathfinding, onions) on the benchmark's network."""
 
 from collections import deque
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""What a run asks of a node that is already running, whichever implementation it is."""
+"""The client interface for a Lightning node that is already running, of any implementation."""
 
 import asyncio
 import zipfile

@@ -30,7 +30,7 @@ OPEN_STATES = ("CHANNELD_NORMAL", 2, "CHANNELD_AWAITING_SPLICE", 11)  # in JSON,
 RPC_ERROR = re.compile(r'code: Some\((-?\d+)\), message: "((?:\\.|[^"\\])*)"')  # as the plugin words an error
 NO_SUCH_METHOD = ("-32601", UNIMPLEMENTED)
 NOT_FINAL = ("200", "-4", "-5")  # in progress, a plugin died, the daemon stops
-# Its messages tell each payment's story, so failures are counted by their codes.
+# Its error messages differ for each payment, so failures are counted by their codes.
 REASONS = {
     "203": "rejected by the destination",
     "205": "no route",

@@ -1,4 +1,4 @@
-"""A look into every node of a world, again and again: what a rare moment would show is there to be seen before."""
+"""Periodically audits every simulated node: its memory must be consistent, and match its database."""
 
 import asyncio
 from collections import Counter
@@ -32,14 +32,14 @@ from node.payment.receive import Phase
 from node.runtime.runtime import Runtime
 from node.wire.ids import ChannelId
 
-LOOK_S = 0.5  # from one look to the next
-POLL_S = 0.05  # until a node has nothing on its way to its database
+LOOK_S = 0.5  # between audits
+POLL_S = 0.05  # until a node has no pending writes
 LATER_LOOK_S = 3.0  # once the faults are over: little changes then, and it may be long until the end
-MAX_TOLD = 3  # of one look
+MAX_TOLD = 3  # findings reported per audit
 
 
 class Audit:
-    """Mutable: remembers whose turn it is."""
+    """Audits the nodes round-robin."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class Audit:
         self._rehearsal = Rehearsal()
 
     async def run(self, busy_s: float) -> None:
-        """Until something is found: the rest would only follow from it. `busy_s`: how long faults may come."""
+        """Audit until the first finding, since later ones would follow from it. `busy_s`: how long faults last."""
         loop = asyncio.get_running_loop()
         calm_s = loop.time() + busy_s
         for turn in count():
@@ -77,7 +77,7 @@ class Audit:
 
     def _contradictions(self) -> Iterator[str]:
         for name, backend in self._backends().items():
-            # a stop leaves some decisions to the next life
+            # a stop leaves some decisions to the next start
             if backend.running and backend.journal.is_settled and not backend.stop_requested.is_set():
                 yield from (f"{name}: {complaint}" for complaint in contradictions(backend))
 
@@ -98,7 +98,7 @@ class Audit:
             return [f"a channel could not end by force: {error!r}"]
 
     async def look(self, name: str) -> list[str]:
-        """What one node has not stored, once nothing of it is on its way."""
+        """What one node has in memory and not in its database, once no write is pending."""
         while (backend := self._backends().get(name)) is not None:
             if backend.running and backend.journal.is_settled:
                 try:
@@ -113,11 +113,11 @@ class Audit:
         return []
 
 
-# What must fit together within a backend at any moment at which nothing of it is under way.
+# The invariants within a backend, whenever it has no work in progress.
 
 
 def contradictions(backend: Backend) -> Iterator[str]:
-    """In words."""
+    """The inconsistencies in a node's memory, in words."""
     state = inspect(backend)
     ties, parts = state.forwards, state.payment_parts
     channels = [record.channel for record in backend.channels.by_id.values()]
@@ -211,7 +211,7 @@ def _unowned(backend: Backend, state: Inspection, channel: Channel) -> Iterator[
             yield f"nobody decides about received HTLC {htlc.id}"
 
 
-# What a node would find if it were killed right now: all that it loads then has to be what it knows already.
+# What a node would load if it were killed now must equal what it has in memory.
 
 MAX_LENGTH = 60  # of a value, in words
 
@@ -219,7 +219,7 @@ Known = dict[str, Mapping[Any, Any]]
 
 
 def unstored(live: Backend, runtime: Runtime) -> Iterator[str]:
-    """In words; to be asked while nothing is on its way to the database."""
+    """The differences between memory and database, in words. Call it while no write is pending."""
     other = Backend(runtime, live.config, live.client, live.store, live.version, accept_older=True)
     keeper = GraphKeeper(runtime, other.journal, other.graph, _NoChain(), other.node_id)
     for part in (
@@ -243,7 +243,7 @@ def unstored(live: Backend, runtime: Runtime) -> Iterator[str]:
 
 
 def premature(live: Backend, tx: bytes) -> Iterator[str]:
-    """Store, then publish: a funding or a commitment, while the database has its channel as it was before."""
+    """Checks "store, then publish": a funding or commitment was broadcast before its channel was stored."""
     name = txid(tx)
     for channel_id, record in live.channels.by_id.items():
         channel = record.channel
@@ -255,7 +255,7 @@ def premature(live: Backend, tx: bytes) -> Iterator[str]:
 
 
 class _NoChain:
-    """Nobody watches for a backend that only reads."""
+    """The chain of a read-only backend, which watches nothing."""
 
     height = 0
 

@@ -1,4 +1,4 @@
-"""A record of a world's chain, for checks in hindsight: each block's fees, what the hub sent, and its HTLCs."""
+"""Records a simulated chain for the final checks: each block's fees, and the hub's broadcasts and HTLCs."""
 
 from collections.abc import Callable, Iterator, Mapping
 
@@ -13,7 +13,7 @@ from node.channel.model import Fulfilled
 
 
 class ChainRecord:
-    """Mutable."""
+    """Collects the `ChainHistory` of a run."""
 
     def __init__(
         self, chain: WorldChain, backends: Callable[[], Mapping[str, Backend]], *, of_htlcs: bool

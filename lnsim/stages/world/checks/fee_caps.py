@@ -1,4 +1,4 @@
-"""The fee caps of docs/operate/force-closes.md, held against each claim of the hub that enters the mempool.
+"""Checks each claim of the hub in the mempool against the fee caps of docs/operate/force-closes.md.
 
 The figures are written out here, and not imported: a change of the node's has to be made on purpose, in both places.
 """
@@ -37,7 +37,7 @@ class _Claimed(Struct, frozen=True):
 
 
 class FeeCaps:
-    """Mutable."""
+    """Sees every transaction that enters the mempool."""
 
     def __init__(self, chain: WorldChain, backends: Callable[[], Mapping[str, Backend]]) -> None:
         self.exceeded: list[str] = []
@@ -125,11 +125,11 @@ class FeeCaps:
         if not any(map(_may_have_deadline, claimed)):  # its output may be wanted for the fee of an HTLC
             return max(MAX_SWEEP_PER_KW, estimate_per_kw if any(htlcs_with_deadlines(hub, height)) else 0)
         bids = [self._bids[each.outpoint] for each in claimed if each.outpoint in self._bids]
-        # a commitment is the first bid for its anchor
+        # a commitment is the first fee offer for its anchor
         parents = (self._chain.mempool.entries.get(each.outpoint[0]) for each in claimed)
         bids += ((_feerate_per_kw([parent]), parent.height) for parent in parents if parent is not None)
         grown = (per_kw * STEP_FACTOR ** min(max(0, height - then), MAX_STEPS) for per_kw, then in bids)
-        # a bid that a failing bitcoind dropped was never seen here, and counts for the hub
+        # a sweep that a failing bitcoind dropped was never seen here, and counts in the hub's favour
         unseen = STEP_FACTOR**MAX_STEPS if self._lines.failures else 1
         return float(max([FIRST_BID_FACTOR * estimate_per_kw * unseen, *grown]))
 

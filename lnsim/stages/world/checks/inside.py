@@ -1,4 +1,4 @@
-"""What the processes of a world hold once all is at rest: what no API tells, and what must fit together all the same."""
+"""Checks the internal state of idle simulated processes, which no API shows, for consistency and leaks."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any, TypeVar
@@ -35,14 +35,14 @@ Frontends = Mapping[str, Frontend]  # by their names
 
 
 def discrepancies(name: str, backend: Backend, frontends: Frontends) -> Iterator[str]:
-    """Between the processes of one node, in words; nothing where all fits."""
+    """The inconsistencies between the processes of one node, in words."""
     for frontend_id, frontend in frontends.items():
         yield from _graphs(f"{name}: {frontend_id} and the backend", frontend.gossip.graph, backend.graph)
     yield from _sessions(name, backend, frontends)
 
 
 def remnants(hub: Backend) -> Iterator[str]:
-    """What is there for HTLCs alone, while there are none; of channels that ended by force some may be left."""
+    """The HTLC state that remains although no HTLC does. Force-closed channels may still have some."""
     records = hub.channels.by_id.values()
     if any(each.channel.phase in ENDED or each.channel.offered or each.channel.received for each in records):
         return
@@ -53,7 +53,7 @@ def remnants(hub: Backend) -> Iterator[str]:
 
 
 def unjust_refusals(hub: Backend, first_base_msat: int) -> Iterator[str]:
-    """By BOLT 7's sum a fee is too low only where the payer had older terms; in a world these differ by their base."""
+    """A fee is too low (BOLT 7) only if the payer had an older policy, which here differs in its base fee."""
     fees = hub.config.fees
     for row in NOT_FORWARDED_IN_ORDER.read(hub.store, Page(None, LAST, MAX_REFUSALS)):
         paid_msat, share_msat = row.in_msat - row.out_msat, row.out_msat * fees.ppm // 1_000_000
@@ -133,11 +133,11 @@ def _sessions(name: str, backend: Backend, frontends: Frontends) -> Iterator[str
             yield f"{name}: session {key[0]}/{key[1]}: both ends of the link count differently"
 
 
-# What is gone has to be forgotten: connections, sessions and links that have ended, wherever a process still keeps them.
+# Leaks: connections, sessions and links that have ended, and that a process still keeps.
 
 
 def unforgotten(backend: Backend, frontends: Mapping[str, Frontend]) -> Iterator[str]:
-    """In words, of a cluster at rest."""
+    """The state that an idle cluster should have dropped, in words."""
     links = set(backend.switchboard.links.values())
     numbers = {number for link in links for number in link.sessions}
     ever = range(int(EPOCH_S) << NUMBER_BITS, int(backend.runtime.now() + 1) << NUMBER_BITS)
@@ -165,9 +165,9 @@ def _kept(process: Backend | Frontend) -> Iterator[tuple[str, object]]:
             yield from ((where, each) for each in members(value))
 
 
-# Sessions count: who is merely connected must not notice what becomes of the backend behind its frontend.
+# Sessions must survive: a peer that is only connected must not notice faults of the backend.
 
-# What goes on behind the frontends, or with other peers.
+# Faults behind the frontends, or of other peers.
 BEHIND = (
     wl.Payments,
     wl.Hodl,

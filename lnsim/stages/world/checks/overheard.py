@@ -1,4 +1,4 @@
-"""What processes of a world log about faults of their own, or about a neighbour that should have none: each fails a run."""
+"""Fails a simulation if a process logs an internal error, or a protocol violation by an honest peer."""
 
 import sys
 from collections import Counter
@@ -20,7 +20,7 @@ UNSAID = ("event", "part", "exc_info")  # of a line, as words beside the event i
 
 
 class Overheard:
-    """A structlog processor: only errors go on, and of each the first."""
+    """A structlog processor that lets only errors through, and of each only the first."""
 
     def __init__(
         self,
@@ -32,7 +32,7 @@ class Overheard:
         self._has_lost_data = has_lost_data
         self._complain = complain
         self._honest = honest
-        self.is_silent = False  # none of them: among many runs they would bury what was found
+        self.is_silent = False  # log nothing: among many runs, the lines would bury the findings
         self.bypassed: Collection[str] = ()  # nodes that find a close of their own which they never made
         self._passed: set[tuple[str, str]] = set()
         self._told: Counter[tuple[str, str]] = Counter()

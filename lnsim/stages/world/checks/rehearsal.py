@@ -1,6 +1,7 @@
-"""How channels would end if they ended now: commitments that a block may hold, tried on copies of both ends.
+"""Dry-runs force closes: tries each commitment that could confirm now on copies of both channel ends.
 
-Real closes are few, and little is in flight when they come. A channel is a pure function, so that nobody notices these.
+Real force closes are rare in a run, and have few HTLCs in flight. The channel is a pure function, so a dry
+run has no side effects.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -27,7 +28,7 @@ from node.crypto.hashes import sha256
 from node.wire.ids import ChannelId
 
 MAX_A_LOOK = 24  # ends of channels: all of a small network, and of a large one some milliseconds' worth
-MAX_KEPT = 8  # old commitments of each end: thieves have time to choose, and a run does not
+MAX_KEPT = 8  # old commitments per end: an attacker could choose from all, but a run has no time for that
 ESTIMATES_PER_KW = {2: 8_000, 6: 6_000, 24: 4_000, 144: 3_000}  # by confirmation target
 MIN_PER_KW, CALM_PER_KW, MAX_PER_KW, LAST_BLOCKS = 253, 2_500, 250_000, 6
 PREIMAGE = b"\7" * 32
@@ -49,14 +50,14 @@ class _Old(Struct, frozen=True):
 
 
 class Rehearsal:
-    """Mutable: keeps some commitments, as a thief would."""
+    """Keeps some old commitments, to dry-run breaches too."""
 
     def __init__(self) -> None:
         self._kept: dict[tuple[ChannelId, str], list[_Old]] = {}
         self._turn = 0
 
     def complaints(self, backends: Mapping[str, Backend]) -> Iterator[str]:
-        """In words, of backends that have nothing on their way to their databases. Raises StoreAway."""
+        """The problems found, for backends without pending writes. Raises StoreAway."""
         ends: dict[ChannelId, list[_End]] = {}
         for name, backend in backends.items():
             for channel_id, record in backend.channels.by_id.items():

@@ -1,4 +1,4 @@
-"""How much a node holds: the length of every container in it and of every table, by the names that they have there."""
+"""Measures the length of every container and table in a node, by name, to detect leaks."""
 
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,8 @@
-"""Several bitcoinds as one ChainClient, with their ZMQ notices.
+"""A chain client that fails over between several bitcoinds, and merges their ZMQ notifications.
 
-Block hashes come from headers that were proved. What can be checked (blocks, transactions) comes from whichever has it.
-All else is the word of the one in use, which is the first whenever that has the best chain.
+Block hashes come from verified headers. Blocks and transactions, which can be verified, come from any
+bitcoind that has them. Everything else comes from the one in use, which is the primary whenever that has the
+best chain.
 """
 
 import asyncio
@@ -36,7 +37,7 @@ from node.runtime import logs
 from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 
-MAX_HINTS = 10_000  # what does not fit is lost, and asking makes up for it
+MAX_HINTS = 10_000  # notifications beyond this are dropped, and polling makes up for them
 
 T = TypeVar("T")
 IsWanted = Callable[[failover.Pool], bool]
@@ -58,7 +59,7 @@ class Status(Struct, frozen=True, kw_only=True):
 
 
 class _FirstWallet(BitcoindWallet):
-    """The first bitcoind's, whose transactions go to all."""
+    """The primary bitcoind's wallet, whose transactions are broadcast through all."""
 
     def __init__(self, rpc: BitcoindRpc, broadcaster: Broadcaster) -> None:
         super().__init__(rpc)
@@ -73,7 +74,7 @@ class _FirstWallet(BitcoindWallet):
 
 
 class Bitcoinds:
-    """Implements `ChainClient` and `Hints`; see those for each contract."""
+    """Implements `ChainClient` and `ChainNotifications`; see those for each contract."""
 
     def __init__(self, runtime: Runtime, config: BackendConfig, servers: Sequence[Server]) -> None:
         self.on_switch: Callable[[], None] = lambda: None  # the new one's mempool may lack what we have sent
@@ -95,7 +96,7 @@ class Bitcoinds:
         self._monitor.fees = FeeBounds(config.channels.feerate_per_kw)
 
     async def start(self, followed: Sequence[BlockId] = ()) -> None:
-        """Returns once each has answered or counts as away. `followed`: the stored trail."""
+        """Returns once each has answered or counts as unreachable. `followed`: the stored block hashes."""
         monitor, spawn = self._monitor, self._runtime.spawn
         monitor.resume(followed)
         self._resumed_height = followed[0].height if followed else None
@@ -128,7 +129,7 @@ class Bitcoinds:
             for source, member in zip(monitor.sources, pool.members, strict=True)
         ]
 
-    # notices
+    # ZMQ notifications
 
     async def next(self) -> bytes | None:
         return await self._hints.get()
@@ -327,7 +328,7 @@ class Bitcoinds:
     async def submit_package(self, txs: Sequence[bytes]) -> None:
         await self._broadcaster.package(txs)
 
-    # whom to ask
+    # choosing a bitcoind
 
     def _in_use(self) -> Source:
         monitor = self._monitor

@@ -1,4 +1,4 @@
-"""Broadcasts to several bitcoinds, and what the caller is told when their answers differ.
+"""Broadcasts through several bitcoinds, and combines their answers into one.
 
 The answer is that of the one in use, whose mempool the caller reads next; if it gives none, the next one's. A rejection
 is final only if all that were asked reject: otherwise the transaction may confirm.
@@ -75,7 +75,7 @@ class Broadcaster:
             raise
 
     async def _to_all(self, delivery: Delivery) -> None:
-        """Raises RpcError, Disputed, ChainUnavailable."""
+        """Raises BitcoindRpcError, BroadcastDisputed, ChainUnavailable."""
         targets, answers = self._targets(), dict[int, Answer]()
         tasks = [self._spawn(each, delivery, answers, is_queued=each is not targets[0]) for each in targets]
         await asyncio.wait(tasks[:1], timeout=ANSWER_S)

@@ -1,4 +1,4 @@
-"""What the backend asks of a chain: bitcoind answers it in production, the embedded chain in tests and simulations."""
+"""The interface to the chain, implemented over bitcoind's RPC, and the types that it returns."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -13,15 +13,15 @@ AddressType = Literal["bech32", "bech32m", "p2sh-segwit"]  # bitcoind's names: P
 
 
 class ChainUnavailable(Refused):
-    """Nobody answered. A command that was on its way may or may not have taken effect."""
+    """bitcoind did not answer. A command that was sent may or may not have taken effect."""
 
 
 class CredentialsRefused(ChainUnavailable):
-    """Somebody answers, and will not have us."""
+    """bitcoind rejected our credentials."""
 
 
 class RpcError(Refused):
-    """The chain refused, with bitcoind's error code."""
+    """bitcoind returned an error, with this code."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)
@@ -41,7 +41,7 @@ class Disputed(ChainUnavailable):
 
 @contextmanager
 def disputes_as_rejections() -> Iterator[None]:
-    """For claims and fee bumps, which are rebuilt from the mempool in use: a false acceptance must not calm them."""
+    """Treat a disputed broadcast as rejected. A fallback's false acceptance must not stop fee bumping."""
     try:
         yield
     except Disputed as error:
@@ -54,7 +54,7 @@ class BlockId(Struct, frozen=True):
 
 
 class ChainState(Struct, frozen=True):
-    """How far the chain's server is."""
+    """bitcoind's sync state."""
 
     tip: BlockId
     headers: int  # height up to which it knows headers
@@ -138,7 +138,7 @@ class MempoolEntry(Struct, frozen=True, kw_only=True):
 
     @property
     def package_per_kw(self) -> int:
-        """What a miner gets for it, who has to take its ancestors too."""
+        """The feerate that a miner gets for it together with its ancestors."""
         return min(self.feerate_per_kw, self.ancestor_fee_sat * 1_000 // self.ancestor_weight)
 
 
@@ -220,7 +220,7 @@ class ChainClient(Protocol):
         ...
 
     async def send_raw_transaction(self, tx: bytes, *, is_child: bool = False) -> bytes:
-        """The txid; sending again what is known is no error. Raises RpcError.
+        """Return the txid. Sending a known transaction again is no error. Raises BitcoindRpcError.
 
         `is_child`: it pays for a parent too, so bitcoind's cap on the feerate of one transaction is not to apply.
         """
@@ -231,11 +231,11 @@ class ChainClient(Protocol):
         ...
 
     async def submit_package(self, txs: Sequence[bytes]) -> None:
-        """Parents and last their child, which pays for all. Raises RpcError with the first reason."""
+        """Submit parents and, last, the child that pays. Raises BitcoindRpcError with the first reason."""
         ...
 
     async def notices(self, endpoint: str) -> frozenset[str]:
-        """What is told at this ZMQ endpoint, by the names of bitcoind's options: pubhashblock, pubrawtx. Raises RpcError."""
+        """The ZMQ topics at this endpoint, such as pubhashblock and pubrawtx. Raises BitcoindRpcError."""
         ...
 
     async def mempool_floor(self) -> int:

@@ -1,4 +1,4 @@
-"""bitcoind as the backend's chain."""
+"""The chain client for one bitcoind, over JSON-RPC."""
 
 import asyncio
 from collections.abc import Sequence
@@ -186,7 +186,7 @@ class Bitcoind(BitcoindWallet):
             feerate = (await self.rpc.call("estimatesmartfee", target)).get("feerate")
         except RpcError:  # -blocksonly has no estimator
             feerate = None
-        if feerate is None:  # for hours after it was away for long; the mempool's floor is known at once
+        if feerate is None:  # for hours after long downtime; the mempool's floor is known at once
             mempool = await self.rpc.call("getmempoolinfo")
             if mempool["mempoolminfee"] > mempool["minrelaytxfee"]:
                 feerate = mempool["mempoolminfee"] * ABOVE_FLOOR

@@ -1,7 +1,8 @@
-"""Which of several bitcoinds is in use, as a state machine without IO: `step(pool, event, ...) -> (pool, effects)`.
+"""The failover state machine that chooses which of several bitcoinds to use. It does no IO.
 
-The best chain is the one with the most proven work. It stays the best while a bitcoind that had it is away or syncing, so
-one that lags is waited for and never causes a reorg. Of those at its tip, the earliest in the list is used.
+The best chain is the one with the most proven work. It stays the best while a bitcoind that had it is
+unreachable or syncing, so one that lags is waited for and never causes a reorg. Of those at its tip, the
+earliest in the list is used.
 """
 
 from typing import Literal, assert_never, get_args
@@ -30,7 +31,7 @@ class Member(Struct, frozen=True, kw_only=True):
     up_since_s: float = 0.0
     is_heard: bool = False  # it has answered or failed once
     height: int | None = None  # by its own word
-    tip: Header | None = None  # the last that it proved; kept while it is away or syncing
+    tip: Header | None = None  # the last that it proved; kept while it is unreachable or syncing
     is_at_tip: bool = False
 
     @property
@@ -72,7 +73,7 @@ class Lied(Struct, frozen=True):
 
 
 class Reanchored(Struct, frozen=True):
-    """All proofs are void, and this is the first new one."""
+    """The header tree was replaced. Earlier proofs are void, and this is the first new one."""
 
     index: int
     tip: Header
@@ -189,7 +190,7 @@ def _timed(old: Member, new: Member, now_s: float) -> Member:
 
 
 def _in_use(members: list[Member], current: int | None, best: Header | None, now_s: float) -> int | None:
-    """One that is away stays in use while no other can replace it: it may only be slow."""
+    """An unreachable bitcoind stays in use while no other can replace it: it may only be slow."""
     at_best = [n for n, each in enumerate(members) if each.is_at_tip and each.tip == best]
     ready = [n for n in at_best if members[n].is_up]
     if current in ready:

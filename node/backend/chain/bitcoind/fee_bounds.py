@@ -1,4 +1,4 @@
-"""Bounds on a fallback's fee estimates, which nothing proves, from figures that can be trusted."""
+"""Bounds a fallback bitcoind's fee estimates, which cannot be verified, by trusted figures."""
 
 from collections import deque
 

@@ -1,4 +1,4 @@
-"""Polls several bitcoinds, has each prove its chain, and runs the failover's state machine."""
+"""Polls several bitcoinds, verifies each one's header chain, and runs the failover state machine."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -34,7 +34,7 @@ from node.runtime.config.model import BackendConfig
 
 MAX_POLL_S = 1.0  # whatever `poll_interval_s` says: ZMQ does not tell that a bitcoind is gone
 GRACE_S = 1.0  # for the one in use to get a new block too, which saves a switch and reading the block twice
-FIRST_HEADERS = 144  # below the tip, at the start: more than a stored trail has
+FIRST_HEADERS = 144  # below the tip, at the start: more than the watcher stores
 KEPT_HEADERS = 2_016
 
 log = logs.get("bitcoind")
@@ -62,7 +62,7 @@ class Monitor:
         self.heard = [asyncio.Event() for _ in servers]
 
     def resume(self, followed: Sequence[BlockId]) -> None:
-        """The last blocks of a former life, ascending: a fallback's chain must continue them."""
+        """Set the last blocks from before the restart, ascending. A fallback's chain must extend them."""
         if followed:
             self.pool = replace(self.pool, seen_height=followed[-1].height)
             self._checkpoint = next(b for b in followed if b.height >= followed[-1].height - FIRST_HEADERS)
@@ -87,7 +87,7 @@ class Monitor:
                     await self._due[source.index].wait()
 
     async def survey(self, source: Source) -> None:
-        """Bring the pool up to date with this one. Raises ChainUnavailable."""
+        """Poll this bitcoind and update the failover state. Raises ChainUnavailable."""
         async with self._surveying[source.index]:
             if failover.is_quarantined(self.pool.members[source.index], _now_s()):
                 return

@@ -1,4 +1,4 @@
-"""What a bitcoind has to prove: its chain by headers, a block by its hash, a transaction by its txid."""
+"""Verifies a bitcoind's answers: its chain by headers, a block by its hash, a transaction by its txid."""
 
 from collections.abc import Sequence
 

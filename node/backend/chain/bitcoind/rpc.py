@@ -1,4 +1,4 @@
-"""JSON-RPC to bitcoind: credentials, batches, deadlines, and patience while it starts."""
+"""A JSON-RPC client for bitcoind, with credentials, batches, timeouts and retries."""
 
 import asyncio
 from base64 import b64encode
@@ -15,14 +15,13 @@ from node.runtime import logs
 
 WARMING_UP = -28
 NO_SUCH_WALLET, WALLET_IS_LOADED = -18, -35
-WALLET_IS_LOADING = (
-    "Wallet already loading"  # its code says no more than that something is wrong with a wallet
-)
+# matched by text, since its code is the generic wallet error
+WALLET_IS_LOADING = "Wallet already loading"
 TIMEOUT_S = 30.0
 MAX_BATCH = 100  # a bigger batch would hold up other calls for long
 RETRY_FIRST_S = 0.1
 RETRY_MOST_S = 2.0
-PATIENCE_S = 3.0  # then whoever waits is to hear that bitcoind is away
+PATIENCE_S = 3.0  # of retries, before the caller gets ChainUnavailable
 REMEDY = "start bitcoind, or correct bitcoind.url"
 # Doing these twice would lock coins or pay twice.
 ONCE = frozenset({"fundrawtransaction", "sendtoaddress"})
@@ -99,7 +98,7 @@ class BitcoindRpc:
         return self._wallet
 
     async def call(self, method: str, *params: Any) -> Any:
-        """The result; raises RpcError, ChainUnavailable."""
+        """Return the call's result. Raises BitcoindRpcError, ChainUnavailable."""
         (reply,) = await self.batch([(method, list(params))])
         if self._wallet is not None and reply.error and reply.error.get("code") == NO_SUCH_WALLET:
             async with self._loading:  # bitcoind was restarted: it forgets what is loaded
@@ -197,14 +196,14 @@ class BitcoindRpc:
 
 
 def result_of(reply: Reply) -> Any:
-    """The result; raises RpcError for an error."""
+    """Return the result, or raise BitcoindRpcError for an error."""
     if reply.error is not None:
         raise RpcError(int(reply.error.get("code", -1)), str(reply.error.get("message", "")))
     return reply.result
 
 
 def cookie(path: Path) -> Credentials:
-    """Credentials from bitcoind's cookie file, read anew whenever they are asked for."""
+    """Credentials from bitcoind's cookie file, which is read again on each use."""
 
     def read() -> tuple[str, str]:
         user, _, password = path.read_text().partition(":")

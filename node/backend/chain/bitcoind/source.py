@@ -1,4 +1,4 @@
-"""One of several bitcoinds: every call to it reports a silence or a false answer to the failover."""
+"""Wraps one of several bitcoinds, and reports its timeouts and invalid answers to the failover."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -39,11 +39,11 @@ class Source:
 
     @property
     def is_trusted(self) -> bool:
-        """The first is believed as a single bitcoind is."""
+        """Whether it is the primary, which is trusted as a single bitcoind is."""
         return self.index == 0
 
     async def ask(self, question: Question[T], within_s: float | None = None) -> T:
-        """`question` raises MalformedMessage for an answer that cannot be true. Raises RpcError, ChainUnavailable."""
+        """`question` raises MalformedMessage for an answer that cannot be true. Raises BitcoindRpcError, ChainUnavailable."""
         within_s = within_s or ANSWER_S
         late = Silent(self.index, f"no answer within {within_s:g} s")
         timer = asyncio.get_running_loop().call_later(within_s, self._report, late)

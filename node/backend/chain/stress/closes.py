@@ -1,4 +1,4 @@
-"""A channel as the forecast sees its force close. No transaction is built for an open channel."""
+"""Models each channel's force close for the stress test, without building transactions."""
 
 from collections.abc import Callable, Collection, Iterator
 
@@ -24,7 +24,7 @@ def can_close(ch: Channel) -> bool:
 
 
 class Closes:
-    """Of channels that close together.
+    """Models the force closes of channels that close together.
 
     Where both channels of a forward do, `is_settled` says whether the downstream peer reveals the preimage or lets its
     HTLC time out. Any other received HTLC that may yet be fulfilled is taken to be.

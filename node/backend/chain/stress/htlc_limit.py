@@ -27,7 +27,7 @@ class HtlcLimit:
         self.wallet_sat = 0  # after the fees of its inputs; nothing until the wallet has answered
         self.refused = 0
         self._admitted: dict[HtlcKey, tuple[ChannelId, ...]] = {}  # by the incoming HTLC: its anchor channels
-        self._most_sat = 0  # no less than they need; counted anew only when it reaches the wallet's
+        self._most_sat = 0  # an upper bound, recomputed only when it reaches the wallet's balance
 
     def resume(self) -> None:
         """What was accepted before this start."""

@@ -1,4 +1,4 @@
-"""Runs the forecast on the node's channels and UTXOs: when asked, and now and then at the configured feerate."""
+"""The stress test: forecasts force closes of the node's channels, on request and periodically."""
 
 import asyncio
 import math

@@ -1,7 +1,7 @@
-"""The sweep that is out for each output, what the mempool holds in its place, and what replacing that costs (RBF).
+"""Tracks our pending sweep for each output, the peer's conflicting spends, and the cost of RBF.
 
-The mempool is the authority. A bid counts once bitcoind has answered, and a replacement is priced by the fee of what it
-replaces, so neither a restart nor a slow disk makes us outbid ourselves.
+The mempool is the authority. A sweep counts once bitcoind has accepted it, and a replacement is priced by the
+fee of what it replaces, so neither a restart nor a slow disk makes us outbid ourselves.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -30,14 +30,14 @@ log = logs.get("claim")
 
 
 class Bid(Struct, frozen=True):
-    """What bitcoind has accepted for an output."""
+    """A sweep that bitcoind has accepted."""
 
     txid: bytes
     feerate_per_kw: int
 
 
 class Due(Struct, frozen=True):
-    """An output that the next block may give us."""
+    """An output that can be swept in the next block."""
 
     record: Record
     claim: Claim
@@ -57,11 +57,11 @@ class Bids:
         self._offered: dict[
             Outpoint, tuple[int, int]
         ] = {}  # the last feerate, accepted or not, and its height
-        self._wished: dict[bytes, int] = {}  # by channel: the least that an operator wants to pay
+        self._wished: dict[bytes, int] = {}  # by channel: the operator's minimum feerate
         self.tip_height = 0  # bitcoind's, which may be ahead of the block that we are processing
         self.has_evicted = False  # a replacement took descendants with it, which have to be rebuilt
-        self.rejected: dict[Outpoint, str] = {}  # outputs whose last bid bitcoind did not accept, and why
-        self.obstacles: dict[Outpoint, str] = {}  # why an output has no bid, for people
+        self.rejected: dict[Outpoint, str] = {}  # outputs whose last sweep bitcoind rejected, and why
+        self.obstacles: dict[Outpoint, str] = {}  # why an output has no sweep, for display
 
     def get(self, outpoint: Outpoint) -> Bid | None:
         return self._bids.get(outpoint)
@@ -71,7 +71,7 @@ class Bids:
         return known is not None and known.txid == spender
 
     def wish(self, record: Record, feerate_per_kw: int) -> None:
-        """Nothing of this channel is bid less until the next restart."""
+        """Set the operator's minimum feerate for this channel's sweeps, until the next restart."""
         self._wished[record.channel.channel_id] = feerate_per_kw
 
     def wished(self, record: Record) -> int:
@@ -84,7 +84,7 @@ class Bids:
                 del known[outpoint]
 
     async def refresh(self, claims: Sequence[tuple[Record, Claim]]) -> list[Due]:
-        """Those that no block has spent, each with its spender. Bids that left the mempool are broadcast again.
+        """The unspent claims, each with its mempool spender. Evicted sweeps are broadcast again.
 
         Raises ChainUnavailable where that is impossible. A lookup that fails only costs a needless broadcast.
         """
@@ -118,7 +118,7 @@ class Bids:
         return None
 
     async def _note(self, claim: Claim, spender: bytes | None) -> None:
-        """Adopt a bid of ours that the mempool has, and give up those that it has not."""
+        """Adopt our sweep if the mempool has it, and drop our other sweeps of this output."""
         outpoint = claim.outpoint
         if spender is not None and self.is_ours(outpoint, spender):
             return
@@ -143,7 +143,7 @@ class Bids:
                 self._publisher.adopt_claim(tx)
 
     def adopt(self, outpoint: Outpoint, bid: Bid) -> None:
-        """One that was made before a restart."""
+        """Track a sweep that was broadcast elsewhere, or before a restart."""
         self._bids[outpoint] = bid
         self._offered.setdefault(outpoint, (bid.feerate_per_kw, 0))
 
@@ -156,17 +156,17 @@ class Bids:
             return None
 
     def last(self, outpoint: Outpoint, height: int) -> tuple[int, bool]:
-        """The feerate of the last offer, and whether a block has passed that over."""
+        """The last feerate tried, and whether a block has been mined without it since."""
         last, last_height = self._offered.get(outpoint, (0, height))
         return last, height > last_height
 
     def paced(self, outpoint: Outpoint, wanted: int, height: int, estimates: Mapping[int, int]) -> int:
-        """As much of `wanted` as the last offer's failure to confirm justifies."""
+        """Limit `wanted` to the increase that the last feerate's failure to confirm justifies."""
         last, is_passed_over = self.last(outpoint, height)
         return paced(wanted, estimates[TARGETS[0]], last, is_next_block=is_passed_over)
 
     def hinder(self, claim: Claim, obstacle: Obstacle, feerate_per_kw: int) -> None:
-        """Logged once."""
+        """Record why the output is not swept, and log it once."""
         if self.obstacles.get(claim.outpoint) == obstacle.value:
             return
         self.obstacles[claim.outpoint] = obstacle.value
@@ -176,20 +176,20 @@ class Bids:
             log.warning("not_worth_more", what=claim.what, sat=claim.sat, feerate_per_kw=feerate_per_kw)
 
     def yields(self, due: Due) -> bool:
-        """Whether its rival is left alone: that shows the preimage, which settles upstream."""
+        """Whether to leave the peer's spend alone, since it reveals a preimage that settles upstream."""
         if due.claim.htlc_id is not None:
             self.obstacles[due.claim.outpoint] = "claimed by the peer with the preimage"
         return due.claim.htlc_id is not None
 
     def offered(self, outpoint: Outpoint, feerate_per_kw: int) -> None:
-        """Only blocks above bitcoind's tip can pass it over."""
+        """Record an attempted feerate. Only blocks above bitcoind's tip count as missed."""
         last, last_height = self._offered.get(outpoint, (0, self.tip_height))
         self._offered[outpoint] = feerate_per_kw, self.tip_height if feerate_per_kw > last else last_height
 
     async def offer(self, due: Due, wanted: int, most: int, weight: int) -> Offer | None:
-        """The next bid, of about `weight`; None where the one that is out will do, or replacing costs more than `most`."""
+        """The next sweep's feerate; None if the pending one will do, or RBF costs more than `most`."""
         claim, outpoint = due.claim, due.claim.outpoint
-        if due.spender is None:  # whoever evicts a bid must not reset its feerate
+        if due.spender is None:  # an eviction must not reset the feerate
             return Offer(max(wanted, min(most, self._offered.get(outpoint, (0, 0))[0])))
         is_rival = not self.is_ours(outpoint, due.spender)
         if is_rival and self.yields(due):
@@ -209,14 +209,14 @@ class Bids:
         return Offer(max(wanted, needed), entry)
 
     def _all_the_same(self, wanted: int) -> Offer | None:
-        """A fallback may have made up what stands in the way, and the other bitcoinds would take the bid."""
+        """Try anyway on a fallback: it may have invented the conflict, and others may accept the sweep."""
         return None if self._client.is_trusted else Offer(wanted)
 
     def replaced(self, entry: MempoolEntry | None) -> None:
         self.has_evicted |= entry is not None and entry.descendant_fee_sat > entry.fee_sat
 
     async def place(self, claims: Sequence[Claim], tx: bytes, feerate_per_kw: int) -> None:
-        """Store and broadcast a bid. Raises Refused; the one before stays in force then."""
+        """Store and broadcast a sweep. Raises Refused, and then the previous one stays."""
         for claim in claims:
             self.offered(claim.outpoint, feerate_per_kw)
         try:

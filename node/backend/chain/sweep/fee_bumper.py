@@ -1,4 +1,4 @@
-"""Sweeps that pay their fee out of what they claim, and so need nothing of the wallet but an address.
+"""Builds and fee-bumps (RBF) the sweeps that pay their fee from the swept outputs.
 
 An output that the peer can spend too has a transaction of its own, which nothing can pin. The others are batched, which
 costs up to a third less.
@@ -34,7 +34,7 @@ class Bidder:
         self._wallet = wallet
 
     async def sweep_alone(self, due: Due, height: int, estimates: Mapping[int, int]) -> None:
-        """Bid, or raise what is out, where that is worth it. Raises Refused."""
+        """Sweep the output, or raise its sweep's fee, if that is worth it. Raises Refused."""
         claim = due.claim
         if claim.pays is not None:
             await self._send_presigned(due, claim.pays)

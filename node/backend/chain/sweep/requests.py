@@ -1,4 +1,4 @@
-"""What channels need from the wallet, in the planner's terms."""
+"""Converts force-closing channels into the fee planner's requests for wallet funds."""
 
 from collections.abc import Callable, Iterator
 
@@ -19,7 +19,7 @@ IsForward = Callable[[int], bool]  # of an offered HTLC, by its id
 
 
 class Stuck(Struct, frozen=True):
-    """A commitment that waits for a block."""
+    """A commitment that was broadcast and has not confirmed."""
 
     record: Record
     tx: bytes  # the one that was seen, or else ours
@@ -49,7 +49,7 @@ def is_waiting(channel: Channel) -> bool:
 
 
 def stuck_of(record: Record, is_forward: IsForward = lambda _: False) -> Stuck:
-    """Of an open channel: as if we closed it now."""
+    """The channel's unconfirmed commitment. For an open channel, as if we force closed it now."""
     channel = record.channel
     tx = published(channel, record.keys) if channel.spent is None else channel.spent.tx
     stakes = (Stake(*each) for each in awaited(channel, is_forward))
@@ -58,7 +58,7 @@ def stuck_of(record: Record, is_forward: IsForward = lambda _: False) -> Stuck:
 
 
 def commitment_of(stuck: Stuck) -> Commitment:
-    """Without what the mempool and earlier bids add."""
+    """The CPFP request, without mempool state and earlier attempts."""
     channel = stuck.record.channel
     assert stuck.anchor is not None, "only an anchor lets the wallet pay"
     return Commitment(
@@ -72,7 +72,7 @@ def commitment_of(stuck: Stuck) -> Commitment:
 
 
 def htlc_of(claim: Claim) -> Htlc:
-    """Without what the mempool and earlier bids add."""
+    """The HTLC transaction's request, without mempool state and earlier attempts."""
     return Htlc(
         outpoint=claim.outpoint,
         sat=claim.sat,
@@ -88,7 +88,7 @@ def needs_wallet(record: Record, claim: Claim) -> bool:
 
 
 def exposure_of(channel: Channel, height: int, is_forward: IsForward) -> Exposure | None:
-    """Its HTLCs that have no claim and are no stake yet."""
+    """The channel's HTLCs that may need wallet funds later, and have no request yet."""
     if not channel.form.has_anchors or not (channel.offered or channel.received):
         return None
     least_sat = _dust_limit_sat(channel)

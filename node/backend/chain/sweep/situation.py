@@ -1,4 +1,4 @@
-"""The planner's input, gathered from the closing channels, the mempool and the wallets."""
+"""Gathers the fee planner's input from the closing channels, the mempool and the wallets."""
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -41,7 +41,7 @@ class Demand(Struct, frozen=True, kw_only=True):
 
 
 class Survey:
-    """One look at the mempool and the wallets. Outdated by any broadcast."""
+    """One snapshot of the mempool and the wallets. Any broadcast makes it outdated."""
 
     def __init__(
         self, client: ChainClient, publisher: Publisher, bids: Bids, coins: FeeCoins, demand: Demand
@@ -53,7 +53,7 @@ class Survey:
         self._demand = demand
         self._mempool = coins.mempool()
         self._children: dict[Outpoint, bytes] = {}  # txids, by anchor
-        self._inputs: dict[bytes, list[Utxo]] = {}  # the wallet's, of our bids
+        self._inputs: dict[bytes, list[Utxo]] = {}  # the wallet's, in our sweeps
         self._withdrawals: dict[bytes, list[Utxo]] = {}
         self._free: list[Utxo] = []
         self._reserved: frozenset[Outpoint] = frozenset()

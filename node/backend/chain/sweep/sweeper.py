@@ -1,8 +1,8 @@
-"""Sweeps what closed channels leave to us, and bumps the fees until a block has it.
+"""Sweeps the outputs of force-closed channels, and bumps the fees until the sweeps confirm.
 
-What is to be claimed is derived anew in each round (`node.channel.onchain.claims`): at every block, and whenever a channel
-changes. So a restart, a reorg or a foreign spend needs no care here. No failure of one claim, of the wallet or of a
-lookup keeps another claim from being broadcast.
+The claimable outputs are recomputed in each round (`node.channel.onchain.claims`): at every block, and
+whenever a channel changes. So a restart, a reorg or a foreign spend needs no special handling here. No
+failure of one claim, of the wallet or of a lookup keeps another claim from being broadcast.
 """
 
 import asyncio
@@ -44,23 +44,24 @@ from node.wire.ids import ChannelId
 
 AT_ONCE = 8  # sweeps that share one commit of the database
 MAX_RETRY_PAUSE = 12  # calls of `retry`: a round derives the claims of every closed channel
-REJECTED = (-25, -26, -27)  # by the mempool's rules: the same bid will fare no better before the next block
+# by mempool policy: the same transaction will fare no better before the next block
+REJECTED = (-25, -26, -27)
 
 log = logs.get("claim")
 
 
 class OpenClaims(Struct, frozen=True, kw_only=True):
-    """What the last round found, for those who watch the node."""
+    """The state after the last round, for alarms and metrics."""
 
     unconfirmed: int = 0  # commitments that no block holds yet
     unconfirmed_sat: int = 0  # in their HTLCs with a deadline
     unconfirmed_deadline_height: int | None = None  # the first of those
     lacking_sat: int = 0  # fees of urgent transactions that the wallet could not pay in full
-    rejected: int = 0  # urgent outputs whose last bid bitcoind did not accept
+    rejected: int = 0  # urgent outputs whose last sweep bitcoind rejected
     has_failed: bool = False  # a bug of ours has kept fee bumps from being planned or sent
-    claims: int = 0  # outputs that the next block may give us
+    claims: int = 0  # outputs that can be swept in the next block
     sat: int = 0  # in them
-    deadline_height: int | None = None  # the first: from there on it may be somebody else's
+    deadline_height: int | None = None  # the earliest: from then on the peer may take it
 
 
 class Sweeper:
@@ -77,7 +78,7 @@ class Sweeper:
         wallet: WalletHealth,
         tied_to: Callable[[HtlcKey], HtlcKey | None],
     ) -> None:
-        """`tied_to`: the incoming HTLC that an outgoing one was forwarded for."""
+        """`paired_htlc`: the incoming HTLC that an outgoing one was forwarded for."""
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
@@ -101,7 +102,7 @@ class Sweeper:
         self._has_failed = False  # ... or a bug of ours
         self.open = OpenClaims()
         self.needs_wallet_soon = False  # for a commitment or an HTLC transaction with a deadline
-        self.cheated = 0  # revoked commitments seen in this life
+        self.cheated = 0  # revoked commitments seen since the start
         self._is_running = self._is_asked = False
         self._put_off = 0  # height at which what has no deadline began to wait for others
 
@@ -109,12 +110,12 @@ class Sweeper:
         self._height = height
 
     def bump(self, record: Record, feerate_per_kw: int) -> None:
-        """Pay at least this for what is to be had of a channel, and for its commitment where that waits."""
+        """Set a minimum feerate for the channel's sweeps, and for its commitment if unconfirmed."""
         self._bids.wish(record, feerate_per_kw)
         self.look()
 
     def overview(self, record: Record) -> list[SweepInfo]:
-        """For people: what there is to be had of a closed channel, until when, and what is out for it."""
+        """Describe a closed channel's claimable outputs, with their deadlines and sweeps."""
         return [self._shown(claim) for claim in self._claims(record)]
 
     def pending(self, record: Record) -> list[PendingSweep]:
@@ -152,10 +153,10 @@ class Sweeper:
             "feerate_per_kw": bid.feerate_per_kw if bid else None,
         }
 
-    # commitments that peers should not have published
+    # breaches
 
     async def _look_up_revoked(self) -> None:
-        """The HTLCs that they held; asked until there is an answer, since without it they are not ours."""
+        """Load the HTLCs of each breach commitment. Retried until it succeeds: the penalties need them."""
         for record in list(self._channels.closing.values()):
             number = revoked_unread(record.channel)
             if number is None:
@@ -186,7 +187,7 @@ class Sweeper:
         self.look()
 
     def look(self) -> None:
-        """See what is to be had now: soon, and once for all who ask meanwhile."""
+        """Run a round soon. Requests that arrive in the meantime share one round."""
         self._is_asked = True
         if not self._is_running:
             self._is_running = True
@@ -267,7 +268,7 @@ class Sweeper:
         )
 
     async def _tell_height(self) -> None:
-        """Closed channels settle as they get deeper. It takes a moment for each of them, so the loop has turns between."""
+        """Apply the height to confirmed force closes, yielding to the event loop after each."""
         for record in list(self._channels.closing.values()):
             if record.channel.is_force_close_confirmed and record.channel.height != self._height:
                 self._channels.apply_all([record], ev.Block(self._height))
@@ -314,7 +315,7 @@ class Sweeper:
             if isinstance(error, ChainUnavailable):
                 raise error
             if error is not None and len(batch) > 1 and batch[0].spender is None:
-                for due in batch:  # what ails one of them is not to keep us from the others
+                for due in batch:  # one bad output must not block the others
                     await self._tried(due.claim, self._bidder.sweep_together([due], height, feerate))
 
     def _demand(
@@ -339,12 +340,12 @@ class Sweeper:
         )
 
     def _may_wait(self) -> bool:
-        """More news has come meanwhile, perhaps of more to be taken together. The next block ends the waiting."""
+        """Whether uncontested sweeps wait for another round, to batch more. The next block ends the wait."""
         self._put_off = (self._put_off or self._height) if self._is_asked else 0
         return self._put_off == self._height
 
     async def _wanted(self, height: int) -> tuple[list[tuple[Record, Claim]], list[Claim], list[Stuck]]:
-        """What the next block may hold, the most urgent first; what needs the wallet later; and waiting commitments.
+        """The claims that are due, most urgent first; later HTLC transactions; unconfirmed commitments.
 
         The loop has its turn between any two channels.
         """
@@ -376,10 +377,11 @@ class Sweeper:
                 break
             self._estimates[target] = max(last, MIN_FEERATE_PER_KW)
         found = [self._estimates.get(target, max(last, MIN_FEERATE_PER_KW)) for target in TARGETS]
-        return {target: max(found[n:]) for n, target in enumerate(TARGETS)}  # haste is never cheaper
+        # a shorter target is never cheaper
+        return {target: max(found[n:]) for n, target in enumerate(TARGETS)}
 
     async def _tried(self, claim: Claim, bidding: Awaitable[None]) -> Exception | None:
-        """What kept it from being bid for; whatever that is, the others do not wait."""
+        """Run one broadcast, and log and return its error, so that the others go on."""
         try:
             await bidding
         except Refused as error:

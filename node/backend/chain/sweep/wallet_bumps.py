@@ -1,4 +1,4 @@
-"""Signs and broadcasts what the planner decides: CPFP children of commitments, and HTLC transactions of anchor channels.
+"""Signs and broadcasts the planned anchor CPFP children and wallet-funded HTLC transactions.
 
 A child is not stored: after a restart it is found in the mempool.
 """
@@ -214,7 +214,7 @@ class WalletBumps:
                 return bool(sent) and (planned.is_partial or sent < len(planned.bumps))
 
     def _report(self, planned: Plan, demand: Demand, setbacks: _Setbacks) -> None:
-        """A bid that was too low for the mempool is left out of the later plans, and still lacks its fee."""
+        """Record obstacles. A bump that the mempool rejected as too low still counts as lacking its fee."""
         self.lacking_sat = max(planned.lacking_sat, self.lacking_sat if setbacks.blocked else 0)
         self.is_incomplete |= self.lacking_sat > 0 or self.coins.failure is not None
         stakes = {due.claim.outpoint: (due.claim.sat, due.claim.deadline_height) for due in demand.dues}

@@ -1,4 +1,4 @@
-"""The built-in wallet: keys from the seed, transactions in the journal, and any bitcoind for the chain."""
+"""The built-in on-chain wallet: keys from the node's seed, with bitcoind only for chain data."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -407,7 +407,7 @@ class BuiltinWallet:
     # transactions of channels
 
     def published(self, tx: bytes, *, is_funding: bool) -> None:
-        """Stored with its channel, which has it broadcast. A funding keeps its inputs even while no mempool has it."""
+        """Track a channel's transaction. A funding keeps its inputs even while no mempool has it."""
         parsed = parse_transaction(tx)
         if not is_funding:
             self.sync.expect(parsed)

@@ -1,4 +1,4 @@
-"""Which wallet a node has. The database says, so a standby follows, and no edit of a file moves the funds out of sight."""
+"""Selects the built-in wallet or bitcoind's. The choice is stored, so no file edit can hide the funds."""
 
 import asyncio
 from collections.abc import Callable
@@ -227,7 +227,7 @@ class Wallets:
         self._journal.write(META.put, KEY, MOVED)
         log.info("wallet_switched")
 
-    # what the built-in wallet has to hear of
+    # events for the built-in wallet
 
     def block(self, block: Block) -> None:
         if self.builtin is not None:

@@ -1,7 +1,7 @@
 """Puts an evicted funding of ours back into the mempool, as a package with a child on its change.
 
 The force close, `funding_cpfp` and the operator each choose the fee. All their children of one output conflict, so one
-is paid for. Whoever calls `change` holds `Fundings.exclusive` until the child is sent.
+is paid for. Whoever calls `change` holds `WalletFunder.exclusive` until the child is sent.
 """
 
 from collections.abc import Awaitable, Callable

@@ -1,4 +1,4 @@
-"""The UTXOs of both wallets as the planner sees them, and the wallets' signatures. Nothing is locked.
+"""Lists both wallets' UTXOs for the fee planner, and signs fee bumps. Nothing is locked.
 
 `fundrawtransaction` is of no use here. It locks inputs that are spent or foreign, which `lockunspent` then refuses to
 release, and it fails outright where the wallet could pay a little less.
@@ -33,16 +33,15 @@ from node.runtime import logs
 from node.wallet.planner.model import Coin, Pending
 
 MAX_UNCONFIRMED = 500  # UTXOs whose ancestors are looked up, the largest first
-MAX_DOUBTED_WEIGHT = (
-    4_000  # of ancestors that only a fallback knows, which could make them up to raise our fee
-)
+# Of ancestors that only a fallback reports, since it could invent them to raise our fee.
+MAX_DOUBTED_WEIGHT = 4_000
 EVICTED = b"evicted"  # stands for all withdrawals that the mempool lacks
 
 log = logs.get("fee_wallet")
 
 
 class Mempool:
-    """What bitcoind said of the wallet's unconfirmed transactions, each asked once. Outdated by any broadcast."""
+    """Caches bitcoind's mempool entries. Any broadcast makes it outdated."""
 
     def __init__(self, client: ChainClient, builtin: BuiltinWallet | None = None) -> None:
         """`builtin`: bounds what a fallback says of ancestors."""
@@ -79,7 +78,7 @@ class Mempool:
             return Utxo(outpoint, output.sat, output.script)
         if not isinstance(
             entry, MempoolEntry
-        ):  # better to take its parent for one that pays enough than to bid nothing
+        ):  # assuming that its parent pays enough is better than not bumping at all
             return Utxo(outpoint, output.sat, output.script, 1, output.sat)
         weight = entry.ancestor_weight
         if not self._client.is_trusted:
@@ -301,7 +300,7 @@ class FeeCoins:
             return
         try:
             await wallet.abandon(name)
-        except RpcError as error:  # it has just confirmed, or the wallet has yet to hear that it was evicted
+        except RpcError as error:  # it has just confirmed, or the wallet does not yet know of its eviction
             log.debug("not_abandoned", txid=name[::-1].hex(), error=str(error))
         else:
             log.info("fee_bump_abandoned", txid=name[::-1].hex())

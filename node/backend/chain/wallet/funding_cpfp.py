@@ -1,8 +1,9 @@
 """CPFP for our zero-conf fundings, once an HTLC in their channels nears its expiry.
 
-Each bump adds a child and replaces none in the mempool, since another zero-conf funding may come to build on any of them.
-Nothing is stored: the mempool shows what was paid. Locks are taken in this order: `Precedence`, `Reserve.spending`,
-`Fundings.exclusive`. The sweeper takes only the last, so it never waits for a sale.
+Each bump adds a child and replaces none in the mempool, since another zero-conf funding may come to build on
+any of them. Nothing is stored: the mempool shows what was paid. Locks are taken in this order:
+`SpendPriorityLock`, `AnchorReserve.spending`, `WalletFunder.exclusive`. The sweeper takes only the last, so
+it never waits for a sale.
 """
 
 from collections.abc import Callable
@@ -66,7 +67,7 @@ class FundingCpfp:
 
     @property
     def obstacles(self) -> dict[bytes, str]:
-        """By txid: why an urgent funding pays too little. A bump may run before its channel hears of its block."""
+        """By txid: why an urgent funding pays too little. May run before its channel sees the block."""
         waiting = self._publisher.waiting if self._obstacles else {}
         return {name: why for name, why in self._obstacles.items() if name in waiting}
 

@@ -1,8 +1,8 @@
-"""The wallet's coins for channels. None stays locked for a channel that never came to be, wherever we are killed.
+"""Builds funding transactions and withdrawals, and tracks the UTXOs that they lock, across crashes.
 
-A wallet locks the coins of a funding transaction until they are spent or unlocked. What is locked before the wallet is
-asked is written down first, and what it locked for us with the answer. So at every moment the notes and the wallet's list
-tell which locks are ours, and those of its user are left alone. One funding at a time: else neither could be told.
+A wallet locks a funding's UTXOs until they are spent or unlocked. We store which UTXOs were locked before we
+ask the wallet, and which it locked for us once it answers. So we can always tell our locks from its user's,
+and release only ours. That needs fundings to be built one at a time.
 """
 
 import asyncio
@@ -40,25 +40,22 @@ from node.runtime import logs
 from node.runtime.runtime import Runtime
 
 KEY = "fundings"
-NOT_FUNDED = "the channel can't be funded now"  # for the peer: what our wallet holds is not its business
+NOT_FUNDED = "the channel can't be funded now"  # sent to the peer, which must not learn of our balance
 IN_A_BUMP = (
     "is an input of a fee bump that may still confirm; wait for the close, or `withdraw` it to an own address"
 )
-MAX_FEE_SHARE = 2  # of the channel: one part of so many; estimates have been absurd, and fees fall again
+MAX_FEE_SHARE = 2  # the fee is at most 1/N of the channel: estimates have been absurd, and fees fall again
 
 log = logs.get("funding")
 
 
 class Notes(msgspec.Struct, frozen=True, kw_only=True):
-    """What is durable. The coins may be another wallet's, if the configuration has changed."""
+    """The stored record of our UTXO locks. It may be for another wallet, if the configuration changed."""
 
     wallet: str
-    before: frozenset[Outpoint] | None = (
-        None  # locked when the wallet was asked, while its answer is not noted
-    )
-    ours: frozenset[Outpoint] = (
-        frozenset()
-    )  # locked for transactions that were not published when this was noted
+    # locked before we asked the wallet; set until its answer is stored
+    before: frozenset[Outpoint] | None = None
+    ours: frozenset[Outpoint] = frozenset()  # locked for transactions that were not published yet
 
 
 class Fundings:
@@ -86,7 +83,7 @@ class Fundings:
         # the inputs of published ones by txid, until the wallet has them as spent
         self._published: dict[bytes, frozenset[Outpoint]] = {}
         self._needed: frozenset[Outpoint] = frozenset()  # by what will be published
-        self._claiming: frozenset[Outpoint] = frozenset()  # by what is out for a closed channel's outputs
+        self._claiming: frozenset[Outpoint] = frozenset()  # by pending sweeps and fee bumps
         self._one = asyncio.Lock()
 
     @property
@@ -134,11 +131,11 @@ class Fundings:
 
     @property
     def _is_due(self) -> bool:
-        """Whether coins may be locked that nobody needs."""
+        """Whether UTXOs may be locked that nothing needs."""
         return self._notes.before is not None or not self._notes.ours <= self._reserved
 
     def sweep(self) -> None:
-        """At the start and with every block: give back what could not be given back before."""
+        """At the start and at every block: retry unlocking the UTXOs that nothing needs."""
         if self._is_due and not self._one.locked():
             self._runtime.spawn(self._tidy(), "unlock")
 
@@ -385,7 +382,7 @@ class Fundings:
             self._write(Notes(wallet=self._wallets.name))
 
     def claiming(self, coins: frozenset[Outpoint]) -> None:
-        """What bids for closed channels' outputs use now; coins of those that were replaced or mined are free."""
+        """Set the UTXOs that sweeps and fee bumps use now. Earlier ones are released."""
         self._claiming = coins
         self.sweep()
 
@@ -397,7 +394,7 @@ class Fundings:
         self._runtime.spawn(self._tidy(), "unlock")
 
     def published(self, tx: bytes) -> None:
-        """From now on its row in the store speaks for its coins."""
+        """From now on, the funding's stored row reserves its UTXOs."""
         coins = _coins(tx)
         if self._unpublished.pop(tx, None) is not None:
             self._needed -= coins

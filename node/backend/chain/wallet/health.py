@@ -1,4 +1,4 @@
-"""Whether the wallet can pay and be paid, and where sweeps pay while it cannot be asked."""
+"""Checks that bitcoind's wallet can sign and receive, and keeps a sweep address for when it cannot."""
 
 import asyncio
 from collections.abc import Collection
@@ -101,7 +101,7 @@ class WalletHealth:
         self._doubt(may_be_lost=False)
 
     def _doubt(self, *, may_be_lost: bool) -> None:
-        """What is safe where it is does not move to a wallet whose keys may be gone."""
+        """Offer no shutdown script while the wallet's keys may be lost."""
         self._may_be_lost = may_be_lost
         script = None if may_be_lost else self.script
         self._channels.policy = replace(self._channels.policy, shutdown_script=script)

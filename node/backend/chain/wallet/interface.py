@@ -1,4 +1,4 @@
-"""What the backend asks of its on-chain wallet, the built-in one or bitcoind's."""
+"""The interface of the on-chain wallet, implemented by the built-in one and by bitcoind's."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
@@ -77,7 +77,7 @@ class Wallet(Protocol):
         ...
 
     async def unlock_coins(self, outpoints: Iterable[Outpoint]) -> list[Outpoint]:
-        """Give back those of them that are locked. Returns those that it will not: spent, or not the wallet's."""
+        """Unlock those that are locked. Returns those that it cannot: spent, or not the wallet's."""
         ...
 
     async def unconfirmed_txids(self) -> list[bytes]:
@@ -125,7 +125,7 @@ class Wallet(Protocol):
         ...
 
     async def unconfirmed_balance(self) -> int:
-        """Satoshi on their way to us, from others."""
+        """Unconfirmed deposits from others, in sat."""
         ...
 
     async def wallet_balance(self) -> int:

@@ -130,7 +130,7 @@ class ManualSpends:
     async def send_child(
         self, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None
     ) -> tuple[bytes, int]:
-        """As `cpfp`, for a caller who holds `Fundings.exclusive`."""
+        """As `cpfp`, for a caller who holds `WalletFunder.exclusive`."""
         with _nothing_sent():
             change = await self._evicted.change(outpoint)
             if change is None:

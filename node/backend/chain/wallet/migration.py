@@ -1,11 +1,11 @@
-"""The move from bitcoind's wallet to the built-in one, with channels open.
+"""Moves the node's funds from bitcoind's wallet to the built-in one while channels stay open.
 
 1. Part of the coins goes ahead, while bitcoind's wallet is in use and keeps an anchor reserve.
 2. Once that part has confirmed, the node switches wallets.
 3. The rest is swept, and so is whatever comes later: closes and sweeps under way, change, deposits to old addresses.
 
-Only the wish is stored. Each step is derived from the two wallets, and pays from one to the other, so a crash at any
-point repeats a step at worst.
+Only the request is stored. Each step is derived from the two wallets, and pays from one to the other, so a
+crash at any point repeats a step at worst.
 """
 
 import asyncio
@@ -43,9 +43,8 @@ log = logs.get("wallet")
 class Wish(Struct, frozen=True):
     """Stored from `begin` to `finish`."""
 
-    feerate_per_kw: int | None = (
-        None  # the operator's, until the old wallet was swept once; else the estimate
-    )
+    # the operator's, until the old wallet was swept once; else the estimate
+    feerate_per_kw: int | None = None
 
 
 class Migration:

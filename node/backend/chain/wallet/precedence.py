@@ -1,4 +1,4 @@
-"""The node's own spends go before the channels that it sells: a client can stall its open, and hold UTXOs, for free."""
+"""A lock that puts the node's own spends before LSP channel sales, whose clients can stall for free."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator

@@ -1,4 +1,4 @@
-"""Coins of the wallet that are kept for closes: without them nobody can push a commitment or claim an HTLC in time."""
+"""The anchor reserve: wallet funds kept to fee-bump commitments and HTLC transactions."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -19,7 +19,7 @@ from node.wallet.selection import MIN_RESERVE_UTXO_SAT, reserve_utxos
 
 SAT_PER_CHANNEL = 10_000  # a child and a claim at 25 sat a virtual byte
 FEERATE_PER_KW = 6_250  # those 25 sat: the least at which the reserve has to be able to pay
-MAX_SAT = 100_000  # they seldom close together, and coins that come back pay for the next
+MAX_SAT = 100_000  # channels seldom close together, and swept funds pay for the next
 
 log = logs.get("reserve")
 
@@ -35,7 +35,7 @@ def wanted_sat(channels: Channels, more: int = 0) -> int:
 
 
 class Reserve:
-    """Ours to keep, not to enforce: whoever has the wallet may spend it, and then an alarm says so."""
+    """Computes and checks the reserve. If the wallet is spent from outside the node, an alarm reports it."""
 
     def __init__(self, channels: Channels, client: ChainClient, wallets: Wallets) -> None:
         self._client = client
@@ -43,10 +43,9 @@ class Reserve:
         self._wallets = wallets
         self.wallet_sat: int | None = None  # when it was last asked
         self.unusable_sat = 0  # of that: what unconfirmed ancestors would take, and UTXOs not worth their fee
-        self.utxos: int | None = (
-            None  # then: confirmed ones that can pay for a fee bump; None while none is wanted
-        )
-        self.spending = asyncio.Lock()  # for who looks at what is free, and then takes it
+        # confirmed UTXOs that can pay for a fee bump; None while no reserve is needed
+        self.utxos: int | None = None
+        self.spending = asyncio.Lock()  # held between checking the free balance and spending it
         self.promised_sat = 0  # to channels that are being opened: the wallet still has it
 
     @property
@@ -88,7 +87,7 @@ class Reserve:
 
     @asynccontextmanager
     async def promise(self, funding_sat: int, channels: int = 1) -> AsyncIterator[None]:
-        """While channels are opened with it. Raises Refused where that would leave too little."""
+        """Set funds aside while channels are opened. Raises Refused if that cuts into the reserve."""
         async with self.spending:
             wallet_sat, kept_sat = await self.balance_sat(), self.wanted_sat(channels)
             free_sat = wallet_sat - self.promised_sat - kept_sat

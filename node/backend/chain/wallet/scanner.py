@@ -1,4 +1,4 @@
-"""Blocks into the built-in wallet: the new ones at its tip, and past ones by a rescan.
+"""Scans blocks for the built-in wallet: new ones as they come, and past ones in a rescan.
 
 The two run side by side, so the wallet pays for fee bumps during a rescan of hours. A coin that a rescan finds may be
 spent in a block that it has yet to read, so it counts only once the UTXO set shows it.
@@ -164,7 +164,7 @@ class Scanner:
         self.state, self._far_tip = replace(self.state, tip=tip), None
         self.save()
 
-    # the past
+    # rescans
 
     def rescan(self, from_height: int) -> None:
         """One that runs is not cut short, unless it is stuck at a block. Raises Invalid."""

@@ -1,4 +1,4 @@
-"""The built-in wallet in the database: a row for each transaction, and one for how far it has come."""
+"""Stores the built-in wallet: a row for each transaction, and one for its scan state."""
 
 from msgspec import Struct, msgpack
 

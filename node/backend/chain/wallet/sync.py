@@ -1,7 +1,7 @@
 """Keeps the built-in wallet in step with the chain and the mempool, and rebroadcasts what it has sent.
 
-Notices only save time. Whoever reads the wallet waits for a round that asks bitcoind, so an answer reflects every block
-and broadcast before the question, as an answer of bitcoind's own wallet does.
+ZMQ notifications only save time. Each read of the wallet waits for a round that polls bitcoind, so its answer
+reflects every earlier block and broadcast, as an answer of bitcoind's own wallet does.
 """
 
 import asyncio

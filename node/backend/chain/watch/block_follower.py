@@ -1,4 +1,4 @@
-"""Following the active chain block by block, across reorgs, by asking: right even if every notice is lost."""
+"""Follows the active chain block by block, across reorgs. It polls, so lost notifications do no harm."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -148,9 +148,9 @@ async def fetch_block(client: ChainClient, wanted: BlockId) -> tuple[Block, byte
 
 
 async def read_block(raw: bytes) -> Block:
-    """Parse it; others have their turns meanwhile. Raises MalformedMessage."""
+    """Parse a block, yielding to the event loop. Raises MalformedMessage."""
     reader = BlockReader(raw)
     while (block := reader.read(TRANSACTIONS_A_TURN)) is None:  # noqa: ASYNC110 - nothing is waited for
         await asyncio.sleep(0)
-    await asyncio.sleep(0)  # whoever looks through it has a turn to himself
+    await asyncio.sleep(0)  # let the caller's scan of it start in a fresh turn of the loop
     return block

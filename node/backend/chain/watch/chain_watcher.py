@@ -1,4 +1,4 @@
-"""The backend's eyes on the chain: one stream of news about everything that was asked for."""
+"""Watches the chain and the mempool for confirmations and spends, as one stream of events."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -43,7 +43,7 @@ log = logs.get("chain")
 
 
 class Hints(Protocol):
-    """Notices that something happened. Losing them costs time, never truth."""
+    """Notifications from ZMQ. Losing one only delays an event."""
 
     async def next(self) -> bytes | None:
         """A mempool transaction, or None for 'look at the tip'."""
@@ -51,7 +51,7 @@ class Hints(Protocol):
 
 
 class Listener(Protocol):
-    """Gets what the watcher reads anyway. It may miss any of it."""
+    """Receives the blocks and transactions that the watcher reads. It may miss any of them."""
 
     def block(self, block: Block) -> None: ...
 
@@ -59,17 +59,17 @@ class Listener(Protocol):
 
 
 class Searching(Struct, frozen=True):
-    """Everything up to the tip has been told, except to these watches: past blocks are being read for them."""
+    """All events up to the tip are reported, except for these watches, which await a rescan."""
 
     keys: frozenset[Key]
 
 
 class ChainWatcher:
-    """Register watches at any time; `events` is run by one task and yields what became of them.
+    """Watches can be registered at any time. One task iterates `events`.
 
-    With the news comes a Trail each time that everything up to the tip has been told, and Searching until then.
-    New blocks, the mempool and past blocks are read independently: a call that fails for one of them does not hold up
-    the others.
+    The stream has a ProcessedBlocks whenever all events up to the tip are reported, and a RescanInProgress
+    until then. New blocks, the mempool and past blocks are read independently, so a failed call for one does
+    not hold up the others.
     """
 
     def __init__(
@@ -121,7 +121,7 @@ class ChainWatcher:
         return self._searches.unread
 
     def is_spent_unseen(self, key: Key) -> bool:
-        """Whether the watched output is spent, or may be, though no news has told by what."""
+        """Whether the watched output is spent, or may be, by a transaction that is not reported yet."""
         return self._searches.is_spent(key)
 
     async def look(self) -> None:
@@ -129,7 +129,7 @@ class ChainWatcher:
         self._follower.state = await self._client.state()
 
     def resume(self, trail: Trail) -> None:
-        """Before the first event: up to there all was told in a former life."""
+        """Set the blocks that were fully processed before the restart. Call it before `events`."""
         self._trail = trail.to(self.tip)
 
     def watch_confirmed(
@@ -142,7 +142,7 @@ class ChainWatcher:
         script: bytes | None = None,
         told_height: int | None = None,
     ) -> None:
-        """Tell when the transaction `txid`, or one that pays `script`, has `min_depth` confirmations.
+        """Report when the transaction `txid`, or one that pays `script`, has `min_depth` confirmations.
 
         Blocks from `since_height` on count, also those that the watcher has already passed. With `told_height` it is
         known to be in that block: tell if it no longer is.
@@ -161,17 +161,16 @@ class ChainWatcher:
         spender: bytes = b"",
         told_height: int | None = None,
     ) -> None:
-        """Tell who spends an output: when a block has it and, with `mempool`, also when the mempool has it.
+        """Report the spend of an output when it confirms and, with `mempool`, when it is in the mempool.
 
-        Asking the mempool costs something for each such watch. Of many `patient` ones a part is asked for each time, and
-        a spend of which no notice told is told later. Blocks cost nothing more.
-        A `spender` that is known, and the height of its block, are not told again, only that they are no more.
+        Each mempool watch costs polling. `patient` ones are polled a part at a time, so a spend that ZMQ
+        missed is reported later. A known `spender` and its height are not reported again, only their removal.
         """
         known = parse_transaction(spender) if spender else None
         self._add(SpendWatch(key, (txid, vout), mempool, known, told_height, patient), since_height)
 
     def watch_gone(self, key: Key, txid: bytes, vout: int) -> None:
-        """Tell when an output is not in the UTXO set. No past block is read for it, and the mempool is not asked."""
+        """Report when an output leaves the UTXO set, without reading past blocks or the mempool."""
         self._add(SpendWatch(key, (txid, vout), mempool=False, needs_spender=False), 0)
 
     def forget(self, key: Key) -> None:
@@ -180,7 +179,7 @@ class ChainWatcher:
         self._step(Forget(key))
 
     async def events(self) -> AsyncIterator[News | Trail | Searching]:
-        """The news, in order and without end. An unreachable chain is asked again, not reported."""
+        """Yield events in order, without end. An unreachable bitcoind is retried, not reported."""
         try:
             while True:
                 async for news in self._round():
@@ -204,7 +203,7 @@ class ChainWatcher:
         try:
             async for news in self._follow():
                 yield news
-        except Refused as error:  # also an error of bitcoind's own: it may mend itself
+        except Refused as error:  # including an error from bitcoind, which may be temporary
             failure = error
         self.failure = None if failure is None else str(failure)
         self._search_skipped()
@@ -249,7 +248,7 @@ class ChainWatcher:
             await self._admit()
 
     async def _admit(self) -> None:
-        """Register what is new, and have looked for what it may have come too late for."""
+        """Register new watches, and start a rescan of the blocks that they missed."""
         while self._new:
             self._registered.clear()
             since: dict[Key, int] = {}
@@ -271,7 +270,7 @@ class ChainWatcher:
             )
 
     async def _ask_mempool(self) -> AsyncIterator[News]:
-        """Look for spends that no notice told us of, and for those that are gone without a block."""
+        """Poll the mempool for spends that ZMQ missed, and for evictions."""
         known = self._turns.take(self._watches)
         failure = None
         try:
@@ -305,7 +304,7 @@ class ChainWatcher:
         return Evicted(frozenset({outpoint})) if is_unspent else None
 
     async def _wait(self) -> list[News]:
-        """Until the tip may have moved, a watch is new, or it is time to ask; mempool news meanwhile."""
+        """Wait for a possible new tip, a new watch or the next poll, handling mempool notices meanwhile."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + self._poll_interval_s
         registered = asyncio.create_task(self._registered.wait())

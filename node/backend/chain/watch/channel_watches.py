@@ -36,7 +36,7 @@ class ChannelWatches:
         self._channels = channels
         self._watcher = watcher
         self._sweep = sweep
-        self.lost_sat = 0  # in this life: what others took from closed channels that was ours
+        self.lost_sat = 0  # our funds that others took in closes since the start
         self._unwatched = frozenset[ChannelId]()  # while blocks came before our start
 
     def is_spent_unseen(self, channel_id: ChannelId) -> bool:
@@ -49,7 +49,7 @@ class ChannelWatches:
         return record is None or not (record.channel.is_zero_conf and not record.channel.depth)
 
     def resume(self, seen: int | None) -> None:
-        """After a restart. `seen`: the height up to which the channels were told everything."""
+        """Watch all channels after a restart. `seen` is the last fully processed height."""
         since = None if seen is None else seen + 1 - WATCH_DELAY_BLOCKS
         if seen != self._watcher.tip.height:
             self._unwatched = frozenset(self._channels.by_id)
@@ -68,7 +68,7 @@ class ChannelWatches:
             self._watch_funding(record, funding, funding.first_height)
 
     def search(self, record: Record) -> None:
-        """Of a channel that was lost: who spent its funding output meanwhile. After a restart once more from there."""
+        """Rescan for the spend of a recovered channel's funding output. A restart repeats the rescan."""
         assert record.channel.funding is not None, "only a funded channel can be lost"
         self._journal.write(META.delete, trail.KEY)
         self._watch_funding(record, record.channel.funding, record.channel.funding.first_height)
@@ -95,7 +95,7 @@ class ChannelWatches:
         )
 
     def _watch_outputs(self, record: Record, since_height: int = 0) -> None:
-        """Of a commitment that spent the funding: to take what is ours, and preimages that others show."""
+        """Watch a closing commitment's outputs, for our claims and for preimages."""
         channel = record.channel
         if channel.spent is None:
             return
@@ -147,7 +147,7 @@ class ChannelWatches:
                 self._sweep()
             case Unspent((kind, channel_id, int(index))) if kind == OUTPUT:
                 self._apply(channel_id, ev.OutputUnspent(index))
-                self._sweep()  # whoever has our claim replaced, and then his own, hopes that we sleep
+                self._sweep()  # replacement cycling: the peer evicts our sweep and then its own spend
             case Unspent((kind, channel_id)) if kind == SPENDING:
                 self._apply(channel_id, ev.FundingUnspent())
             case Confirmed() | Unconfirmed() | Spent() | Unspent():
@@ -173,7 +173,7 @@ class ChannelWatches:
             return
         known = record.channel.spent
         self._channels.apply(record, ev.FundingSpent(tx, height))
-        # one that we knew as unconfirmed may have been mined while we were away, and its outputs spent
+        # one that we knew as unconfirmed may have been mined while we were offline, and its outputs spent
         if known is None or known.tx != tx or not known.height:
             self._watch_outputs(record)
         self._sweep()

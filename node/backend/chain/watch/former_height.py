@@ -1,4 +1,4 @@
-"""The height that the node had reached before its start, while bitcoind is below it.
+"""Remembers the height that the node had reached before its restart, while bitcoind is below it.
 
 A bitcoind that was restored from an old copy, and has no peers, reports nothing wrong: it has a block for every header.
 """
@@ -7,7 +7,8 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
 
-KEY = "former_height"  # stored, since the trail follows bitcoind down and a second start would know nothing
+# stored, since the block hashes follow bitcoind down and a second start would not notice
+KEY = "former_height"
 
 
 class FormerHeight:

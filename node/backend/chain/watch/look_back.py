@@ -1,4 +1,4 @@
-"""Finds what watches came too late for, in blocks that the follower has passed.
+"""Rescans past blocks for watches that were registered after those blocks were processed.
 
 The UTXO set says first which outputs are spent at all. A block that can't be read holds up only the watches that need it:
 their search goes on below it, and tries it again later.

@@ -1,6 +1,4 @@
-"""Which outputs the mempool is asked about now. It is asked each second where nothing else happens, and for all of fifty
-thousand channels that would take most of a core of ours, and of bitcoind's.
-"""
+"""Chooses the watched outputs to poll the mempool for: all urgent ones, and the others round-robin."""
 
 from node.backend.chain.bitcoind.chain_client import Outpoint
 from node.backend.chain.watch.watches import Key, Watches
@@ -10,11 +8,13 @@ MAX_PATIENT = 1_000  # in one round, of the watches that can wait: two requests
 
 
 class MempoolTurns:
+    """Polling for fifty thousand channels every second would take most of a core here and in bitcoind."""
+
     def __init__(self) -> None:
         self._patient = Rounds[Key](MAX_PATIENT)
 
     def take(self, watches: Watches) -> dict[Outpoint, bytes | None]:
-        """Outpoints that no block spends, and the spender that we know of: all that can't wait, the others by turns."""
+        """The outpoints to poll now, each with its known mempool spender."""
         if len(watches.patient) <= MAX_PATIENT:
             part = list(watches.patient)
         else:

@@ -1,4 +1,4 @@
-"""After a restart: what the stored channels believe of the chain, held against the chain."""
+"""After a restart, checks the channels' stored confirmations for reorgs during the downtime."""
 
 from collections.abc import AsyncIterator, Iterable
 
@@ -17,7 +17,7 @@ log = logs.get("chain")
 async def undone(
     client: ChainClient, records: Iterable[Record], trail: Trail
 ) -> AsyncIterator[tuple[Record, ev.Event]]:
-    """What a reorganisation took away while we were down; `trail` still stands. Raises ChainUnavailable."""
+    """Yield the events that undo reorged confirmations above `trail`. Raises ChainUnavailable."""
     seen = -1 if trail.height is None else trail.height
     blocks = _Blocks(client)
     for record in sorted(records, key=_funding_height):  # many channels may be of one block, which is long
@@ -35,7 +35,7 @@ async def undone(
             yield record, ev.FundingSpent(spent.tx)
         for index, height in spent.outputs.items():
             if height > seen:
-                yield record, ev.OutputUnspent(index)  # looked for anew
+                yield record, ev.OutputUnspent(index)  # searched for again
         for each in spent.second:
             if each.height <= seen < each.spent_height:
                 yield record, ev.OutputUnspent(each.from_output, is_second=True)

@@ -1,7 +1,7 @@
-"""How far the chain's news have come to the channels: the last blocks whose news are stored with what they changed.
+"""The hashes of the last fully processed blocks, stored with the changes that they caused.
 
-After a restart the newest of them that is still in the chain says what has to be looked at, and what was believed of
-blocks that are no more.
+After a restart, the newest of them that is still in the chain shows where to resume, and which confirmations
+were reorged.
 """
 
 from msgspec import Struct, msgpack

@@ -1,7 +1,8 @@
-"""What we wait for on the chain, as a state machine without IO: `step(watches, event) -> (watches, news)`.
+"""The state machine of confirmation and spend watches. It does no IO.
 
-A confirmation is told once it is as deep as asked, a spend when it is seen and again when a block holds it; what a
-reorg or the mempool takes back is told too, and the watch waits anew. A watch may begin with what was told before.
+A confirmation is reported once it has the requested depth. A spend is reported when it is seen, and again
+when it confirms. A reorg or an eviction is reported too, and the watch then waits again. A watch can start
+from a state that was reported earlier.
 
 `Watches` is changed in place: there is a watch for each public channel, and a copy for each change would cost time in
 proportion to all of them.
@@ -68,7 +69,7 @@ class Evicted(Struct, frozen=True):
 
 
 class Scanned(Struct, frozen=True):
-    """A block of our own past, for the watches that came after it."""
+    """A past block, read for watches that were registered after it."""
 
     height: int
     block: Block
@@ -103,7 +104,7 @@ class Confirmed(Struct, frozen=True):
 
 
 class Unconfirmed(Struct, frozen=True):
-    """A reorg took back what was told as confirmed."""
+    """A reorg undid a reported confirmation."""
 
     key: Key
 
@@ -121,7 +122,7 @@ class Spent(Struct, frozen=True):
 
 
 class Unspent(Struct, frozen=True):
-    """What was told as spent is not; the transaction may come again."""
+    """A reported spend is gone. The transaction may come back."""
 
     key: Key
 
@@ -270,7 +271,7 @@ def _evict(watches: Watches, outpoints: frozenset[Outpoint]) -> list[News]:
 
 
 def _settle(watches: Watches) -> list[News]:
-    """Tell the confirmations that are deep enough now."""
+    """Report the confirmations that have reached their depth."""
     news: list[News] = []
     for key in sorted(watches.shallow, key=repr):
         watch = watches.confirms[key]

@@ -1,4 +1,4 @@
-"""A password that may spend a little: never more in one payment or in a day, whatever fails or restarts meanwhile."""
+"""The allowance password's limits per payment and per day, across failures and restarts."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""What became of money is written down with it, found again by whoever asks later, and told to those who listen."""
+"""The history of forwards, invoices and payments: storage, queries and event streams."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""assume_channels_valid: strangers' channels are believed, and the chain is not asked about them; about ours it is."""
+"""`assume_channels_valid` skips the funding check for other nodes' channels, but not for ours."""
 
 import pytest
 from backend_bench import Bench

@@ -1,4 +1,4 @@
-"""A chain that stands still, or is away: nothing new is promised, what is under way ends well, and it all comes back."""
+"""A stalled or unreachable chain: new channels and HTLCs are refused, pending ones end, and all resumes."""
 
 import pytest
 from backend_bench import Bench, assert_agree

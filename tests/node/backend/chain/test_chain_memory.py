@@ -1,4 +1,4 @@
-"""What a channel knows of the chain is what the chain says now, whatever happened to blocks and mempool meanwhile."""
+"""A channel's on-chain state matches the current chain after reorgs, evictions and restarts."""
 
 import asyncio
 

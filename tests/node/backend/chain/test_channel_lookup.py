@@ -1,4 +1,4 @@
-"""Whoever announces a channel chooses the block that we have to read: that is bounded in time and in memory."""
+"""Block lookups for announced channels are bounded in time and memory."""
 
 import asyncio
 from typing import Any

@@ -1,4 +1,4 @@
-"""What we accept of a peer follows what the chain asks for."""
+"""The feerates that we propose and accept follow the fee estimates."""
 
 import asyncio
 

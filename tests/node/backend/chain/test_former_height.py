@@ -1,4 +1,4 @@
-"""A bitcoind that was put back to an older copy, and has no peers, says nothing of being behind."""
+"""Detection of a bitcoind that was restored from an older copy and has no peers."""
 
 import pytest
 from backend_bench import Bench

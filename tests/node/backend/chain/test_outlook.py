@@ -1,4 +1,4 @@
-"""When our view of the chain is not good enough for what depends on it."""
+"""Chain health: when our view of the chain is too old for new channels or HTLCs."""
 
 import math
 

@@ -1,4 +1,4 @@
-"""What a backend finds when it starts, and what the chain may answer meanwhile."""
+"""Backend restarts: the state that is found, and chain events during startup."""
 
 import sqlite3
 

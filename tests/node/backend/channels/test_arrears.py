@@ -1,4 +1,4 @@
-"""Peers that are connected and mute: what they never committed to goes on without them."""
+"""Connected peers that do not answer: HTLCs that they never committed to are resolved without them."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Channels that are being opened: what is said of them, to whom, and whether it is true."""
+"""Channel opens in progress: their status and errors, as reported to the caller and the peer."""
 
 import asyncio
 

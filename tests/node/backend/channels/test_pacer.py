@@ -1,4 +1,4 @@
-"""A busy channel's signatures wait for company, and never for long."""
+"""A busy channel delays `commitment_signed` to batch updates, for a bounded time."""
 
 import pytest
 from backend_bench import Bench

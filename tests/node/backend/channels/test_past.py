@@ -1,4 +1,4 @@
-"""What is kept of revoked commitments goes with the channel, and not in one piece."""
+"""The revocation log of a closed channel is deleted in batches."""
 
 from backend_bench import Bench
 from force_closes import close, mine, paid

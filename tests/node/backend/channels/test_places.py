@@ -1,4 +1,4 @@
-"""Channels that cost their openers nothing: how many there can be, who gives way, and what is left of them."""
+"""Limits on unfunded incoming channels: their number, their eviction and their cleanup."""
 
 import pytest
 from backend_bench import Bench

@@ -1,4 +1,4 @@
-"""A clock that is wrong deletes nothing: what is old has to be old for the chain as well."""
+"""A wrong system clock prunes no gossip: it must also be stale by the latest block's time."""
 
 from backend_bench import START_S, Bench
 

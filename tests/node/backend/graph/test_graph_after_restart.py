@@ -1,4 +1,4 @@
-"""What the store holds of the public graph is there for route finding from the first payment on."""
+"""The stored graph is available to pathfinding from the first payment after a restart."""
 
 from backend_bench import Bench
 

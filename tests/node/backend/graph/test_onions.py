@@ -1,4 +1,4 @@
-"""Onion addresses from lntor, by its file and by the API: announced, changed and taken back, and gone for good in time."""
+"""Onion addresses from lntor, by file and by API: announcement, change, withdrawal and expiry."""
 
 import asyncio
 from base64 import b32encode

@@ -1,4 +1,4 @@
-"""What the node says of its own channels' terms: to the peer at once, to the network once they are announced."""
+"""Our `channel_update`s go to the peer at once, and to the network once the channel is announced."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Nobody is our only source of gossip for long, and who leaves is replaced."""
+"""Gossip sync peers are rotated, and replaced when they disconnect."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""A frontend that was taken over disturbs its own peers at most: the backend goes on, for everyone else."""
+"""A compromised frontend can disturb only its own peers."""
 
 import asyncio
 import struct

@@ -1,4 +1,4 @@
-"""What peers say is dealt with a little at a time: nobody's flood holds up the others, and nothing of it is lost."""
+"""Fair scheduling of peer messages: a flood delays no other peer, and no message is lost."""
 
 import asyncio
 from functools import partial

@@ -1,4 +1,4 @@
-"""Held payments: killed at any moment they are still held, or claimed, or given back; never half of them."""
+"""Hold invoices: after a crash at any point, all parts are held, settled or failed together."""
 
 import asyncio
 import shutil

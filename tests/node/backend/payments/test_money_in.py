@@ -1,4 +1,4 @@
-"""Invoices over time, and hashes that come twice."""
+"""Invoice expiry, and repeated payment hashes."""
 
 import pytest
 from backend_bench import Bench, ask

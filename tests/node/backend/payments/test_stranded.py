@@ -1,4 +1,4 @@
-"""Parts of a payment whose channel is closed meanwhile: they are not ours, and nothing says that they are."""
+"""Payment parts whose channel closes while they are held are not reported as received."""
 
 import pytest
 from backend_bench import Bench

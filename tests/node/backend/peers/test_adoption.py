@@ -1,4 +1,4 @@
-"""Frontends hold sessions over the death of a backend: what is adopted goes on, and what would be unsafe is not."""
+"""A new backend adopts the sessions that frontends held open, unless that would be unsafe."""
 
 import asyncio
 from itertools import count

@@ -1,4 +1,4 @@
-"""The stories of `test_adoption` on PostgreSQL: whoever takes the lease next goes on with the sessions."""
+"""The cases of `test_adoption` on PostgreSQL: the next leader adopts the sessions."""
 
 import asyncio
 from itertools import count

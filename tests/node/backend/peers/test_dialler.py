@@ -1,4 +1,4 @@
-"""Where a peer is dialled: at what is known of it, in an order, and one address after the other."""
+"""The order in which a peer's known addresses are dialled."""
 
 import asyncio
 import random

@@ -1,4 +1,4 @@
-"""Who may present what: the peer's newest session, through the frontend that it came in by, once."""
+"""Only a peer's newest session can be adopted, once, and through the frontend that accepted it."""
 
 import pytest
 from backend_bench import Bench

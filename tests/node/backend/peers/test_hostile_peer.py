@@ -1,4 +1,4 @@
-"""A peer that means harm: whatever it sends, it ends its own session or fails its own channel, and nothing else notices."""
+"""A malicious peer can end only its own session and fail only its own channels."""
 
 import asyncio
 

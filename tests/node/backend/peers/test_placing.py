@@ -1,4 +1,4 @@
-"""Which frontend dials: the one that can, may, and has the least to do."""
+"""The choice of the frontend that dials: reachability, draining and load."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Who is connected, and that a peer's mistakes stay its own."""
+"""Peer sessions: connection tracking, message dispatch, and isolation of a peer's errors."""
 
 import asyncio
 

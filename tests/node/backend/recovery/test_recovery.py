@@ -1,4 +1,4 @@
-"""The backup that never gets old: when and where it is written, what peers keep of it, and what is taken up from it."""
+"""Static channel backups: when and where they are written, peer storage, and recovery from them."""
 
 import asyncio
 import shutil

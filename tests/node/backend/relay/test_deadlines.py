@@ -1,4 +1,4 @@
-"""Expiries that a payer chose: no HTLC closes a channel of others that kept to the rules."""
+"""No HTLC expiry that a payer chooses can force close a channel with an honest peer."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A peer whose frontend died is back in a moment: what is for it waits, and does not fail."""
+"""Forwards wait briefly for a peer whose frontend died, instead of failing."""
 
 import pytest
 from backend_bench import Bench

@@ -1,4 +1,4 @@
-"""Slots and dust: what a peer can take of our channels for next to nothing, and what it can't."""
+"""Limits on slot jamming and dust exposure."""
 
 import pytest
 from backend_bench import CONFIG, Bench

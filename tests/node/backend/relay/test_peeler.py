@@ -1,4 +1,4 @@
-"""Onions that are opened ahead of their turn."""
+"""Onions that are peeled ahead of time."""
 
 import pytest
 from backend_bench import Bench

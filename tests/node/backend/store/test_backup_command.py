@@ -1,4 +1,4 @@
-"""`lnnode backup`, and two backends on one database: what an operator does, and what he reads."""
+"""`lnnode backup`, and two backends on one database, as the operator sees them."""
 
 import asyncio
 import re

@@ -1,4 +1,4 @@
-"""PostgreSQL: who does not lead stores nothing and says nothing, whatever its own clock or the network makes it believe."""
+"""The PostgreSQL lease: a backend without it stores and sends nothing, whatever its clock or network does."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""What only a database in a file can meet: an older schema, a full disk, a copy taken while it is written."""
+"""SQLite-only cases: an older schema, a full disk, and a copy taken during writes."""
 
 import os
 import sqlite3

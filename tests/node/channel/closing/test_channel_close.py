@@ -1,4 +1,4 @@
-"""BOLT 2, channel close: shutdown, the old negotiation and the simple one, and the end by force."""
+"""BOLT 2, channel close: shutdown, legacy and simple fee negotiation, and force close."""
 
 import msgspec
 import pytest

@@ -1,4 +1,4 @@
-"""Cases of a close by force, each by its name in `docs/develop/onchain-cases.md`; the longer stories are told by backends."""
+"""Force close cases of the pure channel, each under its name in `docs/develop/onchain-cases.md`."""
 
 import pytest
 from channel_pair import ANCHORS, FEATURES, FEERATES, HEIGHT, ONION, SIMPLE_CLOSE, STATIC, End, Pair, preimage

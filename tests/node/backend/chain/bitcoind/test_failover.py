@@ -1,4 +1,4 @@
-"""Several bitcoinds as one client, on virtual time: who is used, and what a lagging or lying one can do."""
+"""Failover between bitcoinds, on virtual time: which is used, and what a lagging or lying one can do."""
 
 import asyncio
 import functools

@@ -1,4 +1,4 @@
-"""A peer publishes a revoked commitment while the database, or we, are away: its HTLCs are ours all the same."""
+"""Penalty transactions for a breach that happens while the database or the backend is down."""
 
 import pytest
 from backend_bench import FastStore

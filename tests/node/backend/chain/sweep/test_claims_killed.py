@@ -1,4 +1,4 @@
-"""A backend that is killed at any question to bitcoind while it claims: the next life takes what is left, once."""
+"""A backend killed at any bitcoind call during a sweep claims the rest after its restart, once."""
 
 import asyncio
 

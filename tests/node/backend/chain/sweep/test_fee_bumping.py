@@ -1,4 +1,4 @@
-"""What a force close costs, and that its claims confirm with the wallet that there is. On both chains."""
+"""Fee bumping after a force close: its cost, and confirmation with a limited wallet. On both chains."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Blocks take only what pays, and several things need the wallet at once. On both chains."""
+"""Fee spikes in which several sweeps compete for the wallet. On both chains."""
 
 import pytest
 from fee_bump_steps import EMBEDDED, mempool, texts_of_alarms, two_channels

@@ -1,4 +1,4 @@
-"""A node that is restarted at every block does not outbid itself until a claim is worth nothing."""
+"""A restart at every block does not keep raising a sweep's fee."""
 
 import pytest
 from backend_bench import Bench

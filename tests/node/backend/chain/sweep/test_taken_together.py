@@ -1,4 +1,4 @@
-"""What nobody else can have is taken by one transaction for all; what has a deadline waits for nobody."""
+"""Outputs without a deadline are swept in one batch, which delays no output with a deadline."""
 
 import pytest
 from backend_bench import Bench

@@ -1,4 +1,4 @@
-"""Coins stay in the wallet for closes; and an operator may pay more for one than the backend would."""
+"""The anchor reserve, and manual fee bumps above the automatic feerate."""
 
 import pytest
 from backend_bench import Bench

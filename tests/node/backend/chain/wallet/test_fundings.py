@@ -1,4 +1,4 @@
-"""Killed anywhere between the wallet and the channel, no coin stays locked; and what its user locked stays so."""
+"""A crash during channel funding leaves no UTXO locked, and keeps the operator's own locks."""
 
 import asyncio
 

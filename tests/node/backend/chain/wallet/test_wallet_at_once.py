@@ -1,4 +1,4 @@
-"""Coins that closes need stay, however many take others at once."""
+"""Concurrent wallet spends leave the anchor reserve intact."""
 
 import asyncio
 

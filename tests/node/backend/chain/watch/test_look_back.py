@@ -1,4 +1,4 @@
-"""The watcher where bitcoind fails: one block, one call or a reindex holds up only what needs it."""
+"""The chain watcher when bitcoind fails: a bad block, call or reindex delays only what depends on it."""
 
 import asyncio
 
