@@ -5,12 +5,12 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any, Self
 
-from lndapi.errors import Code, Failed, NodeRefused
+from lndapi.errors import GrpcCode, LndError, NodeRefusedError
 from node.errors import ErrorCode, Refused
-from node.rpc.asynchronous import MAX_CONNECTIONS, Failover
+from node.rpc.asynchronous import MAX_CONNECTIONS, AsyncFailoverClient
 from node.rpc.errors import ApiError, InvalidArgument, UnexpectedAnswer, Unreachable
-from node.rpc.failover import Endpoints
-from node.rpc.protocol import Api
+from node.rpc.failover import ApiEndpoints
+from node.rpc.protocol import ApiAccess
 
 ANSWER_S = 60.0
 MAX_STREAMS = 6  # of one name; all subscribers to events share one
@@ -18,14 +18,14 @@ MAX_STREAMS = 6  # of one name; all subscribers to events share one
 # The gRPC code for each HTTP status of the node. 503: it is stopping, and resumes what was begun when it is
 # back.
 CODES = {
-    400: Code.INVALID_ARGUMENT,
-    401: Code.PERMISSION_DENIED,
-    403: Code.PERMISSION_DENIED,  # a password with limited rights
-    404: Code.NOT_FOUND,
-    409: Code.ALREADY_EXISTS,
-    503: Code.UNAVAILABLE,
+    400: GrpcCode.INVALID_ARGUMENT,
+    401: GrpcCode.PERMISSION_DENIED,
+    403: GrpcCode.PERMISSION_DENIED,  # a password with limited rights
+    404: GrpcCode.NOT_FOUND,
+    409: GrpcCode.ALREADY_EXISTS,
+    503: GrpcCode.UNAVAILABLE,
 }
-REFUSALS = frozenset({Code.INVALID_ARGUMENT, Code.NOT_FOUND, Code.ALREADY_EXISTS})
+REFUSALS = frozenset({GrpcCode.INVALID_ARGUMENT, GrpcCode.NOT_FOUND, GrpcCode.ALREADY_EXISTS})
 # Whatever the status: these say nothing against the request, and a client must not take them for a failed payment.
 UNCERTAIN = frozenset({ErrorCode.OUTCOME_UNKNOWN, ErrorCode.DATABASE_UNAVAILABLE, ErrorCode.STOPPING})
 UNREACHABLE = "the node does not answer; ask again soon"
@@ -33,13 +33,15 @@ UNREACHABLE = "the node does not answer; ask again soon"
 ANSWER_LOST = "the node's answer was lost, and the call may have been carried out; check before you repeat it"
 
 
-class Backend:
+class BackendClient:
     """The transport under `Node.api`. `async with` it."""
 
     def __init__(self, address: str, password: str = "", authority: str = "") -> None:
         """Raises Refused."""
         try:
-            self._connection = Failover(Endpoints(Api(address, password, authority), "api"), MAX_CONNECTIONS)
+            self._connection = AsyncFailoverClient(
+                ApiEndpoints(ApiAccess(address, password, authority), "api"), MAX_CONNECTIONS
+            )
         except InvalidArgument as error:
             if isinstance(error.__cause__, OSError):
                 raise Refused(f"api_authority: {error}") from error
@@ -54,7 +56,7 @@ class Backend:
         await self._connection.__aexit__()
 
     async def __call__(self, name: str, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:
-        """The answer to one call. Raises Failed."""
+        """The answer to one call. Raises LndError."""
         try:
             return await self._connection.call(name, arguments, answer_s)
         except ApiError as error:
@@ -63,7 +65,9 @@ class Backend:
     async def lines(self, name: str, **arguments: object) -> AsyncGenerator[Any]:
         """The lines of a streaming call. Raises LndError."""
         if self._streaming[name] >= MAX_STREAMS:
-            raise Failed(Code.RESOURCE_EXHAUSTED, f"{MAX_STREAMS} streams of this kind are open; end one")
+            raise LndError(
+                GrpcCode.RESOURCE_EXHAUSTED, f"{MAX_STREAMS} streams of this kind are open; end one"
+            )
         self._streaming[name] += 1
         try:
             async with aclosing(self._connection.lines(name, arguments)) as lines:
@@ -75,12 +79,12 @@ class Backend:
             self._streaming[name] -= 1
 
 
-def _failed(error: ApiError, if_unanswered: str) -> Failed:
+def _failed(error: ApiError, if_unanswered: str) -> LndError:
     """The text of a failure is the node's own; how we reach it is nobody's business outside."""
     if isinstance(error.__cause__, TimeoutError):
-        return Failed(Code.DEADLINE_EXCEEDED, "the node has not answered yet")
+        return LndError(GrpcCode.DEADLINE_EXCEEDED, "the node has not answered yet")
     status = error.status or (400 if isinstance(error, InvalidArgument) else 0)
     if not status or isinstance(error, UnexpectedAnswer):
-        return Failed(Code.UNAVAILABLE, if_unanswered)
-    code = Code.UNAVAILABLE if error.code in UNCERTAIN else CODES.get(status, Code.INTERNAL)
-    return (NodeRefused if code in REFUSALS else Failed)(code, str(error), error.code)
+        return LndError(GrpcCode.UNAVAILABLE, if_unanswered)
+    code = GrpcCode.UNAVAILABLE if error.code in UNCERTAIN else CODES.get(status, GrpcCode.INTERNAL)
+    return (NodeRefusedError if code in REFUSALS else LndError)(code, str(error), error.code)

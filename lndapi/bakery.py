@@ -11,7 +11,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 
 from lndapi import macaroon
-from lndapi.errors import Code, Failed, wrong
+from lndapi.errors import GrpcCode, LndError, request_error
 from lndapi.permissions import ROLES
 from lndapi.protos import lightning_pb2 as ln
 from node.errors import Refused
@@ -26,7 +26,7 @@ MAX_ROOT_KEYS = 1_000
 MAX_ID_SIZE = macaroon.MAX_SIZE - 2_000  # leaves room for caveats
 
 
-class Bakery:
+class MacaroonBakery:
     """`macaroons.key` is root key 0. Root key N is derived from it and `macaroons.N.key`: deleting the first revokes all."""
 
     def __init__(self, directory: Path) -> None:
@@ -51,42 +51,44 @@ class Bakery:
         return sorted(self._keys, key=str)  # LND's order
 
     def bake(self, permissions: Collection[str], root_key_id: int) -> bytes:
-        """A new root key is on disk before its first macaroon is handed out. Raises Failed."""
+        """A new root key is on disk before its first macaroon is handed out. Raises LndError."""
         identifier = _identifier(secrets.token_bytes(NONCE_SIZE), root_key_id, permissions)
         if len(identifier) > MAX_ID_SIZE:
-            raise wrong(f"permissions: they take {len(identifier)} bytes; at most {MAX_ID_SIZE} fit")
+            raise request_error(f"permissions: they take {len(identifier)} bytes; at most {MAX_ID_SIZE} fit")
         if root_key_id not in self._keys:
             if len(self._keys) >= MAX_ROOT_KEYS:
-                raise wrong(f"root_key_id: there are {MAX_ROOT_KEYS} root keys already; reuse or delete one")
+                raise request_error(
+                    f"root_key_id: there are {MAX_ROOT_KEYS} root keys already; reuse or delete one"
+                )
             secret = secrets.token_bytes(KEY_SIZE)
             try:
                 write_private(self._place(root_key_id), secret)
             except Refused as error:
-                raise Failed(Code.INTERNAL, f"cannot store the root key: {error}") from error
+                raise LndError(GrpcCode.INTERNAL, f"cannot store the root key: {error}") from error
             self._keys[root_key_id] = self._derived(secret)
         return macaroon.make(self._keys[root_key_id], identifier)
 
     def delete(self, root_key_id: int) -> bool:
-        """Revokes its macaroons; whether it existed. Raises Failed."""
+        """Revokes its macaroons; whether it existed. Raises LndError."""
         if root_key_id == DEFAULT_ID:
-            raise wrong("the specified ID cannot be deleted")
+            raise request_error("the specified ID cannot be deleted")
         if root_key_id not in self._keys:
             return False
         try:
             self._place(root_key_id).unlink(missing_ok=True)
             _sync(self._directory)
         except OSError as error:
-            raise Failed(Code.INTERNAL, f"cannot delete the root key: {error.strerror}") from error
+            raise LndError(GrpcCode.INTERNAL, f"cannot delete the root key: {error.strerror}") from error
         del self._keys[root_key_id]
         return True
 
-    def permissions(self, data: bytes, caller: macaroon.Caller) -> frozenset[str]:
-        """What a macaroon grants this caller. Raises Failed unless it is ours and its caveats hold."""
+    def permissions(self, data: bytes, caller: macaroon.CaveatContext) -> frozenset[str]:
+        """What a macaroon grants this caller. Raises LndError unless it is ours and its caveats hold."""
         found = macaroon.read(data)
         root_key_id, permissions = _identified(found.name)
         if root_key_id not in self._keys:
             why = f"root key with id {root_key_id} doesn't exist"
-            raise wrong(f"cannot retrieve macaroon: cannot get macaroon: {why}")
+            raise request_error(f"cannot retrieve macaroon: cannot get macaroon: {why}")
         macaroon.verify(found, self._keys[root_key_id], caller)
         return permissions
 
@@ -125,14 +127,14 @@ def _identifier(nonce: bytes, root_key_id: int, permissions: Collection[str]) ->
 
 
 def _identified(identifier: bytes) -> tuple[int, frozenset[str]]:
-    """The root key and the permissions that it claims. Raises Failed."""
+    """The root key and the permissions that it claims. Raises LndError."""
     if (role := identifier.decode(errors="replace")) in ROLES:  # as earlier releases baked them
         return DEFAULT_ID, ROLES[role]
     if not identifier.startswith(ID_VERSION):
-        raise wrong("invalid ID")
+        raise request_error("invalid ID")
     try:
         found = ln.MacaroonId.FromString(identifier[1:])
         root_key_id = int(found.storageId)
     except (DecodeError, ValueError) as error:
-        raise wrong("invalid ID") from error
+        raise request_error("invalid ID") from error
     return root_key_id, frozenset(f"{op.entity}:{action}" for op in found.ops for action in op.actions)

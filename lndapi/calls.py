@@ -9,19 +9,19 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 from msgspec import Struct
 
-from lndapi.errors import Code, Failed, NodeRefused, wrong
-from lndapi.fields import Fields
-from lndapi.node import Node
+from lndapi.errors import GrpcCode, LndError, NodeRefusedError, request_error
+from lndapi.fields import FieldRules
+from lndapi.node import HandlerContext
 from lndapi.permissions import ROLES, allows
 from lndapi.protos import options_pb2
 from node.runtime import logs
 
-H = TypeVar("H", bound=Callable[[Node, Any], Awaitable[Message] | AsyncIterator[Message]])
+H = TypeVar("H", bound=Callable[[HandlerContext, Any], Awaitable[Message] | AsyncIterator[Message]])
 
 log = logs.get("lnd-api")
 
 
-class Call(Struct, frozen=True):
+class RpcMethod(Struct, frozen=True):
     service: str
     name: str
     request: type[Message]
@@ -30,8 +30,8 @@ class Call(Struct, frozen=True):
     streams: bool  # server-side streaming
     places: tuple[tuple[str, str], ...]  # the REST bindings: method and path
     permissions: tuple[str, ...]  # none: it needs no macaroon
-    fields: Fields
-    handler: Callable[[Node, Any], Any]
+    fields: FieldRules
+    handler: Callable[[HandlerContext, Any], Any]
 
     @property
     def uri(self) -> str:
@@ -43,15 +43,17 @@ class Call(Struct, frozen=True):
         holders = {"": frozenset[str](), **ROLES}
         return frozenset(name for name, held in holders.items() if allows(held, self.uri, self.permissions))
 
-    async def answer(self, node: Node, request: Message) -> Message:
-        """Raises Failed, and nothing else."""
+    async def answer(self, node: HandlerContext, request: Message) -> Message:
+        """Raises LndError, and nothing else."""
         with self._failures():
             self.fields.check(request)
             made: Message = await self.handler(node, request)
             return made
 
-    async def stream(self, node: Node, request: Message | AsyncIterator[Message]) -> AsyncGenerator[Message]:
-        """Raises Failed, and nothing else."""
+    async def stream(
+        self, node: HandlerContext, request: Message | AsyncIterator[Message]
+    ) -> AsyncGenerator[Message]:
+        """Raises LndError, and nothing else."""
         with self._failures():
             if isinstance(request, Message):
                 self.fields.check(request)
@@ -70,19 +72,19 @@ class Call(Struct, frozen=True):
     def _failures(self) -> Iterator[None]:
         try:
             yield
-        except NodeRefused as error:
-            raise wrong(error.text) from error
-        except Failed:
+        except NodeRefusedError as error:
+            raise request_error(error.text) from error
+        except LndError:
             raise
         except Exception as error:
             if self.streams:
                 log.exception("stream_failed", call=self.name)
             else:
                 log.exception("call_failed", call=self.name)
-            raise Failed(Code.INTERNAL, "internal error, see the log") from error
+            raise LndError(GrpcCode.INTERNAL, "internal error, see the log") from error
 
 
-SERVED: dict[str, Call] = {}
+SERVED: dict[str, RpcMethod] = {}
 
 
 def serve(
@@ -98,7 +100,7 @@ def serve(
 
     def register(handler: H) -> H:
         assert method not in SERVED, method
-        SERVED[method] = Call(
+        SERVED[method] = RpcMethod(
             service=declared.containing_service.full_name,
             name=declared.name,
             request=GetMessageClass(declared.input_type),
@@ -107,7 +109,7 @@ def serve(
             streams=declared.server_streaming,
             places=tuple((verb, path) for verb, path in map(str.split, options[options_pb2.rest])),
             permissions=tuple(options[options_pb2.permission]),
-            fields=Fields(declared.name, frozenset(reads.split()), hints or {}, refuses or {}),
+            fields=FieldRules(declared.name, frozenset(reads.split()), hints or {}, refuses or {}),
             handler=handler,
         )
         return handler

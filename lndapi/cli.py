@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from lndapi.backend import Backend
-from lndapi.config import Config
-from lndapi.errors import Code, Failed
-from lndapi.gate import MAX_CALLS, Gate
-from lndapi.keyring import Keyring
-from lndapi.news import News
-from lndapi.node import Node
+from lndapi.authorization import MAX_CALLS, CallAuthorizer
+from lndapi.backend import BackendClient
+from lndapi.config import LndApiConfig
+from lndapi.credentials import CredentialFiles
+from lndapi.errors import GrpcCode, LndError
+from lndapi.events import EventFanout
+from lndapi.node import HandlerContext
 from lndapi.rest import application
-from lndapi.websockets import WebSockets
+from lndapi.websockets import WebSocketServer
 from node.errors import Refused
 from node.inputs.console import REFUSED, reporting
 from node.inputs.settings import documented_defaults
@@ -28,7 +28,7 @@ from node.runtime.http.server import HttpServer
 from node.schema.api import AsyncApi
 
 if TYPE_CHECKING:  # its dependencies are an extra
-    from lndapi.rpc import RpcServer
+    from lndapi.rpc import GrpcServer
 
 WRONG_CONFIGURATION = REFUSED
 RETRY_S = 1.0  # until the backend is there
@@ -56,27 +56,27 @@ def run(
 ) -> None:
     """Serve LND's REST and gRPC API, with macaroons, in front of an lnnode backend."""
     if defaults:
-        typer.echo(documented_defaults(Config), nl=False)
+        typer.echo(documented_defaults(LndApiConfig), nl=False)
         return
-    settings = load(Config, config)
+    settings = load(LndApiConfig, config)
     logs.configure(settings.log, process="lnd-api")
     asyncio.run(_serve(settings))
 
 
-async def _serve(settings: Config) -> None:
+async def _serve(settings: LndApiConfig) -> None:
     rpc_server = _rpc_server() if settings.rpc_listen else None
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    async with Backend(settings.api, settings.api_password, settings.api_authority) as backend:
+    async with BackendClient(settings.api, settings.api_password, settings.api_authority) as backend:
         network = await _network(backend, settings.api, stop)
         if network is None:
             return
-        keyring = Keyring(settings.place, network)
+        keyring = CredentialFiles(settings.place, network)
         bakery = keyring.fill(settings.names, dt.datetime.now(dt.UTC))
-        node, gate = Node(backend, News(backend), bakery), Gate(bakery)
+        node, gate = HandlerContext(backend, EventFanout(backend), bakery), CallAuthorizer(bakery)
         raise_file_limit()  # each stream over REST is a connection
-        sockets = WebSockets(node, gate)
+        sockets = WebSocketServer(node, gate)
         server = HttpServer(
             application(node, gate),
             settings.listen,
@@ -104,23 +104,23 @@ async def _serve(settings: Config) -> None:
         await server.stop()
 
 
-def _rpc_server() -> "type[RpcServer]":
+def _rpc_server() -> "type[GrpcServer]":
     """Raises Refused where its extra is missing, which is asked first: the node may be long in coming."""
     try:
-        from lndapi.rpc import RpcServer  # noqa: PLC0415 - what it takes is an extra
+        from lndapi.rpc import GrpcServer  # noqa: PLC0415 - what it takes is an extra
     except ImportError as error:
         raise Refused(f'rpc_listen: {pip_install("lnd")}, or set it to "" for REST alone') from error
-    return RpcServer
+    return GrpcServer
 
 
-async def _network(backend: Backend, address: str, stop: asyncio.Event) -> str | None:
+async def _network(backend: BackendClient, address: str, stop: asyncio.Event) -> str | None:
     """The chain that the node is on, once it answers; None: we are to stop. Raises Refused where it never will."""
     waits = False
     while not stop.is_set():
         try:
             info = await AsyncApi(backend).getinfo()
-        except Failed as error:
-            if error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
+        except LndError as error:
+            if error.code not in (GrpcCode.UNAVAILABLE, GrpcCode.DEADLINE_EXCEEDED):
                 raise Refused(f"api: {error.text}; see api and api_password") from error
             if not waits:
                 log.warning("waiting_for_the_node", api=address)

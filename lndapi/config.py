@@ -4,10 +4,10 @@ from pathlib import Path
 from typing import Annotated
 
 from node.runtime.config.model import LogConfig
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 
 
-class Config(Section, frozen=True):
+class LndApiConfig(ConfigSection, frozen=True):
     """lnd-api: LND's API in front of a node."""
 
     api: Annotated[

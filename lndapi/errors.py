@@ -5,7 +5,7 @@ from enum import IntEnum
 MAX_NAME_LENGTH = 100  # of a client's word that an error repeats
 
 
-class Code(IntEnum):
+class GrpcCode(IntEnum):
     UNKNOWN = 2
     INVALID_ARGUMENT = 3
     DEADLINE_EXCEEDED = 4
@@ -20,10 +20,10 @@ class Code(IntEnum):
     UNAUTHENTICATED = 16
 
 
-class Failed(Exception):  # noqa: N818 - the answer to a client, not a fault of ours
+class LndError(Exception):
     """An error response. Some clients compare the texts, so those are LND's own."""
 
-    def __init__(self, code: Code, text: str, error_code: str = "") -> None:
+    def __init__(self, code: GrpcCode, text: str, error_code: str = "") -> None:
         """`error_code`: the node's `ErrorCode`, where the node has refused."""
         super().__init__(text)
         self.code = code
@@ -31,24 +31,26 @@ class Failed(Exception):  # noqa: N818 - the answer to a client, not a fault of 
         self.error_code = error_code
 
 
-class NodeRefused(Failed):
+class NodeRefusedError(LndError):
     """An error from our node. Unless a handler translates it, the client gets it as `request_error`."""
 
 
-def wrong(text: str) -> Failed:
+def request_error(text: str) -> LndError:
     """The request was refused and nothing was begun. LND gives nearly all its refusals no code of their own."""
-    return Failed(Code.UNKNOWN, text)
+    return LndError(GrpcCode.UNKNOWN, text)
 
 
-def invalid(text: str) -> Failed:
+def invalid(text: str) -> LndError:
     """The request cannot be decoded."""
-    return Failed(Code.INVALID_ARGUMENT, text)
+    return LndError(GrpcCode.INVALID_ARGUMENT, text)
 
 
-def unsupported(field: str, reason: str = "") -> Failed:
+def unsupported(field: str, reason: str = "") -> LndError:
     """LND would honour this field, and we cannot."""
-    return Failed(Code.UNIMPLEMENTED, f"{field}: {reason or 'not supported by this node'}; leave it out")
+    return LndError(
+        GrpcCode.UNIMPLEMENTED, f"{field}: {reason or 'not supported by this node'}; leave it out"
+    )
 
 
-def unknown_field(field: str) -> Failed:
+def unknown_field(field: str) -> LndError:
     return invalid(f"{field[:MAX_NAME_LENGTH]}: this call has no such field in LND 0.21; leave it out")

@@ -8,18 +8,18 @@ from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 from msgspec import Struct
 
-from lndapi.codec.declaration import Slot, by_name
+from lndapi.codec.declaration import ProtoField, by_name
 from lndapi.errors import invalid, unsupported
 from lndapi.ignored import ignore
 
 
-class Rule(Enum):
+class FieldRule(Enum):
     READ = auto()
     HINT = auto()
     REFUSE = auto()
 
 
-class Fields(Struct, frozen=True):
+class FieldRules(Struct, frozen=True):
     """Names are dotted paths. That of a message stands for every field within it, and the longest match wins."""
 
     call: str
@@ -27,17 +27,17 @@ class Fields(Struct, frozen=True):
     hints: Mapping[str, str]  # why ignoring each is harmless
     refuses: Mapping[str, str]  # the reason that the client is given
 
-    def rule(self, path: str) -> tuple[Rule, str]:
+    def rule(self, path: str) -> tuple[FieldRule, str]:
         """With its reason."""
         while path:
             if path in self.refuses:
-                return Rule.REFUSE, self.refuses[path]
+                return FieldRule.REFUSE, self.refuses[path]
             if path in self.hints:
-                return Rule.HINT, self.hints[path]
+                return FieldRule.HINT, self.hints[path]
             if path in self.reads:
-                return Rule.READ, ""
+                return FieldRule.READ, ""
             path = path.rpartition(".")[0]
-        return Rule.REFUSE, ""
+        return FieldRule.REFUSE, ""
 
     def check(self, message: Message, prefix: str = "") -> None:
         """Raises Failed."""
@@ -48,9 +48,9 @@ class Fields(Struct, frozen=True):
             slot, path = by_name(type(message))[field.name], prefix + field.name
             values = list(value.values() if slot.is_map else value if slot.is_list else (value,))
             rule, reason = self.rule(path)
-            if rule is Rule.REFUSE and not self._names_any_within(path) and _is_set(slot, value):
+            if rule is FieldRule.REFUSE and not self._names_any_within(path) and _is_set(slot, value):
                 raise unsupported(path, reason)
-            if slot.members and rule is Rule.READ and not set(values) <= set(slot.members.values()):
+            if slot.members and rule is FieldRule.READ and not set(values) <= set(slot.members.values()):
                 raise invalid(f"{path}: one of {', '.join(slot.members)} is needed")
             for each in values if slot.message else ():
                 self.check(each, f"{path}.")
@@ -59,7 +59,7 @@ class Fields(Struct, frozen=True):
         return any(name.startswith(f"{path}.") for name in (*self.reads, *self.hints, *self.refuses))
 
 
-def _is_set(slot: Slot, value: Any) -> bool:
+def _is_set(slot: ProtoField, value: Any) -> bool:
     """Some clients send empty messages, and zeros in a oneof, for what they leave out."""
     if slot.message is None or slot.is_list or slot.is_map:
         return bool(value)

@@ -9,7 +9,7 @@ import ipaddress
 from datetime import datetime
 from typing import NamedTuple
 
-from lndapi.errors import MAX_NAME_LENGTH, wrong
+from lndapi.errors import MAX_NAME_LENGTH, request_error
 
 VERSION = 2
 END, LOCATION, NAME, SIGNATURE = 0, 1, 2, 6  # field types
@@ -22,7 +22,7 @@ class Macaroon(NamedTuple):
     signature: bytes
 
 
-class Caller(NamedTuple):
+class CaveatContext(NamedTuple):
     """The time and client address against which caveats are checked."""
 
     now_s: float
@@ -39,13 +39,13 @@ def read(data: bytes) -> Macaroon:
     try:
         return _read(data)
     except (ValueError, IndexError) as error:
-        raise wrong("cannot determine data format of binary-encoded macaroon") from error
+        raise request_error("cannot determine data format of binary-encoded macaroon") from error
 
 
-def verify(found: Macaroon, key: bytes, caller: Caller) -> None:
+def verify(found: Macaroon, key: bytes, caller: CaveatContext) -> None:
     """Raises Failed."""
     if not hmac.compare_digest(_signed(key, found.name, found.caveats), found.signature):
-        raise wrong("verification failed: signature mismatch after caveat verification")
+        raise request_error("verification failed: signature mismatch after caveat verification")
     for caveat in found.caveats:
         text = caveat.decode(errors="replace")
         try:
@@ -53,7 +53,7 @@ def verify(found: Macaroon, key: bytes, caller: Caller) -> None:
         except ValueError:
             objection = "cannot parse its argument"
         if objection:
-            raise wrong(f'caveat "{text[:MAX_NAME_LENGTH]}" not satisfied: {objection}')
+            raise request_error(f'caveat "{text[:MAX_NAME_LENGTH]}" not satisfied: {objection}')
 
 
 def _signed(key: bytes, name: bytes, caveats: tuple[bytes, ...]) -> bytes:
@@ -63,7 +63,7 @@ def _signed(key: bytes, name: bytes, caveats: tuple[bytes, ...]) -> bytes:
     return signature
 
 
-def _objection(caveat: str, caller: Caller) -> str:
+def _objection(caveat: str, caller: CaveatContext) -> str:
     """Empty if the caveat holds. Raises ValueError."""
     condition, _, argument = caveat.partition(" ")
     match condition:

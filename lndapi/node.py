@@ -5,22 +5,22 @@ from collections.abc import AsyncGenerator
 from functools import partial
 from typing import NamedTuple
 
-from lndapi.backend import Backend
-from lndapi.bakery import Bakery
-from lndapi.news import News
+from lndapi.backend import BackendClient
+from lndapi.bakery import MacaroonBakery
+from lndapi.events import EventFanout
 from lndapi.permissions import ROLES
 from node.schema.api import AsyncApi
 
 SAT = 1_000  # msat
 NS = 1_000_000_000
 
-__all__ = ["NS", "SAT", "Node", "now_s", "short_channel_id"]
+__all__ = ["NS", "SAT", "HandlerContext", "now_s", "short_channel_id"]
 
 
-class Node(NamedTuple):
-    ask: Backend
-    news: News
-    bakery: Bakery | None = None
+class HandlerContext(NamedTuple):
+    ask: BackendClient
+    news: EventFanout
+    bakery: MacaroonBakery | None = None
     client_host: str = ""  # the address that this call came from
     held: frozenset[str] = ROLES["admin"]  # the permissions of its macaroon
 

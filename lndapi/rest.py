@@ -11,14 +11,14 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from lndapi.calls import Call
-from lndapi.codec.plain import to_plain
-from lndapi.errors import Code, Failed, invalid
-from lndapi.gate import Gate
-from lndapi.news import STOPPING
-from lndapi.node import Node
+from lndapi.authorization import CallAuthorizer
+from lndapi.calls import RpcMethod
+from lndapi.codec.json_mapping import to_plain
+from lndapi.errors import GrpcCode, LndError, invalid
+from lndapi.events import STOPPING
+from lndapi.node import HandlerContext
 from lndapi.rest_requests import request_of
-from lndapi.routes import Routes
+from lndapi.routes import RestRouter
 from lndapi.table import CALLS
 from node.errors import Refused
 from node.runtime.http.body import read_body
@@ -26,19 +26,19 @@ from node.runtime.http.body import read_body
 MACAROON = "grpc-metadata-macaroon"
 JSON = "application/json"
 CLIENT_LEFT = 499
-ROUTES = Routes(CALLS)
+ROUTES = RestRouter(CALLS)
 
 STATUS = {
-    Code.INVALID_ARGUMENT: 400,
-    Code.FAILED_PRECONDITION: 400,
-    Code.UNAUTHENTICATED: 401,
-    Code.PERMISSION_DENIED: 403,
-    Code.NOT_FOUND: 404,
-    Code.ALREADY_EXISTS: 409,
-    Code.RESOURCE_EXHAUSTED: 429,
-    Code.UNIMPLEMENTED: 501,
-    Code.UNAVAILABLE: 503,
-    Code.DEADLINE_EXCEEDED: 504,
+    GrpcCode.INVALID_ARGUMENT: 400,
+    GrpcCode.FAILED_PRECONDITION: 400,
+    GrpcCode.UNAUTHENTICATED: 401,
+    GrpcCode.PERMISSION_DENIED: 403,
+    GrpcCode.NOT_FOUND: 404,
+    GrpcCode.ALREADY_EXISTS: 409,
+    GrpcCode.RESOURCE_EXHAUSTED: 429,
+    GrpcCode.UNIMPLEMENTED: 501,
+    GrpcCode.UNAVAILABLE: 503,
+    GrpcCode.DEADLINE_EXCEEDED: 504,
 }
 
 Lines = AsyncGenerator[tuple[bytes, int]]  # of a stream, each with the status that it would have as the first
@@ -46,11 +46,11 @@ Lines = AsyncGenerator[tuple[bytes, int]]  # of a stream, each with the status t
 encode = msgspec.json.encode
 
 
-def application(node: Node, gate: Gate) -> ASGIApp:
+def application(node: HandlerContext, gate: CallAuthorizer) -> ASGIApp:
     async def serve(scope: Scope, receive: Receive, send: Send) -> None:
         try:
             response = await _answer(node, gate, Request(scope, receive))
-        except Failed as error:
+        except LndError as error:
             response = _refusal(error)
         except asyncio.CancelledError:  # the server is stopping, and does not wait for open calls
             response = _refusal(STOPPING)
@@ -59,13 +59,13 @@ def application(node: Node, gate: Gate) -> ASGIApp:
     return serve
 
 
-async def _answer(node: Node, gate: Gate, request: Request) -> Response:
-    """Raises Failed."""
+async def _answer(node: HandlerContext, gate: CallAuthorizer, request: Request) -> Response:
+    """Raises LndError."""
     match = ROUTES.find(request.method, request.scope["path"])
     call, host = match.call, request.client.host if request.client else ""
     node = await gate.admit(node, call, request.headers.get(MACAROON, ""), host)
     if call.hears:
-        raise Failed(Code.UNIMPLEMENTED, f"{call.name} streams both ways; use a WebSocket or gRPC")
+        raise LndError(GrpcCode.UNIMPLEMENTED, f"{call.name} streams both ways; use a WebSocket or gRPC")
     try:
         body = await read_body(request)
     except Refused as error:
@@ -77,11 +77,11 @@ async def _answer(node: Node, gate: Gate, request: Request) -> Response:
         return Response(encode(to_plain(await call.answer(node, message))), media_type=JSON)
 
 
-def _refusal(error: Failed) -> Response:
+def _refusal(error: LndError) -> Response:
     return Response(encode(status_of(error)), STATUS.get(error.code, 500), media_type=JSON)
 
 
-def status_of(error: Failed) -> dict[str, Any]:
+def status_of(error: LndError) -> dict[str, Any]:
     return {"code": int(error.code), "message": error.text, "details": []}
 
 
@@ -109,11 +109,11 @@ async def _bytes(first: bytes, lines: Lines) -> AsyncIterator[bytes]:
         yield line
 
 
-async def stream_lines(gate: Gate, call: Call, messages: AsyncGenerator[Message]) -> Lines:
+async def stream_lines(gate: CallAuthorizer, call: RpcMethod, messages: AsyncGenerator[Message]) -> Lines:
     try:
         with gate.place(call):
             async with aclosing(messages):
                 async for message in messages:
                     yield encode({"result": to_plain(message)}) + b"\n", 200
-    except Failed as error:
+    except LndError as error:
         yield encode({"error": status_of(error)}) + b"\n", STATUS.get(error.code, 500)

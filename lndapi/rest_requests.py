@@ -9,21 +9,21 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from lndapi.codec.declaration import by_name
-from lndapi.codec.plain import from_plain
+from lndapi.codec.json_mapping import from_plain
 from lndapi.errors import invalid
 from lndapi.ignored import ignore
-from lndapi.routes import Match
+from lndapi.routes import RestMatch
 
 BOOLEANS = {"true": True, "t": True, "1": True, "false": False, "f": False, "0": False}  # as Go reads them
 # LND reads the body of every other POST, and refuses an unknown key in it. It reads no other body at all.
 POSTS_WITHOUT_BODY = frozenset({"ListLeases", "DeactivateTower", "TerminateSession"})
 
 
-def has_body(match: Match, method: str) -> bool:
+def has_body(match: RestMatch, method: str) -> bool:
     return method == "POST" and match.call.name not in POSTS_WITHOUT_BODY
 
 
-def request_of(match: Match, method: str, query: Iterable[tuple[str, str]], body: bytes | str) -> Message:
+def request_of(match: RestMatch, method: str, query: Iterable[tuple[str, str]], body: bytes | str) -> Message:
     """The path overrides the query, and that the body. Raises Failed."""
     call, fields = match.call, _object(body)
     texts: dict[str, list[str]] = {}

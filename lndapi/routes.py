@@ -6,35 +6,37 @@ A path is matched segment by segment, and a variable takes any one segment, also
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from lndapi.calls import Call
-from lndapi.errors import Code, Failed
+from lndapi.calls import RpcMethod
+from lndapi.errors import GrpcCode, LndError
 
 
-class Match(NamedTuple):
-    call: Call
+class RestMatch(NamedTuple):
+    call: RpcMethod
     variables: dict[str, str]  # by the dotted path of a request field
 
 
-class Routes:
-    def __init__(self, calls: Iterable[Call]) -> None:
+class RestRouter:
+    def __init__(self, calls: Iterable[RpcMethod]) -> None:
         places = [(method, path, call) for call in calls for method, path in call.places]
         places.sort(key=lambda place: place[1].count("{"))  # literal segments match before variables
-        self._by_length: dict[int, list[tuple[str, list[str], Call]]] = {}
+        self._by_length: dict[int, list[tuple[str, list[str], RpcMethod]]] = {}
         for method, path, call in places:
             pattern = path.split("/")
             self._by_length.setdefault(len(pattern), []).append((method, pattern, call))
 
-    def find(self, method: str, path: str) -> Match:
-        """`path` is unescaped. Raises Failed."""
+    def find(self, method: str, path: str) -> RestMatch:
+        """`path` is unescaped. Raises LndError."""
         segments, is_known = path.split("/"), False
         for allowed, pattern, call in self._by_length.get(len(segments), ()):
             pairs = list(zip(pattern, segments, strict=True))
             if all(wanted == given or wanted.startswith("{") for wanted, given in pairs):
                 if allowed == method:
-                    return Match(call, {name[1:-1]: given for name, given in pairs if name.startswith("{")})
+                    return RestMatch(
+                        call, {name[1:-1]: given for name, given in pairs if name.startswith("{")}
+                    )
                 is_known = True
         raise (
-            Failed(Code.UNIMPLEMENTED, "Method Not Allowed")
+            LndError(GrpcCode.UNIMPLEMENTED, "Method Not Allowed")
             if is_known
-            else Failed(Code.NOT_FOUND, "Not Found")
+            else LndError(GrpcCode.NOT_FOUND, "Not Found")
         )

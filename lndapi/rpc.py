@@ -9,12 +9,12 @@ from urllib.parse import unquote
 import grpc
 from google.protobuf.message import Message
 
-from lndapi.calls import Call
+from lndapi.authorization import MAX_CALLS, CallAuthorizer
+from lndapi.calls import RpcMethod
 from lndapi.codec.protobuf import decode, encode
-from lndapi.errors import Failed
-from lndapi.gate import MAX_CALLS, Gate
-from lndapi.keyring import Keyring
-from lndapi.node import Node
+from lndapi.credentials import CredentialFiles
+from lndapi.errors import LndError
+from lndapi.node import HandlerContext
 from lndapi.table import CALLS
 from node.errors import Refused
 from node.runtime.addresses import join_address, split_address
@@ -25,8 +25,10 @@ MAX_METADATA_BYTES = 64 << 10  # a macaroon travels there, in hex
 STATUS = {code.value[0]: code for code in grpc.StatusCode}
 
 
-class RpcServer:
-    def __init__(self, node: Node, gate: Gate, keyring: Keyring, address: str) -> None:
+class GrpcServer:
+    def __init__(
+        self, node: HandlerContext, gate: CallAuthorizer, keyring: CredentialFiles, address: str
+    ) -> None:
         """Takes its address at once. Raises Refused where it can't have it."""
         options = [
             ("grpc.max_receive_message_length", MAX_REQUEST_BYTES),
@@ -50,7 +52,7 @@ class RpcServer:
         await self._server.stop(grace=None)
 
 
-def _services(node: Node, gate: Gate) -> Sequence[Any]:
+def _services(node: HandlerContext, gate: CallAuthorizer) -> Sequence[Any]:
     by_service = groupby(sorted(CALLS, key=lambda call: call.service), lambda call: call.service)
     return [
         grpc.method_handlers_generic_handler(
@@ -60,8 +62,8 @@ def _services(node: Node, gate: Gate) -> Sequence[Any]:
     ]
 
 
-def _handler(node: Node, gate: Gate, call: Call) -> Any:
-    async def admit(context: Any) -> Node:
+def _handler(node: HandlerContext, gate: CallAuthorizer, call: RpcMethod) -> Any:
+    async def admit(context: Any) -> HandlerContext:
         given = dict(context.invocation_metadata()).get("macaroon", "")
         return await gate.admit(node, call, given if isinstance(given, str) else "", _host(context.peer()))
 
@@ -75,7 +77,7 @@ def _handler(node: Node, gate: Gate, call: Call) -> Any:
             admitted = await admit(context)  # before the request is decoded
             with gate.place(call):
                 return encode(await call.answer(admitted, decode(call.request, data)))
-        except Failed as error:
+        except LndError as error:
             return await _refuse(context, error)
 
     async def stream(data: Any, context: Any) -> AsyncIterator[bytes]:
@@ -86,7 +88,7 @@ def _handler(node: Node, gate: Gate, call: Call) -> Any:
                 async with aclosing(call.stream(admitted, asked)) as messages:
                     async for message in messages:
                         yield encode(message)
-        except Failed as error:
+        except LndError as error:
             await _refuse(context, error)
 
     if call.hears:
@@ -96,7 +98,7 @@ def _handler(node: Node, gate: Gate, call: Call) -> Any:
     return grpc.unary_unary_rpc_method_handler(answer)
 
 
-async def _refuse(context: Any, error: Failed) -> bytes:
+async def _refuse(context: Any, error: LndError) -> bytes:
     """Ends the call: gRPC raises what it alone catches."""
     await context.abort(STATUS[int(error.code)], error.text)
     return b""

@@ -11,13 +11,13 @@ from contextlib import aclosing, suppress
 from aiohttp import WSMsgType, web
 from google.protobuf.message import Message
 
-from lndapi.codec.plain import to_plain
-from lndapi.errors import Code, Failed
-from lndapi.gate import MAX_CALLS, Gate
-from lndapi.node import Node
+from lndapi.authorization import MAX_CALLS, CallAuthorizer
+from lndapi.codec.json_mapping import to_plain
+from lndapi.errors import GrpcCode, LndError
+from lndapi.node import HandlerContext
 from lndapi.rest import MACAROON, ROUTES, encode, status_of, stream_lines
 from lndapi.rest_requests import has_body, request_of
-from lndapi.routes import Match
+from lndapi.routes import RestMatch
 from node.runtime.http.body import MAX_BODY
 
 METHOD = "method"  # in the query
@@ -29,7 +29,7 @@ REQUEST_S = 30.0  # for the message with the body
 CLOSE_S = 1.0
 
 
-class Inbox:
+class WebSocketInbox:
     """The client's messages, one at a time: the next is not read before the call has taken this one."""
 
     def __init__(self) -> None:
@@ -48,8 +48,8 @@ class Inbox:
             self._queue.get_nowait()
 
 
-class WebSockets:
-    def __init__(self, node: Node, gate: Gate) -> None:
+class WebSocketServer:
+    def __init__(self, node: HandlerContext, gate: CallAuthorizer) -> None:
         self._node = node
         self._gate = gate
         self._server = web.Server(
@@ -75,7 +75,7 @@ class WebSockets:
             return _last(400, "not a WebSocket handshake")
         await socket.prepare(request)
         macaroon = named[0].partition("+")[2] if named else request.headers.get(MACAROON, "")
-        inbox = Inbox()
+        inbox = WebSocketInbox()
         tasks = (
             asyncio.create_task(self._call(request, macaroon, socket, inbox), name="call"),
             asyncio.create_task(_read(socket, inbox), name="messages"),
@@ -90,7 +90,7 @@ class WebSockets:
         return socket
 
     async def _call(
-        self, request: web.BaseRequest, macaroon: str, socket: web.WebSocketResponse, inbox: Inbox
+        self, request: web.BaseRequest, macaroon: str, socket: web.WebSocketResponse, inbox: WebSocketInbox
     ) -> None:
         method, match = request.query.get(METHOD) or "GET", None
         with suppress(ConnectionError):
@@ -99,14 +99,14 @@ class WebSockets:
                 async with aclosing(self._answers(request, match, method, macaroon, inbox)) as answers:
                     async for answer in answers:
                         await socket.send_frame(answer, WSMsgType.TEXT)
-            except Failed as error:
+            except LndError as error:
                 shown = {"error": status_of(error)} if match and match.call.streams else status_of(error)
                 await socket.send_frame(encode(shown), WSMsgType.TEXT)
 
     async def _answers(
-        self, request: web.BaseRequest, match: Match, method: str, macaroon: str, inbox: Inbox
+        self, request: web.BaseRequest, match: RestMatch, method: str, macaroon: str, inbox: WebSocketInbox
     ) -> AsyncGenerator[bytes]:
-        """Raises Failed for what an HTTP call would get as its status."""
+        """Raises LndError for what an HTTP call would get as its status."""
         call, query = match.call, [each for each in request.query.items() if each[0] != METHOD]
         node = await self._gate.admit(self._node, call, macaroon, request.remote or "")
         if call.hears:
@@ -124,23 +124,24 @@ class WebSockets:
                 yield line.rstrip()
 
 
-async def _read(socket: web.WebSocketResponse, inbox: Inbox) -> None:
+async def _read(socket: web.WebSocketResponse, inbox: WebSocketInbox) -> None:
     """Until the client leaves. Reading also answers its pings."""
     async for message in socket:
         if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
             await inbox.put(message.data)
 
 
-async def _body(inbox: Inbox) -> bytes | str:
+async def _body(inbox: WebSocketInbox) -> bytes | str:
     try:
         return await asyncio.wait_for(inbox.get(), REQUEST_S)
     except TimeoutError:
-        raise Failed(
-            Code.DEADLINE_EXCEEDED, f"no request came within {REQUEST_S:g} s; send it as the first message"
+        raise LndError(
+            GrpcCode.DEADLINE_EXCEEDED,
+            f"no request came within {REQUEST_S:g} s; send it as the first message",
         ) from None
 
 
-async def _requests(match: Match, method: str, inbox: Inbox) -> AsyncIterator[Message]:
+async def _requests(match: RestMatch, method: str, inbox: WebSocketInbox) -> AsyncIterator[Message]:
     while True:
         yield request_of(match, method, (), await inbox.get())
 

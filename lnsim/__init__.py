@@ -10,7 +10,7 @@ from os import PathLike
 from types import ModuleType
 from typing import TYPE_CHECKING, cast
 
-from lnsim.imports import Finder, our_name
+from lnsim.imports import PrivateNameFinder, our_name
 
 if TYPE_CHECKING:
     from lnsim.report.result import Check, RunResult
@@ -27,10 +27,10 @@ else:
 
 __all__ = ["Check", "Refused", "RunResult", "run"]
 
-sys.meta_path.insert(0, Finder)
+sys.meta_path.insert(0, PrivateNameFinder)
 
 
-class _Run(ModuleType):
+class _CallableRunModule(ModuleType):
     """`lnsim.run` is a function to users, and the package of `lnsim.run.script` too."""
 
     def __call__(
@@ -55,5 +55,5 @@ class _Run(ModuleType):
             return run(scenario, seed, world, overrides or {}, report)
 
 
-run = cast(_Run, import_module("lnsim.run"))
-run.__class__ = _Run
+run = cast(_CallableRunModule, import_module("lnsim.run"))
+run.__class__ = _CallableRunModule

@@ -53,13 +53,13 @@ def _import(
     return builtins.__import__(name if level else our_name(name), globals, locals, fromlist, level)
 
 
-class _Redirecting(SourceFileLoader):
+class _RedirectingLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         vars(module)["__builtins__"] = vars(builtins) | {"__import__": _import}
         super().exec_module(module)
 
 
-class Finder:
+class PrivateNameFinder:
     """For `sys.meta_path`. It looks for `node` only when a module that needs it is imported."""
 
     @staticmethod
@@ -78,5 +78,5 @@ class Finder:
             return spec
         found = PathFinder.find_spec(name, path)
         if found is not None and found.origin is not None:
-            found.loader = _Redirecting(name, found.origin)
+            found.loader = _RedirectingLoader(name, found.origin)
         return found

@@ -10,8 +10,8 @@ from cryptography import x509
 from node.errors import Refused
 from node.runtime.private_files import write_private
 from node.runtime.tls.certificates import (
-    Issued,
-    Role,
+    IssuedCertificate,
+    MemberRole,
     issue,
     member_of,
     new_authority,
@@ -60,7 +60,7 @@ def init(
 def issue_member(
     name: Annotated[str, typer.Argument(help="The frontend's id, or any name for a backend.")],
     role: Annotated[
-        Role | None,
+        MemberRole | None,
         typer.Option(
             metavar="backend|frontend", help="The member's role. By default the one it has, or frontend."
         ),
@@ -71,7 +71,11 @@ def issue_member(
     """Issue a member's certificate and key. Use the same name again to renew it."""
     place = place.expanduser()
     role = role or _role_of(place, name)
-    if role in (Role.SHARED, Role.TOR, Role.BALANCER) or name in ("authority", "revoked", "shared"):
+    if role in (MemberRole.SHARED, MemberRole.TOR, MemberRole.BALANCER) or name in (
+        "authority",
+        "revoked",
+        "shared",
+    ):
         raise Refused(
             f'cannot issue "{name}" as {role.value}: the role must be backend or frontend, and the names '
             "authority, revoked and shared are reserved; for a shared certificate use `init --shared`"
@@ -83,14 +87,14 @@ def issue_member(
     _show_settings(place, name, "authority")
 
 
-def _role_of(place: Path, name: str) -> Role:
+def _role_of(place: Path, name: str) -> MemberRole:
     """That of its newest certificate: a renewal must not turn a backend into a frontend."""
     current = place / f"{name}.pem"
     earlier = [each for each in _issued(place) if member_of(each).name == name]
     if earlier and current.exists():
         return member_of(read_certificate(_read(current), str(current))).role
     newest = max(earlier, key=lambda each: each.not_valid_before_utc, default=None)
-    return Role.FRONTEND if newest is None else member_of(newest).role
+    return MemberRole.FRONTEND if newest is None else member_of(newest).role
 
 
 @app.command()
@@ -147,11 +151,11 @@ def _show_settings(place: Path, name: str, authority: str) -> None:
         typer.echo(f"  revoked: {place / 'revoked.pem'}")
 
 
-def _authority(place: Path) -> Issued:
-    return Issued(_read(place / "authority.pem"), _read(place / "authority.key"))
+def _authority(place: Path) -> IssuedCertificate:
+    return IssuedCertificate(_read(place / "authority.pem"), _read(place / "authority.key"))
 
 
-def _revoked(place: Path, authority: Issued) -> dict[int, dt.datetime]:
+def _revoked(place: Path, authority: IssuedCertificate) -> dict[int, dt.datetime]:
     issuer = read_certificate(authority.certificate, "authority.pem")
     path = place / "revoked.pem"
     return read_revocations(_read(path), issuer, str(path))
@@ -161,7 +165,7 @@ def _issued(place: Path) -> list[x509.Certificate]:
     return [read_certificate(_read(path), str(path)) for path in (place / "issued").glob("*.pem")]
 
 
-def _keep(place: Path, name: str, issued: Issued) -> None:
+def _keep(place: Path, name: str, issued: IssuedCertificate) -> None:
     """The key first, so that no certificate is ever without; nobody else may read it."""
     write_private(place / f"{name}.key", issued.key)
     write_private(place / f"{name}.pem", issued.certificate)

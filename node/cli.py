@@ -23,13 +23,13 @@ from node.errors import Misconfigured, Refused
 from node.inputs.console import REFUSED, reporting
 from node.inputs.settings import documented_defaults
 from node.operations.commands import register
-from node.runtime import collector, logs, seed_file
+from node.runtime import gc_freeze, logs, seed_file
 from node.runtime.config.cluster import ClusterConfig
 from node.runtime.config.default_files import config_of
 from node.runtime.config.loading import KINDS, load, load_backend
 from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
 from node.runtime.extras import install_line
-from node.runtime.files import raise_file_limit, room_for, share_with_group
+from node.runtime.files import cap_by_file_limit, raise_file_limit, share_with_group
 from node.runtime.release import release
 from node.runtime.runtime import SystemRuntime
 from node.runtime.watchdog import feed_watchdog
@@ -126,7 +126,7 @@ def frontend(config: ConfigFile = None) -> None:
     settings = load(FrontendConfig, config_of("frontend", config))
     name = settings.id or _certified_name(settings) or f"f{os.getpid()}"
     logs.configure(settings.log, process="frontend", id=name)
-    if (room := room_for(settings.max_connections)) < settings.max_connections:
+    if (room := cap_by_file_limit(settings.max_connections)) < settings.max_connections:
         # else the kernel would refuse what we were about to accept, again and again
         remedy = "raise LimitNOFILE of its unit, or `ulimit -n`"
         logs.get("process").info("connections_limited", by="open files", to=room, remedy=remedy)
@@ -136,7 +136,7 @@ def frontend(config: ConfigFile = None) -> None:
 
 def _certified_name(settings: FrontendConfig) -> str:
     """What a frontend's certificate calls it: the backend takes it under no other name."""
-    from node.runtime.tls.certificates import Role, member_of, read_certificate
+    from node.runtime.tls.certificates import MemberRole, member_of, read_certificate
 
     if not settings.tls.configured:
         return ""
@@ -145,7 +145,7 @@ def _certified_name(settings: FrontendConfig) -> str:
         member = member_of(read_certificate(pem, settings.tls.certificate))
     except (OSError, Refused):  # reported in full when the link is made
         return ""
-    return "" if member.role is Role.SHARED else member.name
+    return "" if member.role is MemberRole.SHARED else member.name
 
 
 @app.command(rich_help_panel="Run a process")
@@ -182,9 +182,9 @@ def check_config(
         and not issues_its_own
     ):
         from node.runtime.tls import mutual as tls
-        from node.runtime.tls.certificates import Role
+        from node.runtime.tls.certificates import MemberRole
 
-        role = Role.BACKEND if isinstance(settings, BackendConfig) else Role.FRONTEND
+        role = MemberRole.BACKEND if isinstance(settings, BackendConfig) else MemberRole.FRONTEND
         tls.check(settings.tls, role)
     typer.echo(f"{config or 'the defaults'}: good")
 
@@ -257,7 +257,7 @@ async def _supervised(work: Work) -> None:
 
 
 def _announce(**facts: object) -> None:
-    collector.spare()
+    gc_freeze.freeze_gc()
     logs.announce(**facts)
 
 
@@ -270,14 +270,14 @@ async def _backend(
     stop: asyncio.Event,
 ) -> None:
     from node.backend.backend import Backend
-    from node.backend.servers import Servers
+    from node.backend.servers import HttpServers
     from node.backend.store.damage import loading
-    from node.standalone import ChainConnections, lead, open_store
+    from node.standalone import BitcoindConnections, lead, open_store
 
     if standby:
         _announce(ready="standby", link=settings.link_address)
     parts: list[Part] = []  # none yet: a standby is healthy and not ready
-    servers = Servers(settings, runtime)
+    servers = HttpServers(settings, runtime)
     watched = await _watched(
         settings.admin,
         parts,
@@ -294,7 +294,7 @@ async def _backend(
     if database is None:
         await watched.aclose()
         return
-    chain = ChainConnections(runtime, settings)
+    chain = BitcoindConnections(runtime, settings)
     try:
         with loading("database" if settings.database else settings.directory):
             node = Backend(
@@ -341,12 +341,12 @@ async def _frontend(settings: FrontendConfig, name: str, runtime: SystemRuntime,
 async def _standalone(
     settings: StandaloneConfig, accept_older: bool, runtime: SystemRuntime, stop: asyncio.Event
 ) -> None:
-    from node.backend.servers import Servers
-    from node.standalone import Standalone
+    from node.backend.servers import HttpServers
+    from node.standalone import StandaloneNode
 
-    node = Standalone(settings, runtime, accept_older=accept_older)
+    node = StandaloneNode(settings, runtime, accept_older=accept_older)
     api = settings.backend.api_address
-    servers = Servers(settings.backend, runtime)
+    servers = HttpServers(settings.backend, runtime)
     servers.take_over(node.backend)
     place = settings.backend.admin
     parts = (*_of_backend(node.backend), *_of_frontend(node.frontend)) if place else ()
@@ -366,13 +366,13 @@ async def _standalone(
 def _of_backend(node: "Backend") -> "tuple[Part, ...]":
     from node.backend import health, metrics
 
-    return ((lambda: health.complaints(node), lambda: metrics.gather(node)),)
+    return ((lambda: health.readiness_problems(node), lambda: metrics.gather(node)),)
 
 
 def _of_frontend(node: "Frontend") -> "tuple[Part, ...]":
     from node.frontend import health, metrics
 
-    return ((lambda: health.complaints(node), lambda: metrics.gather(node)),)
+    return ((lambda: health.readiness_problems(node), lambda: metrics.gather(node)),)
 
 
 async def _self_check(
@@ -413,13 +413,13 @@ async def _watched(
     return stack
 
 
-class Startable(Protocol):
+class NodeProcess(Protocol):
     """A backend, frontend or standalone node that the command line can start."""
 
     async def start(self) -> None: ...
 
 
-async def _start(*parts: Startable) -> bool:
+async def _start(*parts: NodeProcess) -> bool:
     """One after the other; True once all have."""
     for part in parts:
         await part.start()

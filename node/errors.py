@@ -111,13 +111,13 @@ class Invalid(Refused):
     error_code = ErrorCode.INVALID_ARGUMENT
 
 
-class Missing(Refused):
+class DoesNotExist(Refused):
     """The object that a command names does not exist."""
 
     error_code = ErrorCode.NOT_FOUND
 
 
-class Already(Refused):
+class AlreadyDone(Refused):
     """The command was done before, is in progress, or may have been done. This is not a failure."""
 
     error_code = ErrorCode.ALREADY_EXISTS
@@ -129,7 +129,7 @@ class Misconfigured(Refused):
     error_code = ErrorCode.MISCONFIGURED
 
 
-class Ended(Refused):
+class FatalError(Refused):
     """The process cannot continue, but may succeed after a restart."""
 
     error_code = ErrorCode.STOPPING

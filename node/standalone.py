@@ -9,24 +9,24 @@ from node.backend.api.commands import Commands
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable
-from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc, Credentials
 from node.backend.chain.bitcoind.source import Server
-from node.backend.chain.watch.chain_watcher import Hints
+from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.backend.store.damage import loading
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Store
 from node.errors import Misconfigured, Refused
 from node.frontend.frontend import Frontend
 from node.inputs.files import decode_text
-from node.runtime.config.bitcoind import FallbackConfig
+from node.runtime.config.bitcoind import BitcoindFallbackConfig
 from node.runtime.config.model import BackendConfig, BitcoindConfig, FrontendConfig, StandaloneConfig
 from node.runtime.extras import pip_install
 from node.runtime.http.client import HttpClient
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
 from node.runtime.standby import OnWaiting
-from node.runtime.zmq_client import ZmqHints
+from node.runtime.zmq_client import ZmqSubscriber
 
 START_TIMEOUT_S = 30.0
 
@@ -35,10 +35,10 @@ def chain_client(config: BitcoindConfig) -> tuple[ChainClient, HttpClient]:
     """Bitcoind as configured, and the connection to close in the end."""
     http = HttpClient(config.url)
     rpc = BitcoindRpc(http, credentials(config), wallet=config.wallet or None)
-    return Bitcoind(rpc), http
+    return BitcoindClient(rpc), http
 
 
-def credentials(config: BitcoindConfig | FallbackConfig, field: str = "bitcoind") -> Credentials:
+def credentials(config: BitcoindConfig | BitcoindFallbackConfig, field: str = "bitcoind") -> Credentials:
     if config.user:
         return lambda: (config.user, config.password)
     cookie = Path(config.cookie_file).expanduser()
@@ -60,7 +60,7 @@ def credentials(config: BitcoindConfig | FallbackConfig, field: str = "bitcoind"
     return read
 
 
-class ChainConnections:
+class BitcoindConnections:
     """The configured bitcoinds with their ZMQ endpoints, as one client."""
 
     def __init__(self, runtime: Runtime, config: BackendConfig, *, with_zmq: bool = True) -> None:
@@ -71,11 +71,13 @@ class ChainConnections:
             self._https.append(HttpClient(each.url))
             wallet = each.wallet if isinstance(each, BitcoindConfig) else ""
             rpc = BitcoindRpc(self._https[-1], credentials(each, field), wallet=wallet or None)
-            hints = self._zmqs.enter_context(closing(ZmqHints(each.zmq))) if each.zmq and with_zmq else None
-            servers.append(Server(each.url, Bitcoind(rpc), hints, each.zmq))
+            hints = (
+                self._zmqs.enter_context(closing(ZmqSubscriber(each.zmq))) if each.zmq and with_zmq else None
+            )
+            servers.append(Server(each.url, BitcoindClient(rpc), hints, each.zmq))
         several = Bitcoinds(runtime, config, servers) if len(servers) > 1 else None
         self.client: ChainClient = several or servers[0].client
-        self.hints: Hints | None = several or servers[0].hints
+        self.hints: ChainNotifications | None = several or servers[0].hints
 
     def close_zmq(self) -> None:
         self._zmqs.close()
@@ -113,7 +115,7 @@ async def lead(
     return await leadership.lead(config, runtime, standby=standby, on_waiting=on_waiting)
 
 
-class Standalone:
+class StandaloneNode:
     """A backend and a frontend on one runtime, linked by a Unix socket."""
 
     def __init__(
@@ -121,16 +123,16 @@ class Standalone:
         config: StandaloneConfig,
         runtime: Runtime,
         client: ChainClient | None = None,
-        hints: Hints | None = None,
+        hints: ChainNotifications | None = None,
         *,
         opened: Callable[[BackendConfig], Store] = open_store,
         accept_older: bool = False,
     ) -> None:
         """Without `client` it connects to the configured bitcoind, and without `hints` to its ZMQ endpoint too."""
-        self._chain: ChainConnections | None = None
+        self._chain: BitcoindConnections | None = None
         with ExitStack() as on_failure:
             if client is None:
-                self._chain = ChainConnections(runtime, config.backend, with_zmq=hints is None)
+                self._chain = BitcoindConnections(runtime, config.backend, with_zmq=hints is None)
                 on_failure.callback(self._chain.close_zmq)
                 client, hints = self._chain.client, hints or self._chain.hints
             store = on_failure.enter_context(closing(opened(config.backend)))

@@ -8,7 +8,7 @@ from missing import missing
 from ports import HOST, free_port
 
 from lnsim.process.ports import ReservedPort
-from tor.namespace import Namespace
+from tor.namespace import NetworkNamespace
 
 FEW = 20  # ports that the kernel gives out in the namespace below: all of them are asked for
 RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
@@ -17,7 +17,7 @@ RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 @pytest.fixture
 def few_ports():
     try:
-        namespace = Namespace()
+        namespace = NetworkNamespace()
     except OSError:
         missing("a network namespace takes root")
     with namespace.inside():

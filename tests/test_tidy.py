@@ -224,7 +224,7 @@ def stray_paths() -> Iterator[str]:
     ],
     ids=lambda check: check.__name__,
 )
-def test_the_house_is_tidy(check: Callable[[], Iterator[str]]) -> None:
+def test_the_source_meets_the_structural_limits(check: Callable[[], Iterator[str]]) -> None:
     report(check())
 
 

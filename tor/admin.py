@@ -14,7 +14,7 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
 from tor.config import split_address
-from tor.errors import Refused, Unavailable
+from tor.errors import PermanentError, TransientError
 
 BACKLOG = 16
 ANSWER_S = 5.0
@@ -34,7 +34,7 @@ def application(picture: Picture, drain: Drain, registry: CollectorRegistry) -> 
         target = request.query_params.get("target", "")
         try:
             drain(target, request.path_params["what"] == "drain")
-        except Refused as error:
+        except PermanentError as error:
             return JSONResponse({"error": str(error)}, status_code=400)
         return JSONResponse(picture())
 
@@ -60,9 +60,11 @@ def _metrics(registry: CollectorRegistry) -> Callable[[Request], Response]:
 
 
 def listen_unix(path: Path) -> socket.socket:
-    """A socket that only its owner can open. Raises Refused where it can't be, or where another lntor answers."""
+    """A socket that only its owner can open. Raises PermanentError where it can't be, or where another lntor answers."""
     if path.is_socket() and _answers(path):
-        raise Refused(f"admin.socket: {path}: another lntor listens there; end it, or give this one its own")
+        raise PermanentError(
+            f"admin.socket: {path}: another lntor listens there; end it, or give this one its own"
+        )
     listening = socket.socket(socket.AF_UNIX)
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -72,7 +74,7 @@ def listen_unix(path: Path) -> socket.socket:
         listening.listen(BACKLOG)
     except OSError as error:
         listening.close()
-        raise Refused(
+        raise PermanentError(
             f"admin.socket: {path}: {error.strerror or error}; name a path that lntor can write"
         ) from error
     return listening
@@ -87,7 +89,7 @@ def listen_tcp(address: str) -> socket.socket:
     try:
         return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     except OSError as error:
-        raise Refused(f"admin.metrics: {address}: {error.strerror}; choose another") from error
+        raise PermanentError(f"admin.metrics: {address}: {error.strerror}; choose another") from error
 
 
 def _answers(path: Path) -> bool:
@@ -96,7 +98,7 @@ def _answers(path: Path) -> bool:
         return caller.connect_ex(str(path)) == 0
 
 
-class _Caller(http.client.HTTPConnection):
+class _AdminConnection(http.client.HTTPConnection):
     def __init__(self, path: str) -> None:
         super().__init__("lntor", timeout=ANSWER_S)
         self._path = path
@@ -108,20 +110,22 @@ class _Caller(http.client.HTTPConnection):
 
 
 def call(path: str, method: str, request: str) -> dict[str, Any]:
-    """Ask a running lntor. Raises Unavailable where none answers, Refused where it says no."""
-    caller = _Caller(path)
+    """Ask a running lntor. Raises TransientError where none answers, Refused where it says no."""
+    caller = _AdminConnection(path)
     try:
         caller.request(method, request)
         answer = json.loads(caller.getresponse().read())
     except PermissionError as error:
-        raise Refused(f"{path}: permission denied; call this as the user that lntor runs as") from error
+        raise PermanentError(
+            f"{path}: permission denied; call this as the user that lntor runs as"
+        ) from error
     except (OSError, ValueError, http.client.HTTPException) as error:
-        raise Unavailable(
+        raise TransientError(
             f"no lntor answers at {path} ({error}); is `lntor run` running, with this configuration?"
         ) from error
     finally:
         caller.close()
     if "error" in answer:
-        raise Refused(answer["error"])
+        raise PermanentError(answer["error"])
     assert isinstance(answer, dict), "status is a mapping"
     return answer

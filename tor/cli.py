@@ -17,12 +17,12 @@ from node.inputs.log_sink import LogSink, escape_controls
 from node.inputs.settings import documented_defaults
 from tor import admin, keyfile, status
 from tor.check import BAD, findings
-from tor.config import Config, Log, load
-from tor.errors import Refused, Unavailable
+from tor.config import LntorConfig, LntorLogConfig, load
+from tor.errors import PermanentError, TransientError
 from tor.following import with_members
-from tor.init import Options, init
+from tor.init import LntorInitOptions, init
 from tor.log_messages import add_message
-from tor.server import Server
+from tor.server import LntorServer
 from tor.torrc import torrc
 
 REFUSED = 2
@@ -45,9 +45,9 @@ def main() -> None:
     try:
         with reporting("lntor"):
             app()
-    except Refused as error:
+    except PermanentError as error:
         fail("lntor", str(error), REFUSED)
-    except Unavailable as error:
+    except TransientError as error:
         fail("lntor", str(error), UNAVAILABLE)
 
 
@@ -78,7 +78,7 @@ def initialize(
     root: Annotated[Path, typer.Option(help="Put every default path under this directory.")] = Path("/"),
 ) -> None:
     """Join a node, then set up, announce, back up and check its onion service. Safe to run again."""
-    options = Options(
+    options = LntorInitOptions(
         name=name,
         user=user,
         control=control,
@@ -165,14 +165,14 @@ def show_torrc(
 @app.command("config")
 def show_config() -> None:
     """Print every setting with its default and description."""
-    typer.echo(documented_defaults(Config), nl=False)
+    typer.echo(documented_defaults(LntorConfig), nl=False)
 
 
-async def _run(settings: Config, path: Path) -> None:
+async def _run(settings: LntorConfig, path: Path) -> None:
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    await Server(settings, path).run(stop)
+    await LntorServer(settings, path).run(stop)
 
 
 def _drain(config: Path, target: str, what: str) -> None:
@@ -183,11 +183,11 @@ def _drain(config: Path, target: str, what: str) -> None:
 
 def _known_address(picture: dict[str, Any]) -> str:
     if not picture["address"]:
-        raise Unavailable("the address is not known yet: tor has not served it so far; see `lntor status`")
+        raise TransientError("the address is not known yet: tor has not served it so far; see `lntor status`")
     return str(picture["address"])
 
 
-def _configure_log(log: Log) -> None:
+def _configure_log(log: LntorLogConfig) -> None:
     sink: Any = LogSink(sys.stderr)
     rendering: list[Any] = [structlog.processors.JSONRenderer()]
     if log.format == "text":

@@ -17,7 +17,7 @@ from node.inputs.addresses import check_address, parse_address, shown
 from node.inputs.files import read_text
 from node.inputs.settings import typed
 from node.inputs.yaml_files import read_yaml
-from tor.errors import Refused
+from tor.errors import PermanentError
 
 MAX_APIS = 8  # a backend and its standbys, each of which may take its time to say no
 MAX_PORT_LINES = 256  # weights repeat lines; a list in tor is no place for thousands
@@ -26,7 +26,7 @@ PLAIN_PATH = re.compile(r"/[\w./@:+,-]+")
 CLIENT_KEY = "^[A-Za-z2-7]{52}$"
 
 
-class Section(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class LntorSection(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A part of the configuration file."""
 
 
@@ -35,7 +35,7 @@ def about(text: str, **limits: Any) -> Meta:
     return Meta(description=text, **limits)
 
 
-class Control(Section, frozen=True):
+class ControlPortConfig(LntorSection, frozen=True):
     address: Annotated[str, about("Tor's control socket or port: unix:PATH or HOST:PORT.")] = (
         "unix:/run/tor/control"
     )
@@ -49,7 +49,7 @@ class Control(Section, frozen=True):
     watch_s: Annotated[float, about("Interval between checks of Tor's configuration.", gt=0, le=60)] = 2.0
 
 
-class Service(Section, frozen=True):
+class OnionServiceConfig(LntorSection, frozen=True):
     mode: Annotated[
         str,
         about(
@@ -130,7 +130,7 @@ class Service(Section, frozen=True):
     ] = None
 
 
-class Target(Section, frozen=True):
+class TargetConfig(LntorSection, frozen=True):
     address: Annotated[str, about("A frontend: IP:PORT, [V6]:PORT or unix:PATH. Host names are not allowed.")]
     weight: Annotated[int, about("Relative share of new connections.", ge=1, le=16)] = 1
     health: Annotated[
@@ -138,21 +138,21 @@ class Target(Section, frozen=True):
     ] = ""
 
 
-class Check(Section, frozen=True):
+class HealthCheckConfig(LntorSection, frozen=True):
     interval_s: Annotated[float, about("Interval between health checks.", gt=0, le=60)] = 0.5
     timeout_s: Annotated[float, about("Timeout of a health check.", gt=0, le=60)] = 1.0
     fall: Annotated[int, about("Failed checks after which a target is removed.", ge=1, le=100)] = 2
     rise: Annotated[int, about("Passed checks after which it is restored.", ge=1, le=100)] = 2
 
 
-class Admin(Section, frozen=True):
+class AdminConfig(LntorSection, frozen=True):
     socket: Annotated[str, about("Unix socket for status, metrics and draining (mode 0600).")] = (
         "/run/lntor/admin.sock"
     )
     metrics: Annotated[str, about("HOST:PORT of Prometheus metrics. If empty, off.")] = ""
 
 
-class Backend(Section, frozen=True):
+class BackendApiConfig(LntorSection, frozen=True):
     api: Annotated[
         str | tuple[str, ...],
         about(
@@ -169,7 +169,7 @@ class Backend(Section, frozen=True):
         return ((self.api,) if self.api else ()) if isinstance(self.api, str) else self.api
 
 
-class Cluster(Section, frozen=True):
+class MembershipConfig(LntorSection, frozen=True):
     directory: Annotated[
         str,
         about(
@@ -179,7 +179,7 @@ class Cluster(Section, frozen=True):
     ] = ""
 
 
-class Log(Section, frozen=True):
+class LntorLogConfig(LntorSection, frozen=True):
     level: Annotated[
         str,
         about("Minimum log level: debug, info, warning or error.", pattern="^(debug|info|warning|error)$"),
@@ -189,44 +189,44 @@ class Log(Section, frozen=True):
     ] = "json"
 
 
-class Config(Section, frozen=True):
+class LntorConfig(LntorSection, frozen=True):
     """`lntor`: one onion service in front of several frontends."""
 
-    control: Control = Control()
-    service: Service = Service()
-    targets: Annotated[tuple[Target, ...], about("The frontends.", min_length=1)] = (
-        Target(address="127.0.0.1:9735"),
+    control: ControlPortConfig = ControlPortConfig()
+    service: OnionServiceConfig = OnionServiceConfig()
+    targets: Annotated[tuple[TargetConfig, ...], about("The frontends.", min_length=1)] = (
+        TargetConfig(address="127.0.0.1:9735"),
     )
-    check: Check = Check()
-    backend: Backend = Backend()
-    admin: Admin = Admin()
-    log: Log = Log()
-    cluster: Cluster = Cluster()
+    check: HealthCheckConfig = HealthCheckConfig()
+    backend: BackendApiConfig = BackendApiConfig()
+    admin: AdminConfig = AdminConfig()
+    log: LntorLogConfig = LntorLogConfig()
+    cluster: MembershipConfig = MembershipConfig()
 
     @property
     def tells_backend(self) -> bool:
         return bool(self.backend.apis or self.cluster.directory)
 
 
-def load(path: Path) -> Config:
-    """The configuration in `path`. Raises Refused with one line that names the file, the field and the remedy."""
+def load(path: Path) -> LntorConfig:
+    """The configuration in `path`. Raises PermanentError with one line that names the file, the field and the remedy."""
     with _as_refusal():
         raw = read_yaml(path, "service: {port: 9735}")
     with _as_refusal(f"{path}: "):
-        config = typed(raw, Config, "`lntor config`")
+        config = typed(raw, LntorConfig, "`lntor config`")
     for field in ("targets", "backend"):
-        if config.cluster.directory and getattr(config, field) != getattr(Config(), field):
-            raise Refused(
+        if config.cluster.directory and getattr(config, field) != getattr(LntorConfig(), field):
+            raise PermanentError(
                 f"{path}: {field}: comes from the cluster, since cluster.directory is set; remove one"
             )
     try:
         check(config)
-    except Refused as error:
-        raise Refused(f"{path}: {error}") from error
+    except PermanentError as error:
+        raise PermanentError(f"{path}: {error}") from error
     return config
 
 
-def check(config: Config) -> None:
+def check(config: LntorConfig) -> None:
     """Validate what the types cannot express. Raises PermanentError."""
     _check_control(config.control)
     _check_service(config.service)
@@ -238,37 +238,39 @@ def check(config: Config) -> None:
         field = f"targets[{number}]"
         check_target(target.address, f"{field}.address")
         if target.address in seen:
-            raise Refused(
+            raise PermanentError(
                 f"{field}.address: {target.address} is listed twice; list it once with a weight of 2"
             )
         seen.add(target.address)
         if target.health:
             split_url(target.health, f"{field}.health")
     if sum(target.weight for target in config.targets) > MAX_PORT_LINES:
-        raise Refused(f"targets: weights add up to more than {MAX_PORT_LINES}; give smaller ones")
+        raise PermanentError(f"targets: weights add up to more than {MAX_PORT_LINES}; give smaller ones")
     with _as_refusal():
         check_address(f"unix:{config.admin.socket}", "admin.socket")
     if config.admin.metrics:
         split_address(config.admin.metrics, "admin.metrics")
 
 
-def _check_control(control: Control) -> None:
+def _check_control(control: ControlPortConfig) -> None:
     if control.address.startswith("unix:"):
         _check_socket(control.address, "control.address")
     else:
         split_address(control.address, "control.address")
     if control.password and control.password_file:
-        raise Refused("control: password and password_file are both set; keep one")
+        raise PermanentError("control: password and password_file are both set; keep one")
 
 
-def _check_service(service: Service) -> None:
+def _check_service(service: OnionServiceConfig) -> None:
     _check_path(service.directory, "service.directory")
     if service.mode == "directory":
         if service.key_file:
-            raise Refused("service.key_file: is for ephemeral mode; here the key is in service.directory")
+            raise PermanentError(
+                "service.key_file: is for ephemeral mode; here the key is in service.directory"
+            )
         return
     if not service.key_file:
-        raise Refused(
+        raise PermanentError(
             "service.key_file: ephemeral mode needs a file to keep its key in, or each start would create a new address"
         )
     only_directory = {
@@ -279,26 +281,28 @@ def _check_service(service: Service) -> None:
     }
     for name, is_set in only_directory.items():
         if is_set:
-            raise Refused(f"service.{name}: tor has it for directory mode only; set service.mode: directory")
+            raise PermanentError(
+                f"service.{name}: tor has it for directory mode only; set service.mode: directory"
+            )
 
 
-def _check_backend(backend: Backend) -> None:
+def _check_backend(backend: BackendApiConfig) -> None:
     """Whoever hears the password can have any address announced: it is not for a network to hear."""
     if len(backend.apis) > MAX_APIS:
-        raise Refused(f"backend.api: more than {MAX_APIS}; name those of one node")
+        raise PermanentError(f"backend.api: more than {MAX_APIS}; name those of one node")
     if not backend.apis and (backend.authority or backend.password_file):
-        raise Refused("backend.api: is missing; set it to HOST:PORT of the backend's API")
+        raise PermanentError("backend.api: is missing; set it to HOST:PORT of the backend's API")
     for address in backend.apis:
         if address.startswith("unix:"):
             _check_socket(address, "backend.api")
             continue
         host, _ = split_address(address, "backend.api")
         if not backend.password_file:
-            raise Refused(
+            raise PermanentError(
                 "backend.password_file: is missing; name a file that holds the backend's api_onion_password"
             )
         if not backend.authority and not is_loopback(host):
-            raise Refused(
+            raise PermanentError(
                 f"backend.authority: is missing: the password would go to {address} in clear; set api_tls at the "
                 "backend, and name a copy of its authority.pem here"
             )
@@ -317,7 +321,9 @@ def check_target(address: str, field: str) -> None:
         return
     host, _ = split_address(address, field)
     if not (re.fullmatch(r"\d{1,3}(\.\d{1,3}){3}", host) or ":" in host):
-        raise Refused(f'{field}: "{host}" is not an IP address; Tor would resolve a host name in the clear')
+        raise PermanentError(
+            f'{field}: "{host}" is not an IP address; Tor would resolve a host name in the clear'
+        )
 
 
 def _check_socket(address: str, field: str) -> None:
@@ -328,16 +334,20 @@ def _check_socket(address: str, field: str) -> None:
 
 def _check_path(path: str, field: str) -> None:
     if not PLAIN_PATH.fullmatch(path):
-        raise Refused(f'{field}: "{path}" is not valid; use an absolute path of letters, digits and ._-/@:+,')
+        raise PermanentError(
+            f'{field}: "{path}" is not valid; use an absolute path of letters, digits and ._-/@:+,'
+        )
 
 
 def split_address(address: str, field: str) -> tuple[str, int]:
     with _as_refusal():
         _, host, port = parse_address(address, field)
     if not host or not port:
-        raise Refused(f'{field}: "{address}" is not an address; use HOST:PORT, [V6]:PORT or unix:PATH')
+        raise PermanentError(f'{field}: "{address}" is not an address; use HOST:PORT, [V6]:PORT or unix:PATH')
     if (":" in host) != address.startswith("["):  # tor reads it as it is written
-        raise Refused(f'{field}: "{address}" is not an address; put an IPv6 address in brackets: [::1]:9735')
+        raise PermanentError(
+            f'{field}: "{address}" is not an address; put an IPv6 address in brackets: [::1]:9735'
+        )
     return host, port
 
 
@@ -345,19 +355,19 @@ def split_url(url: str, field: str) -> tuple[str, int, str]:
     """Host, port and path of an http URL."""
     found = re.fullmatch(r"http://([^/\s]+)(/\S*)", url)
     if not found:
-        raise Refused(f"{field}: {shown(url)} is not a URL of the form http://HOST:PORT/PATH")
+        raise PermanentError(f"{field}: {shown(url)} is not a URL of the form http://HOST:PORT/PATH")
     return *split_address(found.group(1), field), found.group(2)
 
 
-def password(control: Control) -> str:
-    """The control password, or "". Raises Refused where its file can't be read."""
+def password(control: ControlPortConfig) -> str:
+    """The control password, or "". Raises PermanentError where its file can't be read."""
     if not control.password_file:
         return control.password
     return first_line(control.password_file, "control.password_file")
 
 
 def first_line(path: str, field: str) -> str:
-    """Raises Refused where the file can't be read."""
+    """Raises PermanentError where the file can't be read."""
     with _as_refusal(f"{field}: "):
         return read_text(Path(path), "let lntor's user read it").partition("\n")[0]
 
@@ -368,4 +378,4 @@ def _as_refusal(prefix: str = "") -> Iterator[None]:
     try:
         yield
     except Invalid as error:
-        raise Refused(f"{prefix}{error}") from error
+        raise PermanentError(f"{prefix}{error}") from error

@@ -15,7 +15,7 @@ import stem
 import stem.connection
 import stem.socket
 
-from tor.errors import Refused, Unavailable
+from tor.errors import PermanentError, TransientError
 
 CLOSED = ""
 # The third: in SAFECOOKIE tor proves that it knows the cookie, too.
@@ -28,7 +28,7 @@ OnEvent = Callable[[str], None]
 """Called with each event of tor, and with CLOSED as the last."""
 
 
-class TorRefused(Exception):  # noqa: N818 - an answer
+class TorCommandError(Exception):
     """Tor answered a command with an error."""
 
     def __init__(self, code: str, text: str) -> None:
@@ -37,7 +37,7 @@ class TorRefused(Exception):  # noqa: N818 - an answer
         self.text = text
 
 
-class _Socket(stem.socket.ControlSocket):  # type: ignore[misc]  # stem has no types
+class _ControlSocket(stem.socket.ControlSocket):  # type: ignore[misc]  # stem has no types
     """stem's socket, with a time limit until `limit` lifts it: for connecting and authenticating."""
 
     def __init__(self, address: str, timeout_s: float) -> None:
@@ -66,7 +66,7 @@ class _Socket(stem.socket.ControlSocket):  # type: ignore[misc]  # stem has no t
         self._raw.settimeout(None)
 
 
-class Connection:
+class ControlConnection:
     """An authenticated control connection. Safe to use from any thread; `on_event` is called in a thread of its own."""
 
     def __init__(
@@ -78,13 +78,13 @@ class Connection:
         cookie_file: str = "",
         on_event: OnEvent = lambda _: None,
     ) -> None:
-        """Raises Unavailable where nobody answers in time, Refused where authentication can't work."""
+        """Raises TransientError where nobody answers in time, Refused where authentication can't work."""
         self.address = address
         self.timeout_s = timeout_s
         self._on_event = on_event
         self._replies: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self._turn = threading.Lock()
-        self._socket = _Socket(address, timeout_s)
+        self._socket = _ControlSocket(address, timeout_s)
         try:
             with _explained(address, timeout_s):
                 self._socket.connect()
@@ -96,20 +96,20 @@ class Connection:
         threading.Thread(target=self._read, name="tor control", daemon=True).start()
 
     def ask(self, command: str) -> list[str]:
-        """The lines of tor's answer, without "OK". Raises TorRefused, or Unavailable when it says nothing in time."""
+        """The lines of tor's answer, without "OK". Raises TorCommandError, or Unavailable when it says nothing in time."""
         with self._turn:
             try:
                 self._socket.send(command)
                 reply = self._replies.get(timeout=self.timeout_s)
             except queue.Empty:
                 self.close()
-                raise Unavailable(
+                raise TransientError(
                     f"tor at {self.address} said nothing for {self.timeout_s:g} s: it hangs, or is stopped"
                 ) from None
             except stem.SocketError as error:
-                raise Unavailable(f"tor at {self.address} closed the control connection") from error
+                raise TransientError(f"tor at {self.address} closed the control connection") from error
         if reply is None:
-            raise Unavailable(f"tor at {self.address} closed the control connection")
+            raise TransientError(f"tor at {self.address} closed the control connection")
         return _lines(reply)
 
     def get_info(self, key: str) -> str:
@@ -154,7 +154,7 @@ def _lines(reply: Any) -> list[str]:
     parts = reply.content()
     code, _, text = parts[-1]
     if not code.startswith("2"):
-        raise TorRefused(code, text)
+        raise TorCommandError(code, text)
     return [text for _, _, text in parts if text != "OK"]
 
 
@@ -165,7 +165,7 @@ def _assignment(name: str, value: str | None) -> str:
     return f'{name}="{quoted}"'
 
 
-def _authenticate(control: _Socket, password: str, cookie_file: str) -> tuple[str, str]:
+def _authenticate(control: _ControlSocket, password: str, cookie_file: str) -> tuple[str, str]:
     """Use the best method that tor offers and we have something for; its name, and tor's version."""
     offered = stem.connection.get_protocolinfo(control)
     methods = {str(method).upper() for method in offered.auth_methods}
@@ -183,11 +183,11 @@ def _authenticate(control: _Socket, password: str, cookie_file: str) -> tuple[st
         stem.connection.authenticate_cookie(control, cookie)
         used = "cookie"
     elif password:
-        raise Refused(
+        raise PermanentError(
             "control.password is set, but this tor takes none; add the line that `lntor torrc` prints, or unset it"
         )
     else:
-        raise Refused(
+        raise PermanentError(
             "this tor asks for a password; set control.password_file, or CookieAuthentication 1 in torrc"
         )
     return used, str(offered.tor_version).split(" ", 1)[0]
@@ -199,30 +199,30 @@ def _explained(address: str, timeout_s: float) -> Iterator[None]:
     try:
         yield
     except stem.connection.IncorrectPassword as error:
-        raise Refused(
+        raise PermanentError(
             "tor refuses the control password; make control.password_file agree with torrc's HashedControlPassword"
         ) from error
     except stem.connection.UnreadableCookieFile as error:
-        raise Refused(
+        raise PermanentError(
             f"the control cookie {error.cookie_path} can't be read; let this user read it (Debian: add it to the group "
             "debian-tor), or use a password"
         ) from error
     except WRONG_COOKIE as error:
-        raise Refused(
+        raise PermanentError(
             f"{error.cookie_path} is not the cookie of this tor; name the right one in control.cookie_file"
         ) from error
     except PermissionError as error:
-        raise Refused(
+        raise PermanentError(
             f"{address}: permission denied; let this user reach the control socket (Debian: the group debian-tor)"
         ) from error
     except TimeoutError as error:
-        raise Unavailable(f"{address}: no connection within {timeout_s:g} s") from error
+        raise TransientError(f"{address}: no connection within {timeout_s:g} s") from error
     except OSError as error:
-        raise Unavailable(
+        raise TransientError(
             f"{address}: {error.strerror or error}; is tor running, with this control address?"
         ) from error
     except (stem.connection.AuthenticationFailure, stem.ControllerError) as error:
-        raise Unavailable(
+        raise TransientError(
             f"{address}: no control connection within {timeout_s:g} s, or one that broke: {error}; "
             "tor hangs, is starting, or something else listens there"
         ) from error

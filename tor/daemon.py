@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from pathlib import Path
 
-from tor.control import Connection
-from tor.errors import Unavailable
+from tor.control import ControlConnection
+from tor.errors import TransientError
 
 POLL_S = 0.03
 START_S = 40.0
@@ -32,7 +32,7 @@ CookieAuthentication 1
 Inside = Callable[[], AbstractContextManager[None]]
 
 
-class Daemon:
+class TorDaemon:
     """A tor with a directory of its own. `lines` is what its torrc holds beside what every process has."""
 
     def __init__(self, name: str, directory: Path, lines: Iterable[str], inside: Inside) -> None:
@@ -72,13 +72,13 @@ class Daemon:
         )
         return "\n".join((BASE.strip(), *own, *self.lines, ""))
 
-    def control(self) -> Connection:
+    def control(self) -> ControlConnection:
         """An authenticated control connection; the caller closes it. Waits for a tor that is starting."""
-        opened: list[Connection] = []
+        opened: list[ControlConnection] = []
 
         def answers() -> bool:
-            with contextlib.suppress(Unavailable):
-                opened.append(Connection(f"unix:{self.control_socket}"))
+            with contextlib.suppress(TransientError):
+                opened.append(ControlConnection(f"unix:{self.control_socket}"))
             return bool(opened)
 
         self.wait(answers, START_S, "control connection")
@@ -99,7 +99,7 @@ class Daemon:
         self.wait(lambda: self.bootstrapped() >= percent, timeout_s, f"bootstrapped to {percent} %")
 
     def wait(self, condition: Callable[[], bool], timeout_s: float, what: str) -> None:
-        """Raises Unavailable with the end of the log where it does not happen in time."""
+        """Raises TransientError with the end of the log where it does not happen in time."""
         deadline = time.monotonic() + timeout_s
         while not condition():
             self.check(what)
@@ -108,12 +108,12 @@ class Daemon:
             time.sleep(POLL_S)
 
     def check(self, what: str) -> None:
-        """Raises Unavailable where its process has ended: `what` will never happen."""
+        """Raises TransientError where its process has ended: `what` will never happen."""
         if self._process is not None and self._process.poll() is not None:
             raise self._unavailable(what, "it has ended")
 
-    def _unavailable(self, what: str, why: str) -> Unavailable:
-        return Unavailable(f"tor {self.name}: {what}: {why}; its log ends:\n{self.log_text()[-1_500:]}")
+    def _unavailable(self, what: str, why: str) -> TransientError:
+        return TransientError(f"tor {self.name}: {what}: {why}; its log ends:\n{self.log_text()[-1_500:]}")
 
     def signal(self, number: signal.Signals) -> None:
         """SIGHUP reads the torrc again, SIGSTOP makes it hang, SIGKILL is an accident."""

@@ -18,7 +18,7 @@ DIRECTORY = re.compile(r"\$([0-9A-F]{40})", re.ASCII)
 CONTENT_WORDS = 4  # HS_DESC_CONTENT, the address, the descriptor's id, the directory
 
 
-class Descriptor(Struct, frozen=True):
+class OnionDescriptor(Struct, frozen=True):
     """`blinded_key` identifies the service in one time period, and `signing_key` the tor that published."""
 
     blinded_key: bytes
@@ -26,15 +26,15 @@ class Descriptor(Struct, frozen=True):
     revision: int
 
 
-class Answer(Struct, frozen=True):
+class HsDirResponse(Struct, frozen=True):
     """The descriptor that an HSDir has under the current blinded key, or None."""
 
     directory: str
     blinded_key: bytes
-    found: Descriptor | None
+    found: OnionDescriptor | None
 
 
-def parse(text: str) -> Descriptor | None:
+def parse(text: str) -> OnionDescriptor | None:
     """None for what is no descriptor, or was never published."""
     certificate, revision = CERTIFICATE.search(text), REVISION.search(text)
     if certificate is None or revision is None or int(revision.group(1)) == 0:
@@ -45,10 +45,10 @@ def parse(text: str) -> Descriptor | None:
         return None
     if len(raw) < SIGNED_WITH.stop:
         return None
-    return Descriptor(raw[SIGNED_WITH], raw[CERTIFIED_KEY], int(revision.group(1)))
+    return OnionDescriptor(raw[SIGNED_WITH], raw[CERTIFIED_KEY], int(revision.group(1)))
 
 
-def answer(event: str) -> Answer | None:
+def answer(event: str) -> HsDirResponse | None:
     """What tor's event HS_DESC_CONTENT tells; None where no directory was asked."""
     words = event.partition("\n")[0].split()
     if len(words) < CONTENT_WORDS:
@@ -56,7 +56,7 @@ def answer(event: str) -> Answer | None:
     directory, blinded_key = fingerprint(words[3]), key_of(words[2])
     if not directory or blinded_key is None:
         return None
-    return Answer(directory, blinded_key, parse(event))
+    return HsDirResponse(directory, blinded_key, parse(event))
 
 
 def fingerprint(name: str) -> str:

@@ -7,17 +7,19 @@ from pathlib import Path
 import structlog
 from msgspec.structs import replace
 
-from tor.config import MAX_PORT_LINES, Config, Service, Target, check_target, split_url
-from tor.errors import Refused, Unavailable
-from tor.joining import LIMIT_S, Frontend, Member, Roster
-from tor.offload import off_loop
+from tor.config import MAX_PORT_LINES, LntorConfig, OnionServiceConfig, TargetConfig, check_target, split_url
+from tor.errors import PermanentError, TransientError
+from tor.joining import LIMIT_S, LntorRoster, MembershipClient, RosterFrontend
+from tor.offload import run_in_thread
 
 SYNC_S = 2.0
 
 
-def targets_of(roster: Roster, service: Service) -> tuple[tuple[Target, ...], dict[str, str]]:
+def targets_of(
+    roster: LntorRoster, service: OnionServiceConfig
+) -> tuple[tuple[TargetConfig, ...], dict[str, str]]:
     """The targets, and by name why the other frontends are none."""
-    targets: dict[str, Target] = {}
+    targets: dict[str, TargetConfig] = {}
     skipped = {}
     for frontend in sorted(roster.frontends, key=lambda each: each.name):
         try:
@@ -26,47 +28,47 @@ def targets_of(roster: Roster, service: Service) -> tuple[tuple[Target, ...], di
                 skipped[frontend.name] = f"Tor is given at most {MAX_PORT_LINES} targets"
             else:
                 targets.setdefault(target.address, target)  # frontends of one host may share a port
-        except Refused as error:
+        except PermanentError as error:
             skipped[frontend.name] = str(error)
     return tuple(targets.values()), skipped
 
 
-def _target(frontend: Frontend, service: Service) -> Target:
+def _target(frontend: RosterFrontend, service: OnionServiceConfig) -> TargetConfig:
     """Tor sends a PROXY header to all targets or to none."""
     field = "proxy_listen" if service.export_circuit_id else "listen"
     address = getattr(frontend, field)
     if not address:
-        raise Refused(f"{field}: is not set; set it there, or change service.export_circuit_id")
+        raise PermanentError(f"{field}: is not set; set it there, or change service.export_circuit_id")
     check_target(address, field)
     health = f"http://{frontend.admin}/readyz" if frontend.admin else ""
     if health:
         split_url(health, "admin")
-    return Target(address=address, health=health)
+    return TargetConfig(address=address, health=health)
 
 
-def with_members(config: Config) -> Config:
+def with_members(config: LntorConfig) -> LntorConfig:
     """With the targets of the last roster, where they come from a cluster."""
     if not config.cluster.directory:
         return config
-    roster = Member(Path(config.cluster.directory)).roster()
+    roster = MembershipClient(Path(config.cluster.directory)).roster()
     return replace(config, targets=targets_of(roster, config.service)[0])
 
 
-class Follower:
+class RosterFollower:
     """`problem`: why the last attempt failed, if it did."""
 
-    def __init__(self, member: Member, service: Service) -> None:
+    def __init__(self, member: MembershipClient, service: OnionServiceConfig) -> None:
         self.problem = ""
         self._member = member
         self._service = service
         self._skipped: dict[str, str] = {}
         self._log = structlog.get_logger()
 
-    async def run(self, retarget: Callable[[tuple[Target, ...]], None]) -> None:
+    async def run(self, retarget: Callable[[tuple[TargetConfig, ...]], None]) -> None:
         while True:
             try:
-                roster = await off_loop(self._member.sync, 2 * LIMIT_S)
-            except (Refused, Unavailable, TimeoutError) as error:
+                roster = await run_in_thread(self._member.sync, 2 * LIMIT_S)
+            except (PermanentError, TransientError, TimeoutError) as error:
                 self._failed(str(error) or "the backend took too long")
             else:
                 retarget(self._follow(roster))
@@ -77,7 +79,7 @@ class Follower:
             self._log.warning("membership_stale", why=why)
         self.problem = why
 
-    def _follow(self, roster: Roster) -> tuple[Target, ...]:
+    def _follow(self, roster: LntorRoster) -> tuple[TargetConfig, ...]:
         self.problem = ""
         if roster.renew:
             self._log.info("certificate_renewed")

@@ -16,10 +16,10 @@ import msgspec
 import yaml
 from msgspec import Struct
 
-from tor import admin, elsewhere, handshake, joining, key_backup, keyfile, service, unit
-from tor.config import Config, check, load, split_address
-from tor.errors import Refused, Unavailable
-from tor.joining import Member, Token
+from tor import admin, duplicate_check, handshake, joining, key_backup, keyfile, service, unit
+from tor.config import LntorConfig, check, load, split_address
+from tor.errors import PermanentError, TransientError
+from tor.joining import LntorJoinToken, MembershipClient
 
 Say = Callable[[str], None]
 Picture = dict[str, Any]
@@ -34,7 +34,7 @@ HEADING = (
 )
 
 
-class Options(Struct, frozen=True, kw_only=True):
+class LntorInitOptions(Struct, frozen=True, kw_only=True):
     """The command's options; an empty one has its default."""
 
     name: str = ""
@@ -51,13 +51,13 @@ class Options(Struct, frozen=True, kw_only=True):
     root: Path = Path("/")
 
 
-def init(token_text: str, options: Options, say: Say) -> None:
+def init(token_text: str, options: LntorInitOptions, say: Say) -> None:
     token = joining.parse_token(token_text) if token_text else None
     if options.socks and not options.socks.startswith("unix:"):
         split_address(options.socks, "--socks")
     path, user = options.root / "etc/lntor/tor.yaml", _user(options.user)
     config = _existing(path, options) if path.exists() else _checked(_settings(options))
-    member = Member(Path(config.cluster.directory))
+    member = MembershipClient(Path(config.cluster.directory))
     _check_tor(config, say)
     if options.restore:
         key_backup.check_restorable(options.restore, Path(config.service.directory))
@@ -89,33 +89,35 @@ def _user(name: str) -> pwd.struct_passwd:
     found = next((users[each] for each in ((name,) if name else TOR_USERS) if each in users), None)
     if found is None:
         missing = f"--user: {name!r:.80} does not exist" if name else "Tor's user was not found"
-        raise Refused(f"{missing}; install Tor (Debian: apt-get install tor), or name its user with --user")
+        raise PermanentError(
+            f"{missing}; install Tor (Debian: apt-get install tor), or name its user with --user"
+        )
     if os.geteuid() not in (0, found.pw_uid):
-        raise Refused(f"lntor init writes files for the user {found.pw_name}; run it as root")
+        raise PermanentError(f"lntor init writes files for the user {found.pw_name}; run it as root")
     return found
 
 
-def _settings(options: Options) -> dict[str, Any]:
+def _settings(options: LntorInitOptions) -> dict[str, Any]:
     root = options.root
     return {
-        "control": {"address": options.control or Config().control.address},
+        "control": {"address": options.control or LntorConfig().control.address},
         "service": {"directory": options.directory or str(root / "var/lib/tor/lnsim")},
         "cluster": {"directory": str(root / "var/lib/lntor")},
         "admin": {"socket": str(root / "run/lntor/admin.sock"), "metrics": options.metrics},
     }
 
 
-def _checked(settings: dict[str, Any]) -> Config:
-    config = msgspec.convert(settings, Config)
+def _checked(settings: dict[str, Any]) -> LntorConfig:
+    config = msgspec.convert(settings, LntorConfig)
     check(config)
     return config
 
 
-def _existing(path: Path, options: Options) -> Config:
+def _existing(path: Path, options: LntorInitOptions) -> LntorConfig:
     """It may have been edited, so it is kept."""
     config = load(path)
     if not config.cluster.directory:
-        raise Refused(
+        raise PermanentError(
             f"{path}: was written by hand; move it away, and keep the address with --directory "
             f"{config.service.directory}"
         )
@@ -126,20 +128,22 @@ def _existing(path: Path, options: Options) -> Config:
     }
     for option, (wanted, value) in present.items():
         if wanted and wanted != value:
-            raise Refused(f"{option}: {path} has {value!r}; change it there")
+            raise PermanentError(f"{option}: {path} has {value!r}; change it there")
     return config
 
 
-def _check_tor(config: Config, say: Say) -> None:
+def _check_tor(config: LntorConfig, say: Say) -> None:
     try:
         with service.connect(config, lambda _: None) as connection:
             say(f"tor         {connection.tor_version} at {config.control.address}")
-    except Unavailable as error:
-        raise Unavailable(f"{error}; start Tor, or name its control socket with --control") from error
+    except TransientError as error:
+        raise TransientError(f"{error}; start Tor, or name its control socket with --control") from error
     directory = Path(config.service.directory)
     keyfile.check_directory(directory)
     if not directory.parent.is_dir():
-        raise Refused(f"--directory: {directory.parent} does not exist; name a place in Tor's DataDirectory")
+        raise PermanentError(
+            f"--directory: {directory.parent} does not exist; name a place in Tor's DataDirectory"
+        )
 
 
 def _make(folder: Path, mode: int) -> None:
@@ -150,9 +154,9 @@ def _make(folder: Path, mode: int) -> None:
                 each.mkdir()
                 each.chmod(mode if each == folder else 0o755)
     except OSError as error:
-        raise Refused(f"{error.filename}: {error.strerror}; run `lntor init` as root") from error
+        raise PermanentError(f"{error.filename}: {error.strerror}; run `lntor init` as root") from error
     if not os.access(folder, os.W_OK):
-        raise Refused(f"{folder}: is not writable; run `lntor init` as root")
+        raise PermanentError(f"{folder}: is not writable; run `lntor init` as root")
 
 
 def _give(user: pwd.struct_passwd, *paths: Path) -> None:
@@ -161,25 +165,31 @@ def _give(user: pwd.struct_passwd, *paths: Path) -> None:
             os.lchown(path, user.pw_uid, user.pw_gid)
 
 
-def _join(member: Member, token: Token | None, options: Options, config: Config, say: Say) -> bool:
+def _join(
+    member: MembershipClient,
+    token: LntorJoinToken | None,
+    options: LntorInitOptions,
+    config: LntorConfig,
+    say: Say,
+) -> bool:
     """Whether the token was used. A member that was removed, or whose certificate has expired, joins again."""
     if member.has_joined:
         try:
             roster = member.ask()
-        except (Refused, Unavailable) as error:
+        except (PermanentError, TransientError) as error:
             if token is None:
                 raise
             say(f"joining again: {error}")
         else:
             if token and not set(token.ca) & set(member.trusts()):
-                raise Refused(
+                raise PermanentError(
                     f"this host is {roster.name} of node {roster.node_id}, and the token names another CA; "
                     f"leave the token out, or first run `lnnode remove {roster.name}` there"
                 )
             say(f"member      {roster.name} already; no token was used")
             return False
     if token is None:
-        raise Refused(f"TOKEN: is missing; {joining.NEW_TOKEN}")
+        raise PermanentError(f"TOKEN: is missing; {joining.NEW_TOKEN}")
     name = (
         options.name or "tor-" + re.sub(r"[^A-Za-z0-9_-]", "-", socket.gethostname().partition(".")[0])[:60]
     )
@@ -198,7 +208,7 @@ def _write_unit(path: Path, text: str, say: Say) -> bool:
     return True
 
 
-def _start(config: Config, options: Options, *, restart: bool) -> bool:
+def _start(config: LntorConfig, options: LntorInitOptions, *, restart: bool) -> bool:
     """Whether lntor runs, or is about to."""
     was_running = _picture(config) is not None
     if not options.start or not (options.root / "run/systemd/system").is_dir():
@@ -210,7 +220,7 @@ def _start(config: Config, options: Options, *, restart: bool) -> bool:
     return True
 
 
-def _finish(config: Config, member: Member, options: Options, say: Say) -> None:
+def _finish(config: LntorConfig, member: MembershipClient, options: LntorInitOptions, say: Say) -> None:
     deadline_s = time.monotonic() + options.timeout_s
     address = _await(config, deadline_s, "Tor does not serve yet", lambda seen: seen["serving"])["address"]
     host = address.rpartition(":")[0]
@@ -231,10 +241,12 @@ def _finish(config: Config, member: Member, options: Options, say: Say) -> None:
     say(f"address     {node_id}@{address}")
 
 
-def _reach(config: Config, host: str, node_id: bytes, options: Options, deadline_s: float) -> str:
+def _reach(
+    config: LntorConfig, host: str, node_id: bytes, options: LntorInitOptions, deadline_s: float
+) -> str:
     if not options.dial:
         return "not checked (--no-check)"
-    if not (socks := options.socks or elsewhere.socks_address(config)):
+    if not (socks := options.socks or duplicate_check.socks_address(config)):
         return "not checked: this Tor has no SocksPort; name one with --socks"
     if config.service.authorized_clients:
         return "not checked: only authorized clients can connect"
@@ -250,29 +262,31 @@ def _reach(config: Config, host: str, node_id: bytes, options: Options, deadline
     _await(config, deadline_s, "the descriptor is not published", is_published)
     while True:
         try:
-            with elsewhere.dial(socks, host, config.service.port) as stream:
+            with duplicate_check.dial(socks, host, config.service.port) as stream:
                 if handshake.is_node(stream, node_id):
                     return "yes: the node answered a BOLT 8 handshake through Tor"
             why = "a frontend closed the connection during the handshake; see its log"
         except OSError as error:
             why = error.strerror or str(error)
         if time.monotonic() > deadline_s:
-            raise Unavailable(f"{host} was not reached through {socks}: {why}; see `lntor check`")
+            raise TransientError(f"{host} was not reached through {socks}: {why}; see `lntor check`")
         time.sleep(REDIAL_S)
 
 
-def _picture(config: Config) -> Picture | None:
+def _picture(config: LntorConfig) -> Picture | None:
     try:
         return admin.call(config.admin.socket, "GET", "/status")
-    except Unavailable:
+    except TransientError:
         return None
 
 
-def _await(config: Config, deadline_s: float, what: str, condition: Callable[[Picture], bool]) -> Picture:
+def _await(
+    config: LntorConfig, deadline_s: float, what: str, condition: Callable[[Picture], bool]
+) -> Picture:
     while (seen := _picture(config)) is None or not condition(seen):
         if time.monotonic() > deadline_s:
             why = "lntor does not run" if seen is None else seen["problem"] or seen["backend"]["problem"]
-            raise Unavailable(
+            raise TransientError(
                 f"{what}: {why or 'timed out'}; see `lntor check` and `journalctl -u lntor`, then run "
                 "`lntor init` again"
             )

@@ -19,9 +19,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec import Meta, Struct
 
 from node.rpc.clocks import SET_THE_CLOCK, is_about_dates
-from tor.backend import MAX_SAID, STEPS, TIMEOUT_S, Answer
+from tor.backend import MAX_SAID, STEPS, TIMEOUT_S, AnnounceResponse
 from tor.config import MAX_APIS, split_address
-from tor.errors import Refused, Unavailable
+from tor.errors import PermanentError, TransientError
 from tor.keyfile import write_atomically
 
 T = TypeVar("T")
@@ -35,7 +35,7 @@ LIMIT_S = STEPS * TIMEOUT_S * MAX_APIS  # of one call, tried at every backend
 NEW_TOKEN = "run `lnnode token --role tor` on the backend"  # noqa: S105 - a remedy
 
 
-class Token(Struct, frozen=True):
+class LntorJoinToken(Struct, frozen=True):
     """`ca`: SHA-256 fingerprints of the CA certificates that may vouch for `backends`."""
 
     role: str
@@ -44,60 +44,66 @@ class Token(Struct, frozen=True):
     backends: Annotated[tuple[str, ...], Meta(min_length=1)]
 
 
-class Backend(Struct, frozen=True):
+class RosterBackend(Struct, frozen=True):
     join: str = ""
 
 
-class Frontend(Struct, frozen=True):
+class RosterFrontend(Struct, frozen=True):
     name: str
     listen: str = ""
     proxy_listen: str = ""
     admin: str = ""
 
 
-class Roster(Struct, frozen=True):
+class LntorRoster(Struct, frozen=True):
     """The leader's list of backends and frontends, as lntor reads it."""
 
     name: str
     node_id: Annotated[str, Meta(pattern=r"^0[23][0-9a-f]{64}\Z")]
     authority: str
-    backends: tuple[Backend, ...]
-    frontends: tuple[Frontend, ...] = ()
+    backends: tuple[RosterBackend, ...]
+    frontends: tuple[RosterFrontend, ...] = ()
     renew: bool = False
 
 
-class _Issued(Struct, frozen=True):
+class _CertificateResponse(Struct, frozen=True):
     certificate: str
 
 
-class _Joined(_Issued, frozen=True):
-    roster: Roster
+class _JoinResponse(_CertificateResponse, frozen=True):
+    roster: LntorRoster
 
 
-class _Announced(Struct, frozen=True):
+class _AnnouncedResponse(Struct, frozen=True):
     announced: bool
 
 
-class _Error(Struct, frozen=True):
+class _ErrorBody(Struct, frozen=True):
     error: str
 
 
-def parse_token(text: str) -> Token:
+def parse_token(text: str) -> LntorJoinToken:
     """No message shows the token."""
     bare = "".join(text.split()).strip("'\"`")
     body = bare.removeprefix(TOKEN_PREFIX)
     try:
-        token = msgspec.json.decode(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)), type=Token)
+        token = msgspec.json.decode(
+            base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)), type=LntorJoinToken
+        )
     except (ValueError, msgspec.DecodeError):
         token = None
     if token is None or body == bare:
-        raise Refused(f"TOKEN: is not a whole join token, which begins with {TOKEN_PREFIX}; {NEW_TOKEN}")
+        raise PermanentError(
+            f"TOKEN: is not a whole join token, which begins with {TOKEN_PREFIX}; {NEW_TOKEN}"
+        )
     if token.role != "tor":
-        raise Refused(f"TOKEN: is for a {token.role:.20}, so use it with `lnnode join`; for Tor, {NEW_TOKEN}")
+        raise PermanentError(
+            f"TOKEN: is for a {token.role:.20}, so use it with `lnnode join`; for Tor, {NEW_TOKEN}"
+        )
     return token
 
 
-class Member:
+class MembershipClient:
     """The membership whose files are in `directory`. Mutable: it remembers which backend answered last."""
 
     def __init__(self, directory: Path) -> None:
@@ -109,18 +115,20 @@ class Member:
     def has_joined(self) -> bool:
         return (self.directory / MEMBER_FILE).exists()
 
-    def roster(self) -> Roster:
+    def roster(self) -> LntorRoster:
         """The last one received, so that the service starts while no backend runs."""
         path = self.directory / ROSTER_FILE
         try:
-            return msgspec.json.decode(self._read(ROSTER_FILE), type=Roster)
+            return msgspec.json.decode(self._read(ROSTER_FILE), type=LntorRoster)
         except msgspec.DecodeError as error:
-            raise Refused(f"{path}: is damaged ({error}); run `lntor init` with a new token") from error
+            raise PermanentError(
+                f"{path}: is damaged ({error}); run `lntor init` with a new token"
+            ) from error
 
     def trusts(self) -> list[str]:
         return list(_by_fingerprint(self._read(AUTHORITY_FILE)))
 
-    def join(self, token: Token, name: str, metrics_port: int = 0) -> Roster:
+    def join(self, token: LntorJoinToken, name: str, metrics_port: int = 0) -> LntorRoster:
         """Uses the token up. Files of an earlier membership are replaced only once the backend has agreed."""
         key = self._joining_key()
         body = {"secret": token.secret, "role": "tor", "name": name, "csr": _signing_request(key)}
@@ -128,8 +136,10 @@ class Member:
         for address in token.backends[:MAX_APIS]:
             try:
                 context = _context(_pinned(address, token))
-                joined = _post(address, context, "join", body | {"ports": {"admin": metrics_port}}, _Joined)
-            except Unavailable as error:
+                joined = _post(
+                    address, context, "join", body | {"ports": {"admin": metrics_port}}, _JoinResponse
+                )
+            except TransientError as error:
                 if is_about_dates(error.__cause__):  # the backend answers, so the firewall is not the cause
                     raise
                 said.append(str(error))
@@ -138,13 +148,13 @@ class Member:
             self._write(MEMBER_FILE, _pem(key) + joined.certificate.encode())
             (self.directory / JOINING_FILE).unlink()
             return joined.roster
-        raise Unavailable(
+        raise TransientError(
             f"{'; '.join(said)}; check that the backend runs, and that its firewall lets this host in"
         )
 
     def _joining_key(self) -> ec.EllipticCurvePrivateKey:
         """Kept before it is used: if the answer is lost, the backend repeats it for the same token and key."""
-        with contextlib.suppress(Refused, ValueError):
+        with contextlib.suppress(PermanentError, ValueError):
             kept = serialization.load_pem_private_key(self._read(JOINING_FILE), None)
             if isinstance(kept, ec.EllipticCurvePrivateKey):
                 return kept
@@ -152,23 +162,23 @@ class Member:
         self._write(JOINING_FILE, _pem(key))
         return key
 
-    def ask(self) -> Roster:
+    def ask(self) -> LntorRoster:
         """The leader's roster. Nothing is written, and the leader takes it for no sign of life."""
-        return self._call("sync", {"trusts": self.trusts(), "probe": True}, Roster)
+        return self._call("sync", {"trusts": self.trusts(), "probe": True}, LntorRoster)
 
-    def sync(self) -> Roster:
+    def sync(self) -> LntorRoster:
         """Follow the leader's roster, and renew the certificate when it says so."""
-        roster = self._call("sync", {"trusts": self.trusts(), "version": self._version}, Roster)
+        roster = self._call("sync", {"trusts": self.trusts(), "version": self._version}, LntorRoster)
         self._store(roster)
         if roster.renew:
             key = ec.generate_private_key(ec.SECP256R1())
-            issued = self._call("renew", {"csr": _signing_request(key)}, _Issued)
+            issued = self._call("renew", {"csr": _signing_request(key)}, _CertificateResponse)
             self._write(MEMBER_FILE, _pem(key) + issued.certificate.encode())
         return roster
 
-    def tell(self, address: str, *, announce: bool) -> Answer:
-        answer = self._call("onion_address", {"address": address, "announce": announce}, _Announced)
-        return Answer(self._leader, answer.announced)
+    def tell(self, address: str, *, announce: bool) -> AnnounceResponse:
+        answer = self._call("onion_address", {"address": address, "announce": announce}, _AnnouncedResponse)
+        return AnnounceResponse(self._leader, answer.announced)
 
     def _call(self, name: str, body: object, kind: type[T]) -> T:
         """At whichever backend leads: a standby does not listen."""
@@ -177,22 +187,22 @@ class Member:
         try:
             context.load_cert_chain(path)
         except OSError as error:
-            raise Refused(f"{path}: {error.strerror}; run `lntor init` with a new token") from error
+            raise PermanentError(f"{path}: {error.strerror}; run `lntor init` with a new token") from error
         addresses = [each.join for each in self.roster().backends if each.join]
         said = []
         for address in sorted(addresses, key=lambda each: each != self._leader)[:MAX_APIS]:
             try:
                 answer = _post(address, context, name, body, kind)
-            except Unavailable as error:
+            except TransientError as error:
                 said.append(str(error))
             else:
                 self._leader = address
                 return answer
-        raise Unavailable("; ".join(said) or "no backend is known")
+        raise TransientError("; ".join(said) or "no backend is known")
 
-    def _store(self, roster: Roster) -> None:
+    def _store(self, roster: LntorRoster) -> None:
         if not _by_fingerprint(roster.authority.encode()):
-            raise Refused("the backend sent no CA certificate; the previous one stays in use")
+            raise PermanentError("the backend sent no CA certificate; the previous one stays in use")
         for name, data in (
             (AUTHORITY_FILE, roster.authority.encode()),
             (ROSTER_FILE, msgspec.json.encode(roster)),
@@ -211,7 +221,7 @@ class Member:
             remedy = (
                 "run lntor as Tor's user" if isinstance(error, PermissionError) else "run `lntor init TOKEN`"
             )
-            raise Refused(f"cluster.directory: {path}: {error.strerror}; {remedy}") from error
+            raise PermanentError(f"cluster.directory: {path}: {error.strerror}; {remedy}") from error
 
 
 def _release() -> str:
@@ -242,12 +252,12 @@ def _by_fingerprint(bundle: bytes) -> dict[str, str]:
     return {hashlib.sha256(der).hexdigest(): ssl.DER_cert_to_PEM_cert(der) for der in ders}
 
 
-def _pinned(address: str, token: Token) -> str:
+def _pinned(address: str, token: LntorJoinToken) -> str:
     """Those of a server's CA certificates that the token names. Nothing secret is sent to get them."""
     _, bundle = _request(address, _context(None), "GET", "ca", None)
     pinned = "".join(pem for fingerprint, pem in _by_fingerprint(bundle).items() if fingerprint in token.ca)
     if not pinned:
-        raise Unavailable(
+        raise TransientError(
             f"{address}: does not have the token's CA: it is another node, or the CA was rotated"
         )
     return pinned
@@ -264,7 +274,9 @@ def _context(authority: str | None) -> ssl.SSLContext:
     try:
         context.load_verify_locations(cadata=authority)
     except (ssl.SSLError, ValueError, TypeError) as error:
-        raise Refused(f"{AUTHORITY_FILE}: holds no certificate; run `lntor init` with a new token") from error
+        raise PermanentError(
+            f"{AUTHORITY_FILE}: holds no certificate; run `lntor init` with a new token"
+        ) from error
     return context
 
 
@@ -273,11 +285,11 @@ def _post(address: str, context: ssl.SSLContext, name: str, body: object, kind: 
     try:
         if status == http.HTTPStatus.OK:
             return msgspec.json.decode(raw, type=kind)
-        said = _printable(msgspec.json.decode(raw, type=_Error).error)
+        said = _printable(msgspec.json.decode(raw, type=_ErrorBody).error)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise Unavailable(f"{address}: unexpected answer to {name} (status {status})") from error
+        raise TransientError(f"{address}: unexpected answer to {name} (status {status})") from error
     may_pass = status >= http.HTTPStatus.INTERNAL_SERVER_ERROR
-    raise (Unavailable if may_pass else Refused)(f"{address}: {said}")
+    raise (TransientError if may_pass else PermanentError)(f"{address}: {said}")
 
 
 def _request(
@@ -292,9 +304,9 @@ def _request(
     except ssl.SSLError as error:
         why = (error.reason or "closed").lower().replace("_", " ")
         hint = f"; {SET_THE_CLOCK}" if is_about_dates(error) else ""
-        raise Unavailable(f"{address}: TLS failed ({why}){hint}") from error
+        raise TransientError(f"{address}: TLS failed ({why}){hint}") from error
     except (OSError, ValueError, http.client.HTTPException) as error:
-        raise Unavailable(f"{address}: no answer ({getattr(error, 'strerror', None) or error})") from error
+        raise TransientError(f"{address}: no answer ({getattr(error, 'strerror', None) or error})") from error
     finally:
         connection.close()
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from tor import keyfile
-from tor.errors import Refused
+from tor.errors import PermanentError
 
 FILES = (keyfile.SECRET_FILE, keyfile.PUBLIC_FILE, "hostname")
 
@@ -17,7 +17,9 @@ def back_up(directory: Path, backups: Path, address: str) -> Path:
 
 def check_restorable(backup: Path, directory: Path) -> None:
     if keyfile.read_key(backup / keyfile.SECRET_FILE) is None:
-        raise Refused(f"--restore: {backup}: has no {keyfile.SECRET_FILE}; name the directory of one address")
+        raise PermanentError(
+            f"--restore: {backup}: has no {keyfile.SECRET_FILE}; name the directory of one address"
+        )
     keyfile.check_directory(backup)
     _refuse_another(backup, directory)
 
@@ -30,7 +32,7 @@ def restore(backup: Path, directory: Path) -> list[Path]:
 def _refuse_another(source: Path, target: Path) -> None:
     present = keyfile.read_key(target / keyfile.SECRET_FILE)
     if present not in (None, keyfile.read_key(source / keyfile.SECRET_FILE)):
-        raise Refused(f"{target}: holds the key of another address; move it away first")
+        raise PermanentError(f"{target}: holds the key of another address; move it away first")
 
 
 def _copy(source: Path, target: Path) -> list[Path]:
@@ -39,7 +41,7 @@ def _copy(source: Path, target: Path) -> list[Path]:
         target.mkdir(mode=0o700, parents=True, exist_ok=True)
         files = {target / name: (source / name).read_bytes() for name in FILES if (source / name).exists()}
     except OSError as error:
-        raise Refused(f"{error.filename}: {error.strerror}; the key was not copied") from error
+        raise PermanentError(f"{error.filename}: {error.strerror}; the key was not copied") from error
     for path, data in files.items():
         keyfile.write_atomically(path, data, 0o600)
     return list(files)

@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 from typing import IO
 
-from tor.errors import Refused, Unavailable
+from tor.errors import PermanentError, TransientError
 
 HEADER = b"== ed25519v1-secret: type0 ==\0\0\0"
 PUBLIC_HEADER = b"== ed25519v1-public: type0 ==\0\0\0"
@@ -35,36 +35,36 @@ def blob(key: bytes) -> str:
 
 
 def read_key(path: Path) -> bytes | None:
-    """The key in a file, None where there is no file. Raises Refused for one that is damaged or others can read."""
+    """The key in a file, None where there is no file. Raises PermanentError for one that is damaged or others can read."""
     try:
         data = path.read_bytes()
         mode = path.stat().st_mode
     except FileNotFoundError:
         return None
     except OSError as error:
-        raise Refused(
+        raise PermanentError(
             f"key file {path}: {error.strerror}; lntor has to run as the user whose key it is"
         ) from error
     if mode & 0o077:
-        raise Refused(f"key file {path}: others can read it; chmod 600 {path}")
+        raise PermanentError(f"key file {path}: others can read it; chmod 600 {path}")
     if data.startswith(b"-----BEGIN RSA"):
-        raise Refused(
+        raise PermanentError(
             f"key file {path}: is the key of a v2 service, which tor serves no more; move it away for a new one"
         )
     if len(data) != len(HEADER) + KEY_SIZE or not data.startswith(HEADER):
-        raise Refused(
+        raise PermanentError(
             f"key file {path}: is no v3 key, or damaged ({len(data)} bytes); restore it, or move it away"
         )
     key = data[len(HEADER) :]
     if key[0] & 7 or key[31] & 0xC0 != 0x40:
-        raise Refused(
+        raise PermanentError(
             f"key file {path}: is damaged (no ed25519 scalar); restore it, or move it away for a new address"
         )
     return key
 
 
 def write_key(path: Path, key: bytes) -> None:
-    """Keep a key, whole or not at all, for its owner's eyes alone. Raises Refused where that is not possible."""
+    """Keep a key, whole or not at all, for its owner's eyes alone. Raises PermanentError where that is not possible."""
     write_atomically(path, HEADER + key, 0o600)
 
 
@@ -84,7 +84,7 @@ def write_atomically(path: Path, data: bytes, mode: int) -> None:
                 Path(name).unlink()
             raise
     except OSError as error:
-        raise Refused(f"{path}: {error.strerror}; let lntor's user write in {path.parent}") from error
+        raise PermanentError(f"{path}: {error.strerror}; let lntor's user write in {path.parent}") from error
 
 
 def _sync(directory: Path) -> None:
@@ -97,24 +97,26 @@ def _sync(directory: Path) -> None:
 
 
 def check_directory(directory: Path) -> None:
-    """A service directory that is there holds a sound key, or none yet. Raises Refused."""
+    """A service directory that is there holds a sound key, or none yet. Raises PermanentError."""
     try:
         public = (directory / PUBLIC_FILE).read_bytes()
     except FileNotFoundError:
         public = None
     except OSError as error:
-        raise Refused(
+        raise PermanentError(
             f"{directory}: {error.strerror}; run lntor as tor's user (Debian: debian-tor)"
         ) from error
     key = read_key(directory / SECRET_FILE)
     if key is None:
         if public is not None:
-            raise Refused(
+            raise PermanentError(
                 f"{directory}: has a public key and no secret one; restore {SECRET_FILE}, or move both away"
             )
         return
     if public is not None and (len(public) != 64 or not public.startswith(PUBLIC_HEADER)):
-        raise Refused(f"{directory / PUBLIC_FILE}: is damaged; move it away, and tor creates a new one")
+        raise PermanentError(
+            f"{directory / PUBLIC_FILE}: is damaged; move it away, and tor creates a new one"
+        )
 
 
 def address_in(directory: Path) -> str | None:
@@ -124,7 +126,7 @@ def address_in(directory: Path) -> str | None:
     except FileNotFoundError:
         return None
     except OSError as error:
-        raise Refused(
+        raise PermanentError(
             f"{directory}: {error.strerror}; run lntor as tor's user (Debian: debian-tor)"
         ) from error
     return text.removesuffix(".onion") or None
@@ -139,7 +141,7 @@ def has_served(place: Path, address: str) -> bool:
 
 
 def note_served(place: Path, address: str) -> None:
-    """Remember that this key was published from this host. Raises Refused where that can't be written."""
+    """Remember that this key was published from this host. Raises PermanentError where that can't be written."""
     write_atomically(_served_file(place), _served_here(address).encode(), 0o600)
 
 
@@ -157,16 +159,16 @@ def _served_here(address: str) -> str:
 
 
 def lock(path: Path) -> IO[bytes]:
-    """Hold the one right to serve a key on this host. Raises Unavailable while another lntor has it."""
+    """Hold the one right to serve a key on this host. Raises TransientError while another lntor has it."""
     try:
         file = path.open("ab")
     except OSError as error:
-        raise Refused(f"{path}: {error.strerror}; let lntor's user write in {path.parent}") from error
+        raise PermanentError(f"{path}: {error.strerror}; let lntor's user write in {path.parent}") from error
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
         file.close()
-        raise Unavailable(
+        raise TransientError(
             f"another lntor serves this key ({path} is locked); end it, or give this one its own key"
         ) from error
     return file

@@ -19,7 +19,7 @@ THIS_THREAD = "/proc/thread-self/ns/net"
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-class Namespace:
+class NetworkNamespace:
     def __init__(self) -> None:
         """Raises OSError where that is not allowed: it takes root, or CAP_SYS_ADMIN."""
         before = os.open(THIS_THREAD, os.O_RDONLY | os.O_CLOEXEC)

@@ -8,7 +8,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-async def off_loop(work: Callable[[], T], timeout_s: float) -> T:
+async def run_in_thread(work: Callable[[], T], timeout_s: float) -> T:
     """What `work` returns or raises; TimeoutError when it takes too long (its thread is left to itself)."""
     loop = asyncio.get_running_loop()
     answer: asyncio.Future[T] = loop.create_future()

@@ -3,12 +3,12 @@
 import asyncio
 import os
 
-from tor.config import Target, split_address, split_url
+from tor.config import TargetConfig, split_address, split_url
 
 MAX_STATUS_LINE = 256
 
 
-async def probe(target: Target, timeout_s: float) -> tuple[bool, str]:
+async def probe(target: TargetConfig, timeout_s: float) -> tuple[bool, str]:
     """Whether the target may be given connections, and why not. Never raises for what a network does."""
     try:
         async with asyncio.timeout(timeout_s):

@@ -5,7 +5,7 @@ from typing import assert_never
 from msgspec import Struct
 from msgspec.structs import replace
 
-from tor.keeper import Note
+from tor.service_state import LogEffect
 
 SAY_AGAIN_S = 60.0  # the backend withdraws an address that is not repeated for ten minutes
 FIRST_RETRY_S = 1.0
@@ -17,7 +17,7 @@ STAYS = (
 )
 
 
-class State(Struct, frozen=True):
+class AnnounceState(Struct, frozen=True):
     """`announced` is the backend's last answer about this address, or None before the first."""
 
     announce: bool
@@ -31,13 +31,13 @@ class State(Struct, frozen=True):
     problem: str = ""
 
 
-class Known(Struct, frozen=True):
+class AddressKnown(Struct, frozen=True):
     """ADDRESS.onion:PORT is ours."""
 
     address: str
 
 
-class Told(Struct, frozen=True):
+class AnnounceSucceeded(Struct, frozen=True):
     """A backend accepted the request for this address."""
 
     address: str
@@ -45,19 +45,19 @@ class Told(Struct, frozen=True):
     announced: bool
 
 
-class Failed(Struct, frozen=True):
+class AnnounceFailed(Struct, frozen=True):
     address: str
     why: str
 
 
-class Tick(Struct, frozen=True):
+class AnnounceTick(Struct, frozen=True):
     """Time has passed."""
 
 
-Event = Known | Told | Failed | Tick
+Event = AddressKnown | AnnounceSucceeded | AnnounceFailed | AnnounceTick
 
 
-class Tell(Struct, frozen=True):
+class SendAnnounceRequest(Struct, frozen=True):
     """Have the backend announce or withdraw the address. `api` is the backend that last accepted it."""
 
     address: str
@@ -65,41 +65,43 @@ class Tell(Struct, frozen=True):
     api: str
 
 
-Effects = tuple[Tell | Note, ...]
+Effects = tuple[SendAnnounceRequest | LogEffect, ...]
 
 
-def is_announced(state: State) -> bool:
+def is_announced(state: AnnounceState) -> bool:
     """Whether the backend's last answer confirmed the announcement."""
     return state.announced is True and not state.problem
 
 
-def step(state: State, event: Event, now_s: float) -> tuple[State, Effects]:
+def step(state: AnnounceState, event: Event, now_s: float) -> tuple[AnnounceState, Effects]:
     """Advance by one event."""
     after, notes = _step(state, event, now_s)
     if not after.address or after.busy or now_s < after.due_s:
         return after, notes
-    return replace(after, busy=True), (*notes, Tell(after.address, after.announce, after.api))
+    return replace(after, busy=True), (*notes, SendAnnounceRequest(after.address, after.announce, after.api))
 
 
-def _step(state: State, event: Event, now_s: float) -> tuple[State, tuple[Note, ...]]:
+def _step(state: AnnounceState, event: Event, now_s: float) -> tuple[AnnounceState, tuple[LogEffect, ...]]:
     match event:
-        case Tick():
+        case AnnounceTick():
             return state, ()
-        case Known(address):
+        case AddressKnown(address):
             if address == state.address:
                 return state, ()
-            return State(state.announce, address, api=state.api, busy=state.busy), ()
-        case Told() | Failed() if event.address != state.address:
+            return AnnounceState(state.announce, address, api=state.api, busy=state.busy), ()
+        case AnnounceSucceeded() | AnnounceFailed() if event.address != state.address:
             return replace(state, busy=False), ()  # of an address that we no longer have
-        case Told():
+        case AnnounceSucceeded():
             return _told(state, event, now_s)
-        case Failed(why=why):
+        case AnnounceFailed(why=why):
             return _failed(state, why, now_s)
         case _:
             assert_never(event)
 
 
-def _told(state: State, event: Told, now_s: float) -> tuple[State, tuple[Note, ...]]:
+def _told(
+    state: AnnounceState, event: AnnounceSucceeded, now_s: float
+) -> tuple[AnnounceState, tuple[LogEffect, ...]]:
     problem = STAYS if event.announced and not state.announce else ""
     after = replace(
         state,
@@ -115,11 +117,11 @@ def _told(state: State, event: Told, now_s: float) -> tuple[State, tuple[Note, .
         return after, ()
     facts: dict[str, str | int | float | tuple[str, ...]] = {"address": event.address, "backend": event.api}
     if problem:
-        return after, (Note("warning", "announced", {**facts, "why": problem}),)
-    return after, (Note("info", "announced" if event.announced else "not_announced", facts),)
+        return after, (LogEffect("warning", "announced", {**facts, "why": problem}),)
+    return after, (LogEffect("info", "announced" if event.announced else "not_announced", facts),)
 
 
-def _failed(state: State, why: str, now_s: float) -> tuple[State, tuple[Note, ...]]:
+def _failed(state: AnnounceState, why: str, now_s: float) -> tuple[AnnounceState, tuple[LogEffect, ...]]:
     pause_s = min(LAST_RETRY_S, FIRST_RETRY_S * 2**state.retries)
     after = replace(
         state,
@@ -128,4 +130,4 @@ def _failed(state: State, why: str, now_s: float) -> tuple[State, tuple[Note, ..
         retries=min(state.retries + 1, MAX_RETRIES),
         problem=why,
     )
-    return after, (Note("warning", "backend_not_told", {"why": why}),) if why != state.problem else ()
+    return after, (LogEffect("warning", "backend_not_told", {"why": why}),) if why != state.problem else ()

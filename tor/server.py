@@ -14,43 +14,43 @@ from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
 from node.rpc.asgi import AsgiServer
-from tor import admin, keeper, keyfile, newcomer, service, status
-from tor.config import Config, Target, load
-from tor.control import CLOSED, Connection
-from tor.errors import Refused, Unavailable
-from tor.following import Follower, with_members
-from tor.joining import Member
-from tor.offload import off_loop
+from tor import admin, first_start, keyfile, service, service_state, status
+from tor.config import LntorConfig, TargetConfig, load
+from tor.control import CLOSED, ControlConnection
+from tor.errors import PermanentError, TransientError
+from tor.following import RosterFollower, with_members
+from tor.joining import MembershipClient
+from tor.offload import run_in_thread
 from tor.probe import probe
-from tor.publisher import Publisher
-from tor.publishing import Tick as PublisherTick
+from tor.publisher import AddressAnnouncer
+from tor.publishing import AnnounceTick as PublisherTick
 from tor.unit import feed_watchdog
-from tor.watch import KeyWatch
+from tor.watch import DuplicateKeyMonitor
 
 TICK_S = 0.25
 MAX_ASKS = 8  # control commands in one job, each with its own timeout
 
 
-class Server:
+class LntorServer:
     """Runs one service. `await run(stop)` returns once `stop` is set, and raises PermanentError at once."""
 
-    def __init__(self, config: Config, path: Path) -> None:
+    def __init__(self, config: LntorConfig, path: Path) -> None:
         self.config = config = with_members(config)
-        self.state = keeper.new_state(rules(config), config.targets)
+        self.state = service_state.new_state(rules(config), config.targets)
         self._path = path
         self._log = structlog.get_logger()
-        self._connection: Connection | None = None
+        self._connection: ControlConnection | None = None
         self._turn = asyncio.Lock()
         self._wake = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._probes: dict[str, asyncio.Task[None]] = {}
         self._failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._was_connected = False
-        self._newcomer = newcomer.Newcomer(config)
-        self._key_watch = KeyWatch(config, self._off_loop)
-        member = Member(Path(config.cluster.directory)) if config.cluster.directory else None
-        self.follower = Follower(member, config.service) if member else None
-        self.publisher = Publisher(config, self._spawn, member)
+        self._newcomer = first_start.FirstStartCheck(config)
+        self._key_watch = DuplicateKeyMonitor(config, self._off_loop)
+        member = MembershipClient(Path(config.cluster.directory)) if config.cluster.directory else None
+        self.follower = RosterFollower(member, config.service) if member else None
+        self.publisher = AddressAnnouncer(config, self._spawn, member)
 
     async def run(self, stop: asyncio.Event, ready: Callable[[], None] = lambda: None) -> None:
         holder = self._hold_key()
@@ -78,16 +78,16 @@ class Server:
             admin.remove(self.config.admin.socket)
             holder.close()
 
-    def post(self, event: keeper.Event) -> None:
-        self.state, effects = keeper.step(self.state, event, time.monotonic())
+    def post(self, event: service_state.Event) -> None:
+        self.state, effects = service_state.step(self.state, event, time.monotonic())
         for effect in effects:
             match effect:
-                case keeper.Note(level, name, facts):
+                case service_state.LogEffect(level, name, facts):
                     getattr(self._log, level)(name, **facts)
-                case keeper.Announce(address):
+                case service_state.AnnounceAddress(address):
                     self._announce(address)
                     self.publisher.serves(address)
-                case keeper.Apply():
+                case service_state.ApplyPorts():
                     self._spawn(self._apply(effect))
 
     def picture(self) -> dict[str, Any]:
@@ -97,8 +97,8 @@ class Server:
     def drain(self, address: str, on: bool) -> None:
         if address not in {target.address for target in self.state.targets}:
             known = ", ".join(target.address for target in self.state.targets)
-            raise Refused(f'"{address}" is no target of this service; there are {known}')
-        self.post(keeper.Drain(address, on))
+            raise PermanentError(f'"{address}" is no target of this service; there are {known}')
+        self.post(service_state.DrainTarget(address, on))
 
     def _hold_key(self) -> Any:
         """Nobody else on this host serves our key, and it is sound."""
@@ -106,21 +106,21 @@ class Server:
         place = Path(settings.directory if settings.mode == "directory" else settings.key_file)
         try:
             holder = keyfile.lock(place.with_name(f"{place.name}.lock"))
-        except Unavailable as error:
-            raise Refused(str(error)) from error
+        except TransientError as error:
+            raise PermanentError(str(error)) from error
         try:
             if settings.mode == "directory":
                 keyfile.check_directory(place)
             else:
                 keyfile.read_key(place)
-        except Refused:
+        except PermanentError:
             holder.close()
             raise
         return holder
 
     def _endpoints(self) -> list[AsgiServer]:
         registry = CollectorRegistry()
-        registry.register(status.Metrics(self))
+        registry.register(status.LntorMetrics(self))
         full = admin.application(self.picture, self.drain, registry)
         endpoints = [AsgiServer(full, [admin.listen_unix(Path(self.config.admin.socket))])]
         if self.config.admin.metrics:
@@ -156,22 +156,22 @@ class Server:
             try:
                 if not self.config.service.keep:
                     self._announce(None)
-                    await self._off_loop(partial(service.take_away, connection, self.config.service))
-            except (Unavailable, TimeoutError) as error:
+                    await self._off_loop(partial(service.remove_service, connection, self.config.service))
+            except (TransientError, TimeoutError) as error:
                 self._log.warning("not_taken_away", why=str(error))
             connection.close()
 
     async def _tick(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)
-            self.post(keeper.Tick())
+            self.post(service_state.ServiceTick())
             self.publisher.post(PublisherTick())
 
     def _reload(self) -> None:
         """SIGHUP: the targets of the configuration file; all else stays until a restart."""
         try:
             fresh = load(self._path)
-        except Refused as error:
+        except PermanentError as error:
             self._log.error("not_reloaded", why=str(error))
             return
         if fresh != _with_targets(self.config, fresh.targets):
@@ -179,13 +179,13 @@ class Server:
         if not self.follower and not fresh.cluster.directory:
             self._retarget(fresh.targets)
 
-    def _follow(self, targets: tuple[Target, ...]) -> None:
+    def _follow(self, targets: tuple[TargetConfig, ...]) -> None:
         if targets != self.config.targets:
             self._retarget(targets)
 
-    def _retarget(self, targets: tuple[Target, ...]) -> None:
+    def _retarget(self, targets: tuple[TargetConfig, ...]) -> None:
         self.config = _with_targets(self.config, targets)
-        self.post(keeper.Retarget(targets))
+        self.post(service_state.TargetsChanged(targets))
         self._watch_targets()
 
     def _watch_targets(self) -> None:
@@ -194,20 +194,20 @@ class Server:
             task.cancel()
         self._probes = {address: self._spawn(self._watch(target)) for address, target in wanted.items()}
 
-    async def _watch(self, target: Target) -> None:
+    async def _watch(self, target: TargetConfig) -> None:
         rules = self.config.check
         while True:
             ok, detail = await probe(target, rules.timeout_s)
-            self.post(keeper.Probed(target.address, ok, detail))
+            self.post(service_state.TargetProbed(target.address, ok, detail))
             await asyncio.sleep(rules.interval_s)
 
     async def _keep_connected(self) -> None:
         while True:
             try:
                 await self._attend()
-            except (Unavailable, TimeoutError) as error:
+            except (TransientError, TimeoutError) as error:
                 self._lose(str(error) or "tor took too long")
-            except Refused as error:
+            except PermanentError as error:
                 if not self._was_connected:
                     raise
                 self._lose(str(error))
@@ -218,7 +218,7 @@ class Server:
             self._connection.close()
             self._connection = None
         self._key_watch.forget()
-        self.post(keeper.Lost(why))
+        self.post(service_state.ControlLost(why))
 
     async def _attend(self) -> None:
         """Connect, and ask tor again and again what it has, at once when it says that something changed."""
@@ -231,7 +231,7 @@ class Server:
         connection = await self._off_loop(partial(service.connect, self.config, told))
         self._connection = connection
         self._was_connected = True
-        self.post(keeper.Connected(connection.tor_version))
+        self.post(service_state.ControlConnected(connection.tor_version))
         while True:
             self._wake.clear()
             await self._look(connection)
@@ -241,37 +241,37 @@ class Server:
             except TimeoutError:
                 continue
 
-    async def _look(self, connection: Connection) -> None:
+    async def _look(self, connection: ControlConnection) -> None:
         settings = self.config.service
         async with self._turn:
             term = self.state.term
-            work = partial(service.seen, connection, settings, self.state.address)
+            work = partial(service.observe_service, connection, settings, self.state.address)
             ports, circuits = await self._off_loop(work)
             if settings.mode == "ephemeral" and ports is not None:
                 ports = self.state.serving  # tor does not tell the ports of an ephemeral service
-            self.post(keeper.Seen(term, ports, circuits))
+            self.post(service_state.ServiceObserved(term, ports, circuits))
 
-    async def _apply(self, effect: keeper.Apply) -> None:
+    async def _apply(self, effect: service_state.ApplyPorts) -> None:
         connection = self._connection
         if connection is None:
             return
         work = partial(service.apply, connection, self.config.service, effect.ports, replaces=effect.replaces)
         try:
-            await self._off_loop(partial(self._newcomer.admit, connection), newcomer.LIMIT_S)
+            await self._off_loop(partial(self._newcomer.admit, connection), first_start.LIMIT_S)
             async with self._turn:
                 address = await self._off_loop(work)
-        except (Unavailable, Refused, TimeoutError) as error:
-            if isinstance(error, newcomer.ServedElsewhere):
-                self.post(keeper.Elsewhere())
-            self.post(keeper.Failed(effect.term, str(error) or "tor took too long"))
+        except (TransientError, PermanentError, TimeoutError) as error:
+            if isinstance(error, first_start.ServedElsewhereError):
+                self.post(service_state.DuplicateDetected())
+            self.post(service_state.ApplyFailed(effect.term, str(error) or "tor took too long"))
         else:
-            self.post(keeper.Applied(effect.term, effect.ports, address))
+            self.post(service_state.PortsApplied(effect.term, effect.ports, address))
 
     def _served_address(self) -> str:
         return self.state.address if self.state.serving is not None else ""
 
     async def _off_loop(self, work: Callable[[], Any], more_s: float = 0.0) -> Any:
-        return await off_loop(work, MAX_ASKS * self.config.control.timeout_s + more_s)
+        return await run_in_thread(work, MAX_ASKS * self.config.control.timeout_s + more_s)
 
     def _told(self, text: str) -> None:
         """An event of tor."""
@@ -285,14 +285,14 @@ class Server:
         if len(words) > 2 and words[2] == self.state.address:
             self._key_watch.hear(text)
         if len(words) > 2 and (words[1] == "UPLOADED" or "REASON=UPLOAD_REJECTED" in words):
-            self.post(keeper.Published(words[2], words[1] == "UPLOADED"))
+            self.post(service_state.DescriptorUploaded(words[2], words[1] == "UPLOADED"))
             if words[1] == "UPLOADED" and words[2] == self.state.address:
                 self._note_served()
 
     def _note_served(self) -> None:
         try:
             self._newcomer.published(self.state.address)
-        except Refused as error:
+        except PermanentError as error:
             self._log.error("not_remembered", why=str(error))
 
     def _announce(self, address: str | None) -> None:
@@ -306,14 +306,14 @@ class Server:
                 keyfile.write_atomically(path, f"{address}.onion:{settings.port}\n".encode(), 0o644)
             elif not settings.announce or not settings.keep:
                 path.unlink(missing_ok=True)
-        except (OSError, Refused) as error:
+        except (OSError, PermanentError) as error:
             self._log.error("address_file", path=str(path), why=str(error))
 
 
-def rules(config: Config) -> keeper.Rules:
+def rules(config: LntorConfig) -> service_state.ServiceRules:
     replace_s = config.service.replace_s if config.service.mode == "ephemeral" else 0.0
-    return keeper.Rules(config.service.port, config.check.rise, config.check.fall, replace_s)
+    return service_state.ServiceRules(config.service.port, config.check.rise, config.check.fall, replace_s)
 
 
-def _with_targets(config: Config, targets: tuple[Target, ...]) -> Config:
+def _with_targets(config: LntorConfig, targets: tuple[TargetConfig, ...]) -> LntorConfig:
     return replace(config, targets=targets)

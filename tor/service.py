@@ -4,10 +4,10 @@ import os
 import re
 from pathlib import Path
 
-from tor import keyfile, plan
-from tor.config import Config, Service, password
-from tor.control import Connection, OnEvent, TorRefused
-from tor.errors import Refused, Unavailable
+from tor import keyfile, service_options
+from tor.config import LntorConfig, OnionServiceConfig, password
+from tor.control import ControlConnection, OnEvent, TorCommandError
+from tor.errors import PermanentError, TransientError
 
 OLDEST_TOR = (0, 4, 7)
 OLDEST_POW = {"directory": (0, 4, 8), "ephemeral": (0, 4, 9, 2)}  # ADD_ONION learned of it later than torrc
@@ -15,10 +15,10 @@ EVENTS = "HS_DESC SIGNAL CONF_CHANGED"
 OWN_CLIENTS = "lntor-"  # files of ours among a directory's authorized clients
 
 
-def connect(config: Config, on_event: OnEvent) -> Connection:
-    """A connection to a tor that can hold the service. Raises Refused for one that can't, Unavailable for none."""
+def connect(config: LntorConfig, on_event: OnEvent) -> ControlConnection:
+    """A connection to a tor that can hold the service. Raises PermanentError for one that can't, Unavailable for none."""
     control = config.control
-    connection = Connection(
+    connection = ControlConnection(
         control.address,
         timeout_s=control.timeout_s,
         password=password(control),
@@ -38,10 +38,10 @@ def connect(config: Config, on_event: OnEvent) -> Connection:
     return connection
 
 
-def check_version(version: str, service: Service) -> None:
+def check_version(version: str, service: OnionServiceConfig) -> None:
     numbers = tuple(map(int, re.findall(r"\d+", version)[:4]))
     if numbers < OLDEST_TOR:
-        raise Refused(f"tor {version} is too old; lntor needs {_dotted(OLDEST_TOR)} or newer")
+        raise PermanentError(f"tor {version} is too old; lntor needs {_dotted(OLDEST_TOR)} or newer")
     oldest = OLDEST_POW[service.mode]
     is_set = {
         "pow_defenses_enabled": service.pow_defenses_enabled,
@@ -49,126 +49,140 @@ def check_version(version: str, service: Service) -> None:
         "pow_queue_burst": service.pow_queue_burst is not None,
     }
     if numbers < oldest and (field := next((name for name, on in is_set.items() if on), None)):
-        raise Refused(
+        raise PermanentError(
             f"service.{field}: needs tor {_dotted(oldest)} in {service.mode} mode, and this one is {version}; "
             "upgrade tor"
         )
 
 
-def check_single_hop(connection: Connection, service: Service) -> None:
+def check_single_hop(connection: ControlConnection, service: OnionServiceConfig) -> None:
     """Anonymity depends on how tor was started, so it is checked and never assumed."""
     lines = dict(connection.get_conf("HiddenServiceSingleHopMode"))
     is_single_hop = lines.get("HiddenServiceSingleHopMode") == "1"
     if service.single_hop_mode and not is_single_hop:
-        raise Refused(
+        raise PermanentError(
             "service.single_hop_mode: tor has to be started so; put the lines of `lntor torrc` into its torrc"
         )
     if is_single_hop and not service.single_hop_mode:
-        raise Refused(
+        raise PermanentError(
             "this tor is in single hop mode: its services are NOT ANONYMOUS; set service.single_hop_mode: true if that "
             "is meant, or use another tor"
         )
 
 
-def apply(connection: Connection, service: Service, ports: tuple[str, ...], *, replaces: bool) -> str:
+def apply(
+    connection: ControlConnection, service: OnionServiceConfig, ports: tuple[str, ...], *, replaces: bool
+) -> str:
     """Configure tor to serve these ports. Returns the address, without ".onion"."""
     try:
         if service.mode == "directory":
             return _apply_directory(connection, service, ports)
         return _apply_ephemeral(connection, service, ports, replaces=replaces)
-    except TorRefused as error:
-        raise Unavailable(f"tor will not serve: {error}") from error
+    except TorCommandError as error:
+        raise TransientError(f"tor will not serve: {error}") from error
 
 
-def _apply_directory(connection: Connection, service: Service, ports: tuple[str, ...]) -> str:
+def _apply_directory(
+    connection: ControlConnection, service: OnionServiceConfig, ports: tuple[str, ...]
+) -> str:
     directory = Path(service.directory)
     keyfile.check_directory(directory)
     _place_files(directory, service)
     current = connection.get_conf("HiddenServiceOptions")
-    refuse_twin(connection, service, current)
-    connection.set_conf([*plan.merged(current, service.directory, plan.service_block(service, ports))])
+    refuse_duplicate(connection, service, current)
+    connection.set_conf(
+        [*service_options.merged(current, service.directory, service_options.service_block(service, ports))]
+    )
     address = keyfile.address_in(directory)
     if address is None:
-        raise Unavailable(f"{directory}: tor wrote no address there; it has to be a directory of this host")
+        raise TransientError(
+            f"{directory}: tor wrote no address there; it has to be a directory of this host"
+        )
     return address
 
 
-def refuse_twin(connection: Connection, service: Service, current: plan.Options) -> None:
+def refuse_duplicate(
+    connection: ControlConnection, service: OnionServiceConfig, current: service_options.Options
+) -> None:
     """Two services with one key overwrite each other's descriptors, so each seems to fail half of the time.
 
-    Raises Unavailable where this tor has another; `current` is its HiddenServiceOptions.
+    Raises TransientError where this tor has another; `current` is its HiddenServiceOptions.
     """
     address = keyfile.address_in(Path(service.directory))
     if address is None:
         return
     if address in ephemeral_addresses(connection):
-        raise Unavailable(
+        raise TransientError(
             f"{address}.onion is already served by this tor, by another controller's ADD_ONION; end that"
         )
-    for block in plan.blocks(current):
-        other = plan.directory_of(block)
+    for block in service_options.blocks(current):
+        other = service_options.directory_of(block)
         if other == service.directory.rstrip("/"):
             continue
         try:
             same = keyfile.address_in(Path(other)) == address
-        except Refused:  # not ours to read
+        except PermanentError:  # not ours to read
             continue
         if same:
-            raise Unavailable(
+            raise TransientError(
                 f"{address}.onion is already served by this tor, from {other}; take that out of its torrc"
             )
 
 
 def _apply_ephemeral(
-    connection: Connection, service: Service, ports: tuple[str, ...], *, replaces: bool
+    connection: ControlConnection, service: OnionServiceConfig, ports: tuple[str, ...], *, replaces: bool
 ) -> str:
     path = Path(service.key_file)
     key = keyfile.read_key(path)
     if key is None:
         key = keyfile.new_key()
         keyfile.write_key(path, key)
-    command = plan.add_onion(service, keyfile.blob(key), ports)
+    command = service_options.add_onion(service, keyfile.blob(key), ports)
     if replaces:
         for address in ephemeral_addresses(connection, own=True):
             connection.ask(f"DEL_ONION {address}")
     try:
         answer = connection.ask(command)
-    except TorRefused as error:
+    except TorCommandError as error:
         if "collision" in error.text:
-            raise Unavailable(
+            raise TransientError(
                 "this key's address is already served by this tor, by another controller; end that, or it will be tried again"
             ) from error
         raise
     return answer[0].removeprefix("ServiceID=")
 
 
-def ephemeral_addresses(connection: Connection, *, own: bool = False) -> set[str]:
+def ephemeral_addresses(connection: ControlConnection, *, own: bool = False) -> set[str]:
     """Services of this control connection, and unless only its `own` are meant those that live without one."""
     found: set[str] = set()
     for key in ("onions/current",) if own else ("onions/current", "onions/detached"):
         try:
             found |= set(connection.get_info(key).split())
-        except TorRefused:  # "No onion services of the specified type."
+        except TorCommandError:  # "No onion services of the specified type."
             continue
     return found
 
 
-def seen(connection: Connection, service: Service, address: str) -> tuple[tuple[str, ...] | None, int]:
+def observe_service(
+    connection: ControlConnection, service: OnionServiceConfig, address: str
+) -> tuple[tuple[str, ...] | None, int]:
     """The ports that tor has for the service (ephemeral: any, while it is there), and clients' circuits."""
     circuits = connection.get_info("circuit-status").count("PURPOSE=HS_SERVICE_REND")
     if service.mode == "directory":
-        return plan.ports_of(connection.get_conf("HiddenServiceOptions"), service.directory), circuits
+        return service_options.ports_of(
+            connection.get_conf("HiddenServiceOptions"), service.directory
+        ), circuits
     return (() if address in ephemeral_addresses(connection, own=True) else None), circuits
 
 
-def take_away(connection: Connection, service: Service) -> None:
+def remove_service(connection: ControlConnection, service: OnionServiceConfig) -> None:
     """Remove our service and no other. An ephemeral one ends with its connection by itself."""
     if service.mode == "directory":
-        left = plan.merged(connection.get_conf("HiddenServiceOptions"), service.directory, [])
+        left = service_options.merged(connection.get_conf("HiddenServiceOptions"), service.directory, [])
         connection.set_conf([*left] if left else [("HiddenServiceDir", None)])
 
 
-def _place_files(directory: Path, service: Service) -> None:
+def _place_files(directory: Path, service: OnionServiceConfig) -> None:
     """Clients that are let in, and the address of an onionbalance in front, where tor looks for them."""
     if not service.authorized_clients and not service.onion_balance_master and not directory.exists():
         return
@@ -193,7 +207,7 @@ def _own_directory(directory: Path) -> None:
         directory.mkdir(mode=0o700)
         _give(directory)
     except OSError as error:
-        raise Refused(
+        raise PermanentError(
             f"{directory}: {error.strerror}; let lntor's user write in {directory.parent}"
         ) from error
 

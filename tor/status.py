@@ -8,14 +8,16 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoM
 from prometheus_client.registry import Collector
 
 from tor import publishing
-from tor.config import Config
-from tor.elsewhere import PUBLISHED_AGAIN_S
-from tor.following import Follower
-from tor.keeper import ELSEWHERE, REFUSED, State, wanted
-from tor.publisher import Publisher
+from tor.config import LntorConfig
+from tor.duplicate_check import PUBLISHED_AGAIN_S
+from tor.following import RosterFollower
+from tor.publisher import AddressAnnouncer
+from tor.service_state import ELSEWHERE, REFUSED, ServiceState, wanted
 
 
-def status(state: State, config: Config, now_s: float, told: publishing.State) -> dict[str, Any]:
+def status(
+    state: ServiceState, config: LntorConfig, now_s: float, told: publishing.AnnounceState
+) -> dict[str, Any]:
     """The service's status. Times are in seconds ago."""
     return {
         "address": f"{state.address}.onion:{config.service.port}" if state.address else None,
@@ -70,7 +72,7 @@ def text(picture: dict[str, Any]) -> str:
     return "\n".join(lines)
 
 
-def _backend(told: publishing.State, now_s: float) -> dict[str, Any]:
+def _backend(told: publishing.AnnounceState, now_s: float) -> dict[str, Any]:
     said = told.announced is not None
     return {
         "announce": told.announce,
@@ -110,31 +112,31 @@ def _target(target: dict[str, Any]) -> str:
     return f"target      {target['address']} weight {target['weight']}: {state}{since}{drained}{why}"
 
 
-def _elsewhere(state: State) -> bool:
+def _elsewhere(state: ServiceState) -> bool:
     """Nobody can see that the other has ended; until what it published is forgotten, it may not have."""
     return state.elsewhere_s is not None and time.monotonic() - state.elsewhere_s < PUBLISHED_AGAIN_S
 
 
-class HasState(Protocol):
+class StatusSource(Protocol):
     """The running server, as the status reads it."""
 
     @property
-    def state(self) -> State: ...
+    def state(self) -> ServiceState: ...
 
     @property
-    def config(self) -> Config: ...
+    def config(self) -> LntorConfig: ...
 
     @property
-    def publisher(self) -> Publisher: ...
+    def publisher(self) -> AddressAnnouncer: ...
 
     @property
-    def follower(self) -> Follower | None: ...
+    def follower(self) -> RosterFollower | None: ...
 
 
-class Metrics(Collector):
+class LntorMetrics(Collector):
     """Collects the metrics from the state at scrape time."""
 
-    def __init__(self, keeper: HasState) -> None:
+    def __init__(self, keeper: StatusSource) -> None:
         self._keeper = keeper
 
     def collect(self) -> Iterator[GaugeMetricFamily | CounterMetricFamily | InfoMetricFamily]:

@@ -16,9 +16,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Self
 
-from tor.daemon import Daemon
-from tor.errors import Refused
-from tor.namespace import Namespace
+from tor.daemon import TorDaemon
+from tor.errors import PermanentError
+from tor.namespace import NetworkNamespace
 
 RELAYS = 3
 START_S = 90.0
@@ -76,7 +76,7 @@ class TorNetwork:
         `relays`: beside the authority, which is one too.
         """
         self.directory = Path(tempfile.mkdtemp(prefix="tornet-"))  # short: a Unix socket's path has 108 bytes
-        self.daemons: list[Daemon] = []
+        self.daemons: list[TorDaemon] = []
         self._namespace = _namespace() if namespace else None
         self._authority_line = ""
         self._voting_interval_s = voting_interval_s
@@ -105,7 +105,7 @@ class TorNetwork:
 
     def _start(self) -> None:
         if not shutil.which("tor") or not shutil.which("tor-gencert"):
-            raise Refused("there is no tor on this machine; Debian: apt-get install tor")
+            raise PermanentError("there is no tor on this machine; Debian: apt-get install tor")
         authority = self._authority()
         relays = [authority, *(self._relay(f"relay{number}") for number in range(self._relays))]
         for each in relays:
@@ -121,7 +121,7 @@ class TorNetwork:
         for each in (self.service, self.client):
             each.wait_bootstrapped(100, START_S)
 
-    def join(self, name: str, *lines: str, wait: bool = True) -> Daemon:
+    def join(self, name: str, *lines: str, wait: bool = True) -> TorDaemon:
         """One more tor that is no relay; up when this returns, unless it is not waited for."""
         daemon = self._daemon(name, *lines)
         daemon.start()
@@ -143,17 +143,17 @@ class TorNetwork:
             port: int = probe.getsockname()[1]
             return port
 
-    def _daemon(self, name: str, *lines: str) -> Daemon:
-        daemon = Daemon(name, self.directory / name, (self._authority_line, *lines), self.inside)
+    def _daemon(self, name: str, *lines: str) -> TorDaemon:
+        daemon = TorDaemon(name, self.directory / name, (self._authority_line, *lines), self.inside)
         self.daemons.append(daemon)
         return daemon
 
-    def _relay(self, name: str, *lines: str) -> Daemon:
+    def _relay(self, name: str, *lines: str) -> TorDaemon:
         return self._daemon(
             name, *RELAY.splitlines(), f"ORPort 127.0.0.1:{self.free_port()} IPv4Only", *lines
         )
 
-    def _authority(self) -> Daemon:
+    def _authority(self) -> TorDaemon:
         directory = self.directory / "authority"
         port, directory_port = self.free_port(), self.free_port()
         identity = _certificate(directory / "keys", directory_port)
@@ -169,7 +169,7 @@ class TorNetwork:
             f"TestingV3AuthVotingStartOffset {offset_s}",
         )
 
-    def _vote(self, authority: Daemon, relays: list[Daemon]) -> None:
+    def _vote(self, authority: TorDaemon, relays: list[TorDaemon]) -> None:
         """Have the consensus made as soon as every relay can be in it."""
         count = len(relays)
         with authority.control() as control:
@@ -200,7 +200,7 @@ class TorNetwork:
         if self._voting_interval_s == VOTING_INTERVAL_S:
             self._vote_late(authority)
 
-    def _vote_late(self, authority: Daemon) -> None:
+    def _vote_late(self, authority: TorDaemon) -> None:
         """Have the next vote a whole long interval from now, instead of at the next half hour of the clock.
 
         A tor numbers its descriptors by the seconds since its consensus's twenty-four rounds began. Where the next
@@ -216,7 +216,7 @@ class TorNetwork:
             )
 
 
-def _wait_microdescriptors(relay: Daemon, count: int) -> None:
+def _wait_microdescriptors(relay: TorDaemon, count: int) -> None:
     """Clients ask a relay for these; one that finds none waits for long. What it says of its bootstrap may lag."""
 
     def has_all() -> bool:
@@ -226,9 +226,9 @@ def _wait_microdescriptors(relay: Daemon, count: int) -> None:
     relay.wait(has_all, START_S, "microdescriptors of all relays")
 
 
-def _namespace() -> Namespace | None:
+def _namespace() -> NetworkNamespace | None:
     try:
-        return Namespace()
+        return NetworkNamespace()
     except OSError:  # not root: loopback of the machine does as well, only less strictly
         return None
 

@@ -8,8 +8,8 @@ import subprocess
 import sysconfig
 from pathlib import Path
 
-from tor.config import Config
-from tor.errors import Unavailable
+from tor.config import LntorConfig
+from tor.errors import TransientError
 
 NAME = "lntor.service"
 SYSTEMCTL_S = 120.0
@@ -51,7 +51,7 @@ WantedBy=multi-user.target
 """
 
 
-def unit_text(config: Config, path: Path, user: str) -> str:
+def unit_text(config: LntorConfig, path: Path, user: str) -> str:
     """`path` is that of the configuration."""
     service = config.service
     key = Path(service.directory if service.mode == "directory" else service.key_file)
@@ -73,9 +73,9 @@ def systemctl(*words: str) -> None:
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=SYSTEMCTL_S, check=False)  # noqa: S603 - our own words
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise Unavailable(f"{' '.join(command)}: {error}") from error
+        raise TransientError(f"{' '.join(command)}: {error}") from error
     if done.returncode:
-        raise Unavailable(f"{' '.join(command)}: {done.stderr.strip()}; see `journalctl -u lntor`")
+        raise TransientError(f"{' '.join(command)}: {done.stderr.strip()}; see `journalctl -u lntor`")
 
 
 async def feed_watchdog() -> None:

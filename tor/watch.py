@@ -8,42 +8,45 @@ from typing import Any, assert_never
 
 import structlog
 
-from tor import keeper, ours
-from tor.config import Config
-from tor.descriptor import Answer, Descriptor
-from tor.elsewhere import FETCH_S, ask, shown
-from tor.errors import Refused, Unavailable
-from tor.ours import Ours, Verdict
+from tor import descriptor_tracking, service_state
+from tor.config import LntorConfig
+from tor.descriptor import HsDirResponse, OnionDescriptor
+from tor.descriptor_tracking import DescriptorOwner, OwnDescriptors
+from tor.duplicate_check import FETCH_S, fetch_descriptor, own_descriptor
+from tor.errors import PermanentError, TransientError
 
 MAX_ASKED = 3  # at once: an answer may say that clients ask for the other period
 
 OffLoop = Callable[[Callable[[], Any], float], Awaitable[Any]]
 
 
-class KeyWatch:
+class DuplicateKeyMonitor:
     """Runs in lntor's event loop for its whole life."""
 
-    def __init__(self, config: Config, off_loop: OffLoop) -> None:
+    def __init__(self, config: LntorConfig, off_loop: OffLoop) -> None:
         self._config = config
         self._off_loop = off_loop
-        self._ours = Ours()
+        self._ours = OwnDescriptors()
         self._wake = asyncio.Event()
         self._log = structlog.get_logger()
 
     def hear(self, text: str) -> None:
         """An event HS_DESC of our service."""
-        event = ours.heard(text)
+        event = descriptor_tracking.parse_hs_desc(text)
         if event is None:
             return
-        before, self._ours = self._ours, ours.hear(self._ours, event)
-        if ours.to_learn(self._ours) is not None and ours.to_learn(before) is None:
+        before, self._ours = self._ours, descriptor_tracking.apply_event(self._ours, event)
+        if (
+            descriptor_tracking.period_to_fetch(self._ours) is not None
+            and descriptor_tracking.period_to_fetch(before) is None
+        ):
             self._wake.set()
 
     def forget(self) -> None:
         """The control connection has gone, and perhaps its tor."""
-        self._ours = ours.forgotten(self._ours)
+        self._ours = descriptor_tracking.after_tor_restart(self._ours)
 
-    async def run(self, address: Callable[[], str], post: Callable[[keeper.Event], None]) -> None:
+    async def run(self, address: Callable[[], str], post: Callable[[service_state.Event], None]) -> None:
         """`address` is empty while nothing is served."""
         while True:
             with contextlib.suppress(TimeoutError):
@@ -54,32 +57,32 @@ class KeyWatch:
                 if not address():
                     break
                 self._post(await self._look(address()), post)
-                if ours.to_learn(self._ours) is None:
+                if descriptor_tracking.period_to_fetch(self._ours) is None:
                     break
 
-    async def _look(self, address: str) -> Verdict:
-        asked, directory = self._ours, ours.where(self._ours)
+    async def _look(self, address: str) -> DescriptorOwner:
+        asked, directory = self._ours, descriptor_tracking.next_hsdir(self._ours)
         try:
             answer, own = await self._off_loop(partial(self._asked, address, directory), FETCH_S)
-        except (Unavailable, Refused, TimeoutError) as error:
+        except (TransientError, PermanentError, TimeoutError) as error:
             self._log.debug("key_not_watched", why=str(error))
             if directory:
-                self._ours = ours.without(self._ours, directory)
-            return Verdict.UNKNOWN
-        self._ours, verdict = ours.judged(self._ours, asked, answer, own)
+                self._ours = descriptor_tracking.without_hsdir(self._ours, directory)
+            return DescriptorOwner.UNKNOWN
+        self._ours, verdict = descriptor_tracking.judge_response(self._ours, asked, answer, own)
         return verdict
 
-    def _asked(self, address: str, directory: str) -> tuple[Answer, Descriptor | None]:
-        return ask(self._config, address, directory), shown(self._config, address)
+    def _asked(self, address: str, directory: str) -> tuple[HsDirResponse, OnionDescriptor | None]:
+        return fetch_descriptor(self._config, address, directory), own_descriptor(self._config, address)
 
-    def _post(self, verdict: Verdict, post: Callable[[keeper.Event], None]) -> None:
+    def _post(self, verdict: DescriptorOwner, post: Callable[[service_state.Event], None]) -> None:
         match verdict:
-            case Verdict.UNKNOWN:
+            case DescriptorOwner.UNKNOWN:
                 return
-            case Verdict.OURS:
-                post(keeper.Compared())
-            case Verdict.ANOTHERS:
-                post(keeper.Compared())
-                post(keeper.Elsewhere())
+            case DescriptorOwner.OURS:
+                post(service_state.DescriptorsCompared())
+            case DescriptorOwner.ANOTHERS:
+                post(service_state.DescriptorsCompared())
+                post(service_state.DuplicateDetected())
             case _:
                 assert_never(verdict)

@@ -11,7 +11,7 @@ from google.protobuf.message_factory import GetMessageClass
 T = TypeVar("T")
 
 
-class Slot(NamedTuple):
+class ProtoField(NamedTuple):
     word: str  # the field's name
     json_name: str  # in camel case, which clients may use too
     kind: int  # FieldDescriptor.TYPE_*; for a map, that of its values
@@ -27,19 +27,19 @@ def _per_class(function: Callable[[type[Message]], T]) -> Callable[[type[Message
 
 
 @_per_class
-def slots(cls: type[Message]) -> tuple[Slot, ...]:
+def slots(cls: type[Message]) -> tuple[ProtoField, ...]:
     return tuple(map(_slot, cls.DESCRIPTOR.fields))
 
 
 @_per_class
-def by_name(cls: type[Message]) -> dict[str, Slot]:
+def by_name(cls: type[Message]) -> dict[str, ProtoField]:
     return {name: slot for slot in slots(cls) for name in (slot.json_name, slot.word)}
 
 
-def _slot(field: Any) -> Slot:
+def _slot(field: Any) -> ProtoField:
     is_map = field.type == FieldDescriptor.TYPE_MESSAGE and field.message_type.GetOptions().map_entry
     value = field.message_type.fields_by_name["value"] if is_map else field
-    return Slot(
+    return ProtoField(
         word=field.name,
         json_name=field.json_name,
         kind=value.type,

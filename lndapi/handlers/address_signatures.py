@@ -1,13 +1,13 @@
 """Messages signed with the key of an on-chain address."""
 
 from lndapi.calls import serve
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos import walletkit_pb2 as kit
 
 
 @serve("walletrpc.WalletKit.SignMessageWithAddr", reads="msg addr")
 async def sign_message_with_addr(
-    node: Node, request: kit.SignMessageWithAddrRequest
+    node: HandlerContext, request: kit.SignMessageWithAddrRequest
 ) -> kit.SignMessageWithAddrResponse:
     signed = await node.api.signwithaddress(address=request.addr, text=request.msg.hex(), is_hex=True)
     return kit.SignMessageWithAddrResponse(signature=signed["signature"])
@@ -15,7 +15,7 @@ async def sign_message_with_addr(
 
 @serve("walletrpc.WalletKit.VerifyMessageWithAddr", reads="msg signature addr")
 async def verify_message_with_addr(
-    node: Node, request: kit.VerifyMessageWithAddrRequest
+    node: HandlerContext, request: kit.VerifyMessageWithAddrRequest
 ) -> kit.VerifyMessageWithAddrResponse:
     found = await node.api.verifywithaddress(
         address=request.addr,

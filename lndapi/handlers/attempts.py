@@ -6,7 +6,7 @@ hop apart.
 
 from itertools import pairwise
 
-from lndapi.handlers.terms import shown_records
+from lndapi.handlers.request_fields import shown_records
 from lndapi.node import NS, SAT, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from node.errors import ErrorCode, MalformedMessage

@@ -4,10 +4,10 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 
 from lndapi.calls import serve
-from lndapi.errors import NodeRefused, wrong
+from lndapi.errors import NodeRefusedError, request_error
 from lndapi.handlers.channel_events import channel_events
 from lndapi.handlers.channel_stages import point_name, point_of
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos import lightning_pb2 as ln
 from node.errors import ErrorCode
 
@@ -16,7 +16,9 @@ LINK_EVENTS = (ln.ChannelEventUpdate.ACTIVE_CHANNEL, ln.ChannelEventUpdate.INACT
 
 
 @serve("lnrpc.Lightning.ExportAllChannelBackups")
-async def export_all_channel_backups(node: Node, _: ln.ChanBackupExportRequest) -> ln.ChanBackupSnapshot:
+async def export_all_channel_backups(
+    node: HandlerContext, _: ln.ChanBackupExportRequest
+) -> ln.ChanBackupSnapshot:
     made = await node.api.exportbackup()
     singles = [
         ln.ChannelBackup(
@@ -33,12 +35,14 @@ async def export_all_channel_backups(node: Node, _: ln.ChanBackupExportRequest) 
 
 
 @serve("lnrpc.Lightning.ExportChannelBackup", reads="chan_point")
-async def export_channel_backup(node: Node, request: ln.ExportChannelBackupRequest) -> ln.ChannelBackup:
+async def export_channel_backup(
+    node: HandlerContext, request: ln.ExportChannelBackupRequest
+) -> ln.ChannelBackup:
     wanted = point_name(request.chan_point)
     for each in (await node.api.exportbackup())["channels"]:
         if each["funding_outpoint"] == wanted:
             return ln.ChannelBackup(chan_point=request.chan_point, chan_backup=bytes.fromhex(each["backup"]))
-    raise wrong("unable to find target channel")
+    raise request_error("unable to find target channel")
 
 
 @serve(
@@ -49,19 +53,21 @@ async def export_channel_backup(node: Node, request: ln.ExportChannelBackupReque
         "multi_chan_backup.chan_points": IN_THE_BACKUP,
     },
 )
-async def verify_chan_backup(node: Node, request: ln.ChanBackupSnapshot) -> ln.VerifyChanBackupResponse:
+async def verify_chan_backup(
+    node: HandlerContext, request: ln.ChanBackupSnapshot
+) -> ln.VerifyChanBackupResponse:
     is_single, singles = request.HasField("single_chan_backups"), request.single_chan_backups.chan_backups
     if is_single == request.HasField("multi_chan_backup"):
-        raise wrong(
+        raise request_error(
             f"either a Single or Multi channel backup must be specified{', but not both' * is_single}"
         )
     if is_single and len(singles) != 1:
-        raise wrong("only one Single is accepted at a time")
+        raise request_error("only one Single is accepted at a time")
     sealed = singles[0].chan_backup if is_single else request.multi_chan_backup.multi_chan_backup
     try:
         found = await node.api.verifybackup(backup=sealed.hex())
-    except NodeRefused as error:
-        raise wrong(
+    except NodeRefusedError as error:
+        raise request_error(
             f"invalid {'single' if is_single else 'multi'} channel backup: {_cause(error)}"
         ) from error
     return ln.VerifyChanBackupResponse(chan_points=[each["funding_outpoint"] for each in found["channels"]])
@@ -73,7 +79,7 @@ async def verify_chan_backup(node: Node, request: ln.ChanBackupSnapshot) -> ln.V
     hints={"chan_backups.chan_backups.chan_point": IN_THE_BACKUP},
 )
 async def restore_channel_backups(
-    node: Node, request: ln.RestoreChanBackupRequest
+    node: HandlerContext, request: ln.RestoreChanBackupRequest
 ) -> ln.RestoreBackupResponse:
     """Only channels that the database lacks are touched: their peers are asked to force close."""
     is_multi = request.HasField("multi_chan_backup")
@@ -84,8 +90,8 @@ async def restore_channel_backups(
     )
     try:
         found = await node.api.restorebackup(backups=[each.hex() for each in sealed])
-    except NodeRefused as error:
-        raise wrong(
+    except NodeRefusedError as error:
+        raise request_error(
             f"unable to unpack {'chan backup' if is_multi else 'single backups'}: {_cause(error)}"
         ) from error
     return ln.RestoreBackupResponse(num_restored=len(found["restored"]))
@@ -93,7 +99,7 @@ async def restore_channel_backups(
 
 @serve("lnrpc.Lightning.SubscribeChannelBackups")
 async def subscribe_channel_backups(
-    node: Node, _: ln.ChannelBackupSubscription
+    node: HandlerContext, _: ln.ChannelBackupSubscription
 ) -> AsyncIterator[ln.ChanBackupSnapshot]:
     async with aclosing(channel_events(node)) as updates:
         async for update in updates:
@@ -101,7 +107,7 @@ async def subscribe_channel_backups(
                 yield await export_all_channel_backups(node, ln.ChanBackupExportRequest())
 
 
-def _cause(error: NodeRefused) -> str:
+def _cause(error: NodeRefusedError) -> str:
     """For a backup that does not open, clients look for LND's words."""
     is_unreadable = error.error_code == ErrorCode.INVALID_ARGUMENT
     return "chacha20poly1305: message authentication failed" if is_unreadable else error.text

@@ -8,10 +8,10 @@ from typing import NamedTuple
 
 from lndapi.calls import serve
 from lndapi.handlers import channel_stages as stages
-from lndapi.handlers.channel_stages import Stage
+from lndapi.handlers.channel_stages import ChannelStage
 from lndapi.handlers.channels import shown
 from lndapi.handlers.pending import summary
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos import lightning_pb2 as ln
 from node.schema.channels import ChannelDetails
 from node.schema.events import EventLine
@@ -22,25 +22,27 @@ Update = ln.ChannelEventUpdate
 WATCH_S, LOOK_S = 10.0, 0.5
 
 
-class Seen(NamedTuple):
+class ChannelSnapshot(NamedTuple):
     point: str
-    stage: Stage
+    stage: ChannelStage
     is_active: bool
 
 
-UNSEEN = Seen("", Stage.UNFUNDED, is_active=False)
+UNSEEN = ChannelSnapshot("", ChannelStage.UNFUNDED, is_active=False)
 
 
 @serve("lnrpc.Lightning.SubscribeChannelEvents")
-async def subscribe_channel_events(node: Node, _: ln.ChannelEventSubscription) -> AsyncIterator[Update]:
+async def subscribe_channel_events(
+    node: HandlerContext, _: ln.ChannelEventSubscription
+) -> AsyncIterator[Update]:
     async with aclosing(channel_events(node)) as updates:
         async for update in updates:
             yield update
 
 
-async def channel_events(node: Node) -> AsyncGenerator[Update]:
+async def channel_events(node: HandlerContext) -> AsyncGenerator[Update]:
     async with node.news.listen("channel", "peer", "block") as events:
-        known: dict[str, dict[str, Seen]] = {}  # by peer and channel
+        known: dict[str, dict[str, ChannelSnapshot]] = {}  # by peer and channel
         for view in await node.api.channeldetails():
             known.setdefault(view["node_id"], {})[view["channel_id"]] = _seen(view)
         watched: dict[str, float] = {}  # peers, and until when
@@ -64,35 +66,37 @@ async def channel_events(node: Node) -> AsyncGenerator[Update]:
                 look_s = time.monotonic() + LOOK_S
 
 
-def _seen(view: ChannelDetails) -> Seen:
-    return Seen(view["funding_outpoint"] or "", stages.stage(view), view["usable"])
+def _seen(view: ChannelDetails) -> ChannelSnapshot:
+    return ChannelSnapshot(view["funding_outpoint"] or "", stages.stage(view), view["usable"])
 
 
-def _concerned(event: EventLine, known: dict[str, dict[str, Seen]]) -> list[str]:
+def _concerned(event: EventLine, known: dict[str, dict[str, ChannelSnapshot]]) -> list[str]:
     if event["kind"] == "channel":
         return [event["node_id"]]
     if event["kind"] == "peer":
         return [event["node_id"]] if event["channels"] else []
-    closing = (Stage.WAITING_CLOSE, Stage.FORCE_CLOSING)
+    closing = (ChannelStage.WAITING_CLOSE, ChannelStage.FORCE_CLOSING)
     return [
         peer for peer, channels in known.items() if any(each.stage in closing for each in channels.values())
     ]
 
 
-def _disconnected(channels: dict[str, Seen]) -> Iterator[Update]:
+def _disconnected(channels: dict[str, ChannelSnapshot]) -> Iterator[Update]:
     for channel_id, seen in channels.items():
         if seen.is_active:
             channels[channel_id] = seen._replace(is_active=False)
             yield Update(type=Update.INACTIVE_CHANNEL, inactive_channel=stages.point_of(seen.point))
 
 
-async def _look(node: Node, node_id: str, known: dict[str, dict[str, Seen]]) -> AsyncIterator[Update]:
+async def _look(
+    node: HandlerContext, node_id: str, known: dict[str, dict[str, ChannelSnapshot]]
+) -> AsyncIterator[Update]:
     before = known.pop(node_id, {})
     views = await node.api.channeldetails(node_id=node_id)
     if views:
         known[node_id] = {view["channel_id"]: _seen(view) for view in views}
     for channel_id in before.keys() - known.get(node_id, {}).keys():
-        if Stage.UNFUNDED < before[channel_id].stage < Stage.CLOSED:
+        if ChannelStage.UNFUNDED < before[channel_id].stage < ChannelStage.CLOSED:
             views += (resolved := await node.api.channeldetails(channel_id=channel_id))
             if not resolved:
                 point = stages.point_of(before[channel_id].point)
@@ -102,22 +106,22 @@ async def _look(node: Node, node_id: str, known: dict[str, dict[str, Seen]]) -> 
             yield update
 
 
-def _changes(before: Seen, view: ChannelDetails) -> Iterator[Update]:
+def _changes(before: ChannelSnapshot, view: ChannelDetails) -> Iterator[Update]:
     """Also of the stages that it passed between two looks."""
     now = _seen(view)
-    if now.stage is Stage.UNFUNDED:
+    if now.stage is ChannelStage.UNFUNDED:
         return
     point, passed = stages.point_of(now.point), range(before.stage + 1, now.stage + 1)
-    if Stage.PENDING_OPEN in passed:
+    if ChannelStage.PENDING_OPEN in passed:
         pending = ln.PendingUpdate(txid=point.funding_txid_bytes, output_index=point.output_index)
         yield Update(type=Update.PENDING_OPEN_CHANNEL, pending_open_channel=pending)
-    if Stage.OPEN in passed and view["commitment"] and view["depth"] >= view["minimum_depth"]:
+    if ChannelStage.OPEN in passed and view["commitment"] and view["depth"] >= view["minimum_depth"]:
         yield Update(type=Update.OPEN_CHANNEL, open_channel=shown(view))
     if now.is_active and not before.is_active:
         yield Update(type=Update.ACTIVE_CHANNEL, active_channel=point)
     if before.is_active and not now.is_active:
         yield Update(type=Update.INACTIVE_CHANNEL, inactive_channel=point)
-    if Stage.FORCE_CLOSING in passed:
+    if ChannelStage.FORCE_CLOSING in passed:
         yield Update(type=Update.CLOSED_CHANNEL, closed_channel=summary(view))
-    if Stage.CLOSED in passed:
+    if ChannelStage.CLOSED in passed:
         yield Update(type=Update.FULLY_RESOLVED_CHANNEL, fully_resolved_channel=point)

@@ -2,8 +2,8 @@
 
 from enum import IntEnum
 
-from lndapi.errors import wrong
-from lndapi.node import Node, short_channel_id
+from lndapi.errors import request_error
+from lndapi.node import HandlerContext, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from node.schema.channels import ChannelDetails, CloseDetails, CommitmentInfo
 
@@ -15,7 +15,7 @@ MIN_CLOSE_DEPTH, MAX_CLOSE_DEPTH, MAX_DEPTH_FROM_SAT = 3, 6, 16_777_215
 TXID_DIGITS = 64
 
 
-class Stage(IntEnum):
+class ChannelStage(IntEnum):
     """In the order of a channel's life."""
 
     UNFUNDED = 0  # in no list
@@ -26,22 +26,22 @@ class Stage(IntEnum):
     CLOSED = 5
 
 
-def stage(view: ChannelDetails) -> Stage:
+def stage(view: ChannelDetails) -> ChannelStage:
     phase, close = view["phase"], view["close"]
     if phase in UNFUNDED:
-        return Stage.UNFUNDED
+        return ChannelStage.UNFUNDED
     if phase == "closed":
-        return Stage.CLOSED
+        return ChannelStage.CLOSED
     if close and close["depth"] >= close_depth(view):
         is_over = not any(each["outcome"] in UNRESOLVED for each in close["outputs"])
-        return Stage.CLOSED if is_over else Stage.FORCE_CLOSING
+        return ChannelStage.CLOSED if is_over else ChannelStage.FORCE_CLOSING
     if close and phase not in (
         "normal",
         "shutting_down",
     ):  # the peer's commitment may leave the mempool again
-        return Stage.WAITING_CLOSE
+        return ChannelStage.WAITING_CLOSE
     is_backed = view["depth"] or view["zero_conf"]
-    return Stage.OPEN if is_backed and phase != "funding_confirmed" else Stage.PENDING_OPEN
+    return ChannelStage.OPEN if is_backed and phase != "funding_confirmed" else ChannelStage.PENDING_OPEN
 
 
 def close_depth(view: ChannelDetails) -> int:
@@ -49,18 +49,20 @@ def close_depth(view: ChannelDetails) -> int:
     return max(MIN_CLOSE_DEPTH, min(MAX_CLOSE_DEPTH, scaled))
 
 
-async def at_stage(node: Node, wanted: Stage, node_id: str | None = None) -> list[ChannelDetails]:
+async def at_stage(
+    node: HandlerContext, wanted: ChannelStage, node_id: str | None = None
+) -> list[ChannelDetails]:
     """In LND's order: by peer, then by funding output."""
-    views = await node.api.channeldetails(node_id=node_id, closed=wanted is Stage.CLOSED)
+    views = await node.api.channeldetails(node_id=node_id, closed=wanted is ChannelStage.CLOSED)
     return in_order(views, wanted)
 
 
-def in_order(views: list[ChannelDetails], wanted: Stage) -> list[ChannelDetails]:
+def in_order(views: list[ChannelDetails], wanted: ChannelStage) -> list[ChannelDetails]:
     found = (view for view in views if stage(view) is wanted)
     return sorted(found, key=lambda view: (view["node_id"], view["channel_id"]))
 
 
-async def channel_at(node: Node, point: ln.ChannelPoint) -> ChannelDetails | None:
+async def channel_at(node: HandlerContext, point: ln.ChannelPoint) -> ChannelDetails | None:
     """Of any age. Raises Failed where the point is malformed."""
     txid = bytes.fromhex(txid_of(point))[::-1]
     if point.output_index > 0xFFFF:
@@ -73,9 +75,9 @@ async def channel_at(node: Node, point: ln.ChannelPoint) -> ChannelDetails | Non
 def txid_of(point: ln.ChannelPoint) -> str:
     txid = point.funding_txid_str.lower() or point.funding_txid_bytes[::-1].hex()
     if txid.strip("0123456789abcdef"):
-        raise wrong("funding_txid_str: is not hex")
+        raise request_error("funding_txid_str: is not hex")
     if len(txid) != TXID_DIGITS:
-        raise wrong(f"invalid hash length of {len(txid) // 2}, want 32")
+        raise request_error(f"invalid hash length of {len(txid) // 2}, want 32")
     return txid
 
 

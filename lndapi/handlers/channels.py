@@ -4,12 +4,12 @@ import secrets
 from collections.abc import AsyncIterator, Iterable, Sequence
 
 from lndapi.calls import serve
-from lndapi.errors import Failed, NodeRefused, unsupported, wrong
+from lndapi.errors import LndError, NodeRefusedError, request_error, unsupported
 from lndapi.handlers import channel_stages as stages
 from lndapi.handlers import spending
-from lndapi.handlers.channel_stages import Stage, local_msat, remote_msat
+from lndapi.handlers.channel_stages import ChannelStage, local_msat, remote_msat
 from lndapi.handlers.peers import checked_key, is_connected
-from lndapi.node import SAT, Node, short_channel_id
+from lndapi.node import SAT, HandlerContext, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from node.schema.channels import ChannelDetails, ChannelInfo, ChannelLimits, CommitmentHtlc
 from node.schema.opening import ChannelOptions, ChannelRequest
@@ -36,9 +36,12 @@ OPEN_REFUSALS = {
 
 
 @serve("lnrpc.Lightning.ChannelBalance")
-async def channel_balance(node: Node, _: ln.ChannelBalanceRequest) -> ln.ChannelBalanceResponse:
+async def channel_balance(node: HandlerContext, _: ln.ChannelBalanceRequest) -> ln.ChannelBalanceResponse:
     views = await node.api.channeldetails()
-    opened, opening = stages.in_order(views, Stage.OPEN), stages.in_order(views, Stage.PENDING_OPEN)
+    opened, opening = (
+        stages.in_order(views, ChannelStage.OPEN),
+        stages.in_order(views, ChannelStage.PENDING_OPEN),
+    )
     htlcs = [htlc for view in opened for htlc in view["htlcs"]]
     local, pending = _amount(map(local_msat, opened)), _amount(map(local_msat, opening))
     return ln.ChannelBalanceResponse(
@@ -68,14 +71,14 @@ def _amount(amounts_msat: Iterable[int]) -> ln.Amount:
     "lnrpc.Lightning.ListChannels",
     reads="active_only inactive_only public_only private_only peer peer_alias_lookup",
 )
-async def list_channels(node: Node, request: ln.ListChannelsRequest) -> ln.ListChannelsResponse:
+async def list_channels(node: HandlerContext, request: ln.ListChannelsRequest) -> ln.ListChannelsResponse:
     if request.active_only and request.inactive_only:
-        raise wrong("either `active_only` or `inactive_only` can be set, but not both")
+        raise request_error("either `active_only` or `inactive_only` can be set, but not both")
     if request.public_only and request.private_only:
-        raise wrong("either `public_only` or `private_only` can be set, but not both")
+        raise request_error("either `public_only` or `private_only` can be set, but not both")
     if len(request.peer) not in (0, 33):
-        raise wrong(f"invalid `peer` key: invalid vertex length of {len(request.peer)}, want 33")
-    views = [view for view in await stages.at_stage(node, Stage.OPEN) if _is_wanted(view, request)]
+        raise request_error(f"invalid `peer` key: invalid vertex length of {len(request.peer)}, want 33")
+    views = [view for view in await stages.at_stage(node, ChannelStage.OPEN) if _is_wanted(view, request)]
     found = list(map(shown, views))
     if request.peer_alias_lookup:
         for each, view in zip(found, views, strict=True):
@@ -169,9 +172,9 @@ def funding_output(channel_id: str, funding_txid: str) -> int:
 
 
 @serve("lnrpc.Lightning.OpenChannelSync", reads=OPEN_FIELDS, refuses=OPEN_REFUSALS)
-async def open_channel_sync(node: Node, request: ln.OpenChannelRequest) -> ln.ChannelPoint:
+async def open_channel_sync(node: HandlerContext, request: ln.OpenChannelRequest) -> ln.ChannelPoint:
     if request.fund_max and request.local_funding_amount:
-        raise wrong("local_funding_amount: cannot be combined with fund_max; leave one out")
+        raise request_error("local_funding_amount: cannot be combined with fund_max; leave one out")
     wanted = _wanted(
         request, request.node_pubkey.hex() or request.node_pubkey_string, is_all=request.fund_max
     )
@@ -191,7 +194,7 @@ async def open_channel_sync(node: Node, request: ln.OpenChannelRequest) -> ln.Ch
             feerate_per_kw=rate,
             coins=spending.coins(request.outpoints),
         )
-    except NodeRefused:
+    except NodeRefusedError:
         await _explain(node, [wanted], depth)
         raise
     txid = made["funding_txid"]
@@ -199,7 +202,9 @@ async def open_channel_sync(node: Node, request: ln.OpenChannelRequest) -> ln.Ch
 
 
 @serve("lnrpc.Lightning.OpenChannel", reads=OPEN_FIELDS, refuses=OPEN_REFUSALS)
-async def open_channel(node: Node, request: ln.OpenChannelRequest) -> AsyncIterator[ln.OpenStatusUpdate]:
+async def open_channel(
+    node: HandlerContext, request: ln.OpenChannelRequest
+) -> AsyncIterator[ln.OpenStatusUpdate]:
     """That its transaction is sent, and that the channel can be used."""
     stream_id = secrets.token_bytes(32)  # it only ties the two updates together
     async with node.news.listen("channel") as events:
@@ -210,7 +215,7 @@ async def open_channel(node: Node, request: ln.OpenChannelRequest) -> AsyncItera
             if channel_point(view) != stages.point_name(point) or view["phase"] in OPENING:
                 continue
             if view["phase"] != "normal":
-                raise wrong(
+                raise request_error(
                     f"the channel is being closed before it has opened: {view['failure'] or view['state']}"
                 )
             yield ln.OpenStatusUpdate(
@@ -227,23 +232,25 @@ async def open_channel(node: Node, request: ln.OpenChannelRequest) -> AsyncItera
         "channels.pending_chan_id": "it names a channel only until the call returns",
     },
 )
-async def batch_open_channel(node: Node, request: ln.BatchOpenChannelRequest) -> ln.BatchOpenChannelResponse:
+async def batch_open_channel(
+    node: HandlerContext, request: ln.BatchOpenChannelRequest
+) -> ln.BatchOpenChannelResponse:
     if not request.channels:
-        raise wrong("specify at least one channel")
+        raise request_error("specify at least one channel")
     label, wanted = spending.label(request.label), []
     for number, order in enumerate(request.channels):
         try:
             wanted.append(_wanted(order, order.node_pubkey.hex()))
-        except Failed as error:
+        except LndError as error:
             text = f"batch funding failed: error parsing channel {number}: {error.text}"
-            raise Failed(error.code, text) from error
+            raise LndError(error.code, text) from error
     depth = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
     rate = await spending.rate(node, request.sat_per_vbyte, 0, request.target_conf)
     try:
         made = await node.within(OPEN_S).openmany(
             channels=wanted, label=label, min_confirmations=depth, feerate_per_kw=rate
         )
-    except NodeRefused:
+    except NodeRefusedError:
         await _explain(node, wanted, depth)
         raise
     txid = made["funding_txid"]
@@ -260,9 +267,9 @@ def _wanted(order: Order, node_id: str, *, is_all: bool = False) -> ChannelReque
     if not is_all:
         _check_amounts(order)
     if order.remote_max_htlcs > MAX_HTLCS:
-        raise wrong(f"remote-max-htlcs ({order.remote_max_htlcs}) cannot be greater than {MAX_HTLCS}")
+        raise request_error(f"remote-max-htlcs ({order.remote_max_htlcs}) cannot be greater than {MAX_HTLCS}")
     if (size := len(order.memo.encode())) > MAX_MEMO_BYTES:
-        raise wrong(f"provided memo ({order.memo}) is of length {size}, exceeds {MAX_MEMO_BYTES}")
+        raise request_error(f"provided memo ({order.memo}) is of length {size}, exceeds {MAX_MEMO_BYTES}")
     if order.commitment_type not in CHANNEL_TYPES:
         raise unsupported("commitment_type", "the node has ANCHORS and STATIC_REMOTE_KEY channels")
     options = ChannelOptions(
@@ -292,30 +299,34 @@ def _wanted(order: Order, node_id: str, *, is_all: bool = False) -> ChannelReque
 
 def _check_amounts(order: Order) -> None:
     if not order.local_funding_amount:
-        raise wrong("local funding amount must be non-zero")
+        raise request_error("local funding amount must be non-zero")
     if order.push_sat >= order.local_funding_amount:
-        raise wrong("amount pushed to remote peer for initial state must be below the local funding amount")
+        raise request_error(
+            "amount pushed to remote peer for initial state must be below the local funding amount"
+        )
     if order.remote_chan_reserve_sat >= max(1, order.local_funding_amount // 5):
-        raise wrong("remote channel reserve must be less than the %20 of the channel capacity")
+        raise request_error("remote channel reserve must be less than the %20 of the channel capacity")
 
 
-async def _explain(node: Node, wanted: Sequence[ChannelRequest], min_confirmations: int) -> None:
+async def _explain(node: HandlerContext, wanted: Sequence[ChannelRequest], min_confirmations: int) -> None:
     """Raises LND's words for why the node has refused, where clients look for them."""
     own_id = (await node.api.getinfo())["node_id"]
     for each in wanted:
         if each.funding_sat and each.funding_sat < LND_MIN_FUNDING_SAT:
-            raise wrong(f"channel is too small, the minimum channel size is: {LND_MIN_FUNDING_SAT} SAT")
+            raise request_error(
+                f"channel is too small, the minimum channel size is: {LND_MIN_FUNDING_SAT} SAT"
+            )
         if each.node_id == own_id:
-            raise wrong("cannot open channel to self")
+            raise request_error("cannot open channel to self")
         if each.options and (address := each.options.close_address):
             await spending.check_addresses(
                 node, [address], "error parsing upfront shutdown: invalid address: "
             )
         if not await is_connected(node, each.node_id):
-            raise wrong(f"peer {each.node_id} is not online")
+            raise request_error(f"peer {each.node_id} is not online")
     needed_sat = sum(each.funding_sat for each in wanted)
     if needed_sat > (held_sat := await spending.available_sat(node, min_confirmations)):
-        raise wrong(
+        raise request_error(
             "not enough witness outputs to create funding transaction, "
             f"need {_btc(needed_sat)} only have {_btc(held_sat)} available"
         )

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from lndapi.calls import serve
-from lndapi.errors import NodeRefused, unsupported, wrong
+from lndapi.errors import NodeRefusedError, request_error, unsupported
 from lndapi.handlers import channel_stages as stages
 from lndapi.handlers import spending
-from lndapi.handlers.channel_stages import Stage
-from lndapi.node import Node
+from lndapi.handlers.channel_stages import ChannelStage
+from lndapi.node import HandlerContext
 from lndapi.protos import lightning_pb2 as ln
 from node.schema.channels import ChannelDetails, CloseDetails
 
@@ -19,15 +19,17 @@ FIRST_LOOK_S, LOOK_S = 0.05, 1.0  # between polls of a closing channel
     "lnrpc.Lightning.CloseChannel",
     reads="channel_point force target_conf sat_per_byte delivery_address sat_per_vbyte max_fee_per_vbyte no_wait",
 )
-async def close_channel(node: Node, request: ln.CloseChannelRequest) -> AsyncIterator[ln.CloseStatusUpdate]:
+async def close_channel(
+    node: HandlerContext, request: ln.CloseChannelRequest
+) -> AsyncIterator[ln.CloseStatusUpdate]:
     """Each closing transaction as it is signed, and the one that confirms."""
     if not request.HasField("channel_point"):
-        raise wrong("must specify channel point in close channel")
+        raise request_error("must specify channel point in close channel")
     if request.force:
         _check_forced(request)
     view = await stages.channel_at(node, request.channel_point)
-    if view is None or stages.stage(view) > Stage.WAITING_CLOSE:
-        raise wrong("channel not found")
+    if view is None or stages.stage(view) > ChannelStage.WAITING_CLOSE:
+        raise request_error("channel not found")
     if request.force:
         await node.api.forceclose(channel_id=view["channel_id"])
     else:
@@ -47,34 +49,38 @@ async def close_channel(node: Node, request: ln.CloseChannelRequest) -> AsyncIte
             return
         await asyncio.sleep(pause_s)
         pause_s = min(2 * pause_s, LOOK_S)
-    raise wrong("the channel was never funded, so there is nothing to close; the node has forgotten it")
+    raise request_error(
+        "the channel was never funded, so there is nothing to close; the node has forgotten it"
+    )
 
 
 def _check_forced(request: ln.CloseChannelRequest) -> None:
     if request.sat_per_vbyte or request.sat_per_byte or request.target_conf:
-        raise wrong("force closing a channel uses a pre-defined fee")
+        raise request_error("force closing a channel uses a pre-defined fee")
     if request.delivery_address:
         raise unsupported("delivery_address", "a force close is swept to the node's wallet")
     if request.max_fee_per_vbyte:
         raise unsupported("max_fee_per_vbyte", "it applies to a cooperative close only")
 
 
-async def _shut_down(node: Node, view: ChannelDetails, request: ln.CloseChannelRequest) -> None:
+async def _shut_down(node: HandlerContext, view: ChannelDetails, request: ln.CloseChannelRequest) -> None:
     if view["link"] != "online":
-        raise wrong(
+        raise request_error(
             "unable to gracefully close channel while peer is offline (try force closing it instead): "
             "channel link not found"
         )
     rate = await spending.rate(node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf)
     if view["htlcs"] and not request.no_wait:
-        raise wrong(
+        raise request_error(
             f"cannot coop close channel with active htlcs (number of active htlcs: {len(view['htlcs'])}), "
             "bypass this check and initiate the coop close by setting no_wait=true"
         )
     # without a rate or a target, the node offers the lower of its estimate and the cap
     cap = spending.per_kw(request.max_fee_per_vbyte) if request.max_fee_per_vbyte else None
     if cap and rate and cap < rate:
-        raise wrong(f"max_fee_per_vbyte ({cap} sat/kw) is less than the required fee rate ({rate} sat/kw)")
+        raise request_error(
+            f"max_fee_per_vbyte ({cap} sat/kw) is less than the required fee rate ({rate} sat/kw)"
+        )
     address = request.delivery_address
     try:
         await node.api.close(
@@ -83,12 +89,12 @@ async def _shut_down(node: Node, view: ChannelDetails, request: ln.CloseChannelR
             feerate_per_kw=rate,
             max_feerate_per_kw=cap,
         )
-    except NodeRefused as error:
+    except NodeRefusedError as error:
         if address:
             await spending.check_addresses(node, [address], "invalid delivery address: ")
         if address and view["close_address"] not in (None, address):
             why = "shutdown script does not match upfront shutdown script"
-            raise wrong(f"cannot close channel {view['funding_outpoint']}: {why}") from error
+            raise request_error(f"cannot close channel {view['funding_outpoint']}: {why}") from error
         raise
 
 

@@ -3,12 +3,12 @@
 from typing import TypedDict
 
 from lndapi.calls import serve
-from lndapi.errors import NodeRefused, invalid, wrong
+from lndapi.errors import NodeRefusedError, invalid, request_error
 from lndapi.handlers import channel_stages as stages
-from lndapi.handlers.channel_stages import Stage
+from lndapi.handlers.channel_stages import ChannelStage
 from lndapi.handlers.paging import US
 from lndapi.handlers.spending import outpoint
-from lndapi.node import SAT, Node, now_s
+from lndapi.node import SAT, HandlerContext, now_s
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
 from node.schema.accounting import DayTotals
@@ -33,8 +33,11 @@ class SetFeesArguments(TypedDict, total=False):
 
 
 @serve("lnrpc.Lightning.FeeReport")
-async def fee_report(node: Node, _: ln.FeeReportRequest) -> ln.FeeReportResponse:
-    views, days = sorted(await stages.at_stage(node, Stage.OPEN), key=stages.chan_id), await node.api.days()
+async def fee_report(node: HandlerContext, _: ln.FeeReportRequest) -> ln.FeeReportResponse:
+    views, days = (
+        sorted(await stages.at_stage(node, ChannelStage.OPEN), key=stages.chan_id),
+        await node.api.days(),
+    )
     return ln.FeeReportResponse(
         channel_fees=[_channel_fees(view, view["terms"]["local"]) for view in views if view["terms"]],
         day_fee_sum=await _earned_sat(node, days, 1),
@@ -55,7 +58,7 @@ def _channel_fees(view: ChannelDetails, terms: LocalPolicy) -> ln.ChannelFeeRepo
     )
 
 
-async def _earned_sat(node: Node, days: list[DayTotals], last: int) -> int:
+async def _earned_sat(node: HandlerContext, days: list[DayTotals], last: int) -> int:
     """In the last so many times 24 hours: the daily totals, and the forwards of the day on which that span begins."""
     since_s = now_s() - last * DAY_S
     first_day = int(since_s // DAY_S)
@@ -73,17 +76,21 @@ async def _earned_sat(node: Node, days: list[DayTotals], last: int) -> int:
     min_htlc_msat_specified inbound_fee""",
     hints={"create_missing_edge": "a policy is kept with its channel, so no edge can be missing"},
 )
-async def update_channel_policy(node: Node, request: ln.PolicyUpdateRequest) -> ln.PolicyUpdateResponse:
+async def update_channel_policy(
+    node: HandlerContext, request: ln.PolicyUpdateRequest
+) -> ln.PolicyUpdateResponse:
     """For one channel, or for each that is open; what went wrong with one is told of that one."""
     if request.WhichOneof("scope") is None:
-        raise wrong("unknown scope: <nil>")
+        raise request_error("unknown scope: <nil>")
     wanted = _wanted(request)
     if request.HasField("chan_point"):
         points = {stages.point_name(request.chan_point): await stages.channel_at(node, request.chan_point)}
     elif getattr(request, "global"):
-        points = {view["funding_outpoint"] or "": view for view in await stages.at_stage(node, Stage.OPEN)}
+        points = {
+            view["funding_outpoint"] or "": view for view in await stages.at_stage(node, ChannelStage.OPEN)
+        }
     else:
-        raise wrong("chan_point: name a channel, or set global")
+        raise request_error("chan_point: name a channel, or set global")
     failed = []
     for point, view in points.items():
         if failure := await _update(node, view, wanted):
@@ -94,18 +101,18 @@ async def update_channel_policy(node: Node, request: ln.PolicyUpdateRequest) -> 
 
 
 async def _update(
-    node: Node, view: ChannelDetails | None, wanted: SetFeesArguments
+    node: HandlerContext, view: ChannelDetails | None, wanted: SetFeesArguments
 ) -> tuple[ln.UpdateFailure.ValueType, str] | None:
     """Why it failed, if it did."""
-    if view is not None and stages.stage(view) is Stage.PENDING_OPEN:
+    if view is not None and stages.stage(view) is ChannelStage.PENDING_OPEN:
         return ln.UPDATE_FAILURE_PENDING, "not yet confirmed"
-    if view is None or stages.stage(view) is not Stage.OPEN or not view["terms"]:
+    if view is None or stages.stage(view) is not ChannelStage.OPEN or not view["terms"]:
         return ln.UPDATE_FAILURE_NOT_FOUND, "not found"
     if why := _beyond_limits(wanted, view["terms"]["local"], view["local_limits"]):
         return ln.UPDATE_FAILURE_INVALID_PARAMETER, why
     try:
         await node.api.setfees(channel_id=view["channel_id"], **wanted)
-    except NodeRefused as error:
+    except NodeRefusedError as error:
         return ln.UPDATE_FAILURE_INVALID_PARAMETER, error.text
     return None
 
@@ -126,15 +133,17 @@ def _wanted(request: ln.PolicyUpdateRequest) -> SetFeesArguments:
     if request.fee_rate and request.fee_rate_ppm:
         raise invalid("cannot set both FeeRate and FeeRatePpm at the same time")
     if request.fee_rate and not 1 / PPM <= request.fee_rate < PPM:
-        raise wrong(
+        raise request_error(
             f"fee rate of {request.fee_rate:g} is too {'large' if request.fee_rate > 1 else 'small'}, min fee rate is 1e-06"
         )
     if 0 < (delta := request.time_lock_delta) < LND_MIN_DELTA_BLOCKS:
-        raise wrong(f"time lock delta of {delta} is too small, minimum supported is {LND_MIN_DELTA_BLOCKS}")
+        raise request_error(
+            f"time lock delta of {delta} is too small, minimum supported is {LND_MIN_DELTA_BLOCKS}"
+        )
     inbound = request.inbound_fee
     for name, value in (("base fee msat", inbound.base_fee_msat), ("fee rate ppm", inbound.fee_rate_ppm)):
         if value > 0:
-            raise wrong(f"positive values for inbound {name} are not supported: {value}")
+            raise request_error(f"positive values for inbound {name} are not supported: {value}")
     wanted: SetFeesArguments = {
         "base_msat": request.base_fee_msat,
         "ppm": request.fee_rate_ppm or round(request.fee_rate * PPM),
@@ -153,12 +162,12 @@ def _wanted(request: ln.PolicyUpdateRequest) -> SetFeesArguments:
 
 @serve("routerrpc.Router.UpdateChanStatus", reads="chan_point action")
 async def update_chan_status(
-    node: Node, request: router_pb2.UpdateChanStatusRequest
+    node: HandlerContext, request: router_pb2.UpdateChanStatusRequest
 ) -> router_pb2.UpdateChanStatusResponse:
     """Whatever is enabled is announced as disabled all the same while its peer is away."""
     view = await stages.channel_at(node, request.chan_point)
-    if view is None or stages.stage(view) > Stage.WAITING_CLOSE:
-        raise wrong(f"edge not found: op={stages.point_name(request.chan_point)}")
+    if view is None or stages.stage(view) > ChannelStage.WAITING_CLOSE:
+        raise request_error(f"edge not found: op={stages.point_name(request.chan_point)}")
     is_disabled = request.action == router_pb2.DISABLE
     await node.api.setfees(channel_id=view["channel_id"], disabled=is_disabled)
     return router_pb2.UpdateChanStatusResponse()

@@ -3,10 +3,10 @@
 from typing import TypedDict
 
 from lndapi.calls import serve
-from lndapi.errors import Code, Failed
+from lndapi.errors import GrpcCode, LndError
 from lndapi.handlers.paging import MAX_INDEX, US
-from lndapi.handlers.terms import channel_name
-from lndapi.node import NS, SAT, Node, short_channel_id
+from lndapi.handlers.request_fields import channel_name
+from lndapi.node import NS, SAT, HandlerContext, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from node.schema.forwards import ForwardInfo
 
@@ -28,7 +28,7 @@ class _ForwardsArguments(TypedDict, total=False):
     reads="start_time end_time index_offset num_max_events peer_alias_lookup incoming_chan_ids outgoing_chan_ids",
 )
 async def forwarding_history(
-    node: Node, request: ln.ForwardingHistoryRequest
+    node: HandlerContext, request: ln.ForwardingHistoryRequest
 ) -> ln.ForwardingHistoryResponse:
     """Of those in a span of time that use the named channels, `index_offset` are passed over."""
     found = await _forwards(node, request)
@@ -45,7 +45,7 @@ async def forwarding_history(
     )
 
 
-async def _forwards(node: Node, request: ln.ForwardingHistoryRequest) -> list[ForwardInfo]:
+async def _forwards(node: HandlerContext, request: ln.ForwardingHistoryRequest) -> list[ForwardInfo]:
     after = min(max(0, request.start_time * US - 1), MAX_INDEX)
     before = min(request.end_time * US + 1, MAX_INDEX) if request.end_time else None
     most, skip = min(request.num_max_events or DEFAULT_EVENTS, MAX_EVENTS), request.index_offset
@@ -66,7 +66,7 @@ async def _forwards(node: Node, request: ln.ForwardingHistoryRequest) -> list[Fo
     return found
 
 
-async def _aliases(node: Node, channels: set[str | None]) -> dict[str | None, str]:
+async def _aliases(node: HandlerContext, channels: set[str | None]) -> dict[str | None, str]:
     """Of the peers of those that are still open."""
     peers = {view["short_channel_id"]: view["node_id"] for view in await node.api.channels()}
     names = {
@@ -75,11 +75,11 @@ async def _aliases(node: Node, channels: set[str | None]) -> dict[str | None, st
     return {channel: names[node_id] for channel, node_id in peers.items() if node_id in names}
 
 
-async def _alias(node: Node, node_id: str) -> str:
+async def _alias(node: HandlerContext, node_id: str) -> str:
     try:
         return (await node.api.graphnode(node_id=node_id))["alias"]
-    except Failed as error:
-        if error.code is not Code.NOT_FOUND:
+    except LndError as error:
+        if error.code is not GrpcCode.NOT_FOUND:
             raise
         return ""
 

@@ -6,8 +6,8 @@ from contextlib import aclosing
 from typing import NotRequired, TypedDict
 
 from lndapi.calls import serve
-from lndapi.errors import Code, Failed, wrong
-from lndapi.node import Node, short_channel_id
+from lndapi.errors import GrpcCode, LndError, request_error
+from lndapi.node import HandlerContext, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
 from node.schema.forwards import InterceptedHtlc
@@ -29,7 +29,7 @@ class AnswerForwardArguments(TypedDict):
     out_wire_custom_records""",
 )
 async def htlc_interceptor(
-    node: Node, answers: AsyncIterator[router_pb2.ForwardHtlcInterceptResponse]
+    node: HandlerContext, answers: AsyncIterator[router_pb2.ForwardHtlcInterceptResponse]
 ) -> AsyncIterator[router_pb2.ForwardHtlcInterceptRequest]:
     """Until the client leaves, or says what makes no sense: it may come back, and hears again of all that waits."""
     coming = asyncio.Queue[InterceptedHtlc | Ended]()
@@ -53,7 +53,7 @@ async def htlc_interceptor(
         await asyncio.wait(tasks)  # so that a client that reconnects finds the slot free
 
 
-async def _tell(node: Node, coming: asyncio.Queue[InterceptedHtlc | Ended]) -> None:
+async def _tell(node: HandlerContext, coming: asyncio.Queue[InterceptedHtlc | Ended]) -> None:
     """One after the other: for a client that reads slowly they wait at the node."""
     try:
         async with aclosing(node.api.intercept()) as lines:
@@ -61,9 +61,9 @@ async def _tell(node: Node, coming: asyncio.Queue[InterceptedHtlc | Ended]) -> N
                 if line["forward"] is not None:
                     coming.put_nowait(line["forward"])
                     await coming.join()
-    except Failed as error:
-        if error.code is Code.ALREADY_EXISTS:
-            raise wrong("interceptor already exists") from error
+    except LndError as error:
+        if error.code is GrpcCode.ALREADY_EXISTS:
+            raise request_error("interceptor already exists") from error
         raise
 
 
@@ -81,37 +81,41 @@ def _shown(view: InterceptedHtlc, number: int) -> router_pb2.ForwardHtlcIntercep
 
 
 async def _hear(
-    node: Node, answers: AsyncIterator[router_pb2.ForwardHtlcInterceptResponse], channels: dict[int, str]
+    node: HandlerContext,
+    answers: AsyncIterator[router_pb2.ForwardHtlcInterceptResponse],
+    channels: dict[int, str],
 ) -> None:
     async for answer in answers:
         key = answer.incoming_circuit_key
         if not answer.HasField("incoming_circuit_key"):
-            raise wrong("incoming_circuit_key: names no forward")
+            raise request_error("incoming_circuit_key: names no forward")
         arguments = _decided(answer)
         if key.chan_id not in channels:
             continue
         try:
             await node.api.answerforward(channel_id=channels[key.chan_id], htlc_id=key.htlc_id, **arguments)
-        except Failed as error:
-            if error.code is not Code.NOT_FOUND:  # it was failed back before the client could know
+        except LndError as error:
+            if error.code is not GrpcCode.NOT_FOUND:  # it was failed back before the client could know
                 raise
 
 
 def _decided(answer: router_pb2.ForwardHtlcInterceptResponse) -> AnswerForwardArguments:
-    """Raises Failed for what the node can't promise."""
+    """Raises LndError for what the node can't promise."""
     match answer.action:
         case router_pb2.SETTLE:
             return {"action": "settle", "preimage": answer.preimage.hex()}
         case router_pb2.FAIL:
             plain = (ln.Failure.RESERVED, ln.Failure.TEMPORARY_CHANNEL_FAILURE)
             if answer.failure_message or answer.failure_code not in plain:
-                raise Failed(
-                    Code.UNIMPLEMENTED, "failure_code: TEMPORARY_CHANNEL_FAILURE is what payers hear"
+                raise LndError(
+                    GrpcCode.UNIMPLEMENTED, "failure_code: TEMPORARY_CHANNEL_FAILURE is what payers hear"
                 )
             return {"action": "fail"}
         case router_pb2.RESUME:
             return {"action": "resume"}
         case _:  # RESUME_MODIFIED
             if answer.in_amount_msat or answer.out_wire_custom_records:
-                raise Failed(Code.UNIMPLEMENTED, "action: of a forward, out_amount_msat alone can be changed")
+                raise LndError(
+                    GrpcCode.UNIMPLEMENTED, "action: of a forward, out_amount_msat alone can be changed"
+                )
             return {"action": "resume", "amount_msat": answer.out_amount_msat}

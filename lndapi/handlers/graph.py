@@ -9,11 +9,11 @@ from typing import NamedTuple, TypeVar, cast
 import wallycore
 
 from lndapi.calls import serve
-from lndapi.errors import Code, Failed, NodeRefused, wrong
+from lndapi.errors import GrpcCode, LndError, NodeRefusedError, request_error
 from lndapi.features import feature_map
 from lndapi.handlers import channel_stages as stages
-from lndapi.handlers.channel_stages import Stage
-from lndapi.node import Node, short_channel_id
+from lndapi.handlers.channel_stages import ChannelStage
+from lndapi.node import HandlerContext, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from node.schema.channels import LocalPolicy
 from node.schema.graph import AnnouncedPolicy, GraphChannelDetails, GraphNodeDetails, GraphPolicy
@@ -44,10 +44,10 @@ class LndEdge(NamedTuple):
 
 
 @serve("lnrpc.Lightning.GetChanInfo", reads="chan_id chan_point include_auth_proof")
-async def get_chan_info(node: Node, request: ln.ChanInfoRequest) -> ln.ChannelEdge:
+async def get_chan_info(node: HandlerContext, request: ln.ChanInfoRequest) -> ln.ChannelEdge:
     number, point = request.chan_id, request.chan_point.lower()
     if not number and not point:
-        raise wrong("specify either chan_id or chan_point")
+        raise request_error("specify either chan_id or chan_point")
     name = f"{number >> 40}x{number >> 16 & 0xFFFFFF}x{number & 0xFFFF}"
     public = await _found(
         node.api.graphchannel(short_channel_id=name, details=True)
@@ -62,21 +62,21 @@ async def get_chan_info(node: Node, request: ln.ChanInfoRequest) -> ln.ChannelEd
         edge = _edge(view, proof=request.include_auth_proof)
         if edge.channel_id == number if number else edge.chan_point == point:
             return edge
-    raise Failed(Code.NOT_FOUND, "edge not found")
+    raise LndError(GrpcCode.NOT_FOUND, "edge not found")
 
 
 @serve("lnrpc.Lightning.GetNodeInfo", reads="pub_key include_channels include_auth_proof")
-async def get_node_info(node: Node, request: ln.NodeInfoRequest) -> ln.NodeInfo:
+async def get_node_info(node: HandlerContext, request: ln.NodeInfoRequest) -> ln.NodeInfo:
     """Our unannounced channels count, but are not listed."""
     if request.include_auth_proof and not request.include_channels:
-        raise wrong("include_auth_proof depends on include_channels")
+        raise request_error("include_auth_proof depends on include_channels")
     node_id = request.pub_key.lower()
     if len(node_id) != KEY_DIGITS:
-        raise wrong(f"invalid vertex string length of {len(node_id)}, want {KEY_DIGITS}")
+        raise request_error(f"invalid vertex string length of {len(node_id)}, want {KEY_DIGITS}")
     info, found = await node.api.getinfo(), await _found(node.api.graphnode(node_id=node_id, details=True))
     edges = await _with_ours(node, info["node_id"], _unspent(found["channels"] if found else []), node_id)
     if node_id != info["node_id"] and not edges:
-        raise Failed(Code.NOT_FOUND, "unable to find node")
+        raise LndError(GrpcCode.NOT_FOUND, "unable to find node")
     listed = [each for each in edges if request.include_channels and each.is_announced]
     return ln.NodeInfo(
         node=_node(node_id, found, info),
@@ -89,14 +89,14 @@ async def get_node_info(node: Node, request: ln.NodeInfoRequest) -> ln.NodeInfo:
 async def _found(call: Awaitable[T]) -> T | None:
     try:
         return await call
-    except NodeRefused as error:
-        if error.code is Code.NOT_FOUND:
+    except NodeRefusedError as error:
+        if error.code is GrpcCode.NOT_FOUND:
             return None
         raise
 
 
 @serve("lnrpc.Lightning.DescribeGraph", reads="include_unannounced include_auth_proof")
-async def describe_graph(node: Node, request: ln.ChannelGraphRequest) -> ln.ChannelGraph:
+async def describe_graph(node: HandlerContext, request: ln.ChannelGraphRequest) -> ln.ChannelGraph:
     info, graph = (
         await node.api.getinfo(),
         await node.api.graphdetails(signatures=request.include_auth_proof),
@@ -114,7 +114,7 @@ async def describe_graph(node: Node, request: ln.ChannelGraphRequest) -> ln.Chan
 
 
 @serve("lnrpc.Lightning.GetNetworkInfo")
-async def get_network_info(node: Node, _: ln.NetworkInfoRequest) -> ln.NetworkInfo:
+async def get_network_info(node: HandlerContext, _: ln.NetworkInfoRequest) -> ln.NetworkInfo:
     own_id, graph = (await node.api.getinfo())["node_id"], await node.api.graphdetails(brief=True)
     edges = await _with_ours(node, own_id, _unspent(graph["channels"]))
     sizes = [each.capacity_sat for each in edges] or [0]
@@ -168,12 +168,14 @@ def _unspent(channels: Iterable[GraphChannelDetails]) -> list[LndEdge]:
     ]
 
 
-async def _with_ours(node: Node, own_id: str, public: list[LndEdge], of: str | None = None) -> list[LndEdge]:
+async def _with_ours(
+    node: HandlerContext, own_id: str, public: list[LndEdge], of: str | None = None
+) -> list[LndEdge]:
     """By short channel id. What gossip lacks of our own channels is added; `of`: only those of this node."""
     edges = {each.short_channel_id: each for each in public}
     for view in await node.api.channeldetails(node_id=None if of == own_id else of):
         name, terms, close = view["short_channel_id"], view["terms"], view["close"]
-        if not name or stages.stage(view) < Stage.OPEN or not terms or (close and close["height"]):
+        if not name or stages.stage(view) < ChannelStage.OPEN or not terms or (close and close["height"]):
             continue
         peer, ours, theirs = view["node_id"], terms["local"], terms["remote"]
         ends, direct = ((own_id, peer), [ours, theirs]) if own_id < peer else ((peer, own_id), [theirs, ours])

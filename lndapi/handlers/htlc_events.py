@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from lndapi.calls import serve
 from lndapi.handlers.attempts import FAILURE_CODES
 from lndapi.handlers.paging import US
-from lndapi.node import NS, Node, short_channel_id
+from lndapi.node import NS, HandlerContext, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
 from node.schema.events import HtlcLine
@@ -37,7 +37,7 @@ DETAILS = {
 
 @serve("routerrpc.Router.SubscribeHtlcEvents")
 async def subscribe_htlc_events(
-    node: Node, _: router_pb2.SubscribeHtlcEventsRequest
+    node: HandlerContext, _: router_pb2.SubscribeHtlcEventsRequest
 ) -> AsyncIterator[router_pb2.HtlcEvent]:
     async with node.news.listen("htlc") as events:
         yield router_pb2.HtlcEvent(subscribed_event=router_pb2.SubscribedEvent())

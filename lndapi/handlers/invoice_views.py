@@ -1,12 +1,12 @@
 """Invoices and their HTLCs, as LND shows them."""
 
 from lndapi.features import feature_map
-from lndapi.handlers import terms
+from lndapi.handlers import request_fields
 from lndapi.node import SAT, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from node.payment.custom_records import encode_records
 from node.payment.fallback import fallback_address
-from node.payment.invoice import Invoice
+from node.payment.invoice import Bolt11Invoice
 from node.schema.invoices import InvoiceHtlcInfo, InvoiceInfo
 from node.wire.bolt2 import ACCOUNTABLE_TYPE
 
@@ -53,7 +53,7 @@ def shown_invoice(view: InvoiceInfo) -> ln.Invoice:
         is_keysend=view["keysend"],
     )
     if view["bolt11"]:
-        shown.MergeFrom(_terms(terms.decoded(view["bolt11"])))
+        shown.MergeFrom(_terms(request_fields.decoded(view["bolt11"])))
     else:
         blank = ln.Invoice(
             payment_addr=bytes(32), cltv_expiry=KEYSEND_CLTV_EXPIRY, features=feature_map(KEYSEND_FEATURES)
@@ -62,26 +62,28 @@ def shown_invoice(view: InvoiceInfo) -> ln.Invoice:
     return shown
 
 
-def _terms(invoice: Invoice) -> ln.Invoice:
+def _terms(invoice: Bolt11Invoice) -> ln.Invoice:
     return ln.Invoice(
         description_hash=invoice.description_hash or b"",
         expiry=invoice.expiry_s,
         fallback_addr=fallback(invoice),
         cltv_expiry=invoice.min_final_cltv_expiry_delta,
-        route_hints=terms.shown_hints(invoice.route_hints),
+        route_hints=request_fields.shown_hints(invoice.route_hints),
         private=bool(invoice.route_hints),
         features=feature_map(invoice.features.bits),
         payment_addr=invoice.payment_secret,
     )
 
 
-def fallback(invoice: Invoice) -> str:
+def fallback(invoice: Bolt11Invoice) -> str:
     return fallback_address(invoice.fallbacks[0], invoice.network) if invoice.fallbacks else ""
 
 
 def _htlc(htlc: InvoiceHtlcInfo, invoice: InvoiceInfo) -> ln.InvoiceHTLC:
     """Clients read from `expiry_height` how long they can wait to settle, and this node fails back earlier than LND."""
-    records = terms.shown_records(htlc["custom_records"], invoice["preimage"] if invoice["keysend"] else None)
+    records = request_fields.shown_records(
+        htlc["custom_records"], invoice["preimage"] if invoice["keysend"] else None
+    )
     if htlc["accountable"] is not None:  # LND mixes the records of update_add_htlc with the onion's
         records[ACCOUNTABLE_TYPE] = bytes([htlc["accountable"]])
     is_held = htlc["state"] == "accepted" and invoice["state"] == "held"

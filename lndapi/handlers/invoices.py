@@ -6,19 +6,19 @@ from contextlib import suppress
 from functools import partial
 
 from lndapi.calls import serve
-from lndapi.errors import Code, Failed, invalid, wrong
+from lndapi.errors import GrpcCode, LndError, invalid, request_error
+from lndapi.events import ClientSubscription
 from lndapi.features import feature_map
-from lndapi.handlers import spending, terms
+from lndapi.handlers import request_fields, spending
 from lndapi.handlers.invoice_views import fallback, invoice_state, shown_invoice
-from lndapi.handlers.paging import MAX_INDEX, MAX_LISTED, Span, listed
-from lndapi.handlers.terms import decoded
-from lndapi.news import Listener
-from lndapi.node import SAT, Node, now_s
+from lndapi.handlers.paging import MAX_INDEX, MAX_LISTED, TimeRange, listed
+from lndapi.handlers.request_fields import decoded
+from lndapi.node import SAT, HandlerContext, now_s
 from lndapi.protos import invoices_pb2
 from lndapi.protos import lightning_pb2 as ln
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode
-from node.payment.order import FINAL_BLOCKS
+from node.payment.builders import FINAL_BLOCKS
 from node.schema.events import InvoiceLine
 from node.schema.invoices import CreatedInvoice, InvoiceInfo
 
@@ -39,8 +39,8 @@ NO_AMP = "the node has no AMP invoices"
     hints={"r_hash": "it follows from r_preimage"},
     refuses={"is_amp": NO_AMP, "is_blinded": "only BOLT 12 invoices get blinded paths"},
 )
-async def add_invoice(node: Node, request: ln.Invoice) -> ln.AddInvoiceResponse:
-    preimage = terms.sized(request.r_preimage, "preimage") if request.r_preimage else None
+async def add_invoice(node: HandlerContext, request: ln.Invoice) -> ln.AddInvoiceResponse:
+    preimage = request_fields.sized(request.r_preimage, "preimage") if request.r_preimage else None
     made = await _made(node, request, preimage=preimage)
     return ln.AddInvoiceResponse(
         r_hash=bytes.fromhex(made["payment_hash"]),
@@ -52,9 +52,9 @@ async def add_invoice(node: Node, request: ln.Invoice) -> ln.AddInvoiceResponse:
 
 @serve("invoicesrpc.Invoices.AddHoldInvoice", reads=f"{INVOICE_FIELDS} hash")
 async def add_hold_invoice(
-    node: Node, request: invoices_pb2.AddHoldInvoiceRequest
+    node: HandlerContext, request: invoices_pb2.AddHoldInvoiceRequest
 ) -> invoices_pb2.AddHoldInvoiceResp:
-    made = await _made(node, request, held_hash=terms.sized(request.hash))
+    made = await _made(node, request, held_hash=request_fields.sized(request.hash))
     return invoices_pb2.AddHoldInvoiceResp(
         payment_request=made["bolt11"],
         add_index=made["number"],
@@ -63,13 +63,13 @@ async def add_hold_invoice(
 
 
 async def _made(
-    node: Node,
+    node: HandlerContext,
     request: ln.Invoice | invoices_pb2.AddHoldInvoiceRequest,
     *,
     preimage: str | None = None,
     held_hash: str | None = None,
 ) -> CreatedInvoice:
-    amount_msat = terms.msat(request.value, request.value_msat)
+    amount_msat = request_fields.msat(request.value, request.value_msat)
     _check(request)
     try:
         made = await node.api.invoice(
@@ -79,18 +79,18 @@ async def _made(
             expiry_s=request.expiry if request.expiry > 0 else DEFAULT_EXPIRY_S,
             # a minimum for the payer, so the node's own satisfies a lower one
             min_final_cltv_expiry_delta=max(
-                request.cltv_expiry or terms.DEFAULT_FINAL_BLOCKS, FINAL_BLOCKS[0]
+                request.cltv_expiry or request_fields.DEFAULT_FINAL_BLOCKS, FINAL_BLOCKS[0]
             ),
             private=request.private,
-            route_hints=terms.route_hints(request.route_hints),
+            route_hints=request_fields.route_hints(request.route_hints),
             fallback_address=request.fallback_addr or None,
             preimage=preimage,
             hold=held_hash is not None,
             payment_hash=held_hash,
         )
-    except Failed as error:
+    except LndError as error:
         if error.error_code == ErrorCode.ALREADY_EXISTS:
-            raise wrong("invoice with payment hash already exists") from error
+            raise request_error("invoice with payment hash already exists") from error
         if request.fallback_addr and error.error_code == ErrorCode.INVALID_ARGUMENT:
             await spending.check_addresses(node, [request.fallback_addr], "invalid fallback address: ")
         raise
@@ -99,21 +99,25 @@ async def _made(
 
 def _check(request: ln.Invoice | invoices_pb2.AddHoldInvoiceRequest) -> None:
     if (size := len(request.memo.encode())) > MAX_MEMO_BYTES:
-        raise wrong(f"memo too large: {size} bytes (maxsize={MAX_MEMO_BYTES})")
+        raise request_error(f"memo too large: {size} bytes (maxsize={MAX_MEMO_BYTES})")
     if len(request.description_hash) not in (0, 32):
-        raise wrong(f"description hash is {len(request.description_hash)} bytes, must be 32")
+        raise request_error(f"description hash is {len(request.description_hash)} bytes, must be 32")
     if request.expiry > MAX_EXPIRY_S:
-        raise wrong(
+        raise request_error(
             f"expiry of {_as_go(request.expiry)} seconds greater than max expiry of {_as_go(MAX_EXPIRY_S)} seconds"
         )
     if request.cltv_expiry > FINAL_BLOCKS[-1]:
-        raise wrong(f"cltv_expiry: {request.cltv_expiry} is too large; use at most {FINAL_BLOCKS[-1]} blocks")
+        raise request_error(
+            f"cltv_expiry: {request.cltv_expiry} is too large; use at most {FINAL_BLOCKS[-1]} blocks"
+        )
     if 0 < request.cltv_expiry < MIN_CLTV_EXPIRY:
-        raise wrong(f"CLTV delta of {request.cltv_expiry} must be greater than minimum of {MIN_CLTV_EXPIRY}")
+        raise request_error(
+            f"CLTV delta of {request.cltv_expiry} must be greater than minimum of {MIN_CLTV_EXPIRY}"
+        )
     if len(request.route_hints) > MAX_HINTS:
-        raise wrong(f"number of routing hints must not exceed maximum of {MAX_HINTS}")
+        raise request_error(f"number of routing hints must not exceed maximum of {MAX_HINTS}")
     if not all(hint.hop_hints for hint in request.route_hints):
-        raise wrong("number of hop hint within a route must be positive")
+        raise request_error("number of hop hint within a route must be positive")
 
 
 def _as_go(number: int) -> str:
@@ -124,43 +128,45 @@ def _as_go(number: int) -> str:
 
 @serve("invoicesrpc.Invoices.SettleInvoice", reads="preimage")
 async def settle_invoice(
-    node: Node, request: invoices_pb2.SettleInvoiceMsg
+    node: HandlerContext, request: invoices_pb2.SettleInvoiceMsg
 ) -> invoices_pb2.SettleInvoiceResp:
     try:
-        await node.api.settle(preimage=terms.sized(request.preimage, "preimage"))
-    except Failed as error:
+        await node.api.settle(preimage=request_fields.sized(request.preimage, "preimage"))
+    except LndError as error:
         if error.error_code == ErrorCode.NOT_FOUND:
-            raise wrong(UNKNOWN_INVOICE) from error
+            raise request_error(UNKNOWN_INVOICE) from error
         if error.error_code == ErrorCode.INVOICE_NOT_HELD:
             seen = await _found(node, payment_hash=sha256(request.preimage).hex())
             is_cancelled = invoice_state(seen) == ln.Invoice.CANCELED
-            raise wrong("invoice already canceled" if is_cancelled else "invoice still open") from error
+            raise request_error(
+                "invoice already canceled" if is_cancelled else "invoice still open"
+            ) from error
         raise
     return invoices_pb2.SettleInvoiceResp()
 
 
 @serve("invoicesrpc.Invoices.CancelInvoice", reads="payment_hash")
 async def cancel_invoice(
-    node: Node, request: invoices_pb2.CancelInvoiceMsg
+    node: HandlerContext, request: invoices_pb2.CancelInvoiceMsg
 ) -> invoices_pb2.CancelInvoiceResp:
     texts: dict[str, str] = {
         ErrorCode.NOT_FOUND: UNKNOWN_INVOICE,
         ErrorCode.INVOICE_SETTLED: "invoice already settled",
     }
     try:
-        await node.api.cancel(payment_hash=terms.sized(request.payment_hash))
-    except Failed as error:
+        await node.api.cancel(payment_hash=request_fields.sized(request.payment_hash))
+    except LndError as error:
         if error.error_code in texts:
-            raise wrong(texts[error.error_code]) from error
+            raise request_error(texts[error.error_code]) from error
         raise
     return invoices_pb2.CancelInvoiceResp()
 
 
 @serve("lnrpc.Lightning.LookupInvoice", reads="r_hash r_hash_str")
-async def lookup_invoice(node: Node, request: ln.PaymentHash) -> ln.Invoice:
-    payment_hash = terms.unhexed(request.r_hash_str) or request.r_hash or bytes(32)
+async def lookup_invoice(node: HandlerContext, request: ln.PaymentHash) -> ln.Invoice:
+    payment_hash = request_fields.unhexed(request.r_hash_str) or request.r_hash or bytes(32)
     if len(payment_hash) != 32:
-        raise wrong(f"payment hash must be exactly 32 bytes, is instead {len(payment_hash)}")
+        raise request_error(f"payment hash must be exactly 32 bytes, is instead {len(payment_hash)}")
     return await _shown(node, await _found(node, payment_hash=payment_hash.hex()))
 
 
@@ -170,7 +176,7 @@ async def lookup_invoice(node: Node, request: ln.PaymentHash) -> ln.Invoice:
     hints={"lookup_modifier": "it selects among the HTLC sets of AMP invoices only"},
     refuses={"set_id": NO_AMP},
 )
-async def lookup_invoice_v2(node: Node, request: invoices_pb2.LookupInvoiceMsg) -> ln.Invoice:
+async def lookup_invoice_v2(node: HandlerContext, request: invoices_pb2.LookupInvoiceMsg) -> ln.Invoice:
     if request.payment_addr:
         return await _shown(
             node, await _found(node, payment_secret=request.payment_addr[:32].ljust(32, b"\0").hex())
@@ -185,29 +191,29 @@ async def lookup_invoice_v2(node: Node, request: invoices_pb2.LookupInvoiceMsg) 
 
 
 async def _found(
-    node: Node, *, payment_hash: str | None = None, payment_secret: str | None = None
+    node: HandlerContext, *, payment_hash: str | None = None, payment_secret: str | None = None
 ) -> InvoiceInfo:
     try:
         found = await node.api.received(payment_hash, payment_secret=payment_secret)
-    except Failed as error:
-        if error.code is Code.NOT_FOUND:
-            raise Failed(Code.NOT_FOUND, UNKNOWN_INVOICE) from error
+    except LndError as error:
+        if error.code is GrpcCode.NOT_FOUND:
+            raise LndError(GrpcCode.NOT_FOUND, UNKNOWN_INVOICE) from error
         raise
     return found
 
 
-async def _shown(node: Node, view: InvoiceInfo) -> ln.Invoice:
+async def _shown(node: HandlerContext, view: InvoiceInfo) -> ln.Invoice:
     return shown_invoice((await _with_preimages(node, [view]))[0])
 
 
-async def _with_preimages(node: Node, views: list[InvoiceInfo]) -> list[InvoiceInfo]:
+async def _with_preimages(node: HandlerContext, views: list[InvoiceInfo]) -> list[InvoiceInfo]:
     """Those of unpaid invoices too, but unlike in LND only for callers that could have chosen them."""
     unpaid = [view for view in views if not view["preimage"] and not view["hold"]]
     if not unpaid or not node.may("invoices:write"):
         return views
     try:
         found = await node.api.preimages(payment_hashes=[view["payment_hash"] for view in unpaid])
-    except Failed as error:
+    except LndError as error:
         if error.error_code != ErrorCode.FORBIDDEN:  # lnd-api itself may have a limited password
             raise
         return views
@@ -219,9 +225,9 @@ async def _with_preimages(node: Node, views: list[InvoiceInfo]) -> list[InvoiceI
     "lnrpc.Lightning.ListInvoices",
     reads="pending_only index_offset num_max_invoices reversed creation_date_start creation_date_end",
 )
-async def list_invoices(node: Node, request: ln.ListInvoiceRequest) -> ln.ListInvoiceResponse:
+async def list_invoices(node: HandlerContext, request: ln.ListInvoiceRequest) -> ln.ListInvoiceResponse:
     """By `add_index`; `pending_only` has those that may still be paid, and those that are held."""
-    span = Span.of(request.creation_date_start, request.creation_date_end)
+    span = TimeRange.of(request.creation_date_start, request.creation_date_end)
 
     def shown(view: InvoiceInfo) -> ln.Invoice | None:
         is_wanted = not request.pending_only or invoice_state(view) in PENDING
@@ -245,7 +251,12 @@ async def list_invoices(node: Node, request: ln.ListInvoiceRequest) -> ln.ListIn
 
 
 async def _page(
-    node: Node, *, count: int, state: str | None = None, after: int | None = None, before: int | None = None
+    node: HandlerContext,
+    *,
+    count: int,
+    state: str | None = None,
+    after: int | None = None,
+    before: int | None = None,
 ) -> list[InvoiceInfo]:
     return await _with_preimages(
         node, await node.api.invoices(state=state, after=after, before=before, count=count)
@@ -253,7 +264,9 @@ async def _page(
 
 
 @serve("lnrpc.Lightning.SubscribeInvoices", reads="add_index settle_index")
-async def subscribe_invoices(node: Node, request: ln.InvoiceSubscription) -> AsyncIterator[ln.Invoice]:
+async def subscribe_invoices(
+    node: HandlerContext, request: ln.InvoiceSubscription
+) -> AsyncIterator[ln.Invoice]:
     """Each when it is made and when it is paid; first what came after the indexes that the client names."""
     async with node.news.listen("invoice") as events:
         added, settled = min(request.add_index, MAX_INDEX), min(request.settle_index, MAX_INDEX)
@@ -277,15 +290,15 @@ async def subscribe_invoices(node: Node, request: ln.InvoiceSubscription) -> Asy
 
 @serve("invoicesrpc.Invoices.SubscribeSingleInvoice", reads="r_hash")
 async def subscribe_single_invoice(
-    node: Node, request: invoices_pb2.SubscribeSingleInvoiceRequest
+    node: HandlerContext, request: invoices_pb2.SubscribeSingleInvoiceRequest
 ) -> AsyncIterator[ln.Invoice]:
     """As it is now, or once it is made, and as it changes, until it is settled or canceled."""
-    payment_hash = terms.sized(request.r_hash)
+    payment_hash = request_fields.sized(request.r_hash)
     async with node.news.listen("invoice", payment_hash=payment_hash) as events:
         try:
             seen = await _found(node, payment_hash=payment_hash)
-        except Failed as error:
-            if error.code is not Code.NOT_FOUND:
+        except LndError as error:
+            if error.code is not GrpcCode.NOT_FOUND:
                 raise
             seen = await anext(events)
         yield await _shown(node, seen)
@@ -299,7 +312,7 @@ async def subscribe_single_invoice(
                 yield await _shown(node, seen)
 
 
-async def _next_event(events: Listener[InvoiceLine], seen: InvoiceInfo) -> InvoiceInfo | None:
+async def _next_event(events: ClientSubscription[InvoiceLine], seen: InvoiceInfo) -> InvoiceInfo | None:
     """None once the invoice may have expired, for which a backend before 0.4.0 sends no event."""
     left_s = max((seen["expires_at_s"] or 0) + 1 - now_s(), EXPIRY_LOOK_S)
     with suppress(TimeoutError):
@@ -309,11 +322,11 @@ async def _next_event(events: Listener[InvoiceLine], seen: InvoiceInfo) -> Invoi
 
 
 @serve("lnrpc.Lightning.DecodePayReq", reads="pay_req")
-async def decode_pay_req(node: Node, request: ln.PayReqString) -> ln.PayReq:
+async def decode_pay_req(node: HandlerContext, request: ln.PayReqString) -> ln.PayReq:
     invoice = decoded(request.pay_req)
     network = (await node.api.getinfo())["network"]
     if invoice.network != ("bitcoin" if network == "mainnet" else network):
-        raise wrong(f"invoice not for current active network '{network}'")
+        raise request_error(f"invoice not for current active network '{network}'")
     return ln.PayReq(
         destination=invoice.node_id.hex(),
         payment_hash=invoice.payment_hash.hex(),
@@ -325,8 +338,8 @@ async def decode_pay_req(node: Node, request: ln.PayReqString) -> ln.PayReq:
         description_hash=(invoice.description_hash or b"").hex(),
         fallback_addr=fallback(invoice),
         cltv_expiry=invoice.min_final_cltv_expiry_delta,
-        route_hints=terms.shown_hints(invoice.route_hints),
-        payment_addr=invoice.payment_secret or terms.NO_PAYMENT_ADDR,
+        route_hints=request_fields.shown_hints(invoice.route_hints),
+        payment_addr=invoice.payment_secret or request_fields.NO_PAYMENT_ADDR,
         features=feature_map(invoice.features.bits),
-        blinded_paths=map(terms.shown_path, invoice.blinded_paths),
+        blinded_paths=map(request_fields.shown_path, invoice.blinded_paths),
     )

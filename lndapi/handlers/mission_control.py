@@ -1,9 +1,9 @@
 """LND's mission control: query, import and reset the payment results by node pair."""
 
 from lndapi.calls import serve
-from lndapi.errors import wrong
-from lndapi.handlers import terms
-from lndapi.node import SAT, Node
+from lndapi.errors import request_error
+from lndapi.handlers import request_fields
+from lndapi.node import SAT, HandlerContext
 from lndapi.protos import router_pb2
 from node.schema.routes import ImportedPair, PairInfo
 
@@ -12,7 +12,7 @@ IMPORTED_AT_ONCE = 200  # pairs: a request to the node has a size limit
 
 @serve("routerrpc.Router.QueryMissionControl")
 async def query_mission_control(
-    node: Node, _: router_pb2.QueryMissionControlRequest
+    node: HandlerContext, _: router_pb2.QueryMissionControlRequest
 ) -> router_pb2.QueryMissionControlResponse:
     return router_pb2.QueryMissionControlResponse(
         pairs=[
@@ -39,7 +39,7 @@ def _history(view: PairInfo) -> router_pb2.PairData:
 
 @serve("routerrpc.Router.ResetMissionControl")
 async def reset_mission_control(
-    node: Node, _: router_pb2.ResetMissionControlRequest
+    node: HandlerContext, _: router_pb2.ResetMissionControlRequest
 ) -> router_pb2.ResetMissionControlResponse:
     await node.api.resetpairs()
     return router_pb2.ResetMissionControlResponse()
@@ -47,21 +47,21 @@ async def reset_mission_control(
 
 @serve("routerrpc.Router.QueryProbability", reads="from_node to_node amt_msat")
 async def query_probability(
-    node: Node, request: router_pb2.QueryProbabilityRequest
+    node: HandlerContext, request: router_pb2.QueryProbabilityRequest
 ) -> router_pb2.QueryProbabilityResponse:
-    source, target = terms.vertex(request.from_node), terms.vertex(request.to_node)
+    source, target = request_fields.vertex(request.from_node), request_fields.vertex(request.to_node)
     view = await node.api.probability(
-        source=source, target=target, amount_msat=terms.msat(0, request.amt_msat)
+        source=source, target=target, amount_msat=request_fields.msat(0, request.amt_msat)
     )
     return router_pb2.QueryProbabilityResponse(probability=view["probability"], history=_history(view))
 
 
 @serve("routerrpc.Router.XImportMissionControl", reads="pairs force")
 async def import_mission_control(
-    node: Node, request: router_pb2.XImportMissionControlRequest
+    node: HandlerContext, request: router_pb2.XImportMissionControlRequest
 ) -> router_pb2.XImportMissionControlResponse:
     if not request.pairs:
-        raise wrong("at least one pair required for import")
+        raise request_error("at least one pair required for import")
     pairs = [_pair(each) for each in request.pairs]
     for start in range(0, len(pairs), IMPORTED_AT_ONCE):
         await node.api.importpairs(pairs=pairs[start : start + IMPORTED_AT_ONCE], force=request.force)
@@ -70,18 +70,26 @@ async def import_mission_control(
 
 def _pair(pair: router_pb2.PairHistory) -> ImportedPair:
     """Raises Failed."""
-    source, target, seen = terms.vertex(pair.node_from), terms.vertex(pair.node_to), pair.history
+    source, target, seen = (
+        request_fields.vertex(pair.node_from),
+        request_fields.vertex(pair.node_to),
+        pair.history,
+    )
     about = f"pair: {source} -> {target}:"
     if source == target:
-        raise wrong(f"{about} source and destination node must differ")
+        raise request_error(f"{about} source and destination node must differ")
     failure_msat = _msat(seen.fail_amt_sat, seen.fail_amt_msat, f"{about} invalid failure")
     success_msat = _msat(seen.success_amt_sat, seen.success_amt_msat, f"{about} invalid success")
     if seen.success_time and not success_msat:
-        raise wrong(f"{about} invalid success: non-zero timestamp requires non-zero amount for success pairs")
+        raise request_error(
+            f"{about} invalid success: non-zero timestamp requires non-zero amount for success pairs"
+        )
     if success_msat and not seen.success_time:
-        raise wrong(f"{about} invalid success: non-zero amount for success pairs requires non-zero timestamp")
+        raise request_error(
+            f"{about} invalid success: non-zero amount for success pairs requires non-zero timestamp"
+        )
     if not success_msat and not seen.fail_time:
-        raise wrong(f"{about}: either success or failure result required")
+        raise request_error(f"{about}: either success or failure result required")
     return ImportedPair(
         source=source,
         target=target,
@@ -94,5 +102,5 @@ def _pair(pair: router_pb2.PairHistory) -> ImportedPair:
 
 def _msat(sat: int, msat: int, about: str) -> int:
     if sat and msat and msat // SAT != sat:
-        raise wrong(f"{about}: msat: {msat} mSAT and sat: {sat / 1e8:.8f} BTC values not equal")
+        raise request_error(f"{about}: msat: {msat} mSAT and sat: {sat / 1e8:.8f} BTC values not equal")
     return msat or sat * SAT

@@ -3,9 +3,9 @@
 from collections.abc import AsyncIterator
 
 from lndapi.calls import serve
-from lndapi.errors import Code, Failed, wrong
+from lndapi.errors import GrpcCode, LndError, request_error
 from lndapi.features import feature_map
-from lndapi.node import Node, now_s
+from lndapi.node import HandlerContext, now_s
 from lndapi.protos import chainnotifier_pb2, version_pb2
 from lndapi.protos import lightning_pb2 as ln
 from node.crypto.signmessage import ZBASE32
@@ -17,7 +17,7 @@ OPEN = ("normal", "shutting_down", "negotiating")  # until a closing transaction
 
 
 @serve("lnrpc.Lightning.GetInfo")
-async def get_info(node: Node, _: ln.GetInfoRequest) -> ln.GetInfoResponse:
+async def get_info(node: HandlerContext, _: ln.GetInfoRequest) -> ln.GetInfoResponse:
     info, channels = await node.api.getinfo(), await node.api.channels()
     phases = [view["phase"] for view in channels]
     is_synced = info["chain_failure"] is None and info["chain_trouble"] is None
@@ -47,25 +47,25 @@ async def get_info(node: Node, _: ln.GetInfoRequest) -> ln.GetInfoResponse:
 
 
 @serve("lnrpc.Lightning.SignMessage", reads="msg single_hash")
-async def sign_message(node: Node, request: ln.SignMessageRequest) -> ln.SignMessageResponse:
+async def sign_message(node: HandlerContext, request: ln.SignMessageRequest) -> ln.SignMessageResponse:
     if not request.msg:
-        raise wrong("need a message to sign")
+        raise request_error("need a message to sign")
     signed = await node.api.signmessage(text=request.msg.hex(), is_hex=True, single_hash=request.single_hash)
     return ln.SignMessageResponse(signature=signed["signature"])
 
 
 @serve("lnrpc.Lightning.VerifyMessage", reads="msg signature")
-async def verify_message(node: Node, request: ln.VerifyMessageRequest) -> ln.VerifyMessageResponse:
+async def verify_message(node: HandlerContext, request: ln.VerifyMessageRequest) -> ln.VerifyMessageResponse:
     """Valid if the node that signed is in the graph, as in LND."""
     if not request.msg:
-        raise wrong("need a message to verify")
+        raise request_error("need a message to verify")
     for at, letter in enumerate(request.signature):
         if letter not in ZBASE32:
-            raise wrong(f"failed to decode signature: illegal z-base-32 data at input byte {at}")
+            raise request_error(f"failed to decode signature: illegal z-base-32 data at input byte {at}")
     try:
         found = await node.api.verifymessage(text=request.msg.hex(), is_hex=True, signature=request.signature)
-    except Failed as error:
-        if error.code is Code.INVALID_ARGUMENT:
+    except LndError as error:
+        if error.code is GrpcCode.INVALID_ARGUMENT:
             return ln.VerifyMessageResponse()
         raise
     return ln.VerifyMessageResponse(valid=found["known"], pubkey=found["node_id"])
@@ -73,7 +73,7 @@ async def verify_message(node: Node, request: ln.VerifyMessageRequest) -> ln.Ver
 
 @serve("lnrpc.State.SubscribeState")
 async def subscribe_state(
-    node: Node, _: ln.SubscribeStateRequest
+    node: HandlerContext, _: ln.SubscribeStateRequest
 ) -> AsyncIterator[ln.SubscribeStateResponse]:
     """There is no wallet to unlock, so the state never changes. It takes no macaroon, so it keeps no stream open."""
     await node.api.getinfo()
@@ -81,13 +81,13 @@ async def subscribe_state(
 
 
 @serve("lnrpc.State.GetState")
-async def get_state(node: Node, _: ln.GetStateRequest) -> ln.GetStateResponse:
+async def get_state(node: HandlerContext, _: ln.GetStateRequest) -> ln.GetStateResponse:
     await node.api.getinfo()
     return ln.GetStateResponse(state=ln.SERVER_ACTIVE)
 
 
 @serve("verrpc.Versioner.GetVersion")
-async def get_version(node: Node, request: version_pb2.VersionRequest) -> version_pb2.Version:
+async def get_version(node: HandlerContext, request: version_pb2.VersionRequest) -> version_pb2.Version:
     info = await node.api.getinfo()
     number, _, stage = VERSION.partition("-")
     major, minor, patch = map(int, number.split("."))
@@ -103,7 +103,7 @@ async def get_version(node: Node, request: version_pb2.VersionRequest) -> versio
 
 
 @serve("lnrpc.Lightning.GetDebugInfo", refuses={"include_log": "the log is on the backend's host"})
-async def get_debug_info(node: Node, _: ln.GetDebugInfoRequest) -> ln.GetDebugInfoResponse:
+async def get_debug_info(node: HandlerContext, _: ln.GetDebugInfoRequest) -> ln.GetDebugInfoResponse:
     """What this is; configuration and log are the operator's alone."""
     info = await node.api.getinfo()
     return ln.GetDebugInfoResponse(config={"implementation": "lnnode", "version": info["version"]})
@@ -111,7 +111,7 @@ async def get_debug_info(node: Node, _: ln.GetDebugInfoRequest) -> ln.GetDebugIn
 
 @serve("chainrpc.ChainNotifier.RegisterBlockEpochNtfn", reads="hash height")
 async def register_block_epoch_ntfn(
-    node: Node, request: chainnotifier_pb2.BlockEpoch
+    node: HandlerContext, request: chainnotifier_pb2.BlockEpoch
 ) -> AsyncIterator[chainnotifier_pb2.BlockEpoch]:
     """Every block after the one that the client names by both hash and height; otherwise, from the tip on."""
     async with node.news.listen("block") as events:

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple, TypeVar
 
-from lndapi.errors import wrong
+from lndapi.errors import request_error
 
 DEFAULT_LISTED = 100  # as in LND
 MAX_ANSWER = 10_000  # entries; a client that asks for more goes on from the answer's last index
@@ -15,17 +15,17 @@ T = TypeVar("T")
 Entry = TypeVar("Entry")
 
 
-class Span(NamedTuple):
+class TimeRange(NamedTuple):
     """Whole seconds, both included; 0: no limit."""
 
     since_s: int
     until_s: int
 
     @classmethod
-    def of(cls, since_s: int, until_s: int) -> "Span":
+    def of(cls, since_s: int, until_s: int) -> "TimeRange":
         """Raises Failed."""
         if since_s >= until_s > 0:
-            raise wrong(f"start date({since_s}) must be before end date({until_s})")
+            raise request_error(f"start date({since_s}) must be before end date({until_s})")
         return cls(since_s, until_s)
 
     @property
@@ -38,7 +38,7 @@ class Span(NamedTuple):
         return min((self.until_s + 1) * US, MAX_INDEX) if self.until_s else MAX_INDEX
 
 
-ALWAYS = Span(0, 0)
+ALWAYS = TimeRange(0, 0)
 
 
 async def listed(
@@ -49,7 +49,7 @@ async def listed(
     shown: Callable[[Entry], T | None],
     *,
     newest: bool,
-    span: Span = ALWAYS,
+    span: TimeRange = ALWAYS,
 ) -> list[T]:
     """At most `count` whose `key` is above `index`, or the newest ones below it. `shown` leaves one out with None."""
     most, found, index = min(count or DEFAULT_LISTED, MAX_ANSWER), list[T](), min(index, MAX_INDEX)

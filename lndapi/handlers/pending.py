@@ -2,9 +2,9 @@
 
 from lndapi.calls import serve
 from lndapi.handlers import channel_stages as stages
-from lndapi.handlers.channel_stages import UNRESOLVED, Stage, local_msat, remote_msat
+from lndapi.handlers.channel_stages import UNRESOLVED, ChannelStage, local_msat, remote_msat
 from lndapi.handlers.spending import outpoint
-from lndapi.node import SAT, Node, short_channel_id
+from lndapi.node import SAT, HandlerContext, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from node.schema.channels import ChannelDetails, CloseDetails, OutputResolution
 
@@ -17,16 +17,17 @@ RESOLUTION_TYPES = {None: ln.COMMIT, "offered": ln.OUTGOING_HTLC, "received": ln
 
 
 @serve("lnrpc.Lightning.PendingChannels", reads="include_raw_tx")
-async def pending_channels(node: Node, request: ln.PendingChannelsRequest) -> Pending:
+async def pending_channels(node: HandlerContext, request: ln.PendingChannelsRequest) -> Pending:
     views = await node.api.channeldetails()
     waiting = [
-        _waiting(each, raw=request.include_raw_tx) for each in stages.in_order(views, Stage.WAITING_CLOSE)
+        _waiting(each, raw=request.include_raw_tx)
+        for each in stages.in_order(views, ChannelStage.WAITING_CLOSE)
     ]
-    forced = list(map(_force_closing, stages.in_order(views, Stage.FORCE_CLOSING)))
+    forced = list(map(_force_closing, stages.in_order(views, ChannelStage.FORCE_CLOSING)))
     return Pending(
         total_limbo_balance=sum(each.limbo_balance for each in waiting)
         + sum(each.limbo_balance for each in forced),
-        pending_open_channels=map(_opening, stages.in_order(views, Stage.PENDING_OPEN)),
+        pending_open_channels=map(_opening, stages.in_order(views, ChannelStage.PENDING_OPEN)),
         pending_force_closing_channels=forced,
         waiting_close_channels=waiting,
     )
@@ -154,7 +155,9 @@ def _settled_sat(view: ChannelDetails) -> int:
     "lnrpc.Lightning.ClosedChannels",
     reads="cooperative local_force remote_force breach funding_canceled abandoned",
 )
-async def closed_channels(node: Node, request: ln.ClosedChannelsRequest) -> ln.ClosedChannelsResponse:
+async def closed_channels(
+    node: HandlerContext, request: ln.ClosedChannelsRequest
+) -> ln.ClosedChannelsResponse:
     """Of the channels that were never funded, the node keeps only its own, and it abandons none."""
     wanted = {
         Summary.COOPERATIVE_CLOSE: request.cooperative,
@@ -165,7 +168,7 @@ async def closed_channels(node: Node, request: ln.ClosedChannelsRequest) -> ln.C
         Summary.ABANDONED: request.abandoned,
     }
     found = sorted(
-        map(summary, await stages.at_stage(node, Stage.CLOSED)), key=lambda each: each.close_height
+        map(summary, await stages.at_stage(node, ChannelStage.CLOSED)), key=lambda each: each.close_height
     )
     return ln.ClosedChannelsResponse(
         channels=[each for each in found if wanted[each.close_type] or not any(wanted.values())]
@@ -185,7 +188,7 @@ def summary(view: ChannelDetails) -> Summary:
     kinds = {"mutual": Summary.COOPERATIVE_CLOSE, "revoked": Summary.BREACH_CLOSE}
     kinds |= dict.fromkeys(OUR_COMMITMENTS, Summary.LOCAL_FORCE_CLOSE)
     delayed = (each["sat"] for each in close["outputs"] if each["what"] in ("to_local", "htlc_timeout"))
-    is_over = stages.stage(view) is Stage.CLOSED
+    is_over = stages.stage(view) is ChannelStage.CLOSED
     return Summary(
         channel_point=view["funding_outpoint"] or "",
         chan_id=short_channel_id(view["short_channel_id"]),

@@ -4,16 +4,16 @@ import secrets
 from contextlib import aclosing
 
 from lndapi.calls import serve
-from lndapi.errors import Code, Failed, wrong
-from lndapi.handlers import terms
+from lndapi.errors import GrpcCode, LndError, request_error
+from lndapi.handlers import request_fields
 from lndapi.handlers.attempts import shown_payment
 from lndapi.handlers.payments import paying
 from lndapi.handlers.routes import best_route
-from lndapi.node import SAT, Node
+from lndapi.node import SAT, HandlerContext
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
-from node.payment.invoice import HintHop, Invoice
-from node.payment.order import BLOCK_MARGIN
+from node.payment.builders import BLOCK_MARGIN
+from node.payment.invoice import Bolt11Invoice, Bolt11RouteHintHop
 from node.schema.routes import RouteConstraints
 
 MAX_FEE_SAT = 100_000_000  # effectively no limit: a probe pays nothing
@@ -22,23 +22,25 @@ MAX_TIMEOUT_S = (1 << 31) - 1
 
 
 @serve("routerrpc.Router.EstimateRouteFee", reads="dest amt_sat payment_request timeout")
-async def estimate_route_fee(node: Node, request: router_pb2.RouteFeeRequest) -> router_pb2.RouteFeeResponse:
+async def estimate_route_fee(
+    node: HandlerContext, request: router_pb2.RouteFeeRequest
+) -> router_pb2.RouteFeeResponse:
     """As in LND, `time_lock_delay` is the first HTLC's expiry height."""
     if bool(request.dest) == bool(request.payment_request):
-        raise wrong("specify either a destination or an invoice")
+        raise request_error("specify either a destination or an invoice")
     if request.payment_request:
-        invoice = terms.decoded(request.payment_request)
+        invoice = request_fields.decoded(request.payment_request)
         if request.amt_sat not in (0, (invoice.amount_msat or 0) // SAT):
-            raise wrong("amt_sat: applies to dest only; an invoice is probed for its own amount")
+            raise request_error("amt_sat: applies to dest only; an invoice is probed for its own amount")
         return await _probe_invoice(node, invoice, min(request.timeout, MAX_TIMEOUT_S))
     if len(request.dest) != 33:
-        raise wrong("invalid length destination key")
+        raise request_error("invalid length destination key")
     route = await best_route(
         node,
         request.dest.hex(),
         max(0, request.amt_sat) * SAT,
         max_fee_msat=MAX_FEE_SAT * SAT,
-        final_expiry_delta=terms.DEFAULT_FINAL_BLOCKS,
+        final_expiry_delta=request_fields.DEFAULT_FINAL_BLOCKS,
         constraints=RouteConstraints(),
         avoid_failed=True,
     )
@@ -47,12 +49,14 @@ async def estimate_route_fee(node: Node, request: router_pb2.RouteFeeRequest) ->
     )
 
 
-async def _probe_invoice(node: Node, invoice: Invoice, timeout_s: int) -> router_pb2.RouteFeeResponse:
+async def _probe_invoice(
+    node: HandlerContext, invoice: Bolt11Invoice, timeout_s: int
+) -> router_pb2.RouteFeeResponse:
     """A private payee may be asleep behind its LSP, so then the probe ends there. The dearest LSP counts."""
     if not (amount_msat := invoice.amount_msat):
-        raise wrong("payment request amount must be greater than 0")
+        raise request_error("payment request amount must be greater than 0")
     if invoice.blinded_paths:
-        raise wrong(
+        raise request_error(
             "payment_request: has blinded paths, which cannot be probed; DecodePayReq shows their fees"
         )
     blocks = invoice.min_final_cltv_expiry_delta
@@ -70,11 +74,11 @@ async def _probe_invoice(node: Node, invoice: Invoice, timeout_s: int) -> router
             probed.time_lock_delay += blocks
             found.append(probed)
     if not found:
-        raise wrong("all LSP probe payments failed")
+        raise request_error("all LSP probe payments failed")
     return max(found, key=lambda each: each.routing_fee_msat)
 
 
-async def _from_lsps(node: Node, invoice: Invoice) -> list[tuple[HintHop, ...]]:
+async def _from_lsps(node: HandlerContext, invoice: Bolt11Invoice) -> list[tuple[Bolt11RouteHintHop, ...]]:
     """The hints of a private payee that end with a public node, other than this one."""
     if not invoice.route_hints or await _is_public(node, invoice.node_id):
         return []
@@ -83,22 +87,22 @@ async def _from_lsps(node: Node, invoice: Invoice) -> list[tuple[HintHop, ...]]:
     return [] if any(hint[-1].node_id == own for hint in hints) else hints
 
 
-async def _is_public(node: Node, node_id: bytes) -> bool:
+async def _is_public(node: HandlerContext, node_id: bytes) -> bool:
     try:
         await node.api.graphnode(node_id=node_id.hex())
-    except Failed as error:
-        if error.code is not Code.NOT_FOUND:
+    except LndError as error:
+        if error.code is not GrpcCode.NOT_FOUND:
             raise
         return False
     return True
 
 
 async def _probe(
-    node: Node,
+    node: HandlerContext,
     target: bytes,
     amount_msat: int,
     blocks: int,
-    hints: tuple[tuple[HintHop, ...], ...],
+    hints: tuple[tuple[Bolt11RouteHintHop, ...], ...],
     timeout_s: int,
 ) -> router_pb2.RouteFeeResponse:
     """Pay a random hash: if the target itself says that it does not know it, the route works."""
@@ -109,7 +113,7 @@ async def _probe(
         final_cltv_delta=min(blocks, 1 << 16),
         fee_limit_sat=MAX_FEE_SAT,
         timeout_seconds=timeout_s,
-        route_hints=terms.shown_hints(hints),
+        route_hints=request_fields.shown_hints(hints),
         cancelable=True,
     )
     async with aclosing(paying(node, request)) as views:

@@ -3,8 +3,8 @@
 import re
 from collections.abc import Iterable
 
-from lndapi.errors import unsupported, wrong
-from lndapi.node import Node
+from lndapi.errors import request_error, unsupported
+from lndapi.node import HandlerContext
 from lndapi.protos import lightning_pb2 as ln
 from node.bitcoin.addresses import networks_of
 
@@ -20,15 +20,17 @@ SELECTION_HINT = {
 }
 
 
-async def rate(node: Node, sat_per_vbyte: int, sat_per_byte: int, target_conf: int) -> int | None:
+async def rate(node: HandlerContext, sat_per_vbyte: int, sat_per_byte: int, target_conf: int) -> int | None:
     """In sat/kw. `sat_per_byte` is the older name of `sat_per_vbyte`. With none of the three, the node estimates."""
     if sat_per_vbyte and sat_per_byte:
-        raise wrong("either SatPerByte or SatPerVByte should be set, but not both")
+        raise request_error("either SatPerByte or SatPerVByte should be set, but not both")
     asked = sat_per_vbyte or sat_per_byte
     if asked and target_conf:
-        raise wrong("fee preference conflict")
+        raise request_error("fee preference conflict")
     if asked < 0 or target_conf < 0:
-        raise wrong(f"{'sat_per_vbyte' if asked else 'target_conf'}: {asked or target_conf} is negative")
+        raise request_error(
+            f"{'sat_per_vbyte' if asked else 'target_conf'}: {asked or target_conf} is negative"
+        )
     if target_conf:
         estimate = await node.api.feerate(blocks=min(target_conf, MAX_TARGET_BLOCKS))
         return estimate["feerate_per_kw"]
@@ -42,23 +44,23 @@ def per_kw(sat_per_vbyte: int) -> int:
 
 def confirmations(min_confs: int, *, spend_unconfirmed: bool) -> int:
     if min_confs < 0:
-        raise wrong("minimum number of confirmations must be a non-negative number")
+        raise request_error("minimum number of confirmations must be a non-negative number")
     if min_confs and spend_unconfirmed:
-        raise wrong("SpendUnconfirmed set to true with MinConfs > 0")
+        raise request_error("SpendUnconfirmed set to true with MinConfs > 0")
     return 0 if spend_unconfirmed else min(min_confs or 1, MAX_CONFIRMATIONS)
 
 
 def coins(outpoints: Iterable[ln.OutPoint]) -> list[str] | None:
     named = [coin(each) for each in outpoints]
     if len(set(named)) < len(named):
-        raise wrong("selected outpoints contain duplicate values")
+        raise request_error("selected outpoints contain duplicate values")
     return named or None
 
 
 def coin(outpoint: ln.OutPoint) -> str:
     """TXID:OUTPUT."""
     if not (txid := outpoint.txid_bytes[::-1].hex() or outpoint.txid_str.lower()):
-        raise wrong("TxidBytes and TxidStr are both unspecified")
+        raise request_error("TxidBytes and TxidStr are both unspecified")
     return f"{txid}:{outpoint.output_index}"
 
 
@@ -69,7 +71,7 @@ def outpoint(name: str) -> ln.OutPoint:
 
 def label(text: str) -> str:
     if (size := len(text.encode())) > MAX_LABEL_BYTES:
-        raise wrong(f"label length: {size} exceeds limit of {MAX_LABEL_BYTES}")
+        raise request_error(f"label length: {size} exceeds limit of {MAX_LABEL_BYTES}")
     return text
 
 
@@ -81,19 +83,19 @@ def check_account(name: str, field: str = "account") -> None:
 # After the node has refused: the causes for which clients look for LND's words.
 
 
-async def check_addresses(node: Node, addresses: Iterable[str], prefix: str = "") -> None:
+async def check_addresses(node: HandlerContext, addresses: Iterable[str], prefix: str = "") -> None:
     network = (await node.api.getinfo())["network"]
     for address in addresses:
         if not (networks := networks_of(address)):
             is_base58 = BASE58.fullmatch(address)
-            raise wrong(
+            raise request_error(
                 prefix + ("checksum mismatch" if is_base58 else "decoded address is of unknown format")
             )
         if network not in networks:
-            raise wrong(f"{prefix}address: {address} is not valid for this network: {network}")
+            raise request_error(f"{prefix}address: {address} is not valid for this network: {network}")
 
 
-async def available_sat(node: Node, min_confirmations: int) -> int:
+async def available_sat(node: HandlerContext, min_confirmations: int) -> int:
     found = await node.api.coins()
     return sum(
         each["sat"] for each in found if each["confirmations"] >= min_confirmations and not each["lease"]

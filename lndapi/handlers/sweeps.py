@@ -1,10 +1,10 @@
 """Outputs that wait to be swept, and fee bumps."""
 
 from lndapi.calls import serve
-from lndapi.errors import unsupported, wrong
+from lndapi.errors import request_error, unsupported
 from lndapi.handlers import channel_stages as stages
 from lndapi.handlers import spending
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos import walletkit_pb2 as kit
 from node.schema.channels import ChannelDetails, PendingSweep
 
@@ -27,11 +27,11 @@ OWN_BUDGET = "a budget could lose an HTLC, so the node bounds each fee by what i
 
 
 @serve("walletrpc.WalletKit.PendingSweeps")
-async def pending_sweeps(node: Node, _: kit.PendingSweepsRequest) -> kit.PendingSweepsResponse:
+async def pending_sweeps(node: HandlerContext, _: kit.PendingSweepsRequest) -> kit.PendingSweepsResponse:
     return kit.PendingSweepsResponse(pending_sweeps=[_sweep(*each) for each in await _sweeps(node)])
 
 
-async def _sweeps(node: Node) -> list[tuple[ChannelDetails, PendingSweep]]:
+async def _sweeps(node: HandlerContext) -> list[tuple[ChannelDetails, PendingSweep]]:
     """Each with its channel."""
     closing = [view for view in await node.api.channeldetails() if view["close"]]
     return [(view, sweep) for view in closing for sweep in stages.close_of(view)["sweeps"]]
@@ -62,13 +62,13 @@ def _sweep(channel: ChannelDetails, sweep: PendingSweep) -> kit.PendingSweep:
     hints={"force": AT_ONCE, "immediate": AT_ONCE},
     refuses={"deadline_delta": OWN_DEADLINE},
 )
-async def bump_fee(node: Node, request: kit.BumpFeeRequest) -> kit.BumpFeeResponse:
+async def bump_fee(node: HandlerContext, request: kit.BumpFeeRequest) -> kit.BumpFeeResponse:
     """An output of a force close raises the feerate of that whole close; one of the wallet gets a child (CPFP)."""
     if not request.HasField("outpoint"):
-        raise wrong("empty outpoint provided")
+        raise request_error("empty outpoint provided")
     coin = spending.coin(request.outpoint)
     if request.sat_per_byte and request.sat_per_vbyte:
-        raise wrong("either SatPerByte or SatPerVbyte should be set, but not both")
+        raise request_error("either SatPerByte or SatPerVbyte should be set, but not both")
     rate = await _feerate(node, request.sat_per_vbyte or request.sat_per_byte, request.target_conf)
     for channel, sweep in await _sweeps(node):
         if sweep["outpoint"] == coin:
@@ -80,7 +80,7 @@ async def bump_fee(node: Node, request: kit.BumpFeeRequest) -> kit.BumpFeeRespon
         f"{each['txid']}:{each['output']}" == coin and each["confirmations"]
         for each in await node.api.coins()
     ):
-        raise wrong("unable to bump fee of a confirmed transaction")
+        raise request_error("unable to bump fee of a confirmed transaction")
     await node.api.cpfp(coin=coin, feerate_per_kw=rate, max_fee_sat=request.budget or None)
     return kit.BumpFeeResponse(status="Successfully registered CPFP-tx with the sweeper")
 
@@ -92,17 +92,17 @@ async def bump_fee(node: Node, request: kit.BumpFeeRequest) -> kit.BumpFeeRespon
     refuses={"deadline_delta": OWN_DEADLINE, "budget": OWN_BUDGET},
 )
 async def bump_force_close_fee(
-    node: Node, request: kit.BumpForceCloseFeeRequest
+    node: HandlerContext, request: kit.BumpForceCloseFeeRequest
 ) -> kit.BumpForceCloseFeeResponse:
     if not request.HasField("chan_point"):
-        raise wrong("no chan_point provided")
+        raise request_error("no chan_point provided")
     view = await stages.channel_at(node, request.chan_point)
-    if view is None or stages.stage(view) is not stages.Stage.WAITING_CLOSE:
-        raise wrong("channel not found")
+    if view is None or stages.stage(view) is not stages.ChannelStage.WAITING_CLOSE:
+        raise request_error("channel not found")
     if view["type"] != "anchors":
-        raise wrong("not able to bump the fee of a non-anchor channel")
+        raise request_error("not able to bump the fee of a non-anchor channel")
     if not any(each["what"] == "anchor" for each in stages.close_of(view)["sweeps"]):
-        raise wrong("unable to find pending anchor outputs")
+        raise request_error("unable to find pending anchor outputs")
     rate = await _feerate(node, request.starting_feerate, request.target_conf)
     await node.api.bump(channel_id=view["channel_id"], feerate_per_kw=rate)
     # LND's text, with its missing space
@@ -110,9 +110,9 @@ async def bump_force_close_fee(
     return kit.BumpForceCloseFeeResponse(status=status)
 
 
-async def _feerate(node: Node, sat_per_vbyte: int, target_conf: int) -> int:
+async def _feerate(node: HandlerContext, sat_per_vbyte: int, target_conf: int) -> int:
     if sat_per_vbyte and target_conf:
-        raise wrong(
+        raise request_error(
             "either TargetConf or SatPerVbyte should be set, to specify the starting fee rate of the fee function"
         )
     asked = await spending.rate(node, sat_per_vbyte, 0, target_conf)

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 
 from lndapi.calls import serve
-from lndapi.errors import wrong
+from lndapi.errors import request_error
 from lndapi.handlers import spending
-from lndapi.node import Node, short_channel_id
+from lndapi.node import HandlerContext, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import walletkit_pb2 as kit
 from node.schema.transactions import OutputInfo, TransactionDetails, TransactionInfo
@@ -31,7 +31,7 @@ UNUSED_IN_LND = "a subscription has no range, in LND either"
 @serve(
     "lnrpc.Lightning.GetTransactions", reads="start_height end_height account index_offset max_transactions"
 )
-async def get_transactions(node: Node, request: ln.GetTransactionsRequest) -> ln.TransactionDetails:
+async def get_transactions(node: HandlerContext, request: ln.GetTransactionsRequest) -> ln.TransactionDetails:
     """Indexes count from `start_height` towards `end_height`; a page has its newest transaction first."""
     spending.check_account(request.account)
     start = UNCONFIRMED if request.start_height < 0 else request.start_height
@@ -50,30 +50,32 @@ async def get_transactions(node: Node, request: ln.GetTransactionsRequest) -> ln
 
 
 @serve("walletrpc.WalletKit.GetTransaction", reads="txid")
-async def get_transaction(node: Node, request: kit.GetTransactionRequest) -> ln.Transaction:
+async def get_transaction(node: HandlerContext, request: kit.GetTransactionRequest) -> ln.Transaction:
     if not request.txid:
-        raise wrong("must provide a transaction hash")
+        raise request_error("must provide a transaction hash")
     found = await _transaction(node, request.txid.lower())
     if found is None:
-        raise wrong(f"can not find transaction: txid {request.txid}")
+        raise request_error(f"can not find transaction: txid {request.txid}")
     return found
 
 
 @serve("walletrpc.WalletKit.RemoveTransaction", reads="txid")
-async def remove_transaction(node: Node, request: kit.GetTransactionRequest) -> kit.RemoveTransactionResponse:
+async def remove_transaction(
+    node: HandlerContext, request: kit.GetTransactionRequest
+) -> kit.RemoveTransactionResponse:
     """Only a withdrawal that has left the mempool."""
     if not request.txid:
-        raise wrong("must provide a transaction hash")
+        raise request_error("must provide a transaction hash")
     named = f"transaction with txid={request.txid:.64}"
     if (found := await _transaction(node, request.txid)) is None:
-        raise wrong(f"{named} not found in the internal wallet store")
+        raise request_error(f"{named} not found in the internal wallet store")
     if (depth := found.num_confirmations) > 0:
-        raise wrong(f"{named} is already confirmed (numConfs={depth}) cannot be removed")
+        raise request_error(f"{named} is already confirmed (numConfs={depth}) cannot be removed")
     await node.api.abandon(txid=request.txid)
     return kit.RemoveTransactionResponse(status="Successfully removed transaction")
 
 
-async def _transaction(node: Node, txid: str) -> ln.Transaction | None:
+async def _transaction(node: HandlerContext, txid: str) -> ln.Transaction | None:
     found = [each for each in await _listed(node) if each["txid"] == txid]
     return next(iter(await _detailed(node, found, await channel_labels(node))), None) if found else None
 
@@ -84,7 +86,7 @@ async def _transaction(node: Node, txid: str) -> ln.Transaction | None:
     hints=dict.fromkeys(("start_height", "end_height", "index_offset", "max_transactions"), UNUSED_IN_LND),
 )
 async def subscribe_transactions(
-    node: Node, request: ln.GetTransactionsRequest
+    node: HandlerContext, request: ln.GetTransactionsRequest
 ) -> AsyncIterator[ln.Transaction]:
     """Each when the wallet first sees it, and when a block takes it."""
     spending.check_account(request.account)
@@ -99,7 +101,7 @@ async def subscribe_transactions(
 
 
 @serve("walletrpc.WalletKit.ListSweeps", reads="verbose start_height")
-async def list_sweeps(node: Node, request: kit.ListSweepsRequest) -> kit.ListSweepsResponse:
+async def list_sweeps(node: HandlerContext, request: kit.ListSweepsRequest) -> kit.ListSweepsResponse:
     labels, start = (
         await channel_labels(node),
         UNCONFIRMED if request.start_height < 0 else request.start_height,
@@ -115,30 +117,32 @@ async def list_sweeps(node: Node, request: kit.ListSweepsRequest) -> kit.ListSwe
 
 
 @serve("walletrpc.WalletKit.LabelTransaction", reads="txid label overwrite")
-async def label_transaction(node: Node, request: kit.LabelTransactionRequest) -> kit.LabelTransactionResponse:
+async def label_transaction(
+    node: HandlerContext, request: kit.LabelTransactionRequest
+) -> kit.LabelTransactionResponse:
     if not (label := spending.label(request.label)):
-        raise wrong("cannot label transaction with empty label")
+        raise request_error("cannot label transaction with empty label")
     if len(request.txid) != 32:
-        raise wrong(f"invalid hash length of {len(request.txid)}, want 32")
+        raise request_error(f"invalid hash length of {len(request.txid)}, want 32")
     known = await _transaction(node, request.txid[::-1].hex())
     if known is None:
-        raise wrong("cannot label transaction not known to wallet")
+        raise request_error("cannot label transaction not known to wallet")
     if known.label and not request.overwrite:
-        raise wrong("transaction already labelled")
+        raise request_error("transaction already labelled")
     await node.api.label(txid=known.tx_hash, label=label, overwrite=request.overwrite)
     return kit.LabelTransactionResponse(status=f"transaction label '{label}' added")
 
 
 @serve("walletrpc.WalletKit.PublishTransaction", reads="tx_hex label")
-async def publish_transaction(node: Node, request: kit.Transaction) -> kit.PublishResponse:
+async def publish_transaction(node: HandlerContext, request: kit.Transaction) -> kit.PublishResponse:
     """`tx_hex` holds raw bytes, despite its name."""
     if not request.tx_hex:
-        raise wrong("must provide a transaction to publish")
+        raise request_error("must provide a transaction to publish")
     await node.api.broadcast(tx=request.tx_hex.hex(), label=spending.label(request.label))
     return kit.PublishResponse()
 
 
-async def _listed(node: Node, count: int = MAX_OUTPUTS) -> list[TransactionInfo]:
+async def _listed(node: HandlerContext, count: int = MAX_OUTPUTS) -> list[TransactionInfo]:
     """Oldest first, without those that were replaced."""
     listed = reversed(await node.api.transactions(count=count))
     return sorted((each for each in listed if not each["replaced"]), key=_height)
@@ -148,7 +152,7 @@ def _height(entry: TransactionInfo) -> int:
     return entry["block_height"] or UNCONFIRMED
 
 
-async def channel_labels(node: Node) -> dict[str, str]:
+async def channel_labels(node: HandlerContext) -> dict[str, str]:
     """What LND writes on the transactions of its channels, by txid. Accounting tools parse these."""
     labels = {}
     for view in await node.api.channeldetails(closed=True):
@@ -166,7 +170,7 @@ async def channel_labels(node: Node) -> dict[str, str]:
 
 
 async def _detailed(
-    node: Node, entries: Sequence[TransactionInfo], labels: dict[str, str]
+    node: HandlerContext, entries: Sequence[TransactionInfo], labels: dict[str, str]
 ) -> list[ln.Transaction]:
     """Newest first."""
     by_txid, found = {each["txid"]: each for each in entries}, []

@@ -7,10 +7,10 @@ from typing import TypedDict
 import wallycore as wally
 
 from lndapi.calls import serve
-from lndapi.errors import Code, NodeRefused, wrong
+from lndapi.errors import GrpcCode, NodeRefusedError, request_error
 from lndapi.handlers import spending
 from lndapi.handlers.spending import ACCOUNT, check_account
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import walletkit_pb2 as kit
 from node.bitcoin.addresses import address_of
@@ -50,7 +50,7 @@ class WithdrawArguments(TypedDict):
 
 
 @serve("lnrpc.Lightning.WalletBalance", reads="account min_confs")
-async def wallet_balance(node: Node, request: ln.WalletBalanceRequest) -> ln.WalletBalanceResponse:
+async def wallet_balance(node: HandlerContext, request: ln.WalletBalanceRequest) -> ln.WalletBalanceResponse:
     check_account(request.account)
     wallet, coins = await node.api.wallet(), await node.api.coins()
     free = [each for each in coins if not each["lease"]]
@@ -68,14 +68,16 @@ async def wallet_balance(node: Node, request: ln.WalletBalanceRequest) -> ln.Wal
 
 
 @serve("walletrpc.WalletKit.RequiredReserve", reads="additional_public_channels")
-async def required_reserve(node: Node, request: kit.RequiredReserveRequest) -> kit.RequiredReserveResponse:
+async def required_reserve(
+    node: HandlerContext, request: kit.RequiredReserveRequest
+) -> kit.RequiredReserveResponse:
     kept_sat = (await node.api.wallet())["kept_for_closes_sat"]
     more_sat = request.additional_public_channels * RESERVE_PER_CHANNEL_SAT
     return kit.RequiredReserveResponse(required_reserve=min(kept_sat + more_sat, MAX_RESERVE_SAT))
 
 
 @serve("lnrpc.Lightning.NewAddress", reads="type account")
-async def new_address(node: Node, request: ln.NewAddressRequest) -> ln.NewAddressResponse:
+async def new_address(node: HandlerContext, request: ln.NewAddressRequest) -> ln.NewAddressResponse:
     check_account(request.account)
     kind = (NEW_TYPES | UNUSED_TYPES)[request.type]
     made = await node.api.newaddress(address_type=kind, unused=request.type in UNUSED_TYPES)
@@ -83,16 +85,16 @@ async def new_address(node: Node, request: ln.NewAddressRequest) -> ln.NewAddres
 
 
 @serve("walletrpc.WalletKit.NextAddr", reads="account type change")
-async def next_addr(node: Node, request: kit.AddrRequest) -> kit.AddrResponse:
+async def next_addr(node: HandlerContext, request: kit.AddrRequest) -> kit.AddrResponse:
     check_account(request.account)
     if request.type == kit.HYBRID_NESTED_WITNESS_PUBKEY_HASH:
-        raise wrong("invalid address type for next address: HYBRID_NESTED_WITNESS_PUBKEY_HASH")
+        raise request_error("invalid address type for next address: HYBRID_NESTED_WITNESS_PUBKEY_HASH")
     made = await node.api.newaddress(address_type=KIT_TYPES.get(request.type, BECH32), change=request.change)
     return kit.AddrResponse(addr=made["address"])
 
 
 @serve("walletrpc.WalletKit.ListAccounts", reads="name address_type")
-async def list_accounts(node: Node, request: kit.ListAccountsRequest) -> kit.ListAccountsResponse:
+async def list_accounts(node: HandlerContext, request: kit.ListAccountsRequest) -> kit.ListAccountsResponse:
     check_account(request.name, "name")
     wanted = KIT_TYPES.get(request.address_type)
     return kit.ListAccountsResponse(
@@ -112,7 +114,7 @@ async def list_accounts(node: Node, request: kit.ListAccountsRequest) -> kit.Lis
     )
 
 
-async def _accounts(node: Node) -> list[AccountInfo]:
+async def _accounts(node: HandlerContext) -> list[AccountInfo]:
     return sorted(await node.api.accounts(), key=lambda each: list(ACCOUNT_TYPES).index(each["address_type"]))
 
 
@@ -121,7 +123,9 @@ async def _accounts(node: Node) -> list[AccountInfo]:
     reads="account_name",
     hints={"show_custom_accounts": "the wallet has no other accounts"},
 )
-async def list_addresses(node: Node, request: kit.ListAddressesRequest) -> kit.ListAddressesResponse:
+async def list_addresses(
+    node: HandlerContext, request: kit.ListAddressesRequest
+) -> kit.ListAddressesResponse:
     """Of change addresses, only those that hold funds."""
     check_account(request.account_name, "account_name")
     network, addresses = (await node.api.getinfo())["network"], await node.api.addresses()
@@ -178,7 +182,7 @@ def _address_type(address: str) -> str | None:
 
 
 @serve("lnrpc.Lightning.ListUnspent", reads="min_confs max_confs account")
-async def list_unspent(node: Node, request: ln.ListUnspentRequest) -> ln.ListUnspentResponse:
+async def list_unspent(node: HandlerContext, request: ln.ListUnspentRequest) -> ln.ListUnspentResponse:
     """LND takes a `max_confs` of 0 literally here. Clients that leave it out with `min_confs` mean no limit."""
     check_account(request.account)
     most = request.max_confs or (ANY_DEPTH if request.min_confs else 0)
@@ -186,19 +190,19 @@ async def list_unspent(node: Node, request: ln.ListUnspentRequest) -> ln.ListUns
 
 
 @serve("walletrpc.WalletKit.ListUnspent", reads="min_confs max_confs account unconfirmed_only")
-async def kit_list_unspent(node: Node, request: kit.ListUnspentRequest) -> kit.ListUnspentResponse:
+async def kit_list_unspent(node: HandlerContext, request: kit.ListUnspentRequest) -> kit.ListUnspentResponse:
     check_account(request.account)
     if request.unconfirmed_only and (request.min_confs or request.max_confs):
-        raise wrong("min_confs and max_confs must be zero if unconfirmed_only is true")
+        raise request_error("min_confs and max_confs must be zero if unconfirmed_only is true")
     most = 0 if request.unconfirmed_only else request.max_confs or ANY_DEPTH
     return kit.ListUnspentResponse(utxos=await _utxos(node, request.min_confs, most))
 
 
-async def _utxos(node: Node, least: int, most: int) -> list[ln.Utxo]:
+async def _utxos(node: HandlerContext, least: int, most: int) -> list[ln.Utxo]:
     if least < 0:
-        raise wrong("min confirmations must be >= 0")
+        raise request_error("min confirmations must be >= 0")
     if least > most:
-        raise wrong("max confirmations must be >= min confirmations")
+        raise request_error("max confirmations must be >= min confirmations")
     return [
         ln.Utxo(
             address_type=UTXO_TYPES[len(view["script"]) // 2],
@@ -220,37 +224,39 @@ def _outpoint(coin: CoinInfo) -> ln.OutPoint:
 
 
 @serve("walletrpc.WalletKit.LeaseOutput", reads="id outpoint expiration_seconds")
-async def lease_output(node: Node, request: kit.LeaseOutputRequest) -> kit.LeaseOutputResponse:
+async def lease_output(node: HandlerContext, request: kit.LeaseOutputRequest) -> kit.LeaseOutputResponse:
     holder, coin = _holder(request.id), spending.coin(request.outpoint)
     for_s = min(request.expiration_seconds or LEASE_S, MAX_LEASE_S)
     try:
         made = await node.api.lease(coin=coin, holder=holder, for_s=for_s)
-    except NodeRefused as error:
-        texts = {Code.ALREADY_EXISTS: "output already locked", Code.NOT_FOUND: "unknown output"}
-        raise wrong(texts.get(error.code, error.text)) from error
+    except NodeRefusedError as error:
+        texts = {GrpcCode.ALREADY_EXISTS: "output already locked", GrpcCode.NOT_FOUND: "unknown output"}
+        raise request_error(texts.get(error.code, error.text)) from error
     return kit.LeaseOutputResponse(expiration=made["until_s"])
 
 
 @serve("walletrpc.WalletKit.ReleaseOutput", reads="id outpoint")
-async def release_output(node: Node, request: kit.ReleaseOutputRequest) -> kit.ReleaseOutputResponse:
+async def release_output(
+    node: HandlerContext, request: kit.ReleaseOutputRequest
+) -> kit.ReleaseOutputResponse:
     holder, coin = _holder(request.id), spending.coin(request.outpoint)
     try:
         await node.api.release(coin=coin, holder=holder)
-    except NodeRefused as error:
-        raise wrong(
-            "output unlock not alowed" if error.code is Code.ALREADY_EXISTS else error.text
+    except NodeRefusedError as error:
+        raise request_error(
+            "output unlock not alowed" if error.code is GrpcCode.ALREADY_EXISTS else error.text
         ) from error
     return kit.ReleaseOutputResponse(status=f"output {coin} released")
 
 
 def _holder(lease_id: bytes) -> str:
     if len(lease_id) != LEASE_ID_SIZE or not any(lease_id):
-        raise wrong("id must be 32 random bytes")
+        raise request_error("id must be 32 random bytes")
     return lease_id.hex()
 
 
 @serve("walletrpc.WalletKit.ListLeases")
-async def list_leases(node: Node, _: kit.ListLeasesRequest) -> kit.ListLeasesResponse:
+async def list_leases(node: HandlerContext, _: kit.ListLeasesRequest) -> kit.ListLeasesResponse:
     return kit.ListLeasesResponse(
         locked_utxos=[
             kit.UtxoLease(
@@ -279,34 +285,36 @@ def _lease_id(holder: str) -> bytes:
     reads=f"addr amount send_all outpoints {SEND_FIELDS}",
     hints=spending.SELECTION_HINT,
 )
-async def send_coins(node: Node, request: ln.SendCoinsRequest) -> ln.SendCoinsResponse:
+async def send_coins(node: HandlerContext, request: ln.SendCoinsRequest) -> ln.SendCoinsResponse:
     """The anchor reserve stays."""
     if request.send_all and request.amount:
-        raise wrong("amount set while SendAll is active")
+        raise request_error("amount set while SendAll is active")
     more, coins = await _purse(node, request), spending.coins(request.outpoints)
     amount_sat = None if request.send_all else request.amount
     try:
         sent = await node.within(SEND_S).withdraw(
             address=request.addr, amount_sat=amount_sat, coins=coins, **more
         )
-    except NodeRefused:
+    except NodeRefusedError:
         await _explain(node, {request.addr: amount_sat}, more["min_confirmations"])
         raise
     return ln.SendCoinsResponse(txid=sent["txid"])
 
 
 @serve("lnrpc.Lightning.SendMany", reads=f"AddrToAmount {SEND_FIELDS}", hints=spending.SELECTION_HINT)
-async def send_many(node: Node, request: ln.SendManyRequest) -> ln.SendManyResponse:
+async def send_many(node: HandlerContext, request: ln.SendManyRequest) -> ln.SendManyResponse:
     more, outputs = await _purse(node, request), dict(request.AddrToAmount)
     try:
         sent = await node.within(SEND_S).withdrawmany(outputs=outputs, **more)
-    except NodeRefused:
+    except NodeRefusedError:
         await _explain(node, outputs, more["min_confirmations"])
         raise
     return ln.SendManyResponse(txid=sent["txid"])
 
 
-async def _purse(node: Node, request: ln.SendCoinsRequest | ln.SendManyRequest) -> WithdrawArguments:
+async def _purse(
+    node: HandlerContext, request: ln.SendCoinsRequest | ln.SendManyRequest
+) -> WithdrawArguments:
     return WithdrawArguments(
         feerate_per_kw=await spending.rate(
             node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf
@@ -318,16 +326,16 @@ async def _purse(node: Node, request: ln.SendCoinsRequest | ln.SendManyRequest) 
     )
 
 
-async def _explain(node: Node, outputs: Mapping[str, int | None], min_confirmations: int) -> None:
+async def _explain(node: HandlerContext, outputs: Mapping[str, int | None], min_confirmations: int) -> None:
     """Raises LND's words for why the node has refused, where clients look for them."""
     await spending.check_addresses(node, outputs)
     amounts_sat = [each for each in outputs.values() if each is not None]
     if min(amounts_sat, default=0) < 0:
-        raise wrong("transaction output amount is negative")
+        raise request_error("transaction output amount is negative")
     if min(amounts_sat, default=DUST_SAT) < DUST_SAT:
-        raise wrong("transaction output is dust")
+        raise request_error("transaction output is dust")
     if sum(amounts_sat) >= await spending.available_sat(node, min_confirmations):
-        raise wrong("insufficient funds available to construct transaction")
+        raise request_error("insufficient funds available to construct transaction")
 
 
 @serve(
@@ -335,9 +343,11 @@ async def _explain(node: Node, outputs: Mapping[str, int | None], min_confirmati
     reads="AddrToAmount target_conf min_confs spend_unconfirmed inputs",
     hints=spending.SELECTION_HINT,
 )
-async def estimate_transaction_fee(node: Node, request: ln.EstimateFeeRequest) -> ln.EstimateFeeResponse:
+async def estimate_transaction_fee(
+    node: HandlerContext, request: ln.EstimateFeeRequest
+) -> ln.EstimateFeeResponse:
     if not request.target_conf:
-        raise wrong("no fee preference specified")
+        raise request_error("no fee preference specified")
     per_kw, coins = await spending.rate(node, 0, 0, request.target_conf), spending.coins(request.inputs)
     depth = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
     outputs = dict(request.AddrToAmount)
@@ -345,7 +355,7 @@ async def estimate_transaction_fee(node: Node, request: ln.EstimateFeeRequest) -
         quote = await node.api.withdrawfee(
             outputs=outputs, feerate_per_kw=per_kw, coins=coins, min_confirmations=depth
         )
-    except NodeRefused:
+    except NodeRefusedError:
         await _explain(node, outputs, depth)
         raise
     rate = quote["feerate_per_kw"] // spending.KW_PER_VBYTE
@@ -356,9 +366,9 @@ async def estimate_transaction_fee(node: Node, request: ln.EstimateFeeRequest) -
 
 
 @serve("walletrpc.WalletKit.EstimateFee", reads="conf_target")
-async def estimate_fee(node: Node, request: kit.EstimateFeeRequest) -> kit.EstimateFeeResponse:
+async def estimate_fee(node: HandlerContext, request: kit.EstimateFeeRequest) -> kit.EstimateFeeResponse:
     if request.conf_target <= 0:
-        raise wrong("confirmation target must be greater than 0")
+        raise request_error("confirmation target must be greater than 0")
     asked = await node.api.feerate(blocks=min(request.conf_target, spending.MAX_TARGET_BLOCKS))
     return kit.EstimateFeeResponse(
         sat_per_kw=asked["feerate_per_kw"], min_relay_fee_sat_per_kw=asked["least_per_kw"]

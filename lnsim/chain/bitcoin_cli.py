@@ -62,7 +62,7 @@ JSON_ARGUMENTS: dict[str, tuple[int, ...]] = {
 }
 
 
-class Failed(Exception):  # noqa: N818 - what the user reads
+class CliError(Exception):
     """An error, with the exit status that bitcoin-cli uses for it."""
 
     def __init__(self, text: str, status: int = NOT_REACHED) -> None:
@@ -74,7 +74,7 @@ def main() -> None:
     """Entry point."""
     try:
         text = _run(sys.argv[1:])
-    except Failed as failed:
+    except CliError as failed:
         print(failed, file=sys.stderr)  # noqa: T201 - a command's answer
         sys.exit(failed.status)
     if text:
@@ -86,7 +86,7 @@ def _run(arguments: list[str]) -> str:
     options = dict(_option(text) for text in arguments[:count])
     method, *params = arguments[count:] or [""]
     if not method:
-        raise Failed("error: too few parameters (need at least command)")
+        raise CliError("error: too few parameters (need at least command)")
     if "stdinrpcpass" in options:
         options["rpcpassword"] = sys.stdin.readline().rstrip("\n")
     if "stdin" in options:
@@ -105,7 +105,7 @@ def _value(method: str, position: int, text: str) -> object:
     try:
         value: object = json.loads(text)
     except ValueError:
-        raise Failed(f"error: Error parsing JSON: {text}") from None
+        raise CliError(f"error: Error parsing JSON: {text}") from None
     return value
 
 
@@ -122,10 +122,10 @@ def _ask(options: dict[str, str], method: str, params: list[object]) -> str:
             break
         except OSError as error:
             if time.monotonic() >= deadline:
-                raise Failed(f"error: Could not connect to the server {host}:{place[1]}: {error}") from None
+                raise CliError(f"error: Could not connect to the server {host}:{place[1]}: {error}") from None
             time.sleep(RETRY_S)
     if head.split(b" ", 2)[1:2] == [UNAUTHORIZED]:
-        raise Failed("error: Authorization failed: Incorrect rpcuser or rpcpassword")
+        raise CliError("error: Authorization failed: Incorrect rpcuser or rpcpassword")
     return answer.decode()
 
 
@@ -151,7 +151,7 @@ def _credentials(options: dict[str, str]) -> str:
         with open(cookie) as file:  # noqa: PTH123 - pathlib takes as long to load as all else here
             return file.read()
     except OSError as error:
-        raise Failed(f"error: no -rpcpassword, and no cookie file: {cookie}: {error.strerror}") from None
+        raise CliError(f"error: no -rpcpassword, and no cookie file: {cookie}: {error.strerror}") from None
 
 
 def _shown(answer: str) -> str:
@@ -159,7 +159,7 @@ def _shown(answer: str) -> str:
     reply = json.loads(answer)
     if error := reply["error"]:
         text = f"error code: {error['code']}\nerror message:\n{error['message']}"
-        raise Failed(text, abs(error["code"]))
+        raise CliError(text, abs(error["code"]))
     result = reply["result"]
     if result is None or isinstance(result, str):
         return result or ""

@@ -18,7 +18,7 @@ POLL_S = 0.5
 Call = Callable[..., Awaitable[Any]]
 
 
-class BuiltinFunds:
+class BuiltinWalletTracker:
     """Derives the wallet's scripts from its descriptors. Every method raises CallFailed."""
 
     def __init__(self, chain: Call, node: Call, complain: Callable[[str], None]) -> None:

@@ -12,21 +12,21 @@ from pathlib import Path
 import pbk
 from msgspec import Struct
 
-from lnsim.chain.accept import Candidate, Gate
-from lnsim.chain.fee_market import Fees, cheapest
-from lnsim.chain.ledger import Ledger
-from lnsim.chain.mempool import Entry, Mempool
+from lnsim.chain.accept import MempoolAcceptor, MempoolCandidate
+from lnsim.chain.chainstate import BlockIndex
+from lnsim.chain.fee_market import MarketFeerates, next_eviction
+from lnsim.chain.mempool import PoolEntry, RegtestMempool
 from lnsim.chain.model import (
-    BlockConnected,
-    BlockDisconnected,
-    Coin,
+    BlockAdded,
+    BlockRemoved,
+    ChainUtxo,
     Event,
     Outpoint,
-    Rejected,
     StoredBlock,
     TipChanged,
     TransactionAdded,
     TransactionRemoved,
+    ValidationRejected,
 )
 from lnsim.chain.package import PackageResult, check_package, submit_package
 from lnsim.chain.template import MIN_FEE_SAT_PER_KVB, assemble, coinbase, select, subsidy_sat
@@ -37,14 +37,14 @@ BLOCK_INTERVAL_S = 600
 DEFAULT_FEE_SAT_PER_KVB = 1_000
 
 
-class _Market(Struct, frozen=True):
+class _ActiveFeeMarket(Struct, frozen=True):
     first_height: int
-    schedule: Sequence[Fees]
-    before: Fees
+    schedule: Sequence[MarketFeerates]
+    before: MarketFeerates
     on_end: Callable[[], None]
 
 
-class Chain:
+class RegtestChain:
     """A regtest chain with its mempool. `now` gives seconds since 1970; header times follow it."""
 
     def __init__(self, now: Callable[[], float], directory: Path | None = None) -> None:
@@ -52,12 +52,12 @@ class Chain:
         if directory is not None:
             directory.mkdir(parents=True, exist_ok=True)
         self._scratch = Path(tempfile.mkdtemp(prefix="lnsim-chain-", dir=directory))
-        self.ledger = Ledger(self._scratch)
-        self.mempool = Mempool()
-        self.gate = Gate(self.ledger, self.mempool, now)
+        self.ledger = BlockIndex(self._scratch)
+        self.mempool = RegtestMempool()
+        self.gate = MempoolAcceptor(self.ledger, self.mempool, now)
         self.fee_estimates: dict[int, int] = {}  # confirmation target -> sat per kvB
         self.block_min_sat_per_kvb = MIN_FEE_SAT_PER_KVB  # what blocks take: more where others fill them
-        self._market: _Market | None = None
+        self._market: _ActiveFeeMarket | None = None
         self._listeners: list[Callable[[Event], None]] = []
 
     def close(self) -> None:
@@ -83,7 +83,7 @@ class Chain:
     def block(self, block_hash: bytes) -> StoredBlock | None:
         return self.ledger.blocks.get(block_hash)
 
-    def coin(self, outpoint: Outpoint, *, with_mempool: bool = True) -> Coin | None:
+    def coin(self, outpoint: Outpoint, *, with_mempool: bool = True) -> ChainUtxo | None:
         """The unspent output; with the mempool, also its outputs, and not what it spends."""
         if not with_mempool:
             return self.ledger.coins.get(outpoint)
@@ -108,12 +108,16 @@ class Chain:
 
     # The fee market
 
-    def follow_fees(self, schedule: Sequence[Fees], on_end: Callable[[], None] = lambda: None) -> None:
+    def follow_fees(
+        self, schedule: Sequence[MarketFeerates], on_end: Callable[[], None] = lambda: None
+    ) -> None:
         """One entry for each block from the next on; then fees are as before. It ends a market that is under way."""
         self._end_market()
         if schedule:
-            before = Fees(self.block_min_sat_per_kvb, self.mempool.min_sat_per_kvb, self.fee_estimates)
-            self._market = _Market(self.height, schedule, before, on_end)
+            before = MarketFeerates(
+                self.block_min_sat_per_kvb, self.mempool.min_sat_per_kvb, self.fee_estimates
+            )
+            self._market = _ActiveFeeMarket(self.height, schedule, before, on_end)
             self._move_market()
 
     def _move_market(self) -> None:
@@ -123,7 +127,7 @@ class Chain:
             self._end_market()
             return
         self._set_fees(market.schedule[passed])
-        while (txid := cheapest(self.mempool)) is not None:
+        while (txid := next_eviction(self.mempool)) is not None:
             evicted = sorted(self.mempool.with_descendants([txid]))
             self._tell_removed([entry for each in evicted if (entry := self.mempool.remove(each))])
 
@@ -133,17 +137,17 @@ class Chain:
             self._set_fees(market.before)
             market.on_end()
 
-    def _set_fees(self, fees: Fees) -> None:
+    def _set_fees(self, fees: MarketFeerates) -> None:
         self.block_min_sat_per_kvb, self.mempool.min_sat_per_kvb = fees.block_min, fees.mempool_min
         self.fee_estimates = dict(fees.estimates)
 
     # Transactions
 
     def submit(self, raw: bytes) -> bytes:
-        """Take a transaction into the mempool; its txid. Raises Rejected, MalformedMessage."""
+        """Take a transaction into the mempool; its txid. Raises ValidationRejected, MalformedMessage."""
         return self.enter(self.test(raw))
 
-    def enter(self, candidate: Candidate) -> bytes:
+    def enter(self, candidate: MempoolCandidate) -> bytes:
         """Take in what `test` just passed."""
         entry, left = self.gate.enter(candidate)
         self._tell_removed(left)
@@ -151,27 +155,27 @@ class Chain:
         return entry.tx.txid
 
     def submit_package(self, raws: Sequence[bytes], max_sat_per_kvb: int = 0) -> PackageResult:
-        """Take parents and their child together; raises Rejected when the package has no valid form."""
+        """Take parents and their child together; raises ValidationRejected when the package has no valid form."""
         result = submit_package(self.gate, [decode(raw) for raw in raws], max_sat_per_kvb)
         self._tell_removed(result.left)
         for entry in result.entered:
             self._tell(TransactionAdded(entry.tx, entry.sequence))
         return result
 
-    def test(self, raw: bytes) -> Candidate:
+    def test(self, raw: bytes) -> MempoolCandidate:
         """The checks of `submit`, without adding the transaction."""
         return self.gate.evaluate(decode(raw))
 
-    def test_package(self, raws: Sequence[bytes]) -> list[Candidate | Rejected]:
+    def test_package(self, raws: Sequence[bytes]) -> list[MempoolCandidate | ValidationRejected]:
         """Each transaction checked as if those before it had entered; nothing enters."""
         txs = [decode(raw) for raw in raws]
         check_package(txs)
-        verdicts: list[Candidate | Rejected] = []
+        verdicts: list[MempoolCandidate | ValidationRejected] = []
         for index, tx in enumerate(txs):
             try:
                 parents = [t for t in txs[:index] if any(i.txid == t.txid for i in tx.inputs)]
                 verdicts.append(self._evaluate_after(tx, parents) if parents else self.gate.evaluate(tx))
-            except Rejected as why:
+            except ValidationRejected as why:
                 verdicts.append(why)
         return verdicts
 
@@ -210,7 +214,7 @@ class Chain:
         return assemble(tip.hash, max(wanted_s, tip.median_time_s + 1), first, txs)
 
     def submit_block(self, raw: bytes) -> StoredBlock:
-        """Give a block to the engine and follow where it goes; raises Rejected."""
+        """Give a block to the engine and follow where it goes; raises ValidationRejected."""
         block = self.ledger.add(raw)
         self._follow()
         return block
@@ -233,11 +237,11 @@ class Chain:
         for block in gone:
             transactions = self.ledger.transactions(block)
             returning = [*transactions[1:], *returning]
-            self._tell(BlockDisconnected(block, transactions))
+            self._tell(BlockRemoved(block, transactions))
         for block in come:
             transactions = self.ledger.transactions(block)
             self._clear(transactions)
-            self._tell(BlockConnected(block, transactions))
+            self._tell(BlockAdded(block, transactions))
         if gone:
             self._refill(returning)
         if self.tip.hash != before:
@@ -262,17 +266,17 @@ class Chain:
                 self._tell(TransactionAdded(entry_.tx, entry_.sequence))
         self._tell_removed([entry for entry in waiting if not self._readmit(entry.tx)])
 
-    def _readmit(self, tx: ChainTransaction) -> Entry | None:
+    def _readmit(self, tx: ChainTransaction) -> PoolEntry | None:
         try:
             found = self.gate.prepare(tx, was_mined=True)
             if self.mempool.conflicts(tx):
                 return None
             self.gate.check_scripts(found)
-        except Rejected:
+        except ValidationRejected:
             return None
         return self.gate.enter(found)[0]
 
-    def _evaluate_after(self, tx: ChainTransaction, parents: Sequence[ChainTransaction]) -> Candidate:
+    def _evaluate_after(self, tx: ChainTransaction, parents: Sequence[ChainTransaction]) -> MempoolCandidate:
         found = self.gate.prepare(tx, parents)
         self.gate.check_scripts(found)
         return found
@@ -287,7 +291,7 @@ class Chain:
             total -= sum(output.sat for output in tx.outputs)
         return max(total, 0)
 
-    def _tell_removed(self, entries: Sequence[Entry]) -> None:
+    def _tell_removed(self, entries: Sequence[PoolEntry]) -> None:
         for entry in entries:
             self._tell(TransactionRemoved(entry.tx, self.mempool.sequence))
 

@@ -14,15 +14,15 @@ from urllib.parse import quote
 
 import msgspec
 
-from lnsim.chain.builtin_funds import BuiltinFunds
-from lnsim.chain.embedded import EmbeddedNode
-from lnsim.chain.fee_market import Fees
+from lnsim.chain.builtin_funds import BuiltinWalletTracker
+from lnsim.chain.close_outputs import ForceCloseOutputs, scan_force_closes
+from lnsim.chain.embedded import EmbeddedBitcoind
+from lnsim.chain.fee_market import MarketFeerates
 from lnsim.chain.keys import address_of
-from lnsim.chain.left_on_chain import Remains, remains
 from lnsim.chain.model import COIN
 from lnsim.chain.rpc.protocol import call as local_call
 from lnsim.chain.template import subsidy_sat
-from lnsim.process.api_client import CallFailed, ChainRpc
+from lnsim.process.api_client import CallFailed, ChainRpcClient
 from node.bitcoin.block import ChainTransaction, parse_block
 from node.errors import Refused
 
@@ -52,7 +52,9 @@ class ChainControl:
 
     def __init__(self, call: Call) -> None:
         self._call = call
-        self.builtin: dict[str, BuiltinFunds] = {}  # by name: the nodes whose wallet is not the chain's
+        self.builtin: dict[
+            str, BuiltinWalletTracker
+        ] = {}  # by name: the nodes whose wallet is not the chain's
         self.migrated: set[str] = set()  # those of them that had the chain's before
         self._first_estimates: dict[int, Any] | None = None  # before any change of ours
 
@@ -72,7 +74,7 @@ class ChainControl:
         await self._call(None, "invalidateblock", await self._block_hash(height - depth + 1))
         if empty:
             for _ in range(depth + 1):
-                await self._call(None, "generateblock", nobody(bytes.fromhex(lost_tip)), [])
+                await self._call(None, "generateblock", burn_address(bytes.fromhex(lost_tip)), [])
         else:
             await self._mine(depth + 1, bytes.fromhex(lost_tip))
         return await self.height()
@@ -89,17 +91,17 @@ class ChainControl:
         for target in ESTIMATE_TARGETS:
             await self._set_estimate(target, _per_kvb(2 * feerate_per_kw))
 
-    async def follow_fees(self, schedule: Sequence[Fees]) -> None:
+    async def follow_fees(self, schedule: Sequence[MarketFeerates]) -> None:
         await self._call(None, "setfeemarket", msgspec.to_builtins(list(schedule), str_keys=True))
 
-    def track_builtin(self, name: str, node: Call, complain: Callable[[str], None]) -> BuiltinFunds:
+    def track_builtin(self, name: str, node: Call, complain: Callable[[str], None]) -> BuiltinWalletTracker:
         """From now on the node has the built-in wallet."""
-        self.builtin[name] = BuiltinFunds(
+        self.builtin[name] = BuiltinWalletTracker(
             partial(self._call, None), node, lambda why: complain(f"{name}: {why}")
         )
         return self.builtin[name]
 
-    async def endow_builtin(
+    async def fund_builtin(
         self, name: str, node: Call, purse: tuple[int, int], payer: str, complain: Callable[[str], None]
     ) -> None:
         """Give a running node with the built-in wallet so many coins of so many sat, in the next block."""
@@ -126,16 +128,16 @@ class ChainControl:
             total_sat += sum(output.sat for output in coinbase.outputs) - subsidy_sat(height)
         return total_sat
 
-    async def remains(self, from_height: int, to_height: int) -> Remains:
+    async def force_close_outputs(self, from_height: int, to_height: int) -> ForceCloseOutputs:
         blocks = [await self._transactions(height) for height in range(from_height, to_height + 1)]
-        return remains(tx for transactions in blocks for tx in transactions)
+        return scan_force_closes(tx for transactions in blocks for tx in transactions)
 
     async def _transactions(self, height: int) -> Sequence[ChainTransaction]:
         raw = bytes.fromhex(await self._call(None, "getblock", await self._block_hash(height), 0))
         return parse_block(raw).transactions
 
     async def _mine(self, blocks: int, lost_tip: bytes) -> None:
-        await self._call(None, "generatetoaddress", blocks, nobody(lost_tip))
+        await self._call(None, "generatetoaddress", blocks, burn_address(lost_tip))
 
     async def _block_hash(self, height: int) -> Any:
         return await self._call(None, "getblockhash", height)
@@ -172,24 +174,24 @@ def rpc_calls(url: str, user: str, password: str) -> Call:
     async def call(wallet: str | None, method: str, *params: Any) -> Any:
         name = None if wallet is None else quote(wallet, safe="")
         async with slots:
-            return await ChainRpc(url, user, password, name).call(method, *params)
+            return await ChainRpcClient(url, user, password, name).call(method, *params)
 
     return call
 
 
-def embedded(node: EmbeddedNode) -> ChainControl:
+def embedded(node: EmbeddedBitcoind) -> ChainControl:
     """A chain in this process, without sockets and without waiting: each call is done before anybody else runs."""
     return ChainControl(partial(_embedded_call, node))
 
 
-async def _embedded_call(node: EmbeddedNode, wallet: str | None, method: str, *params: Any) -> Any:
+async def _embedded_call(node: EmbeddedBitcoind, wallet: str | None, method: str, *params: Any) -> Any:
     try:
         return local_call(node.session(wallet), method, list(params))
     except Refused as error:
         raise CallFailed(f"{method}: {error}") from error
 
 
-def nobody(lost_tip: bytes) -> str:
+def burn_address(lost_tip: bytes) -> str:
     """An address without a key. It differs per lost tip, so that a re-mined block gets a new hash."""
     address = address_of(b"\x00\x20" + sha256(b"mined for nobody" + lost_tip).digest())
     assert address is not None, "a witness program has an address"

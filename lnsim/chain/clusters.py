@@ -6,33 +6,35 @@ from itertools import accumulate
 
 from msgspec import Struct
 
-from lnsim.chain.mempool import Mempool
-from lnsim.chain.model import Rejected
+from lnsim.chain.mempool import RegtestMempool
+from lnsim.chain.model import ValidationRejected
 from node.bitcoin.block import ChainTransaction
 
 MAX_CLUSTER = 64
 MAX_CLUSTER_VSIZE = 101_000
 
 
-class Member(Struct, frozen=True):
+class ClusterTransaction(Struct, frozen=True):
     tx: ChainTransaction
     fee_sat: int
     vsize: int
 
 
-def check_cluster(mempool: Mempool, added: Sequence[Member], evicted: set[bytes]) -> None:
+def check_cluster(mempool: RegtestMempool, added: Sequence[ClusterTransaction], evicted: set[bytes]) -> None:
     """All that is connected through parents and children counts, not only ancestors and descendants."""
     joined = _connected(mempool, _parents(mempool, added), evicted)
     vsize = mempool.fees_and_vsize(joined)[1] + sum(each.vsize for each in added)
     if len(joined) + len(added) > MAX_CLUSTER or vsize > MAX_CLUSTER_VSIZE:
-        raise Rejected("too-large-cluster")
+        raise ValidationRejected("too-large-cluster")
 
 
-def improves_diagram(mempool: Mempool, added: Sequence[Member], evicted: set[bytes]) -> bool:
+def improves_diagram(
+    mempool: RegtestMempool, added: Sequence[ClusterTransaction], evicted: set[bytes]
+) -> bool:
     """Whether a miner earns at least as much from any amount of block space, and more from some."""
     touched = _connected(mempool, evicted | _parents(mempool, added), set())
     entries = (mempool.entries[txid] for txid in sorted(touched))
-    before = {e.tx.txid: Member(e.tx, e.fee_sat, e.vsize) for e in entries}
+    before = {e.tx.txid: ClusterTransaction(e.tx, e.fee_sat, e.vsize) for e in entries}
     after = {txid: each for txid, each in before.items() if txid not in evicted}
     old, new = _chunks(before), _chunks(after | {each.tx.txid: each for each in added})
     corners = {size for chunks in (old, new) for size in accumulate(vsize for _, vsize in chunks)}
@@ -40,11 +42,11 @@ def improves_diagram(mempool: Mempool, added: Sequence[Member], evicted: set[byt
     return min(gains) >= 0 and max(gains) > 0
 
 
-def _parents(mempool: Mempool, added: Sequence[Member]) -> set[bytes]:
+def _parents(mempool: RegtestMempool, added: Sequence[ClusterTransaction]) -> set[bytes]:
     return {txid for each in added for txid in mempool.parents(each.tx)}
 
 
-def _connected(mempool: Mempool, start: Iterable[bytes], without: set[bytes]) -> set[bytes]:
+def _connected(mempool: RegtestMempool, start: Iterable[bytes], without: set[bytes]) -> set[bytes]:
     found = set(start) - without
     todo = list(found)
     while todo:
@@ -55,7 +57,7 @@ def _connected(mempool: Mempool, start: Iterable[bytes], without: set[bytes]) ->
     return found
 
 
-def _chunks(members: Mapping[bytes, Member]) -> list[tuple[int, int]]:
+def _chunks(members: Mapping[bytes, ClusterTransaction]) -> list[tuple[int, int]]:
     """Fee and size of what is mined together, best first. By ancestor sets: Core's search can find a better order."""
     ancestors: dict[bytes, set[bytes]] = {}
 

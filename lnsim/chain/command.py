@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from lnsim.chain.server import HOST, ChainServer, PortRefused, ServerOptions
+from lnsim.chain.server import HOST, ChainServer, ChainServerOptions, PortUnavailable
 
 BAD_USAGE = 2
 MAX_PORT = 65_535
@@ -42,7 +42,7 @@ def chain(
     ] = False,
 ) -> None:
     """Run an in-memory regtest chain with bitcoind's JSON-RPC and ZMQ."""
-    options = ServerOptions(
+    options = ChainServerOptions(
         datadir=datadir,
         host=host,
         rpc_port=rpc_port,
@@ -56,12 +56,12 @@ def chain(
     )
     try:
         asyncio.run(_serve(options, mine_every))
-    except PortRefused as error:
+    except PortUnavailable as error:
         typer.echo(f"lnsim: {error}", err=True)
         raise typer.Exit(BAD_USAGE) from error
 
 
-async def _serve(options: ServerOptions, mine_every_s: float | None) -> None:
+async def _serve(options: ChainServerOptions, mine_every_s: float | None) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):

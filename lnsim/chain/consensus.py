@@ -5,7 +5,7 @@ Reasons are spelled as Core spells them. The engine checks all of this again whe
 
 from collections.abc import Callable, Sequence
 
-from lnsim.chain.model import COINBASE_MATURITY, MAX_MONEY_SAT, Coin, Rejected
+from lnsim.chain.model import COINBASE_MATURITY, MAX_MONEY_SAT, ChainUtxo, ValidationRejected
 from node.bitcoin.block import ChainTransaction
 
 MAX_BLOCK_WEIGHT = 4_000_000
@@ -21,27 +21,27 @@ NULL_OUTPOINT = (bytes(32), 0xFFFFFFFF)
 def check_shape(tx: ChainTransaction) -> None:
     """What holds for a transaction alone."""
     if not tx.inputs:
-        raise Rejected("bad-txns-vin-empty")
+        raise ValidationRejected("bad-txns-vin-empty")
     if not tx.outputs:
-        raise Rejected("bad-txns-vout-empty")
+        raise ValidationRejected("bad-txns-vout-empty")
     if tx.weight > MAX_BLOCK_WEIGHT:
-        raise Rejected("bad-txns-oversize")
+        raise ValidationRejected("bad-txns-oversize")
     total = 0
     for output in tx.outputs:
         if output.sat < 0:
-            raise Rejected("bad-txns-vout-negative")
+            raise ValidationRejected("bad-txns-vout-negative")
         if output.sat > MAX_MONEY_SAT:
-            raise Rejected("bad-txns-vout-toolarge")
+            raise ValidationRejected("bad-txns-vout-toolarge")
         total += output.sat
     if total > MAX_MONEY_SAT:
-        raise Rejected("bad-txns-txouttotal-toolarge")
+        raise ValidationRejected("bad-txns-txouttotal-toolarge")
     outpoints = [i.outpoint for i in tx.inputs]
     if len(set(outpoints)) != len(outpoints):
-        raise Rejected("bad-txns-inputs-duplicate")
+        raise ValidationRejected("bad-txns-inputs-duplicate")
     if is_coinbase(tx):
-        raise Rejected("coinbase")
+        raise ValidationRejected("coinbase")
     if NULL_OUTPOINT in outpoints:
-        raise Rejected("bad-txns-prevout-null")
+        raise ValidationRejected("bad-txns-prevout-null")
 
 
 def is_coinbase(tx: ChainTransaction) -> bool:
@@ -58,7 +58,7 @@ def is_final(tx: ChainTransaction, height: int, median_time_s: int) -> bool:
 
 def sequence_locks_hold(
     tx: ChainTransaction,
-    coins: Sequence[Coin],
+    coins: Sequence[ChainUtxo],
     height: int,
     median_time_s: int,
     median_time_at: Callable[[int], int],
@@ -80,19 +80,21 @@ def sequence_locks_hold(
     return True
 
 
-def fee_of(tx: ChainTransaction, coins: Sequence[Coin], height: int) -> int:
+def fee_of(tx: ChainTransaction, coins: Sequence[ChainUtxo], height: int) -> int:
     """The fee in satoshi, maturity and value ranges checked for a block at `height`."""
     for coin in coins:
         if coin.coinbase and coin.height is not None and height - coin.height < COINBASE_MATURITY:
             depth = height - coin.height
-            raise Rejected(
+            raise ValidationRejected(
                 "bad-txns-premature-spend-of-coinbase", f"tried to spend coinbase at depth {depth}"
             )
     value_in, value_out = sum(c.sat for c in coins), sum(o.sat for o in tx.outputs)
     if value_in > MAX_MONEY_SAT:
-        raise Rejected("bad-txns-inputvalues-outofrange")
+        raise ValidationRejected("bad-txns-inputvalues-outofrange")
     if value_in < value_out:
-        raise Rejected("bad-txns-in-belowout", f"value in ({btc(value_in)}) < value out ({btc(value_out)})")
+        raise ValidationRejected(
+            "bad-txns-in-belowout", f"value in ({btc(value_in)}) < value out ({btc(value_out)})"
+        )
     return value_in - value_out
 
 

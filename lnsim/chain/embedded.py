@@ -6,11 +6,11 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import unquote
 
-from lnsim.chain.chain import Chain
+from lnsim.chain.chain import RegtestChain
 from lnsim.chain.model import Event, TipChanged, TransactionAdded
-from lnsim.chain.rpc import Session, answer
-from lnsim.chain.wallets import WalletBook
-from node.backend.chain.bitcoind.client import Bitcoind
+from lnsim.chain.rpc import RpcContext, answer
+from lnsim.chain.wallets import WalletRegistry
+from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 
 DEFAULT_BLOCKS = 110  # ten mature coins
@@ -18,7 +18,7 @@ DEFAULT_SEED = b"embedded chain"
 MAX_HINTS = 10_000
 
 
-class EmbeddedNode:
+class EmbeddedBitcoind:
     """A chain of `blocks` blocks whose coins belong to the wallet `wallet`."""
 
     def __init__(
@@ -30,8 +30,8 @@ class EmbeddedNode:
         wallet: str = "",
         wallet_seed: bytes = DEFAULT_SEED,
     ) -> None:
-        self.chain = Chain(now, datadir)
-        self.wallets = WalletBook(self.chain, wallet_seed)
+        self.chain = RegtestChain(now, datadir)
+        self.wallets = WalletRegistry(self.chain, wallet_seed)
         self.miner_script = self.wallets.create(wallet).keys.new_script(change=False)
         self.wallets.load_on_startup.add(wallet)
         self.chain.bootstrap(self.miner_script, blocks)
@@ -64,28 +64,28 @@ class EmbeddedNode:
         zmq_addresses: tuple[str, ...] = (),
         *,
         disablewallet: bool = False,
-    ) -> Session:
+    ) -> RpcContext:
         """`disablewallet` holds for this caller alone: the miner keeps its wallet."""
         options = self.txindex, self.blockfilterindex, disablewallet
-        return Session(self.chain, self.wallets, self._started_s, zmq_addresses, wallet_name, *options)
+        return RpcContext(self.chain, self.wallets, self._started_s, zmq_addresses, wallet_name, *options)
 
     def exchange(self, wallet: str | None, body: bytes, *, disablewallet: bool = False) -> tuple[int, bytes]:
         """The HTTP status and body that answer a JSON-RPC request."""
         return answer(body, self.session(wallet, disablewallet=disablewallet))
 
-    def client(self, wallet: str | None = None, *, disablewallet: bool = False) -> Bitcoind:
+    def client(self, wallet: str | None = None, *, disablewallet: bool = False) -> BitcoindClient:
         """The production client without a network in between."""
-        transport = _LocalTransport(self, disablewallet=disablewallet)
-        return Bitcoind(BitcoindRpc(transport, lambda: ("", ""), wallet=wallet))
+        transport = _InProcessTransport(self, disablewallet=disablewallet)
+        return BitcoindClient(BitcoindRpc(transport, lambda: ("", ""), wallet=wallet))
 
-    def hints(self) -> "LocalHints":
-        return LocalHints(self.chain)
+    def hints(self) -> "LocalNotifications":
+        return LocalNotifications(self.chain)
 
 
-class LocalHints:
+class LocalNotifications:
     """Block and transaction notifications, delivered in process instead of by ZMQ."""
 
-    def __init__(self, chain: Chain) -> None:
+    def __init__(self, chain: RegtestChain) -> None:
         self._queue: asyncio.Queue[bytes | None] = asyncio.Queue(MAX_HINTS)
         self._unsubscribe = chain.subscribe(self._receive)
 
@@ -107,8 +107,8 @@ class LocalHints:
                 pass
 
 
-class _LocalTransport:
-    def __init__(self, node: EmbeddedNode, *, disablewallet: bool) -> None:
+class _InProcessTransport:
+    def __init__(self, node: EmbeddedBitcoind, *, disablewallet: bool) -> None:
         self._exchange = partial(node.exchange, disablewallet=disablewallet)
 
     async def post(

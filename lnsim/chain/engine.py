@@ -8,14 +8,14 @@ import pbk
 import pbk.capi.bindings as kernel
 from pbk.script import PrecomputedTransactionData
 
-from lnsim.chain.model import Coin, Rejected
+from lnsim.chain.model import ChainUtxo, ValidationRejected
 
 kernel.btck_logging_disable()  # otherwise it buffers lines that nobody will read
 
 FLAGS = pbk.ScriptVerificationFlags.ALL
 
 
-class Engine:
+class ValidationEngine:
     """One chainstate. It cannot go back by itself: `restart` replays the blocks that shall stand."""
 
     def __init__(self, directory: Path) -> None:
@@ -40,18 +40,18 @@ class Engine:
         return bytes(self._manager.blocks[entry])
 
     def connect(self, raw: bytes) -> None:
-        """Have the engine check and store a block; raises Rejected. Whether it became the tip says `tip`."""
+        """Have the engine check and store a block; raises ValidationRejected. Whether it became the tip says `tip`."""
         self._verdict = ""
         try:
             block = pbk.Block(raw)
         except RuntimeError:
-            raise Rejected("Block decode failed") from None
+            raise ValidationRejected("Block decode failed") from None
         try:
             self._manager.process_block(block)
         except pbk.ProcessBlockException:
-            raise Rejected(self._verdict or "rejected") from None
+            raise ValidationRejected(self._verdict or "rejected") from None
         if self._verdict:
-            raise Rejected(self._verdict)
+            raise ValidationRejected(self._verdict)
 
     def restart(self, blocks: Iterable[bytes]) -> None:
         """Begin again from the genesis block with exactly these blocks."""
@@ -62,14 +62,14 @@ class Engine:
         for raw in blocks:
             self.connect(raw)
 
-    def refused_input(self, raw: bytes, spent: Sequence[Coin]) -> int | None:
+    def refused_input(self, raw: bytes, spent: Sequence[ChainUtxo]) -> int | None:
         """The first input whose script the engine refuses; None when all of them hold."""
         return next((n for n, holds in enumerate(self._verify(raw, spent)) if not holds), None)
 
-    def refused_inputs(self, raw: bytes, spent: Sequence[Coin]) -> list[int]:
+    def refused_inputs(self, raw: bytes, spent: Sequence[ChainUtxo]) -> list[int]:
         return [n for n, holds in enumerate(self._verify(raw, spent)) if not holds]
 
-    def _verify(self, raw: bytes, spent: Sequence[Coin]) -> Iterator[bool]:
+    def _verify(self, raw: bytes, spent: Sequence[ChainUtxo]) -> Iterator[bool]:
         tx = pbk.Transaction(raw)
         scripts = [pbk.ScriptPubkey(coin.script) for coin in spent]
         outputs = [

@@ -10,7 +10,7 @@ from itertools import pairwise
 
 from msgspec import Struct
 
-from lnsim.chain.mempool import Mempool
+from lnsim.chain.mempool import RegtestMempool
 
 MAX_BLOCKS = 2_016  # of a trace
 MIN_SAT_PER_KVB = 1_000
@@ -20,7 +20,7 @@ TARGETS = (SHORT_TARGET, 6, 12, 24, 48, LONG_TARGET)
 Trace = Sequence[tuple[int, int]]  # blocks from the start, and sat/kw
 
 
-class Fees(Struct, frozen=True):
+class MarketFeerates(Struct, frozen=True):
     """The feerates in force until the next block, in sat/kvB."""
 
     block_min: int
@@ -28,7 +28,7 @@ class Fees(Struct, frozen=True):
     estimates: dict[int, int]  # by confirmation target
 
 
-class Estimator(Struct, frozen=True):
+class EstimatorModel(Struct, frozen=True):
     """The lag and error of fee estimates, relative to the feerates that get confirmed."""
 
     lag_blocks: int = 0
@@ -36,7 +36,9 @@ class Estimator(Struct, frozen=True):
     long_share: float = 1.0  # the estimate for 144 blocks, over the one for the next block
 
 
-def schedule(trace: Trace, mempool_share: float, estimator: Estimator, chance: random.Random) -> list[Fees]:
+def schedule(
+    trace: Trace, mempool_share: float, estimator: EstimatorModel, chance: random.Random
+) -> list[MarketFeerates]:
     """One entry for each block of the trace. Before it began, blocks took 1 sat/vB."""
     taken = [4 * feerate_per_kw for feerate_per_kw in feerates_per_kw(trace)]
     known = [MIN_SAT_PER_KVB] * estimator.lag_blocks + taken
@@ -47,7 +49,7 @@ def schedule(trace: Trace, mempool_share: float, estimator: Estimator, chance: r
             target: max(MIN_SAT_PER_KVB, round(guess * estimator.long_share ** _patience(target)))
             for target in TARGETS
         }
-        found.append(Fees(now, round(now * mempool_share), estimates))
+        found.append(MarketFeerates(now, round(now * mempool_share), estimates))
     return found
 
 
@@ -64,7 +66,7 @@ def _patience(target: int) -> float:
     return math.log(target / SHORT_TARGET, LONG_TARGET / SHORT_TARGET)
 
 
-def cheapest(mempool: Mempool) -> bytes | None:
+def next_eviction(mempool: RegtestMempool) -> bytes | None:
     """What a full mempool evicts next, with its descendants: as in Core, a child that pays keeps its parent in."""
 
     def score(txid: bytes) -> float:

@@ -5,13 +5,13 @@ from hashlib import sha256
 
 from msgspec import Struct
 
-from lnsim.chain.family import MAX_FAMILY
-from lnsim.chain.mempool import Mempool
-from lnsim.chain.model import Coin, Outpoint
+from lnsim.chain.ancestor_limits import MAX_FAMILY
+from lnsim.chain.mempool import RegtestMempool
+from lnsim.chain.model import ChainUtxo, Outpoint
 from lnsim.chain.standard import MAX_STANDARD_WEIGHT, dust_limit_sat
-from lnsim.chain.wallet import Wallet, WalletCoin
+from lnsim.chain.wallet import EmbeddedWallet, EmbeddedWalletUtxo
 from node.bitcoin.block import serialize_transaction
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 from node.errors import Refused
 
 SEQUENCE_REPLACEABLE = 0xFFFFFFFD
@@ -24,7 +24,7 @@ MAX_FEE_SAT = 10_000_000  # -maxtxfee
 MAX_CHOSEN = 1_000  # inputs; more would not fit a standard transaction
 
 
-class FundingOptions(Struct, frozen=True, kw_only=True):
+class FundRawOptions(Struct, frozen=True, kw_only=True):
     feerate_sat_per_kvb: int
     change_script: bytes | None = None
     change_position: int | None = None
@@ -37,20 +37,20 @@ class FundingOptions(Struct, frozen=True, kw_only=True):
     input_weights: Mapping[Outpoint, int] = {}
 
 
-class Funded(Struct, frozen=True):
+class FundRawResult(Struct, frozen=True):
     raw: bytes
     fee_sat: int
     change_position: int | None
 
 
 def fund(
-    wallet: Wallet,
+    wallet: EmbeddedWallet,
     version: int,
-    inputs: Sequence[Input],
-    outputs: Sequence[Output],
+    inputs: Sequence[TxIn],
+    outputs: Sequence[TxOut],
     locktime: int,
-    options: FundingOptions,
-) -> Funded:
+    options: FundRawOptions,
+) -> FundRawResult:
     """Add coins and change so that the signed transaction pays the feerate; raises Refused."""
     if not outputs:
         raise Refused("Transaction must have at least one recipient")
@@ -70,16 +70,16 @@ def fund(
         raise Refused("Transaction too large")
     have_sat += sum(c.coin.sat for c in chosen)
     bump_sat += _bump_fee(mempool, [c.outpoint for c in chosen], options)
-    all_inputs = [*inputs, *(Input(*c.outpoint, options.sequence) for c in chosen)]
+    all_inputs = [*inputs, *(TxIn(*c.outpoint, options.sequence) for c in chosen)]
     final, fee_sat, position = _with_change(wallet, list(outputs), have_sat, weight, bump_sat, options)
     if fee_sat > MAX_FEE_SAT:
         raise Refused("Fee exceeds maximum configured by user (e.g. -maxtxfee, maxfeerate)")
     if options.lock:  # every input, also those that are not ours
         wallet.locked |= {i.outpoint for i in all_inputs}
-    return Funded(serialize_transaction(version, all_inputs, final, locktime), fee_sat, position)
+    return FundRawResult(serialize_transaction(version, all_inputs, final, locktime), fee_sat, position)
 
 
-def _fixed(wallet: Wallet, i: Input, options: FundingOptions) -> tuple[Coin, int]:
+def _fixed(wallet: EmbeddedWallet, i: TxIn, options: FundRawOptions) -> tuple[ChainUtxo, int]:
     """A coin of ours is taken even if it is locked or spent, and another even if the mempool spends it."""
     if coin := wallet.own_output(i.outpoint):
         return coin, options.input_weights.get(i.outpoint, INPUT_WEIGHTS[len(coin.script)])
@@ -92,16 +92,16 @@ def _fixed(wallet: Wallet, i: Input, options: FundingOptions) -> tuple[Coin, int
     return coin, options.input_weights[i.outpoint]
 
 
-def _base_weight(version: int, outputs: Sequence[Output], locktime: int) -> int:
+def _base_weight(version: int, outputs: Sequence[TxOut], locktime: int) -> int:
     return 4 * len(serialize_transaction(version, [], outputs, locktime)) + WITNESS_MARKER_WEIGHT
 
 
-def _fee(weight: int, options: FundingOptions) -> int:
+def _fee(weight: int, options: FundRawOptions) -> int:
     vsize = (weight + 3) // 4
     return -(-vsize * options.feerate_sat_per_kvb // 1000)
 
 
-def _bump_fee(mempool: Mempool, outpoints: Sequence[Outpoint], options: FundingOptions) -> int:
+def _bump_fee(mempool: RegtestMempool, outpoints: Sequence[Outpoint], options: FundRawOptions) -> int:
     """What lifts the unconfirmed ancestors of these coins to the feerate: Core adds it to the fee unasked."""
     parents = {txid for txid, _ in outpoints if txid in mempool}
     if not parents:
@@ -124,8 +124,8 @@ def _bump_fee(mempool: Mempool, outpoints: Sequence[Outpoint], options: FundingO
 
 
 def _choose(
-    wallet: Wallet, taken: set[Outpoint], missing_sat: int, options: FundingOptions
-) -> list[WalletCoin]:
+    wallet: EmbeddedWallet, taken: set[Outpoint], missing_sat: int, options: FundRawOptions
+) -> list[EmbeddedWalletUtxo]:
     """Confirmed coins before unconfirmed ones, as Core; among them Core draws lots, which a seeded world cannot."""
     if missing_sat <= 0:
         return []
@@ -155,12 +155,12 @@ def _choose(
     return chosen
 
 
-def _has_room(mempool: Mempool, txid: bytes) -> bool:
+def _has_room(mempool: RegtestMempool, txid: bytes) -> bool:
     """Whether the mempool's chain limit allows a child."""
     return txid not in mempool or len(mempool.ancestors(mempool.entries[txid].tx)) + 1 < MAX_FAMILY
 
 
-def _enough(by_value: list[tuple[int, WalletCoin]], missing_sat: int) -> list[WalletCoin]:
+def _enough(by_value: list[tuple[int, EmbeddedWalletUtxo]], missing_sat: int) -> list[EmbeddedWalletUtxo]:
     """The smallest single coin that is enough, else the largest coins together, else none."""
     if single := next((coin for value_sat, coin in by_value if value_sat >= missing_sat), None):
         return [single]
@@ -174,8 +174,13 @@ def _enough(by_value: list[tuple[int, WalletCoin]], missing_sat: int) -> list[Wa
 
 
 def _with_change(
-    wallet: Wallet, outputs: list[Output], have_sat: int, weight: int, bump_sat: int, options: FundingOptions
-) -> tuple[list[Output], int, int | None]:
+    wallet: EmbeddedWallet,
+    outputs: list[TxOut],
+    have_sat: int,
+    weight: int,
+    bump_sat: int,
+    options: FundRawOptions,
+) -> tuple[list[TxOut], int, int | None]:
     """The outputs with change where it is worth an output; the fee; the change's place."""
     fee_sat = _fee(weight + 4 * CHANGE_VSIZE, options) + bump_sat
     left_sat = have_sat - sum(o.sat for o in outputs)
@@ -190,18 +195,18 @@ def _with_change(
     position = options.change_position
     if position is None:  # anywhere, as Core does, so that nobody relies on a place
         position = sha256(script).digest()[0] % (len(paid) + 1)
-    paid.insert(position, Output(change_sat, script))
+    paid.insert(position, TxOut(change_sat, script))
     return paid, fee_sat, position
 
 
-def _subtract(outputs: list[Output], fee_sat: int, places: Sequence[int]) -> list[Output]:
+def _subtract(outputs: list[TxOut], fee_sat: int, places: Sequence[int]) -> list[TxOut]:
     outputs = list(outputs)
     if not places:
         return outputs
     share, rest = divmod(fee_sat, len(places))
     for n, place in enumerate(places):
         output = outputs[place]
-        outputs[place] = Output(output.sat - share - (rest if n == 0 else 0), output.script)
+        outputs[place] = TxOut(output.sat - share - (rest if n == 0 else 0), output.script)
         if outputs[place].sat < dust_limit_sat(output.script):
             raise Refused("The transaction amount is too small to pay the fee")
     return outputs

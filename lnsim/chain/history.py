@@ -8,27 +8,27 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from lnsim.chain.chain import Chain
-from lnsim.chain.model import Coin, Outpoint
+from lnsim.chain.chain import RegtestChain
+from lnsim.chain.model import ChainUtxo, Outpoint
 from node.bitcoin.block import ChainTransaction
 from node.errors import Refused
 
 
-class WalletTransaction(Struct, frozen=True):
+class EmbeddedWalletTransaction(Struct, frozen=True):
     tx: ChainTransaction
     time_s: int
-    spent: dict[int, Coin]  # our coins by input index
+    spent: dict[int, ChainUtxo]  # our coins by input index
 
 
-class History:
-    def __init__(self, chain: Chain) -> None:
-        self.transactions: dict[bytes, WalletTransaction] = {}  # oldest first
+class WalletHistory:
+    def __init__(self, chain: RegtestChain) -> None:
+        self.transactions: dict[bytes, EmbeddedWalletTransaction] = {}  # oldest first
         self.abandoned: set[bytes] = set()
         self._chain = chain
         self._spenders: dict[Outpoint, list[bytes]] = {}
         self._conflict_heights: dict[bytes, int] = {}
 
-    def add(self, known: WalletTransaction) -> None:
+    def add(self, known: EmbeddedWalletTransaction) -> None:
         self.transactions[known.tx.txid] = known
         for i in known.tx.inputs:
             self._spenders.setdefault(i.outpoint, []).append(known.tx.txid)

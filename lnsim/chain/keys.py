@@ -13,7 +13,7 @@ PURPOSES = {BECH32: 84, BECH32M: 86, P2SH_SEGWIT: 49}  # by address type
 ECDSA = wally.EC_FLAG_ECDSA | wally.EC_FLAG_GRIND_R
 
 
-class KeyPlace(Struct, frozen=True):
+class KeyOrigin(Struct, frozen=True):
     """A key's derivation: the address type's account, the branch (1 for change) and the index."""
 
     branch: int
@@ -25,20 +25,20 @@ class KeyPlace(Struct, frozen=True):
         return f"m/{PURPOSES[self.kind]}'/1'/0'/{self.branch}/{self.index}"
 
 
-class Keys:
+class WalletKeys:
     """All keys of one wallet, derived from one seed."""
 
     def __init__(self, seed: bytes) -> None:
         self._master = wally.bip32_key_from_seed(sha256(seed).digest(), wally.BIP32_VER_TEST_PRIVATE, 0)
         self.fingerprint: bytes = bytes(wally.bip32_key_get_fingerprint(self._master))
         self._branches: dict[tuple[str, int], object] = {}
-        self._public: dict[KeyPlace, bytes] = {}
+        self._public: dict[KeyOrigin, bytes] = {}
         self.used = Counter[tuple[str, int]]()  # by address type and branch
-        self.places: dict[bytes, KeyPlace] = {}
+        self.places: dict[bytes, KeyOrigin] = {}
 
     def new_script(self, *, change: bool, kind: str = BECH32) -> bytes:
         """The next unused output script."""
-        place = KeyPlace(int(change), self.used[kind, change], kind)
+        place = KeyOrigin(int(change), self.used[kind, change], kind)
         self.used[kind, change] += 1
         script = self.program(place)
         if kind == P2SH_SEGWIT:
@@ -46,7 +46,7 @@ class Keys:
         self.places[script] = place
         return script
 
-    def program(self, place: KeyPlace) -> bytes:
+    def program(self, place: KeyOrigin) -> bytes:
         """The witness program as a script: the output script, or what P2SH wraps."""
         if place.kind == BECH32M:
             return b"\x51\x20" + bytes(wally.ec_public_key_bip341_tweak(self.public(place), None, 0))[1:]
@@ -61,15 +61,15 @@ class Keys:
             f"{wally.bip32_key_to_base58(self._master, wally.BIP32_FLAG_KEY_PRIVATE)}/{PURPOSES[kind]}h/1h/0h"
         )
 
-    def public(self, place: KeyPlace) -> bytes:
+    def public(self, place: KeyOrigin) -> bytes:
         if place not in self._public:
             self._public[place] = bytes(wally.bip32_key_get_pub_key(self._key(place)))
         return self._public[place]
 
-    def secret(self, place: KeyPlace) -> bytes:
+    def secret(self, place: KeyOrigin) -> bytes:
         return bytes(wally.bip32_key_get_priv_key(self._key(place)))
 
-    def sign(self, place: KeyPlace, digest: bytes) -> bytes:
+    def sign(self, place: KeyOrigin, digest: bytes) -> bytes:
         """Without the sighash byte: DER with low S and low R, or Schnorr for Taproot's key path."""
         if place.kind == BECH32M:
             tweaked = wally.ec_private_key_bip341_tweak(self.secret(place), None, 0)
@@ -80,7 +80,7 @@ class Keys:
         path = [PURPOSES[kind] | HARDENED, 1 | HARDENED, HARDENED]
         return wally.bip32_key_from_parent_path(self._master, path, wally.BIP32_FLAG_KEY_PRIVATE)
 
-    def _key(self, place: KeyPlace) -> object:
+    def _key(self, place: KeyOrigin) -> object:
         branch, private = (place.kind, place.branch), wally.BIP32_FLAG_KEY_PRIVATE
         if branch not in self._branches:
             self._branches[branch] = wally.bip32_key_from_parent(

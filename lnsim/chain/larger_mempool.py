@@ -3,21 +3,28 @@
 from collections.abc import Sequence
 from contextlib import suppress
 
-from lnsim.chain.accept import Candidate, Gate
-from lnsim.chain.chain import Chain
-from lnsim.chain.mempool import Mempool
-from lnsim.chain.model import BlockConnected, BlockDisconnected, Event, Rejected, TipChanged, TransactionAdded
+from lnsim.chain.accept import MempoolAcceptor, MempoolCandidate
+from lnsim.chain.chain import RegtestChain
+from lnsim.chain.mempool import RegtestMempool
+from lnsim.chain.model import (
+    BlockAdded,
+    BlockRemoved,
+    Event,
+    TipChanged,
+    TransactionAdded,
+    ValidationRejected,
+)
 from lnsim.chain.package import PackageResult
 from node.bitcoin.block import ChainTransaction
 
 
-class LargerMempool(Chain):
+class UnlimitedMempoolChain(RegtestChain):
     """It shares the other's blocks and estimates, and they relay transactions to each other. It cannot mine."""
 
-    def __init__(self, network: Chain) -> None:
+    def __init__(self, network: RegtestChain) -> None:
         self.now, self.ledger = network.now, network.ledger
-        self.mempool = Mempool()
-        self.gate = Gate(self.ledger, self.mempool, self.now)
+        self.mempool = RegtestMempool()
+        self.gate = MempoolAcceptor(self.ledger, self.mempool, self.now)
         self._listeners = []
         self._network = network
         self._returning: list[ChainTransaction] | None = None  # during a reorg
@@ -26,7 +33,7 @@ class LargerMempool(Chain):
     def fee_estimate(self, target: int) -> int:
         return self._network.fee_estimate(target)
 
-    def enter(self, candidate: Candidate) -> bytes:
+    def enter(self, candidate: MempoolCandidate) -> bytes:
         txid = super().enter(candidate)
         self._relay(candidate.tx)
         return txid
@@ -40,7 +47,7 @@ class LargerMempool(Chain):
     def _relay(self, tx: ChainTransaction) -> None:
         """Alone, or with the one parent that the other lacks, as Core does since version 28."""
         lacking = [self.mempool.entries[txid].tx.raw for txid in self.mempool.parents(tx) - self._known()]
-        with suppress(Rejected):
+        with suppress(ValidationRejected):
             if len(lacking) == 1:
                 self._network.submit_package([*lacking, tx.raw])
             elif tx.txid not in self._known():
@@ -52,11 +59,11 @@ class LargerMempool(Chain):
     def _receive(self, event: Event) -> None:
         match event:
             case TransactionAdded(tx) if self._returning is None and tx.txid not in self.mempool:
-                with suppress(Rejected):
+                with suppress(ValidationRejected):
                     super().enter(self.gate.evaluate(tx))
-            case BlockDisconnected(_, transactions):
+            case BlockRemoved(_, transactions):
                 self._returning = [*transactions[1:], *(self._returning or ())]
-            case BlockConnected(_, transactions):
+            case BlockAdded(_, transactions):
                 self._clear(transactions)
             case TipChanged():
                 if self._returning is not None:

@@ -4,14 +4,14 @@ from collections.abc import Iterable, Iterator
 
 from msgspec import Struct
 
-from lnsim.chain.model import Coin, Outpoint
+from lnsim.chain.model import ChainUtxo, Outpoint
 from lnsim.chain.sigops import charged_vsize
 from node.bitcoin.block import ChainTransaction
 
 MAX_MEMPOOL_VSIZE = 100_000_000  # what Core's 300 MB hold; beyond it a transaction is refused
 
 
-class Entry(Struct, frozen=True):
+class PoolEntry(Struct, frozen=True):
     tx: ChainTransaction
     fee_sat: int
     time_s: int
@@ -24,9 +24,9 @@ class Entry(Struct, frozen=True):
         return charged_vsize(self.tx.weight, self.sigops)
 
 
-class Mempool:
+class RegtestMempool:
     def __init__(self) -> None:
-        self.entries: dict[bytes, Entry] = {}
+        self.entries: dict[bytes, PoolEntry] = {}
         self.spenders: dict[Outpoint, bytes] = {}
         self.wtxids: dict[bytes, bytes] = {}
         self.vsize = 0
@@ -36,19 +36,19 @@ class Mempool:
     def __contains__(self, txid: bytes) -> bool:
         return txid in self.entries
 
-    def __iter__(self) -> Iterator[Entry]:
+    def __iter__(self) -> Iterator[PoolEntry]:
         return iter(self.entries.values())
 
-    def coin(self, outpoint: Outpoint) -> Coin | None:
+    def coin(self, outpoint: Outpoint) -> ChainUtxo | None:
         entry = self.entries.get(outpoint[0])
         if entry is None or outpoint[1] >= len(entry.tx.outputs):
             return None
         output = entry.tx.outputs[outpoint[1]]
-        return Coin(output.sat, output.script, None)
+        return ChainUtxo(output.sat, output.script, None)
 
-    def add(self, tx: ChainTransaction, fee_sat: int, sigops: int, time_s: int, height: int) -> Entry:
+    def add(self, tx: ChainTransaction, fee_sat: int, sigops: int, time_s: int, height: int) -> PoolEntry:
         self.sequence += 1
-        entry = Entry(tx, fee_sat, time_s, height, self.sequence, sigops)
+        entry = PoolEntry(tx, fee_sat, time_s, height, self.sequence, sigops)
         self.entries[tx.txid] = entry
         self.wtxids[tx.wtxid] = tx.txid
         for i in tx.inputs:
@@ -56,7 +56,7 @@ class Mempool:
         self.vsize += entry.vsize
         return entry
 
-    def remove(self, txid: bytes) -> Entry | None:
+    def remove(self, txid: bytes) -> PoolEntry | None:
         """Remove one transaction, but not its descendants."""
         entry = self.entries.pop(txid, None)
         if entry is None:

@@ -12,7 +12,7 @@ MAX_MONEY_SAT = 21_000_000 * COIN
 COINBASE_MATURITY = 100
 
 
-class Coin(Struct, frozen=True):
+class ChainUtxo(Struct, frozen=True):
     """An unspent output; `height` is None while its transaction waits in the mempool."""
 
     sat: int
@@ -35,12 +35,12 @@ class StoredBlock(Struct, frozen=True):
     order: int
 
 
-class BlockConnected(Struct, frozen=True):
+class BlockAdded(Struct, frozen=True):
     block: StoredBlock
     transactions: tuple[ChainTransaction, ...]
 
 
-class BlockDisconnected(Struct, frozen=True):
+class BlockRemoved(Struct, frozen=True):
     block: StoredBlock
     transactions: tuple[ChainTransaction, ...]
 
@@ -63,10 +63,10 @@ class TipChanged(Struct, frozen=True):
     block: StoredBlock
 
 
-Event = BlockConnected | BlockDisconnected | TransactionAdded | TransactionRemoved | TipChanged
+Event = BlockAdded | BlockRemoved | TransactionAdded | TransactionRemoved | TipChanged
 
 
-class Rejected(Refused):
+class ValidationRejected(Refused):
     """Bitcoin Core would reject this transaction or block. It has Core's reason and detail."""
 
     def __init__(self, reason: str, detail: str = "", *, wants_fee: bool = False) -> None:

@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.chain.accept import INPUTS_MISSING, NO_BETTER_DIAGRAM, Candidate, Gate
+from lnsim.chain.accept import INPUTS_MISSING, NO_BETTER_DIAGRAM, MempoolAcceptor, MempoolCandidate
+from lnsim.chain.ancestor_limits import check_ancestor_limits, check_truc
 from lnsim.chain.clusters import check_cluster, improves_diagram
-from lnsim.chain.family import check_family, check_truc
-from lnsim.chain.mempool import Entry
-from lnsim.chain.model import Rejected
+from lnsim.chain.mempool import PoolEntry
+from lnsim.chain.model import ValidationRejected
 from lnsim.chain.replacement import check_pays_for
 from node.bitcoin.block import ChainTransaction
 
@@ -21,8 +21,8 @@ class PackageResult(Struct, frozen=True):
     """`refused` maps a wtxid to its reason; `shared` are those that paid together (wtxids)."""
 
     message: str
-    entered: tuple[Entry, ...]
-    left: tuple[Entry, ...]
+    entered: tuple[PoolEntry, ...]
+    left: tuple[PoolEntry, ...]
     refused: dict[bytes, str]
     shared: tuple[bytes, ...] = ()
 
@@ -30,36 +30,38 @@ class PackageResult(Struct, frozen=True):
 def check_package(txs: Sequence[ChainTransaction]) -> None:
     """The package's form: bounded, sorted, without conflicts, and a child with its parents."""
     if len(txs) > MAX_PACKAGE:
-        raise Rejected("package-too-many-transactions")
+        raise ValidationRejected("package-too-many-transactions")
     if sum(tx.weight for tx in txs) > MAX_PACKAGE_WEIGHT:
-        raise Rejected("package-too-large")
+        raise ValidationRejected("package-too-large")
     if len({tx.txid for tx in txs}) != len(txs):
-        raise Rejected("package-contains-duplicates")
+        raise ValidationRejected("package-contains-duplicates")
     later = {tx.txid for tx in txs}
     for tx in txs:
         if any(i.txid in later for i in tx.inputs):
-            raise Rejected("package-not-sorted")
+            raise ValidationRejected("package-not-sorted")
         later.discard(tx.txid)
     outpoints = [i.outpoint for tx in txs for i in tx.inputs]
     if len(set(outpoints)) != len(outpoints):
-        raise Rejected("conflict-in-package")
+        raise ValidationRejected("conflict-in-package")
 
 
-def submit_package(gate: Gate, txs: Sequence[ChainTransaction], max_sat_per_kvb: int = 0) -> PackageResult:
-    """Take each alone where that works, and the rest together at their common feerate; raises Rejected."""
+def submit_package(
+    gate: MempoolAcceptor, txs: Sequence[ChainTransaction], max_sat_per_kvb: int = 0
+) -> PackageResult:
+    """Take each alone where that works, and the rest together at their common feerate; raises ValidationRejected."""
     parents = {i.txid for i in txs[-1].inputs}
     if any(tx.txid not in parents for tx in txs[:-1]) or _parents_are_related(txs):
-        raise Rejected("package-not-child-with-parents")
+        raise ValidationRejected("package-not-child-with-parents")
     check_package(txs)
     _check_coins(gate, txs)
-    entered: list[Entry] = []
-    left: list[Entry] = []
+    entered: list[PoolEntry] = []
+    left: list[PoolEntry] = []
     waiting: list[ChainTransaction] = []
     refused: dict[bytes, str] = {}
     for tx in txs:
         try:
             entry, gone = gate.enter(_capped(gate.evaluate(tx), max_sat_per_kvb))
-        except Rejected as why:
+        except ValidationRejected as why:
             if tx.wtxid in gate.mempool.wtxids or tx.txid in gate.mempool:
                 continue
             refused[tx.wtxid] = str(why)
@@ -80,25 +82,25 @@ def _parents_are_related(txs: Sequence[ChainTransaction]) -> bool:
     return any(i.txid in parents for tx in txs[:-1] for i in tx.inputs)
 
 
-def _capped(found: Candidate, max_sat_per_kvb: int) -> Candidate:
+def _capped(found: MempoolCandidate, max_sat_per_kvb: int) -> MempoolCandidate:
     """The limit is on each transaction's own feerate, also on that of a child that pays for a large parent."""
     if max_sat_per_kvb and found.fee_sat * 1000 > max_sat_per_kvb * found.vsize:
-        raise Rejected("max feerate exceeded")
+        raise ValidationRejected("max feerate exceeded")
     return found
 
 
-def _check_coins(gate: Gate, txs: Sequence[ChainTransaction]) -> None:
+def _check_coins(gate: MempoolAcceptor, txs: Sequence[ChainTransaction]) -> None:
     """The child's other coins are in blocks: Core before version 30 takes no package without all that it spends."""
     own = {tx.txid for tx in txs}
     if any(i.txid not in own and i.outpoint not in gate.ledger.coins for i in txs[-1].inputs):
-        raise Rejected("package-not-child-with-unconfirmed-parents")
+        raise ValidationRejected("package-not-child-with-unconfirmed-parents")
 
 
 def _together(
-    gate: Gate, txs: list[ChainTransaction], alone: PackageResult, max_sat_per_kvb: int
+    gate: MempoolAcceptor, txs: list[ChainTransaction], alone: PackageResult, max_sat_per_kvb: int
 ) -> PackageResult:
     """After a failure, each transaction that is not to blame keeps the reason for which it was refused alone."""
-    found: list[Candidate] = []
+    found: list[MempoolCandidate] = []
     try:
         for index, blamed in enumerate(txs):
             found.append(_capped(gate.prepare(blamed, txs[:index]), max_sat_per_kvb))
@@ -107,12 +109,12 @@ def _together(
         gate.check_room(vsize)
         try:
             found[0] = replace(found[0], evicted=frozenset(_evicted(gate, found, fee_sat, vsize)))
-        except Rejected as why:
+        except ValidationRejected as why:
             return replace(alone, message=str(why))
         for candidate in found:
             blamed = candidate.tx
             gate.check_scripts(candidate)
-    except Rejected as why:
+    except ValidationRejected as why:
         return replace(alone, message="transaction failed", refused=alone.refused | {blamed.wtxid: str(why)})
     entered, left = list(alone.entered), list(alone.left)
     for candidate in found:
@@ -122,7 +124,7 @@ def _together(
     return PackageResult("success", tuple(entered), tuple(left), {}, tuple(tx.wtxid for tx in txs))
 
 
-def _evicted(gate: Gate, found: list[Candidate], fee_sat: int, vsize: int) -> set[bytes]:
+def _evicted(gate: MempoolAcceptor, found: list[MempoolCandidate], fee_sat: int, vsize: int) -> set[bytes]:
     """What the package pushes out: only one parent with one child, both without other families, may."""
     mempool = gate.mempool
     *parents, child = [candidate.tx for candidate in found]
@@ -131,20 +133,22 @@ def _evicted(gate: Gate, found: list[Candidate], fee_sat: int, vsize: int) -> se
         own = mempool.conflicts(candidate.tx)
         conflicts |= own | check_truc(mempool, candidate.tx, own, [c.tx for c in found[:index]])
     evicted = mempool.with_descendants(conflicts)
-    check_family(mempool, child, evicted, parents)
+    check_ancestor_limits(mempool, child, evicted, parents)
     members = [candidate.member for candidate in found]
     check_cluster(mempool, members, evicted)
     if not conflicts:
         return set()
     if len(found) != 2 or any(mempool.ancestors(candidate.tx) for candidate in found):
-        raise Rejected("package RBF failed: package must be 1-parent-1-child")
+        raise ValidationRejected("package RBF failed: package must be 1-parent-1-child")
     name = child.txid[::-1].hex()
     try:
         check_pays_for(name, fee_sat, vsize, mempool.fees_and_vsize(evicted)[0])
-    except Rejected as why:
-        raise Rejected("package RBF failed: insufficient anti-DoS fees", why.detail) from None
+    except ValidationRejected as why:
+        raise ValidationRejected("package RBF failed: insufficient anti-DoS fees", why.detail) from None
     if fee_sat * found[0].vsize <= found[0].fee_sat * vsize:
-        raise Rejected("package RBF failed: package feerate is less than or equal to parent feerate")
+        raise ValidationRejected(
+            "package RBF failed: package feerate is less than or equal to parent feerate"
+        )
     if not improves_diagram(mempool, members, evicted):
-        raise Rejected(f"package RBF failed: {NO_BETTER_DIAGRAM}")
+        raise ValidationRejected(f"package RBF failed: {NO_BETTER_DIAGRAM}")
     return evicted

@@ -1,8 +1,8 @@
 """The RBF rules: BIP 125 without opt-in (full RBF)."""
 
 from lnsim.chain.consensus import btc
-from lnsim.chain.mempool import Mempool
-from lnsim.chain.model import Rejected
+from lnsim.chain.mempool import RegtestMempool
+from lnsim.chain.model import ValidationRejected
 from node.bitcoin.block import ChainTransaction
 
 MAX_REPLACED = 100
@@ -10,24 +10,28 @@ INCREMENTAL_RELAY_SAT_PER_KVB = 1_000
 
 
 def check_replacement(
-    mempool: Mempool, tx: ChainTransaction, fee_sat: int, vsize: int, conflicts: set[bytes]
+    mempool: RegtestMempool, tx: ChainTransaction, fee_sat: int, vsize: int, conflicts: set[bytes]
 ) -> set[bytes]:
-    """The transactions that `tx` evicts; raises Rejected where it pays too little for that."""
+    """The transactions that `tx` evicts; raises ValidationRejected where it pays too little for that."""
     if not conflicts:
         return set()
     name = tx.txid[::-1].hex()
     if mempool.ancestors(tx) & conflicts:
         spent = min(mempool.ancestors(tx) & conflicts)[::-1].hex()
-        raise Rejected("bad-txns-spends-conflicting-tx", f"{name} spends conflicting transaction {spent}")
+        raise ValidationRejected(
+            "bad-txns-spends-conflicting-tx", f"{name} spends conflicting transaction {spent}"
+        )
     for txid in sorted(conflicts):
         _check_feerate(name, fee_sat, vsize, mempool, txid)
     evicted = mempool.with_descendants(conflicts)
     if len(evicted) > MAX_REPLACED:
         detail = f"rejecting replacement {name}; too many potential replacements"
-        raise Rejected("too many potential replacements", f"{detail} ({len(evicted)} > {MAX_REPLACED})")
+        raise ValidationRejected(
+            "too many potential replacements", f"{detail} ({len(evicted)} > {MAX_REPLACED})"
+        )
     known = {i.txid for txid in conflicts for i in mempool.entries[txid].tx.inputs}
     if mempool.parents(tx) - known:
-        raise Rejected(
+        raise ValidationRejected(
             "replacement-adds-unconfirmed",
             f"replacement {name} adds unconfirmed input, idx {_new(tx, known)}",
         )
@@ -45,16 +49,16 @@ def check_pays_for(name: str, fee_sat: int, vsize: int, evicted_fee_sat: int) ->
         raise _insufficient(name, f"not enough additional fees to relay; {btc(extra)} < {btc(needed)}")
 
 
-def _check_feerate(name: str, fee_sat: int, vsize: int, mempool: Mempool, txid: bytes) -> None:
+def _check_feerate(name: str, fee_sat: int, vsize: int, mempool: RegtestMempool, txid: bytes) -> None:
     entry = mempool.entries[txid]
     if fee_sat * entry.vsize <= entry.fee_sat * vsize:
         new, old = btc(fee_sat * 1000 // vsize), btc(entry.fee_sat * 1000 // entry.vsize)
         text = f"rejecting replacement {name}; new feerate {new} BTC/kvB <= old feerate {old} BTC/kvB"
-        raise Rejected("insufficient fee", text, wants_fee=True)
+        raise ValidationRejected("insufficient fee", text, wants_fee=True)
 
 
-def _insufficient(name: str, why: str) -> Rejected:
-    return Rejected("insufficient fee", f"rejecting replacement {name}, {why}", wants_fee=True)
+def _insufficient(name: str, why: str) -> ValidationRejected:
+    return ValidationRejected("insufficient fee", f"rejecting replacement {name}, {why}", wants_fee=True)
 
 
 def _new(tx: ChainTransaction, known: set[bytes]) -> int:

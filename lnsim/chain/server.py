@@ -17,8 +17,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from lnsim.chain.chain import Chain
-from lnsim.chain.embedded import DEFAULT_BLOCKS, DEFAULT_SEED, EmbeddedNode
+from lnsim.chain.chain import RegtestChain
+from lnsim.chain.embedded import DEFAULT_BLOCKS, DEFAULT_SEED, EmbeddedBitcoind
 from lnsim.chain.rpc import answer
 from lnsim.chain.zmq_publisher import ZmqPublisher
 from node.rpc.asgi import AsgiServer
@@ -29,7 +29,7 @@ COOKIE_FILE = ".cookie"
 MAX_BODY = 32 * 1024 * 1024  # bitcoind's own limit
 
 
-class ServerOptions(Struct, frozen=True, kw_only=True):
+class ChainServerOptions(Struct, frozen=True, kw_only=True):
     """Port 0 takes a free one; without a password a cookie file is written into `datadir`."""
 
     datadir: Path | None = None
@@ -46,7 +46,7 @@ class ServerOptions(Struct, frozen=True, kw_only=True):
     blockfilterindex: bool = False
 
 
-class Endpoint(Struct, frozen=True):
+class ChainServerAddresses(Struct, frozen=True):
     rpc_url: str
     rpc_port: int
     user: str
@@ -56,7 +56,7 @@ class Endpoint(Struct, frozen=True):
     zmq_tx: str | None
 
 
-class PortRefused(Exception):  # noqa: N818 - a fact about this machine, told to the user
+class PortUnavailable(Exception):  # noqa: N818 - a fact about this machine, told to the user
     """A port that cannot be listened on; the text names the option that chose it."""
 
     def __init__(self, option: str, port: int, error: OSError | zmq.ZMQError) -> None:
@@ -69,9 +69,9 @@ class PortRefused(Exception):  # noqa: N818 - a fact about this machine, told to
 class ChainServer:
     """`async with ChainServer(now, options) as server`: a running chain; `server.node` is what it serves."""
 
-    def __init__(self, now: Callable[[], float], options: ServerOptions | None = None) -> None:
-        self.options = options or ServerOptions()
-        self.node = EmbeddedNode(
+    def __init__(self, now: Callable[[], float], options: ChainServerOptions | None = None) -> None:
+        self.options = options or ChainServerOptions()
+        self.node = EmbeddedBitcoind(
             now,
             datadir=self.options.datadir,
             blocks=self.options.blocks,
@@ -84,11 +84,11 @@ class ChainServer:
         self._password = self.options.password or secrets.token_hex(32)
 
     @property
-    def chain(self) -> Chain:
+    def chain(self) -> RegtestChain:
         return self.node.chain
 
     async def __aenter__(self) -> Self:
-        """Raises PortRefused."""
+        """Raises PortUnavailable."""
         try:
             await self._start()
         except BaseException:
@@ -123,7 +123,7 @@ class ChainServer:
             self._publisher.close()
         self.node.close()
 
-    def _announce(self, port: int) -> Endpoint:
+    def _announce(self, port: int) -> ChainServerAddresses:
         cookie = None
         if self.options.password is None and self.options.datadir is not None:
             cookie = self.options.datadir / COOKIE_FILE
@@ -132,7 +132,7 @@ class ChainServer:
         blocks, transactions = self._publisher.addresses if self._publisher else (None, None)
         shown = str(cookie) if cookie else None
         url = f"http://{self.options.host}:{port}"
-        return Endpoint(url, port, self._user, self._password, shown, blocks, transactions)
+        return ChainServerAddresses(url, port, self._user, self._password, shown, blocks, transactions)
 
     def _application(self) -> Starlette:
         routes = [
@@ -168,14 +168,14 @@ def _listener(host: str, port: int) -> socket.socket:
     try:
         return socket.create_server((host, port), backlog=1024)
     except OSError as error:
-        raise PortRefused("rpc-port", port, error) from error
+        raise PortUnavailable("rpc-port", port, error) from error
 
 
 def _listen(publisher: ZmqPublisher, option: str, host: str, port: int) -> None:
     try:
         publisher.listen(host, port)
     except zmq.ZMQError as error:
-        raise PortRefused(option, port, error) from error
+        raise PortUnavailable(option, port, error) from error
 
 
 def _remove(path: str) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from lnsim.chain.model import Coin, Rejected
+from lnsim.chain.model import ChainUtxo, ValidationRejected
 from lnsim.chain.standard import pushes, script_type
 from node.bitcoin.block import ChainTransaction
 
@@ -15,7 +15,7 @@ CHECKSIGS, CHECKMULTISIGS = (0xAC, 0xAD), (0xAE, 0xAF)
 OP_1, OP_16 = 0x51, 0x60
 
 
-def cost(tx: ChainTransaction, coins: Sequence[Coin]) -> int:
+def cost(tx: ChainTransaction, coins: Sequence[ChainUtxo]) -> int:
     """The transaction's signature operations: four for one outside a witness."""
     total = sum(count(output.script, accurate=False) for output in tx.outputs) * WITNESS_SCALE
     for i, coin in zip(tx.inputs, coins, strict=True):
@@ -32,16 +32,16 @@ def cost(tx: ChainTransaction, coins: Sequence[Coin]) -> int:
     return total
 
 
-def check_sigops(tx: ChainTransaction, coins: Sequence[Coin]) -> int:
+def check_sigops(tx: ChainTransaction, coins: Sequence[ChainUtxo]) -> int:
     """The cost, where it is within Core's relay limits."""
     for i, coin in zip(tx.inputs, coins, strict=True):
         if script_type(coin.script) == "scripthash":
             redeem = (pushes(i.script_sig) or [b""])[-1:]
             if redeem and count(redeem[0], accurate=True) > MAX_P2SH_SIGOPS:
-                raise Rejected("bad-txns-nonstandard-inputs")
+                raise ValidationRejected("bad-txns-nonstandard-inputs")
     total = cost(tx, coins)
     if total > MAX_STANDARD_COST:
-        raise Rejected("bad-txns-too-many-sigops", str(total))
+        raise ValidationRejected("bad-txns-too-many-sigops", str(total))
     return total
 
 

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 
 import wallycore as wally
 
-from lnsim.chain.model import Coin, Rejected
+from lnsim.chain.model import ChainUtxo, ValidationRejected
 from node.bitcoin.block import ChainTransaction, compact_size
-from node.bitcoin.transaction import Input
+from node.bitcoin.transaction import TxIn
 
 MAX_STANDARD_WEIGHT = 400_000
 MIN_NON_WITNESS_SIZE = 65
@@ -31,34 +31,34 @@ SCRIPT_FLAW = "non-mandatory-script-verify-flag"
 def check_standard(tx: ChainTransaction) -> None:
     """What Core asks of a transaction before it looks at the coins."""
     if tx.version not in STANDARD_VERSIONS:
-        raise Rejected("version")
+        raise ValidationRejected("version")
     if tx.weight > MAX_STANDARD_WEIGHT:
-        raise Rejected("tx-size")
+        raise ValidationRejected("tx-size")
     for i in tx.inputs:
         if len(i.script_sig) > MAX_SCRIPT_SIG:
-            raise Rejected("scriptsig-size")
+            raise ValidationRejected("scriptsig-size")
         if pushes(i.script_sig) is None:
-            raise Rejected("scriptsig-not-pushonly")
+            raise ValidationRejected("scriptsig-not-pushonly")
     data_outputs = 0
     for output in tx.outputs:
         kind = script_type(output.script)
         if kind == "nonstandard":
-            raise Rejected("scriptpubkey")
+            raise ValidationRejected("scriptpubkey")
         data_outputs += kind == "nulldata"
         if output.sat < dust_limit_sat(output.script):
-            raise Rejected("dust")
+            raise ValidationRejected("dust")
     if data_outputs > 1:
-        raise Rejected("multi-op-return")
+        raise ValidationRejected("multi-op-return")
     stripped_size = (tx.weight - len(tx.raw)) // 3  # weight = 3 * stripped + total
     if stripped_size < MIN_NON_WITNESS_SIZE:
-        raise Rejected("tx-size-small")
+        raise ValidationRejected("tx-size-small")
 
 
-def check_standard_inputs(tx: ChainTransaction, coins: Sequence[Coin]) -> None:
+def check_standard_inputs(tx: ChainTransaction, coins: Sequence[ChainUtxo]) -> None:
     """What Core asks of the spent scripts and of the witnesses."""
     for coin in coins:
         if script_type(coin.script) in ("nonstandard", "nulldata", "witness_unknown"):
-            raise Rejected("bad-txns-nonstandard-inputs")
+            raise ValidationRejected("bad-txns-nonstandard-inputs")
     for i, coin in zip(tx.inputs, coins, strict=True):
         if i.witness:
             _check_witness(i, coin.script)
@@ -132,12 +132,12 @@ def _is_bare_multisig(script: bytes) -> bool:
     return keys is not None and 1 <= needed <= total <= 3 and len(keys) == total
 
 
-def _check_witness(i: Input, script: bytes) -> None:
+def _check_witness(i: TxIn, script: bytes) -> None:
     if script_type(script) == "scripthash":
         redeem = (pushes(i.script_sig) or [b""])[-1:]
         script = redeem[0] if redeem else b""
     if not is_witness_program(script) or script_type(script) == "anchor":
-        raise Rejected("bad-witness-nonstandard")
+        raise ValidationRejected("bad-witness-nonstandard")
     match script_type(script):
         case "witness_v0_scripthash":
             _check_script_witness(i.witness)
@@ -150,23 +150,23 @@ def _check_witness(i: Input, script: bytes) -> None:
 def _check_script_witness(witness: tuple[bytes, ...]) -> None:
     *items, script = witness
     if len(script) > MAX_WITNESS_SCRIPT or len(items) > MAX_WITNESS_ITEMS:
-        raise Rejected("bad-witness-nonstandard")
+        raise ValidationRejected("bad-witness-nonstandard")
     if any(len(item) > MAX_WITNESS_ITEM for item in items):
-        raise Rejected("bad-witness-nonstandard")
+        raise ValidationRejected("bad-witness-nonstandard")
     if script[:1] in (bytes([OP_IF]), bytes([OP_NOTIF])) and items and items[-1] not in (b"", b"\x01"):
-        raise Rejected(f"{SCRIPT_FLAW} (OP_IF/NOTIF argument must be minimal)")
+        raise ValidationRejected(f"{SCRIPT_FLAW} (OP_IF/NOTIF argument must be minimal)")
     _check_signatures(items)
 
 
 def _check_taproot_witness(witness: tuple[bytes, ...]) -> None:
     if len(witness) > 1 and witness[-1][:1] == bytes([ANNEX_TAG]):
-        raise Rejected("bad-witness-nonstandard")
+        raise ValidationRejected("bad-witness-nonstandard")
     if len(witness) > 1:
         *items, _, control = witness
         if not control:
-            raise Rejected("bad-witness-nonstandard")
+            raise ValidationRejected("bad-witness-nonstandard")
         if control[0] & 0xFE == TAPSCRIPT_LEAF and any(len(item) > MAX_WITNESS_ITEM for item in items):
-            raise Rejected("bad-witness-nonstandard")
+            raise ValidationRejected("bad-witness-nonstandard")
 
 
 def _check_signatures(items: Sequence[bytes]) -> None:
@@ -179,4 +179,6 @@ def _check_signatures(items: Sequence[bytes]) -> None:
             except ValueError:
                 continue  # not a signature after all, or one that the engine refuses itself
             if compact != low:
-                raise Rejected(f"{SCRIPT_FLAW} (Non-canonical signature: S value is unnecessarily high)")
+                raise ValidationRejected(
+                    f"{SCRIPT_FLAW} (Non-canonical signature: S value is unnecessarily high)"
+                )

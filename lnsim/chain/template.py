@@ -4,11 +4,11 @@ import heapq
 from collections.abc import Sequence
 
 from lnsim.chain.consensus import MAX_BLOCK_WEIGHT, NULL_OUTPOINT, SEQUENCE_FINAL
-from lnsim.chain.mempool import Mempool
+from lnsim.chain.mempool import RegtestMempool
 from lnsim.chain.model import COIN
 from node.bitcoin.block import ChainTransaction, compact_size, serialize_transaction
 from node.bitcoin.block_contents import COMMITMENT_TAG, merkle_root
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 from node.crypto.hashes import hash256
 
 HALVING_INTERVAL = 150  # regtest
@@ -21,7 +21,7 @@ REGTEST_BITS = 0x207FFFFF
 REGTEST_TARGET = 0x7FFFFF << (8 * (0x20 - 3))
 
 
-def select(mempool: Mempool, min_sat_per_kvb: int = MIN_FEE_SAT_PER_KVB) -> list[bytes]:
+def select(mempool: RegtestMempool, min_sat_per_kvb: int = MIN_FEE_SAT_PER_KVB) -> list[bytes]:
     """The txids for the next block: by ancestor feerate, with parents before their children."""
     chosen: dict[bytes, None] = {}
     room, sigops_left = MAX_BLOCK_WEIGHT - RESERVED_WEIGHT, MAX_BLOCK_SIGOPS - RESERVED_SIGOPS
@@ -51,7 +51,7 @@ def select(mempool: Mempool, min_sat_per_kvb: int = MIN_FEE_SAT_PER_KVB) -> list
     return list(chosen)
 
 
-def _place(mempool: Mempool, txid: bytes) -> tuple[int, int]:
+def _place(mempool: RegtestMempool, txid: bytes) -> tuple[int, int]:
     """Sorts parents before children; among equals, who came first."""
     entry = mempool.entries[txid]
     return len(mempool.ancestors(entry.tx)), entry.sequence
@@ -66,9 +66,9 @@ def coinbase(height: int, script: bytes, reward_sat: int, nonce: int, wtxids: Se
     """A coinbase with its witness commitment (BIP 141) and a nonce that makes it unique among forks."""
     root = merkle_root([bytes(32), *wtxids])
     commitment = COMMITMENT_TAG + hash256(root + bytes(32))
-    outputs = [Output(reward_sat, script), Output(0, commitment)]
+    outputs = [TxOut(reward_sat, script), TxOut(0, commitment)]
     signature = _height_push(height) + _push(nonce.to_bytes(8, "little"))
-    source = Input(*NULL_OUTPOINT, SEQUENCE_FINAL, signature, (bytes(32),))
+    source = TxIn(*NULL_OUTPOINT, SEQUENCE_FINAL, signature, (bytes(32),))
     return serialize_transaction(2, [source], outputs, 0)
 
 
@@ -89,7 +89,7 @@ def _grind(prefix: bytes) -> bytes:
     raise AssertionError("half of all hashes meet regtest's target")
 
 
-def _score(mempool: Mempool, tx: ChainTransaction, chosen: dict[bytes, None]) -> float:
+def _score(mempool: RegtestMempool, tx: ChainTransaction, chosen: dict[bytes, None]) -> float:
     fee_sat, vsize = mempool.fees_and_vsize((mempool.ancestors(tx) | {tx.txid}) - chosen.keys())
     return fee_sat * 1000 / vsize
 

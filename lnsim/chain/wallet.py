@@ -7,21 +7,21 @@ import wallycore as wally
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.chain.chain import Chain
+from lnsim.chain.chain import RegtestChain
 from lnsim.chain.consensus import is_coinbase
-from lnsim.chain.history import History, WalletTransaction
-from lnsim.chain.keys import BECH32M, P2SH_SEGWIT, KeyPlace, Keys
-from lnsim.chain.model import COINBASE_MATURITY, Coin, Outpoint, Rejected
+from lnsim.chain.history import EmbeddedWalletTransaction, WalletHistory
+from lnsim.chain.keys import BECH32M, P2SH_SEGWIT, KeyOrigin, WalletKeys
+from lnsim.chain.model import COINBASE_MATURITY, ChainUtxo, Outpoint, ValidationRejected
 from node.bitcoin.block import ChainTransaction, parse_transaction, serialize_transaction
-from node.bitcoin.transaction import Input
+from node.bitcoin.transaction import TxIn
 from node.errors import Refused
 
 FORGET_DEPTH = 100  # a spend this deep is never undone here
 
 
-class WalletCoin(Struct, frozen=True):
+class EmbeddedWalletUtxo(Struct, frozen=True):
     outpoint: Outpoint
-    coin: Coin
+    coin: ChainUtxo
     confirmations: int
     trusted: bool  # confirmed, or made by ourselves
 
@@ -30,14 +30,14 @@ class WalletCoin(Struct, frozen=True):
         return not self.coin.coinbase or self.confirmations > COINBASE_MATURITY
 
 
-class Wallet:
+class EmbeddedWallet:
     """One named wallet. `WalletRegistry` passes it the chain's events."""
 
-    def __init__(self, name: str, chain: Chain, seed: bytes) -> None:
+    def __init__(self, name: str, chain: RegtestChain, seed: bytes) -> None:
         self.name = name
         self.chain = chain
-        self.keys = Keys(seed)
-        self.history = History(chain)
+        self.keys = WalletKeys(seed)
+        self.history = WalletHistory(chain)
         self.transactions = self.history.transactions
         self.locked: set[Outpoint] = set()
         self.persistent_locks: set[Outpoint] = set()  # those of `locked` that outlast a restart
@@ -45,7 +45,7 @@ class Wallet:
         self.has_keys = True  # a blank wallet stays blank: nothing can be imported here
         self.passphrase: str | None = None
         self.unlocked_until_s = 0
-        self._coins: dict[Outpoint, Coin] = {}
+        self._coins: dict[Outpoint, ChainUtxo] = {}
 
     @property
     def needs_passphrase(self) -> bool:
@@ -54,13 +54,15 @@ class Wallet:
     def owns(self, script: bytes) -> bool:
         return script in self.keys.places
 
-    def own_output(self, outpoint: Outpoint) -> Coin | None:
+    def own_output(self, outpoint: Outpoint) -> ChainUtxo | None:
         """An output that pays us, spent or not."""
         txid, vout = outpoint
         known = self.transactions.get(txid)
         if known is None or vout >= len(known.tx.outputs) or not self.owns(known.tx.outputs[vout].script):
             return None
-        return Coin(known.tx.outputs[vout].sat, known.tx.outputs[vout].script, None, is_coinbase(known.tx))
+        return ChainUtxo(
+            known.tx.outputs[vout].sat, known.tx.outputs[vout].script, None, is_coinbase(known.tx)
+        )
 
     def see(self, tx: ChainTransaction) -> None:
         """Record a transaction from the mempool or a block, or one that we made."""
@@ -69,13 +71,13 @@ class Wallet:
             return
         spent = {n: coin for n, i in enumerate(tx.inputs) if (coin := self.own_output(i.outpoint))}
         received = {
-            (tx.txid, vout): Coin(output.sat, output.script, None, is_coinbase(tx))
+            (tx.txid, vout): ChainUtxo(output.sat, output.script, None, is_coinbase(tx))
             for vout, output in enumerate(tx.outputs)
             if self.owns(output.script)
         }
         if spent or received:
             self._coins |= received
-            self.history.add(WalletTransaction(tx, int(self.chain.now()), spent))
+            self.history.add(EmbeddedWalletTransaction(tx, int(self.chain.now()), spent))
             self.unlock({i.outpoint for i in tx.inputs})
 
     def unlock(self, outpoints: set[Outpoint]) -> None:
@@ -91,7 +93,7 @@ class Wallet:
         """Offer the mempool each unconfirmed transaction again, one by one, as Core does when it loads a wallet."""
         for txid, known in list(self.transactions.items()):
             if self.history.depth(txid) == 0 and self.history.is_live(txid):
-                with suppress(Rejected):
+                with suppress(ValidationRejected):
                     self.chain.submit(known.tx.raw)
 
     def forget(self, tx: ChainTransaction) -> None:
@@ -99,17 +101,19 @@ class Wallet:
         for i in tx.inputs:
             self._coins.pop(i.outpoint, None)
 
-    def coins(self) -> list[WalletCoin]:
+    def coins(self) -> list[EmbeddedWalletUtxo]:
         """Every coin that the wallet takes for unspent, locked and immature ones included."""
         found, chain = [], self.chain
         for outpoint in self._coins:
             coin = chain.gate.coin(outpoint)
             if coin is not None and not self.history.is_spent(outpoint):
                 depth = 0 if coin.height is None else chain.height - coin.height + 1
-                found.append(WalletCoin(outpoint, coin, depth, depth > 0 or self.is_trusted(outpoint[0])))
+                found.append(
+                    EmbeddedWalletUtxo(outpoint, coin, depth, depth > 0 or self.is_trusted(outpoint[0]))
+                )
         return found
 
-    def spendable(self, min_depth: int = 0, *, include_unsafe: bool = False) -> list[WalletCoin]:
+    def spendable(self, min_depth: int = 0, *, include_unsafe: bool = False) -> list[EmbeddedWalletUtxo]:
         return [
             c
             for c in self.coins()
@@ -129,7 +133,7 @@ class Wallet:
         return all(self.is_trusted(parent) for parent in self.chain.mempool.parents(entry.tx))
 
     def sign(
-        self, raw: bytes, known: Mapping[Outpoint, Coin], sighash: int = wally.WALLY_SIGHASH_ALL
+        self, raw: bytes, known: Mapping[Outpoint, ChainUtxo], sighash: int = wally.WALLY_SIGHASH_ALL
     ) -> bytes:
         """Sign every input whose coin is ours; `known` adds coins that the chain has not seen. Raises Refused."""
         tx = parse_transaction(raw)
@@ -150,8 +154,8 @@ class Wallet:
         return serialize_transaction(tx.version, inputs, tx.outputs, tx.locktime)
 
     def _signed(
-        self, i: Input, index: int, parsed: object, coin: Coin, place: KeyPlace, sighash: int
-    ) -> Input:
+        self, i: TxIn, index: int, parsed: object, coin: ChainUtxo, place: KeyOrigin, sighash: int
+    ) -> TxIn:
         program = self.keys.program(place) if place.kind == P2SH_SEGWIT else coin.script
         if place.kind == P2SH_SEGWIT:
             i = replace(i, script_sig=bytes([len(program)]) + program)
@@ -163,7 +167,7 @@ class Wallet:
         return replace(i, witness=(signature, self.keys.public(place)))
 
 
-def _taproot_digest(parsed: object, index: int, coins: list[Coin]) -> bytes:
+def _taproot_digest(parsed: object, index: int, coins: list[ChainUtxo]) -> bytes:
     """For the key path, with SIGHASH_DEFAULT."""
     scripts = wally.map_init(len(coins), None)
     for position, coin in enumerate(coins):

@@ -2,34 +2,34 @@
 
 from hashlib import sha256
 
-from lnsim.chain.chain import Chain
-from lnsim.chain.model import BlockConnected, BlockDisconnected, Event, TransactionAdded
-from lnsim.chain.wallet import FORGET_DEPTH, Wallet
+from lnsim.chain.chain import RegtestChain
+from lnsim.chain.model import BlockAdded, BlockRemoved, Event, TransactionAdded
+from lnsim.chain.wallet import FORGET_DEPTH, EmbeddedWallet
 
 MAX_WALLETS = 10_000
 
 
-class WalletBook:
+class WalletRegistry:
     """Creates, loads and unloads wallets, and passes them the chain's events."""
 
-    def __init__(self, chain: Chain, seed: bytes) -> None:
-        self.loaded: dict[str, Wallet] = {}
+    def __init__(self, chain: RegtestChain, seed: bytes) -> None:
+        self.loaded: dict[str, EmbeddedWallet] = {}
         self.load_on_startup: set[str] = set()
         self.broadcasts = True  # Core's -walletbroadcast
-        self._known: dict[str, Wallet] = {}
+        self._known: dict[str, EmbeddedWallet] = {}
         self._chain = chain
         self._seed = seed
         chain.subscribe(self._receive)
 
-    def create(self, name: str) -> Wallet:
+    def create(self, name: str) -> EmbeddedWallet:
         """A new wallet; its keys follow from the book's seed and its name."""
         if name in self._known or len(self._known) >= MAX_WALLETS:
             raise KeyError(name)
-        wallet = Wallet(name, self._chain, sha256(self._seed + name.encode()).digest())
+        wallet = EmbeddedWallet(name, self._chain, sha256(self._seed + name.encode()).digest())
         self._known[name] = self.loaded[name] = wallet
         return wallet
 
-    def load(self, name: str) -> Wallet:
+    def load(self, name: str) -> EmbeddedWallet:
         """Load a wallet created before; raises KeyError for an unknown name."""
         wallet = self.loaded[name] = self._known[name]
         if self.broadcasts:
@@ -64,10 +64,10 @@ class WalletBook:
             case TransactionAdded(tx):
                 for wallet in self.loaded.values():
                     wallet.see(tx)
-            case BlockDisconnected(block):
+            case BlockRemoved(block):
                 for wallet in self._known.values():
                     wallet.history.unmark_conflicts(block.height)
-            case BlockConnected(block, transactions):
+            case BlockAdded(block, transactions):
                 for wallet in self._known.values():  # an unloaded one would rescan when it is loaded
                     wallet.see(transactions[0])
                     for tx in transactions[1:]:

@@ -3,8 +3,8 @@
 import zmq
 
 from lnsim.chain.model import (
-    BlockConnected,
-    BlockDisconnected,
+    BlockAdded,
+    BlockRemoved,
     Event,
     TipChanged,
     TransactionAdded,
@@ -46,11 +46,11 @@ class ZmqPublisher:
                 self._publish(b"sequence", _shown(tx.txid) + b"A" + sequence.to_bytes(8, "little"))
             case TransactionRemoved(tx, sequence):
                 self._publish(b"sequence", _shown(tx.txid) + b"R" + sequence.to_bytes(8, "little"))
-            case BlockConnected(block, transactions):
+            case BlockAdded(block, transactions):
                 for tx in transactions:
                     self._transaction(tx)
                 self._publish(b"sequence", _shown(block.hash) + b"C")
-            case BlockDisconnected(block, transactions):
+            case BlockRemoved(block, transactions):
                 for tx in transactions:
                     self._transaction(tx)
                 self._publish(b"sequence", _shown(block.hash) + b"D")

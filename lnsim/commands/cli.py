@@ -11,66 +11,66 @@ import typer
 from node.inputs.console import reporting
 
 
-class Command(NamedTuple):
+class LazyCommand(NamedTuple):
     module: str
     attribute: str  # a function, or a Typer with subcommands
     summary: str  # the first paragraph of its own help; a test compares them
 
 
 COMMANDS = {
-    "demo": Command(
+    "demo": LazyCommand(
         "lnsim.commands.demo.command",
         "demo_app",
         "Run a cluster, peers and payments on this machine, with a live view.",
     ),
-    "up": Command(
+    "up": LazyCommand(
         "lnsim.commands.up",
         "up",
         "Keep a regtest network running until Ctrl-C, and print how to connect an application.",
     ),
-    "chain": Command(
+    "chain": LazyCommand(
         "lnsim.chain.command", "chain", "Run an in-memory regtest chain with bitcoind's JSON-RPC and ZMQ."
     ),
-    "run": Command(
+    "run": LazyCommand(
         "lnsim.commands.run.command",
         "run",
         "Run a scenario. Exits with 0 if it passes, 1 if it fails, 2 if the file is invalid.",
     ),
-    "capacity": Command(
+    "capacity": LazyCommand(
         "lnsim.commands.capacity.command",
         "capacity",
         "Find the highest payment rate at which the expectations hold and nothing is dropped.",
     ),
-    "explore": Command(
+    "explore": LazyCommand(
         "lnsim.commands.explore.command",
         "explore",
         "Run deterministic simulations with random faults over many seeds, and shrink the first failure.",
     ),
-    "sweep": Command(
+    "sweep": LazyCommand(
         "lnsim.commands.sweep.command",
         "sweep",
         "Run a scenario with several values of one field. The same command resumes an interrupted sweep.",
     ),
-    "compare": Command(
+    "compare": LazyCommand(
         "lnsim.commands.report",
         "compare",
         "Test two sets of runs for significant changes. Runs with the same seed are compared in pairs.",
     ),
-    "scenarios": Command(
+    "scenarios": LazyCommand(
         "lnsim.scenario.library", "scenarios", "List the built-in scenarios, which `lnsim run NAME` runs."
     ),
-    "new": Command(
+    "new": LazyCommand(
         "lnsim.scenario.library",
         "new",
         "Write a starter scenario, and beside it the JSON Schema for editors.",
     ),
-    "schema": Command("lnsim.scenario.library", "schema", "Print the JSON Schema of scenario files."),
-    "record": Command(
+    "schema": LazyCommand("lnsim.scenario.library", "schema", "Print the JSON Schema of scenario files."),
+    "record": LazyCommand(
         "lnsim.commands.record.command",
         "record",
         "Turn a node's forwarding history into an anonymized scenario.",
     ),
-    "import": Command(
+    "import": LazyCommand(
         "lnsim.commands.importer.command",
         "import_network",
         "Turn one node's neighbourhood, a sim-ln file or a Polar network into a scenario.",

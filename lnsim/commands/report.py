@@ -8,7 +8,7 @@ from rich.console import Console
 
 from lnsim.commands.options import FALLS_SHORT, fail, refusing
 from lnsim.report import compare_page, compare_table, directory
-from lnsim.report.compare import ADVISED_RUNS, MAX_NOTABLE, Comparison, regressions
+from lnsim.report.compare import ADVISED_RUNS, MAX_NOTABLE, RunComparison, regressions
 from lnsim.report.compare import compare as compare_results
 
 MIN_GATE_RUNS = 3  # a side: with fewer, the test misses even large regressions
@@ -54,7 +54,7 @@ def compare(
         _gate(comparison, tolerance / 100)
 
 
-def _gate(comparison: Comparison, tolerance: float) -> None:
+def _gate(comparison: RunComparison, tolerance: float) -> None:
     if found := regressions(comparison, tolerance):
         more = f" and {len(found) - MAX_NOTABLE} more" if len(found) > MAX_NOTABLE else ""
         fail(f"regression: {', '.join(found[:MAX_NOTABLE])}{more}", FALLS_SHORT)

@@ -10,13 +10,13 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from lnsim.commands.run.show import Quiet, Show
-from lnsim.metrics.recorder import Recorder
+from lnsim.commands.run.show import ProgressDisplay, QuietDisplay
+from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.report.result import RunResult
-from lnsim.run.runner import STOPPED, Origin, Run
-from lnsim.run.timing import Clock
+from lnsim.run.runner import STOPPED, RunInvocation, ScenarioRun
+from lnsim.run.timing import ScenarioClock
 from lnsim.scenario.model import Scenario
-from lnsim.stages.world.loop import Stuck, VirtualLoop, patience, run
+from lnsim.stages.world.loop import SimulationStuck, VirtualLoop, patience, run
 from lnsim.stages.world.memo import memoizing
 from lnsim.stages.world.stage import WorldStage
 from node.runtime import logs
@@ -30,8 +30,8 @@ COLLECTIONS = (50_000, 20, 100)  # gc's thresholds: a sixth of the time is saved
 def run_world(
     scenario: Scenario,
     seed: int,
-    origin: Origin,
-    show: Show,
+    origin: RunInvocation,
+    show: ProgressDisplay,
     trace_file: Path | None = None,
     most_s: float = math.inf,
     *,
@@ -43,23 +43,26 @@ def run_world(
     A run that has not ended `settling_s` after its scenario has failed, also where it takes more than `most_s` of the
     processor's time. Where it `may_be_stopped`, Ctrl-C ends the run and not its caller.
     """
-    began_s, begun = time.perf_counter(), list[Run]()  # for whoever has to tell of a run that did not end
+    began_s, begun = (
+        time.perf_counter(),
+        list[ScenarioRun](),
+    )  # for whoever has to tell of a run that did not end
 
     async def play() -> RunResult:
-        clock = Clock()
-        stage = WorldStage(scenario, seed, Recorder(clock.now_s), show.say, trace_file)
-        begun.append(Run(stage, clock, origin, show.say))
+        clock = ScenarioClock()
+        stage = WorldStage(scenario, seed, MetricsRecorder(clock.now_s), show.say, trace_file)
+        begun.append(ScenarioRun(stage, clock, origin, show.say))
         return await _shown(begun[0], stage, show, most_s)
 
     with _rare_collections(), memoizing():
         try:
             result = run(play(), scenario.duration_s + settling_s)
-        except Stuck as stuck:
-            result = begun[0].broken_off(str(stuck))
+        except SimulationStuck as stuck:
+            result = begun[0].aborted_result(str(stuck))
         except KeyboardInterrupt:
             if not (may_be_stopped and begun):
                 raise
-            result = begun[0].broken_off(STOPPED)
+            result = begun[0].aborted_result(STOPPED)
     return replace(result, wall_s=time.perf_counter() - began_s)
 
 
@@ -76,10 +79,10 @@ def _rare_collections() -> Iterator[None]:
         gc.unfreeze()
 
 
-async def _shown(told: Run, stage: WorldStage, show: Show, most_s: float) -> RunResult:
+async def _shown(told: ScenarioRun, stage: WorldStage, show: ProgressDisplay, most_s: float) -> RunResult:
     loop = asyncio.get_running_loop()
     assert isinstance(loop, VirtualLoop)
-    stage.overheard.is_silent = isinstance(show, Quiet)
+    stage.overheard.is_silent = isinstance(show, QuietDisplay)
     showing = asyncio.create_task(show.run(told), name="show")
     try:
         logging = logs.for_a_while(LogConfig(level="warning", format="text"), stage.overheard)

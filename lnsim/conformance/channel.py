@@ -8,7 +8,14 @@ from typing import assert_never
 
 from msgspec import Struct
 
-from lnsim.conformance.commitment import SUCCESS_WEIGHT, Party, Pending, State, Terms, objection
+from lnsim.conformance.commitment import (
+    SUCCESS_WEIGHT,
+    CommitmentSpec,
+    CommittedHtlc,
+    SideParams,
+    StaticChannelParams,
+    signature_error,
+)
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.wire import bolt2
@@ -18,7 +25,7 @@ from node.wire import bolt2
 KEPT = 4  # commitments whose covered updates are kept: the newest, the previous, and what may be undone
 
 
-class Htlc(Struct, eq=False):
+class TrackedHtlc(Struct, eq=False):
     """`added` and `removed` are positions in either side's sequence of updates."""
 
     by: int  # which side offered it
@@ -33,28 +40,28 @@ class Htlc(Struct, eq=False):
     is_blinded: bool = False  # it came with a path_key: its receiver is inside a blinded path
 
 
-class Covered(Struct, frozen=True):
+class SignedUpdateCounts(Struct, frozen=True):
     """How many updates a signature covers: of the signer, and of the other side."""
 
     own: int = 0
     others: int = 0
 
 
-class Half:
+class SideState:
     """One side's updates and commitments. Commitment 0 is the initial one."""
 
-    def __init__(self, party: Party, first_point: bytes) -> None:
+    def __init__(self, party: SideParams, first_point: bytes) -> None:
         self.party = party
         self.said = 0  # updates sent, without those that were undone
         self.signed = 0  # the newest commitment of the other side that it signed
         self.revoked = 0  # its own commitments that it has revoked
-        self.covered = {0: Covered()}  # by commitments of the other side
+        self.covered = {0: SignedUpdateCounts()}  # by commitments of the other side
         self.points = {0: first_point}  # of its own commitments
         self.secrets: dict[int, bytes] = {}  # its last revealed secrets, by the number of revocations
         self.next_id = 0
         self.is_leaving = False  # it sent shutdown
 
-    def sign(self, covered: Covered) -> None:
+    def sign(self, covered: SignedUpdateCounts) -> None:
         self.signed += 1
         self.covered[self.signed] = covered
         self.covered.pop(self.signed - KEPT, None)
@@ -87,22 +94,27 @@ Turn = (
 )
 
 
-class BrokenRule(Exception):  # noqa: N818 - a finding, not a fault of ours
+class BoltViolation(Exception):  # noqa: N818 - a finding, not a fault of ours
     """A broken rule, in the BOLT's wording where it has one."""
 
 
-class Dialogue:
+class ChannelChecker:
     """Checks the messages of one channel, from its funding on."""
 
     def __init__(
-        self, terms: Terms, halves: tuple[Half, Half], opener: int, feerate_per_kw: int, push_msat: int
+        self,
+        terms: StaticChannelParams,
+        halves: tuple[SideState, SideState],
+        opener: int,
+        feerate_per_kw: int,
+        push_msat: int,
     ) -> None:
         txid, index = terms.funding_txid, terms.funding_index.to_bytes(2, "big")
         self.channel_id = txid[:-2] + bytes(a ^ b for a, b in zip(txid[-2:], index, strict=True))
         self.terms = terms
         self.halves = halves
         self.is_open = True
-        self.htlcs: list[Htlc] = []
+        self.htlcs: list[TrackedHtlc] = []
         self._opener = opener
         # position in the opener's updates, and the feerate from there on
         self._feerates = [(-1, feerate_per_kw)]
@@ -113,15 +125,15 @@ class Dialogue:
         self._owing_ready: set[int] = set()  # sides that must resend channel_ready
 
     def open(self, by: int, signature: bytes) -> None:
-        """Somebody signs the first commitment of the other. Raises BrokenRule."""
-        self._check(by, Covered(), 0, signature, ())
+        """Somebody signs the first commitment of the other. Raises BoltViolation."""
+        self._check(by, SignedUpdateCounts(), 0, signature, ())
 
-    def begin_anew(self) -> None:
+    def reconnect(self) -> None:
         """A new connection: each side must send channel_reestablish first."""
         self._returning.clear()
 
     def hear(self, by: int, message: Update | Turn) -> None:
-        """Raises BrokenRule."""
+        """Raises BoltViolation."""
         match message:
             case bolt2.UpdateAddHtlc():
                 self._add(by, message)
@@ -149,22 +161,28 @@ class Dialogue:
 
     def _add(self, by: int, message: bolt2.UpdateAddHtlc) -> None:
         own, other = self.halves[by], self.halves[1 - by]
-        rule(not own.is_leaving, "update_add_htlc after shutdown")
-        rule(message.id == own.next_id, f"HTLC {message.id}, and {own.next_id} is next")
-        rule(message.amount_msat >= max(1, other.party.htlc_minimum_msat), "an HTLC below htlc_minimum_msat")
-        rule(message.cltv_expiry < MAX_EXPIRY, "a cltv_expiry that is a time")
+        require(not own.is_leaving, "update_add_htlc after shutdown")
+        require(message.id == own.next_id, f"HTLC {message.id}, and {own.next_id} is next")
+        require(
+            message.amount_msat >= max(1, other.party.htlc_minimum_msat), "an HTLC below htlc_minimum_msat"
+        )
+        require(message.cltv_expiry < MAX_EXPIRY, "a cltv_expiry that is a time")
         self.htlcs.append(
-            Htlc(by, message.id, message.amount_msat, message.payment_hash, message.cltv_expiry, own.said)
+            TrackedHtlc(
+                by, message.id, message.amount_msat, message.payment_hash, message.cltv_expiry, own.said
+            )
         )
         self.htlcs[-1].is_blinded = message.path_key is not None
         own.next_id += 1
         own.said += 1
         offered = [h for h in self._within(self._next(by), by) if h.by == by]
-        rule(len(offered) <= other.party.max_htlcs, f"{len(offered)} HTLCs, {other.party.max_htlcs} may be")
+        require(
+            len(offered) <= other.party.max_htlcs, f"{len(offered)} HTLCs, {other.party.max_htlcs} may be"
+        )
         in_flight_msat = sum(h.amount_msat for h in offered)
-        rule(in_flight_msat <= other.party.max_in_flight_msat, f"{in_flight_msat} msat in flight")
+        require(in_flight_msat <= other.party.max_in_flight_msat, f"{in_flight_msat} msat in flight")
         left_msat = self._balances(self._next(by), by)[by]
-        rule(
+        require(
             left_msat >= other.party.reserve_sat * 1_000, f"{left_msat} msat are left, less than its reserve"
         )
 
@@ -173,7 +191,7 @@ class Dialogue:
         htlc = self.of(1 - by, message.id)
         self._remove(by, message.id, None)
         code = message.failure_code if isinstance(message, bolt2.UpdateFailMalformedHtlc) else None
-        rule(
+        require(
             htlc is None or not htlc.is_blinded or code == INVALID_ONION_BLINDING,
             f"a failure of blinded HTLC {message.id} that is not invalid_onion_blinding",
         )
@@ -181,28 +199,28 @@ class Dialogue:
     def _remove(self, by: int, htlc_id: int, preimage: bytes | None) -> None:
         own = self.halves[by]
         htlc = self.of(1 - by, htlc_id)
-        rule(htlc is not None and htlc.removed is None, f"HTLC {htlc_id} is removed, and is not there")
+        require(htlc is not None and htlc.removed is None, f"HTLC {htlc_id} is removed, and is not there")
         assert htlc is not None
-        rule(self.is_committed(htlc), f"HTLC {htlc_id} is removed before it is irrevocably committed")
-        rule(
+        require(self.is_committed(htlc), f"HTLC {htlc_id} is removed before it is irrevocably committed")
+        require(
             preimage is None or sha256(preimage) == htlc.payment_hash, f"a wrong preimage for HTLC {htlc_id}"
         )
         htlc.removed, htlc.is_paid = own.said, preimage is not None
         own.said += 1
 
     def _fee(self, by: int, feerate_per_kw: int) -> None:
-        rule(by == self._opener, "update_fee from the one who does not pay it")
+        require(by == self._opener, "update_fee from the one who does not pay it")
         self._feerates.append((self.halves[by].said, feerate_per_kw))
         self.halves[by].said += 1
 
-    def is_committed(self, htlc: Htlc) -> bool:
+    def is_committed(self, htlc: TrackedHtlc) -> bool:
         """Whether the HTLC is irrevocably committed."""
         offerer, other = self.halves[htlc.by], self.halves[1 - htlc.by]
         with_other = offerer.covered[other.revoked].own if other.revoked in offerer.covered else 0
         with_offerer = other.covered[offerer.revoked].others if offerer.revoked in other.covered else 0
         return htlc.added < min(with_other, with_offerer)
 
-    def holds(self, htlc: Htlc) -> bool:
+    def holds(self, htlc: TrackedHtlc) -> bool:
         """Whether an unrevoked commitment has the HTLC."""
         if htlc not in self.htlcs or htlc.removed is None:
             return htlc in self.htlcs
@@ -210,64 +228,75 @@ class Dialogue:
         with_offerer, with_remover = remover.covered[offerer.revoked], offerer.covered[remover.revoked]
         return htlc.removed >= min(with_offerer.own, with_remover.others)
 
-    def is_signed(self, htlc: Htlc) -> bool:
+    def is_signed(self, htlc: TrackedHtlc) -> bool:
         """Whether a signature covers it. If not, it is silently dropped on disconnection."""
         offerer = self.halves[htlc.by]
         return htlc.added < offerer.covered[offerer.signed].own
 
-    def may_be_dust(self, htlc: Htlc) -> bool:
+    def may_be_dust(self, htlc: TrackedHtlc) -> bool:
         """Whether a commitment may have no output for it (BOLT 3, trimmed outputs)."""
         fee_sat = (
             0 if self.terms.has_anchors else SUCCESS_WEIGHT * max(rate for _, rate in self._feerates) // 1_000
         )
         return htlc.amount_msat // 1_000 < fee_sat + max(half.party.dust_limit_sat for half in self.halves)
 
-    def of(self, by: int, htlc_id: int) -> Htlc | None:
+    def of(self, by: int, htlc_id: int) -> TrackedHtlc | None:
         return next((each for each in self.htlcs if each.by == by and each.id == htlc_id), None)
 
     # commitments
 
-    def _next(self, by: int) -> Covered:
+    def _next(self, by: int) -> SignedUpdateCounts:
         """What a signature of this side covers now: all that it said, and what it has acknowledged of the other."""
         own, other = self.halves[by], self.halves[1 - by]
-        return Covered(own.said, other.covered[own.revoked].own)
+        return SignedUpdateCounts(own.said, other.covered[own.revoked].own)
 
     def _sign(self, by: int, message: bolt2.CommitmentSigned) -> None:
         own, other = self.halves[by], self.halves[1 - by]
         covered = self._next(by)
-        rule(by not in self._owing_ready, "a commitment_signed, and no channel_ready since the reconnection")
-        rule(covered != own.covered[own.signed], "a commitment_signed without any update")
-        rule(other.revoked == own.signed, "a commitment_signed while a revoke_and_ack is owed for the last")
+        require(
+            by not in self._owing_ready, "a commitment_signed, and no channel_ready since the reconnection"
+        )
+        require(covered != own.covered[own.signed], "a commitment_signed without any update")
+        require(
+            other.revoked == own.signed, "a commitment_signed while a revoke_and_ack is owed for the last"
+        )
         self._check(by, covered, own.signed + 1, message.signature, message.htlc_signatures)
         own.sign(covered)
 
     def _check(
-        self, by: int, covered: Covered, number: int, signature: bytes, htlc_signatures: tuple[bytes, ...]
+        self,
+        by: int,
+        covered: SignedUpdateCounts,
+        number: int,
+        signature: bytes,
+        htlc_signatures: tuple[bytes, ...],
     ) -> None:
         balances_msat, other = self._balances(covered, by), 1 - by
-        state = State(
+        state = CommitmentSpec(
             number=number,
             point=self.halves[other].points[number],
             feerate_per_kw=self._feerate(covered, by),
             holder_msat=balances_msat[other],
             other_msat=balances_msat[by],
             htlcs=tuple(
-                Pending(h.by == other, h.amount_msat, h.payment_hash, h.cltv_expiry)
+                CommittedHtlc(h.by == other, h.amount_msat, h.payment_hash, h.cltv_expiry)
                 for h in self._within(covered, by)
             ),
         )
-        wrong = objection(self.terms, state, signature, htlc_signatures, of_opener=other == self._opener)
-        rule(not wrong, f"signatures: {wrong}")
+        wrong = signature_error(
+            self.terms, state, signature, htlc_signatures, of_opener=other == self._opener
+        )
+        require(not wrong, f"signatures: {wrong}")
 
     def _revoke(self, by: int, message: bolt2.RevokeAndAck) -> None:
         own, other = self.halves[by], self.halves[1 - by]
-        rule(other.signed == own.revoked + 1, "a revoke_and_ack that nobody waits for")
+        require(other.signed == own.revoked + 1, "a revoke_and_ack that nobody waits for")
         given_up = public_key(message.per_commitment_secret)
-        rule(given_up == own.points[own.revoked], "a secret that is not that of the revoked commitment")
+        require(given_up == own.points[own.revoked], "a secret that is not that of the revoked commitment")
         own.revoke(message.per_commitment_secret, message.next_per_commitment_point)
         self._forget()
 
-    def _within(self, covered: Covered, by: int) -> Iterator[Htlc]:
+    def _within(self, covered: SignedUpdateCounts, by: int) -> Iterator[TrackedHtlc]:
         """HTLCs of a commitment that this side signs."""
         said = (covered.own, covered.others) if by == US else (covered.others, covered.own)
         for htlc in self.htlcs:
@@ -275,7 +304,7 @@ class Dialogue:
             if htlc.added < said[htlc.by] and not is_gone:
                 yield htlc
 
-    def _balances(self, covered: Covered, by: int) -> list[int]:
+    def _balances(self, covered: SignedUpdateCounts, by: int) -> list[int]:
         """Of us and of the peer, in a commitment that this side signs."""
         said = (covered.own, covered.others) if by == US else (covered.others, covered.own)
         found = list(self._base_msat)
@@ -286,7 +315,7 @@ class Dialogue:
                     found[1 - htlc.by if htlc.is_paid else htlc.by] += htlc.amount_msat
         return found
 
-    def _feerate(self, covered: Covered, by: int) -> int:
+    def _feerate(self, covered: SignedUpdateCounts, by: int) -> int:
         said = covered.own if by == self._opener else covered.others
         return [rate for place, rate in self._feerates if place < said][-1]
 
@@ -316,16 +345,18 @@ class Dialogue:
         """BOLT 2, message retransmission."""
         own, other = self.halves[by], self.halves[1 - by]
         number, revocation = message.next_commitment_number, message.next_revocation_number
-        rule(
+        require(
             own.revoked < number <= other.signed + 1,
             f"next_commitment_number {number}, and it has acknowledged {own.revoked} of {other.signed}",
         )
-        rule(
+        require(
             own.signed - 1 <= revocation <= other.revoked,
             f"next_revocation_number {revocation}, and it has signed {own.signed} since {other.revoked}",
         )
         secret = other.secrets.get(revocation, bytes(32))
-        rule(message.your_last_per_commitment_secret == secret, "your_last_per_commitment_secret is another")
+        require(
+            message.your_last_per_commitment_secret == secret, "your_last_per_commitment_secret is another"
+        )
         self._returning[by] = message
         if len(self._returning) == 2:
             is_unused = all(each.next_commitment_number == 1 for each in self._returning.values())
@@ -354,7 +385,7 @@ class Dialogue:
             self._feerates = [(place, rate) for place, rate in self._feerates if place < own.said]
 
 
-def rule(holds: bool, broken: str) -> None:
+def require(holds: bool, broken: str) -> None:
     """Raises BoltViolation unless the condition holds."""
     if not holds:
-        raise BrokenRule(broken)
+        raise BoltViolation(broken)

@@ -22,7 +22,7 @@ MAX_POINTS = 4_096  # derived and remembered: some keys of a commitment return i
 TIMEOUT_WEIGHT, SUCCESS_WEIGHT = 663, 703  # of HTLC transactions without anchors
 
 
-class Party(Struct, frozen=True):
+class SideParams(Struct, frozen=True):
     """One side's parameters and basepoints, from open_channel or accept_channel."""
 
     dust_limit_sat: int
@@ -38,18 +38,18 @@ class Party(Struct, frozen=True):
     htlc: bytes
 
 
-class Terms(Struct, frozen=True):
+class StaticChannelParams(Struct, frozen=True):
     """The parameters that are fixed for the life of a channel."""
 
     has_anchors: bool
     funding_txid: bytes
     funding_index: int
     funding_sat: int
-    opener: Party
-    accepter: Party
+    opener: SideParams
+    accepter: SideParams
 
 
-class Pending(Struct, frozen=True):
+class CommittedHtlc(Struct, frozen=True):
     """An HTLC in a commitment; `offered` by its holder."""
 
     offered: bool
@@ -58,7 +58,7 @@ class Pending(Struct, frozen=True):
     cltv_expiry: int
 
 
-class State(Struct, frozen=True):
+class CommitmentSpec(Struct, frozen=True):
     """The balances, HTLCs and feerate of one commitment."""
 
     number: int
@@ -66,16 +66,21 @@ class State(Struct, frozen=True):
     feerate_per_kw: int
     holder_msat: int
     other_msat: int
-    htlcs: tuple[Pending, ...]
+    htlcs: tuple[CommittedHtlc, ...]
 
 
 Output = tuple[
-    int, bytes, int, Pending | None, bytes
+    int, bytes, int, CommittedHtlc | None, bytes
 ]  # sat, script, expiry for the order, its HTLC, witness script
 
 
-def objection(
-    terms: Terms, state: State, signature: bytes, htlc_signatures: Sequence[bytes], *, of_opener: bool
+def signature_error(
+    terms: StaticChannelParams,
+    state: CommitmentSpec,
+    signature: bytes,
+    htlc_signatures: Sequence[bytes],
+    *,
+    of_opener: bool,
 ) -> str:
     """What is wrong with the signatures for this commitment, if anything."""
     holder, other = (terms.opener, terms.accepter) if of_opener else (terms.accepter, terms.opener)
@@ -99,7 +104,14 @@ def objection(
     return ""
 
 
-def _outputs(terms: Terms, state: State, holder: Party, other: Party, *, of_opener: bool) -> list[Output]:
+def _outputs(
+    terms: StaticChannelParams,
+    state: CommitmentSpec,
+    holder: SideParams,
+    other: SideParams,
+    *,
+    of_opener: bool,
+) -> list[Output]:
     """BOLT 3, commitment transaction construction, and its order."""
     outputs = [
         (htlc.amount_msat // 1_000, _p2wsh(script), htlc.cltv_expiry, htlc, script)
@@ -125,14 +137,20 @@ def _outputs(terms: Terms, state: State, holder: Party, other: Party, *, of_open
     return sorted(every, key=lambda output: output[:3])
 
 
-def _htlc_fee_sat(terms: Terms, state: State, htlc: Pending) -> int:
+def _htlc_fee_sat(terms: StaticChannelParams, state: CommitmentSpec, htlc: CommittedHtlc) -> int:
     """Of the transaction that takes it further; with anchors whoever publishes that adds the fee."""
     weight = TIMEOUT_WEIGHT if htlc.offered else SUCCESS_WEIGHT
     return 0 if terms.has_anchors else state.feerate_per_kw * weight // 1_000
 
 
 def _htlc_digest(
-    terms: Terms, state: State, holder: Party, other: Party, txid: bytes, place: int, output: Output
+    terms: StaticChannelParams,
+    state: CommitmentSpec,
+    holder: SideParams,
+    other: SideParams,
+    txid: bytes,
+    place: int,
+    output: Output,
 ) -> bytes:
     """BOLT 3, HTLC-timeout and HTLC-success transactions."""
     sat, _, _, htlc, script = output
@@ -145,7 +163,7 @@ def _htlc_digest(
     return _digest(outpoint, int(terms.has_anchors), script, sat, paid, locktime, kind)
 
 
-def _number(terms: Terms, number: int) -> tuple[int, int]:
+def _number(terms: StaticChannelParams, number: int) -> tuple[int, int]:
     """(sequence, locktime), in which the commitment's number hides."""
     factor = int.from_bytes(sha256(terms.opener.payment + terms.accepter.payment)[-6:], "big")
     hidden = number ^ factor
@@ -175,7 +193,7 @@ def _multisig(one: bytes, other: bytes) -> bytes:
     return TWO + _push(min(one, other)) + _push(max(one, other)) + TWO + CHECKMULTISIG
 
 
-def _delayed(state: State, holder: Party, other: Party) -> bytes:
+def _delayed(state: CommitmentSpec, holder: SideParams, other: SideParams) -> bytes:
     """To the holder after a while, or at once to whoever has the key of a revoked commitment."""
     revocation = _revocation(other.revocation, state.point)
     delayed = _derived(holder.delayed, state.point)
@@ -183,17 +201,23 @@ def _delayed(state: State, holder: Party, other: Party) -> bytes:
     return IF + _push(revocation) + ELSE + waits + _push(delayed) + ENDIF + CHECKSIG
 
 
-def _to_other(terms: Terms, other: Party) -> bytes:
+def _to_other(terms: StaticChannelParams, other: SideParams) -> bytes:
     if not terms.has_anchors:
         return b"\0\x14" + hash160(other.payment)
     return _p2wsh(_push(other.payment) + CHECKSIGVERIFY + ONE + CSV)
 
 
-def _anchor(party: Party) -> bytes:
+def _anchor(party: SideParams) -> bytes:
     return _p2wsh(_push(party.funding) + CHECKSIG + IFDUP + NOTIF + SIXTEEN + CSV + ENDIF)
 
 
-def _htlc(terms: Terms, state: State, holder: Party, other: Party, htlc: Pending) -> bytes:
+def _htlc(
+    terms: StaticChannelParams,
+    state: CommitmentSpec,
+    holder: SideParams,
+    other: SideParams,
+    htlc: CommittedHtlc,
+) -> bytes:
     revoked = _push(hash160(_revocation(other.revocation, state.point)))
     theirs, ours = _push(_derived(other.htlc, state.point)), _push(_derived(holder.htlc, state.point))
     by_preimage = HASH160 + _push(ripemd160(htlc.payment_hash)) + EQUALVERIFY

@@ -5,10 +5,20 @@ from collections.abc import Callable
 import msgspec
 from msgspec import Struct
 
-from lnsim.conformance.channel import PEER, US, BrokenRule, Dialogue, Half, Htlc, Turn, Update, rule
-from lnsim.conformance.commitment import Party, Terms
+from lnsim.conformance.channel import (
+    PEER,
+    US,
+    BoltViolation,
+    ChannelChecker,
+    SideState,
+    TrackedHtlc,
+    Turn,
+    Update,
+    require,
+)
+from lnsim.conformance.commitment import SideParams, StaticChannelParams
 from node.link import frames
-from node.link.messages import CloseSession, Established, Hello, Present, SessionEnded
+from node.link.messages import CloseSession, HandshakeEstablished, HeldSessions, Hello, SessionEnded
 from node.wire import bolt1, bolt2
 from node.wire.codec import Message, Unknown, decode
 from node.wire.features import Feature, Features
@@ -20,7 +30,7 @@ from node.wire.features import Feature, Features
 MAX_HASHES = 100_000  # remembered; a run makes thousands
 
 
-class Asked(Struct, frozen=True):
+class ForwardingPolicy(Struct, frozen=True):
     """The fee and CLTV delta that the node under test requires for a forward."""
 
     base_msat: int
@@ -28,14 +38,14 @@ class Asked(Struct, frozen=True):
     cltv_delta: int
 
 
-ByHash = dict[bytes, list[tuple[Dialogue, Htlc]]]
+ByHash = dict[bytes, list[tuple[ChannelChecker, TrackedHtlc]]]
 
 
-class Forwards:
+class ForwardChecker:
     """Checks the node's forwards. It tracks all HTLCs by payment hash, each with its channel."""
 
     def __init__(
-        self, asked: Asked, is_over: Callable[[bytes], bool], height: Callable[[], int] = int
+        self, asked: ForwardingPolicy, is_over: Callable[[bytes], bool], height: Callable[[], int] = int
     ) -> None:
         """`is_over`: whether a channel, by its id, has ended on the chain: a peer that is gone is told nothing."""
         self._asked = asked
@@ -44,29 +54,29 @@ class Forwards:
         self._came: ByHash = {}
         self._went: ByHash = {}
 
-    def came(self, dialogue: Dialogue, htlc: Htlc) -> None:
+    def came(self, dialogue: ChannelChecker, htlc: TrackedHtlc) -> None:
         if len(self._came) > MAX_HASHES:
             del self._came[next(iter(self._came))]
         _join(self._came, dialogue, htlc)
 
-    def goes(self, dialogue: Dialogue, htlc: Htlc) -> None:
+    def goes(self, dialogue: ChannelChecker, htlc: TrackedHtlc) -> None:
         """The node offers an HTLC. Raises BoltViolation."""
         if htlc.payment_hash not in self._came:
             return
         went = _join(self._went, dialogue, htlc)
         live = [(where, each) for where, each in self._came[htlc.payment_hash] if where.holds(each)]
-        rule(bool(live), "an HTLC for one that is not there any more")
+        require(bool(live), "an HTLC for one that is not there any more")
         if len(live) > 1 or len(went) > 1:  # MPP parts or retries, which cannot be paired
             return
         ((upstream, other),) = live
-        rule(upstream.is_committed(other), "an HTLC for one that is not irrevocably committed")
+        require(upstream.is_committed(other), "an HTLC for one that is not irrevocably committed")
         fee_msat = self._asked.base_msat + htlc.amount_msat * self._asked.ppm // 1_000_000
         earned_msat = other.amount_msat - htlc.amount_msat
-        rule(earned_msat >= fee_msat, f"a forward for {earned_msat} msat, and it asks for {fee_msat}")
+        require(earned_msat >= fee_msat, f"a forward for {earned_msat} msat, and it asks for {fee_msat}")
         blocks, wanted = other.cltv_expiry - htlc.cltv_expiry, self._asked.cltv_delta
-        rule(blocks >= wanted, f"a forward with {blocks} blocks between, and it wants {wanted}")
+        require(blocks >= wanted, f"a forward with {blocks} blocks between, and it wants {wanted}")
 
-    def fails(self, htlc: Htlc) -> None:
+    def fails(self, htlc: TrackedHtlc) -> None:
         """The node fails back an HTLC that it may have forwarded. Raises BoltViolation."""
         came, went = self._came.get(htlc.payment_hash, []), self._went.get(htlc.payment_hash, [])
         if len(came) == len(went) == 1:
@@ -74,14 +84,16 @@ class Forwards:
             is_open = where.is_open and not self._is_over(where.channel_id)
             # dust is given up when its channel ends, while its preimage may still wait in a held session
             is_paid = other.is_paid and (is_open or not where.may_be_dust(other))
-            rule(not is_paid, f"a failure of HTLC {htlc.id}, and its forward was paid")
+            require(not is_paid, f"a failure of HTLC {htlc.id}, and its forward was paid")
             # no force close would decide dust: once it has expired, the node gives it up to save the channel upstream
             is_given_up = where.may_be_dust(other) and self._height() > other.cltv_expiry
             is_there = is_open and where.holds(other) and where.is_signed(other) and not is_given_up
-            rule(not is_there, f"a failure of HTLC {htlc.id}, and its forward is still there")
+            require(not is_there, f"a failure of HTLC {htlc.id}, and its forward is still there")
 
 
-def _join(htlcs: ByHash, dialogue: Dialogue, htlc: Htlc) -> list[tuple[Dialogue, Htlc]]:
+def _join(
+    htlcs: ByHash, dialogue: ChannelChecker, htlc: TrackedHtlc
+) -> list[tuple[ChannelChecker, TrackedHtlc]]:
     """All of this hash so far; one that is said again stands for itself."""
     known = [each for each in htlcs.get(htlc.payment_hash, ()) if not each[1].is_undone]
     htlcs[htlc.payment_hash] = [*known, (dialogue, htlc)]
@@ -93,32 +105,32 @@ Opening = tuple[bolt2.OpenChannel, bolt2.AcceptChannel]
 FIRST_CHANNEL_MESSAGE, LAST_CHANNEL_MESSAGE = 32, 136
 
 
-class Session(msgspec.Struct):
+class TappedSession(msgspec.Struct):
     """One connection of a peer."""
 
     node_id: bytes
     received: int = 0  # messages are resent to a backend that may have missed them
 
 
-class Neighbour:
+class ConformanceChecker:
     """Checks the messages of all peers of one node. `complain` is called once for each violation."""
 
-    def __init__(self, complain: Callable[[str], None], forwards: Forwards | None = None) -> None:
+    def __init__(self, complain: Callable[[str], None], forwards: ForwardChecker | None = None) -> None:
         """`forwards`: who compares what comes in with what goes out, where somebody is to."""
         self._complain = complain
         self._forwards = forwards
-        self._sessions: dict[SessionName, Session] = {}
+        self._sessions: dict[SessionName, TappedSession] = {}
         self._offers: dict[tuple[bytes, bytes], tuple[int, bolt2.OpenChannel]] = {}
         self._accepted: dict[tuple[bytes, bytes], bolt2.AcceptChannel] = {}
-        self._channels: dict[bytes, Dialogue] = {}
+        self._channels: dict[bytes, ChannelChecker] = {}
         self._spoken_in: dict[bytes, SessionName] = {}  # by channel
         self.checked = 0  # commitments
         # hears each update_fail_htlc: channel, HTLC id, reason, and whether the node sent it
         self.on_failure: Callable[[bytes, int, bytes, bool], None] = lambda *_: None
 
-    def link(self) -> "Tap":
+    def link(self) -> "LinkTap":
         """One more connection of a frontend."""
-        return Tap(self)
+        return LinkTap(self)
 
     def forget(self) -> None:
         """The node has lost its database, so stop checking it against the earlier state of its channels."""
@@ -128,7 +140,7 @@ class Neighbour:
     # sessions
 
     def established(self, name: SessionName, node_id: bytes) -> None:
-        self._sessions.setdefault(name, Session(node_id))
+        self._sessions.setdefault(name, TappedSession(node_id))
 
     def ended(self, name: SessionName) -> None:
         self._sessions.pop(name, None)
@@ -158,7 +170,7 @@ class Neighbour:
             self.on_failure(message.channel_id, message.id, message.reason, by == US)
         try:
             self._rules(name, node_id, by, message)
-        except BrokenRule as broken:
+        except BoltViolation as broken:
             channel_id = getattr(message, "channel_id", b"") or getattr(message, "temporary_channel_id", b"")
             self._close(channel_id)
             who = "the node" if by == US else f"peer {node_id.hex()[:8]}"
@@ -182,7 +194,7 @@ class Neighbour:
                     if not isinstance(message, bolt2.ChannelReestablish | bolt2.ChannelReady):
                         return  # of a connection that is over
                     self._spoken_in[message.channel_id] = name
-                    dialogue.begin_anew()
+                    dialogue.reconnect()
                 self.checked += isinstance(message, bolt2.CommitmentSigned)
                 assert isinstance(message, Update | Turn), "the others were dealt with"
                 dialogue.hear(by, message)
@@ -199,7 +211,7 @@ class Neighbour:
             return
         (opener, offer), accept = self._offers.pop(key), self._accepted.pop(key)
         features = Features.from_bytes(offer.channel_type or b"")
-        terms = Terms(
+        terms = StaticChannelParams(
             has_anchors=features.supports(Feature.OPTION_ANCHORS),
             funding_txid=message.funding_txid,
             funding_index=message.funding_output_index,
@@ -207,14 +219,14 @@ class Neighbour:
             opener=_party(offer),
             accepter=_party(accept),
         )
-        one, other = (Half(_party(each), each.first_per_commitment_point) for each in (offer, accept))
+        one, other = (SideState(_party(each), each.first_per_commitment_point) for each in (offer, accept))
         halves = (one, other) if opener == US else (other, one)
-        dialogue = Dialogue(terms, halves, opener, offer.feerate_per_kw, offer.push_msat)
+        dialogue = ChannelChecker(terms, halves, opener, offer.feerate_per_kw, offer.push_msat)
         self._channels[dialogue.channel_id] = dialogue
         dialogue.open(opener, message.signature)
 
 
-def _compare(forwards: Forwards, dialogue: Dialogue, by: int, message: Update | Turn) -> None:
+def _compare(forwards: ForwardChecker, dialogue: ChannelChecker, by: int, message: Update | Turn) -> None:
     """What just came in, or went out, against what there is in other channels."""
     match message:
         case bolt2.UpdateAddHtlc():
@@ -224,8 +236,8 @@ def _compare(forwards: Forwards, dialogue: Dialogue, by: int, message: Update | 
                 forwards.fails(htlc)
 
 
-def _party(said: bolt2.OpenChannel | bolt2.AcceptChannel) -> Party:
-    return Party(
+def _party(said: bolt2.OpenChannel | bolt2.AcceptChannel) -> SideParams:
+    return SideParams(
         dust_limit_sat=said.dust_limit_satoshis,
         reserve_sat=said.channel_reserve_satoshis,
         htlc_minimum_msat=said.htlc_minimum_msat,
@@ -240,10 +252,10 @@ def _party(said: bolt2.OpenChannel | bolt2.AcceptChannel) -> Party:
     )
 
 
-class Tap:
+class LinkTap:
     """Decodes both directions of one link from its bytes."""
 
-    def __init__(self, neighbour: Neighbour) -> None:
+    def __init__(self, neighbour: ConformanceChecker) -> None:
         self._neighbour = neighbour
         self._frontend_id = ""
         self._in, self._out = frames.FrameReader(), frames.FrameReader()
@@ -258,7 +270,7 @@ class Tap:
                 match frames.decode_to_backend(body):
                     case Hello(frontend_id=frontend_id):
                         self._frontend_id = frontend_id
-                    case Present(sessions=held):
+                    case HeldSessions(sessions=held):
                         for each in held:
                             self._neighbour.established((self._frontend_id, each.number), each.node_id)
                     case SessionEnded(number, _):
@@ -272,7 +284,7 @@ class Tap:
                 self._neighbour.said((self._frontend_id, number), raw)
             elif kind == frames.CONTROL:
                 message = frames.decode_to_frontend(body)
-                if isinstance(message, Established):
+                if isinstance(message, HandshakeEstablished):
                     self._neighbour.established((self._frontend_id, message.session), message.node_id)
                 elif isinstance(message, CloseSession):  # messages still in transit are not delivered
                     self._neighbour.ended((self._frontend_id, message.session))

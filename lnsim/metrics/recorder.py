@@ -10,7 +10,7 @@ from msgspec import Struct
 from lnsim.metrics.histogram import Histogram
 
 
-class Window(Struct, frozen=True):
+class TimeWindow(Struct, frozen=True):
     """A half-open interval, in seconds since the workloads began."""
 
     from_s: float
@@ -19,7 +19,7 @@ class Window(Struct, frozen=True):
     def __contains__(self, at_s: float) -> bool:
         return self.from_s <= at_s < self.until_s
 
-    def shared_s(self, other: "Window") -> float:
+    def shared_s(self, other: "TimeWindow") -> float:
         """How long both last at once."""
         return max(0.0, min(self.until_s, other.until_s) - max(self.from_s, other.from_s))
 
@@ -39,7 +39,7 @@ MarkKind = Literal["fault", "info", "good", "bad"]
 OnSample = Callable[[str, float, float], None]  # name, time and value
 
 
-class Mark(Struct, frozen=True):
+class TimelineMark(Struct, frozen=True):
     """An event on the time axis: an instant, or an interval until `until_s`."""
 
     kind: MarkKind
@@ -48,25 +48,25 @@ class Mark(Struct, frozen=True):
     until_s: float | None = None
 
 
-class Series(Struct, frozen=True):
+class TimeSeries(Struct, frozen=True):
     """`times` and `values` have the same length. Times ascend, in seconds since the run's start."""
 
     times: list[float]
     values: list[float]
 
 
-class Measured(Struct, frozen=True):
+class UnitHistogram(Struct, frozen=True):
     """A histogram and the unit of its values, which ends the names of its metrics."""
 
     unit: str
     histogram: Histogram
 
 
-class Snapshot(Struct, frozen=True):
+class MetricsSnapshot(Struct, frozen=True):
     """Counters and histograms of one process so far, to be merged into another's."""
 
     counters: dict[str, float]
-    histograms: dict[str, Measured]
+    histograms: dict[str, UnitHistogram]
 
     def to_plain(self) -> dict[str, Any]:
         """For JSON."""
@@ -74,26 +74,26 @@ class Snapshot(Struct, frozen=True):
         return plain
 
     @staticmethod
-    def from_plain(plain: Mapping[str, Any]) -> "Snapshot":
-        return msgspec.convert(plain, Snapshot, str_keys=True)
+    def from_plain(plain: Mapping[str, Any]) -> "MetricsSnapshot":
+        return msgspec.convert(plain, MetricsSnapshot, str_keys=True)
 
 
-class Recorder:
+class MetricsRecorder:
     """The metrics of one run, or of one of its processes. `now` gives seconds since the run's start."""
 
     def __init__(self, now: Callable[[], float]) -> None:
-        self.marks: list[Mark] = []
+        self.marks: list[TimelineMark] = []
         self.on_sample: OnSample | None = None
         self._now = now
         self._counters: dict[str, float] = {}
-        self._histograms: dict[str, Measured] = {}
-        self._samples: dict[str, _Samples] = {}
+        self._histograms: dict[str, UnitHistogram] = {}
+        self._samples: dict[str, _BoundedSeries] = {}
         self._put: dict[str, float] = {}
-        self._windows: dict[Window, Recorder] = {}
+        self._windows: dict[TimeWindow, MetricsRecorder] = {}
 
-    def within(self, window: Window) -> "Recorder":
+    def within(self, window: TimeWindow) -> "MetricsRecorder":
         """A recorder for only what falls into this window, from now on."""
-        return self._windows.setdefault(window, Recorder(self._now))
+        return self._windows.setdefault(window, MetricsRecorder(self._now))
 
     def last_fault(self) -> str:
         """The last fault and its age, as the end of a sentence. Empty before the first."""
@@ -119,7 +119,7 @@ class Recorder:
             window.observe(name, value, unit)
 
     def sample(self, name: str, value: float) -> None:
-        self._samples.setdefault(name, _Samples()).add(self._now(), value)
+        self._samples.setdefault(name, _BoundedSeries()).add(self._now(), value)
         if self.on_sample is not None:
             self.on_sample(name, self._now(), value)
         for window in self._open():
@@ -127,7 +127,7 @@ class Recorder:
 
     def plot(self, name: str, value: float, at_s: float) -> None:
         """A last point of a series that is no sample of its gauge, since it covers only part of an interval."""
-        self._samples.setdefault(name, _Samples()).tail = [(at_s, value)]
+        self._samples.setdefault(name, _BoundedSeries()).tail = [(at_s, value)]
 
     def put(self, name: str, value: float) -> None:
         """A metric as it is: a ratio or a rate that its caller computed."""
@@ -135,7 +135,7 @@ class Recorder:
 
     def mark(self, kind: MarkKind, text: str, until_s: float | None = None) -> None:
         if len(self.marks) < MAX_MARKS:
-            self.marks.append(Mark(kind, text, self._now(), until_s))
+            self.marks.append(TimelineMark(kind, text, self._now(), until_s))
 
     def counter(self, name: str) -> float:
         return self._counters.get(name, 0)
@@ -143,23 +143,26 @@ class Recorder:
     def has_counter(self, name: str) -> bool:
         return name in self._counters
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> MetricsSnapshot:
         """A copy: what is recorded afterwards does not change it."""
-        return Snapshot(
+        return MetricsSnapshot(
             dict(self._counters),
-            {name: Measured(it.unit, it.histogram.copy()) for name, it in self._histograms.copy().items()},
+            {
+                name: UnitHistogram(it.unit, it.histogram.copy())
+                for name, it in self._histograms.copy().items()
+            },
         )
 
-    def merge(self, snapshot: Snapshot) -> None:
+    def merge(self, snapshot: MetricsSnapshot) -> None:
         """Add another process's counters and histograms. Do it once per process, at its end."""
         for name, value in snapshot.counters.items():
             self.count(name, value)
         for name, other in snapshot.histograms.items():
             self._measured(name, other.unit).histogram.merge(other.histogram)
         for window in self._open():
-            window.merge(Snapshot({}, snapshot.histograms))  # its counts are there already
+            window.merge(MetricsSnapshot({}, snapshot.histograms))  # its counts are there already
 
-    def series(self) -> dict[str, Series]:
+    def series(self) -> dict[str, TimeSeries]:
         return {name: samples.series() for name, samples in sorted(self._samples.items())}
 
     def metrics(self) -> dict[str, float]:
@@ -170,7 +173,7 @@ class Recorder:
         for name, samples in self._samples.items():
             metrics |= samples.metrics(name) if samples.count else {}
         for name, parts in self._frontends().items():
-            metrics |= _Samples.together(parts).metrics(f"frontend.{name}")
+            metrics |= _BoundedSeries.together(parts).metrics(f"frontend.{name}")
         return dict(sorted((metrics | self._put).items()))
 
     def figure(self, name: str) -> float | None:
@@ -187,7 +190,7 @@ class Recorder:
         gauges = self._samples.copy().items()
         return {name: it.tail[0][1] if it.tail else it.last for name, it in gauges if it.count}
 
-    def _open(self, at_s: float | None = None) -> "Iterator[Recorder]":
+    def _open(self, at_s: float | None = None) -> "Iterator[MetricsRecorder]":
         """Of the windows that somebody asked for, those that a moment is in."""
         if not self._windows:
             return
@@ -196,20 +199,20 @@ class Recorder:
             if moment_s in window:
                 yield inner
 
-    def _measured(self, name: str, unit: str) -> Measured:
-        measured = self._histograms.setdefault(name, Measured(unit, Histogram()))
+    def _measured(self, name: str, unit: str) -> UnitHistogram:
+        measured = self._histograms.setdefault(name, UnitHistogram(unit, Histogram()))
         assert measured.unit == unit, f"{name} is measured in {measured.unit!r}, not in {unit!r}"
         return measured
 
-    def _frontends(self) -> "dict[str, list[_Samples]]":
-        found: dict[str, list[_Samples]] = {}
+    def _frontends(self) -> "dict[str, list[_BoundedSeries]]":
+        found: dict[str, list[_BoundedSeries]] = {}
         for name, samples in self._samples.items():
             if part := FRONTEND.fullmatch(name):
                 found.setdefault(part[1], []).append(samples)
         return found
 
 
-def percentile(histograms: Mapping[str, Measured], metric: str) -> float | None:
+def percentile(histograms: Mapping[str, UnitHistogram], metric: str) -> float | None:
     """Any percentile, by a name such as ping.p99.9_s. None without samples, or for another name."""
     if asked := PERCENTILE.fullmatch(metric):
         measured = histograms.get(asked["name"])
@@ -226,7 +229,7 @@ def failures(metrics: Mapping[str, float]) -> dict[str, float]:
     return dict(sorted(found, key=lambda item: -item[1]))
 
 
-class _Samples:
+class _BoundedSeries:
     """A series in bounded memory: it is thinned when it grows long, but its statistics stay exact."""
 
     def __init__(self) -> None:
@@ -260,9 +263,9 @@ class _Samples:
         mean = self.total / self.count
         return max(points, key=lambda point: abs(point[1] - mean))
 
-    def series(self) -> Series:
+    def series(self) -> TimeSeries:
         points = self._points + self._waiting + self.tail
-        return Series([at_s for at_s, _ in points], [value for _, value in points])
+        return TimeSeries([at_s for at_s, _ in points], [value for _, value in points])
 
     def metrics(self, name: str) -> dict[str, float]:
         return {
@@ -273,9 +276,9 @@ class _Samples:
         }
 
     @staticmethod
-    def together(parts: "list[_Samples]") -> "_Samples":
+    def together(parts: "list[_BoundedSeries]") -> "_BoundedSeries":
         """The figures of several series as those of one; its last value is the largest of theirs."""
-        result = _Samples()
+        result = _BoundedSeries()
         result.count = sum(part.count for part in parts)
         result.total = sum(part.total for part in parts)
         result.minimum = min(part.minimum for part in parts)
@@ -284,7 +287,7 @@ class _Samples:
         return result
 
 
-def _of_histogram(name: str, measured: Measured) -> dict[str, float]:
+def _of_histogram(name: str, measured: UnitHistogram) -> dict[str, float]:
     histogram, end = measured.histogram, f"_{measured.unit}" if measured.unit else ""
     figures = {key: histogram.percentile(share) for key, share in PERCENTILES.items()}
     figures |= {"max": histogram.maximum, "mean": histogram.mean}

@@ -3,20 +3,20 @@
 from itertools import combinations
 from statistics import median
 
-from lnsim.metrics.recorder import Series
+from lnsim.metrics.recorder import TimeSeries
 
 MIN_POINTS = 5
 MAX_POINTS = 400  # every pair has a slope, so a longer series is thinned
 
 
-def second_half(series: Series) -> Series:
+def second_half(series: TimeSeries) -> TimeSeries:
     """By time. What has reached its bound before is flat there."""
     middle_s = (series.times[0] + series.times[-1]) / 2
     first = next(index for index, at_s in enumerate(series.times) if at_s >= middle_s)
-    return Series(series.times[first:], series.values[first:])
+    return TimeSeries(series.times[first:], series.values[first:])
 
 
-def line(series: Series) -> tuple[float, float] | None:
+def line(series: TimeSeries) -> tuple[float, float] | None:
     """The fitted values at the first and at the last time; None for too few points."""
     points = list(zip(series.times, series.values, strict=True))[:: 1 + len(series.times) // MAX_POINTS]
     slopes = [(y2 - y1) / (x2 - x1) for (x1, y1), (x2, y2) in combinations(points, 2) if x2 != x1]

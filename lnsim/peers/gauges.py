@@ -9,10 +9,10 @@ from typing import Any, Final, Protocol, TypeVar
 import psutil
 
 from lnsim.metrics.histogram import Histogram
-from lnsim.metrics.recorder import Measured as InHistogram
-from lnsim.metrics.recorder import Recorder, Snapshot
+from lnsim.metrics.recorder import MetricsRecorder, MetricsSnapshot
+from lnsim.metrics.recorder import UnitHistogram as InHistogram
 from lnsim.process.api_client import CallFailed
-from lnsim.process.process import Child, Usage
+from lnsim.process.process import ChildProcess, ResourceUsage
 from node.schema.status import NodeInfo
 
 PATIENCE_S = 2.0  # for an answer: a stalled process must not delay the others' samples
@@ -24,7 +24,7 @@ WATCHED = "gossip.propagation"  # the one worker histogram that is also reported
 T = TypeVar("T")
 
 
-class Measured(Protocol):
+class MeasuredProcess(Protocol):
     """A local or remote process whose resource usage can be read."""
 
     @property
@@ -32,34 +32,36 @@ class Measured(Protocol):
         """None where it is not running."""
         ...
 
-    def usage(self) -> Usage: ...
+    def usage(self) -> ResourceUsage: ...
 
 
-class Gauges:
+class ProcessSampler:
     """Keeps the previous sample, to compute rates."""
 
-    def __init__(self, recorder: Recorder, clock: Callable[[], float]) -> None:
+    def __init__(self, recorder: MetricsRecorder, clock: Callable[[], float]) -> None:
         self.totals: Counter[str] = Counter()  # of the rate metrics, summed over restarts
         self._recorder = recorder
         self._clock = clock
-        self._usage: dict[str, tuple[float, Usage]] = {}
+        self._usage: dict[str, tuple[float, ResourceUsage]] = {}
         self._counts: dict[str, tuple[float, int]] = {}
-        self._snapshots: dict[str, Snapshot] = {}
+        self._snapshots: dict[str, MetricsSnapshot] = {}
         self._empty_mb: dict[str, float] = {}  # memory of each process before anybody connected
         self._most: dict[tuple[str, int], int] = {}  # sessions so far, of each life of a frontend
 
-    def before(self, rows: Mapping[str, Sequence[Measured]]) -> None:
+    def before(self, rows: Mapping[str, Sequence[MeasuredProcess]]) -> None:
         """Take the baseline: all processes are up, and no peer is connected."""
         self._empty_mb = {name: sum(child.usage().rss_mb for child in rows[name]) for name in rows}
 
-    def processes(self, rows: Mapping[str, Sequence[Measured]]) -> None:
+    def processes(self, rows: Mapping[str, Sequence[MeasuredProcess]]) -> None:
         """CPU in cores and memory of each row: one process, or several together. Who is down has no figures."""
         for name, children in rows.items():
             usages = [child.usage() for child in children if child.pid is not None]
             if not usages:
                 continue
             now_s = self._clock()
-            usage = Usage(*(sum(getattr(each, what) for each in usages) for what in Usage.__struct_fields__))
+            usage = ResourceUsage(
+                *(sum(getattr(each, what) for each in usages) for what in ResourceUsage.__struct_fields__)
+            )
             then_s, then = self._usage.get(name, (now_s, usage))
             self._usage[name] = now_s, usage
             if now_s > then_s:
@@ -82,7 +84,7 @@ class Gauges:
             for counted in COUNTED:
                 self._rate(f"{name}.{counted}", status[counted])
 
-    def memory(self, frontends: Mapping[str, Child], info: NodeInfo) -> None:
+    def memory(self, frontends: Mapping[str, ChildProcess], info: NodeInfo) -> None:
         """What a session costs each frontend, by the most it has held: memory once had is rarely given back."""
         for status in info["frontends"]:
             name = status["id"]
@@ -107,7 +109,7 @@ class Gauges:
             for group, swarm in answer["swarms"].items():
                 connected[group] += swarm["connected"]
                 ready[group] += swarm["ready"]
-            fresh = self._fresh(name, Snapshot.from_plain(answer["snapshot"]))
+            fresh = self._fresh(name, MetricsSnapshot.from_plain(answer["snapshot"]))
             self._recorder.merge(fresh)
             if WATCHED in fresh.histograms:
                 news.merge(fresh.histograms[WATCHED].histogram)
@@ -118,16 +120,16 @@ class Gauges:
             for key, share in WINDOWS.items():
                 self._recorder.sample(f"{WATCHED}.{key}_s", news.percentile(share))
 
-    def _fresh(self, worker: str, now: Snapshot) -> Snapshot:
+    def _fresh(self, worker: str, now: MetricsSnapshot) -> MetricsSnapshot:
         """What this worker measured since we last asked it."""
-        then = self._snapshots.get(worker, Snapshot({}, {}))
+        then = self._snapshots.get(worker, MetricsSnapshot({}, {}))
         self._snapshots[worker] = now
         histograms = {}
         for name, measured in now.histograms.items():
             before = then.histograms.get(name, InHistogram(measured.unit, Histogram()))
             histograms[name] = InHistogram(measured.unit, measured.histogram.since(before.histogram))
         counters = {name: value - then.counters.get(name, 0) for name, value in now.counters.items()}
-        return Snapshot(counters, histograms)
+        return MetricsSnapshot(counters, histograms)
 
     def _rate(self, name: str, count: int) -> None:
         """Per second since the last look; a process that was started anew counts from zero."""
@@ -140,7 +142,7 @@ class Gauges:
             self._recorder.sample(f"{name}_per_s", done / (now_s - then_s))
 
 
-async def answered(call: Awaitable[T]) -> T | None:
+async def answer_or_none(call: Awaitable[T]) -> T | None:
     """The answer, or None after an error or a timeout, since processes may be killed."""
     try:
         async with asyncio.timeout(PATIENCE_S):
@@ -157,10 +159,10 @@ NOTABLE_SHARE = 0.2  # of a full machine: what the node would gain without us
 MIN_INTERVAL_S = 0.1  # CPU time is counted in hundredths of a second
 
 
-class GeneratorGauge:
+class LoadGeneratorSampler:
     """Samples `generator.machine_share`, `generator.busiest_share` and `machine.busy_share`."""
 
-    def __init__(self, recorder: Recorder, clock: Callable[[], float]) -> None:
+    def __init__(self, recorder: MetricsRecorder, clock: Callable[[], float]) -> None:
         self._recorder = recorder
         self._clock = clock
         self._own = psutil.Process()
@@ -168,7 +170,7 @@ class GeneratorGauge:
         self._cpu_s: dict[int, float] = {}
         self._idle_s = 0.0
 
-    def sample(self, workers: Sequence[Measured], *, here: bool = True) -> None:
+    def sample(self, workers: Sequence[MeasuredProcess], *, here: bool = True) -> None:
         """`here`: whether the workers are on this machine; elsewhere they take nothing of it."""
         now_s = self._clock()
         passed_s = 0.0 if self._seen_s is None else now_s - self._seen_s
@@ -185,7 +187,7 @@ class GeneratorGauge:
             sample("machine.busy_share", min(1.0, max(0.0, 1 - (idle_s - self._idle_s) / machine_s)))
         self._seen_s, self._cpu_s, self._idle_s = now_s, cpu_s, idle_s
 
-    def _read(self, workers: Sequence[Measured]) -> dict[int, float]:
+    def _read(self, workers: Sequence[MeasuredProcess]) -> dict[int, float]:
         """CPU seconds so far, of this process and of each worker."""
         times = self._own.cpu_times()
         spent = {number: worker.usage().cpu_s for number, worker in enumerate(workers)}
@@ -201,7 +203,7 @@ def _idle_s() -> float:
     return float(times.idle + getattr(times, "iowait", 0.0))
 
 
-def limit(metrics: Mapping[str, float]) -> str:
+def generator_bottleneck(metrics: Mapping[str, float]) -> str:
     """Why the run measures its load generator more than the node; empty if it does not."""
     share = metrics.get("generator.machine_share.mean", 0.0)
     busiest = metrics.get("generator.busiest_share.mean", 0.0)

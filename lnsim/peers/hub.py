@@ -11,21 +11,21 @@ import msgspec
 from msgspec import Struct
 
 from lnsim.chain.model import COIN, in_coins
-from lnsim.peers.foreign.bitcoind import Bitcoind
-from lnsim.process.api_client import CallFailed, ChainRpc, Node, NodeApi, calls
+from lnsim.peers.foreign.bitcoind import BitcoindProcess
+from lnsim.process.api_client import CallableNode, CallFailed, ChainRpcClient, NodeApiClient, calls
 from lnsim.process.clock import SharedClock
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import MODULES, Supervisor, command
 from lnsim.scenario.clusters import BACKENDS
 from node.runtime.addresses import join_address
-from node.runtime.tls.certificates import Issued, Role, issue, new_authority, revocations
+from node.runtime.tls.certificates import IssuedCertificate, MemberRole, issue, new_authority, revocations
 
 # Certificates for a cluster whose link is TLS, from a CA for one run.
 
 DAYS = 2
 
 
-class Certificates:
+class LinkCertificates:
     """The TLS files of the link, in their own directory, and the configuration that names them."""
 
     def __init__(self, directory: Path) -> None:
@@ -36,10 +36,10 @@ class Certificates:
         (directory / "revoked.pem").write_bytes(revocations(self._authority, {}, _now()))
 
     @property
-    def authority(self) -> Issued:
+    def authority(self) -> IssuedCertificate:
         return self._authority
 
-    def section(self, name: str, role: Role) -> dict[str, str]:
+    def section(self, name: str, role: MemberRole) -> dict[str, str]:
         """The `tls` section of a member, its certificate made."""
         issued = issue(self._authority, name, role, _now(), DAYS)
         key = self._directory / f"{name}.key"
@@ -65,10 +65,10 @@ PATIENCE_S = 10.0  # for a backend that is being killed: the note is sent when i
 PAUSE_S = 0.2
 
 
-class HubPage:
+class HubStatusPage:
     """The hub's web page: on loopback only, without a password, and allowed to drain frontends."""
 
-    def __init__(self, api: Node) -> None:
+    def __init__(self, api: CallableNode) -> None:
         self._api = api
         self._port = ReservedPort(LOOPBACK)  # the same after every restart
         self._telling: set[asyncio.Task[None]] = set()
@@ -118,14 +118,14 @@ SPARE_BLOCKS = 10  # for the miner's own fees and change
 MAX_OUTPUTS = 1_000  # of one transaction, a third of what is standard
 
 
-class Purse(Struct, frozen=True):
+class InitialUtxos(Struct, frozen=True):
     """A wallet's initial funds: separate UTXOs, so that it can fund that many channels at once."""
 
     coins: int = COINS
     coin_sat: int = COIN_SAT
 
 
-class Hub:
+class NodeUnderTest:
     """The node under test and its chain. Every name of a process is a key of `supervisor.children`."""
 
     def __init__(
@@ -144,12 +144,12 @@ class Hub:
         self.node_id = ""
         self.endpoint: dict[str, Any] = {}  # the chain's
         # in place of `lnsim chain`; to be set before `start_chain`
-        self.chain_program: Bitcoind | None = None
+        self.chain_program: BitcoindProcess | None = None
         self.is_standalone = False  # the backend's process takes peers itself; set before `start_backend`
         self._listen = listen
         self._port = ReservedPort(listen)
-        self.page: HubPage | None = None
-        self.certificates: Certificates | None = None
+        self.page: HubStatusPage | None = None
+        self.certificates: LinkCertificates | None = None
         self._link_port: ReservedPort | None = None  # of TLS
         self.api_address = f"unix:{directory / HUB / 'api.sock'}"
         self.api_password = ""
@@ -173,26 +173,31 @@ class Hub:
 
     def use_tls(self) -> None:
         """Have the link be TLS over TCP; before it starts."""
-        self.certificates, self._link_port = Certificates(self.directory / "certs"), ReservedPort(LOOPBACK)
+        self.certificates, self._link_port = (
+            LinkCertificates(self.directory / "certs"),
+            ReservedPort(LOOPBACK),
+        )
 
-    def serve_page(self) -> HubPage:
+    def serve_page(self) -> HubStatusPage:
         """Have the node show itself in a browser; before it starts."""
-        self.page = HubPage(self.api)
+        self.page = HubStatusPage(self.api)
         return self.page
 
     @property
-    def api(self) -> NodeApi:
-        return NodeApi(self.api_address, self.api_password)
+    def api(self) -> NodeApiClient:
+        return NodeApiClient(self.api_address, self.api_password)
 
     @property
-    def chain(self) -> ChainRpc:
+    def chain(self) -> ChainRpcClient:
         return self.wallet(None)
 
-    def wallet(self, name: str | None) -> ChainRpc:
-        return ChainRpc(self.endpoint["rpc_url"], self.endpoint["user"], self.endpoint["password"], name)
+    def wallet(self, name: str | None) -> ChainRpcClient:
+        return ChainRpcClient(
+            self.endpoint["rpc_url"], self.endpoint["user"], self.endpoint["password"], name
+        )
 
     @property
-    def miner(self) -> ChainRpc:
+    def miner(self) -> ChainRpcClient:
         """The wallet that blocks pay."""
         return self.wallet(self.endpoint.get("miner", MINER))
 
@@ -203,7 +208,7 @@ class Hub:
         height: int = await self.chain.call("getblockcount")
         return height
 
-    async def start_chain(self, purses: Mapping[str, Purse], more_sat: int = 0) -> None:
+    async def start_chain(self, purses: Mapping[str, InitialUtxos], more_sat: int = 0) -> None:
         """A chain, and a wallet with coins in it for each name. Raises ProcessFailed, CallFailed.
 
         `more_sat`: for whoever has a wallet of its own, and will be given that by `give`.
@@ -228,7 +233,7 @@ class Hub:
             await self.miner.call("sendmany", "", dict(outputs[start : start + MAX_OUTPUTS]))
             await self.mine(1)
 
-    async def _coins(self, name: str, purse: Purse) -> list[tuple[str, str]]:
+    async def _coins(self, name: str, purse: InitialUtxos) -> list[tuple[str, str]]:
         """A new wallet's addresses, and what each is to get."""
         await self.chain.call("createwallet", name)
         amount = in_coins(purse.coin_sat)
@@ -253,7 +258,7 @@ class Hub:
             "bitcoind": bitcoind_config(self.endpoint, HUB),
             "log": {"level": "warning"},
             **({} if self.page is None else {"web": self.page.config}),
-            **({"link": self.link, "tls": tls.section("main", Role.BACKEND)} if tls else {}),
+            **({"link": self.link, "tls": tls.section("main", MemberRole.BACKEND)} if tls else {}),
             **more,
         }
 
@@ -265,7 +270,7 @@ class Hub:
             "backend": self.link,
             "reconnect_s": 0.1,
             "log": {"level": "warning"},
-            **({"tls": self.certificates.section(name, Role.FRONTEND)} if self.certificates else {}),
+            **({"tls": self.certificates.section(name, MemberRole.FRONTEND)} if self.certificates else {}),
             **more,
         }
         argv = [*self.command("lnnode"), "frontend", self.write(name, config)]

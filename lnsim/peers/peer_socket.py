@@ -5,7 +5,7 @@ import secrets
 
 from node.crypto.keys import public_key
 from node.peer.connection import NoiseConnection
-from node.peer.handshake import Initiator
+from node.peer.handshake import HandshakeInitiator
 from node.runtime.addresses import split_address
 from node.wire import bolt1
 from node.wire.codec import Message, encode
@@ -19,7 +19,7 @@ class PeerSocket:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, node_id: bytes) -> None:
         secret = secrets.token_bytes(32)
         self.own_id = public_key(secret)
-        self.noise = NoiseConnection(Initiator(secret, secrets.token_bytes(32), node_id))
+        self.noise = NoiseConnection(HandshakeInitiator(secret, secrets.token_bytes(32), node_id))
         self._reader = reader
         self._writer = writer
 

@@ -9,9 +9,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from node.rpc.asynchronous import Connection
+from node.rpc.asynchronous import AsyncApiConnection
 from node.rpc.errors import ApiError, InvalidArgument
-from node.rpc.protocol import Api, Endpoint
+from node.rpc.protocol import ApiAccess, ApiEndpoint
 from node.schema.api import AsyncApi
 
 STOPPING = 503  # the node's answer to who still waits when it ends
@@ -28,27 +28,29 @@ class CallFailed(Exception):  # noqa: N818 - the answer, not a fault of ours
         self.error_code = error_code
 
 
-class Unreachable(CallFailed):
+class CallUnanswered(CallFailed):
     """There was no reply, so the call may or may not have taken effect."""
 
 
-class Node(Protocol):
+class CallableNode(Protocol):
     """A node that takes API calls, wherever it runs."""
 
     async def call(self, name: str, **arguments: Any) -> Any: ...
 
 
-def calls(node: Node) -> AsyncApi:
+def calls(node: CallableNode) -> AsyncApi:
     """The node's declared calls, typed. `node.call` is for the commands that only simulated peers have."""
     return AsyncApi(node.call)
 
 
-class NodeApi:
+class NodeApiClient:
     """The API of a backend or a standalone node, at "unix:PATH" or "HOST:PORT"."""
 
     def __init__(self, address: str, password: str = "", authority: str = "") -> None:
         # Without a limit: a call that waited for a connection would distort the offered load.
-        self._connection = Connection(Endpoint(Api(address, password, authority)), max_connections=0)
+        self._connection = AsyncApiConnection(
+            ApiEndpoint(ApiAccess(address, password, authority)), max_connections=0
+        )
         self._pool = AsyncExitStack()
 
     async def keep_alive(self) -> None:
@@ -64,15 +66,15 @@ class NodeApi:
             return await self._connection.call(name, arguments, CALL_TIMEOUT_S)
         except ApiError as error:
             if error.status in (0, STOPPING) and not isinstance(error, InvalidArgument):
-                raise Unreachable(str(error)) from error
+                raise CallUnanswered(str(error)) from error
             raise CallFailed(str(error), error_code=error.code) from error
 
 
-class ChainRpc:
+class ChainRpcClient:
     """bitcoind's JSON-RPC, which the embedded chain speaks too."""
 
     def __init__(self, url: str, user: str, password: str, wallet: str | None = None) -> None:
-        self._api = Api(urlsplit(url).netloc, password, user=user)
+        self._api = ApiAccess(urlsplit(url).netloc, password, user=user)
         self._path = "/" if wallet is None else f"/wallet/{wallet}"
         self._ids = count(1)
 
@@ -86,7 +88,7 @@ class ChainRpc:
         try:
             status, body = await self._post(msgspec.json.encode(request))
         except ApiError as error:
-            raise Unreachable(f"{method}: {error}") from error
+            raise CallUnanswered(f"{method}: {error}") from error
         answer = _decoded(body, status)
         if not isinstance(answer, dict) or answer.get("error") is not None or "result" not in answer:
             raise CallFailed(f"{method}: {_words(answer, status)}")
@@ -96,7 +98,9 @@ class ChainRpc:
         """Others share bitcoind's queue, so it may be full however few calls are ours. Raises ApiError."""
         waited_s, pause_s = 0.0, FIRST_PAUSE_S
         while True:
-            status, body = await Connection(Endpoint(self._api)).post(self._path, request, CALL_TIMEOUT_S)
+            status, body = await AsyncApiConnection(ApiEndpoint(self._api)).post(
+                self._path, request, CALL_TIMEOUT_S
+            )
             if status != QUEUE_FULL or waited_s >= CALL_TIMEOUT_S:
                 return status, body
             await asyncio.sleep(pause_s)

@@ -18,14 +18,14 @@ from msgspec import Struct
 from multiprocess.connection import Connection
 
 from lnsim.process.api_client import CallFailed
-from lnsim.process.process import MAX_LINE_BYTES, Child, Supervisor
-from lnsim.process.spawn import Process
+from lnsim.process.process import MAX_LINE_BYTES, ChildProcess, Supervisor
+from lnsim.process.spawn import SpawnedProcess
 from node.runtime import logs
 
 Answer = Callable[[str, str, Mapping[str, Any]], Awaitable[Any]]  # target, name, arguments; raises CallFailed
 
 
-class Request(Struct, frozen=True):
+class JsonLineRequest(Struct, frozen=True):
     id: int
     call: str
     target: str = ""
@@ -68,7 +68,7 @@ async def serve(connection: Connection, answer: Answer) -> None:
     reader, writer = await _streams(connection)
     outbox, tasks = _Outbox(writer), set[asyncio.Task[None]]()
 
-    async def respond(request: Request) -> None:
+    async def respond(request: JsonLineRequest) -> None:
         try:
             result = await answer(request.target, request.call, request.arguments)
             outbox.send({"id": request.id, "result": result})
@@ -82,15 +82,15 @@ async def serve(connection: Connection, answer: Answer) -> None:
     async for line in reader:
         if writer.is_closing():
             break
-        task = asyncio.create_task(respond(msgspec.json.decode(line, type=Request)))
+        task = asyncio.create_task(respond(msgspec.json.decode(line, type=JsonLineRequest)))
         tasks.add(task)
         task.add_done_callback(tasks.discard)
     for task in tasks:
         task.cancel()
 
 
-class _Spawned(Child):
-    """A `Process` under a supervisor. Its connection takes the place of stdin and stdout."""
+class _SpawnedChild(ChildProcess):
+    """A `SpawnedProcess` under a supervisor. Its connection takes the place of stdin and stdout."""
 
     outbox: _Outbox  # from `start` on
 
@@ -99,16 +99,18 @@ class _Spawned(Child):
         self._work = work
 
     async def _spawn(self) -> asyncio.subprocess.Process:
-        process = Process(*self._work, log=self._log)
-        handle = _Handle(process, *await _streams(process.open()))
+        process = SpawnedProcess(*self._work, log=self._log)
+        handle = _ProcessHandle(process, *await _streams(process.open()))
         self.outbox = _Outbox(handle.stdin)
         return cast(asyncio.subprocess.Process, handle)
 
 
-class _Handle:
-    """As much of asyncio's subprocess as a `Child` uses."""
+class _ProcessHandle:
+    """As much of asyncio's subprocess as a `ChildProcess` uses."""
 
-    def __init__(self, process: Process, stdout: asyncio.StreamReader, stdin: asyncio.StreamWriter) -> None:
+    def __init__(
+        self, process: SpawnedProcess, stdout: asyncio.StreamReader, stdin: asyncio.StreamWriter
+    ) -> None:
         self.pid: int = process.pid
         self.returncode: int | None = None
         self.stdout, self.stdin = stdout, stdin
@@ -122,7 +124,7 @@ class _Handle:
         await self._gone.wait()
         return self.returncode
 
-    def _reap(self, process: Process) -> None:
+    def _reap(self, process: SpawnedProcess) -> None:
         asyncio.get_running_loop().remove_reader(process.sentinel)
         process.join()
         self.returncode = process.exitcode
@@ -131,22 +133,22 @@ class _Handle:
         self._gone.set()
 
 
-class Remote:
+class RemoteProcess:
     """Our end of a process that runs `main(connection, *arguments)`, which calls `serve`: `spawn` it, then `call`."""
 
     def __init__(self, name: str, main: Callable[..., None], *arguments: Any) -> None:
         self.name = name
         self._work = main, *arguments
-        self._child: _Spawned | None = None
+        self._child: _SpawnedChild | None = None
         self._ids = count(1)
         self._waiting: dict[int, asyncio.Future[Any]] = {}
 
     async def spawn(self, supervisor: Supervisor) -> None:
         """Returns once it is ready. Raises ProcessFailed."""
-        child = _Spawned(self.name, supervisor.directory, self._work)
+        child = _SpawnedChild(self.name, supervisor.directory, self._work)
         child.on_line = self._line
         child.on_exit.append(self._gone)
-        await supervisor.look_after(child)
+        await supervisor.supervise(child)
         self._child = child
 
     async def call(self, target: str, name: str, arguments: Mapping[str, Any]) -> Any:
@@ -154,7 +156,7 @@ class Remote:
         if self._child is None or self._child.pid is None:
             raise CallFailed(f"{self.name} is not running")
         number = next(self._ids)
-        self._child.outbox.send(Request(number, name, target, dict(arguments)))
+        self._child.outbox.send(JsonLineRequest(number, name, target, dict(arguments)))
         future = self._waiting[number] = asyncio.get_running_loop().create_future()
         try:
             return await future
@@ -171,7 +173,7 @@ class Remote:
         else:
             future.set_result(answer["result"])
 
-    def _gone(self, child: Child, status: int) -> None:
+    def _gone(self, child: ChildProcess, status: int) -> None:
         for future in self._waiting.values():
             if not future.done():
                 future.set_exception(CallFailed(f"{self.name} ended with status {status}"))

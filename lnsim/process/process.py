@@ -35,7 +35,7 @@ class ProcessFailed(Exception):  # noqa: N818 - a fact about another process
     """A process did not start."""
 
 
-class Usage(Struct, frozen=True):
+class ResourceUsage(Struct, frozen=True):
     """A process's usage, summed over its restarts. Memory is that of the current instance."""
 
     cpu_s: float = 0.0
@@ -51,7 +51,7 @@ def command(name: str) -> list[str]:
     return [sys.executable, "-c", f"from {MODULES[name]} import main; main()"]
 
 
-class Child:
+class ChildProcess:
     """One process that we started. Its first line on stdout says that it is ready."""
 
     ready_timeout_s = READY_TIMEOUT_S
@@ -63,7 +63,9 @@ class Child:
     def __init__(self, name: str, argv: Sequence[str], directory: Path) -> None:
         self.name = name
         self.on_line: Callable[[bytes], None] | None = None
-        self.on_exit: list[Callable[[Child, int], None]] = []  # with its status; `stopping`: it was asked to
+        self.on_exit: list[
+            Callable[[ChildProcess, int], None]
+        ] = []  # with its status; `stopping`: it was asked to
         self.ready: Ready = {}
         self.stopping = False
         self.restarts = 0
@@ -73,7 +75,7 @@ class Child:
         self._process: asyncio.subprocess.Process | None = None
         self._measured: psutil.Process | None = None
         self._watch: asyncio.Task[None] | None = None
-        self._usage = Usage()
+        self._usage = ResourceUsage()
         self._past_cpu_s = 0.0
 
     @property
@@ -127,7 +129,7 @@ class Child:
         if self._process and self._process.stdin and not self._process.stdin.is_closing():
             self._process.stdin.write(line + b"\n")
 
-    def usage(self) -> Usage:
+    def usage(self) -> ResourceUsage:
         """CPU time and memory, up to now or to its end."""
         if self._measured is not None:
             with contextlib.suppress(psutil.Error, FileNotFoundError):  # a worker makes its log itself
@@ -136,7 +138,7 @@ class Child:
                     rss_mb = self._measured.memory_info().rss / 1e6
                 if rss_mb:  # zero once it is a zombie
                     log_kb = self._log.stat().st_size / 1e3
-                    self._usage = Usage(self._past_cpu_s + times.user + times.system, rss_mb, log_kb)
+                    self._usage = ResourceUsage(self._past_cpu_s + times.user + times.system, rss_mb, log_kb)
         return self._usage
 
     def kill(self) -> None:
@@ -172,7 +174,7 @@ class Child:
         if self._watch is not None:
             await self._watch
 
-    def had_to_end(self, status: int) -> bool:
+    def exit_was_expected(self, status: int) -> bool:
         """Whether this exit is not the process's own fault."""
         return status == -signal.SIGKILL
 
@@ -213,7 +215,7 @@ class Child:
             self.on_line(line)
 
 
-class Program(Child):
+class ExternalProgram(ChildProcess):
     """A program without a ready line, whose readiness is polled. Its own children end with it."""
 
     speaks = False
@@ -263,7 +265,7 @@ class Supervisor:
     """Keeps processes running: restarts those that should be up, and ends all of them at the end."""
 
     def __init__(self, directory: Path, report: Callable[[str, str], None]) -> None:
-        self.children: dict[str, Child] = {}
+        self.children: dict[str, ChildProcess] = {}
         self.given_up: list[str] = []
         self.directory = directory
         self._report = report  # (kind, text): what a person should see
@@ -272,12 +274,12 @@ class Supervisor:
         self._every_pid: list[psutil.Process] = []
         self._others = set(psutil.Process().children(recursive=True))  # there before us: not ours to end
 
-    async def start(self, name: str, argv: Sequence[str], *, restart: bool = False) -> Child:
-        child = Child(name, argv, self.directory)
-        await self.look_after(child, restart=restart)
+    async def start(self, name: str, argv: Sequence[str], *, restart: bool = False) -> ChildProcess:
+        child = ChildProcess(name, argv, self.directory)
+        await self.supervise(child, restart=restart)
         return child
 
-    async def look_after(self, child: Child, *, restart: bool = False) -> None:
+    async def supervise(self, child: ChildProcess, *, restart: bool = False) -> None:
         """Start it, watch or restart it from now on, and stop it at the end."""
         self.children[child.name] = child
         child.on_exit.append(self._restart if restart else self._lost)
@@ -325,27 +327,27 @@ class Supervisor:
                 below -= set(process.children(recursive=True))
         return len({p.pid for p in (*own, *below)})
 
-    def _remember(self, child: Child) -> None:
+    def _remember(self, child: ChildProcess) -> None:
         if child.pid is not None:
             with contextlib.suppress(psutil.NoSuchProcess):
                 self._every_pid.append(psutil.Process(child.pid))
 
-    def _lost(self, child: Child, status: int) -> None:
+    def _lost(self, child: ChildProcess, status: int) -> None:
         if child.stopping:
             return
         self.given_up.append(child.name)
         self._report("bad", f"{child.name} ended with status {status}")
 
-    def _restart(self, child: Child, status: int) -> None:
+    def _restart(self, child: ChildProcess, status: int) -> None:
         if child.stopping:
             return
-        if not child.had_to_end(status):
+        if not child.exit_was_expected(status):
             self._report("bad", f"{child.name} ended with status {status}")
         task = asyncio.create_task(self._bring_up(child, RESTART_PAUSE_S), name=f"restart {child.name}")
         self._restarts.add(task)
         task.add_done_callback(self._restarts.discard)
 
-    async def _bring_up(self, child: Child, pause_s: float) -> None:
+    async def _bring_up(self, child: ChildProcess, pause_s: float) -> None:
         for _ in range(MAX_QUICK_EXITS):
             await asyncio.sleep(pause_s)
             if child.stopping or await self._comes_back(child):
@@ -354,7 +356,7 @@ class Supervisor:
         self.given_up.append(child.name)
         self._report("bad", f"{child.name} is given up after {MAX_QUICK_EXITS} starts")
 
-    async def _comes_back(self, child: Child) -> bool:
+    async def _comes_back(self, child: ChildProcess) -> bool:
         child.restarts += 1
         try:
             await child.start()

@@ -28,7 +28,7 @@ class _Launcher(popen_spawn_posix.Popen):  # type: ignore[misc]  # multiprocess 
     the caller does. Our children need nothing from that script, and share no semaphores or memory.
     """
 
-    def _launch(self, process: "Process") -> None:
+    def _launch(self, process: "SpawnedProcess") -> None:
         pickled = io.BytesIO()
         context.set_spawning_popen(self)
         try:
@@ -52,7 +52,7 @@ class _Launcher(popen_spawn_posix.Popen):  # type: ignore[misc]  # multiprocess 
             file.write(pickled.getbuffer())
 
 
-class Process(context.SpawnProcess):  # type: ignore[misc]  # multiprocess has no types
+class SpawnedProcess(context.SpawnProcess):  # type: ignore[misc]  # multiprocess has no types
     """Runs `main(connection, *arguments)` in a new interpreter. The kernel ends it with the thread that started it."""
 
     _Popen = _Launcher
@@ -83,7 +83,7 @@ class Process(context.SpawnProcess):  # type: ignore[misc]  # multiprocess has n
         main(self._connection, *arguments)
 
 
-class Died(Struct, frozen=True):
+class WorkerDied(Struct, frozen=True):
     """Takes the place of a result if the worker died."""
 
     status: int
@@ -91,19 +91,19 @@ class Died(Struct, frozen=True):
 
 def in_pool(
     work: Callable[[T], R], items: Iterator[T], jobs: int
-) -> Generator[tuple[T, R | Died], None, None]:
+) -> Generator[tuple[T, R | WorkerDied], None, None]:
     """Each item with its result, as they end. Closing it ends the workers.
 
     `multiprocess.Pool` waits for ever for a worker that has died. Here the death is reported, and another
     worker continues.
     """
-    workers: dict[Connection, Process] = {}
+    workers: dict[Connection, SpawnedProcess] = {}
     running: dict[Connection, T] = {}
     try:
         while True:
             for item in islice(items, jobs - len(running)):
                 if len(workers) == len(running):
-                    process = Process(_work, work)
+                    process = SpawnedProcess(_work, work)
                     workers[process.open()] = process
                 idle = next(each for each in workers if each not in running)
                 running[idle] = item
@@ -115,7 +115,7 @@ def in_pool(
             try:
                 result = connection.recv()
             except (EOFError, ConnectionError):
-                result = Died(_end(connection, workers.pop(connection)))
+                result = WorkerDied(_end(connection, workers.pop(connection)))
             yield running.pop(connection), result
     finally:
         for connection, process in workers.items():
@@ -129,7 +129,7 @@ def _work(connection: Connection, work: Callable[[Any], Any]) -> None:
             connection.send(work(connection.recv()))
 
 
-def _end(connection: Connection, process: Process) -> int:
+def _end(connection: Connection, process: SpawnedProcess) -> int:
     """Its exit status."""
     process.terminate()
     process.join(STOP_GRACE_S)

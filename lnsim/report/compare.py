@@ -9,9 +9,18 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.report.noise import MAX_OTHERS_SHARE, MIN_RUNS, Interval, Shift, holm, means, others_share, shift
-from lnsim.report.quantity import Direction, direction, number
+from lnsim.report.quantity import BetterDirection, direction, number
 from lnsim.report.result import RunResult
+from lnsim.report.statistics import (
+    MAX_OTHERS_SHARE,
+    MIN_RUNS,
+    ChangeTest,
+    Interval,
+    holm,
+    means,
+    others_share,
+    shift,
+)
 from lnsim.scenario.expectation import AT_LEAST, AT_MOST, Expectation, parse
 from lnsim.scenario.load import settings
 from lnsim.scenario.metrics import nearest
@@ -43,7 +52,7 @@ SIGNIFICANT = ("better", "worse", "changed")
 Judgement = Literal["better", "worse", "changed", "same", "unsure", "other"]
 
 
-class Difference(Struct, frozen=True):
+class MetricDifference(Struct, frozen=True):
     """One metric, or one expectation with whether it held in every run. `change` and its `interval` are relative.
 
     `changed`: a key metric that is neither good nor bad. `unsure`: too few runs to tell. `other`: any other such
@@ -64,7 +73,7 @@ class Difference(Struct, frozen=True):
         return self.held == (True, False)
 
 
-class Condition(Struct, frozen=True):
+class SetupDifference(Struct, frozen=True):
     """A setting or condition that differed between the runs, and so may explain different metrics."""
 
     what: str
@@ -72,14 +81,14 @@ class Condition(Struct, frozen=True):
     two: str
 
 
-class Comparison(Struct, frozen=True):
+class RunComparison(Struct, frozen=True):
     """`one` and `two` are the first run of each side, with the complaints of all."""
 
     one: RunResult
     two: RunResult
-    conditions: list[Condition]
-    expected: list[Difference]
-    differences: list[Difference]
+    conditions: list[SetupDifference]
+    expected: list[MetricDifference]
+    differences: list[MetricDifference]
     runs: tuple[int, int] = (1, 1)
     broken: list[str] = []  # checks that every first run passed, and every second run failed
     pairs: int = 0  # seeds that both sides have
@@ -90,27 +99,29 @@ class Comparison(Struct, frozen=True):
         return self.asked or FIRST_ASKED
 
 
-class _Samples(Struct, frozen=True):
+class _MetricSamples(Struct, frozen=True):
     """The values of one metric, run by run."""
 
     metric: str
     ones: list[float]
     twos: list[float]
-    way: Direction
+    way: BetterDirection
     pairs: list[tuple[float, float]]
 
 
-def compare(ones: Sequence[RunResult], twos: Sequence[RunResult], asked: Sequence[str] = ()) -> Comparison:
+def compare(ones: Sequence[RunResult], twos: Sequence[RunResult], asked: Sequence[str] = ()) -> RunComparison:
     """Each side is one or more runs of one set-up. Raises Refused for an `asked` metric that no run has."""
     check_metrics([*ones, *twos], asked)
     pairs = _same_seed(ones, twos)
 
-    def sampled(metric: str, value: Callable[[RunResult], float | None], way: Direction) -> _Samples:
+    def sampled(
+        metric: str, value: Callable[[RunResult], float | None], way: BetterDirection
+    ) -> _MetricSamples:
         first, second = ([x for x in map(value, side) if x is not None] for side in (ones, twos))
         both = [
             (x, y) for one, two in pairs if (x := value(one)) is not None and (y := value(two)) is not None
         ]
-        return _Samples(metric, first, second, way, both)
+        return _MetricSamples(metric, first, second, way, both)
 
     others = {check.text for check in twos[0].expectations}
     wanted = {check.text: parse(check.text) for check in ones[0].expectations if check.text in others}
@@ -134,7 +145,7 @@ def compare(ones: Sequence[RunResult], twos: Sequence[RunResult], asked: Sequenc
     runs = len(ones), len(twos)
     differences, broken = [found[name] for name in names], _broken(ones, twos)
     key = tuple(dict.fromkeys(asked))
-    return Comparison(one, two, conditions, expected, differences, runs, broken, len(pairs), key)
+    return RunComparison(one, two, conditions, expected, differences, runs, broken, len(pairs), key)
 
 
 def check_metrics(runs: Sequence[RunResult], asked: Sequence[str]) -> None:
@@ -154,7 +165,7 @@ def _same_seed(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> list[tup
     return [(run, second[seed]) for seed, run in first.items() if seed in second]
 
 
-def regressions(comparison: Comparison, tolerance: float = 0.0) -> list[str]:
+def regressions(comparison: RunComparison, tolerance: float = 0.0) -> list[str]:
     """What fails a CI job. `tolerance` is the relative worsening that is accepted, however significant."""
     worse = [
         each.metric.split()[0]
@@ -164,7 +175,7 @@ def regressions(comparison: Comparison, tolerance: float = 0.0) -> list[str]:
     return list(dict.fromkeys([*comparison.broken, *worse]))
 
 
-def headline(comparison: Comparison) -> str:
+def headline(comparison: RunComparison) -> str:
     """The verdict in one sentence: what broke, what was asked for by name, and only then a count of others."""
     if comparison.two.complaints and not comparison.one.complaints:
         return f"The second run failed: {comparison.two.complaints[0]}."
@@ -188,7 +199,7 @@ def headline(comparison: Comparison) -> str:
     return f"{words}; of the others, {' and '.join(counts)}." if counts else f"{words}."
 
 
-def _no_change(comparison: Comparison) -> str:
+def _no_change(comparison: RunComparison) -> str:
     if min(comparison.runs) < MIN_RUNS:
         first, second = comparison.runs
         return f"There are too few runs to tell ({first} and {second}): make {ADVISED_RUNS} a side."
@@ -198,7 +209,7 @@ def _no_change(comparison: Comparison) -> str:
     return "No significant change."
 
 
-def _moved(each: Difference) -> str:
+def _moved(each: MetricDifference) -> str:
     if each.change is None:
         return "changed" if each.judgement == "changed" else f"is {each.judgement}"
     if each.change >= 2:
@@ -207,7 +218,7 @@ def _moved(each: Difference) -> str:
     return f"{way} by {abs(each.change):.0%} ({each.judgement})".replace("%", " %")
 
 
-def notable(comparison: Comparison) -> list[Difference]:
+def notable(comparison: RunComparison) -> list[MetricDifference]:
     """Expectations, then payments, then what changed most of that which is known to be good or bad."""
     named = {each.metric.split()[0] for each in comparison.expected}
     others = {each.metric: each for each in comparison.differences if each.metric not in named}
@@ -234,10 +245,10 @@ def _broken(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> list[str]:
     return broken
 
 
-def _wished(wanted: Expectation) -> Direction:
+def _wished(wanted: Expectation) -> BetterDirection:
     if wanted.comparison in AT_LEAST:
-        return Direction.UP
-    return Direction.DOWN if wanted.comparison in AT_MOST else direction(wanted.metric)
+        return BetterDirection.UP
+    return BetterDirection.DOWN if wanted.comparison in AT_MOST else direction(wanted.metric)
 
 
 def _held(runs: Sequence[RunResult], text: str) -> bool:
@@ -251,7 +262,7 @@ def _found(text: str, run: RunResult) -> float | None:
     return None if isinstance(value, str) else value
 
 
-def _differences(samples: dict[str, _Samples], key: set[str]) -> dict[str, Difference]:
+def _differences(samples: dict[str, _MetricSamples], key: set[str]) -> dict[str, MetricDifference]:
     """Key metrics and the others are two families of tests. A metric that never varies is in neither."""
     varying = {name: each for name, each in samples.items() if len({*each.ones, *each.twos}) > 1}
     shifts = {
@@ -262,7 +273,7 @@ def _differences(samples: dict[str, _Samples], key: set[str]) -> dict[str, Diffe
     tested = {
         name: each.p_value
         for name, each in shifts.items()
-        if name in key or samples[name].way is not Direction.NEITHER
+        if name in key or samples[name].way is not BetterDirection.NEITHER
     }
     adjusted = holm({name: p_value for name, p_value in tested.items() if name in key})
     adjusted |= holm({name: p_value for name, p_value in tested.items() if name not in key})
@@ -272,49 +283,53 @@ def _differences(samples: dict[str, _Samples], key: set[str]) -> dict[str, Diffe
     }
 
 
-def _difference(samples: _Samples, found: Shift | None, p_value: float | None, *, is_key: bool) -> Difference:
+def _difference(
+    samples: _MetricSamples, found: ChangeTest | None, p_value: float | None, *, is_key: bool
+) -> MetricDifference:
     if not samples.ones or not samples.twos:
         sides = [means(side)[0] if side else None for side in (samples.ones, samples.twos)]
-        return Difference(samples.metric, sides[0], sides[1], None, "other")
+        return MetricDifference(samples.metric, sides[0], sides[1], None, "other")
     is_paired = found is not None and found.is_paired
     one, two = means(*zip(*samples.pairs, strict=True)) if is_paired else means(samples.ones, samples.twos)
     change = (two - one) / abs(one) if one else None
     interval = None if found is None else found.interval
     judgement: Judgement
-    if samples.way is Direction.NEITHER and not is_key:
+    if samples.way is BetterDirection.NEITHER and not is_key:
         judgement = "other"
     elif found is None:
         judgement = "unsure" if min(len(samples.ones), len(samples.twos)) < MIN_RUNS else "same"
     elif p_value is not None and p_value <= (KEY_ALPHA if is_key else OTHER_ALPHA):
-        judgement = "better" if found.is_up == (samples.way is Direction.UP) else "worse"
-        judgement = "changed" if samples.way is Direction.NEITHER else judgement
+        judgement = "better" if found.is_up == (samples.way is BetterDirection.UP) else "worse"
+        judgement = "changed" if samples.way is BetterDirection.NEITHER else judgement
     else:
         judgement = "same" if interval is not None and max(map(abs, interval)) < RESOLUTION else "unsure"
-    return Difference(samples.metric, one, two, change, judgement, interval=interval, p_value=p_value)
+    return MetricDifference(samples.metric, one, two, change, judgement, interval=interval, p_value=p_value)
 
 
-def _mixed(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> Iterator[Condition]:
+def _mixed(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> Iterator[SetupDifference]:
     """Runs that are not independent repeats of one set-up make the test unreliable."""
     set_ups = [len({(run.mode, run.scenario) for run in side}) for side in (ones, twos)]
     if max(set_ups) > 1:
-        yield Condition("set-ups mixed on one side; the test is unreliable", *map(str, set_ups))
+        yield SetupDifference("set-ups mixed on one side; the test is unreliable", *map(str, set_ups))
     seeds = [[run.seed for run in side if run.mode == "world"] for side in (ones, twos)]
     repeats = [len(side) - len(set(side)) for side in seeds]
     if any(repeats):
-        yield Condition("world runs that repeat a seed; the test is unreliable", *map(str, repeats))
+        yield SetupDifference("world runs that repeat a seed; the test is unreliable", *map(str, repeats))
 
 
-def _conditions(one: RunResult, two: RunResult) -> Iterator[Condition]:
+def _conditions(one: RunResult, two: RunResult) -> Iterator[SetupDifference]:
     for what in ("name", "claim", "mode", "seed", "duration_s"):
         before, after = str(getattr(one, what)), str(getattr(two, what))
         if before != after:
-            yield Condition({"name": "scenario", "duration_s": "duration, s"}.get(what, what), before, after)
+            yield SetupDifference(
+                {"name": "scenario", "duration_s": "duration, s"}.get(what, what), before, after
+            )
     before_all, after_all = settings(one.scenario), settings(two.scenario)
     changed = [
         path for path in sorted({*before_all, *after_all}) if before_all.get(path) != after_all.get(path)
     ]
     for path in changed[:MAX_SETTINGS]:
-        yield Condition(path, before_all.get(path, "default"), after_all.get(path, "default"))
+        yield SetupDifference(path, before_all.get(path, "default"), after_all.get(path, "default"))
     for kind, before_all, after_all in (
         ("version of", one.versions, two.versions),
         ("machine:", one.machine, two.machine),
@@ -322,9 +337,9 @@ def _conditions(one: RunResult, two: RunResult) -> Iterator[Condition]:
         for key in sorted({*before_all, *after_all}):
             before, after = before_all.get(key, "unknown"), after_all.get(key, "unknown")
             if before != after:
-                yield Condition(f"{kind} {key}", before, after)
+                yield SetupDifference(f"{kind} {key}", before, after)
     shares = others_share(one), others_share(two)
     if max(shares) > MAX_OTHERS_SHARE:
-        yield Condition(
+        yield SetupDifference(
             "CPU used by other programs; timings are unreliable", *(f"{share:.0%}" for share in shares)
         )

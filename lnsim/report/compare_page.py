@@ -6,8 +6,8 @@ from html import escape
 from msgspec.structs import replace
 
 from lnsim.metrics.histogram import Histogram
-from lnsim.metrics.recorder import Mark
-from lnsim.report.compare import Comparison, Difference, headline, notable
+from lnsim.metrics.recorder import TimelineMark
+from lnsim.report.compare import MetricDifference, RunComparison, headline, notable
 from lnsim.report.compare_table import COLUMNS, evidence, legend, sides, sign
 from lnsim.report.html import (
     cells,
@@ -22,9 +22,9 @@ from lnsim.report.html import (
 from lnsim.report.panels import (
     FIGURES,
     QUESTIONS,
-    Panel,
-    Row,
-    Trace,
+    LegendRow,
+    PlotLine,
+    PlotPanel,
     answers,
     bars,
     distributed,
@@ -39,7 +39,7 @@ from lnsim.report.result import RunResult
 COLOURS = {"first": "blue", "second": "rose"}
 
 
-def render(comparison: Comparison) -> str:
+def render(comparison: RunComparison) -> str:
     """The whole page, as self-contained as that of one run."""
     one, two = comparison.one, comparison.two
     panels, shapes, happened = over_time(one, two), distributions(one, two), marks(one, two)
@@ -56,7 +56,7 @@ def render(comparison: Comparison) -> str:
     return page(f"{one.name} and {two.name}", body, [*panels, *shapes], happened, duration_s)
 
 
-def _head(comparison: Comparison) -> str:
+def _head(comparison: RunComparison) -> str:
     names = dict.fromkeys((comparison.one.name, comparison.two.name))
     return (
         f'<header><div class="eyebrow"><b>{escape(" and ".join(names))}</b> · runs: {comparison.runs[0]} against {comparison.runs[1]}</div>'
@@ -73,14 +73,14 @@ def _run(kind: str, which: str, result: RunResult) -> str:
     )
 
 
-def _conditions(comparison: Comparison) -> str:
+def _conditions(comparison: RunComparison) -> str:
     if not comparison.conditions:
         return note("Scenario, seed, versions and machine were the same.")
     rows = [cells([each.what]) + cells((each.one, each.two), kind="words") for each in comparison.conditions]
     return table("What differs", ("", "first", "second"), rows)
 
 
-def _table(differences: Iterable[Difference]) -> str:
+def _table(differences: Iterable[MetricDifference]) -> str:
     rows = [
         f"<td>{metric_name(each.metric)}</td>{cells(sides(each))}"
         + cells((sign(each), *evidence(each)), kind=each.judgement)
@@ -89,7 +89,7 @@ def _table(differences: Iterable[Difference]) -> str:
     return table("", ("metric", *COLUMNS), rows) or note("No figure that is good or bad has changed.")
 
 
-def over_time(one: RunResult, two: RunResult) -> list[Panel]:
+def over_time(one: RunResult, two: RunResult) -> list[PlotPanel]:
     """Of every series that either run has."""
     runs = {"first": one, "second": two}
     panels = []
@@ -104,7 +104,7 @@ def over_time(one: RunResult, two: RunResult) -> list[Panel]:
     return panels
 
 
-def distributions(one: RunResult, two: RunResult) -> list[Panel]:
+def distributions(one: RunResult, two: RunResult) -> list[PlotPanel]:
     panels = []
     for name in distributed(one.histograms | two.histograms):
         found = {"first": one.histograms.get(name), "second": two.histograms.get(name)}
@@ -117,20 +117,20 @@ def distributions(one: RunResult, two: RunResult) -> list[Panel]:
         unit = next(measured.unit for measured in having.values())
         traces, rows = [], []
         for which, measured in having.items():
-            traces.append(Trace(which, COLOURS[which], *bars(measured.histogram, whole), fill=True))
+            traces.append(PlotLine(which, COLOURS[which], *bars(measured.histogram, whole), fill=True))
             rows.append(
-                Row(
+                LegendRow(
                     which,
                     COLOURS[which],
                     (number(measured.histogram.count), *spread(measured.histogram, unit).values()),
                 )
             )
         columns = ("count", *FIGURES, "max")
-        panels.append(Panel(distribution_title(name), unit, traces, columns, rows, log=True))
+        panels.append(PlotPanel(distribution_title(name), unit, traces, columns, rows, log=True))
     return panels
 
 
-def marks(one: RunResult, two: RunResult) -> list[Mark]:
+def marks(one: RunResult, two: RunResult) -> list[TimelineMark]:
     """What both had at the same moments once; the rest with the run's name."""
     return [
         *(mark for mark in one.marks if mark in two.marks),
@@ -139,7 +139,7 @@ def marks(one: RunResult, two: RunResult) -> list[Mark]:
     ]
 
 
-def _own(which: str, run: RunResult, other: RunResult) -> Iterator[Mark]:
+def _own(which: str, run: RunResult, other: RunResult) -> Iterator[TimelineMark]:
     for mark in run.marks:
         if mark not in other.marks:
             yield replace(mark, text=f"{which}: {mark.text}")

@@ -5,8 +5,8 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from lnsim.report.compare import KEY_ALPHA, OTHER_ALPHA, Comparison, Difference, headline, notable
-from lnsim.report.quantity import number, told
+from lnsim.report.compare import KEY_ALPHA, OTHER_ALPHA, MetricDifference, RunComparison, headline, notable
+from lnsim.report.quantity import format_metric, number
 from lnsim.report.result import RunResult
 from lnsim.report.verdict import DIM
 
@@ -33,14 +33,14 @@ LEGEND = (
 COLUMNS = ("first", "second", "change", "interval", "p", "")
 
 
-def render(comparison: Comparison) -> RenderableType:
+def render(comparison: RunComparison) -> RenderableType:
     titles = map(_title, ("first ", "second"), (comparison.one, comparison.two), comparison.runs)
     rows: list[RenderableType] = [Text(), *titles, Text(), Text(headline(comparison), "bold"), Text()]
     if comparison.conditions:
         rows += [_conditions(comparison), Text()]
     told_first = notable(comparison)
     rows += [
-        _Figures(told_first) if told_first else Text("No metric got better or worse."),
+        _MetricTable(told_first) if told_first else Text("No metric got better or worse."),
         Text(),
         Text(legend(comparison), DIM),
     ]
@@ -49,12 +49,12 @@ def render(comparison: Comparison) -> RenderableType:
     return Padding(Group(*rows), (0, 2))
 
 
-def legend(comparison: Comparison) -> str:
+def legend(comparison: RunComparison) -> str:
     pairs = comparison.pairs
     return f"Runs with the same seed are compared in pairs ({pairs} pairs). {LEGEND}" if pairs > 1 else LEGEND
 
 
-def sign(difference: Difference) -> str:
+def sign(difference: MetricDifference) -> str:
     """The change in words: +12 %, 3.4 times, new, gone."""
     if difference.one is None:
         return "new"
@@ -67,7 +67,7 @@ def sign(difference: Difference) -> str:
     return f"{100 * difference.change:+.1f} %"
 
 
-def evidence(each: Difference) -> tuple[str, str, str]:
+def evidence(each: MetricDifference) -> tuple[str, str, str]:
     """The interval of the change, the p-value and the verdict."""
     interval = p_value = ""
     if each.interval is not None and (each.change or 0) >= 2:  # in the unit of its change
@@ -82,9 +82,11 @@ def evidence(each: Difference) -> tuple[str, str, str]:
     return interval, p_value, VERDICTS[each.judgement]
 
 
-def sides(each: Difference) -> tuple[str, str]:
+def sides(each: MetricDifference) -> tuple[str, str]:
     """Both figures, of an expectation with whether it held."""
-    one, two = ("-" if it is None else told(each.metric.split()[0], it) for it in (each.one, each.two))
+    one, two = (
+        "-" if it is None else format_metric(each.metric.split()[0], it) for it in (each.one, each.two)
+    )
     if each.held is None:
         return one, two
     signs = ["✓" if held else "✗" for held in each.held]
@@ -99,17 +101,17 @@ def _title(which: str, result: RunResult, runs: int) -> Text:
     return title.append(f"   {result.mode}, seed {result.seed}", DIM)
 
 
-def _conditions(comparison: Comparison) -> Table:
+def _conditions(comparison: RunComparison) -> Table:
     table = Table("what differs", "first", "second", box=None, pad_edge=False, header_style=DIM)
     for condition in comparison.conditions:
         table.add_row(Text(condition.what), Text(condition.one), Text(condition.two))
     return table
 
 
-class _Figures:
+class _MetricTable:
     """A line for each metric. In a narrow terminal its name has a line of its own, so that nothing is cut off."""
 
-    def __init__(self, differences: list[Difference]) -> None:
+    def __init__(self, differences: list[MetricDifference]) -> None:
         self._rows = [("metric", COLUMNS, DIM)] + [
             (each.metric, (*sides(each), sign(each), *evidence(each)), STYLES[each.judgement])
             for each in differences

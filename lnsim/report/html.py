@@ -9,10 +9,10 @@ from importlib.util import find_spec
 
 import msgspec
 
-from lnsim.metrics.recorder import Mark, failures
-from lnsim.report.panels import Panel, Row, distributions, over_time
-from lnsim.report.parts import COLUMNS, OF_CHANNELS, OF_NODES, by_channel, by_node, parts
-from lnsim.report.quantity import seconds, told
+from lnsim.metrics.recorder import TimelineMark, failures
+from lnsim.report.breakdowns import COLUMNS, OF_CHANNELS, OF_NODES, by_channel, by_node, parts
+from lnsim.report.panels import LegendRow, PlotPanel, distributions, over_time
+from lnsim.report.quantity import format_metric, seconds
 from lnsim.report.result import Check, RunResult
 from lnsim.report.summary import LATENCY_COLUMNS, facts, latencies
 from lnsim.report.verdict import COMPARED, found
@@ -67,8 +67,8 @@ def render(result: RunResult) -> str:
 def page(
     title: str,
     body: Iterable[str],
-    panels: Sequence[Panel] = (),
-    marks: Sequence[Mark] = (),
+    panels: Sequence[PlotPanel] = (),
+    marks: Sequence[TimelineMark] = (),
     duration_s: float = 0.0,
 ) -> str:
     """The plots in `body` name their `panels` by number."""
@@ -84,7 +84,7 @@ def page(
     )
 
 
-def _figure_data(panels: Sequence[Panel], marks: Sequence[Mark], duration_s: float) -> str:
+def _figure_data(panels: Sequence[PlotPanel], marks: Sequence[TimelineMark], duration_s: float) -> str:
     """What the page's script draws, as JSON that can't end the element it stands in."""
     last_s = max(
         (x for panel in panels if not panel.log for trace in panel.traces for x in trace.x), default=0.0
@@ -109,7 +109,9 @@ def note(text: str) -> str:
     return f'<p class="note">{escape(text)}</p>'
 
 
-def plots(panels: list[Panel], shapes: list[Panel], marks: list[Mark], *, stacked: bool = False) -> str:
+def plots(
+    panels: list[PlotPanel], shapes: list[PlotPanel], marks: list[TimelineMark], *, stacked: bool = False
+) -> str:
     """Those over time, then the distributions. `stacked`: in columns, each with its table below it."""
     drawn = [_panel(panel, number) for number, panel in enumerate([*panels, *shapes])]
     timed, shaped = "".join(drawn[: len(panels)]), "".join(drawn[len(panels) :])
@@ -123,14 +125,14 @@ def plots(panels: list[Panel], shapes: list[Panel], marks: list[Mark], *, stacke
     return "".join(parts)
 
 
-def _panel(panel: Panel, number: int) -> str:
+def _panel(panel: PlotPanel, number: int) -> str:
     return (
         f'<section class="panel"><h3>{escape(panel.title)}</h3><div class="plot" data-panel="{number}"></div>'
         f"<table><tr><th></th>{cells(panel.columns, 'th')}</tr>{''.join(map(_row, panel.rows))}</table></section>"
     )
 
 
-def _marks(marks: list[Mark]) -> str:
+def _marks(marks: list[TimelineMark]) -> str:
     if not marks:
         return ""
     faults = sum(mark.kind == "fault" for mark in marks)
@@ -191,7 +193,8 @@ def _headlines(metrics: Mapping[str, float]) -> str:
     if not known:
         return ""
     figures = (
-        f"<div><dt>{HEADLINES[name]}</dt><dd>{escape(told(name, metrics[name]))}</dd></div>" for name in known
+        f"<div><dt>{HEADLINES[name]}</dt><dd>{escape(format_metric(name, metrics[name]))}</dd></div>"
+        for name in known
     )
     return f'<dl class="figures">{"".join(figures)}</dl>'
 
@@ -243,7 +246,7 @@ def _all_metrics(metrics: Mapping[str, float]) -> str:
     if not metrics:
         return ""
     lines = (
-        f"<div>{metric_name(name)}<span>{escape(told(name, value))}</span></div>"
+        f"<div>{metric_name(name)}<span>{escape(format_metric(name, value))}</span></div>"
         for name, value in sorted(metrics.items())
     )
     return f'<h2>All metrics</h2><details><summary>{len(metrics)} metrics that an expectation can use</summary><div class="metrics">{"".join(lines)}</div></details>'
@@ -275,7 +278,7 @@ def _facts(facts: Mapping[str, str]) -> str:
     return f"<dl>{''.join(lines)}</dl>" if facts else ""
 
 
-def _row(row: Row) -> str:
+def _row(row: LegendRow) -> str:
     colour = escape(row.colour)
     swatch = f'<span class="swatch" style="background-color:var(--{colour})"></span>' if colour else ""
     return f"<tr><td>{swatch}{escape(row.name)}</td>{cells(row.cells)}</tr>"

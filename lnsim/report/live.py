@@ -17,7 +17,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.registry import Collector
 
 from lnsim.metrics.histogram import Histogram
-from lnsim.metrics.recorder import FAILURES, Measured, Recorder, failures
+from lnsim.metrics.recorder import FAILURES, MetricsRecorder, UnitHistogram, failures
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.scopes import ALL, WARMUP, scopes
 from node.errors import Refused
@@ -37,11 +37,11 @@ PROCESS_GAUGES = {
 }
 
 
-class Watched(Struct, frozen=True):
+class WatchedRun(Struct, frozen=True):
     scenario: Scenario
     mode: str
     seed: int
-    recorder: Recorder
+    recorder: MetricsRecorder
 
 
 class LiveMetrics(Collector):
@@ -50,9 +50,9 @@ class LiveMetrics(Collector):
     def __init__(self) -> None:
         self.url = ""
         self.scraped = threading.Event()
-        self._run: Watched | None = None
+        self._run: WatchedRun | None = None
 
-    def watch(self, run: Watched) -> None:
+    def watch(self, run: WatchedRun) -> None:
         self._run = run
 
     def collect(self) -> Iterator[Metric]:
@@ -76,7 +76,7 @@ class LiveMetrics(Collector):
 
 
 def _payments(
-    scenario: Scenario, counters: Mapping[str, float], histograms: Mapping[str, Measured]
+    scenario: Scenario, counters: Mapping[str, float], histograms: Mapping[str, UnitHistogram]
 ) -> Iterator[Metric]:
     """The run's families have a payment once, by `phase`; the workloads' have it for each name that covers it."""
     named = {scope: scope.rstrip(".") for scope in scopes(scenario) if scope not in (ALL, WARMUP)}
@@ -105,7 +105,7 @@ def _payments(
     yield reasons
 
 
-def _others(counters: Mapping[str, float], histograms: Mapping[str, Measured]) -> Iterator[Metric]:
+def _others(counters: Mapping[str, float], histograms: Mapping[str, UnitHistogram]) -> Iterator[Metric]:
     counted = CounterMetricFamily(
         "lnsim_events", "Each counter, by its name in expectations.", labels=("name",)
     )

@@ -24,14 +24,14 @@ NOT_IN_XML = re.compile(r"[^\t\n\x20-\uD7FF\uE000-\uFFFD]")
 NO_LETTER = re.compile(r"\W", re.ASCII)
 
 
-class Output(Struct, frozen=True):
+class OutputFile(Struct, frozen=True):
     """One `--out` option."""
 
     format: str
     file: Path
 
     @staticmethod
-    def parse(text: str) -> "Output":
+    def parse(text: str) -> "OutputFile":
         """FILE, or FORMAT=FILE. Raises Refused for what could not be written after the run."""
         kind, equals, name = text.partition("=")
         file = Path(name if equals else text)
@@ -42,7 +42,7 @@ class Output(Struct, frozen=True):
         if not file.name or file.is_dir():
             raise Refused(f"--out {text}: is no file")
         writable(file.parent, "--out")
-        return Output(kind, file)
+        return OutputFile(kind, file)
 
     def write(self, result: RunResult) -> None:
         """Raises Refused."""
@@ -100,11 +100,11 @@ def to_junit(result: RunResult) -> bytes:
 
 def to_prometheus(result: RunResult) -> bytes:
     registry = CollectorRegistry()
-    registry.register(_Figures(result))
+    registry.register(_ResultCollector(result))
     return generate_latest(registry)
 
 
-class _Figures(Collector):
+class _ResultCollector(Collector):
     """Every metric as a gauge, labelled with its scenario."""
 
     def __init__(self, result: RunResult) -> None:

@@ -8,8 +8,8 @@ from itertools import pairwise
 from msgspec import Struct
 
 from lnsim.metrics.histogram import Histogram
-from lnsim.metrics.recorder import Measured, Series
-from lnsim.report.quantity import number, seconds, told
+from lnsim.metrics.recorder import TimeSeries, UnitHistogram
+from lnsim.report.quantity import format_metric, number, seconds
 from lnsim.report.result import RunResult
 
 MAX_BARS, MIN_BARS = 40, 8  # of a distribution: finer than that is noise, coarser has no shape
@@ -17,7 +17,7 @@ MIN_SHOWN = 1e-6  # less is the rounding of a virtual clock
 FIGURES = {"p50": 0.5, "p90": 0.9, "p99": 0.99}
 
 
-class Trace(Struct, frozen=True):
+class PlotLine(Struct, frozen=True):
     """One line of a plot. `colour` names a role; the page's style gives roles their colours, light and dark."""
 
     name: str
@@ -27,7 +27,7 @@ class Trace(Struct, frozen=True):
     fill: bool = False
 
 
-class Row(Struct, frozen=True):
+class LegendRow(Struct, frozen=True):
     """A row of the table beside a plot: for one line, or (without colour) for the whole plot."""
 
     name: str
@@ -35,20 +35,20 @@ class Row(Struct, frozen=True):
     cells: tuple[str, ...]
 
 
-class Panel(Struct, frozen=True):
+class PlotPanel(Struct, frozen=True):
     """One plot. `unit` ends the numbers on its axis; a `log` panel is a distribution and has no time axis."""
 
     title: str
     unit: str
-    traces: list[Trace]
+    traces: list[PlotLine]
     columns: tuple[str, ...]
-    rows: list[Row]
+    rows: list[LegendRow]
     log: bool = False
     from_zero: bool = True
     axis: str = ""  # the title of its y axis
 
 
-class Question(Struct, frozen=True):
+class PanelSpec(Struct, frozen=True):
     """The definition of a panel: the series whose names match `pattern`, with `{part}` naming each line."""
 
     title: str
@@ -60,28 +60,28 @@ class Question(Struct, frozen=True):
 
 
 QUESTIONS = (
-    Question(
+    PanelSpec(
         "Payments per second",
         r"payments\.(?P<part>offered|settled|failed|dropped)_per_s",
         "payments",
         "/s",
         ("settled", "failed"),
     ),
-    Question("Payment latency", r"payments\.(?P<part>p50|p99)_s", "latency", "s"),
-    Question("Payments in flight", r"payments\.(?P<part>in_flight)", "payments", "", ("in_flight",)),
-    Question("Sessions per frontend", r"(?P<part>f\d+)\.sessions", "sessions"),
-    Question("Light peers connected", r"swarm\.(?P<part>.+)\.connected", "peers"),
-    Question("Messages in, per frontend", r"(?P<part>f\d+)\.messages_in_per_s", "messages", "/s"),
-    Question("Messages out, per frontend", r"(?P<part>f\d+)\.messages_out_per_s", "messages", "/s"),
-    Question("Bytes out, per frontend", r"(?P<part>f\d+)\.bytes_out_per_s", "traffic", "B/s"),
-    Question("Link round-trip time", r"(?P<part>f\d+)\.link_delay_ms", "round trip", "ms"),
-    Question(
+    PanelSpec("Payment latency", r"payments\.(?P<part>p50|p99)_s", "latency", "s"),
+    PanelSpec("Payments in flight", r"payments\.(?P<part>in_flight)", "payments", "", ("in_flight",)),
+    PanelSpec("Sessions per frontend", r"(?P<part>f\d+)\.sessions", "sessions"),
+    PanelSpec("Light peers connected", r"swarm\.(?P<part>.+)\.connected", "peers"),
+    PanelSpec("Messages in, per frontend", r"(?P<part>f\d+)\.messages_in_per_s", "messages", "/s"),
+    PanelSpec("Messages out, per frontend", r"(?P<part>f\d+)\.messages_out_per_s", "messages", "/s"),
+    PanelSpec("Bytes out, per frontend", r"(?P<part>f\d+)\.bytes_out_per_s", "traffic", "B/s"),
+    PanelSpec("Link round-trip time", r"(?P<part>f\d+)\.link_delay_ms", "round trip", "ms"),
+    PanelSpec(
         "Gossip propagation", r"gossip\.(?:propagation\.)?(?P<part>propagation|p50|p99)_s", "delay", "s"
     ),
-    Question("CPU per process, in cores", r"(?P<part>[^.]+)\.cpu_share", "cores"),
-    Question("Memory per process", r"(?P<part>[^.]+)\.rss_mb", "resident memory", "MB"),
-    Question("Database commits", r"(?P<part>backend)\.commits_per_s", "commits", "/s", ("backend",)),
-    Question("Block height", r"(?P<part>chain)\.height", "block", from_zero=False),
+    PanelSpec("CPU per process, in cores", r"(?P<part>[^.]+)\.cpu_share", "cores"),
+    PanelSpec("Memory per process", r"(?P<part>[^.]+)\.rss_mb", "resident memory", "MB"),
+    PanelSpec("Database commits", r"(?P<part>backend)\.commits_per_s", "commits", "/s", ("backend",)),
+    PanelSpec("Block height", r"(?P<part>chain)\.height", "block", from_zero=False),
 )
 ROLES = {
     "offered": "slate",
@@ -110,7 +110,7 @@ TITLES = {
 }
 
 
-def over_time(result: RunResult) -> list[Panel]:
+def over_time(result: RunResult) -> list[PlotPanel]:
     """Panels on one time axis; those without data are left out."""
     series, panels = {name: each for name, each in result.series.items() if each.values}, []
     for question in QUESTIONS:
@@ -119,14 +119,14 @@ def over_time(result: RunResult) -> list[Panel]:
     return [panel for panel in panels if panel.traces]
 
 
-def distributions(result: RunResult) -> list[Panel]:
+def distributions(result: RunResult) -> list[PlotPanel]:
     return [
         _distribution(name, result.histograms[name].unit, result.histograms[name].histogram)
         for name in distributed(result.histograms)
     ]
 
 
-def distributed(histograms: dict[str, Measured]) -> list[str]:
+def distributed(histograms: dict[str, UnitHistogram]) -> list[str]:
     """Names of those with something to show, the well known first."""
     shown = [name for name, measured in histograms.items() if measured.histogram.maximum > MIN_SHOWN]
     order = list(TITLES)
@@ -146,7 +146,7 @@ def spelled(part: str) -> str:
     return part.replace("_", " ")
 
 
-def line(name: str, colour: str, series: Series, *, fill: bool = False) -> Trace:
+def line(name: str, colour: str, series: TimeSeries, *, fill: bool = False) -> PlotLine:
     """With a hole where nothing was measured for long: a line drawn across it would be a lie."""
     steps = sorted(after - before for before, after in pairwise(series.times))
     longest_s = max(3 * steps[len(steps) // 2], 2.5) if steps else math.inf
@@ -158,21 +158,23 @@ def line(name: str, colour: str, series: Series, *, fill: bool = False) -> Trace
             y.append(None)
         x.append(at_s)
         y.append(value)
-    return Trace(name, colour, [round(each, 3) for each in x], y, fill)
+    return PlotLine(name, colour, [round(each, 3) for each in x], y, fill)
 
 
-def timed_panel(question: Question, title: str, lines: Sequence[tuple[str, str, str, Series]]) -> Panel:
+def timed_panel(
+    question: PanelSpec, title: str, lines: Sequence[tuple[str, str, str, TimeSeries]]
+) -> PlotPanel:
     """Each line is its name, its colour, its metric and its series."""
     filled = set(map(spelled, question.fill))
     traces = [line(name, colour, series, fill=name in filled) for name, colour, _, series in lines]
-    rows = [Row(name, colour, figures(metric, series.values)) for name, colour, metric, series in lines]
+    rows = [LegendRow(name, colour, figures(metric, series.values)) for name, colour, metric, series in lines]
     columns = ("min", "mean", "max")
-    return Panel(
+    return PlotPanel(
         title, question.unit, traces, columns, rows, from_zero=question.from_zero, axis=question.axis
     )
 
 
-def answers(question: Question, names: Iterable[str]) -> list[tuple[str, str]]:
+def answers(question: PanelSpec, names: Iterable[str]) -> list[tuple[str, str]]:
     """What each line is called, and its series; as the roles are listed, then by number: f2 before f10."""
     found = [(match["part"], name) for name in names if (match := re.fullmatch(question.pattern, name))]
     order = list(ROLES)
@@ -189,15 +191,15 @@ def figures(metric: str, values: Sequence[float]) -> tuple[str, ...]:
     known = (min(values), sum(values) / len(values), max(values))
     if metric.endswith("cpu_share"):
         return tuple(f"{figure:.2f}" for figure in known)
-    return tuple(told(metric, figure) for figure in known)
+    return tuple(format_metric(metric, figure) for figure in known)
 
 
-def _distribution(name: str, unit: str, histogram: Histogram) -> Panel:
+def _distribution(name: str, unit: str, histogram: Histogram) -> PlotPanel:
     x, y = bars(histogram)
-    rows = [Row(key, "", (value,)) for key, value in spread(histogram, unit).items()]
+    rows = [LegendRow(key, "", (value,)) for key, value in spread(histogram, unit).items()]
     title = distribution_title(name)
-    trace = Trace(title, "blue", x, y, fill=True)
-    return Panel(title, unit, [trace], (f"{histogram.count:,} samples",), rows, log=True)
+    trace = PlotLine(title, "blue", x, y, fill=True)
+    return PlotPanel(title, unit, [trace], (f"{histogram.count:,} samples",), rows, log=True)
 
 
 def spread(histogram: Histogram, unit: str) -> dict[str, str]:

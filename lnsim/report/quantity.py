@@ -20,23 +20,23 @@ UNITS = {
 }  # fmt: skip
 
 
-class Direction(Enum):
+class BetterDirection(Enum):
     UP = 1  # more is better
     DOWN = -1
     NEITHER = 0
 
 
-def direction(metric: str) -> Direction:
+def direction(metric: str) -> BetterDirection:
     if metric.startswith("forwards."):  # names of nodes are in it, and one node's gain is another's loss
-        return Direction.UP if metric == "forwards.hub.fees_msat" else Direction.NEITHER
+        return BetterDirection.UP if metric == "forwards.hub.fees_msat" else BetterDirection.NEITHER
     if BETTER_LESS.search(metric):
-        return Direction.DOWN
+        return BetterDirection.DOWN
     if BETTER_MORE.search(metric):
-        return Direction.UP
-    return Direction.DOWN if LATENCY.search(metric) else Direction.NEITHER
+        return BetterDirection.UP
+    return BetterDirection.DOWN if LATENCY.search(metric) else BetterDirection.NEITHER
 
 
-def told(metric: str, value: float) -> str:
+def format_metric(metric: str, value: float) -> str:
     """A value with its unit, in as few digits as are meaningful."""
     name = re.sub(r"\.(max|mean|min|last)$", "", metric)
     if name.endswith("per_s"):

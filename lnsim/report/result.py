@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from lnsim.metrics.recorder import Mark, Measured, Series, Window, percentile
+from lnsim.metrics.recorder import TimelineMark, TimeSeries, TimeWindow, UnitHistogram, percentile
 from lnsim.scenario.metrics import is_counter
 
 RUNNING_NODES = "nodes"  # the mode of a run that drives nodes which it did not start
@@ -31,10 +31,10 @@ class RunResult(Struct, frozen=True, kw_only=True):
     versions: dict[str, str] = {}
     machine: dict[str, str] = {}
     metrics: dict[str, float] = {}
-    scopes: dict[str, Window] = {}  # workloads and stages with metrics of their own, and when they were
-    series: dict[str, Series] = {}
-    marks: list[Mark] = []
-    histograms: dict[str, Measured] = {}
+    scopes: dict[str, TimeWindow] = {}  # workloads and stages with metrics of their own, and when they were
+    series: dict[str, TimeSeries] = {}
+    marks: list[TimelineMark] = []
+    histograms: dict[str, UnitHistogram] = {}
     expectations: list[Check] = []
     invariants: list[Check] = []
     complaints: list[str] = []  # what went wrong besides; each fails the run

@@ -3,8 +3,8 @@
 import re
 from collections.abc import Iterator, Mapping
 
-from lnsim.report.parts import earnings, tally
-from lnsim.report.quantity import number, seconds, told
+from lnsim.report.breakdowns import earnings, tally
+from lnsim.report.quantity import format_metric, number, seconds
 from lnsim.report.result import RunResult
 
 LATENCY_COLUMNS = ("count", "mean", "p50", "p90", "p95", "p99", "max")
@@ -51,7 +51,9 @@ def _rates(result: RunResult) -> str:
         return ""
     words = {"offered_per_s": "offered", "settled_per_s": "settled", "success_ratio": "succeeded"}
     found = ((name, result.metrics.get(f"payments.{name}")) for name in words)
-    text = ", ".join(f"{told(name, value)} {words[name]}" for name, value in found if value is not None)
+    text = ", ".join(
+        f"{format_metric(name, value)} {words[name]}" for name, value in found if value is not None
+    )
     window = result.scopes.get("")
     return f"{text}, after a warm-up of {seconds(window.from_s)}" if window and window.from_s else text
 
@@ -66,7 +68,7 @@ def _busiest(result: RunResult) -> str:
     peak = result.metrics.get(f"{name}.cpu_share.max", cores[name])
     memory = result.metrics.get(f"{name}.rss_mb.max")
     text = f"{NAMES.get(name, name)}: {cores[name]:.2f} cores, {peak:.2f} at most"
-    return text if memory is None else f"{text}, {told('rss_mb', memory)}"
+    return text if memory is None else f"{text}, {format_metric('rss_mb', memory)}"
 
 
 def _generator(metrics: Mapping[str, float]) -> str:

@@ -3,7 +3,7 @@
 import time
 
 
-class TimeLeft:
+class TimeLeftEstimator:
     """Extrapolates from the progress since its creation, when `done_share` of the work was done."""
 
     def __init__(self, done_share: float = 0.0) -> None:
@@ -18,10 +18,10 @@ class TimeLeft:
         """`done_share` is from 0 to 1. With a comma before it; empty while nothing can be said."""
         if (done := min(done_share, 1.0) - self._began_share) <= 0:
             return ""
-        return f", {spoken(self.passed_s * max(0.0, 1 - done_share) / done)} left"
+        return f", {format_duration(self.passed_s * max(0.0, 1 - done_share) / done)} left"
 
 
-def spoken(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     if seconds < 100:
         return f"{seconds:.0f} s"
     return f"{seconds / 60:.0f} min" if seconds < 6_000 else f"{seconds / 3_600:.1f} h"

@@ -8,9 +8,9 @@ from rich.table import Table
 from rich.text import Text
 
 from lnsim.metrics.recorder import failures
-from lnsim.report.parts import COLUMNS
-from lnsim.report.parts import parts as by_name
-from lnsim.report.quantity import seconds, told
+from lnsim.report.breakdowns import COLUMNS
+from lnsim.report.breakdowns import parts as by_name
+from lnsim.report.quantity import format_metric, seconds
 from lnsim.report.result import RUNNING_NODES, Check, RunResult
 from lnsim.report.summary import LATENCY_COLUMNS, facts, latencies
 from node.inputs.text import printable
@@ -110,4 +110,4 @@ def found(check: Check) -> str:
         return "" if check.holds or not COMPARED.search(check.text) else "not measured"
     if isinstance(check.value, str):
         return check.value
-    return told(check.text.split()[0] if check.text else "", check.value)
+    return format_metric(check.text.split()[0] if check.text else "", check.value)

@@ -12,13 +12,13 @@ import msgspec
 from msgspec import Struct
 
 from lnsim.chain.model import DEPTH
-from lnsim.process.api_client import CallFailed, Node, calls
+from lnsim.process.api_client import CallableNode, CallFailed, calls
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.scenario.foreign import for_leaf, leaves
 from lnsim.scenario.model import ONION, OURS, BetweenSpec, ChannelsSpec, Limits
 from lnsim.scenario.network import edges
-from lnsim.scenario.policies import End, ends
-from lnsim.scenario.stage import Group, Stage, chain_of, onion_of
+from lnsim.scenario.policies import ChannelEnd, ends
+from lnsim.scenario.stage import PeerGroup, Stage, chain_of, onion_of
 from lnsim.scenario.workloads import HUB
 from node.runtime.config.model import ChannelConfig
 from node.schema.api import AsyncApi
@@ -38,24 +38,24 @@ POLL_S = 0.1
 Say = Callable[[str, str], None]
 
 
-class Tie(Struct, frozen=True):
+class PlannedConnection(Struct, frozen=True):
     """A node, and the peer that it dials."""
 
     name: str
-    node: Node
+    node: CallableNode
     other: str
     node_id: str  # of the other one
     address: str
 
 
-Opening = tuple[Tie, ChannelsSpec | BetweenSpec]
+Opening = tuple[PlannedConnection, ChannelsSpec | BetweenSpec]
 
 
-class Builder:
+class NetworkBuilder:
     """Builds a scenario's topology. `say` receives progress messages."""
 
     def __init__(self, stage: Stage, say: Say) -> None:
-        self.opened: dict[tuple[str, str], End] = {}  # by node and channel id
+        self.opened: dict[tuple[str, str], ChannelEnd] = {}  # by node and channel id
         self._ends = {(end.node, end.peer, end.number): end for end in ends(stage.scenario.topology)}
         self._of_pair: Counter[frozenset[str]] = Counter()
         self._stage = stage
@@ -65,7 +65,10 @@ class Builder:
         self._light = [group for group in groups if group.spec.channels is None]
         self._nodes = [node for group in self._whole for node in group.nodes]
         self._peers = {node.name: node for node in self._nodes}
-        self._everyone: dict[str, Node] = {**({} if stage.hub is None else {HUB: stage.hub}), **self._peers}
+        self._everyone: dict[str, CallableNode] = {
+            **({} if stage.hub is None else {HUB: stage.hub}),
+            **self._peers,
+        }
         self._opened: Counter[str] = Counter()  # channels of each, as far as we are
         by_onion = [group for group in self._whole if group.spec.through == ONION]
         self._by_onion = {node.name for group in by_onion for node in group.nodes}
@@ -107,7 +110,7 @@ class Builder:
                 return
             await _reconnect(movable[0])
 
-    def _ties(self) -> list[Tie]:
+    def _ties(self) -> list[PlannedConnection]:
         """To the node under test, but for those who have channels with others only; and along these.
 
         A leaf always dials, whichever side opens the channel, since it gets its gossip from the node that it
@@ -129,13 +132,13 @@ class Builder:
             ),
         ]
 
-    def _tie(self, name: str, other: str) -> Tie:
+    def _tie(self, name: str, other: str) -> PlannedConnection:
         stage, node = self._stage, self._everyone[name]
         if other == HUB:
             address = onion_of(stage).address if name in self._by_onion else stage.hub_address
-            return Tie(name, node, other, stage.hub_id, address)
+            return PlannedConnection(name, node, other, stage.hub_id, address)
         peer = self._peers[other]
-        return Tie(name, node, other, peer.node_id, peer.address)
+        return PlannedConnection(name, node, other, peer.node_id, peer.address)
 
     def _channels(self) -> list[Opening]:
         """Who opens one with whom, and on which terms."""
@@ -165,7 +168,7 @@ class Builder:
             of_all = "" if len(part) == len(todo) else f" of {len(todo)}"
             self._say("info", f"{funded}{of_all} channels funded, block {height}")
 
-    async def _open_one(self, tie: Tie, spec: ChannelsSpec | BetweenSpec) -> None:
+    async def _open_one(self, tie: PlannedConnection, spec: ChannelsSpec | BetweenSpec) -> None:
         """Policies are set before it confirms, so that its first channel_update has them."""
         self._of_pair[pair := frozenset((tie.name, tie.other))] += 1
         number = self._of_pair[pair]
@@ -294,7 +297,7 @@ class Builder:
         ours = [channel for channel in channels if {channel["node_1"], channel["node_2"]} <= ends]
         return len(ours) >= wanted and all(all(channel["updates"]) for channel in ours)
 
-    async def _crowd(self, group: Group) -> None:
+    async def _crowd(self, group: PeerGroup) -> None:
         assert group.swarm is not None
         result: dict[str, Any] = await group.swarm.call("connect", per_s=group.spec.connect_per_s)
         self._say("info", f"{result['connected']} light peers of {group.name} connected")
@@ -302,32 +305,32 @@ class Builder:
             self._say("bad", f"{result['failed']} light peers of {group.name} could not connect")
 
 
-async def _knows(node: Node, short_channel_id: str) -> bool:
+async def _knows(node: CallableNode, short_channel_id: str) -> bool:
     try:
         return all((await calls(node).graphchannel(short_channel_id=short_channel_id))["terms"])
     except CallFailed:
         return False
 
 
-def _each(group: Group) -> int:
+def _each(group: PeerGroup) -> int:
     return group.spec.channels.each if group.spec.channels else 0
 
 
-async def _connect(tie: Tie) -> None:
+async def _connect(tie: PlannedConnection) -> None:
     await _retrying(tie).connect(node_id=tie.node_id, address=tie.address)
 
 
-async def _reconnect(tie: Tie) -> None:
+async def _reconnect(tie: PlannedConnection) -> None:
     with contextlib.suppress(CallFailed):  # the other end may have been faster
         await calls(tie.node).disconnect(node_id=tie.node_id)
     await _connect(tie)
 
 
-def _retrying(tie: Tie) -> AsyncApi:
+def _retrying(tie: PlannedConnection) -> AsyncApi:
     return AsyncApi(partial(_again, tie))
 
 
-async def _again(tie: Tie, name: str, **arguments: Any) -> Any:
+async def _again(tie: PlannedConnection, name: str, **arguments: Any) -> Any:
     """A few tries: peers that all come at once meet limits that are meant for strangers."""
     for turn in range(TRIES - 1):
         with contextlib.suppress(CallFailed):

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 
-from lnsim.metrics.recorder import Series, failures
+from lnsim.metrics.recorder import TimeSeries, failures
 from lnsim.report.quantity import seconds
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import frontends
@@ -26,7 +26,9 @@ UNSENT = {
 }
 
 
-def caveats(scenario: Scenario, metrics: Mapping[str, float], series: Mapping[str, Series]) -> Iterator[str]:
+def caveats(
+    scenario: Scenario, metrics: Mapping[str, float], series: Mapping[str, TimeSeries]
+) -> Iterator[str]:
     if lag := generator_lag(metrics):
         yield lag
     expected = {parse(line).metric for line in scenario.expect}
@@ -83,7 +85,7 @@ def _interrupted(name: str, metrics: Mapping[str, float]) -> Iterator[str]:
         )
 
 
-def _spread(scenario: Scenario, series: Mapping[str, Series]) -> Iterator[str]:
+def _spread(scenario: Scenario, series: Mapping[str, TimeSeries]) -> Iterator[str]:
     """Frontends share one port, and the kernel picks one for each connection."""
     sampled = ((name, series.get(f"{name}.sessions")) for name in frontends(scenario))
     sessions = {name: found.values[0] for name, found in sampled if found is not None}

@@ -9,11 +9,11 @@ from typing import Any, Generic, TypeVar
 from msgspec import Struct, field
 
 from lnsim.metrics.recorder import MarkKind
-from lnsim.process.api_client import Node
-from lnsim.run.checks.ledger import Ledger
-from lnsim.run.figures import Rates
+from lnsim.process.api_client import CallableNode
+from lnsim.run.checks.ledger import ExpectedBalances
+from lnsim.run.derived_metrics import PaymentRateSampler
 from lnsim.run.payment_log import PaymentLog
-from lnsim.run.timing import Clock, repeat
+from lnsim.run.timing import ScenarioClock, repeat
 from lnsim.scenario.scopes import end_s
 from lnsim.scenario.stage import PeerNode, Stage, Swarm
 from lnsim.scenario.workloads import HUB, Fault, Lasting, Timed
@@ -23,14 +23,14 @@ S = TypeVar("S", bound=Timed)
 F = TypeVar("F", bound=Fault)
 
 
-class Context(Struct, eq=False):
+class RunContext(Struct, eq=False):
     """Mutable, since faults or the user can stall blocks and pause payments."""
 
     stage: Stage
-    ledger: Ledger
-    clock: Clock
-    rates: Rates
-    background: "Tasks"  # what goes on beside a workload: payments in flight
+    ledger: ExpectedBalances
+    clock: ScenarioClock
+    rates: PaymentRateSampler
+    background: "WorkloadTasks"  # what goes on beside a workload: payments in flight
     payment_log: PaymentLog | None = None
     logs_routes: bool = True  # which costs a call for each payment
     block_stalls: int = 0  # while there is any, no block comes by the chain's interval
@@ -55,7 +55,7 @@ class Context(Struct, eq=False):
             for name in ([HUB] if group == HUB else [node.name for node in self.stage.groups[group].nodes])
         ]
 
-    def node(self, name: str) -> Node:
+    def node(self, name: str) -> CallableNode:
         return self.ledger.nodes[name]
 
     def whole(self, group: str) -> Sequence[PeerNode]:
@@ -67,13 +67,13 @@ class Context(Struct, eq=False):
         return swarm
 
 
-class Entry(Generic[S]):
+class WorkloadRunner(Generic[S]):
     """Runs the workload at index `number` of a scenario."""
 
     chance = ""  # part of its RNG's name: changing it changes what each seed generates
     counters: Sequence[str] = ()  # reported even if they stay 0
 
-    def __init__(self, context: Context, spec: S, number: int) -> None:
+    def __init__(self, context: RunContext, spec: S, number: int) -> None:
         self._context = context
         self._spec = spec
         self._stage = context.stage
@@ -87,7 +87,7 @@ class Entry(Generic[S]):
         self._recorder.mark(kind, text, None if for_s is None else self._context.clock.now_s() + for_s)
 
 
-class Repeated(Entry[F], ABC):
+class RepeatingRunner(WorkloadRunner[F], ABC):
     """Acts at the workload's start, and again every `every_s`."""
 
     async def run(self) -> None:
@@ -98,7 +98,7 @@ class Repeated(Entry[F], ABC):
     async def _act(self) -> None: ...
 
 
-class Tasks:
+class WorkloadTasks:
     """Background tasks, all of which end before the final balances are read."""
 
     def __init__(self) -> None:

@@ -5,12 +5,12 @@ from contextlib import AbstractContextManager
 from typing import Any, Protocol, runtime_checkable
 
 from lnsim.process.api_client import CallFailed
-from lnsim.run.checks.oracle import Verdict
+from lnsim.run.checks.oracle import OracleVerdict
 from lnsim.scenario.stage import Stage
 from node.schema.events import InvoiceLine, PaymentLine
 
 
-class Host(Protocol):
+class HubHost(Protocol):
     """A fault that is a context manager lasts as long as its block."""
 
     @property
@@ -72,7 +72,7 @@ class Host(Protocol):
         """The hub has migrated: from now on both of its wallets count."""
         ...
 
-    def judge_claims(self) -> Verdict:
+    def judge_claims(self) -> OracleVerdict:
         """At the end of a run with a fee market."""
         ...
 
@@ -86,15 +86,15 @@ class Host(Protocol):
 
 
 @runtime_checkable
-class Hosted(Protocol):
+class StageWithHost(Protocol):
     """A stage that has a `HubHost`."""
 
     @property
-    def host(self) -> Host: ...
+    def host(self) -> HubHost: ...
 
 
-def host_of(stage: Stage) -> Host:
+def host_of(stage: Stage) -> HubHost:
     """Raises CallFailed outside of world mode."""
-    if not isinstance(stage, Hosted):
+    if not isinstance(stage, StageWithHost):
         raise CallFailed("this scenario has faults that exist in world mode only; run it with --world")
     return stage.host

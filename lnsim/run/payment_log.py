@@ -13,7 +13,7 @@ from node.errors import Refused
 from node.inputs.text import csv_cell
 
 
-class Line(Struct, frozen=True, kw_only=True):
+class PaymentLogLine(Struct, frozen=True, kw_only=True):
     """A dropped payment was never generated, and has no payer, payee or amount."""
 
     at_s: float  # its intended start
@@ -30,7 +30,7 @@ class Line(Struct, frozen=True, kw_only=True):
     route: str = ""  # the nodes of a settled payment: "a>hub>b", and "|" between MPP parts
 
 
-PaymentLog = Callable[[Line], None]
+PaymentLog = Callable[[PaymentLogLine], None]
 
 
 @contextmanager
@@ -48,7 +48,7 @@ def payment_log(path: Path | None) -> Iterator[PaymentLog | None]:
         raise Refused(f"--payments {path}: {error.strerror}; name another file") from None
     rows, errors = csv.writer(file, lineterminator="\n"), list[OSError]()
 
-    def write(line: Line) -> None:
+    def write(line: PaymentLogLine) -> None:
         try:
             if path.suffix == ".csv":
                 rows.writerow(csv_cell(each) if isinstance(each, str) else each for each in astuple(line))
@@ -58,7 +58,7 @@ def payment_log(path: Path | None) -> Iterator[PaymentLog | None]:
             errors[:] = [error]
 
     if path.suffix == ".csv":
-        rows.writerow(Line.__struct_fields__)
+        rows.writerow(PaymentLogLine.__struct_fields__)
     try:
         yield write
     finally:

@@ -10,52 +10,58 @@ from typing import Any, assert_never
 from msgspec import Struct
 
 from lnsim.metrics.recorder import OnSample
-from lnsim.peers.gauges import limit
-from lnsim.process.api_client import CallFailed, Node
+from lnsim.peers.gauges import generator_bottleneck
+from lnsim.process.api_client import CallableNode, CallFailed
 from lnsim.process.process import ProcessFailed
-from lnsim.report.live import LiveMetrics, Watched
+from lnsim.report.live import LiveMetrics, WatchedRun
 from lnsim.report.result import Check, RunResult
-from lnsim.run.builder import Builder, Say
+from lnsim.run.builder import NetworkBuilder, Say
 from lnsim.run.caveats import caveats
-from lnsim.run.checks import books, on_chain
+from lnsim.run.checks import balances, on_chain
 from lnsim.run.checks.afterwards import leaks, pay_all, within_policies
-from lnsim.run.checks.burial import BURIED_BLOCKS, RELAYED_PER_KW, Funded, bury, wait_for_others
-from lnsim.run.checks.claim_reorgs import ClaimReorgs
+from lnsim.run.checks.claim_reorgs import ClaimReorger
+from lnsim.run.checks.close_resolution import (
+    BURIED_BLOCKS,
+    RELAYED_PER_KW,
+    LiveChannelsView,
+    mine_until_resolved,
+    wait_for_others,
+)
 from lnsim.run.checks.invariants import AGREEMENT, NO_LEAK, Found, check, claim_cost_msat
-from lnsim.run.checks.ledger import Ledger
+from lnsim.run.checks.ledger import ExpectedBalances
 from lnsim.run.checks.liveness import LIVENESS, PATIENCE_S, unfinished
 from lnsim.run.checks.offers import OFFERS, reconcile_offers
 from lnsim.run.checks.reports import attribute_fees, false_reports, false_totals, read_totals
-from lnsim.run.context import Context, Tasks
-from lnsim.run.figures import SAMPLE_S, Rates, count_forwards
-from lnsim.run.host import Hosted, host_of
-from lnsim.run.judge import EndedEarly, Judge
+from lnsim.run.context import RunContext, WorkloadTasks
+from lnsim.run.derived_metrics import SAMPLE_S, PaymentRateSampler, count_forwards
+from lnsim.run.expectations import EndedEarly, ExpectationChecker
+from lnsim.run.host import StageWithHost, host_of
 from lnsim.run.payment_log import PaymentLog
-from lnsim.run.script import Scripted, ScriptFailed
-from lnsim.run.timing import Clock
-from lnsim.run.workloads.blocks import ChainEvent, Market, mine_every
-from lnsim.run.workloads.channel_churn import Churn
+from lnsim.run.script import ScriptFailed, ScriptRunner
+from lnsim.run.timing import ScenarioClock
+from lnsim.run.workloads.blocks import ChainEventRunner, FeeMarketRunner, mine_every
+from lnsim.run.workloads.channel_churn import ChannelChurnRunner
 from lnsim.run.workloads.edge_cases.runner import EdgeCaseRunner
-from lnsim.run.workloads.faults import Fault, Offline, OnionFault, Rolling
-from lnsim.run.workloads.force_closes import ByForce
+from lnsim.run.workloads.faults import FaultRunner, PeerOfflineRunner, RollingRestartRunner, TorFaultRunner
+from lnsim.run.workloads.force_closes import ForceCloseRunner
 from lnsim.run.workloads.growth import GrowthRunner
-from lnsim.run.workloads.hold_invoices import Holding
-from lnsim.run.workloads.host_faults import BitcoindFault, Recovering
-from lnsim.run.workloads.invalid_htlcs import InvalidOffers
-from lnsim.run.workloads.light import Crowd
-from lnsim.run.workloads.payments import Workload as Paying
-from lnsim.run.workloads.peer_habits import Habit
+from lnsim.run.workloads.hold_invoices import HoldInvoiceRunner
+from lnsim.run.workloads.host_faults import BitcoindFaultRunner, DataLossRunner
+from lnsim.run.workloads.invalid_htlcs import InvalidHtlcsRunner
+from lnsim.run.workloads.light import LightPeerRunner
+from lnsim.run.workloads.payments import PaymentsWorkloadRunner as Paying
+from lnsim.run.workloads.peer_habits import PeerHabitRunner
 from lnsim.run.workloads.skip_time import SkipTimeRunner
-from lnsim.run.workloads.wallet_users import Depositing, Migrating, Opening
-from lnsim.run.workloads.wallets import Coming
-from lnsim.run.workloads.withdrawals import Withdrawing
+from lnsim.run.workloads.wallet_users import ChannelOpenRunner, DepositRunner, WalletMigrationRunner
+from lnsim.run.workloads.wallets import MobileWalletsRunner
+from lnsim.run.workloads.withdrawals import WithdrawalRunner
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import TAKEOVERS
 from lnsim.scenario.metrics import uncounted
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.network import edges
-from lnsim.scenario.policies import End
+from lnsim.scenario.policies import ChannelEnd
 from lnsim.scenario.scopes import scopes
 from lnsim.scenario.stage import Stage, chain_of
 from lnsim.scenario.workloads import HUB
@@ -66,10 +72,10 @@ BURY_BLOCKS = 7  # so that what was opened or closed last is deep enough
 REBROADCAST_S = 1.0  # after a block, for what a full mempool had evicted
 PACKAGES = ("lnsim", "msgspec", "coincurve", "wallycore", "cryptography", "uvloop")
 
-Timeline = Callable[[Context], Awaitable[None]]
+Timeline = Callable[[RunContext], Awaitable[None]]
 
 
-class Origin(Struct, frozen=True):
+class RunInvocation(Struct, frozen=True):
     """The mode, command and start time of a run, for its report."""
 
     mode: str
@@ -80,14 +86,14 @@ class Origin(Struct, frozen=True):
     on_sample: OnSample | None = None
 
 
-class Run:
+class ScenarioRun:
     """`result` is set once it has run. `phase` is for the display."""
 
-    def __init__(self, stage: Stage, clock: Clock, origin: Origin, say: Say) -> None:
+    def __init__(self, stage: Stage, clock: ScenarioClock, origin: RunInvocation, say: Say) -> None:
         """`clock` is that of the stage's recorder, and starts again when the scenario does."""
         self.stage = stage
         self.phase = "starting"
-        self.context: Context | None = None  # once the workloads begin
+        self.context: RunContext | None = None  # once the workloads begin
         self._first_block: int | None = None  # that the books read; None: as far back as a reorg may go
         self._origin = origin
         self._say = say
@@ -97,10 +103,10 @@ class Run:
         self._clock = clock
         self._sampled_s = 0.0
         self._lasted_s = stage.scenario.duration_s
-        self.judge = Judge(stage.scenario, stage.recorder)
+        self.judge = ExpectationChecker(stage.scenario, stage.recorder)
         stage.recorder.on_sample = origin.on_sample
         if origin.live is not None:
-            origin.live.watch(Watched(stage.scenario, origin.mode, stage.seed, stage.recorder))
+            origin.live.watch(WatchedRun(stage.scenario, origin.mode, stage.seed, stage.recorder))
 
     @property
     def now_s(self) -> float:
@@ -137,37 +143,39 @@ class Run:
         self.phase = "done"
         return self._result(asyncio.get_running_loop().time() - began_s)
 
-    def broken_off(self, why: str) -> RunResult:
+    def aborted_result(self, why: str) -> RunResult:
         """The result of a run that was cut short. Its final balances are unknown."""
         self.phase = "done"
         self._complaints += [*self.stage.complaints, why]
         self._lasted_s = min(self._lasted_s, self._clock.now_s())
         return self._result(self._clock.now_s())
 
-    async def _build(self) -> Builder:
-        builder = Builder(self.stage, self._say)
+    async def _build(self) -> NetworkBuilder:
+        builder = NetworkBuilder(self.stage, self._say)
         await builder.build()
         return builder
 
-    async def _middle(self, opened: Mapping[tuple[str, str], End], timeline: Timeline | None) -> None:
+    async def _middle(self, opened: Mapping[tuple[str, str], ChannelEnd], timeline: Timeline | None) -> None:
         stage = self.stage
         whole: dict[str, Any] = {n.name: n for group in stage.groups.values() for n in group.nodes}
-        nodes: dict[str, Node] = whole if stage.hub is None else {HUB: stage.hub, **whole}
+        nodes: dict[str, CallableNode] = whole if stage.hub is None else {HUB: stage.hub, **whole}
         node_ids = {HUB: stage.hub_id, **{name: node.node_id for name, node in whole.items()}}
-        ledger = Ledger(nodes, node_ids, hub_alone=_forwards_alone(stage.scenario))
+        ledger = ExpectedBalances(nodes, node_ids, hub_alone=_forwards_alone(stage.scenario))
         ledger.first_block = self._first_block
-        before = await books.read(nodes, stage.chain, ledger)
+        before = await balances.read(nodes, stage.chain, ledger)
         totals_before = await read_totals(nodes)
         self._clock.restart()
         self.judge.begin()
         if stage.scenario.topology.cluster.standby:
             stage.recorder.count(TAKEOVERS, 0)  # reported even if it stays 0
-        rates = Rates(stage.recorder, self._clock)
-        self.context = Context(stage, ledger, self._clock, rates, Tasks(), self._origin.payment_log)
+        rates = PaymentRateSampler(stage.recorder, self._clock)
+        self.context = RunContext(
+            stage, ledger, self._clock, rates, WorkloadTasks(), self._origin.payment_log
+        )
         self.phase = "running"
         given_up = await self._workloads(self.context, timeline)
         await self._confirm_all(ledger)
-        after = await books.read(nodes, stage.chain, ledger)
+        after = await balances.read(nodes, stage.chain, ledger)
         after, probed = await self._afterwards(ledger, opened, before, after)
         if stage.hub is not None and not ledger.violations.get(LIVENESS):
             # if the balances are not settled, they have been waited for already
@@ -177,7 +185,7 @@ class Run:
         if learnt := await ledger.learn_unknown():
             stage.recorder.count("payments.settled_unseen", learnt)
         await ledger.learn_withdrawals()
-        if isinstance(stage, Hosted):
+        if isinstance(stage, StageWithHost):
             on_chain.learn_deposits(ledger, stage.host)
             await on_chain.find_frozen_utxos(ledger)
             if needs(stage.scenario, wl.FeeMarket):
@@ -194,7 +202,7 @@ class Run:
         more = (*probed, *counted, *ledger.violations.items(), *await self._seen_inside(ledger, after))
         await self._check(ledger, before, after, given_up, *more)
 
-    async def _confirm_all(self, ledger: Ledger) -> None:
+    async def _confirm_all(self, ledger: ExpectedBalances) -> None:
         """The books know no fee that is in no block."""
         stage, chain = self.stage, self.stage.chain
         if chain is None:
@@ -214,13 +222,17 @@ class Run:
         if ledger.has_migrated:
             await on_chain.finish_migration(ledger, host_of(stage), chain)
 
-    async def _learn_dead_fundings(self, ledger: Ledger) -> None:
+    async def _learn_dead_fundings(self, ledger: ExpectedBalances) -> None:
         if ledger.has_funded:
             await on_chain.learn_dead_fundings(ledger, host_of(self.stage), self.stage.recorder)
 
     async def _afterwards(
-        self, ledger: Ledger, opened: Mapping[tuple[str, str], End], before: books.Books, after: books.Books
-    ) -> tuple[books.Books, list[Found]]:
+        self,
+        ledger: ExpectedBalances,
+        opened: Mapping[tuple[str, str], ChannelEnd],
+        before: balances.BalanceSnapshot,
+        after: balances.BalanceSnapshot,
+    ) -> tuple[balances.BalanceSnapshot, list[Found]]:
         """Count the forwards, and try further payments: the books after these, and what they showed."""
         stage, stuck, left = self.stage, list[str](), list[str]()
         # a lost database takes its history along
@@ -234,20 +246,25 @@ class Run:
             left = await leaks(stage, ledger, usable)
             if stage.chain is not None and ledger.touched_the_chain:
                 await stage.chain.mine(1)  # for what was swept since: by LDK, or as fees have fallen
-            after = await books.read(ledger.nodes, stage.chain, ledger)
+            after = await balances.read(ledger.nodes, stage.chain, ledger)
         return after, [("everybody can pay everybody afterwards", stuck), (NO_LEAK, left)]
 
     async def _check(
-        self, ledger: Ledger, before: books.Books, after: books.Books, given_up: int, *more: Found
+        self,
+        ledger: ExpectedBalances,
+        before: balances.BalanceSnapshot,
+        after: balances.BalanceSnapshot,
+        given_up: int,
+        *more: Found,
     ) -> None:
         self._checks, complaints = await check(self.stage, ledger, before, after, given_up, *more)
         if self._origin.mode != "world":
             self._checks = [each for each in self._checks if each.text not in (AGREEMENT, NO_LEAK)]
         self._complaints += complaints
 
-    async def _seen_inside(self, ledger: Ledger, after: books.Books) -> list[Found]:
+    async def _seen_inside(self, ledger: ExpectedBalances, after: balances.BalanceSnapshot) -> list[Found]:
         """The invariants that only a world can check."""
-        if not isinstance(self.stage, Hosted):
+        if not isinstance(self.stage, StageWithHost):
             return []
         host, dust_msat = self.stage.host, claim_cost_msat(self.stage.scenario)
         if ledger.recoverable_msat is not None:
@@ -255,18 +272,20 @@ class Run:
         untrue = await false_reports(ledger, host.reports, after.remains.taken, dust_msat)
         return [("every outcome reported as final is true", untrue), *host.findings()]
 
-    async def _count_losses(self, ledger: Ledger, before: books.Books, after: books.Books) -> None:
+    async def _count_losses(
+        self, ledger: ExpectedBalances, before: balances.BalanceSnapshot, after: balances.BalanceSnapshot
+    ) -> None:
         """What closes by force may cost."""
         if not ledger.forced:
             return
-        ledger.forgive(after.remains.commitments)
+        ledger.drop_unconfirmed_breaches(after.remains.commitments)
         await ledger.learn_unclaimed(after.remains.taken)
         count = self.stage.recorder.count
         count("closes.fees_sat", after.fees_sat - before.fees_sat)
         count("closes.left_sat", after.left_sat)
         count("closes.unclaimed_msat", sum(msat for _, msat in ledger.unclaimed))
 
-    async def _workloads(self, context: Context, timeline: Timeline | None) -> int:
+    async def _workloads(self, context: RunContext, timeline: Timeline | None) -> int:
         """All of the scenario's, and what they began to its end; blocks and samples beside them. How many never ended."""
         beside = []
         if timeline is None:
@@ -276,7 +295,7 @@ class Run:
         try:
             await (timeline or self._play)(context)
             self.phase = "settling"
-            if isinstance(self.stage, Hosted):
+            if isinstance(self.stage, StageWithHost):
                 # the balance checks read it, whether or not the hub has needed it since
                 self.stage.host.load_wallet()
             if context.ledger.forced:
@@ -295,24 +314,24 @@ class Run:
                 task.cancel()
             await asyncio.gather(*beside, return_exceptions=True)
 
-    async def _play(self, context: Context) -> None:
+    async def _play(self, context: RunContext) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._judging())
             for number, workload in enumerate(self.stage.scenario.workloads):
                 group.create_task(_runner(context, workload, number), name=f"workload {number}")
 
-    async def _bury(self, context: Context) -> None:
+    async def _bury(self, context: RunContext) -> None:
         """Payments may hang on the chain, and end with its blocks."""
         ledger, chain = context.ledger, chain_of(self.stage)
         spec = self.stage.scenario.topology.chain
-        reorgs = ClaimReorgs(chain, spec.claim_reorgs, self.stage.recorder) if spec.claim_reorgs else None
+        reorgs = ClaimReorger(chain, spec.claim_reorgs, self.stage.recorder) if spec.claim_reorgs else None
         # a block of the interval would confirm a claim again before its node is asked
         context.block_stalls += reorgs is not None
         await self._learn_dead_fundings(ledger)
         nodes = ledger.nodes
         if ledger.unfunded:
-            nodes = {name: Funded(node, ledger.unfunded) for name, node in nodes.items()}
-        await bury(nodes, chain, ledger.forced, spec.min_feerate_per_kw, reorgs)
+            nodes = {name: LiveChannelsView(node, ledger.unfunded) for name, node in nodes.items()}
+        await mine_until_resolved(nodes, chain, ledger.forced, spec.min_feerate_per_kw, reorgs)
         context.block_stalls -= reorgs is not None
         if self.stage.versions and ledger.first_block is not None:
             await wait_for_others(ledger.nodes, chain, ledger.first_block, ledger.forced)
@@ -322,7 +341,7 @@ class Run:
         duration_s = self.stage.scenario.duration_s
         while (now_s := self._clock.now_s()) < duration_s:
             await self._clock.until(min(now_s + SAMPLE_S, duration_s))
-            for text in self.judge.newly_lost(self._clock.now_s()):
+            for text in self.judge.newly_failed(self._clock.now_s()):
                 self.stage.recorder.mark("bad", f"can't hold any more: {text}")
                 if self.stage.scenario.fail_fast:
                     raise EndedEarly(text)
@@ -342,7 +361,7 @@ class Run:
         expectations = self.judge.checks(self._lasted_s)
         measured = recorder.metrics()
         metrics = dict(sorted((uncounted(measured) | measured | self.judge.asked()).items()))
-        limited, series = limit(metrics), recorder.series()
+        limited, series = generator_bottleneck(metrics), recorder.series()
         return RunResult(
             name=scenario.name,
             claim=scenario.claim,
@@ -385,18 +404,18 @@ def _first(failures: BaseException) -> BaseException:
     return failures
 
 
-def _runner(context: Context, workload: wl.Workload, number: int) -> Coroutine[Any, Any, None]:
+def _runner(context: RunContext, workload: wl.Workload, number: int) -> Coroutine[Any, Any, None]:
     match workload:
         case wl.Payments():
             return Paying(context, workload, number).run()
         case wl.Script():
-            return Scripted(context, workload, number).run()
+            return ScriptRunner(context, workload, number).run()
         case wl.Hodl():
-            return Holding(context, workload, number).run()
+            return HoldInvoiceRunner(context, workload, number).run()
         case wl.Wallets():
-            return Coming(context, workload, number).run()
+            return MobileWalletsRunner(context, workload, number).run()
         case wl.ChannelChurn():
-            return Churn(context, workload, number).run()
+            return ChannelChurnRunner(context, workload, number).run()
         case (
             wl.ConnectionChurn()
             | wl.ReconnectStorm()
@@ -405,33 +424,33 @@ def _runner(context: Context, workload: wl.Workload, number: int) -> Coroutine[A
             | wl.OnionFlood()
             | wl.Rude()
         ):
-            return Crowd(context, workload, number).run()
+            return LightPeerRunner(context, workload, number).run()
         case wl.Kill() | wl.Restart() | wl.Pause() | wl.LinkFault() | wl.SlowDisk() | wl.DatabaseAway():
-            return Fault(context, workload, number).run()
+            return FaultRunner(context, workload, number).run()
         case wl.TorRestart() | wl.TorKill() | wl.TorControlCut() | wl.TorCircuits():
-            return OnionFault(context, workload, number).run()
+            return TorFaultRunner(context, workload, number).run()
         case wl.ForceClose() | wl.Cheat() | wl.Withhold() | wl.Contest() | wl.StuckHtlcs():
-            return ByForce(context, workload, number).run()
+            return ForceCloseRunner(context, workload, number).run()
         case wl.RpcErrors() | wl.BitcoindRestart() | wl.WalletFault():
-            return BitcoindFault(context, workload, number).run()
+            return BitcoindFaultRunner(context, workload, number).run()
         case wl.DataLoss():
-            return Recovering(context, workload, number).run()
+            return DataLossRunner(context, workload, number).run()
         case wl.PeerHabit():
-            return Habit(context, workload, number).run()
+            return PeerHabitRunner(context, workload, number).run()
         case wl.PeerOffline():
-            return Offline(context, workload, number).run()
+            return PeerOfflineRunner(context, workload, number).run()
         case wl.Withdraw():
-            return Withdrawing(context, workload, number).run()
+            return WithdrawalRunner(context, workload, number).run()
         case wl.Deposit():
-            return Depositing(context, workload, number).run()
+            return DepositRunner(context, workload, number).run()
         case wl.Open():
-            return Opening(context, workload, number).run()
+            return ChannelOpenRunner(context, workload, number).run()
         case wl.MigrateWallet():
-            return Migrating(context, workload, number).run()
+            return WalletMigrationRunner(context, workload, number).run()
         case wl.FeeMarket():
-            return Market(context, workload, number).run()
+            return FeeMarketRunner(context, workload, number).run()
         case wl.InvalidHtlcs():
-            return InvalidOffers(context, workload, number).run()
+            return InvalidHtlcsRunner(context, workload, number).run()
         case wl.Growth():
             return GrowthRunner(context, workload, number).run()
         case wl.SkipTime():
@@ -439,9 +458,9 @@ def _runner(context: Context, workload: wl.Workload, number: int) -> Coroutine[A
         case wl.EdgeCases():
             return EdgeCaseRunner(context, workload, number).run()
         case wl.RollingRestart():
-            return Rolling(context, workload, number).run()
+            return RollingRestartRunner(context, workload, number).run()
         case wl.Mine() | wl.Reorg() | wl.FeeSpike() | wl.BlockStall():
-            return ChainEvent(context, workload, number).run()
+            return ChainEventRunner(context, workload, number).run()
         case _:
             assert_never(workload)
 

@@ -6,8 +6,8 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from lnsim.run.cashier import Cashier, Outcome, Payment
-from lnsim.run.context import Context, Entry
+from lnsim.run.context import RunContext, WorkloadRunner
+from lnsim.run.payment_runner import Outcome, PaymentRunner, PlannedPayment
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.metrics import INTERRUPTED
 from lnsim.scenario.scopes import name_of
@@ -22,7 +22,7 @@ class ScriptFailed(Exception):  # noqa: N818 - it says what failed
     """An error in the user's script, with its line."""
 
 
-class Activity:
+class UserActivity:
     """What a virtual user is currently doing."""
 
     def __init__(self) -> None:
@@ -40,13 +40,13 @@ class User:
 
     def __init__(
         self,
-        context: Context,
-        cashier: Cashier,
+        context: RunContext,
+        cashier: PaymentRunner,
         scope: str,
         name: str,
         random: Random,
         options: Mapping[str, Any],
-        activity: Activity,
+        activity: UserActivity,
     ) -> None:
         self._activity = activity
         self.name = name
@@ -79,7 +79,7 @@ class User:
             raise ValueError(f"amount_msat must be a positive integer, not {amount_msat!r}")
         if payee not in self._context.ledger.nodes:
             payee = self.random.choice(self.nodes(payee))
-        payment = Payment(self.name, payee, amount_msat, "keysend" if keysend else "invoice")
+        payment = PlannedPayment(self.name, payee, amount_msat, "keysend" if keysend else "invoice")
         if self._activity.is_over:
             raise asyncio.CancelledError
         task = self._context.background.begin(self._cashier.make(payment), "payment")
@@ -102,21 +102,21 @@ class User:
         self._context.stage.recorder.observe(f"{self._scope}{figure}", seconds)
 
 
-class Scripted(Entry[Script]):
+class ScriptRunner(WorkloadRunner[Script]):
     """Runs one `python` entry of a scenario."""
 
-    def __init__(self, context: Context, spec: Script, number: int) -> None:
+    def __init__(self, context: RunContext, spec: Script, number: int) -> None:
         super().__init__(context, spec, number)
         self._file = Path(spec.file)
         self._acts = load_script(self._file)
         name, nodes = name_of(spec), context.names(spec.payers)
-        cashier = Cashier(context, name, spec.timeout_s)
+        cashier = PaymentRunner(context, name, spec.timeout_s)
         counters = {f"{name}.{figure}" for figure in counters_of(self._file)}
         # a counter of the file starts at 0; a misspelt one has no value
         for line in context.stage.scenario.expect:
             if (metric := parse(line).metric) in counters:
                 context.stage.recorder.count(metric, 0)
-        self._activities = [Activity() for _ in range(spec.users)]
+        self._activities = [UserActivity() for _ in range(spec.users)]
         self._users = [
             User(
                 context,
@@ -146,7 +146,7 @@ class Scripted(Entry[Script]):
             activity.is_over = True
             begin(_dismiss(task, activity), "user's end")
 
-    async def _again_and_again(self, user: User, activity: Activity) -> None:
+    async def _again_and_again(self, user: User, activity: UserActivity) -> None:
         loop = asyncio.get_running_loop()
         while not activity.is_over:
             began_s = loop.time()
@@ -161,7 +161,7 @@ class Scripted(Entry[Script]):
             await asyncio.sleep(max(0.0, began_s + MIN_TURN_S - loop.time()))
 
 
-async def _dismiss(user: asyncio.Task[None], activity: Activity) -> None:
+async def _dismiss(user: asyncio.Task[None], activity: UserActivity) -> None:
     """A user who waits for a payment gets its outcome first: the slowest would otherwise go unmeasured."""
     if activity.payments:
         await asyncio.wait(activity.payments)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from msgspec import Struct
 
 
-class Clock:
+class ScenarioClock:
     """Seconds since the scenario began."""
 
     def __init__(self) -> None:
@@ -25,7 +25,7 @@ class Clock:
         await asyncio.sleep(max(0.0, at_s - self.now_s()))
 
 
-class Slope(Struct, frozen=True):
+class RateRamp(Struct, frozen=True):
     """A rate that changes linearly."""
 
     from_per_s: float
@@ -47,22 +47,22 @@ class Slope(Struct, frozen=True):
         return self.from_per_s + share * (self.to_per_s - self.from_per_s)
 
 
-def ramped(rate_per_s: float, ramp_s: float, lasts_s: float) -> list[Slope]:
+def ramped(rate_per_s: float, ramp_s: float, lasts_s: float) -> list[RateRamp]:
     """A rate that rises from nothing for `ramp_s` and then stays; the end may cut the ramp short."""
     if lasts_s < ramp_s:
-        return [Slope(0.0, rate_per_s * lasts_s / ramp_s, lasts_s)]
-    return [Slope(0.0, rate_per_s, ramp_s), Slope(rate_per_s, rate_per_s, lasts_s - ramp_s)]
+        return [RateRamp(0.0, rate_per_s * lasts_s / ramp_s, lasts_s)]
+    return [RateRamp(0.0, rate_per_s, ramp_s), RateRamp(rate_per_s, rate_per_s, lasts_s - ramp_s)]
 
 
 def ticks(
-    clock: Clock, rate_per_s: float, ramp_s: float, end_s: float, draw: random.Random
+    clock: ScenarioClock, rate_per_s: float, ramp_s: float, end_s: float, draw: random.Random
 ) -> AsyncIterator[float]:
     """Poisson arrivals from now until `end_s`."""
-    return sloping(clock, ramped(rate_per_s, ramp_s, max(0.0, end_s - clock.now_s())), draw)
+    return ramped_arrivals(clock, ramped(rate_per_s, ramp_s, max(0.0, end_s - clock.now_s())), draw)
 
 
-async def sloping(
-    clock: Clock, slopes: Iterable[Slope], draw: random.Random | None, start_s: float | None = None
+async def ramped_arrivals(
+    clock: ScenarioClock, slopes: Iterable[RateRamp], draw: random.Random | None, start_s: float | None = None
 ) -> AsyncIterator[float]:
     """Poisson arrivals at these rates, or evenly spaced ones without `draw`.
 
@@ -86,7 +86,7 @@ async def sloping(
 
 
 async def at_intervals(
-    clock: Clock,
+    clock: ScenarioClock,
     start_s: float,
     end_s: float,
     interval_s: float,
@@ -104,7 +104,11 @@ async def at_intervals(
 
 
 async def repeat(
-    clock: Clock, start_s: float, every_s: float | None, end_s: float, act: Callable[[], Awaitable[None]]
+    clock: ScenarioClock,
+    start_s: float,
+    every_s: float | None,
+    end_s: float,
+    act: Callable[[], Awaitable[None]],
 ) -> None:
     """Act at the start, and again each `every_s` (never two at once) until `end_s`."""
     turn = 0

@@ -22,9 +22,9 @@ import numpy as np
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.scenario.graph_generator import CHANNELS, NODES, Shape, cached, messages, shape
+from lnsim.scenario.graph_generator import CHANNELS, NODES, GraphShape, cached, messages, shape
 from lnsim.scenario.model import GraphSpec
-from node.backend.graph.graph_keeper import row
+from node.backend.graph.graph_service import row
 from node.backend.store.store import Store
 from node.backend.store.tables import GOSSIP
 from node.errors import MalformedMessage, Refused
@@ -42,7 +42,7 @@ MAX_MSAT = 21_000_000 * 100_000_000_000
 MIN_NODES = 2
 
 
-class Planted(Struct, frozen=True):
+class PreloadedGraphSize(Struct, frozen=True):
     """The numbers of channels, updates and nodes that were stored."""
 
     channels: int
@@ -62,7 +62,7 @@ def deltas(spec: GraphSpec, seed: int, now_s: float, cache: Path | None = None) 
     return found
 
 
-def plant(store: Store, graph: Iterable[Delta]) -> Planted:
+def preload_graph(store: Store, graph: Iterable[Delta]) -> PreloadedGraphSize:
     """Store a graph in a database that no backend has open."""
     counts = {ChannelAdded: 0, ChannelUpdated: 0, NodeAnnounced: 0}
     every = iter(graph)
@@ -73,10 +73,10 @@ def plant(store: Store, graph: Iterable[Delta]) -> Planted:
                 rows.append(row(delta))
                 counts[type(delta)] += 1
         store.commit([(GOSSIP.put, rows)])
-    return Planted(counts[ChannelAdded], counts[ChannelUpdated], counts[NodeAnnounced])
+    return PreloadedGraphSize(counts[ChannelAdded], counts[ChannelUpdated], counts[NodeAnnounced])
 
 
-def shape_of(spec: GraphSpec, seed: int) -> Shape:
+def shape_of(spec: GraphSpec, seed: int) -> GraphShape:
     """The channels and policies in a gossip file. Raises Refused for a file that has none."""
     if spec.file:
         return _shape_of_file(Path(spec.file).expanduser())
@@ -104,7 +104,7 @@ def _name(spec: GraphSpec) -> str:
     return sha256(_bytes_of(Path(spec.file).expanduser())).hexdigest()[:16]
 
 
-def _aged(drawn: Shape, now_s: float) -> Shape:
+def _aged(drawn: GraphShape, now_s: float) -> GraphShape:
     """The same shape with its times, however old, moved to the two weeks before now."""
     is_there = drawn.timestamp > 0
     age_s = np.minimum(drawn.timestamp.max() - drawn.timestamp, STALE_AFTER_S)
@@ -119,10 +119,10 @@ def _bytes_of(path: Path) -> bytes:
         raise Refused(f"{path}: {error.strerror}; name a file of gossip messages") from error
 
 
-def _shape_of_file(path: Path) -> Shape:
+def _shape_of_file(path: Path) -> GraphShape:
     """The newest update of each direction counts; of nodes there is nothing to learn but their channels."""
-    channels: dict[int, gossip.ChannelFields] = {}
-    updates: dict[tuple[int, int], gossip.UpdateFields] = {}
+    channels: dict[int, gossip.ChannelAnnouncementFields] = {}
+    updates: dict[tuple[int, int], gossip.ChannelUpdateFields] = {}
     for raw in _messages_of(path):
         if raw[:2] == gossip.CHANNEL_ANNOUNCEMENT.to_bytes(2, "big"):
             fields = gossip.channel_fields(raw)
@@ -154,8 +154,9 @@ def _messages_of(path: Path) -> Iterator[bytes]:
 
 
 def _columns(
-    channels: dict[int, gossip.ChannelFields], updates: dict[tuple[int, int], gossip.UpdateFields]
-) -> Shape:
+    channels: dict[int, gossip.ChannelAnnouncementFields],
+    updates: dict[tuple[int, int], gossip.ChannelUpdateFields],
+) -> GraphShape:
     """Nodes are numbered as they appear; a capacity is not announced, but what may be forwarded is."""
     numbers: dict[bytes, int] = {}
     ids = sorted(channels)
@@ -166,7 +167,7 @@ def _columns(
     rows = [updates.get((short_channel_id, direction)) for short_channel_id in ids for direction in (0, 1)]
     most = np.array([min(u.htlc_maximum_msat, MAX_MSAT) if u else 0 for u in rows], np.int64)
     least = np.array([min(u.htlc_minimum_msat, MAX_MSAT) if u else 0 for u in rows], np.int64)
-    return Shape(
+    return GraphShape(
         short_channel_id=np.array(ids, np.int64),
         node_1=np.array(ends, np.int64)[:, 0],
         node_2=np.array(ends, np.int64)[:, 1],

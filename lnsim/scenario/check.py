@@ -34,7 +34,7 @@ from lnsim.scenario.model import (
     Scenario,
     Topology,
 )
-from lnsim.scenario.network import SHAPES, edges, mortals, pairs_of, wallet_kind, wallets
+from lnsim.scenario.network import SHAPES, edges, killable_peers, pairs_of, wallet_kind, wallets
 from lnsim.scenario.policies import policy_complaints
 from lnsim.scenario.running import as_groups, running_complaints
 from lnsim.scenario.scopes import WARMUP, end_s, name_of
@@ -46,7 +46,7 @@ from node.channel.feerates import ANCHOR_FEERATE_PER_KW
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.runtime.config.model import BackendConfig, ChannelConfig, FeeConfig
-from tor.config import Check, Service
+from tor.config import HealthCheckConfig, OnionServiceConfig
 
 # Of all channels: wallets get up to ten times that, of a chain that pays half as much for a block after every 150.
 MAX_TOTAL_SAT = 70_000_000_000
@@ -159,8 +159,10 @@ def _topology(scenario: Scenario) -> Complaints:
     yield from _settings("topology.cluster.backend", cluster.backend, BackendConfig, SET_BY_THE_RUN)
     if cluster.tor is not None:
         yield from cluster_only(scenario, "topology.cluster.tor is set", "has no Tor")
-        yield from _settings("topology.cluster.tor.service", cluster.tor.service, Service, OURS_OF_TOR)
-        yield from _settings("topology.cluster.tor.check", cluster.tor.check, Check)
+        yield from _settings(
+            "topology.cluster.tor.service", cluster.tor.service, OnionServiceConfig, OURS_OF_TOR
+        )
+        yield from _settings("topology.cluster.tor.check", cluster.tor.check, HealthCheckConfig)
 
 
 def supply_complaints(topology: Topology) -> Complaints:
@@ -490,7 +492,7 @@ def _exposed(workload: wl.Kill | wl.Restart | wl.Pause, scenario: Scenario) -> t
     """Processes that this can be done to."""
     topology = scenario.topology
     backends = (wl.BACKEND, wl.STANDBY) if topology.cluster.standby else (wl.BACKEND,)
-    peers = mortals(topology, scenario.modes if isinstance(workload, wl.Kill) else ())
+    peers = killable_peers(topology, scenario.modes if isinstance(workload, wl.Kill) else ())
     return (wl.ANY_FRONTEND, *backends, *frontends(scenario), *other_processes(topology), *peers)
 
 

@@ -5,7 +5,7 @@ import re
 
 from msgspec import Struct
 
-from lnsim.metrics.recorder import Window
+from lnsim.metrics.recorder import TimeWindow
 from lnsim.scenario.values import per_second, seconds_of
 from node.errors import Refused
 from node.inputs.amounts import parse_msat
@@ -43,7 +43,7 @@ class Expectation(Struct, frozen=True):
     metric: str
     comparison: str
     bound: float
-    window: Window | None = None  # None: the whole run
+    window: TimeWindow | None = None  # None: the whole run
     unit: str = ""  # as written; `bound` is in the metric's own unit
     measures: str = ""  # of a written unit: a value of UNITS
 
@@ -70,7 +70,7 @@ def parse(text: str) -> Expectation:
         bound = _bound(written, metric)
         times = [float(each) if NUMBER.fullmatch(each) else seconds_of(each) for each in moments if each]
         if bound is not None and None not in times:
-            window = Window(*(each or 0.0 for each in times)) if times else None
+            window = TimeWindow(*(each or 0.0 for each in times)) if times else None
             unit = written.lstrip("-0123456789_., ")
             return Expectation(metric, comparison, bound[0], window, unit, bound[1])
     raise Refused(

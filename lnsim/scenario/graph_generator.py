@@ -48,7 +48,7 @@ _DEGREE = (1, 1, 2, 2, 4, 5, 8, 17, 31, 45, 74, 101, 130, 224, 432, 652, 1000, 1
 Ints = NDArray[np.int64]
 
 
-class Shape(Struct, frozen=True):
+class GraphShape(Struct, frozen=True):
     """A graph's channels and routing policies. Index i of each column is channel i, direction 0 then 1."""
 
     short_channel_id: Ints
@@ -106,7 +106,7 @@ def node_secret(seed: int, node: int) -> bytes:
     return _secret(seed, "node", node)
 
 
-def shape(seed: int, channels: int, nodes: int) -> Shape:
+def shape(seed: int, channels: int, nodes: int) -> GraphShape:
     """Draw a graph: degrees with the real network's heavy tail, connected, some channels parallel."""
     assert channels >= nodes - 1 > 0, "a connected graph needs at least nodes - 1 channels"
     rng = np.random.default_rng(seed)
@@ -118,7 +118,7 @@ def shape(seed: int, channels: int, nodes: int) -> Shape:
     both = 2 * channels
     most = np.repeat(capacity, 2) * 1000
     maximum = np.minimum((most * _draw_float(rng, _HTLC_MAXIMUM_SHARE, both)).astype(np.int64) + 1, most)
-    return Shape(
+    return GraphShape(
         short_channel_id=short_channel_id,
         node_1=ends[:, 0],
         node_2=ends[:, 1],
@@ -187,7 +187,9 @@ def _secret(seed: int, kind: str, index: int) -> bytes:
     return hashlib.sha256(f"lnsim graph {seed} {kind} {index}".encode()).digest()
 
 
-def messages(drawn: Shape, seed: int, *, signed: bool = True, newest_s: int = TIMESTAMP) -> Iterator[Delta]:
+def messages(
+    drawn: GraphShape, seed: int, *, signed: bool = True, newest_s: int = TIMESTAMP
+) -> Iterator[Delta]:
     """A graph of this shape, its nodes' keys from the seed; a direction with timestamp 0 has no update."""
     nodes = 1 + int(max(drawn.node_1.max(), drawn.node_2.max()))
     secrets = [node_secret(seed, node) for node in range(nodes)]
@@ -234,7 +236,7 @@ def _channel_body(
     return pack(">H32sQ33s33s", 0, REGTEST, short_channel_id, *ids) + keys
 
 
-def _update_body(drawn: Shape, index: int, direction: int) -> bytes:
+def _update_body(drawn: GraphShape, index: int, direction: int) -> bytes:
     row = 2 * index + direction
     return pack(
         ">32sQIBBHQIIQ",

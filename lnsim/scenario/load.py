@@ -23,7 +23,7 @@ from node.inputs.files import MAX_TEXT_BYTES, read_text
 from node.inputs.yaml_fields import resolve
 from node.inputs.yaml_files import parse_mapping, parse_yaml
 from node.runtime.config.model import BackendConfig
-from tor.config import Check, Service
+from tor.config import HealthCheckConfig, OnionServiceConfig
 
 MAX_FILE_BYTES = MAX_TEXT_BYTES
 FROM_THE_FILE = ("name", "claim")  # its name and its first comment
@@ -85,8 +85,8 @@ def _resolved(raw: Any) -> Any:
     """The node's settings within are plain mappings to `Scenario`, so their own types read them first."""
     for section, kind in (
         (("backend",), BackendConfig),
-        (("tor", "service"), Service),
-        (("tor", "check"), Check),
+        (("tor", "service"), OnionServiceConfig),
+        (("tor", "check"), HealthCheckConfig),
     ):
         keys = ("topology", "cluster", *section)
         place = raw

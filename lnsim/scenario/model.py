@@ -29,25 +29,25 @@ Seconds = Annotated[float, Meta(ge=0)]
 Share = Annotated[float, Meta(ge=0, le=1)]
 
 
-class Section(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ScenarioSection(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A part of the file: an unknown field is an error, not a setting without effect."""
 
 
-class TorSpec(Section, frozen=True, kw_only=True):
+class TorSpec(ScenarioSection, frozen=True, kw_only=True):
     """An onion service in front of the frontends, in a private Tor network; `lntor` keeps it."""
 
     service: dict[str, Any] = {}  # tor.config.OnionServiceConfig, by field
     check: dict[str, Any] = {}  # tor.config.HealthCheckConfig, by field
 
 
-class WalletSpec(Section, frozen=True, kw_only=True):
+class WalletSpec(ScenarioSection, frozen=True, kw_only=True):
     """The on-chain wallet of the node under test at the start."""
 
     utxos: Annotated[int, Meta(ge=1, le=MAX_UTXOS)] = 1
     utxo_sat: Annotated[int, Meta(ge=1_000, le=MAX_CAPACITY_SAT)] = 10_000_000  # of each
 
 
-class ClusterSpec(Section, frozen=True, kw_only=True):
+class ClusterSpec(ScenarioSection, frozen=True, kw_only=True):
     """The node under test: one backend and its frontends."""
 
     frontends: Annotated[int, Meta(ge=0, le=MAX_FRONTENDS)] = 2  # 0: a standalone node, all in one process
@@ -64,7 +64,7 @@ class ClusterSpec(Section, frozen=True, kw_only=True):
     bitcoinds: Annotated[int, Meta(ge=1, le=3)] = 1  # all but the first are fallbacks without a wallet
 
 
-class ChannelsSpec(Section, frozen=True, kw_only=True):
+class ChannelsSpec(ScenarioSection, frozen=True, kw_only=True):
     """The channels that each peer of a group has with the node under test."""
 
     each: Annotated[int, Meta(ge=0, le=20)] = 1  # 0: none before a `channel_churn` opens some
@@ -74,7 +74,7 @@ class ChannelsSpec(Section, frozen=True, kw_only=True):
     announce: bool = True
 
 
-class PeersSpec(Section, frozen=True, kw_only=True):
+class PeersSpec(ScenarioSection, frozen=True, kw_only=True):
     """A group of simulated peers: whole nodes where it has channels, light ones (BOLT 8, BOLT 1, gossip) where not."""
 
     count: Annotated[int, Meta(ge=1, le=MAX_LIGHT_PEERS)]
@@ -94,7 +94,7 @@ class PeersSpec(Section, frozen=True, kw_only=True):
     latency_s: Annotated[float, Meta(ge=0, le=MAX_LATENCY_S)] = 0.0
 
 
-class Policy(Section, frozen=True, kw_only=True):
+class Policy(ScenarioSection, frozen=True, kw_only=True):
     """The routing policy of one direction of a channel. What is left out stays as it was."""
 
     base_msat: Count | None = None
@@ -120,14 +120,14 @@ class FeeRule(Policy, frozen=True, kw_only=True):
     channel: str = ""  # its name in metrics
 
 
-class Limits(Section, frozen=True, kw_only=True):
+class Limits(ScenarioSection, frozen=True, kw_only=True):
     """What the opener of a channel lets its peer have in flight. What is left out is as the opener is configured."""
 
     max_accepted_htlcs: Annotated[int, Meta(ge=1, le=483)] | None = None
     max_htlc_value_in_flight_msat: Positive | None = None
 
 
-class BetweenSpec(Section, frozen=True, kw_only=True):
+class BetweenSpec(ScenarioSection, frozen=True, kw_only=True):
     """Channels beyond those that each peer has with the node under test: a shape over the nodes of some groups."""
 
     of: tuple[str, ...]  # groups in order, or hub
@@ -143,7 +143,7 @@ class BetweenSpec(Section, frozen=True, kw_only=True):
     opener_limits: Limits = Limits()
 
 
-class GraphSpec(Section, frozen=True, kw_only=True):
+class GraphSpec(ScenarioSection, frozen=True, kw_only=True):
     """A graph around the node: generated with the shape of the real one, or the messages of a file."""
 
     channels: Count = 0
@@ -151,7 +151,7 @@ class GraphSpec(Section, frozen=True, kw_only=True):
     file: str = ""
 
 
-class ChainSpec(Section, frozen=True, kw_only=True):
+class ChainSpec(ScenarioSection, frozen=True, kw_only=True):
     bitcoind: bool = False  # a real one, in place of the embedded chain
     block_interval_s: Annotated[float, Meta(gt=0)] | None = None  # None: only what workloads mine
     min_feerate_per_kw: Annotated[int, Meta(ge=253)] | None = (
@@ -161,7 +161,7 @@ class ChainSpec(Section, frozen=True, kw_only=True):
     claim_reorgs: Annotated[int, Meta(ge=0, le=20)] = 0
 
 
-class NodeSpec(Section, frozen=True, kw_only=True):
+class NodeSpec(ScenarioSection, frozen=True, kw_only=True):
     """A node that is already running. `lnsim.scenario.running` has the fields of each implementation."""
 
     implementation: str = ""  # lnd, cln, eclair or lnsim; without one it can only be paid
@@ -177,7 +177,7 @@ class NodeSpec(Section, frozen=True, kw_only=True):
     password_file: str = ""
 
 
-class Topology(Section, frozen=True, kw_only=True):
+class Topology(ScenarioSection, frozen=True, kw_only=True):
     cluster: ClusterSpec = ClusterSpec()
     peers: dict[str, PeersSpec] = {}
     channels: tuple[BetweenSpec, ...] = ()
@@ -187,7 +187,7 @@ class Topology(Section, frozen=True, kw_only=True):
     nodes: dict[str, NodeSpec] = {}  # in place of all the above
 
 
-class Scenario(Section, frozen=True, kw_only=True):
+class Scenario(ScenarioSection, frozen=True, kw_only=True):
     """One file. `claim` is its first comment, `name` the file's; both are filled in where it is read."""
 
     duration_s: Annotated[float, Meta(gt=0, le=MAX_DURATION_S)]

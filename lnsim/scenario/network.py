@@ -17,7 +17,7 @@ SPARE_COINS = 4  # of a wallet, beyond one for each channel that it funds
 LEAST_COIN_SAT = 10_000_000
 
 
-class Edge(Struct, frozen=True):
+class PlannedChannel(Struct, frozen=True):
     """A channel to open, by the names of its ends."""
 
     opener: str
@@ -25,14 +25,14 @@ class Edge(Struct, frozen=True):
     spec: BetweenSpec
 
 
-class Named(PeersSpec, frozen=True, kw_only=True):
+class SinglePeerSpec(PeersSpec, frozen=True, kw_only=True):
     """A group of one, whose node has the group's name without a number; for scenarios that a program makes."""
 
     count: int = 1
 
 
 def node_names(group: str, spec: PeersSpec) -> list[str]:
-    if isinstance(spec, Named):
+    if isinstance(spec, SinglePeerSpec):
         return [group]
     return [f"{group}{number}" for number in range(1, spec.count + 1)]
 
@@ -49,10 +49,10 @@ def whole(topology: Topology) -> Topology:
     return replace(topology, peers=peers)
 
 
-def edges(topology: Topology) -> list[Edge]:
+def edges(topology: Topology) -> list[PlannedChannel]:
     """All channels of `topology.channels`; each pair of a shape once."""
     return [
-        Edge(opener, acceptor, between)
+        PlannedChannel(opener, acceptor, between)
         for between in topology.channels
         for opener, acceptor in pairs_of(between, topology)
     ]
@@ -64,7 +64,7 @@ def at_hub_alone(topology: Topology) -> list[str]:
     return [name for name, spec in topology.peers.items() if spec.channels and name not in elsewhere]
 
 
-def mortals(topology: Topology, modes: Sequence[str] = ()) -> list[str]:
+def killable_peers(topology: Topology, modes: Sequence[str] = ()) -> list[str]:
     """The peers that can be killed: each is its own process, and restarts from its stored state."""
     return [
         name

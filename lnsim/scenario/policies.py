@@ -10,10 +10,10 @@ from lnsim.scenario.model import OURS, BetweenSpec, Complaints, FeeRule, Topolog
 from lnsim.scenario.network import edges, node_names, pairs_of
 from lnsim.scenario.workloads import HUB
 from node.errors import Refused
-from node.payment import terms
+from node.payment import routing_policy
 
 
-class End(Struct, frozen=True):
+class ChannelEnd(Struct, frozen=True):
     """A channel as `node` sees it. `number` counts the channels of this pair from 1, in the order of opening."""
 
     node: str
@@ -23,7 +23,7 @@ class End(Struct, frozen=True):
     policy: dict[str, int]  # arguments of `setfees`, for payments from `node` to `peer`
 
 
-def ends(topology: Topology) -> list[End]:
+def ends(topology: Topology) -> list[ChannelEnd]:
     """With `topology.fees` applied in order."""
     found = list(_declared(topology))
     for rule in topology.fees:
@@ -32,9 +32,9 @@ def ends(topology: Topology) -> list[End]:
     return found
 
 
-def forwarders(topology: Topology) -> dict[str, list[End]]:
+def forwarders(topology: Topology) -> dict[str, list[ChannelEnd]]:
     """The nodes whose forwards are counted, with their channels: ours, with two channels or more."""
-    by_node: dict[str, list[End]] = {}
+    by_node: dict[str, list[ChannelEnd]] = {}
     for end in _declared(topology):
         by_node.setdefault(end.node, []).append(end)
     ours = _ours(topology)
@@ -45,7 +45,7 @@ def forwarders(topology: Topology) -> dict[str, list[End]]:
     }
 
 
-def _declared(topology: Topology) -> Iterator[End]:
+def _declared(topology: Topology) -> Iterator[ChannelEnd]:
     star = (
         (name, HUB, spec.channels)
         for group, spec in topology.peers.items()
@@ -62,10 +62,12 @@ def _declared(topology: Topology) -> Iterator[End]:
         if isinstance(spec, BetweenSpec):
             name, policies = spec.name, (spec.opener_fees.given, spec.acceptor_fees.given)
         for node, peer, policy in ((opener, acceptor, policies[0]), (acceptor, opener, policies[1])):
-            yield End(node, peer, number, name or (peer if number == 1 else f"{peer}_{number}"), policy)
+            yield ChannelEnd(
+                node, peer, number, name or (peer if number == 1 else f"{peer}_{number}"), policy
+            )
 
 
-def _matching(rule: FeeRule, every: list[End], topology: Topology) -> list[End]:
+def _matching(rule: FeeRule, every: list[ChannelEnd], topology: Topology) -> list[ChannelEnd]:
     nodes, peers = _named(rule.at, topology), _named(rule.to, topology)
     return [
         end
@@ -101,7 +103,7 @@ def policy_complaints(topology: Topology) -> Complaints:
         if end.policy and end.node not in ours:
             yield where, "cannot be set on another implementation; leave it out"
         try:
-            terms.check(convert(end.policy, terms.Setting))
+            routing_policy.check(convert(end.policy, routing_policy.PolicyOverride))
         except Refused as error:
             yield where, str(error)
 

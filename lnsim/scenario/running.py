@@ -8,7 +8,7 @@ from msgspec.structs import asdict, replace
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.model import ChannelsSpec, Complaints, NodeSpec, Scenario, Topology
-from lnsim.scenario.network import Named
+from lnsim.scenario.network import SinglePeerSpec
 from lnsim.scenario.scopes import scopes
 from node.errors import Refused
 from node.inputs.addresses import expand_home
@@ -36,7 +36,7 @@ def is_driven(spec: NodeSpec) -> bool:
 
 def as_groups(scenario: Scenario) -> Scenario:
     """Each node as a group of one, which is how workloads name it."""
-    peers = dict.fromkeys(scenario.topology.nodes, Named(channels=ChannelsSpec(each=0)))
+    peers = dict.fromkeys(scenario.topology.nodes, SinglePeerSpec(channels=ChannelsSpec(each=0)))
     return replace(scenario, topology=Topology(peers=dict(peers))) if peers else scenario
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-from lnsim.metrics.recorder import Window
+from lnsim.metrics.recorder import TimeWindow
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import Scenario
 
@@ -11,20 +11,20 @@ ALL = ""  # of the run; each other scope begins the names of its metrics: burst.
 WARMUP = "warmup."  # payments that are due before warmup_s, which are in no other scope
 
 
-def scopes(scenario: Scenario) -> dict[str, Window]:
+def scopes(scenario: Scenario) -> dict[str, TimeWindow]:
     """By what their metrics' names begin with, and when they are begun."""
-    found = {ALL: Window(0.0, scenario.duration_s)}
+    found = {ALL: TimeWindow(0.0, scenario.duration_s)}
     for workload in scenario.workloads:
         if isinstance(workload, wl.Payments | wl.Script) and (name := name_of(workload)):
-            found[f"{name}."] = Window(workload.start_s, end_s(workload, scenario))
+            found[f"{name}."] = TimeWindow(workload.start_s, end_s(workload, scenario))
         if isinstance(workload, wl.Payments):
             found |= {f"{stage.name}.": window for stage, window in timed(workload) if stage.name}
     if not (warmup_s := scenario.warmup_s):
         return found
     measured = {
-        name: Window(max(it.from_s, warmup_s), max(it.until_s, warmup_s)) for name, it in found.items()
+        name: TimeWindow(max(it.from_s, warmup_s), max(it.until_s, warmup_s)) for name, it in found.items()
     }
-    return {WARMUP: Window(0.0, warmup_s), **measured}
+    return {WARMUP: TimeWindow(0.0, warmup_s), **measured}
 
 
 def name_of(workload: wl.Payments | wl.Script) -> str:
@@ -32,11 +32,11 @@ def name_of(workload: wl.Payments | wl.Script) -> str:
     return workload.name or (Path(workload.file).stem if isinstance(workload, wl.Script) else "")
 
 
-def timed(workload: wl.Payments) -> Iterator[tuple[wl.RateStage, Window]]:
+def timed(workload: wl.Payments) -> Iterator[tuple[wl.RateStage, TimeWindow]]:
     """Its stages, each with its time."""
     from_s = workload.start_s
     for stage in workload.stages:
-        yield stage, Window(from_s, from_s + stage.duration_s)
+        yield stage, TimeWindow(from_s, from_s + stage.duration_s)
         from_s += stage.duration_s
 
 

@@ -13,16 +13,16 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
-from lnsim.chain.fee_market import Fees
-from lnsim.chain.left_on_chain import Remains
-from lnsim.metrics.recorder import Recorder
-from lnsim.process.api_client import CallFailed, Node
+from lnsim.chain.close_outputs import ForceCloseOutputs
+from lnsim.chain.fee_market import MarketFeerates
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.process.api_client import CallableNode, CallFailed
 from lnsim.scenario.model import PeersSpec, Scenario
 
 MAX_COMPLAINTS = 100
 
 
-class PeerNode(Node, Protocol):
+class PeerNode(CallableNode, Protocol):
     """A simulated peer that is a whole node. `call` takes the names of the node's API (`node.schema`)."""
 
     name: str
@@ -31,12 +31,12 @@ class PeerNode(Node, Protocol):
 
 
 class Swarm(Protocol):
-    """The light peers of a group, spread over workers. `call` takes the names of `lnsim.peers.swarm.swarm.Swarm`."""
+    """The light peers of a group, spread over workers. `call` takes the names of `lnsim.peers.swarm.swarm.LocalSwarm`."""
 
     async def call(self, name: str, **arguments: Any) -> Any: ...
 
 
-class Group(Struct, frozen=True):
+class PeerGroup(Struct, frozen=True):
     """Peers of one entry of `topology.peers`: `nodes` where they have channels, `swarm` where they are light."""
 
     name: str
@@ -52,7 +52,7 @@ class LinkState(Enum):
     DELAYED = "delay"
 
 
-class Chain(Protocol):
+class StageChain(Protocol):
     """Mines, reorgs and sets feerates on the run's chain."""
 
     async def height(self) -> int: ...
@@ -72,7 +72,7 @@ class Chain(Protocol):
         """From now on, blocks take nothing below this feerate, and estimates are twice that."""
         ...
 
-    async def follow_fees(self, schedule: Sequence[Fees]) -> None:
+    async def follow_fees(self, schedule: Sequence[MarketFeerates]) -> None:
         """A fee market with one entry for each block from the next on. An empty one ends it."""
         ...
 
@@ -84,12 +84,12 @@ class Chain(Protocol):
         """Fees of all transactions in these blocks (both included)."""
         ...
 
-    async def remains(self, from_height: int, to_height: int) -> Remains:
+    async def force_close_outputs(self, from_height: int, to_height: int) -> ForceCloseOutputs:
         """For the commitments in these blocks: how each HTLC was spent, and what is unswept."""
         ...
 
 
-class Onion(Protocol):
+class OnionServiceControl(Protocol):
     """Injects faults into the onion service in front of the frontends."""
 
     address: str  # ADDRESS.onion:PORT
@@ -114,18 +114,18 @@ class Onion(Protocol):
 class Stage(ABC):
     """The nodes, processes and chain of one run. Processes are named backend, f1, f2 and so on."""
 
-    hub: Node | None = None  # None: a node that was not started here, whose API nobody can ask
-    chain: Chain | None = None  # None: there is none to be had, and nothing of the scenario needs one
-    onion: Onion | None = None  # None where topology.cluster.tor is not set
+    hub: CallableNode | None = None  # None: a node that was not started here, whose API nobody can ask
+    chain: StageChain | None = None  # None: there is none to be had, and nothing of the scenario needs one
+    onion: OnionServiceControl | None = None  # None where topology.cluster.tor is not set
 
-    def __init__(self, scenario: Scenario, seed: int, recorder: Recorder) -> None:
+    def __init__(self, scenario: Scenario, seed: int, recorder: MetricsRecorder) -> None:
         self.scenario = scenario
         self.seed = seed
         self.recorder = recorder
         self.hub_id = ""
         self.hub_address = ""
         self.frontends: Sequence[str] = ()
-        self.groups: Mapping[str, Group] = {}
+        self.groups: Mapping[str, PeerGroup] = {}
         self.versions: Mapping[str, str] = {}  # of nodes that are not ours, by group
         # what must not happen in any run: a failed task, or a process that exited by itself
         self.complaints: list[str] = []
@@ -199,20 +199,20 @@ def _not_ours(what: str) -> CallFailed:
     return CallFailed(f"{what}: is not of this run")
 
 
-def chain_of(stage: Stage) -> Chain:
+def chain_of(stage: Stage) -> StageChain:
     """The stage's chain. A scenario that needs one does not start without it."""
     chain = stage.chain
     assert chain is not None, "a scenario that needs a chain was let through without"
     return chain
 
 
-async def fill_blocks(chain: Chain, scenario: Scenario) -> None:
+async def fill_blocks(chain: StageChain, scenario: Scenario) -> None:
     """Before any node looks at fees. Raises CallFailed."""
     if (feerate_per_kw := scenario.topology.chain.min_feerate_per_kw) is not None:
         await chain.fill_blocks(feerate_per_kw)
 
 
-def onion_of(stage: Stage) -> Onion:
+def onion_of(stage: Stage) -> OnionServiceControl:
     """For faults of tor: the file's check lets them through only where there is one."""
     onion = stage.onion
     assert onion is not None, "a fault of tor was let through without a tor"

@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from node.backend.store.store import StoreAway
+from node.backend.store.store import StoreUnavailable
 
 
-class Outage:
+class DatabaseOutage:
     """The outage state of one open database."""
 
     def __init__(self) -> None:
@@ -16,8 +16,8 @@ class Outage:
     def around(self, *, is_away: bool) -> Iterator[None]:
         """Commit within. The first transaction of an outage is taken and its answer lost; the others do not arrive."""
         if is_away and self._has_begun:
-            raise StoreAway("the database is away")
+            raise StoreUnavailable("the database is away")
         self._has_begun = is_away
         yield
         if is_away:
-            raise StoreAway("the database went away while it answered")
+            raise StoreUnavailable("the database went away while it answered")

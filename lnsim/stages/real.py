@@ -8,15 +8,15 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.gauges import Gauges, GeneratorGauge, Measured, answered
-from lnsim.peers.hub import Purse
-from lnsim.peers.worker.fleet import Commanded, Host
-from lnsim.peers.worker.pool import FEWEST_NODES_EACH, Crew, crews, hosted, populate
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.gauges import LoadGeneratorSampler, MeasuredProcess, ProcessSampler, answer_or_none
+from lnsim.peers.hub import InitialUtxos
+from lnsim.peers.worker.fleet import WorkerHandle, WorkerHost
+from lnsim.peers.worker.pool import FEWEST_NODES_EACH, WorkerAssignment, assign_workers, hosted, populate
 from lnsim.peers.worker.process import main
-from lnsim.process.json_lines import Remote
-from lnsim.process.place import make_place, remove_place
+from lnsim.process.json_lines import RemoteProcess
 from lnsim.process.process import Supervisor
+from lnsim.process.run_directory import make_run_directory, remove_run_directory
 from lnsim.process.waiting import all_of
 from lnsim.scenario.model import PeersSpec, Scenario
 from lnsim.scenario.network import node_names, wallets
@@ -25,7 +25,7 @@ from lnsim.scenario.stage import MAX_COMPLAINTS, Stage
 WORKERS = "workers"  # all of them, in figures
 
 
-class Processes:
+class LocalWorkerHost:
     """Implements `WorkerHost`: each worker is a process of this machine."""
 
     is_here, is_durable = True, False
@@ -33,19 +33,20 @@ class Processes:
     def __init__(self, supervisor: Supervisor, clock: Path | None = None) -> None:
         self._supervisor = supervisor
         self._clock = clock
-        self._workers: list[Remote] = []
+        self._workers: list[RemoteProcess] = []
 
     async def open(self) -> int:
         return (os.cpu_count() or 1) + 1
 
-    async def start(self, count: int) -> Sequence[Commanded]:
+    async def start(self, count: int) -> Sequence[WorkerHandle]:
         self._workers = [
-            Remote(f"worker{number}", main, self.is_durable, self._clock) for number in range(1, count + 1)
+            RemoteProcess(f"worker{number}", main, self.is_durable, self._clock)
+            for number in range(1, count + 1)
         ]
         await all_of(*(worker.spawn(self._supervisor) for worker in self._workers))
         return self._workers
 
-    def measured(self) -> Sequence[Measured]:
+    def measured(self) -> Sequence[MeasuredProcess]:
         return [self._supervisor.children[name] for name in self._started()]
 
     async def stop(self) -> None:
@@ -55,30 +56,30 @@ class Processes:
         return [worker.name for worker in self._workers if worker.name in self._supervisor.children]
 
 
-class RealStage(Stage):
+class ProcessStage(Stage):
     """To start: `_hire`, then `_populate` once the node under test is up."""
 
     def __init__(
         self,
         scenario: Scenario,
         seed: int,
-        recorder: Recorder,
+        recorder: MetricsRecorder,
         say: Callable[[str, str], None],
-        host: Host | None,
+        host: WorkerHost | None,
         directory: Path | None = None,
     ) -> None:
         """The peers live on `host`, or in processes of this machine. Without a `directory` it makes one, and removes it."""
         super().__init__(scenario, seed, recorder)
-        self.gauges = Gauges(recorder, time.monotonic)
-        self._generator = GeneratorGauge(recorder, time.monotonic)
+        self.gauges = ProcessSampler(recorder, time.monotonic)
+        self._generator = LoadGeneratorSampler(recorder, time.monotonic)
         self._tell = say
         self._owns_place = directory is None
-        self._place = directory or make_place("run")
+        self._place = directory or make_run_directory("run")
         self._supervisor = Supervisor(self._place, self._say)
-        self.workers_host = host or Processes(self._supervisor)
+        self.workers_host = host or LocalWorkerHost(self._supervisor)
         self._peers = hosted(scenario)
-        self._crews: Sequence[Crew] = ()
-        self._workers: Sequence[Commanded] = ()
+        self._crews: Sequence[WorkerAssignment] = ()
+        self._workers: Sequence[WorkerHandle] = ()
         self._is_started = False
 
     def left_over(self) -> int:
@@ -91,7 +92,7 @@ class RealStage(Stage):
             self._generator.sample(self.workers_host.measured(), here=self.workers_host.is_here)
             await asyncio.gather(self._sample_node(), self._sample_chain(), self._sample_workers())
 
-    def rows(self) -> dict[str, Sequence[Measured]]:
+    def rows(self) -> dict[str, Sequence[MeasuredProcess]]:
         """The processes that are measured, by their names in figures."""
         return {WORKERS: self.workers_host.measured()}
 
@@ -99,23 +100,29 @@ class RealStage(Stage):
         """What the node under test tells, where it can be asked."""
 
     async def _sample_chain(self) -> None:
-        if self.chain is not None and (height := await answered(self.chain.height())) is not None:
+        if self.chain is not None and (height := await answer_or_none(self.chain.height())) is not None:
             self.gauges.chain(height)
 
     async def _sample_workers(self) -> None:
-        answers = await asyncio.gather(*(answered(worker.call("", "stats", {})) for worker in self._workers))
+        answers = await asyncio.gather(
+            *(answer_or_none(worker.call("", "stats", {})) for worker in self._workers)
+        )
         self.gauges.workers({str(number): answer for number, answer in enumerate(answers) if answer})
 
-    def _purses(self) -> dict[str, Purse]:
+    def _purses(self) -> dict[str, InitialUtxos]:
         """Enough coins for what each peer in a worker will fund, and some to spare."""
         purses = wallets(self.scenario.topology)
         whole = [(group, spec) for group, spec in self._peers.items() if spec.channels is not None]
-        return {name: Purse(*purses[name]) for group, spec in whole for name in node_names(group, spec)}
+        return {
+            name: InitialUtxos(*purses[name]) for group, spec in whole for name in node_names(group, spec)
+        }
 
     async def _hire(self) -> None:
         """All workers up, nobody in them. Raises ProcessFailed, CallFailed."""
         host = self.workers_host
-        self._crews = crews(self._peers, await host.open(), 1 if host.is_durable else FEWEST_NODES_EACH)
+        self._crews = assign_workers(
+            self._peers, await host.open(), 1 if host.is_durable else FEWEST_NODES_EACH
+        )
         self._workers = await host.start(len(self._crews))
 
     async def _populate(self) -> None:
@@ -138,7 +145,7 @@ class RealStage(Stage):
 
     def _leave_place(self) -> None:
         if self._owns_place:
-            remove_place(self._place)
+            remove_run_directory(self._place)
 
     def _say(self, kind: str, text: str) -> None:
         """What a process or its supervisor found bad counts against the run."""

@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from lnsim.chain.model import in_coins
 from lnsim.client import Client, InvalidArgument
-from lnsim.metrics.recorder import Recorder
+from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.process.api_client import CallFailed
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import ProcessFailed
 from lnsim.process.waiting import all_of
-from lnsim.run.builder import Builder
+from lnsim.run.builder import NetworkBuilder
 from lnsim.scenario.load import load
 from lnsim.scenario.model import OURS, Scenario
 from lnsim.scenario.running import check_simulated
@@ -106,7 +106,7 @@ class Cluster:
             raise Refused("this Cluster is running already; make another one")
         with ExitStack() as held:
             scenario = self._with_tcp_api(held) if self._has_tcp else self._scenario
-            stage = ClusterStage(scenario, secrets.randbits(32), Recorder(time.monotonic), _unheard)
+            stage = ClusterStage(scenario, secrets.randbits(32), MetricsRecorder(time.monotonic), _unheard)
             self._held = held.pop_all()
         self._clock, self._is_backend_stopped = stage.share_clock(), False
         self._loop, self._ended = asyncio.new_event_loop(), asyncio.Event()
@@ -270,7 +270,7 @@ class Cluster:
         self._starting, stage = asyncio.current_task(), self._stage
         await stage.start()
         lnd_api = [start_lnd_api(stage.cluster)] if self._has_lnd_api else []
-        _, *endpoint = await all_of(Builder(stage, _unheard).build(hurry=True), *lnd_api)
+        _, *endpoint = await all_of(NetworkBuilder(stage, _unheard).build(hurry=True), *lnd_api)
         self.lnd_endpoint = endpoint[0] if endpoint else None
         self.config = stage.cluster.directory / "backend.yaml"
         hub = stage.cluster

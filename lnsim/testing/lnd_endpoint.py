@@ -5,7 +5,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from lnsim.peers.hub import Hub
+from lnsim.peers.hub import NodeUnderTest
 from lnsim.process.ports import LOOPBACK, ReservedPort
 
 PROCESS = "lnd-api"
@@ -25,7 +25,7 @@ class LndEndpoint(Struct, frozen=True):
         return self.macaroon.read_bytes().hex()
 
 
-async def start_lnd_api(hub: Hub) -> LndEndpoint:
+async def start_lnd_api(hub: NodeUnderTest) -> LndEndpoint:
     """It outlives restarts of the backend. Raises ProcessFailed."""
     with ExitStack() as ports:
         rest, rpc = (ports.enter_context(closing(ReservedPort(LOOPBACK))).number for _ in range(2))

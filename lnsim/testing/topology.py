@@ -7,7 +7,7 @@ from msgspec.structs import asdict, replace
 
 from lnsim.scenario.load import as_text, load
 from lnsim.scenario.model import OURS, Scenario
-from lnsim.scenario.network import Named
+from lnsim.scenario.network import SinglePeerSpec
 from lnsim.scenario.workloads import HUB
 from node.errors import Invalid
 
@@ -42,6 +42,6 @@ def scenario_of(
     }
     fields = {"duration_s": 1, "modes": ["cluster"], "topology": topology}
     scenario = load(Path("Cluster"), text=as_text(fields))
-    named = {name: Named(**asdict(spec)) for name, spec in scenario.topology.peers.items()}
+    named = {name: SinglePeerSpec(**asdict(spec)) for name, spec in scenario.topology.peers.items()}
     cluster = replace(scenario.topology.cluster, backend=scenario.topology.cluster.backend | api)
     return replace(scenario, topology=replace(scenario.topology, cluster=cluster, peers=dict(named)))

@@ -9,12 +9,12 @@ from node.backend import lifecycle
 from node.backend.api.commands import Commands
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.chain_start import ChainStart
+from node.backend.chain.chain_start import BitcoindStartupCheck
 from node.backend.chain.watch import trail
-from node.backend.chain.watch.chain_watcher import Hints
-from node.backend.deliveries import ChainNews
-from node.backend.lifecycle import Part
+from node.backend.chain.watch.chain_watcher import ChainNotifications
+from node.backend.lifecycle import LifecycleHooks
 from node.backend.link.links import FrontendLink
+from node.backend.listeners import ChainListener
 from node.backend.members.endpoint import JoinEndpoint
 from node.backend.node import Node
 from node.backend.store import identity
@@ -26,19 +26,19 @@ from node.backend.store.tables import LIVE_CHANNELS
 from node.backend.store.watermark import WARNING, Watermark
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
-from node.errors import Ended, Refused
-from node.link.messages import Limits
+from node.errors import FatalError, Refused
+from node.link.messages import SessionSettings
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
-from node.runtime.http.https_port import HttpsPort
-from node.runtime.runtime import Listener, Runtime
-from node.runtime.tls.mutual import Tls
+from node.runtime.http.https_port import HttpsServer
+from node.runtime.runtime import BoundListener, Runtime
+from node.runtime.tls.mutual import MutualTls
 from node.wire.ids import NodeId
 
 SWEEP_INTERVAL_S = 0.5
 SILENT_HOLD_S = 6.0  # for frontends to try each backend once; one that does not answer takes them 3 s
 TAKEOVER_PERIODS = 2  # leases, until the standby leads
-NOTE_EVERY = 60  # sweeps: how far the database has come
+WATERMARK_EVERY = 60  # sweeps: how far the database has come
 STOP_TIMEOUT_S = 5.0  # for an unreachable database; nothing that it did not confirm was sent
 
 log = logs.get("backend")
@@ -54,7 +54,7 @@ class Backend(Node):
         client: ChainClient,
         store: Store,
         version: str,
-        hints: Hints | None = None,
+        hints: ChainNotifications | None = None,
         *,
         accept_older: bool = False,
     ) -> None:
@@ -68,12 +68,12 @@ class Backend(Node):
         super().__init__(runtime, config, client, store, version, hints, seed, is_new_seed=not had_seed)
         config = self.config
         self.bitcoinds = client if isinstance(client, Bitcoinds) else None
-        self.limits = Limits(
+        self.limits = SessionSettings(
             flush_interval_s=config.flush_interval_s,
             silent_hold_s=SILENT_HOLD_S + (TAKEOVER_PERIODS * config.lease_s if config.database else 0.0),
         )
         self._tasks: list[asyncio.Task[None]] = []
-        self._listener: Listener | None = None
+        self._listener: BoundListener | None = None
         self._led_s = runtime.monotonic()
         self._is_silent = False  # because the lease ran out
         self.waits_for = ""  # before it has started
@@ -82,7 +82,7 @@ class Backend(Node):
         self._endpoint = JoinEndpoint(
             runtime, self.journal, config, self.membership, seed, self.may_speak, self.commands.onion_address
         )
-        self._join_port: HttpsPort | None = None
+        self._join_port: HttpsServer | None = None
 
     def _check_database(
         self, config: BackendConfig, store: Store, *, is_empty: bool, accept_older: bool
@@ -100,11 +100,11 @@ class Backend(Node):
             self._watermark.check(store.found)
 
     @property
-    def tls(self) -> Tls | None:
+    def tls(self) -> MutualTls | None:
         return self.membership.tls
 
     @property
-    def join_port(self) -> HttpsPort | None:
+    def join_port(self) -> HttpsServer | None:
         return self._join_port
 
     def reconfigure(self, config: BackendConfig) -> None:
@@ -117,16 +117,18 @@ class Backend(Node):
         await self._start_bitcoinds()
         waits = partial(setattr, self, "waits_for")
         needs_wallet = self.wallets.kind == "bitcoind"
-        found = await ChainStart(
+        found = await BitcoindStartupCheck(
             self.client, self.config, waits, self._has_channels, needs_wallet=needs_wallet
         ).run()
         tip = found.state.tip
-        self.chain.start(found, ChainNews(self.books.events, self.htlcs, self.keeper, self.migration.wake))
+        self.chain.start(
+            found, ChainListener(self.books.events, self.htlcs, self.graph_service, self.migration.wake)
+        )
         self.wallets.create(self.store, tip, self.node_id)
         parts = lifecycle.parts(self, is_restored=self._restored)
         self._load(parts)
         identity.remember(self.store, self.node_id, self.settings.statements())
-        await self.chain.recall()
+        await self.chain.reorg_events()
         self._resume(parts)
         self._watermark.note(self.node_id, self.store.position)
         spawn = self.runtime.spawn
@@ -158,13 +160,13 @@ class Backend(Node):
             self._tasks.append(self.runtime.spawn(self.membership.run(), "membership"))
             if self.membership.is_managed:
                 address = self.config.cluster.listen
-                self._join_port = HttpsPort(address, self.tls, self._endpoint.answer, self.runtime.spawn)
+                self._join_port = HttpsServer(address, self.tls, self._endpoint.answer, self.runtime.spawn)
         self._listener = await self.runtime.listen(self.config.link_address, self._link, tls=self.tls)
 
     def _has_channels(self) -> bool:
         return bool(LIVE_CHANNELS.read(self.store))
 
-    def _load(self, parts: Sequence[Part]) -> None:
+    def _load(self, parts: Sequence[LifecycleHooks]) -> None:
         with loading("database" if self.config.database else self.config.directory):
             for part in parts:
                 if part.load is not None:
@@ -172,7 +174,7 @@ class Backend(Node):
         if self._restored:
             self.store.commit([statement for part in parts if part.restored for statement in part.restored()])
 
-    def _resume(self, parts: Sequence[Part]) -> None:
+    def _resume(self, parts: Sequence[LifecycleHooks]) -> None:
         self.htlcs.height = self.chain.height
         for part in parts:
             if part.resume is not None:
@@ -208,7 +210,7 @@ class Backend(Node):
         self.recovery.backups.stop()
         self.store.close()
         if self._tasks:
-            with suppress(Ended):  # it may be why we end; an older note does no harm
+            with suppress(FatalError):  # it may be why we end; an older note does no harm
                 await self._note_position()
 
     @property
@@ -242,7 +244,7 @@ class Backend(Node):
     def graph_sequence(self) -> int:
         return self.graph.sequence
 
-    def _look_at_lease(self) -> None:
+    def _check_lease(self) -> None:
         """Check the lease even while idle. Raises Ended if it is taken, or has long been expired."""
         now_s, led_s = self.runtime.monotonic(), self._led_s
         if self.store.leads():
@@ -254,20 +256,20 @@ class Backend(Node):
             log.error("lease_ran_out", remedy="is the database away?")
         self._is_silent = True
         if now_s - led_s > MAX_AWAY_S:
-            raise Ended("the lease ran out and can't be renewed; nothing is lost: is the database away?")
+            raise FatalError("the lease ran out and can't be renewed; nothing is lost: is the database away?")
 
-    async def _sweep(self, parts: Sequence[Part]) -> None:
+    async def _sweep(self, parts: Sequence[LifecycleHooks]) -> None:
         """Run all periodic work from one timer."""
         timers, turn = lifecycle.timers(parts), 0
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
             turn += 1
-            self._look_at_lease()
+            self._check_lease()
             for period, timer in timers:
                 if turn % period == 0 and (running := timer()) is not None:
                     await running
             # A failover can lose the last seconds without anybody restoring a backup.
-            if turn % (lifecycle.BEAT if self.config.database else NOTE_EVERY) == 0:
+            if turn % (lifecycle.BEAT if self.config.database else WATERMARK_EVERY) == 0:
                 await self._note_position()
 
     async def _note_position(self) -> None:

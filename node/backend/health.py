@@ -3,7 +3,7 @@
 from node.backend.backend import Backend
 
 
-def complaints(node: Backend) -> list[str]:
+def readiness_problems(node: Backend) -> list[str]:
     """The reasons why the backend is not ready; empty if it is."""
     if not node.running:
         return [node.waits_for or "not started, or its journal has ended"]

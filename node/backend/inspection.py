@@ -5,13 +5,13 @@ from collections.abc import Collection, Mapping
 from msgspec import Struct
 
 from node.backend.chain.bitcoind.chain_client import Outpoint
-from node.backend.graph.announcer import PeerTerms
+from node.backend.graph.announcer import PeerRoutingPolicy
 from node.backend.node import Node
-from node.backend.payments.receiving import Received
-from node.backend.payments.sending import Outgoing
-from node.payment.forward import Forward
+from node.backend.payments.receiving import InvoiceRecord
+from node.backend.payments.sending import PaymentRecord
+from node.payment.forward import ForwardCircuit
 from node.payment.htlc import HtlcKey
-from node.payment.terms import History, Setting
+from node.payment.routing_policy import PolicyHistory, PolicyOverride
 from node.wire.ids import ChannelId, NodeId
 
 
@@ -19,20 +19,20 @@ class Inspection(Struct, frozen=True, kw_only=True):
     """Valid until the event loop runs again. Channels, peers and the graph are public attributes of `Node`."""
 
     # who owns an offered HTLC
-    forwards: Mapping[HtlcKey, Forward]
-    payment_parts: Mapping[HtlcKey, tuple[Outgoing, int]]  # the payment, and the part's id
+    forwards: Mapping[HtlcKey, ForwardCircuit]
+    payment_parts: Mapping[HtlcKey, tuple[PaymentRecord, int]]  # the payment, and the part's id
 
     # received HTLCs
     owned_received: Collection[HtlcKey]  # forwarded, in an invoice's set, or held by a part that will decide
     waiting_for_reestablish: Collection[HtlcKey]
     delayed_failures: Collection[HtlcKey]  # decided, and not sent yet: at the start of a blinded path
 
-    invoices: Mapping[bytes, Received]  # those that can still change, by payment hash
-    payments: Mapping[bytes, Outgoing]  # in flight, by payment hash
+    invoices: Mapping[bytes, InvoiceRecord]  # those that can still change, by payment hash
+    payments: Mapping[bytes, PaymentRecord]  # in flight, by payment hash
     peer_addresses: Mapping[NodeId, str]
-    peer_policies: Mapping[ChannelId, PeerTerms]
-    own_policies: Mapping[ChannelId, History]
-    fee_settings: Mapping[bytes, Setting]
+    peer_policies: Mapping[ChannelId, PeerRoutingPolicy]
+    own_policies: Mapping[ChannelId, PolicyHistory]
+    fee_settings: Mapping[bytes, PolicyOverride]
     unsent_graph_changes: Mapping[str, int]  # by frontend, where no flush is due
     locked_utxos: Collection[Outpoint]  # of the built-in wallet
 
@@ -51,7 +51,7 @@ def inspect(node: Node) -> Inspection:
         peer_policies=node.announcer.terms_by_channel,
         own_policies=node.announcer.own_terms.histories,
         fee_settings=node.announcer.own_terms.settings,
-        unsent_graph_changes=node.keeper.unsent,
+        unsent_graph_changes=node.graph_service.unsent,
         locked_utxos=() if builtin is None else builtin.locked_utxos,
     )
 

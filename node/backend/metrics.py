@@ -10,9 +10,9 @@ from node.backend.api.handlers.cluster import graph_sequence, sessions
 from node.backend.api.handlers.lsp import state_of
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.failover import STANDINGS
-from node.backend.chain.outlook import CAUSES
-from node.backend.health import complaints
-from node.backend.wait_table import Wait
+from node.backend.chain.chain_health import CAUSES
+from node.backend.health import readiness_problems
+from node.backend.wait_table import WaitKind
 from node.runtime.metrics import certificate_expiry, counter, counters, gauge, gauges, histogram
 
 Rows = list[tuple[tuple[str, ...], float]]
@@ -22,7 +22,7 @@ def gather(node: Backend) -> Iterator[Metric]:
     labels = ("node_id", "network", "version")
     row = ((node.node_id.hex(), node.config.network, node.version), 1.0)
     yield gauges("lnnode_backend_info", "identity of the backend", labels, [row])
-    yield gauge("lnnode_backend_ready", "1 if the backend is ready", not complaints(node))
+    yield gauge("lnnode_backend_ready", "1 if the backend is ready", not readiness_problems(node))
     yield gauge("lnnode_epoch", "leadership epoch of the backend", node.epoch)
     lease_s = node.store.lease_left_s
     if lease_s is not None:
@@ -41,7 +41,7 @@ def gather(node: Backend) -> Iterator[Metric]:
     yield from _stress(node)
     yield from _graph(node)
     overdue = node.waits.overdue_counts
-    rows: Rows = [((wait.label,), overdue[wait]) for wait in Wait]
+    rows: Rows = [((wait.label,), overdue[wait]) for wait in WaitKind]
     yield gauges("lnnode_waits_overdue", "waits that have an alarm, by kind", ("wait",), rows)
 
 
@@ -169,10 +169,10 @@ def _store_and_chain(node: Backend) -> Iterator[Metric]:
     )
     failed = bool(node.recovery.backups.failure)
     yield gauge("lnnode_channel_backup_failed", "1 if the last static channel backup failed", failed)
-    trouble = chain.outlook.trouble
+    trouble = chain.health.trouble
     causes: Rows = [((cause,), trouble is not None and trouble.cause == cause) for cause in CAUSES]
     yield gauge("lnnode_chain_height", "height of the chain tip", chain.height)
-    yield gauge("lnnode_chain_age_seconds", "time since the last block", chain.outlook.block_age_s)
+    yield gauge("lnnode_chain_age_seconds", "time since the last block", chain.health.block_age_s)
     yield gauges("lnnode_chain_trouble", "1 for the cause that blocks new channels", ("cause",), causes)
     yield gauge("lnnode_chain_up", "1 if bitcoind is reachable", chain.failure is None)
     yield gauge("lnnode_chain_feerate_per_kw", "current feerate estimate", chain.feerate_per_kw)
@@ -235,7 +235,7 @@ def _stress(node: Backend) -> Iterator[Metric]:
 
 
 def _graph(node: Backend) -> Iterator[Metric]:
-    graph, keeper = node.graph, node.keeper
+    graph, keeper = node.graph, node.graph_service
     yield gauge("lnnode_graph_channels", "public channels", len(graph.channels))
     yield gauge("lnnode_graph_nodes", "public nodes", len(graph.nodes))
     yield gauge("lnnode_graph_sequence", "sequence number of the last graph update", graph.sequence)

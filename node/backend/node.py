@@ -4,62 +4,62 @@ import asyncio
 from functools import partial
 
 from node.backend import features
-from node.backend.books.allowance import Allowance
-from node.backend.books.books import Books
-from node.backend.books.idempotency import Once
+from node.backend.books.allowance import SpendingAllowance
+from node.backend.books.books import Accounting
+from node.backend.books.idempotency import IdempotencyKeys
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.channels_on_chain import ChannelsOnChain
+from node.backend.chain.channels_on_chain import ChainService
 from node.backend.chain.wallet import reserve
-from node.backend.chain.wallet.choice import Wallets, note_new_seed
-from node.backend.chain.wallet.interface import Wallet
-from node.backend.chain.wallet.migration import Migration
-from node.backend.chain.watch.chain_watcher import Hints
-from node.backend.channels.channels import Channels
-from node.backend.channels.openings import Openings
-from node.backend.channels.past import Past
-from node.backend.deliveries import ChannelNews
+from node.backend.chain.wallet.choice import WalletSelector, note_new_seed
+from node.backend.chain.wallet.interface import OnChainWallet
+from node.backend.chain.wallet.migration import WalletMigrator
+from node.backend.chain.watch.chain_watcher import ChainNotifications
+from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.openings import ChannelOpener
+from node.backend.channels.revocation_log_pruner import RevocationLogPruner
 from node.backend.graph.announcer import Announcer
-from node.backend.graph.graph_ages import GraphAges
-from node.backend.graph.graph_keeper import GraphKeeper
+from node.backend.graph.graph_ages import GraphLagTracker
+from node.backend.graph.graph_service import GraphService
 from node.backend.graph.incoming import IncomingGossip
-from node.backend.graph.public_outputs import PublicOutputs
-from node.backend.link.greeting import Callers
+from node.backend.graph.public_outputs import PublicFundingSource
+from node.backend.link.greeting import LinksAwaitingHello
 from node.backend.link.shared_limits import SharedLimits
+from node.backend.listeners import ChannelListener
 from node.backend.lsp.lsp import Lsp
-from node.backend.members.membership import Membership
-from node.backend.offers.offers import Offers
-from node.backend.payments.blinded_invoices import BlindedInvoices
-from node.backend.payments.intercepting import Intercepting
-from node.backend.payments.learned import Learned
-from node.backend.payments.pathfinding import Pathfinding
-from node.backend.payments.receiving import Receiving
-from node.backend.payments.searches import Searches
-from node.backend.payments.sending import Sending
-from node.backend.peers.checkpoints import Checkpoints
+from node.backend.members.membership import ClusterMembership
+from node.backend.offers.offers import Bolt12Service
+from node.backend.payments.blinded_invoices import BlindedInvoiceIssuer
+from node.backend.payments.interceptor import HtlcInterceptor
+from node.backend.payments.learned import MissionControlStore
+from node.backend.payments.pathfinding import RouteFinder
+from node.backend.payments.receiving import PaymentReceiver
+from node.backend.payments.searches import RouteSearchQueue
+from node.backend.payments.sending import PaymentSender
+from node.backend.peers.checkpoints import SessionCheckpoints
 from node.backend.peers.dialler import Dialler
-from node.backend.peers.handlers import Handlers
-from node.backend.peers.message_ways import MessageWays
-from node.backend.peers.messenger import Messenger
+from node.backend.peers.handlers import PeerMessageHandlers
+from node.backend.peers.message_paths import OnionMessagePaths
+from node.backend.peers.messenger import OnionMessenger
 from node.backend.peers.placing import dialling
 from node.backend.peers.switchboard import Switchboard
-from node.backend.recovery.recovery import Recovery
-from node.backend.relay.circuits import Circuits
-from node.backend.relay.htlcs import Htlcs
-from node.backend.settings import Settings
+from node.backend.recovery.recovery import ChannelRecovery
+from node.backend.relay.circuits import CircuitMap
+from node.backend.relay.htlcs import HtlcSwitch
+from node.backend.settings import NodeSettings
 from node.backend.store import identity
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.waits.monitor import WaitMonitor
-from node.channel.parameters import Policy
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
-from node.crypto.signmessage import sign_text
-from node.errors import Ended
-from node.gossip.graph import Graph
-from node.pathfinding.topology import Topology
-from node.payment.blinded_order import with_usable_paths
+from node.crypto.signmessage import sign_node_message
+from node.errors import FatalError
+from node.gossip.graph import NetworkGraph
+from node.pathfinding.topology import RoutingGraph
+from node.payment.usable_paths import with_usable_paths
 from node.runtime.config.model import BackendConfig
-from node.runtime.handshakes import Handshakes
+from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 
@@ -77,7 +77,7 @@ class Node:
         client: ChainClient,
         store: Store,
         version: str,
-        hints: Hints | None,
+        hints: ChainNotifications | None,
         seed: bytes,
         *,
         is_new_seed: bool,
@@ -92,7 +92,7 @@ class Node:
         self._secret = node_secret(seed)
         self.node_id = NodeId(public_key(self._secret))
         self.journal = Journal(runtime, store)
-        self.settings = Settings(runtime, self.journal, store, config, seed, self.reconfigure)
+        self.settings = NodeSettings(runtime, self.journal, store, config, seed, self.reconfigure)
         config = self.config = self.settings.in_force  # replaced when a setting changes
         self.chain_hash = identity.CHAIN_HASHES[config.network]
         self.invoice_network = identity.INVOICE_NETWORKS[config.network]
@@ -111,57 +111,57 @@ class Node:
 
     def _build_books(self) -> None:
         runtime, journal, allowed = self.runtime, self.journal, self.config.allowance
-        self.books = Books(runtime.now, journal)
-        self.allowance = Allowance(runtime.now, journal, allowed.per_payment_sat, allowed.per_day_sat)
-        self.once = Once(runtime, journal, self.store)
+        self.books = Accounting(runtime.now, journal)
+        self.allowance = SpendingAllowance(runtime.now, journal, allowed.per_payment_sat, allowed.per_day_sat)
+        self.once = IdempotencyKeys(runtime, journal, self.store)
 
     def _build_channels(self, seed: bytes) -> None:
-        policy = Policy(
+        policy = ChannelAcceptanceLimits(
             max_dust_exposure_msat=self.config.channels.max_dust_exposure_msat,
             max_push_ppm=identity.MAX_PUSH_PPM[self.config.network],
         )
-        self.channels = Channels(self.journal, identity.channel_seed(seed), self._secret, policy)
-        self.circuits = Circuits(self.journal)
-        self.past = Past(self.journal)
+        self.channels = ChannelRegistry(self.journal, identity.channel_seed(seed), self._secret, policy)
+        self.circuits = CircuitMap(self.journal)
+        self.past = RevocationLogPruner(self.journal)
 
-    def _build_chain(self, seed: bytes, hints: Hints | None, *, is_new_seed: bool) -> None:
+    def _build_chain(self, seed: bytes, hints: ChainNotifications | None, *, is_new_seed: bool) -> None:
         runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config
         client, store, reserve_sat = self.client, self.store, partial(reserve.wanted_sat, channels)
-        self.wallets = Wallets(
+        self.wallets = WalletSelector(
             runtime, journal, config, client, store, seed, reserve_sat, is_new_seed=is_new_seed
         )
         if is_new_seed and self.wallets.kind == "builtin":
             note_new_seed(store, self.node_id)
-        self.chain = ChannelsOnChain(
-            runtime, journal, channels, client, hints, store, self.wallets, self.circuits.tied_to, config
+        self.chain = ChainService(
+            runtime, journal, channels, client, hints, store, self.wallets, self.circuits.paired_htlc, config
         )
-        self.migration = Migration(journal, channels, client, self.wallets, self.chain, config.network)
+        self.migration = WalletMigrator(journal, channels, client, self.wallets, self.chain, config.network)
         depth = config.channels.minimum_depth or identity.MINIMUM_DEPTH[config.network]
-        self.openings = Openings(
+        self.openings = ChannelOpener(
             runtime, journal, channels, self._features, config.channels, self.chain_hash, depth, self.chain
         )
 
     def _build_graph(self) -> None:
         runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config
-        self.graph = Graph(self.chain_hash)
-        self.graph_ages = GraphAges()
-        self.pathfinding = Pathfinding(self.graph, channels, self.node_id, runtime.now)
-        outputs = PublicOutputs(
+        self.graph = NetworkGraph(self.chain_hash)
+        self.graph_ages = GraphLagTracker()
+        self.pathfinding = RouteFinder(self.graph, channels, self.node_id, runtime.now)
+        outputs = PublicFundingSource(
             self.graph, self.node_id, self.chain, assumes_valid=config.assume_channels_valid
         )
-        self.keeper = GraphKeeper(
+        self.graph_service = GraphService(
             runtime, journal, self.graph, outputs, self.node_id, self.pathfinding, outputs
         )
         self.announcer = Announcer(
-            runtime, journal, channels, self.keeper, config, self._secret, self.node_id, self._features
+            runtime, journal, channels, self.graph_service, config, self._secret, self.node_id, self._features
         )
 
     def _build_peers(self) -> None:
         runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config
-        self.handshakes = Handshakes(
+        self.handshakes = HandshakeWorker(
             runtime, self._secret, config.handshakes_per_s, elsewhere=config.handshakes == "frontend"
         )
-        self.checkpoints = Checkpoints(journal, channels)
+        self.checkpoints = SessionCheckpoints(journal, channels)
         self.switchboard = Switchboard(
             runtime,
             journal,
@@ -173,13 +173,13 @@ class Node:
             dialling=self.dialling,
         )
         self.shared_limits = SharedLimits(config.limits, self.switchboard.links)
-        self.gossip = IncomingGossip(runtime, self.keeper, self.announcer, self.shared_limits)
+        self.gossip = IncomingGossip(runtime, self.graph_service, self.announcer, self.shared_limits)
         self.dialler = Dialler(
             runtime, journal, self.switchboard, channels, self.handshakes, self.graph, self._reconnects
         )
-        self.callers = Callers()
-        self.searches = Searches(runtime)
-        ways = MessageWays(
+        self.callers = LinksAwaitingHello()
+        self.searches = RouteSearchQueue(runtime)
+        ways = OnionMessagePaths(
             runtime,
             self.node_id,
             self.graph,
@@ -191,11 +191,11 @@ class Node:
             self.announcer.channel_of,
             dials_private_addresses=config.network == "regtest",
         )
-        self.messenger = Messenger(runtime, journal, self._secret, self.node_id, config.limits, ways)
+        self.messenger = OnionMessenger(runtime, journal, self._secret, self.node_id, config.limits, ways)
 
     def _build_payments(self) -> None:
         runtime, journal, channels, announcer = self.runtime, self.journal, self.channels, self.announcer
-        self.htlcs = Htlcs(
+        self.htlcs = HtlcSwitch(
             channels,
             journal,
             self.books,
@@ -205,7 +205,7 @@ class Node:
             self.chain,
             self.circuits,
         )
-        self.receiving = Receiving(
+        self.receiving = PaymentReceiver(
             runtime,
             journal,
             self.books,
@@ -214,10 +214,10 @@ class Node:
             self._secret,
             self.node_id,
             self.invoice_network,
-            BlindedInvoices(runtime, channels, self.graph, announcer, self._secret, self.node_id),
+            BlindedInvoiceIssuer(runtime, channels, self.graph, announcer, self._secret, self.node_id),
             keep_expired_s=lambda: self.config.keep_expired_invoices_s,
         )
-        self.sending = Sending(
+        self.sending = PaymentSender(
             runtime,
             journal,
             self.books,
@@ -229,12 +229,12 @@ class Node:
             announcer.short_channel_id,
             lambda payment: with_usable_paths(payment, self._secret, self.messenger.ways),
         )
-        self.learned = Learned(journal, self.pathfinding.liquidity, self.sending.history)
-        self.intercepting = Intercepting(runtime, journal, self.htlcs, self.receiving)
+        self.learned = MissionControlStore(journal, self.pathfinding.liquidity, self.sending.history)
+        self.intercepting = HtlcInterceptor(runtime, journal, self.htlcs, self.receiving)
 
     def _build_services(self, seed: bytes) -> None:
         runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config
-        self.offers = Offers(
+        self.offers = Bolt12Service(
             runtime,
             journal,
             self.store,
@@ -245,7 +245,7 @@ class Node:
             channels,
             self.graph,
             self._secret,
-            self.chain.outlook.check_htlcs,
+            self.chain.health.check_htlcs,
         )
         self.lsp = Lsp(
             runtime,
@@ -262,8 +262,10 @@ class Node:
             self.client,
             self.chain,
         )
-        self.membership = Membership(runtime, journal, config, seed, self.node_id, self.switchboard.links)
-        self.recovery = Recovery(
+        self.membership = ClusterMembership(
+            runtime, journal, config, seed, self.node_id, self.switchboard.links
+        )
+        self.recovery = ChannelRecovery(
             runtime,
             journal,
             self.store,
@@ -279,7 +281,7 @@ class Node:
         self.waits = WaitMonitor(self)
 
     def _set_handlers(self) -> None:
-        delivery = ChannelNews(
+        delivery = ChannelListener(
             self.channels,
             self.books.events,
             self.switchboard,
@@ -293,12 +295,12 @@ class Node:
         )
         self.channels.set_handlers(delivery, decider=self.htlcs)
         self.switchboard.set_handlers(
-            Handlers(self.openings, self.gossip, self.recovery.depot, self.messenger)
+            PeerMessageHandlers(self.openings, self.gossip, self.recovery.peer_storage, self.messenger)
         )
         self.htlcs.set_handlers(payee=self.receiving, payer=self.sending, provider=self.lsp)
         self.receiving.set_handlers(bolt12=self.offers)
 
-    async def _topology(self) -> Topology:
+    async def _topology(self) -> RoutingGraph:
         await self.searches.result(self.pathfinding.refreshing())
         return self.pathfinding.topology()
 
@@ -320,15 +322,15 @@ class Node:
                 link.dial_by(wanted)
 
     @property
-    def wallet(self) -> Wallet:
+    def wallet(self) -> OnChainWallet:
         return self.wallets.current
 
     def sign_text(self, text: str | bytes, *, single_hash: bool = False) -> str:
-        return sign_text(self._secret, text, single_hash=single_hash)
+        return sign_node_message(self._secret, text, single_hash=single_hash)
 
     def may_speak(self) -> bool:
         """Whether it leads."""
         try:
             return self.store.leads()
-        except Ended:
+        except FatalError:
             return False

@@ -9,7 +9,7 @@ from node.backend.api.server import AllowanceAccess, ApiServer
 from node.backend.api.standby_api import StandbyApi
 from node.backend.api.web_page import WebPage
 from node.backend.backend import Backend
-from node.backend.wait_table import Wait
+from node.backend.wait_table import WaitKind
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
@@ -17,14 +17,14 @@ from node.runtime.config.on_host import own_api
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import Runtime
 from node.runtime.socket_files import is_listened_on
-from node.runtime.standby import Leader
+from node.runtime.standby import CurrentLeader
 
-START_ALARM_S = Wait.BITCOIND_START.row.alarm.s
+START_ALARM_S = WaitKind.BITCOIND_START.row.alarm.s
 
 log = logs.get("api")
 
 
-class Servers:
+class HttpServers:
     """The API keeps its listener through a takeover, so its callers wait instead of failing."""
 
     def __init__(self, config: BackendConfig, runtime: Runtime) -> None:
@@ -41,7 +41,7 @@ class Servers:
         self._opening = asyncio.Lock()
         self.has_api = False  # as a standby
 
-    async def stand_by(self, leader: Leader) -> None:
+    async def stand_by(self, leader: CurrentLeader) -> None:
         """Serve the standby API while another backend leads. A shared address belongs to the leader."""
         config = self._config
         self._standby.follow(leader)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from node.backend.store import identity
 from node.backend.store.journal import Journal
-from node.backend.store.store import Statements, Store, StoreAway
+from node.backend.store.store import Statements, Store, StoreUnavailable
 from node.backend.store.tables import META
 from node.errors import ErrorCode, Invalid, Misconfigured, Refused
 from node.runtime import logs
@@ -23,10 +23,10 @@ from node.runtime.config.stored import (
     PROPOSAL,
     RECORD,
     REPORT_PREFIX,
-    Codec,
-    Proposal,
-    Record,
-    Report,
+    SettingsCodec,
+    SettingsProposal,
+    SettingsRecord,
+    StandbyReport,
 )
 from node.runtime.runtime import Runtime
 
@@ -56,14 +56,14 @@ MAX_VALUE_CHARACTERS = 65_536
 log = logs.get("settings")
 
 
-class Standby(NamedTuple):
+class StandbyStatus(NamedTuple):
     """A standby's last settings report, and when it arrived."""
 
-    report: Report
+    report: StandbyReport
     heard_s: float
 
 
-class Settings:
+class NodeSettings:
     def __init__(
         self,
         runtime: Runtime,
@@ -77,14 +77,14 @@ class Settings:
         self._runtime = runtime
         self._store = store
         self._file = file
-        self._codec = Codec(seed)
+        self._codec = SettingsCodec(seed)
         self._backup_secret = identity.backup_secret(seed)
         self._changing = asyncio.Lock()
         self._reading = asyncio.Lock()
         self._refused: dict[str, str] = {}  # by standby, why the edits of its file are not taken up
         self._journal = journal
         self.name = backend_name(file)
-        self.standbys: dict[str, Standby] = {}
+        self.standbys: dict[str, StandbyStatus] = {}
         self._on_change = on_change
         self.record = self._with_own_file(self._load())
         try:
@@ -92,9 +92,9 @@ class Settings:
         except Refused as error:
             raise Misconfigured(f"{error}. A new value in this file replaces a stored one") from error
 
-    def _load(self) -> Record:
+    def _load(self) -> SettingsRecord:
         sealed = self._store.meta(RECORD)
-        record = Record() if sealed is None else self._codec.decode(sealed, Record)
+        record = SettingsRecord() if sealed is None else self._codec.decode(sealed, SettingsRecord)
         if record is None:
             raise Refused(
                 "the stored settings are damaged, or were changed without the seed; to start with this backend's "
@@ -102,7 +102,7 @@ class Settings:
             )
         return record
 
-    def _with_own_file(self, record: Record) -> Record:
+    def _with_own_file(self, record: SettingsRecord) -> SettingsRecord:
         if SOLE in record.files:  # on PostgreSQL too, if it has just moved there
             files = dict(record.files)
             files[self.name] = files.pop(SOLE)
@@ -151,12 +151,14 @@ class Settings:
             await self._journal.stored()
         return unchecked
 
-    async def _check(self, changed: Record) -> list[str]:
+    async def _check(self, changed: SettingsRecord) -> list[str]:
         """Validate a change on every running backend, and return the others' names. Raises Invalid."""
         if changed.version == self.record.version:
             return []
         runtime = self._runtime
-        proposal = Proposal(runtime.entropy(8).hex(), changed.values, tuple(changed.history[-1].values))
+        proposal = SettingsProposal(
+            runtime.entropy(8).hex(), changed.values, tuple(changed.history[-1].values)
+        )
         check = partial(check_proposal, self._file, proposal, self.name, self._backup_secret)
         await runtime.run_blocking("settings", check)
         await self.read_reports()
@@ -181,7 +183,7 @@ class Settings:
             await asyncio.sleep(VERDICT_POLL_S)
             await self.read_reports()
 
-    def _keep(self, record: Record) -> None:
+    def _keep(self, record: SettingsRecord) -> None:
         """Store and apply a change. Its consequences go into the same transaction."""
         before, self.record = self.record, record
         self._journal.write(META.put, RECORD, self._codec.encode(record))
@@ -201,7 +203,7 @@ class Settings:
     async def follow(self) -> None:
         """For ever, on PostgreSQL: an edit of a standby's file is a change too, once that standby has restarted."""
         while True:
-            with suppress(StoreAway):
+            with suppress(StoreUnavailable):
                 await self.read_reports()
                 async with self._changing:
                     for name, standby in list(self.standbys.items()):
@@ -229,11 +231,11 @@ class Settings:
             read = partial(self._store.meta_values, REPORT_PREFIX)
             rows = await self._runtime.run_blocking("store", read)
         now_s = self._runtime.monotonic()
-        reports = filter(None, (self._codec.decode(each, Report) for each in rows))
+        reports = filter(None, (self._codec.decode(each, StandbyReport) for each in rows))
         known, self.standbys = self.standbys, {}
         for report in reports:
             is_old = report.name in known and known[report.name].report == report
-            standby = known[report.name] if is_old else Standby(report, now_s)
+            standby = known[report.name] if is_old else StandbyStatus(report, now_s)
             if now_s - standby.heard_s > FORGET_AFTER_S:
                 self.forget(report.name)
             elif report.name != self.name:

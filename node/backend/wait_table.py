@@ -9,7 +9,7 @@ from enum import Enum, unique
 from msgspec import Struct
 
 from node.channel import deadlines
-from node.channel.parameters import Policy
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.gossip.sync import REPLY_TIMEOUT_S
 from node.payment.receive import MPP_TIMEOUT_S
 
@@ -17,10 +17,10 @@ MINUTE_S, HOUR_S, DAY_S = 60.0, 3_600.0, 86_400.0
 MAX_BACKOFF = 8  # times the deadline: each reconnection also interrupts the peer's other channels
 SALE_OPEN_S = 20.0  # for an LSP's client to accept and sign: two round trips, while UTXOs are locked for it
 
-_POLICY = Policy()
+_POLICY = ChannelAcceptanceLimits()
 
 
-class Limit(Struct, frozen=True):
+class WaitLimit(Struct, frozen=True):
     """A time in seconds, or else in blocks."""
 
     s: float = 0.0
@@ -35,14 +35,14 @@ class Limit(Struct, frozen=True):
         return f"{self.s:.0f} s"
 
 
-class Row(Struct, frozen=True, kw_only=True):
+class WaitRule(Struct, frozen=True, kw_only=True):
     """In `remedy`, {id} is the subject's id, {peer} its peer's node id, and {txid} the awaited transaction."""
 
     subject: str
     awaited: str  # completes "waiting for"
-    deadline: Limit | str  # text: each subject has its own, and the alarm counts from that
+    deadline: WaitLimit | str  # text: each subject has its own, and the alarm counts from that
     action: str
-    alarm: Limit
+    alarm: WaitLimit
     remedy: str
     reconnects: bool = False  # the action is a reconnection, after which both sides retransmit
     backs_off: bool = False  # the deadline doubles with each reconnection
@@ -53,14 +53,16 @@ _FORCE_CLOSE = "`lnnode close --force {id}`"
 _SILENT_PEER = f"reconnecting has not helped; contact the operator of {{peer}}, or run {_FORCE_CLOSE}"
 _MISSED_DEADLINE = "the node should have ended this wait; look for `internal_error` in the backend's log"
 _SHOW_HTLCS = "`lnnode htlcs {id}` shows its HTLCs and the blocks that they have left"
-_ROUND_TRIP = Limit(MINUTE_S)  # honest peers answer within a round trip, and a busy one within seconds
-_PEERS_BLOCKS = Limit(5 * MINUTE_S)  # the peer may see blocks later than we do, or want more of them
-_SOON, _LATER, _NEXT_BLOCK = Limit(5 * MINUTE_S), Limit(30 * MINUTE_S), Limit(blocks=1)
-_HALF_A_DAY = Limit(blocks=72)
+_ROUND_TRIP = WaitLimit(MINUTE_S)  # honest peers answer within a round trip, and a busy one within seconds
+_PEERS_BLOCKS = WaitLimit(5 * MINUTE_S)  # the peer may see blocks later than we do, or want more of them
+_SOON, _LATER, _NEXT_BLOCK = WaitLimit(5 * MINUTE_S), WaitLimit(30 * MINUTE_S), WaitLimit(blocks=1)
+_HALF_A_DAY = WaitLimit(blocks=72)
 
 
-def _message(name: str, deadline: Limit = _ROUND_TRIP, alarm: Limit = _SOON, *, then: str = "") -> Row:
-    return Row(
+def _message(
+    name: str, deadline: WaitLimit = _ROUND_TRIP, alarm: WaitLimit = _SOON, *, then: str = ""
+) -> WaitRule:
+    return WaitRule(
         subject="channel",
         awaited=f"the peer's {name}",
         deadline=deadline,
@@ -72,9 +74,9 @@ def _message(name: str, deadline: Limit = _ROUND_TRIP, alarm: Limit = _SOON, *, 
     )
 
 
-def _commitment_message(name: str) -> Row:
+def _commitment_message(name: str) -> WaitRule:
     """No backoff: forwards queue up behind it, and only a reconnection fails them back."""
-    return Row(
+    return WaitRule(
         subject="channel",
         awaited=f"the peer's {name}",
         deadline=_ROUND_TRIP,
@@ -85,9 +87,11 @@ def _commitment_message(name: str) -> Row:
     )
 
 
-def _bounded(subject: str, awaited: str, deadline: Limit | str, action: str, alarm: Limit = _SOON) -> Row:
+def _bounded(
+    subject: str, awaited: str, deadline: WaitLimit | str, action: str, alarm: WaitLimit = _SOON
+) -> WaitRule:
     """The action ends the wait, so the alarm shows a fault of this node."""
-    return Row(
+    return WaitRule(
         subject=subject,
         awaited=awaited,
         deadline=deadline,
@@ -97,19 +101,19 @@ def _bounded(subject: str, awaited: str, deadline: Limit | str, action: str, ala
     )
 
 
-def _our_open(awaited: str) -> Row:
+def _our_open(awaited: str) -> WaitRule:
     action = (
         "Abandon the open; nothing was broadcast. The deadline counts from `open_channel`, and is "
-        f"{Limit(SALE_OPEN_S)} for a channel that the LSP sells."
+        f"{WaitLimit(SALE_OPEN_S)} for a channel that the LSP sells."
     )
-    return _bounded("channel", awaited, Limit(MINUTE_S), action)
+    return _bounded("channel", awaited, WaitLimit(MINUTE_S), action)
 
 
-def _offline(subject: str, awaited: str, alarm: Limit, remedy: str) -> Row:
-    return Row(
+def _offline(subject: str, awaited: str, alarm: WaitLimit, remedy: str) -> WaitRule:
+    return WaitRule(
         subject=subject,
         awaited=awaited,
-        deadline=Limit(MINUTE_S),
+        deadline=WaitLimit(MINUTE_S),
         action="Dial its next address. The pause starts below a second, and doubles up to the deadline.",
         alarm=alarm,
         remedy=remedy,
@@ -120,10 +124,10 @@ _NEW_ADDRESS = "if it has moved, run `lnnode connect {peer}@HOST:PORT`"
 
 
 @unique
-class Wait(Enum):
+class WaitKind(Enum):
     """The names are released: the API, a metric and the log show them in lower case."""
 
-    _value_: Row
+    _value_: WaitRule
     __hash__ = object.__hash__
 
     # opening
@@ -137,11 +141,11 @@ class Wait(Enum):
     FUNDING_CREATED = _bounded(
         "channel",
         "the peer's funding_created",
-        Limit(15 * MINUTE_S),
+        WaitLimit(15 * MINUTE_S),
         "Abandon the open; sooner if others need its slot of `channels.max_pending`.",
         _LATER,
     )
-    OUR_FUNDING = Row(
+    OUR_FUNDING = WaitRule(
         subject="channel",
         awaited="our funding transaction to confirm",
         deadline=_NEXT_BLOCK,
@@ -149,15 +153,15 @@ class Wait(Enum):
         alarm=_HALF_A_DAY,
         remedy="if it has a change output, `lnnode bump-tx {txid} FEERATE` speeds it up by CPFP; never replace it",
     )
-    THEIR_FUNDING = Row(
+    THEIR_FUNDING = WaitRule(
         subject="channel",
         awaited="the peer's funding transaction to confirm",
-        deadline=Limit(blocks=_POLICY.forget_after_blocks),
+        deadline=WaitLimit(blocks=_POLICY.forget_after_blocks),
         action="Forget the channel, unless it was in use and may hold funds of ours.",
-        alarm=Limit(blocks=_POLICY.forget_after_blocks + deadlines.DOUBT_BLOCKS + 1),
+        alarm=WaitLimit(blocks=_POLICY.forget_after_blocks + deadlines.DOUBT_BLOCKS + 1),
         remedy="ask the operator of {peer} to confirm {txid}; until then our balance in it is not ours",
     )
-    FUNDING_DEPTH = Row(
+    FUNDING_DEPTH = WaitRule(
         subject="channel",
         awaited="more confirmations of the funding transaction",
         deadline="`minimum_depth` blocks",
@@ -172,7 +176,7 @@ class Wait(Enum):
     CHANNEL_REESTABLISH = _message("channel_reestablish", then="It counts once the funding is deep enough.")
     REVOKE_AND_ACK = _commitment_message("revoke_and_ack")
     COMMITMENT_SIGNED = _commitment_message("commitment_signed")
-    OFFERED_HTLC = Row(
+    OFFERED_HTLC = WaitRule(
         subject="channel",
         awaited="the peer to fulfill or fail an HTLC",
         deadline=f"{deadlines.CLOSE_FOR_OFFERED_BLOCKS} blocks after its expiry",
@@ -180,7 +184,7 @@ class Wait(Enum):
         alarm=_NEXT_BLOCK,
         remedy=f"the HTLC has expired; wait for {{peer}} to fail it, or run {_FORCE_CLOSE}",
     )
-    FULFILLED_HTLC = Row(
+    FULFILLED_HTLC = WaitRule(
         subject="channel",
         awaited="the peer to commit to an HTLC that we have fulfilled",
         deadline=f"{deadlines.CLOSE_FOR_FULFILLED_BLOCKS} blocks before its expiry; "
@@ -192,7 +196,7 @@ class Wait(Enum):
 
     # closing
     SHUTDOWN = _message("shutdown", then="It counts once no HTLC is left.")
-    CLOSE_ADDRESS = Row(
+    CLOSE_ADDRESS = WaitRule(
         subject="channel",
         awaited="an address from the wallet, to answer the peer's shutdown",
         deadline=_NEXT_BLOCK,
@@ -202,12 +206,12 @@ class Wait(Enum):
     )
     CLOSING_FEE = _message(
         "signature for a closing transaction",
-        then=f"Force close after {Limit(blocks=_POLICY.close_patience_blocks)}.",
+        then=f"Force close after {WaitLimit(blocks=_POLICY.close_patience_blocks)}.",
     )
-    CLOSE_CONFIRMATION = Row(
+    CLOSE_CONFIRMATION = WaitRule(
         subject="channel",
         awaited="the closing transaction to confirm",
-        deadline=Limit(blocks=_POLICY.close_patience_blocks),
+        deadline=WaitLimit(blocks=_POLICY.close_patience_blocks),
         action="Force close. Until then, offer a higher fee if the peer has `option_simple_close`.",
         alarm=_HALF_A_DAY,
         remedy="if it pays our wallet, `lnnode bump-tx {txid} FEERATE` speeds it up by CPFP",
@@ -219,7 +223,7 @@ class Wait(Enum):
         "Force close.",
         _NEXT_BLOCK,
     )
-    OUR_COMMITMENT = Row(
+    OUR_COMMITMENT = WaitRule(
         subject="channel",
         awaited="our commitment to confirm",
         deadline=_NEXT_BLOCK,
@@ -227,7 +231,7 @@ class Wait(Enum):
         alarm=_HALF_A_DAY,
         remedy="if the channel has anchors, `lnnode bump {id} FEERATE` raises the feerate by CPFP",
     )
-    THEIR_COMMITMENT = Row(
+    THEIR_COMMITMENT = WaitRule(
         subject="channel",
         awaited="the peer's commitment to confirm",
         deadline=_NEXT_BLOCK,
@@ -235,7 +239,7 @@ class Wait(Enum):
         alarm=_HALF_A_DAY,
         remedy=f"run {_FORCE_CLOSE}, and then `lnnode bump {{id}} FEERATE`",
     )
-    RECOVERY = Row(
+    RECOVERY = WaitRule(
         subject="channel",
         awaited="the peer to force-close, since our state is lost",
         deadline=_NEXT_BLOCK,
@@ -251,31 +255,31 @@ class Wait(Enum):
     CLIENT_OFFLINE = _offline(
         "channel",
         "the LSP's client to connect",
-        Limit(14 * DAY_S),
+        WaitLimit(14 * DAY_S),
         f"if {{peer}} is gone for good, run {_FORCE_CLOSE}",
     )
     PERSISTENT_PEER = _offline(
         "peer", "a connection", _LATER, f"{_NEW_ADDRESS}; `lnnode disconnect {{peer}}` ends the dialling"
     )
-    DIAL = _bounded("peer", "an answer to our dial", Limit(20.0), "Give up this address.")
+    DIAL = _bounded("peer", "an answer to our dial", WaitLimit(20.0), "Give up this address.")
 
     # payments
-    PAYMENT = Row(
+    PAYMENT = WaitRule(
         subject="payment",
         awaited="the outcome of its HTLCs",
         deadline="The payment's `timeout_s`",
         action="Send no more parts. Those in flight end as `offered_htlc`.",
-        alarm=Limit(15 * MINUTE_S),
+        alarm=WaitLimit(15 * MINUTE_S),
         remedy=f"do not pay again, since it can still settle; {_SHOW_HTLCS}",
     )
     MPP_PARTS = _bounded(
         "invoice",
         "the remaining MPP parts",
-        f"{Limit(MPP_TIMEOUT_S)} after the first part",
+        f"{WaitLimit(MPP_TIMEOUT_S)} after the first part",
         "Fail the parts back.",
         _LATER,
     )
-    HOLD_INVOICE = Row(
+    HOLD_INVOICE = WaitRule(
         subject="invoice",
         awaited="`settle` or `cancel`",
         deadline=f"{deadlines.LAST_CLAIM_BLOCKS} blocks before its HTLCs expire",
@@ -291,12 +295,12 @@ class Wait(Enum):
         _NEXT_BLOCK,
     )
     INTERCEPTOR_RETURN = _bounded(
-        "forward", "the HTLC interceptor to reconnect", Limit(15.0), "Go on without an interceptor."
+        "forward", "the HTLC interceptor to reconnect", WaitLimit(15.0), "Go on without an interceptor."
     )
     HELD_FORWARD = _bounded("forward", "the LSP's client to connect", "`lsp.hold_s`", "Fail it back.")
     # bLIP 52
     JIT_PAYMENT = _bounded(
-        "forward", "its other parts, the client, or its JIT channel", Limit(90.0), "Fail it back."
+        "forward", "its other parts, the client, or its JIT channel", WaitLimit(90.0), "Fail it back."
     )
 
     # orders
@@ -313,52 +317,52 @@ class Wait(Enum):
         "`lsp.valid_s`",
         "Fail the order, and refund a held payment. Until then, broadcast it with each block, and raise an alarm.",
     )
-    ORDER_FEE = Row(
+    ORDER_FEE = WaitRule(
         subject="order",
         awaited="its fee, with the channel funded",
         deadline="`lsp.valid_s`",
         action="Fail the order, once no HTLC can pay the fee.",
-        alarm=Limit(15 * MINUTE_S),
+        alarm=WaitLimit(15 * MINUTE_S),
         remedy="`lnnode htlcs` shows what the client {peer} has not answered, and the blocks that are left",
     )
     ORDER_CLOSE = _bounded(
         "order",
         "the client to close the channel that it has not paid for",
-        Limit(blocks=144),
+        WaitLimit(blocks=144),
         "Force close.",
-        Limit(blocks=144 + deadlines.DOUBT_BLOCKS + 1),
+        WaitLimit(blocks=144 + deadlines.DOUBT_BLOCKS + 1),
     )
 
     # syncs
-    GOSSIP_SYNC = Row(
+    GOSSIP_SYNC = WaitRule(
         subject="graph",
         awaited="any peer to answer our gossip query",
-        deadline=Limit(REPLY_TIMEOUT_S),
+        deadline=WaitLimit(REPLY_TIMEOUT_S),
         action="Ask that peer for all its gossip by `gossip_timestamp_filter`, and query another.",
         alarm=_LATER,
         remedy="`lnnode connect NODE_ID@HOST:PORT` to a public node, or `lnnode disconnect {peer}` to ask it again",
     )
-    BITCOIND_START = Row(
+    BITCOIND_START = WaitRule(
         subject="chain",
         awaited="bitcoind to answer and catch up, before the backend starts",
-        deadline=Limit(1.0),
+        deadline=WaitLimit(1.0),
         action="Ask it again. Meanwhile the API answers only `alarms`.",
-        alarm=Limit(10.0),
+        alarm=WaitLimit(10.0),
         remedy="check bitcoind's log, peers and disk; no channel is watched until the backend has started",
         is_urgent=True,
     )
-    BITCOIND_HEIGHT = Row(
+    BITCOIND_HEIGHT = WaitRule(
         subject="chain",
         awaited="bitcoind to regain the height that this node saw before its start",
         deadline=_NEXT_BLOCK,
         action="Compare again. While it is far behind, refuse new channels and payments.",
-        alarm=Limit(),
+        alarm=WaitLimit(),
         remedy="check bitcoind's log, peers and disk, or point bitcoind.url at one that is in sync",
         is_urgent=True,
     )
 
     @property
-    def row(self) -> Row:
+    def row(self) -> WaitRule:
         return self._value_
 
     @property
@@ -366,8 +370,8 @@ class Wait(Enum):
         return self.name.lower()
 
     @property
-    def deadline(self) -> Limit:
+    def deadline(self) -> WaitLimit:
         """Of a row whose subjects share one."""
         deadline = self.row.deadline
-        assert isinstance(deadline, Limit), f"each subject of {self.label} has its own deadline"
+        assert isinstance(deadline, WaitLimit), f"each subject of {self.label} has its own deadline"
         return deadline

@@ -5,7 +5,7 @@ from struct import unpack_from
 
 from msgspec import Struct
 
-from node.bitcoin.transaction import Input, Output, read_count, read_transaction
+from node.bitcoin.transaction import TxIn, TxOut, read_count, read_transaction
 from node.crypto.hashes import hash256
 from node.errors import MalformedMessage
 
@@ -19,8 +19,8 @@ class ChainTransaction(Struct, frozen=True, gc=False):
     txid: bytes
     wtxid: bytes
     version: int
-    inputs: tuple[Input, ...]
-    outputs: tuple[Output, ...]
+    inputs: tuple[TxIn, ...]
+    outputs: tuple[TxOut, ...]
     locktime: int
     weight: int
 
@@ -39,7 +39,7 @@ class Block(Struct, frozen=True, gc=False):
     transactions: tuple[ChainTransaction, ...]
 
 
-class BlockReader:
+class IncrementalBlockParser:
     """Parses a block a few transactions at a time, because a full one takes a quarter of a second."""
 
     def __init__(self, raw: bytes) -> None:
@@ -70,7 +70,7 @@ class BlockReader:
 
 def parse_block(raw: bytes) -> Block:
     """Parse a serialized block; raises MalformedMessage."""
-    block = BlockReader(raw).read(len(raw))
+    block = IncrementalBlockParser(raw).read(len(raw))
     assert block is not None, "it has fewer transactions than bytes"
     return block
 
@@ -84,7 +84,7 @@ def parse_transaction(raw: bytes) -> ChainTransaction:
 
 
 def serialize_transaction(
-    version: int, inputs: Sequence[Input], outputs: Sequence[Output], locktime: int
+    version: int, inputs: Sequence[TxIn], outputs: Sequence[TxOut], locktime: int
 ) -> bytes:
     """The transaction's bytes, in the witness form where an input has a witness."""
     body = _serialize_body(inputs, outputs)
@@ -109,7 +109,7 @@ def compact_size(number: int) -> bytes:
     return b"\xff" + number.to_bytes(8, "little")
 
 
-def _serialize_body(inputs: Sequence[Input], outputs: Sequence[Output]) -> bytes:
+def _serialize_body(inputs: Sequence[TxIn], outputs: Sequence[TxOut]) -> bytes:
     parts = [compact_size(len(inputs))]
     for i in inputs:
         parts += [i.txid, i.vout.to_bytes(4, "little"), compact_size(len(i.script_sig)), i.script_sig]

@@ -5,15 +5,15 @@ from enum import StrEnum
 
 from msgspec import Struct
 
-from node.bitcoin.commitment import Side, signed_funding_spend
+from node.bitcoin.commitment import CommitmentParams, signed_funding_spend
 from node.bitcoin.fees import script_dust_sat
 from node.bitcoin.scripts import funding_script, is_op_return
 from node.bitcoin.transaction import (
     FINAL_SEQUENCE,
     REPLACEABLE_SEQUENCE,
-    Input,
-    Output,
     Transaction,
+    TxIn,
+    TxOut,
     sighash,
     txid,
 )
@@ -24,7 +24,7 @@ _FIXED_WEIGHT = 4 * (4 + 1 + 41 + 1 + 4) + 2 + 222
 _OUTPUT_OVERHEAD_WEIGHT = 4 * (8 + 1)
 
 
-class Payout(Struct, frozen=True):
+class ClosingPayout(Struct, frozen=True):
     """One side's final balance and its shutdown script."""
 
     script: bytes
@@ -58,7 +58,12 @@ def closing_weight(scripts: Collection[bytes]) -> int:
 
 
 def closing_transaction(
-    side: Side, holder: Payout, other: Payout, fee_sat: int, *, holder_output: bool = True
+    side: CommitmentParams,
+    holder: ClosingPayout,
+    other: ClosingPayout,
+    fee_sat: int,
+    *,
+    holder_output: bool = True,
 ) -> ClosingTransaction:
     """The transaction for closing_signed. The opener pays the fee, and the holder's dust limit applies.
 
@@ -68,18 +73,18 @@ def closing_transaction(
     holder_sat = holder.balance_sat - (fee_sat if side.holder_is_opener else 0)
     other_sat = other.balance_sat - (0 if side.holder_is_opener else fee_sat)
     _check_fee(min(holder_sat, other_sat))
-    paid = [Output(other_sat, other.script)]
+    paid = [TxOut(other_sat, other.script)]
     if holder_output:
-        paid.append(Output(holder_sat, holder.script))
+        paid.append(TxOut(holder_sat, holder.script))
     # bolt3.legacy_close.dust
     return _closing(side, [output for output in paid if output.sat >= side.dust_limit_sat], FINAL_SEQUENCE, 0)
 
 
 def simple_closing_transaction(
-    side: Side,
+    side: CommitmentParams,
     variant: ClosingVariant,
-    closer: Payout,
-    closee: Payout,
+    closer: ClosingPayout,
+    closee: ClosingPayout,
     *,
     fee_sat: int,
     locktime: int,
@@ -97,7 +102,9 @@ def simple_closing_transaction(
     return _closing(side, paid, REPLACEABLE_SEQUENCE, locktime)
 
 
-def offered_variants(closer: Payout, closee: Payout, fee_sat: int) -> tuple[ClosingVariant, ...]:
+def offered_variants(
+    closer: ClosingPayout, closee: ClosingPayout, fee_sat: int
+) -> tuple[ClosingVariant, ...]:
     """The variants that a closer signs in closing_complete (BOLT 2); the lesser side leaves out its own dust."""
     if closer.balance_msat < closee.balance_msat:  # bolt2.closing_complete.our_lesser_part
         if _is_dust(_simple_output(closer, fee_sat)):
@@ -108,7 +115,7 @@ def offered_variants(closer: Payout, closee: Payout, fee_sat: int) -> tuple[Clos
     return ClosingVariant.CLOSER_OUTPUT_ONLY, ClosingVariant.CLOSER_AND_CLOSEE_OUTPUTS
 
 
-def accepted_variant(closee: Payout, offered: Collection[ClosingVariant]) -> ClosingVariant:
+def accepted_variant(closee: ClosingPayout, offered: Collection[ClosingVariant]) -> ClosingVariant:
     """The variant that the closee signs, out of those the closer signed; PeerFault when it is not there."""
     if _is_dust(_simple_output(closee, 0)):  # bolt2.closing_complete.variant
         chosen = ClosingVariant.CLOSER_OUTPUT_ONLY
@@ -122,19 +129,19 @@ def accepted_variant(closee: Payout, offered: Collection[ClosingVariant]) -> Clo
 
 
 def signed_closing(
-    closing: ClosingTransaction, side: Side, holder_signature: bytes, other_signature: bytes
+    closing: ClosingTransaction, side: CommitmentParams, holder_signature: bytes, other_signature: bytes
 ) -> bytes:
     return signed_funding_spend(closing.tx, side, holder_signature, other_signature)
 
 
-def _simple_output(payout: Payout, fee_sat: int) -> Output:
+def _simple_output(payout: ClosingPayout, fee_sat: int) -> TxOut:
     # BOLT 3: an OP_RETURN gets nothing, so that its balance goes to the fee
     # bolt2.closing_complete.unspendable, bolt3.simple_close.unspendable
     sat = 0 if is_op_return(payout.script) else payout.balance_sat - fee_sat
-    return Output(sat, payout.script)
+    return TxOut(sat, payout.script)
 
 
-def _is_dust(output: Output) -> bool:
+def _is_dust(output: TxOut) -> bool:
     return output.sat < script_dust_sat(output.script)
 
 
@@ -143,12 +150,14 @@ def _check_fee(left_sat: int) -> None:
         raise PeerFault("the closing fee exceeds the balance of the side that pays it")
 
 
-def _closing(side: Side, outputs: Sequence[Output], sequence: int, locktime: int) -> ClosingTransaction:
+def _closing(
+    side: CommitmentParams, outputs: Sequence[TxOut], sequence: int, locktime: int
+) -> ClosingTransaction:
     if not outputs:
         raise PeerFault("the closing transaction would have no output")
     tx = Transaction(
         version=2,
-        inputs=(Input(side.funding_txid, side.funding_output_index, sequence),),
+        inputs=(TxIn(side.funding_txid, side.funding_output_index, sequence),),
         outputs=tuple(sorted(outputs, key=lambda output: (output.sat, output.script))),
         locktime=locktime,
     ).serialize()

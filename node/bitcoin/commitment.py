@@ -34,11 +34,11 @@ from node.crypto.hashes import hash256, sha256
 from node.errors import PeerFault
 
 __all__ = [
-    "Commitment",
-    "CommitmentPoints",
+    "CommitmentKeys",
+    "CommitmentParams",
+    "CommitmentTransaction",
     "HtlcOutput",
     "HtlcTransaction",
-    "Side",
     "build_commitment",
     "commitment_fee_sat",
     "commitment_points",
@@ -65,7 +65,7 @@ _pack_output = Layout("<QB").pack
 _pack_sighash_end = Layout("<QI32sII").pack
 
 
-class Side(Struct, frozen=True):
+class CommitmentParams(Struct, frozen=True):
     """The static channel parameters from which one side's commitments are built."""
 
     form: CommitmentFormat
@@ -82,7 +82,7 @@ class Side(Struct, frozen=True):
     dust_limit_sat: int
 
 
-class CommitmentPoints(Struct, frozen=True):
+class CommitmentKeys(Struct, frozen=True):
     """The public keys of one commitment, derived from its per-commitment point."""
 
     holder_htlc: bytes
@@ -91,7 +91,7 @@ class CommitmentPoints(Struct, frozen=True):
     revocation: bytes
 
 
-class Commitment(Struct, frozen=True):
+class CommitmentTransaction(Struct, frozen=True):
     """An unsigned commitment transaction with its HTLC transactions, balances and fee."""
 
     tx: bytes
@@ -103,7 +103,7 @@ class Commitment(Struct, frozen=True):
     fee_sat: int
 
 
-class _Fixed(Struct, frozen=True):
+class _StaticCommitmentData(Struct, frozen=True):
     """What a side's commitments have in common, computed once."""
 
     obscuring_factor: int
@@ -116,14 +116,14 @@ class _Fixed(Struct, frozen=True):
 
 
 def build_commitment(
-    side: Side,
-    points: CommitmentPoints,
+    side: CommitmentParams,
+    points: CommitmentKeys,
     number: int,
     feerate_per_kw: int,
     holder_msat: int,
     other_msat: int,
     htlcs: Sequence[HtlcOutput],
-) -> Commitment:
+) -> CommitmentTransaction:
     """The holder's commitment `number` (counted up from 0) and its HTLC transactions.
 
     The balances are those before fee and anchors, which the opener pays as far as its balance goes;
@@ -146,7 +146,7 @@ def build_commitment(
         raise PeerFault("the opener cannot pay for the anchors of its commitment")
     tx, digest = _transaction(side, fixed, number, outputs)
     txid = hash256(tx)
-    return Commitment(
+    return CommitmentTransaction(
         tx=tx,
         txid=txid,
         sighash=digest,
@@ -168,12 +168,12 @@ def commitment_points(
     other_revocation_basepoint: bytes,
     *,
     has_htlcs: bool = True,
-) -> CommitmentPoints:
+) -> CommitmentKeys:
     """The points of the holder's commitment that has this per-commitment point (the holder's own).
 
     Without HTLCs their two points are left empty.
     """
-    return CommitmentPoints(
+    return CommitmentKeys(
         holder_htlc=derive_public_key(holder_htlc_basepoint, per_commitment_point) if has_htlcs else b"",
         other_htlc=derive_public_key(other_htlc_basepoint, per_commitment_point) if has_htlcs else b"",
         holder_delayed=derive_public_key(holder_delayed_basepoint, per_commitment_point),
@@ -182,19 +182,25 @@ def commitment_points(
 
 
 def signed_commitment(
-    commitment: Commitment, side: Side, holder_signature: bytes, other_signature: bytes
+    commitment: CommitmentTransaction, side: CommitmentParams, holder_signature: bytes, other_signature: bytes
 ) -> bytes:
     return signed_funding_spend(commitment.tx, side, holder_signature, other_signature)
 
 
-def signed_funding_spend(tx: bytes, side: Side, holder_signature: bytes, other_signature: bytes) -> bytes:
+def signed_funding_spend(
+    tx: bytes, side: CommitmentParams, holder_signature: bytes, other_signature: bytes
+) -> bytes:
     """A transaction whose one input is the funding output, with both signatures put in."""
     signatures = {side.holder_funding_point: holder_signature, side.other_funding_point: other_signature}
     return with_witness(tx, 0, multisig_witness(_fixed(side).funding_script, signatures))
 
 
 def signed_htlc(
-    htlc: HtlcTransaction, side: Side, holder_signature: bytes, other_signature: bytes, preimage: bytes = b""
+    htlc: HtlcTransaction,
+    side: CommitmentParams,
+    holder_signature: bytes,
+    other_signature: bytes,
+    preimage: bytes = b"",
 ) -> bytes:
     """The HTLC transaction ready to publish; without a preimage it is the timeout of an offered one."""
     witness = (
@@ -207,7 +213,7 @@ def signed_htlc(
     return with_witness(htlc.tx, 0, witness)
 
 
-def holder_htlc_sighash(htlc: HtlcTransaction, side: Side, amount_sat: int) -> bytes:
+def holder_htlc_sighash(htlc: HtlcTransaction, side: CommitmentParams, amount_sat: int) -> bytes:
     """The holder's own sighash, SIGHASH_ALL even with anchors. The amount is that of the spent output."""
     if side.form.other_sighash == SIGHASH_ALL:
         return htlc.sighash
@@ -215,10 +221,10 @@ def holder_htlc_sighash(htlc: HtlcTransaction, side: Side, amount_sat: int) -> b
 
 
 @lru_cache(maxsize=MAX_KNOWN_SIDES)
-def _fixed(side: Side) -> _Fixed:
+def _fixed(side: CommitmentParams) -> _StaticCommitmentData:
     remote = side.other_payment_basepoint
     outpoint = side.funding_txid + _pack_u32(side.funding_output_index)
-    return _Fixed(
+    return _StaticCommitmentData(
         obscuring_factor=int.from_bytes(
             sha256(side.opener_payment_basepoint + side.accepter_payment_basepoint)[-6:], "big"
         ),
@@ -232,7 +238,7 @@ def _fixed(side: Side) -> _Fixed:
 
 
 def _htlc_outputs(
-    side: Side, points: CommitmentPoints, feerate_per_kw: int, htlcs: Sequence[HtlcOutput]
+    side: CommitmentParams, points: CommitmentKeys, feerate_per_kw: int, htlcs: Sequence[HtlcOutput]
 ) -> list[CommitmentOutput]:
     """The outputs of the HTLCs that are not trimmed, in the order given."""
     offered_min_sat = trim_threshold_sat(side.dust_limit_sat, side.form, feerate_per_kw, offered=True)
@@ -254,7 +260,7 @@ def _htlc_outputs(
 
 
 def _payable_sat(
-    side: Side, feerate_per_kw: int, holder_msat: int, other_msat: int, untrimmed_count: int
+    side: CommitmentParams, feerate_per_kw: int, holder_msat: int, other_msat: int, untrimmed_count: int
 ) -> tuple[int, int]:
     """What is left of both balances after the opener's costs; nothing where it would be dust."""
     cost_sat = opener_cost_sat(side.form, feerate_per_kw, untrimmed_count)  # bolt3.commitment.opener_pays
@@ -266,14 +272,14 @@ def _payable_sat(
 
 
 def _balance_outputs(
-    fixed: _Fixed, delayed_script: bytes, holder_sat: int, other_sat: int
+    fixed: _StaticCommitmentData, delayed_script: bytes, holder_sat: int, other_sat: int
 ) -> list[CommitmentOutput]:
     paid = ((holder_sat, delayed_script), (other_sat, fixed.to_remote_script))
     return [(sat, script, 0, NO_HTLC, b"") for sat, script in paid if sat]
 
 
 def _anchor_outputs(
-    fixed: _Fixed, anchor_sat: int, holder_sat: int, other_sat: int, has_htlcs: bool
+    fixed: _StaticCommitmentData, anchor_sat: int, holder_sat: int, other_sat: int, has_htlcs: bool
 ) -> list[CommitmentOutput]:
     """An anchor for each side that has something to hurry for: a balance, or HTLCs."""
     anchors = ((holder_sat, fixed.holder_anchor_script), (other_sat, fixed.other_anchor_script))
@@ -281,7 +287,7 @@ def _anchor_outputs(
 
 
 def _transaction(
-    side: Side, fixed: _Fixed, number: int, outputs: Sequence[CommitmentOutput]
+    side: CommitmentParams, fixed: _StaticCommitmentData, number: int, outputs: Sequence[CommitmentOutput]
 ) -> tuple[bytes, bytes]:
     """The unsigned transaction and what both sides sign of it (BIP 143)."""
     obscured = (number ^ fixed.obscuring_factor) & _LOW_48_BITS

@@ -7,7 +7,7 @@ from contextlib import suppress
 import wallycore
 
 from node.bitcoin.scripts import is_witness_program
-from node.bitcoin.transaction import SIGHASH_ALL, Input, Output, compact_signature, parse
+from node.bitcoin.transaction import SIGHASH_ALL, TxIn, TxOut, compact_signature, parse
 from node.errors import Invalid, MalformedMessage
 
 MAGIC = b"psbt\xff"
@@ -16,7 +16,7 @@ SCHNORR_WITH_SIGHASH_SIZE = 65  # without the byte, it signs all (BIP 341)
 TAPSCRIPT_LEAF = 0xC0
 
 
-def template(outputs: Sequence[Output]) -> str:
+def template(outputs: Sequence[TxOut]) -> str:
     """A PSBT in base64 with these outputs and no input."""
     tx = wallycore.tx_init(TX_VERSION, 0, 0, len(outputs))
     for output in outputs:
@@ -54,7 +54,7 @@ def signed_transaction(text: str) -> bytes:
         ) from error
 
 
-def is_segwit(spend: Input) -> bool:
+def is_segwit(spend: TxIn) -> bool:
     """Whether the input's signature is outside the txid: native or nested segwit. Consensus refuses a witness elsewhere."""
     script_sig = spend.script_sig
     is_nested = (
@@ -63,7 +63,7 @@ def is_segwit(spend: Input) -> bool:
     return bool(spend.witness) and (not script_sig or is_nested)
 
 
-def signs_all(spend: Input) -> bool:
+def signs_all(spend: TxIn) -> bool:
     """Whether its signatures are SIGHASH_ALL. Any other stays valid in a transaction with another txid."""
     *items, last = spend.witness
     if not items:  # Taproot's key path

@@ -100,7 +100,7 @@ def is_anchor_or_htlc(script: bytes) -> bool:
     return is_htlc or script == anchor(script[1:34])
 
 
-class HtlcScripts(Struct, frozen=True):
+class HtlcScriptTemplates(Struct, frozen=True):
     """The HTLC scripts of one commitment, with only payment hash and expiry left to fill in."""
 
     offered_head: bytes
@@ -133,7 +133,7 @@ class HtlcScripts(Struct, frozen=True):
 
 def htlc_scripts(
     revocation_point: bytes, holder_htlc: bytes, other_htlc: bytes, *, is_delayed: bool
-) -> HtlcScripts:
+) -> HtlcScriptTemplates:
     """The HTLC script templates of a commitment. `is_delayed` adds the anchor format's one-block CSV."""
     head = b"".join(
         (
@@ -145,7 +145,7 @@ def htlc_scripts(
     multisig = b"".join((OP_2, OP_SWAP, PUSH_33, holder_htlc, OP_2, OP_CHECKMULTISIG))
     delay = OP_1 + OP_CHECKSEQUENCEVERIFY + OP_DROP if is_delayed else b""
     end = OP_ENDIF + delay + OP_ENDIF
-    return HtlcScripts(
+    return HtlcScriptTemplates(
         offered_head=b"".join((head, OP_NOTIF, OP_DROP, multisig, OP_ELSE, OP_HASH160, PUSH_20)),
         offered_tail=OP_EQUALVERIFY + OP_CHECKSIG + end,
         received_head=b"".join((head, OP_IF, OP_HASH160, PUSH_20)),

@@ -24,7 +24,7 @@ MAX_KNOWN = 8
 _WITH_WITNESS = wallycore.WALLY_TX_FLAG_USE_WITNESS
 
 
-class Input(Struct, frozen=True, gc=False):
+class TxIn(Struct, frozen=True, gc=False):
     txid: bytes
     vout: int
     sequence: int = FINAL_SEQUENCE
@@ -36,15 +36,15 @@ class Input(Struct, frozen=True, gc=False):
         return self.txid, self.vout
 
 
-class Output(Struct, frozen=True, gc=False):
+class TxOut(Struct, frozen=True, gc=False):
     sat: int
     script: bytes
 
 
 class Transaction(Struct, frozen=True, gc=False):
     version: int
-    inputs: tuple[Input, ...]
-    outputs: tuple[Output, ...]
+    inputs: tuple[TxIn, ...]
+    outputs: tuple[TxOut, ...]
     locktime: int
 
     def serialize(self) -> bytes:
@@ -80,7 +80,7 @@ def read_transaction(raw: bytes, start: int) -> tuple[Transaction, int, int]:
         at, inputs = outputs_end, []
         for fields in bare:
             witness, at = _witness(raw, at) if has_witness else ((), at)
-            inputs.append(Input(*fields, witness))
+            inputs.append(TxIn(*fields, witness))
         version, locktime = unpack_from("<I", raw, start)[0], unpack_from("<I", raw, at)[0]
     except (StructError, IndexError):
         raise MalformedMessage("truncated transaction") from None
@@ -151,13 +151,13 @@ def _inputs(raw: bytes, at: int) -> tuple[list[tuple[bytes, int, int, bytes]], i
     return inputs, at
 
 
-def _outputs(raw: bytes, at: int) -> tuple[tuple[Output, ...], int]:
+def _outputs(raw: bytes, at: int) -> tuple[tuple[TxOut, ...], int]:
     count, at = read_count(raw, at)
     outputs = []
     for _ in range(count):
         sat = unpack_from("<q", raw, at)[0]
         length, at = read_count(raw, at + 8)
-        outputs.append(Output(sat, raw[at : at + length]))
+        outputs.append(TxOut(sat, raw[at : at + length]))
         at += length
     return tuple(outputs), at
 

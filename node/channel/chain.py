@@ -7,24 +7,32 @@ from msgspec.structs import replace
 from node.bitcoin import transaction
 from node.bitcoin.scripts import p2wsh, to_local
 from node.channel import commitments, deadlines, events, views
-from node.channel.closing.shutdown import disagreement, hurry
+from node.channel.closing.shutdown import bump_or_force_close, negotiation_timeout_reason
 from node.channel.effects import (
-    Closed,
-    DataLost,
+    ChannelFullyClosed,
+    DataLossDetected,
     Effects,
     ForceClosed,
     HtlcFailed,
-    HtlcSettled,
-    Publish,
-    Send,
-    Store,
+    PublishTx,
+    ReceivedHtlcRemoved,
+    SendMessage,
+    StoreChannel,
 )
-from node.channel.failing import end_by_force, error, force_close, forget, publish_again
-from node.channel.model import ENDED, OPENING, Channel, Fulfilled, Link, Phase, State
+from node.channel.failing import error, force_close, forget, mark_force_closed, rebroadcast_commitment
+from node.channel.model import (
+    ENDED,
+    OPENING,
+    Channel,
+    ChannelLifecycle,
+    FulfillResolution,
+    PeerConnectivity,
+    UpdateState,
+)
 from node.channel.onchain import spends
 from node.channel.onchain.spends import funding_spent_by
 from node.channel.opening import output_script
-from node.channel.parameters import Policy
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.reestablish import drop_unsigned, outdated
 from node.crypto.derivation import ChannelKeys, per_commitment_point
 from node.crypto.hashes import sha256
@@ -35,12 +43,20 @@ LOSSES = frozenset({"own_old", "future", "unknown"})  # bolt5.theirs.lost
 COINBASE_MATURITY = 100  # consensus: confirmations before a coinbase output can be spent
 
 _LOW_24_BITS = (1 << 24) - 1
-_FORGETTABLE = frozenset(Phase) - OPENING - {Phase.DATA_LOSS, Phase.CLOSED, Phase.FORGOTTEN}
+_FORGETTABLE = (
+    frozenset(ChannelLifecycle)
+    - OPENING
+    - {ChannelLifecycle.DATA_LOSS, ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN}
+)
 
 
 def funding_confirmed(ch: Channel, event: events.FundingConfirmed) -> tuple[Channel, Effects]:
     """Record the confirmation, or forget the channel if the output is not the agreed one."""
-    if ch.phase in OPENING or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN} or ch.funding is None:
+    if (
+        ch.phase in OPENING
+        or ch.phase in {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN}
+        or ch.funding is None
+    ):
         return ch, ()
     # bolt2.channel_ready.our_funding
     if (event.script, event.amount_sat) != (output_script(ch), ch.funding_sat):
@@ -48,7 +64,9 @@ def funding_confirmed(ch: Channel, event: events.FundingConfirmed) -> tuple[Chan
     funding = replace(ch.funding, height=event.height, tx_index=event.tx_index, tx=b"")
     is_coinbase = event.tx_index == 0
     depth = max(ch.minimum_depth, COINBASE_MATURITY) if is_coinbase else ch.minimum_depth
-    return replace(ch, funding=funding, minimum_depth=depth, height=max(ch.height, event.height)), (Store(),)
+    return replace(ch, funding=funding, minimum_depth=depth, height=max(ch.height, event.height)), (
+        StoreChannel(),
+    )
 
 
 def _void(ch: Channel, reason: str) -> tuple[Channel, Effects]:
@@ -58,19 +76,19 @@ def _void(ch: Channel, reason: str) -> tuple[Channel, Effects]:
 
 def funding_double_spent(ch: Channel) -> tuple[Channel, Effects]:
     """Its row stays: static channel backups name it, and one that comes back must not look like data loss."""
-    if ch.phase in OPENING or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN} or ch.depth:
+    if ch.phase in OPENING or ch.phase in {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN} or ch.depth:
         return ch, ()
     reason = "the funding transaction was double-spent"
-    sends = () if ch.link is Link.OFFLINE else (Send(error(ch, reason)),)
-    after = replace(ch, phase=Phase.CLOSED, failure=reason, spent=None)
-    return after, (Store(), *sends, *_void_htlcs(ch), Closed())
+    sends = () if ch.link is PeerConnectivity.OFFLINE else (SendMessage(error(ch, reason)),)
+    after = replace(ch, phase=ChannelLifecycle.CLOSED, failure=reason, spent=None)
+    return after, (StoreChannel(), *sends, *_void_htlcs(ch), ChannelFullyClosed())
 
 
 def _void_htlcs(ch: Channel) -> Effects:
     """Fail all HTLCs, since no commitment can confirm. Only a zero-conf channel can have any."""
-    unanswered = (h.id for h in ch.offered.values() if not isinstance(h.resolution, Fulfilled))
+    unanswered = (h.id for h in ch.offered.values() if not isinstance(h.resolution, FulfillResolution))
     failed = [HtlcFailed(htlc_id, b"") for htlc_id in unanswered if htlc_id not in ch.given_up]
-    return (*failed, *(HtlcSettled(htlc_id, fulfilled=False) for htlc_id in ch.received))
+    return (*failed, *(ReceivedHtlcRemoved(htlc_id, fulfilled=False) for htlc_id in ch.received))
 
 
 def funding_unconfirmed(ch: Channel) -> tuple[Channel, Effects]:
@@ -81,7 +99,7 @@ def funding_unconfirmed(ch: Channel) -> tuple[Channel, Effects]:
     funding = replace(ch.funding, height=0, tx_index=0, first_height=first_height)
     # the announced short channel id is void; the next one needs new signatures
     announcement = replace(ch.announcement, sent=False, remote_signatures=None)
-    return replace(ch, funding=funding, announcement=announcement), (Store(),)
+    return replace(ch, funding=funding, announcement=announcement), (StoreChannel(),)
 
 
 def funding_spent(ch: Channel, event: events.FundingSpent, keys: ChannelKeys) -> tuple[Channel, Effects]:
@@ -90,21 +108,21 @@ def funding_spent(ch: Channel, event: events.FundingSpent, keys: ChannelKeys) ->
     The peer's commitment in the mempool only stops new HTLCs, since it may be evicted. Ours ends the channel
     at once: one more update would revoke it.
     """
-    if ch.phase in OPENING or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN}:
+    if ch.phase in OPENING or ch.phase in {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN}:
         return ch, ()
     kind, number = classify(ch, event.tx, keys)
     after, effects = _spent(replace(ch, spent=funding_spent_by(ch, kind, number, event)), kind, event)
     if kind == "local" and ch.phase not in ENDED:
         # The database does not know that we broadcast it. It is stale, although this channel's state is the last.
         after = replace(after, restart=replace(after.restart, grace_until_height=0))
-        return after, (*effects, DataLost(was_known=ch.restart.is_old_copy))
-    if (ch.restart.is_old_copy and ch.phase in ENDED) or not _is_of_our_future(ch, kind, number):
+        return after, (*effects, DataLossDetected(was_known=ch.restart.is_old_copy))
+    if (ch.restart.is_old_copy and ch.phase in ENDED) or not _proves_data_loss(ch, kind, number):
         return after, effects
     after, more = outdated(after)
     return after, effects + more
 
 
-def _is_of_our_future(ch: Channel, kind: str, number: int) -> bool:
+def _proves_data_loss(ch: Channel, kind: str, number: int) -> bool:
     """Whether we signed the spend in a state newer than the database's. Every spend needs our signature."""
     if ch.local_commit is None:
         return False
@@ -118,25 +136,30 @@ def _spent(ch: Channel, kind: str, event: events.FundingSpent) -> tuple[Channel,
     reason = f"the funding output was spent by a transaction of kind {kind}"
     if is_loss := bool(event.height) and kind in LOSSES:  # bolt5.general.unknown_spend
         reason += ": money of this channel may be lost"
-    if ch.phase in ENDED or (kind == "mutual" and ch.phase is Phase.CLOSING):
-        return ch, (Store(), ForceClosed(reason)) if is_loss else (Store(),)
+    if ch.phase in ENDED or (kind == "mutual" and ch.phase is ChannelLifecycle.CLOSING):
+        return ch, (StoreChannel(), ForceClosed(reason)) if is_loss else (StoreChannel(),)
     if kind == "mutual":  # both sides signed it, so either may rebroadcast it
-        return replace(ch, phase=Phase.CLOSING), (Store(), Publish(event.tx, "mutual close"))
+        return replace(ch, phase=ChannelLifecycle.CLOSING), (
+            StoreChannel(),
+            PublishTx(event.tx, "mutual close"),
+        )
     if not event.height and kind != "local":
-        return ch, (Store(),)
-    after, dropped = end_by_force(ch, Phase.FORCE_CLOSED, reason)  # bolt5.general.funding_spent
-    return after, (Store(), *dropped, ForceClosed(reason))
+        return ch, (StoreChannel(),)
+    after, dropped = mark_force_closed(
+        ch, ChannelLifecycle.FORCE_CLOSED, reason
+    )  # bolt5.general.funding_spent
+    return after, (StoreChannel(), *dropped, ForceClosed(reason))
 
 
 # bolt5.general.reorganisation
 def funding_unspent(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Handle a close that left the chain and the mempool: broadcast our own."""
-    if ch.spent is None or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN}:
+    if ch.spent is None or ch.phase in {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN}:
         return ch, ()
     gone, ch = ch.spent, replace(ch, spent=None)
     if gone.kind == "mutual":
-        return ch, (Store(), Publish(gone.tx, "mutual close"))
-    return ch, (Store(), *publish_again(ch, keys))
+        return ch, (StoreChannel(), PublishTx(gone.tx, "mutual close"))
+    return ch, (StoreChannel(), *rebroadcast_commitment(ch, keys))
 
 
 def is_signed_by_us(ch: Channel, tx: bytes) -> bool:
@@ -203,7 +226,9 @@ def _is_close(ch: Channel, tx: bytes) -> bool:
     return all(output.script in known for output in transaction.parse(tx).outputs)
 
 
-def block(ch: Channel, event: events.Block, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
+def block(
+    ch: Channel, event: events.NewBlock, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     """Handle a new block: act on confirmation depths and deadlines."""
     ch = replace(ch, height=event.height)
     if ch.spent is not None and ch.spent.kind == "mutual" and ch.spent.height:
@@ -212,39 +237,59 @@ def block(ch: Channel, event: events.Block, keys: ChannelKeys, policy: Policy) -
         return forget(ch, "the funding transaction was not confirmed in time")
     if ch.phase in OPENING:
         return ch, ()
-    if ch.phase is Phase.CLOSING:
-        return hurry(ch, keys, policy) if ch.funding is not None and ch.funding.height else (ch, ())
+    if ch.phase is ChannelLifecycle.CLOSING:
+        return (
+            bump_or_force_close(ch, keys, policy)
+            if ch.funding is not None and ch.funding.height
+            else (ch, ())
+        )
     if ch.phase in ENDED:
         return _block_when_ended(ch, keys)
     return _block_when_open(ch, keys, policy)
 
 
-def _block_after_mutual_close(ch: Channel, close_height: int, policy: Policy) -> tuple[Channel, Effects]:
+def _block_after_mutual_close(
+    ch: Channel, close_height: int, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     # forgetting it earlier would let a reorg bring a revoked commitment back
-    if ch.phase is not Phase.CLOSED and ch.height - close_height + 1 >= policy.close_depth:
-        return replace(ch, phase=Phase.CLOSED), (Store(), Closed())
+    if ch.phase is not ChannelLifecycle.CLOSED and ch.height - close_height + 1 >= policy.close_depth:
+        return replace(ch, phase=ChannelLifecycle.CLOSED), (StoreChannel(), ChannelFullyClosed())
     return ch, ()
 
 
 def _block_when_ended(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    if ch.phase is Phase.FORCE_CLOSED and ch.spent is None and ch.height == ch.restart.grace_until_height:
+    if (
+        ch.phase is ChannelLifecycle.FORCE_CLOSED
+        and ch.spent is None
+        and ch.height == ch.restart.grace_until_height
+    ):
         # the close may have vanished while we were not allowed to broadcast ours
-        return ch, publish_again(ch, keys)
-    if ch.phase is Phase.DATA_LOSS and ch.spent is None and ch.link not in {Link.OFFLINE, Link.HELD}:
+        return ch, rebroadcast_commitment(ch, keys)
+    if (
+        ch.phase is ChannelLifecycle.DATA_LOSS
+        and ch.spent is None
+        and ch.link not in {PeerConnectivity.OFFLINE, PeerConnectivity.HELD}
+    ):
         # once is not enough: Core Lightning seems to lose one that comes while its channel daemon ends
-        return ch, (Send(error(ch, ch.failure)),)
+        return ch, (SendMessage(error(ch, ch.failure)),)
     return spends.block(ch, keys)
 
 
-def _block_when_open(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
+def _block_when_open(
+    ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     """Force-close if that is due."""
     if ch.is_broadcast_unsafe:  # the peer's channel_reestablish may show that the HTLC is already resolved
         return drop_unsigned(ch)
-    due = ch.restart.deferred_close_reason or overdue(ch, policy) or disagreement(ch, policy)
+    due = (
+        ch.restart.deferred_close_reason
+        or htlc_deadline_reason(ch, policy)
+        or negotiation_timeout_reason(ch, policy)
+    )
     return force_close(ch, keys, due) if due else drop_unsigned(ch)
 
 
-def _is_never_funded(ch: Channel, policy: Policy) -> bool:
+def _is_never_funded(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
     """BOLT 2, channel_ready: only the accepter may forget, since it has no money in the channel."""
     is_empty = ch.is_zero_conf and not (ch.local_msat or ch.offered or ch.received)
     return (
@@ -260,7 +305,7 @@ def _is_never_funded(ch: Channel, policy: Policy) -> bool:
     )
 
 
-def overdue(ch: Channel, policy: Policy) -> str:
+def htlc_deadline_reason(ch: Channel, policy: ChannelAcceptanceLimits) -> str:
     """The reason to force close for an HTLC's deadline, or "" (BOLT 2, cltv_expiry_delta selection).
 
     HTLCs that are trimmed, or worth less than the close costs, wait for the peer to return. Otherwise anyone
@@ -280,7 +325,7 @@ def _timed_out(ch: Channel) -> Iterator[tuple[int, str]]:
     trimmed_below_msat = views.dust(ch, local=True).offered_msat
     for htlc in ch.offered.values():
         # a fulfilled HTLC needs no timeout, and a failure counts only once it is signed
-        open_ended = htlc.state > State.ADD_SENT and not isinstance(htlc.resolution, Fulfilled)
+        open_ended = htlc.state > UpdateState.ADD_SENT and not isinstance(htlc.resolution, FulfillResolution)
         # bolt2.deadlines.offered_passed
         is_due = ch.height >= htlc.cltv_expiry + deadlines.CLOSE_FOR_OFFERED_BLOCKS
         if open_ended and is_due and htlc.amount_msat >= trimmed_below_msat:
@@ -294,5 +339,9 @@ def _about_to_time_out(ch: Channel) -> Iterator[tuple[int, str]]:
         is_due = ch.height >= htlc.cltv_expiry - deadlines.CLOSE_FOR_FULFILLED_BLOCKS
         if htlc.is_short_keysend:
             is_due = ch.height >= htlc.cltv_expiry - deadlines.CLOSE_FOR_KEYSEND_BLOCKS
-        if isinstance(htlc.resolution, Fulfilled) and is_due and htlc.amount_msat >= trimmed_below_msat:
+        if (
+            isinstance(htlc.resolution, FulfillResolution)
+            and is_due
+            and htlc.amount_msat >= trimmed_below_msat
+        ):
             yield htlc.amount_msat, f"received HTLC {htlc.id} is fulfilled and about to time out"

@@ -3,10 +3,10 @@
 from msgspec import Struct
 
 from node.bitcoin.commitment import (
-    Commitment,
-    CommitmentPoints,
+    CommitmentKeys,
+    CommitmentParams,
+    CommitmentTransaction,
     HtlcOutput,
-    Side,
     build_commitment,
     commitment_points,
     signed_commitment,
@@ -18,7 +18,7 @@ from node.crypto.derivation import ChannelKeys, derive_secret, per_commitment_po
 from node.errors import PeerFault
 
 
-class Balances(Struct, frozen=True):
+class CommitmentBalances(Struct, frozen=True):
     """The feerate and the two balances of one commitment."""
 
     feerate_per_kw: int
@@ -26,12 +26,12 @@ class Balances(Struct, frozen=True):
     remote_msat: int
 
 
-def side(ch: Channel, *, local: bool) -> Side:
+def side(ch: Channel, *, local: bool) -> CommitmentParams:
     """The fixed parameters of one side's commitments."""
     assert ch.funding is not None, "commitments spend the funding output"
     holder, other = (ch.local, ch.remote) if local else (ch.remote, ch.local)
     opener, accepter = (ch.local, ch.remote) if ch.is_opener else (ch.remote, ch.local)
-    return Side(
+    return CommitmentParams(
         form=ch.form,
         funding_txid=ch.funding.txid,
         funding_output_index=ch.funding.output_index,
@@ -47,12 +47,12 @@ def side(ch: Channel, *, local: bool) -> Side:
     )
 
 
-def next_balances(ch: Channel, *, local: bool) -> Balances:
+def next_balances(ch: Channel, *, local: bool) -> CommitmentBalances:
     view = ch.local_view if local else ch.remote_view
-    return Balances(views.next_feerate(ch, local=local), view.local_msat, view.remote_msat)
+    return CommitmentBalances(views.next_feerate(ch, local=local), view.local_msat, view.remote_msat)
 
 
-def points(ch: Channel, point: bytes, *, local: bool, has_htlcs: bool = True) -> CommitmentPoints:
+def points(ch: Channel, point: bytes, *, local: bool, has_htlcs: bool = True) -> CommitmentKeys:
     """The keys of one side's commitment with this per-commitment point."""
     holder, other = (ch.local, ch.remote) if local else (ch.remote, ch.local)
     return commitment_points(
@@ -66,8 +66,14 @@ def points(ch: Channel, point: bytes, *, local: bool, has_htlcs: bool = True) ->
 
 
 def build(
-    ch: Channel, states: tuple[range, range], number: int, point: bytes, balances: Balances, *, local: bool
-) -> Commitment:
+    ch: Channel,
+    states: tuple[range, range],
+    number: int,
+    point: bytes,
+    balances: CommitmentBalances,
+    *,
+    local: bool,
+) -> CommitmentTransaction:
     """One side's commitment with the HTLCs in these states."""
     offered, received = views.select(ch, states, local=local)
     htlcs = [HtlcOutput(local, h.amount_msat, h.payment_hash, h.cltv_expiry) for h in offered]
@@ -85,7 +91,7 @@ def build(
 
 
 def sign(
-    ch: Channel, keys: ChannelKeys, commitment: Commitment, point: bytes
+    ch: Channel, keys: ChannelKeys, commitment: CommitmentTransaction, point: bytes
 ) -> tuple[bytes, tuple[bytes, ...]]:
     """Our signatures for the peer's commitment and its HTLC transactions."""
     htlc_secret = derive_secret(keys.htlc_base_secret, point) if commitment.htlcs else b""
@@ -97,7 +103,11 @@ def sign(
 
 
 def check_signatures(
-    ch: Channel, commitment: Commitment, point: bytes, signature: bytes, htlc_signatures: tuple[bytes, ...]
+    ch: Channel,
+    commitment: CommitmentTransaction,
+    point: bytes,
+    signature: bytes,
+    htlc_signatures: tuple[bytes, ...],
 ) -> None:
     """PeerFault unless the peer's signatures make our commitment and all its HTLC transactions valid."""
     if len(htlc_signatures) != len(commitment.htlcs):  # bolt2.commitment_signed.count
@@ -124,20 +134,22 @@ def published(ch: Channel, keys: ChannelKeys) -> bytes:
     return signed_commitment(commitment, side(ch, local=True), holder_signature, commit.signature)
 
 
-def local_commitment(ch: Channel, keys: ChannelKeys, commit: LocalCommit) -> Commitment:
+def local_commitment(ch: Channel, keys: ChannelKeys, commit: LocalCommit) -> CommitmentTransaction:
     point = per_commitment_point(keys.commitment_seed, commit.number)
     return build(ch, views.SIGNED, commit.number, point, _balances(commit), local=True)
 
 
-def remote_next_commitment(ch: Channel, commit: RemoteCommit) -> Commitment:
+def remote_next_commitment(ch: Channel, commit: RemoteCommit) -> CommitmentTransaction:
     """Rebuild the peer's commitment that we signed and it has not acknowledged."""
     return rebuilt(ch, views.SIGNED, commit, ch.revocations.next_point)
 
 
-def rebuilt(ch: Channel, states: tuple[range, range], commit: RemoteCommit, point: bytes) -> Commitment:
+def rebuilt(
+    ch: Channel, states: tuple[range, range], commit: RemoteCommit, point: bytes
+) -> CommitmentTransaction:
     """Rebuild a commitment of the peer as we signed it."""
     return build(ch, states, commit.number, point, _balances(commit), local=False)
 
 
-def _balances(commit: LocalCommit | RemoteCommit) -> Balances:
-    return Balances(commit.feerate_per_kw, commit.local_msat, commit.remote_msat)
+def _balances(commit: LocalCommit | RemoteCommit) -> CommitmentBalances:
+    return CommitmentBalances(commit.feerate_per_kw, commit.local_msat, commit.remote_msat)

@@ -8,18 +8,18 @@ from node.wire.codec import Message
 from node.wire.ids import ChannelId
 
 
-class Identify(Struct, frozen=True):
+class AssignChannelId(Struct, frozen=True):
     """Replace the temporary id. If the new one is taken: discard the step, send an error, and forget."""
 
     temporary_channel_id: ChannelId
     channel_id: ChannelId
 
 
-class Store(Struct, frozen=True):
+class StoreChannel(Struct, frozen=True):
     """Store the channel durably before any later effect runs. Once per batch is enough."""
 
 
-class StoreGone(Struct, frozen=True):
+class StoreRevocationLog(Struct, frozen=True):
     """Store the HTLCs needed to punish these revoked commitments (`node.channel.onchain.revoked`)."""
 
     first_number: int
@@ -27,21 +27,21 @@ class StoreGone(Struct, frozen=True):
     data: bytes
 
 
-class Forget(Struct, frozen=True):
+class ForgetChannel(Struct, frozen=True):
     """Delete the channel, which never held funds."""
 
 
-class Send(Struct, frozen=True):
+class SendMessage(Struct, frozen=True):
     message: Message
 
 
-class Disconnect(Struct, frozen=True):
+class DisconnectPeer(Struct, frozen=True):
     """End the session with the peer, after the messages already sent."""
 
     reason: str
 
 
-class Fund(Struct, frozen=True):
+class BuildFundingTx(Struct, frozen=True):
     """Build and sign a transaction with this output, unpublished. Answer with FundingTxBuilt or Abandon."""
 
     script: bytes
@@ -61,14 +61,14 @@ class WatchFunding(Struct, frozen=True):
     output_index: int
 
 
-class Publish(Struct, frozen=True):
+class PublishTx(Struct, frozen=True):
     """Broadcast a transaction, and rebroadcast it at every block until it confirms or conflicts."""
 
     tx: bytes
     why: str
 
 
-class Reply(Struct, frozen=True):
+class CommandReply(Struct, frozen=True):
     """The answer to a command; error is None where it succeeded."""
 
     command_id: int
@@ -76,17 +76,17 @@ class Reply(Struct, frozen=True):
     value: int | bytes | None = None
 
 
-class Ready(Struct, frozen=True):
+class ChannelBecameReady(Struct, frozen=True):
     """Both sides have sent channel_ready, so HTLCs may be added."""
 
 
-class Announce(Struct, frozen=True):
+class AnnounceChannel(Struct, frozen=True):
     """Add the complete channel_announcement to the graph and gossip it."""
 
     message: ChannelAnnouncement
 
 
-class HtlcReady(Struct, frozen=True):
+class HtlcLockedIn(Struct, frozen=True):
     """A received HTLC is irrevocably committed: forward it, claim it, or fail it."""
 
     htlc: Htlc  # must_fail: answer with a temporary failure, reveal nothing
@@ -123,7 +123,7 @@ class HtlcDropped(Struct, frozen=True):
     htlc_id: int
 
 
-class HtlcSettled(Struct, frozen=True):
+class ReceivedHtlcRemoved(Struct, frozen=True):
     """A received HTLC is irrevocably removed, so its records can be deleted."""
 
     htlc_id: int
@@ -136,38 +136,38 @@ class ForceClosed(Struct, frozen=True):
     reason: str
 
 
-class DataLost(Struct, frozen=True):
+class DataLossDetected(Struct, frozen=True):
     """The peer or the chain proved our state outdated. Any channel not yet reestablished may be too."""
 
     was_known: bool = False  # we already knew that the database is an older copy
 
 
-class Closed(Struct, frozen=True):
+class ChannelFullyClosed(Struct, frozen=True):
     """The close is deeply confirmed, and nothing is left to do."""
 
 
 Effect = (
-    Identify
-    | Store
-    | StoreGone
-    | Forget
-    | Send
-    | Disconnect
-    | Fund
+    AssignChannelId
+    | StoreChannel
+    | StoreRevocationLog
+    | ForgetChannel
+    | SendMessage
+    | DisconnectPeer
+    | BuildFundingTx
     | ReleaseFunding
     | WatchFunding
-    | Publish
-    | Reply
-    | Ready
-    | Announce
-    | HtlcReady
+    | PublishTx
+    | CommandReply
+    | ChannelBecameReady
+    | AnnounceChannel
+    | HtlcLockedIn
     | HtlcFulfilled
     | HtlcFailed
     | HtlcMalformed
     | HtlcDropped
-    | HtlcSettled
+    | ReceivedHtlcRemoved
     | ForceClosed
-    | DataLost
-    | Closed
+    | DataLossDetected
+    | ChannelFullyClosed
 )
 Effects = tuple[Effect, ...]

@@ -2,32 +2,32 @@
 
 from msgspec import Struct
 
-from node.channel.closing.model import Feerates
-from node.channel.parameters import Negotiated
+from node.channel.closing.model import ClosingFeerates
+from node.channel.parameters import NegotiatedFeatures
 from node.wire.codec import Message
 
 
-class Received(Struct, frozen=True):
+class MessageReceived(Struct, frozen=True):
     """The peer sent a message of BOLT 2, announcement_signatures, or an error for this channel."""
 
     message: Message
 
 
-class Connected(Struct, frozen=True):
+class PeerConnected(Struct, frozen=True):
     """A session with the peer is up and init messages are exchanged."""
 
-    features: Negotiated
+    features: NegotiatedFeatures
 
 
-class Disconnected(Struct, frozen=True):
+class PeerDisconnected(Struct, frozen=True):
     """The session ended. Also the first event of every channel after a restart, unless its session is adopted."""
 
 
-class Held(Struct, frozen=True):
+class SessionHeld(Struct, frozen=True):
     """The backend lost the frontend of an idle channel's peer. The peer may still be connected to it."""
 
 
-class Adopted(Struct, frozen=True):
+class SessionAdopted(Struct, frozen=True):
     """A held session continues with no message lost, so there is no channel_reestablish."""
 
 
@@ -64,7 +64,7 @@ class Fail(Struct, frozen=True):
     is_withheld: bool = False  # stored now; sent on SendWithheldFailure or on reconnection
 
 
-class Release(Struct, frozen=True):
+class SendWithheldFailure(Struct, frozen=True):
     """Send a failure that was withheld."""
 
     htlc_id: int
@@ -76,28 +76,28 @@ class FailMalformed(Struct, frozen=True):
     failure_code: int
 
 
-class Taken(Struct, frozen=True):
+class HtlcsProcessed(Struct, frozen=True):
     """The backend has stored its decision on these received HTLCs, so their onions can be dropped."""
 
     htlc_ids: tuple[int, ...]
 
 
-class UpdateFee(Struct, frozen=True):
+class ProposeFeerate(Struct, frozen=True):
     """Send update_fee. Does nothing if we are not the opener or cannot afford the feerate."""
 
     feerate_per_kw: int
 
 
-class Sign(Struct, frozen=True):
+class SignCommitment(Struct, frozen=True):
     """Sign pending updates, if there are any and our last signature was acknowledged."""
 
 
-class Shutdown(Struct, frozen=True):
+class StartMutualClose(Struct, frozen=True):
     """Start a mutual close. If one is under way, raise its feerate (option_simple_close)."""
 
     command_id: int
     script: bytes
-    feerates: Feerates
+    feerates: ClosingFeerates
 
 
 class ForceClose(Struct, frozen=True):
@@ -105,14 +105,14 @@ class ForceClose(Struct, frozen=True):
     reason: str
 
 
-class Abandon(Struct, frozen=True):
+class AbandonOpening(Struct, frozen=True):
     """Give up a channel that has no funding yet."""
 
     reason: str
     told: str = ""  # sent to the peer instead of a private reason
 
 
-class Funded(Struct, frozen=True):
+class FundingTxBuilt(Struct, frozen=True):
     """The answer to BuildFundingTx: a signed, unpublished transaction with only segwit inputs."""
 
     tx: bytes
@@ -164,55 +164,55 @@ class OutputUnspent(Struct, frozen=True):
     is_second: bool = False
 
 
-class RevokedFound(Struct, frozen=True):
+class RevocationLogLoaded(Struct, frozen=True):
     """The stored HTLCs of a breach commitment, and its row from release 0.1.0 if there is one."""
 
     gone: tuple[bytes, ...]
     commitment: bytes = b""
 
 
-class Restored(Struct, frozen=True):
+class DatabaseRestored(Struct, frozen=True):
     """The database is an older copy. Our commitment may be revoked until the peer confirms it."""
 
 
-class Started(Struct, frozen=True):
+class NodeStarted(Struct, frozen=True):
     """The backend has started. The second event of every channel after a restart."""
 
     height: int
 
 
-class Block(Struct, frozen=True):
+class NewBlock(Struct, frozen=True):
     """The chain's newest height. Also the third event of every channel after a restart."""
 
     height: int
 
 
 ChainEvent = (
-    FundingConfirmed | FundingUnconfirmed | FundingDoubleSpent | FundingSpent | FundingUnspent | Block
+    FundingConfirmed | FundingUnconfirmed | FundingDoubleSpent | FundingSpent | FundingUnspent | NewBlock
 )
 
-Event = (
-    Received
-    | Connected
-    | Disconnected
-    | Held
-    | Adopted
+ChannelInput = (
+    MessageReceived
+    | PeerConnected
+    | PeerDisconnected
+    | SessionHeld
+    | SessionAdopted
     | Add
     | Fulfill
     | Fail
     | FailMalformed
-    | Release
-    | Taken
-    | UpdateFee
-    | Sign
-    | Shutdown
+    | SendWithheldFailure
+    | HtlcsProcessed
+    | ProposeFeerate
+    | SignCommitment
+    | StartMutualClose
     | ForceClose
-    | Abandon
-    | Funded
+    | AbandonOpening
+    | FundingTxBuilt
     | OutputSpent
     | OutputUnspent
-    | RevokedFound
-    | Restored
-    | Started
+    | RevocationLogLoaded
+    | DatabaseRestored
+    | NodeStarted
     | ChainEvent
 )

@@ -4,18 +4,18 @@ from msgspec.structs import replace
 
 from node.channel import commitments
 from node.channel.effects import (
-    Disconnect,
+    CommandReply,
+    DisconnectPeer,
     Effect,
     Effects,
     ForceClosed,
-    Forget,
-    Publish,
+    ForgetChannel,
+    PublishTx,
     ReleaseFunding,
-    Reply,
-    Send,
-    Store,
+    SendMessage,
+    StoreChannel,
 )
-from node.channel.model import ENDED, OPENING, Channel, Link, Phase
+from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, PeerConnectivity
 from node.channel.updates import forget_uncommitted
 from node.crypto.derivation import ChannelKeys
 from node.wire import bolt1
@@ -42,7 +42,7 @@ def fail(ch: Channel, keys: ChannelKeys, reason: str) -> tuple[Channel, Effects]
         return ch, ()
     if ch.phase in OPENING:
         return forget(ch, reason)
-    if ch.phase is Phase.CLOSING:
+    if ch.phase is ChannelLifecycle.CLOSING:
         # bolt5.failing.mutual_close
         return warn(ch, reason)  # a mutual close is signed already, which beats our commitment
     if ch.is_broadcast_unsafe and not ch.restart.is_old_copy:
@@ -53,24 +53,24 @@ def fail(ch: Channel, keys: ChannelKeys, reason: str) -> tuple[Channel, Effects]
 def warn(ch: Channel, reason: str) -> tuple[Channel, Effects]:
     """Send a warning and disconnect, for a fault that a reconnection can repair."""
     warning = bolt1.Warning(ch.channel_id, reason.encode()[:MAX_ERROR_SIZE])
-    return ch, (Send(warning), Disconnect(reason))
+    return ch, (SendMessage(warning), DisconnectPeer(reason))
 
 
 def ignore(ch: Channel, reason: str) -> tuple[Channel, Effects]:
     """The message came at the wrong time and changes nothing. If it is missed later, that wait's deadline reconnects."""
-    return ch, (Send(bolt1.Warning(ch.channel_id, reason.encode()[:MAX_ERROR_SIZE])),)
+    return ch, (SendMessage(bolt1.Warning(ch.channel_id, reason.encode()[:MAX_ERROR_SIZE])),)
 
 
 def forget(ch: Channel, reason: str, *, tell: bool = True, told: str = "") -> tuple[Channel, Effects]:
     """Forget an unfunded channel. If given, `told` is sent to the peer instead of the reason."""
-    effects: list[Effect] = [Forget()]
-    if tell and ch.link is not Link.OFFLINE:
-        effects.append(Send(error(ch, told or reason)))
+    effects: list[Effect] = [ForgetChannel()]
+    if tell and ch.link is not PeerConnectivity.OFFLINE:
+        effects.append(SendMessage(error(ch, told or reason)))
     if ch.phase in OPENING and ch.funding is not None and ch.funding.tx:
         effects.append(ReleaseFunding(ch.funding.tx))
     if ch.opening is not None and ch.opening.command_id is not None:
-        effects.append(Reply(ch.opening.command_id, reason))
-    return replace(ch, phase=Phase.FORGOTTEN, failure=reason), tuple(effects)
+        effects.append(CommandReply(ch.opening.command_id, reason))
+    return replace(ch, phase=ChannelLifecycle.FORGOTTEN, failure=reason), tuple(effects)
 
 
 def force_close(ch: Channel, keys: ChannelKeys, reason: str, *, tell: bool = True) -> tuple[Channel, Effects]:
@@ -79,25 +79,27 @@ def force_close(ch: Channel, keys: ChannelKeys, reason: str, *, tell: bool = Tru
         # There is nothing to close: an opener that lost our funding_signed, or that never meant it, publishes nothing.
         return forget(ch, reason, tell=tell)
     if ch.restart.is_old_copy:  # bolt5.failing.outdated
-        return lose_data(ch, reason)
+        return enter_data_loss(ch, reason)
     if ch.is_broadcast_unsafe:
-        return replace(ch, restart=replace(ch.restart, deferred_close_reason=reason)), (Store(),)
+        return replace(ch, restart=replace(ch.restart, deferred_close_reason=reason)), (StoreChannel(),)
     tx = commitments.published(ch, keys)  # bolt5.failing.publish
-    after, dropped = end_by_force(ch, Phase.FORCE_CLOSED, reason)
-    sends = (Send(error(ch, reason)),) if tell and ch.link is not Link.OFFLINE else ()  # bolt1.error.our_use
+    after, dropped = mark_force_closed(ch, ChannelLifecycle.FORCE_CLOSED, reason)
+    sends = (
+        (SendMessage(error(ch, reason)),) if tell and ch.link is not PeerConnectivity.OFFLINE else ()
+    )  # bolt1.error.our_use
     # bolt1.error.our_end
-    return after, (Store(), *sends, Publish(tx, "commitment"), *dropped, ForceClosed(reason))
+    return after, (StoreChannel(), *sends, PublishTx(tx, "commitment"), *dropped, ForceClosed(reason))
 
 
-def publish_again(ch: Channel, keys: ChannelKeys) -> Effects:
+def rebroadcast_commitment(ch: Channel, keys: ChannelKeys) -> Effects:
     """Rebroadcast our commitment if the channel is force-closed and no close has confirmed."""
     is_closed = ch.spent is not None and ch.spent.height > 0
-    if ch.phase is not Phase.FORCE_CLOSED or ch.is_broadcast_unsafe or is_closed:
+    if ch.phase is not ChannelLifecycle.FORCE_CLOSED or ch.is_broadcast_unsafe or is_closed:
         return ()
-    return (Publish(commitments.published(ch, keys), "commitment"),)
+    return (PublishTx(commitments.published(ch, keys), "commitment"),)
 
 
-def end_by_force(ch: Channel, phase: Phase, reason: str) -> tuple[Channel, Effects]:
+def mark_force_closed(ch: Channel, phase: ChannelLifecycle, reason: str) -> tuple[Channel, Effects]:
     """Move the channel to a final phase and drop unsigned updates, which cannot reach the chain."""
     after, dropped = forget_uncommitted(ch)
     if ch.is_broadcast_unsafe:
@@ -106,17 +108,17 @@ def end_by_force(ch: Channel, phase: Phase, reason: str) -> tuple[Channel, Effec
     return replace(after, phase=phase, failure=reason), dropped
 
 
-def lose_data(ch: Channel, reason: str) -> tuple[Channel, Effects]:
+def enter_data_loss(ch: Channel, reason: str) -> tuple[Channel, Effects]:
     """Ask the peer to force close, since our own commitment is or may be revoked."""
-    after, dropped = end_by_force(ch, Phase.DATA_LOSS, reason)
-    return after, (Store(), Send(error(ch, reason)), *dropped, ForceClosed(reason))
+    after, dropped = mark_force_closed(ch, ChannelLifecycle.DATA_LOSS, reason)
+    return after, (StoreChannel(), SendMessage(error(ch, reason)), *dropped, ForceClosed(reason))
 
 
 def error(ch: Channel, reason: str) -> bolt1.Error:
     return bolt1.Error(ch.channel_id, reason.encode()[:MAX_ERROR_SIZE])  # bolt1.error.our_temporary_id
 
 
-def error_naming(channel_id: ChannelId, reason: str) -> bolt1.Error | bolt1.Warning:
+def unknown_channel_error(channel_id: ChannelId, reason: str) -> bolt1.Error | bolt1.Warning:
     """The error for a channel id that we do not have. For the all-zero id, a warning."""
     # BOLT 1, error: an all-zero channel_id would fail every channel that we have with the peer
     kind = bolt1.Warning if channel_id == bolt1.ALL_CHANNELS else bolt1.Error
@@ -132,12 +134,12 @@ def receive_error(ch: Channel, message: bolt1.Error, keys: ChannelKeys) -> tuple
     """BOLT 1, error: the channel fails for the peer, so it does for us, unless the error is transient."""
     text = message.data[:MAX_ERROR_SIZE].decode("ascii", "replace")
     reason = "the peer sent an error: " + "".join(c if c.isprintable() else "?" for c in text)
-    if ch.phase in ENDED or ch.phase is Phase.CLOSING or is_transient(ch, message):
+    if ch.phase in ENDED or ch.phase is ChannelLifecycle.CLOSING or is_transient(ch, message):
         return ch, ()
     if ch.phase in OPENING:
         return forget(ch, reason, tell=False)
     if ch.is_broadcast_unsafe and not ch.restart.is_old_copy:
         # a pending channel waits too: the rescan after a start may still find its funding
         restart = replace(ch.restart, deferred_close_reason=reason)
-        return replace(ch, restart=restart, has_peer_error=True), (Store(),)
+        return replace(ch, restart=restart, has_peer_error=True), (StoreChannel(),)
     return force_close(ch, keys, reason, tell=False)

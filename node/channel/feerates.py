@@ -8,19 +8,19 @@ from msgspec.structs import replace
 from node.bitcoin.closing import closing_weight
 from node.bitcoin.fees import commitment_weight
 from node.bitcoin.formats import CommitmentFormat
-from node.channel.closing.model import Feerates
+from node.channel.closing.model import ClosingFeerates
 from node.channel.model import SAT, Channel
-from node.channel.parameters import MIN_FEERATE_PER_KW, Policy
+from node.channel.parameters import MIN_FEERATE_PER_KW, ChannelAcceptanceLimits
 
 # A peer's feerate may differ from our estimates by this factor: honest estimates differ, and move quickly.
-ROOM = 10
+FEERATE_TOLERANCE = 10
 # Always below the maximum, since the opener pays it. Feerates have reached 600 sat/vB within minutes (April
 # 2024).
 SPIKE_PER_KW = 250_000
 # A peer may always ask for 40 sat/vB, four times the usual feerate of anchor commitments, or for this
 # multiple of recent estimates, since it may see a spike before we do.
 USUAL_PER_KW, USUAL_ROOM = 10_000, 2
-CLOSE_ROOM = 2  # the most that we pay for a mutual close, over our preferred fee
+CLOSE_FEE_FACTOR = 2  # the most that we pay for a mutual close, over our preferred fee
 MILLION = 1_000_000
 
 FEE_CHANGE = 1.25  # send update_fee once the feerate is off by this factor
@@ -28,7 +28,7 @@ ANCHOR_FEERATE_PER_KW = 2_500  # enough to be relayed; CPFP adds the rest when n
 # ... but at least this fraction of the estimate, up to 100 sat/vB: a full mempool rejects less, even with an
 # anchor
 ANCHOR_SHARE, MAX_ANCHOR_FEERATE_PER_KW = 8, 25_000
-FLOOR_ROOM = 2  # over our mempool's minimum feerate, which rises between two blocks
+MEMPOOL_MIN_FACTOR = 2  # over our mempool's minimum feerate, which rises between two blocks
 # Core Lightning opens no channel below half of its slow estimate, anchors or not; its estimate may be half above ours.
 SLOW_PERCENT = 75
 MAX_SLOW_PER_KW = 100_000  # 400 sat/vB, or 112,000 sat for an empty commitment
@@ -36,7 +36,7 @@ MAX_SLOW_PER_KW = 100_000  # 400 sat/vB, or 112,000 sat for an empty commitment
 MAX_FEE_EXPOSURE_SAT = 450_000
 
 
-class Market(Struct, frozen=True):
+class FeeEstimates(Struct, frozen=True):
     """Current feerate estimates."""
 
     normal_per_kw: int  # for a block within the hour
@@ -44,14 +44,14 @@ class Market(Struct, frozen=True):
     floor_per_kw: int = 0  # to enter our mempool
 
 
-def for_opening(market: Market, *, anchors: bool) -> int:
+def for_opening(market: FeeEstimates, *, anchors: bool) -> int:
     """The feerate of a first commitment that we pay for."""
     slow_per_kw = (market.slow_per_kw or 0) * SLOW_PERCENT // 100
     agreeable_per_kw = min(slow_per_kw, market.normal_per_kw, MAX_SLOW_PER_KW)
     return max(_needed_per_kw(market, anchors=anchors), agreeable_per_kw)  # bolt2.open_channel.our_feerate
 
 
-def for_update(ch: Channel, market: Market, policy: Policy) -> int | None:
+def for_update(ch: Channel, market: FeeEstimates, policy: ChannelAcceptanceLimits) -> int | None:
     """The feerate for `update_fee` in a channel that we pay for; None where the present one will do.
 
     Core Lightning takes a rise however small, but hangs up at a fall below its mempool's minimum. A signed update cannot be
@@ -70,35 +70,43 @@ def for_update(ch: Channel, market: Market, policy: Policy) -> int | None:
     return rate if rate > now_per_kw or rate >= safe_per_kw else None
 
 
-def _needed_per_kw(market: Market, *, anchors: bool) -> int:
+def _needed_per_kw(market: FeeEstimates, *, anchors: bool) -> int:
     """For the commitment to be mined; with anchors, to be relayed."""
     if not anchors:
         return market.normal_per_kw
     share_per_kw = min(market.normal_per_kw // ANCHOR_SHARE, MAX_ANCHOR_FEERATE_PER_KW)
     return min(
-        market.normal_per_kw, max(ANCHOR_FEERATE_PER_KW, share_per_kw, FLOOR_ROOM * market.floor_per_kw)
+        market.normal_per_kw,
+        max(ANCHOR_FEERATE_PER_KW, share_per_kw, MEMPOOL_MIN_FACTOR * market.floor_per_kw),
     )
 
 
-def follow_chain(policy: Policy, recent_per_kw: Sequence[int]) -> Policy:
+def with_recent_feerates(
+    policy: ChannelAcceptanceLimits, recent_per_kw: Sequence[int]
+) -> ChannelAcceptanceLimits:
     """The policy with its feerate bounds set from recent estimates, the newest last."""
     return replace(
         policy,
-        min_feerate_per_kw=max(MIN_FEERATE_PER_KW, min(recent_per_kw) // ROOM),
-        max_feerate_per_kw=max(SPIKE_PER_KW, max(recent_per_kw) * ROOM),
+        min_feerate_per_kw=max(MIN_FEERATE_PER_KW, min(recent_per_kw) // FEERATE_TOLERANCE),
+        max_feerate_per_kw=max(SPIKE_PER_KW, max(recent_per_kw) * FEERATE_TOLERANCE),
         usual_feerate_per_kw=max(USUAL_PER_KW, max(recent_per_kw) * USUAL_ROOM),
         close_feerate_per_kw=recent_per_kw[-1],
     )
 
 
-def is_reasonable(feerate_per_kw: int, policy: Policy, *, form: CommitmentFormat) -> bool:
+def is_reasonable(feerate_per_kw: int, policy: ChannelAcceptanceLimits, *, form: CommitmentFormat) -> bool:
     """Whether we accept a peer's commitment feerate. With anchors it may be low, since CPFP can raise it."""
     low_per_kw = MIN_FEERATE_PER_KW if form.has_anchors else policy.min_feerate_per_kw
     return low_per_kw <= feerate_per_kw <= policy.max_feerate_per_kw
 
 
-def burns_too_much(
-    feerate_per_kw: int, policy: Policy, funding_sat: int, *, form: CommitmentFormat, untrimmed_count: int = 0
+def is_fee_excessive(
+    feerate_per_kw: int,
+    policy: ChannelAcceptanceLimits,
+    funding_sat: int,
+    *,
+    form: CommitmentFormat,
+    untrimmed_count: int = 0,
 ) -> bool:
     """Whether the peer's commitment fee is both above the usual feerate and a large part of the channel.
 
@@ -110,7 +118,12 @@ def burns_too_much(
 
 
 def capped(
-    feerate_per_kw: int, policy: Policy, funding_sat: int, *, form: CommitmentFormat, untrimmed_count: int = 0
+    feerate_per_kw: int,
+    policy: ChannelAcceptanceLimits,
+    funding_sat: int,
+    *,
+    form: CommitmentFormat,
+    untrimmed_count: int = 0,
 ) -> int:
     """Lower the feerate of a commitment that we pay for until its fee is within our limits."""
     weight = commitment_weight(form, untrimmed_count)
@@ -120,14 +133,14 @@ def capped(
     return max(MIN_FEERATE_PER_KW, min(feerate_per_kw, most_per_kw))
 
 
-def for_close(ch: Channel, policy: Policy) -> Feerates:
+def for_close(ch: Channel, policy: ChannelAcceptanceLimits) -> ClosingFeerates:
     """The default feerates of a mutual close: the estimate, capped by a share of our balance."""
     weight = closing_weight((ch.shutdown_script, ch.shutdown_script))
-    most_per_kw = _most_per_kw(ch.local_msat // SAT, weight, policy) // CLOSE_ROOM
+    most_per_kw = _most_per_kw(ch.local_msat // SAT, weight, policy) // CLOSE_FEE_FACTOR
     preferred_per_kw = max(MIN_FEERATE_PER_KW, min(policy.close_feerate_per_kw, most_per_kw))
     low_per_kw = min(policy.min_feerate_per_kw, preferred_per_kw)
-    return Feerates(preferred_per_kw, low_per_kw, CLOSE_ROOM * preferred_per_kw)
+    return ClosingFeerates(preferred_per_kw, low_per_kw, CLOSE_FEE_FACTOR * preferred_per_kw)
 
 
-def _most_per_kw(amount_sat: int, weight: int, policy: Policy) -> int:
+def _most_per_kw(amount_sat: int, weight: int, policy: ChannelAcceptanceLimits) -> int:
     return amount_sat * policy.max_fee_ppm * 1_000 // (weight * MILLION)

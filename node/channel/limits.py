@@ -1,9 +1,9 @@
 """Checks HTLCs and fee updates against the limits of BOLT 2, in both directions."""
 
 from node.channel import deadlines, views
-from node.channel.feerates import MAX_FEE_EXPOSURE_SAT, burns_too_much, is_reasonable
-from node.channel.model import SAT, Channel, Htlc, View
-from node.channel.parameters import Policy
+from node.channel.feerates import MAX_FEE_EXPOSURE_SAT, is_fee_excessive, is_reasonable
+from node.channel.model import SAT, Channel, CommitmentTotals, Htlc
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.errors import PeerFault, Refused
 
 MAX_CLTV_EXPIRY = 500_000_000  # BOLT 2, update_add_htlc: from here on it would be a time
@@ -28,9 +28,9 @@ def reserved_below_msat(ch: Channel) -> int:
     return 0 if not slots or 2 * ch.remote_view.offered_count < slots else ch.funding_sat * SAT // slots
 
 
-def spendable_msat(ch: Channel, policy: Policy) -> int:
+def spendable_msat(ch: Channel, policy: ChannelAcceptanceLimits) -> int:
     """The largest HTLC that we could offer now, as far as balance, reserve and fees go."""
-    if is_underpaid(ch, policy):
+    if is_feerate_too_low(ch, policy):
         return 0
     if not free_slots(ch):
         return 0
@@ -44,7 +44,7 @@ def spendable_msat(ch: Channel, policy: Policy) -> int:
     return max(0, min(room))
 
 
-def _remote_room_msat(ch: Channel, view: View, *, local: bool) -> int:
+def _remote_room_msat(ch: Channel, view: CommitmentTotals, *, local: bool) -> int:
     """The opener's balance above its reserve after it pays the fee for one more HTLC."""
     return view.remote_msat - ch.local.channel_reserve_sat * SAT - _cost_msat(ch, view, local=local, extra=1)
 
@@ -57,19 +57,19 @@ def receivable_msat(ch: Channel) -> int:
     return max(0, min(balance_msat, ch.local.max_htlc_value_in_flight_msat - view.received_msat))
 
 
-def check_offer(ch: Channel, htlc: Htlc, policy: Policy) -> View:
+def check_offer(ch: Channel, htlc: Htlc, policy: ChannelAcceptanceLimits) -> CommitmentTotals:
     """The peer's next commitment with our HTLC added. Raises Refused if BOLT 2 forbids the HTLC."""
     _check_terms(ch, htlc)
-    if is_underpaid(ch, policy):
+    if is_feerate_too_low(ch, policy):
         raise Refused("the channel's fee rate is too low: it could not be closed in time")
-    remote_view = views.enter(ch.remote_view, htlc, views.dust(ch, local=False), offered=True)
-    local_view = views.enter(ch.local_view, htlc, views.dust(ch, local=True), offered=True)
+    remote_view = views.with_htlc(ch.remote_view, htlc, views.dust(ch, local=False), offered=True)
+    local_view = views.with_htlc(ch.local_view, htlc, views.dust(ch, local=True), offered=True)
     # bolt2.update_add_htlc.our_count
     if remote_view.offered_count > min(ch.remote.max_accepted_htlcs, MAX_HTLCS):
         raise Refused("the peer accepts no more HTLCs")
     if remote_view.offered_msat > ch.remote.max_htlc_value_in_flight_msat:  # bolt2.update_add_htlc.our_value
         raise Refused("more than the peer lets be in flight")
-    if _weighs_more(ch, remote_view, policy, local=False) and burns_too_much(
+    if _weighs_more(ch, remote_view, policy, local=False) and is_fee_excessive(
         views.next_feerate(ch, local=False),
         policy,
         ch.funding_sat,
@@ -96,7 +96,9 @@ def _check_terms(ch: Channel, htlc: Htlc) -> None:
         raise Refused(f"expiry {htlc.cltv_expiry} at height {ch.height}")
 
 
-def _check_own_balance(ch: Channel, view: View, policy: Policy, *, local: bool) -> None:
+def _check_own_balance(
+    ch: Channel, view: CommitmentTotals, policy: ChannelAcceptanceLimits, *, local: bool
+) -> None:
     reserve_msat = ch.remote.channel_reserve_sat * SAT
     # bolt2.update_add_htlc.our_fee
     if view.local_msat - reserve_msat < _own_cost_msat(ch, view, policy, local=local, extra=1):
@@ -109,7 +111,9 @@ def _check_own_balance(ch: Channel, view: View, policy: Policy, *, local: bool) 
             raise Refused("the peer could not pay the fee of one HTLC more")
 
 
-def _own_cost_msat(ch: Channel, view: View, policy: Policy, *, local: bool, extra: int) -> int:
+def _own_cost_msat(
+    ch: Channel, view: CommitmentTotals, policy: ChannelAcceptanceLimits, *, local: bool, extra: int
+) -> int:
     """Our fee spike buffer as opener: the fee for `extra` more HTLCs at a multiple of the feerate."""
     if not ch.is_opener:
         return 0
@@ -117,12 +121,12 @@ def _own_cost_msat(ch: Channel, view: View, policy: Policy, *, local: bool, extr
     return _cost_msat(ch, view, local=local, extra=extra, factor=policy.fee_spike_factor)
 
 
-def _cost_msat(ch: Channel, view: View, *, local: bool, extra: int = 0, factor: int = 1) -> int:
+def _cost_msat(ch: Channel, view: CommitmentTotals, *, local: bool, extra: int = 0, factor: int = 1) -> int:
     rate = factor * views.next_feerate(ch, local=local)
     return views.cost_msat(ch, rate, view.untrimmed_count + extra)
 
 
-def check_received(ch: Channel, htlc: Htlc, view: View) -> None:
+def check_received(ch: Channel, htlc: Htlc, view: CommitmentTotals) -> None:
     """Raise PeerFault if the peer may not offer this HTLC. `view` is our commitment with it."""
     if htlc.id != ch.next_received_id:
         raise PeerFault(f"HTLC {htlc.id} where {ch.next_received_id} is next")
@@ -139,13 +143,15 @@ def check_received(ch: Channel, htlc: Htlc, view: View) -> None:
         raise PeerFault("the peer cannot afford this HTLC above its reserve")
 
 
-def burns_with(ch: Channel, view: View, policy: Policy) -> bool:
+def exceeds_fee_share(ch: Channel, view: CommitmentTotals, policy: ChannelAcceptanceLimits) -> bool:
     """Whether the opener's new HTLC, included in `view`, makes the commitment fee excessive."""
     most_msat = ch.funding_sat * SAT // MAX_BURNT_SHARE
     return _weighs_more(ch, view, policy, local=True) and _cost_msat(ch, view, local=True) > most_msat
 
 
-def _weighs_more(ch: Channel, view: View, policy: Policy, *, local: bool) -> bool:
+def _weighs_more(
+    ch: Channel, view: CommitmentTotals, policy: ChannelAcceptanceLimits, *, local: bool
+) -> bool:
     """Whether an HTLC adds to a fee that the peer pays, and at more than the usual rate."""
     before = ch.local_view if local else ch.remote_view
     return (
@@ -155,12 +161,14 @@ def _weighs_more(ch: Channel, view: View, policy: Policy, *, local: bool) -> boo
     )
 
 
-def is_underpaid(ch: Channel, policy: Policy) -> bool:
+def is_feerate_too_low(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
     """Whether our commitment has no anchors and too low a feerate to confirm in time."""
     return not ch.form.has_anchors and views.next_feerate(ch, local=True) < policy.min_feerate_per_kw
 
 
-def exceeds_dust(ch: Channel, htlc: Htlc, local_view: View, policy: Policy) -> bool:
+def exceeds_dust(
+    ch: Channel, htlc: Htlc, local_view: CommitmentTotals, policy: ChannelAcceptanceLimits
+) -> bool:
     """Whether a received HTLC takes our dust exposure over the limit, and so must be failed."""
     remote_dust = views.dust(ch, local=False)
     if (
@@ -168,13 +176,13 @@ def exceeds_dust(ch: Channel, htlc: Htlc, local_view: View, policy: Policy) -> b
         and htlc.amount_msat >= remote_dust.exposed_received_msat
     ):
         return False
-    remote_view = views.enter(ch.remote_view, htlc, remote_dust, offered=False)
+    remote_view = views.with_htlc(ch.remote_view, htlc, remote_dust, offered=False)
     return local_view.dust_msat > max(
         ch.local_view.dust_msat, policy.max_dust_exposure_msat
     ) or remote_view.dust_msat > max(ch.remote_view.dust_msat, policy.max_dust_exposure_msat)
 
 
-def affords_feerate(ch: Channel, feerate_per_kw: int, policy: Policy) -> bool:
+def affords_feerate(ch: Channel, feerate_per_kw: int, policy: ChannelAcceptanceLimits) -> bool:
     """Whether we, as opener, can pay this feerate on both commitments within the dust exposure limit."""
     rising = feerate_per_kw > views.next_feerate(ch, local=False)
     for local in (True, False):
@@ -200,7 +208,7 @@ def check_received_feerate(ch: Channel, feerate_per_kw: int) -> None:
         raise PeerFault(f"the peer cannot afford fee rate {feerate_per_kw}")
 
 
-def feerate_objection(ch: Channel, feerate_per_kw: int, policy: Policy) -> str:
+def feerate_rejection_reason(ch: Channel, feerate_per_kw: int, policy: ChannelAcceptanceLimits) -> str:
     """Why we reject a feerate that BOLT 2 allows the opener; empty if we accept it."""
     rising = feerate_per_kw > views.next_feerate(ch, local=True)
     is_better = rising and feerate_per_kw <= policy.max_feerate_per_kw
@@ -212,7 +220,7 @@ def feerate_objection(ch: Channel, feerate_per_kw: int, policy: Policy) -> str:
     # our HTLCs that the opener has not acknowledged do not count against it
     remote_view = views.recounted(ch, feerate_per_kw, local=False, states=views.ACKNOWLEDGED)
     count = remote_view.untrimmed_count
-    if burns_too_much(feerate_per_kw, policy, ch.funding_sat, form=ch.form, untrimmed_count=count):
+    if is_fee_excessive(feerate_per_kw, policy, ch.funding_sat, form=ch.form, untrimmed_count=count):
         return f"fee rate {feerate_per_kw} leaves too much of the channel to miners"
     if _dust_grows_beyond(ch, local_view, policy, local=True) or _dust_grows_beyond(
         ch, remote_view, policy, local=False
@@ -221,6 +229,8 @@ def feerate_objection(ch: Channel, feerate_per_kw: int, policy: Policy) -> str:
     return ""
 
 
-def _dust_grows_beyond(ch: Channel, view: View, policy: Policy, *, local: bool) -> bool:
+def _dust_grows_beyond(
+    ch: Channel, view: CommitmentTotals, policy: ChannelAcceptanceLimits, *, local: bool
+) -> bool:
     own_view = ch.local_view if local else ch.remote_view
     return view.dust_msat > max(own_view.dust_msat, policy.max_dust_exposure_msat)

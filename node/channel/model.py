@@ -14,9 +14,9 @@ from msgspec import Struct, field
 
 from node.bitcoin.formats import CommitmentFormat
 from node.bitcoin.transaction import txid
-from node.channel.closing.model import Closing
+from node.channel.closing.model import MutualCloseState
 from node.channel.flat_codec import FlatCodec
-from node.channel.parameters import Negotiated, Party, format_of
+from node.channel.parameters import NegotiatedFeatures, PartyParams, format_of
 from node.crypto.shachain import Shachain
 from node.wire.features import ChannelType
 from node.wire.ids import ChannelId, NodeId
@@ -25,7 +25,7 @@ SAT = 1_000  # millisatoshi
 ZERO_CONF_BLOCKS = 144  # for which an unconfirmed funding is trusted
 
 
-class Phase(Enum):
+class ChannelLifecycle(Enum):
     """The phase of a channel. The opening phases are named after what they wait for."""
 
     __hash__ = object.__hash__  # Enum's own is written in Python, and every step looks a phase up in a set
@@ -45,15 +45,29 @@ class Phase(Enum):
     FORGOTTEN = "forgotten"  # failed before it was funded; its row is deleted
 
 
-OPENING = frozenset({Phase.ACCEPT_CHANNEL, Phase.FUNDING_TX, Phase.FUNDING_CREATED, Phase.FUNDING_SIGNED})
-UPDATING = frozenset({Phase.NORMAL, Phase.SHUTTING_DOWN})
+OPENING = frozenset(
+    {
+        ChannelLifecycle.ACCEPT_CHANNEL,
+        ChannelLifecycle.FUNDING_TX,
+        ChannelLifecycle.FUNDING_CREATED,
+        ChannelLifecycle.FUNDING_SIGNED,
+    }
+)
+UPDATING = frozenset({ChannelLifecycle.NORMAL, ChannelLifecycle.SHUTTING_DOWN})
 STEADY = frozenset(
-    {Phase.FUNDING_CONFIRMED, Phase.NORMAL}
+    {ChannelLifecycle.FUNDING_CONFIRMED, ChannelLifecycle.NORMAL}
 )  # phases that are not in the middle of an exchange of messages
-ENDED = frozenset({Phase.FORCE_CLOSED, Phase.DATA_LOSS, Phase.CLOSED, Phase.FORGOTTEN})
+ENDED = frozenset(
+    {
+        ChannelLifecycle.FORCE_CLOSED,
+        ChannelLifecycle.DATA_LOSS,
+        ChannelLifecycle.CLOSED,
+        ChannelLifecycle.FORGOTTEN,
+    }
+)
 
 
-class Link(Enum):
+class PeerConnectivity(Enum):
     """Whether messages about this channel can be exchanged with the peer."""
 
     __hash__ = object.__hash__
@@ -64,7 +78,7 @@ class Link(Enum):
     ONLINE = "online"
 
 
-class State(IntEnum):
+class UpdateState(IntEnum):
     """How far an update has come on its way into both commitments.
 
     The offerer adds (1 to 5), the receiver removes (6 to 10). The receiver's commitment holds the HTLC from
@@ -83,20 +97,20 @@ class State(IntEnum):
     REMOVED = 10  # the receiver revoked: irrevocably removed
 
 
-class Fulfilled(Struct, frozen=True, array_like=True, tag=True):
+class FulfillResolution(Struct, frozen=True, array_like=True, tag="Fulfilled"):
     preimage: bytes
 
 
-class Failed(Struct, frozen=True, array_like=True, tag=True):
+class FailResolution(Struct, frozen=True, array_like=True, tag="Failed"):
     reason: bytes
 
 
-class Malformed(Struct, frozen=True, array_like=True, tag=True):
+class MalformedResolution(Struct, frozen=True, array_like=True, tag="Malformed"):
     sha256_of_onion: bytes
     failure_code: int
 
 
-Resolution = Fulfilled | Failed | Malformed
+HtlcResolution = FulfillResolution | FailResolution | MalformedResolution
 
 
 class Htlc(Struct, frozen=True, array_like=True):
@@ -106,12 +120,12 @@ class Htlc(Struct, frozen=True, array_like=True):
     amount_msat: int
     payment_hash: bytes
     cltv_expiry: int
-    state: State
+    state: UpdateState
     # kept, if offered, until the peer acknowledges it; if received, until the backend has processed it
     onion: bytes = b""
     path_key: bytes | None = None
     # offered: what the peer answered; received: what we decided, sent or not
-    resolution: Resolution | None = None
+    resolution: HtlcResolution | None = None
     must_fail: bool = False  # received beyond our dust exposure, or after our shutdown
     since_commitment: int = 0  # the first commitment of the peer that held it
     is_short_keysend: bool = False  # received and fulfilled: its deadline is CLOSE_FOR_KEYSEND_BLOCKS
@@ -122,7 +136,7 @@ class Htlc(Struct, frozen=True, array_like=True):
     fulfillment_payload: bytes | None = None  # received and fulfilled: sent upstream with the preimage
 
 
-class View(Struct, frozen=True, array_like=True):
+class CommitmentTotals(Struct, frozen=True, array_like=True):
     """Running totals of one side's next commitment. "local" and "offered" always mean ours."""
 
     local_msat: int = 0  # before fees and anchors, without the HTLCs
@@ -165,7 +179,7 @@ class LocalCommit(Struct, frozen=True, array_like=True):
     htlc_signatures: bytes  # 64 bytes each, in output order
 
 
-class Funding(Struct, frozen=True):
+class FundingTxInfo(Struct, frozen=True):
     txid: bytes
     output_index: int
     tx: bytes = b""  # the opener's, rebroadcast until it confirms
@@ -179,7 +193,7 @@ class Funding(Struct, frozen=True):
         return min(self.first_height, self.height or self.first_height)
 
 
-class Opening(Struct, frozen=True):
+class OpeningParams(Struct, frozen=True):
     """Parameters that are needed only until the funding is signed."""
 
     push_msat: int
@@ -197,7 +211,7 @@ class RevokedHtlc(Struct, frozen=True, array_like=True):
     cltv_expiry: int
 
 
-class SecondStage(Struct, frozen=True, kw_only=True):
+class SecondStageOutput(Struct, frozen=True, kw_only=True):
     """The confirmed output of an HTLC-success or HTLC-timeout transaction."""
 
     from_output: int  # of the commitment
@@ -209,7 +223,7 @@ class SecondStage(Struct, frozen=True, kw_only=True):
     spender: bytes = b""  # txid; counts while spent_height is set
 
 
-class Spent(Struct, frozen=True, gc=False):
+class FundingSpend(Struct, frozen=True, gc=False):
     """The transaction that spent the funding output."""
 
     kind: str  # "mutual", "local", "remote", "remote_next", "revoked", "own_old", "future" or "unknown"
@@ -218,7 +232,7 @@ class Spent(Struct, frozen=True, gc=False):
     outputs: dict[int, int] = {}  # its outputs with a confirmed spend, and that spend's height
     number: int = 0  # of the commitment
     revoked_htlcs: tuple[RevokedHtlc, ...] | None = None  # those of a revoked one; None: not looked up yet
-    second: tuple[SecondStage, ...] = ()  # outputs of its confirmed HTLC transactions
+    second: tuple[SecondStageOutput, ...] = ()  # outputs of its confirmed HTLC transactions
     preimage_outputs: tuple[int, ...] = ()  # outputs whose last confirmed spend revealed a preimage
     spenders: dict[int, bytes] = {}  # txids, of those in `outputs`
 
@@ -227,10 +241,10 @@ class Spent(Struct, frozen=True, gc=False):
         return txid(self.tx)
 
 
-class Funded(NamedTuple):
+class FundedState(NamedTuple):
     """The funding and both commitments, which every channel has once funding is signed."""
 
-    funding: Funding
+    funding: FundingTxInfo
     local_commit: LocalCommit
     remote_commit: RemoteCommit
 
@@ -291,17 +305,17 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     is_opener: bool
     announce: bool
     type: ChannelType
-    phase: Phase
-    link: Link
-    features: Negotiated
-    local: Party
-    remote: Party  # before accept_channel: a blank
+    phase: ChannelLifecycle
+    link: PeerConnectivity
+    features: NegotiatedFeatures
+    local: PartyParams
+    remote: PartyParams  # before accept_channel: a blank
     funding_sat: int
     minimum_depth: int
     alias: int
     shutdown_script: bytes  # where a mutual close pays us, unless StartMutualClose names another
-    opening: Opening | None = None
-    funding: Funding | None = None
+    opening: OpeningParams | None = None
+    funding: FundingTxInfo | None = None
 
     # the commitments; numbers count up from 0
     local_commit: LocalCommit | None = None
@@ -315,9 +329,9 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     received: dict[int, Htlc] = {}
     next_offered_id: int = 0
     next_received_id: int = 0
-    feerates: dict[State, int] = {}  # State.COMMITTED, and those on their way
-    local_view: View = View()
-    remote_view: View = View()
+    feerates: dict[UpdateState, int] = {}  # State.COMMITTED, and those on their way
+    local_view: CommitmentTotals = CommitmentTotals()
+    remote_view: CommitmentTotals = CommitmentTotals()
     unsigned_changes: bool = False  # our next commitment_signed would change something
 
     # ready and announced
@@ -325,10 +339,10 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     announcement: AnnouncementState = AnnouncementState()
 
     # closing, and what holds it back after a start
-    closing: Closing | None = None
+    closing: MutualCloseState | None = None
     restart: RestartState = RestartState()
     failure: str = ""  # why it failed; sent again as an error to a peer that comes back
-    spent: Spent | None = None
+    spent: FundingSpend | None = None
     given_up: tuple[int, ...] = ()  # offered HTLCs already reported as failed after a close
     height: int = 0  # of the newest block seen
     push_msat: int | None = None  # from the opener; None: opened by a release that did not store it
@@ -346,12 +360,12 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
         return format_of(self.type)
 
     @property
-    def funded(self) -> Funded:
+    def funded(self) -> FundedState:
         """The funding and commitments. Only for a channel that is past its opening."""
         assert self.funding is not None, "the funding output is not known yet"
         assert self.local_commit is not None, "the peer has not signed our first commitment yet"
         assert self.remote_commit is not None, "we have not signed the peer's first commitment yet"
-        return Funded(self.funding, self.local_commit, self.remote_commit)
+        return FundedState(self.funding, self.local_commit, self.remote_commit)
 
     @property
     def total_msat(self) -> int:
@@ -364,7 +378,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
         return (
             self.unsigned_changes
             and self.remote_next is None
-            and self.link is Link.ONLINE
+            and self.link is PeerConnectivity.ONLINE
             and self.phase in UPDATING
             and not self.skips_fee_update
         )
@@ -377,7 +391,11 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     @property
     def is_usable(self) -> bool:
         """Whether HTLCs can be added now."""
-        return self.phase is Phase.NORMAL and self.link is Link.ONLINE and self.has_live_funding
+        return (
+            self.phase is ChannelLifecycle.NORMAL
+            and self.link is PeerConnectivity.ONLINE
+            and self.has_live_funding
+        )
 
     @property
     def has_live_funding(self) -> bool:
@@ -412,7 +430,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
             self.is_opener
             or (self.ready.sent and (self.ready.received or not self.is_zero_conf))
             or self.spent is not None
-            or self.phase in {Phase.FORGOTTEN, Phase.DATA_LOSS}
+            or self.phase in {ChannelLifecycle.FORGOTTEN, ChannelLifecycle.DATA_LOSS}
         ):
             return False
         return self.funding is None or not self.funding.height
@@ -431,28 +449,31 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     def is_stale(self) -> bool:
         """Whether the database is known to be old, and neither the peer nor its commitment has confirmed this state."""
         kind = self.spent.kind if self.spent is not None and self.spent.height else ""
-        is_old = self.restart.is_old_copy or self.phase is Phase.DATA_LOSS or kind == "future"
+        is_old = self.restart.is_old_copy or self.phase is ChannelLifecycle.DATA_LOSS or kind == "future"
         return is_old and kind not in {"remote", "remote_next"}
 
     @property
     def is_recovered(self) -> bool:
         """Whether it comes from a static channel backup: it has no commitments, balances, limits or alias."""
-        return self.local_commit is None and self.phase in {Phase.DATA_LOSS, Phase.CLOSED}
+        return self.local_commit is None and self.phase in {
+            ChannelLifecycle.DATA_LOSS,
+            ChannelLifecycle.CLOSED,
+        }
 
     @property
     def is_quiet(self) -> bool:
         """Whether no update is uncommitted in either direction, so a restart needs no reestablish."""
-        if self.link not in {Link.ONLINE, Link.HELD}:
+        if self.link not in {PeerConnectivity.ONLINE, PeerConnectivity.HELD}:
             return False
         if self.phase in ENDED:
-            return self.phase is not Phase.FORGOTTEN
+            return self.phase is not ChannelLifecycle.FORGOTTEN
         return (
             self.phase in STEADY
             and not self.restart.is_old_copy
             and self.remote_next is None
             and len(self.feerates) <= 1
-            and all(htlc.state is State.COMMITTED for htlc in self.offered.values())
-            and all(htlc.state is State.COMMITTED for htlc in self.received.values())
+            and all(htlc.state is UpdateState.COMMITTED for htlc in self.offered.values())
+            and all(htlc.state is UpdateState.COMMITTED for htlc in self.received.values())
         )
 
     @property

@@ -5,22 +5,22 @@ from collections.abc import Iterable, Mapping
 from msgspec.structs import replace
 
 from node.channel import limits, views
-from node.channel.effects import Effects, HtlcFulfilled, Reply, Send, Store
-from node.channel.events import Add, UpdateFee
+from node.channel.effects import CommandReply, Effects, HtlcFulfilled, SendMessage, StoreChannel
+from node.channel.events import Add, ProposeFeerate
 from node.channel.failing import warn
 from node.channel.feerates import capped
 from node.channel.model import (
     UPDATING,
     Channel,
-    Failed,
-    Fulfilled,
+    FailResolution,
+    FulfillResolution,
     Htlc,
-    Link,
-    Malformed,
-    Resolution,
-    State,
+    HtlcResolution,
+    MalformedResolution,
+    PeerConnectivity,
+    UpdateState,
 )
-from node.channel.parameters import Policy
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.updates import with_feerate
 from node.crypto.attribution import ATTRIBUTION_SIZE
 from node.crypto.hashes import sha256
@@ -37,10 +37,10 @@ LARGE_SIZE, MAX_LARGE = 4_096, 16
 
 def is_updating(ch: Channel) -> bool:
     """Whether update messages may travel now."""
-    return ch.phase in UPDATING and ch.link is Link.ONLINE
+    return ch.phase in UPDATING and ch.link is PeerConnectivity.ONLINE
 
 
-def add(ch: Channel, event: Add, policy: Policy) -> tuple[Channel, Effects]:
+def add(ch: Channel, event: Add, policy: ChannelAcceptanceLimits) -> tuple[Channel, Effects]:
     """Offer an HTLC."""
     if not ch.is_usable:  # bolt2.shutdown.our_adds
         backed = "" if ch.has_live_funding else ", its funding output spent or not deep enough"
@@ -54,7 +54,7 @@ def add(ch: Channel, event: Add, policy: Policy) -> tuple[Channel, Effects]:
         event.amount_msat,
         event.payment_hash,
         event.cltv_expiry,
-        State.ADD_SENT,
+        UpdateState.ADD_SENT,
         event.onion,
         event.path_key,
         accountable=bolt2.ACCOUNTABLE[0] if event.is_accountable else None,
@@ -68,7 +68,11 @@ def add(ch: Channel, event: Add, policy: Policy) -> tuple[Channel, Effects]:
         next_offered_id=htlc.id + 1,  # bolt2.update_add_htlc.our_id
         unsigned_changes=True,
     )
-    return after, (Store(), Send(add_message(ch, htlc)), Reply(event.command_id, value=htlc.id))
+    return after, (
+        StoreChannel(),
+        SendMessage(add_message(ch, htlc)),
+        CommandReply(event.command_id, value=htlc.id),
+    )
 
 
 def add_message(ch: Channel, htlc: Htlc) -> bolt2.UpdateAddHtlc:
@@ -86,7 +90,9 @@ def add_message(ch: Channel, htlc: Htlc) -> bolt2.UpdateAddHtlc:
     )
 
 
-def receive_add(ch: Channel, message: bolt2.UpdateAddHtlc, policy: Policy) -> tuple[Channel, Effects]:
+def receive_add(
+    ch: Channel, message: bolt2.UpdateAddHtlc, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     require_updating(ch)
     if ch.closing is not None and ch.closing.shutdown_received:
         raise PeerFault("update_add_htlc after shutdown")
@@ -97,21 +103,21 @@ def receive_add(ch: Channel, message: bolt2.UpdateAddHtlc, policy: Policy) -> tu
         message.amount_msat,
         message.payment_hash,
         message.cltv_expiry,
-        State.ADD_SENT,
+        UpdateState.ADD_SENT,
         message.onion_routing_packet,
         message.path_key,
         accountable=signal[0] if len(signal := message.accountable or b"") == 1 else None,
         extra_fee_msat=message.extra_fee or 0,
     )
-    view = views.enter(ch.local_view, htlc, views.dust(ch, local=True), offered=False)
+    view = views.with_htlc(ch.local_view, htlc, views.dust(ch, local=True), offered=False)
     limits.check_received(ch, htlc, view)
-    if limits.burns_with(ch, view, policy):
+    if limits.exceeds_fee_share(ch, view, policy):
         return warn(ch, "so many HTLCs at this fee rate leave too much of the channel to miners")
     # bolt2.shutdown.our_refusal, bolt2.dust.received
     if (
         ch.closing is not None
         or (not ch.is_opener and ch.is_funding_overdue)
-        or limits.is_underpaid(ch, policy)
+        or limits.is_feerate_too_low(ch, policy)
         or limits.exceeds_dust(ch, htlc, view, policy)
     ):
         htlc = replace(htlc, must_fail=True)
@@ -128,7 +134,7 @@ def require_updating(ch: Channel) -> None:
 def resolve(
     ch: Channel,
     htlc_id: int,
-    resolution: Resolution,
+    resolution: HtlcResolution,
     attribution: bytes | None = None,
     payload: bytes | None = None,
     *,
@@ -137,13 +143,13 @@ def resolve(
 ) -> tuple[Channel, Effects]:
     """Resolve a received HTLC, and send that now or on reconnection. Never fails a fulfilled HTLC."""
     htlc = ch.received.get(htlc_id)
-    if htlc is None or htlc.resolution == resolution or isinstance(htlc.resolution, Fulfilled):
+    if htlc is None or htlc.resolution == resolution or isinstance(htlc.resolution, FulfillResolution):
         return ch, ()  # already resolved, and perhaps already removed
-    if htlc.state is not State.COMMITTED:  # bolt5.htlcs.uncommitted, bolt2.removal.our_time
+    if htlc.state is not UpdateState.COMMITTED:  # bolt5.htlcs.uncommitted, bolt2.removal.our_time
         raise Refused(f"HTLC {htlc_id} is {htlc.state.name}")
     _check_resolution(htlc, resolution)
-    if isinstance(resolution, Failed) and not _has_room(ch.received, htlc_id, resolution.reason):
-        resolution = Failed(resolution.reason[:LARGE_SIZE])
+    if isinstance(resolution, FailResolution) and not _has_room(ch.received, htlc_id, resolution.reason):
+        resolution = FailResolution(resolution.reason[:LARGE_SIZE])
         if htlc.resolution == resolution:
             return ch, ()
     if payload and not _has_room(ch.received, htlc_id, payload):
@@ -158,29 +164,34 @@ def resolve(
     )
     ch = replace(ch, received=ch.received | {htlc_id: decided})
     if is_withheld or not is_updating(ch):
-        return ch, (Store(),)
+        return ch, (StoreChannel(),)
     after, message = send_removal(ch, decided)
-    return after, (Store(), Send(message))  # bolt2.removal.our_haste
+    return after, (StoreChannel(), SendMessage(message))  # bolt2.removal.our_haste
 
 
-def release(ch: Channel, htlc_id: int) -> tuple[Channel, Effects]:
+def send_withheld_failure(ch: Channel, htlc_id: int) -> tuple[Channel, Effects]:
     """Send a withheld failure, unless a reconnection has sent it or will."""
     htlc = ch.received.get(htlc_id)
-    if htlc is None or htlc.resolution is None or htlc.state is not State.COMMITTED or not is_updating(ch):
+    if (
+        htlc is None
+        or htlc.resolution is None
+        or htlc.state is not UpdateState.COMMITTED
+        or not is_updating(ch)
+    ):
         return ch, ()
     after, message = send_removal(ch, htlc)
-    return after, (Store(), Send(message))
+    return after, (StoreChannel(), SendMessage(message))
 
 
-def _check_resolution(htlc: Htlc, resolution: Resolution) -> None:
+def _check_resolution(htlc: Htlc, resolution: HtlcResolution) -> None:
     match resolution:
-        case Fulfilled(preimage):
+        case FulfillResolution(preimage):
             if sha256(preimage) != htlc.payment_hash:
                 raise Refused("not the preimage of this HTLC")
-        case Failed(reason):
+        case FailResolution(reason):
             if len(reason) > MAX_REASON_SIZE:
                 raise Refused("a failure reason that large fits into no message")
-        case Malformed(_, failure_code):
+        case MalformedResolution(_, failure_code):
             if not failure_code & BADONION:
                 raise Refused("update_fail_malformed_htlc is for unreadable onions")
 
@@ -189,8 +200,8 @@ def send_removal(ch: Channel, htlc: Htlc) -> tuple[Channel, Message]:
     """Send the fulfill or fail for a received HTLC."""
     after = replace(
         ch,
-        received=ch.received | {htlc.id: replace(htlc, state=State.REMOVE_SENT)},
-        remote_view=views.leave(ch.remote_view, htlc, views.dust(ch, local=False), offered=False),
+        received=ch.received | {htlc.id: replace(htlc, state=UpdateState.REMOVE_SENT)},
+        remote_view=views.without_htlc(ch.remote_view, htlc, views.dust(ch, local=False), offered=False),
         unsigned_changes=True,
     )
     return after, removal_message(ch, htlc)
@@ -198,13 +209,13 @@ def send_removal(ch: Channel, htlc: Htlc) -> tuple[Channel, Message]:
 
 def removal_message(ch: Channel, htlc: Htlc) -> Message:
     match htlc.resolution:
-        case Fulfilled(preimage):
+        case FulfillResolution(preimage):
             return bolt2.UpdateFulfillHtlc(
                 ch.channel_id, htlc.id, preimage, htlc.attribution, htlc.fulfillment_payload
             )
-        case Failed(reason):
+        case FailResolution(reason):
             return bolt2.UpdateFailHtlc(ch.channel_id, htlc.id, reason, htlc.attribution)
-        case Malformed(sha256_of_onion, failure_code):
+        case MalformedResolution(sha256_of_onion, failure_code):
             return bolt2.UpdateFailMalformedHtlc(ch.channel_id, htlc.id, sha256_of_onion, failure_code)
         case None:
             raise AssertionError("only a decided HTLC is removed")
@@ -215,7 +226,7 @@ def receive_fulfill(ch: Channel, message: bolt2.UpdateFulfillHtlc) -> tuple[Chan
     htlc = _offered(ch, message.id)
     if sha256(message.payment_preimage) != htlc.payment_hash:  # bolt2.removal.preimage
         raise PeerFault(f"wrong preimage for HTLC {htlc.id}")
-    resolution = Fulfilled(message.payment_preimage)
+    resolution = FulfillResolution(message.payment_preimage)
     after = _receive_removal(ch, htlc, resolution)
     if htlc.resolution == resolution:
         return after, ()  # learned before the last reconnection
@@ -227,7 +238,10 @@ def receive_fulfill(ch: Channel, message: bolt2.UpdateFulfillHtlc) -> tuple[Chan
         payload and len(payload) > MAX_REASON_SIZE
     ):  # BOLT 2 would have us fail the channel, and forget the preimage
         payload = None
-    return after, (Store(), HtlcFulfilled(htlc.id, message.payment_preimage, _attribution(message), payload))
+    return after, (
+        StoreChannel(),
+        HtlcFulfilled(htlc.id, message.payment_preimage, _attribution(message), payload),
+    )
 
 
 def receive_fail(ch: Channel, message: bolt2.UpdateFailHtlc) -> tuple[Channel, Effects]:
@@ -235,7 +249,7 @@ def receive_fail(ch: Channel, message: bolt2.UpdateFailHtlc) -> tuple[Channel, E
     if not _has_room(ch.offered, message.id, reason):
         reason = reason[:LARGE_SIZE]
     htlc = replace(_offered(ch, message.id), attribution=_attribution(message) if reason else None)
-    return _receive_removal(ch, htlc, Failed(reason)), ()
+    return _receive_removal(ch, htlc, FailResolution(reason)), ()
 
 
 def _has_room(htlcs: Mapping[int, Htlc], htlc_id: int, data: bytes) -> bool:
@@ -243,7 +257,9 @@ def _has_room(htlcs: Mapping[int, Htlc], htlc_id: int, data: bytes) -> bool:
     if len(data) <= LARGE_SIZE:
         return True
     kept = (
-        each.resolution.reason if isinstance(each.resolution, Failed) else each.fulfillment_payload or b""
+        each.resolution.reason
+        if isinstance(each.resolution, FailResolution)
+        else each.fulfillment_payload or b""
         for each in htlcs.values()
         if each.id != htlc_id
     )
@@ -259,7 +275,7 @@ def _attribution(message: bolt2.UpdateFulfillHtlc | bolt2.UpdateFailHtlc) -> byt
 def receive_fail_malformed(ch: Channel, message: bolt2.UpdateFailMalformedHtlc) -> tuple[Channel, Effects]:
     if not message.failure_code & BADONION:  # bolt2.removal.badonion
         raise PeerFault("update_fail_malformed_htlc without BADONION")
-    resolution = Malformed(message.sha256_of_onion, message.failure_code)
+    resolution = MalformedResolution(message.sha256_of_onion, message.failure_code)
     return _receive_removal(ch, _offered(ch, message.id), resolution), ()
 
 
@@ -271,22 +287,24 @@ def _offered(ch: Channel, htlc_id: int) -> Htlc:
     return htlc
 
 
-def _receive_removal(ch: Channel, htlc: Htlc, resolution: Resolution) -> Channel:
-    if htlc.state >= State.REMOVE_SENT and htlc.resolution == resolution:
+def _receive_removal(ch: Channel, htlc: Htlc, resolution: HtlcResolution) -> Channel:
+    if htlc.state >= UpdateState.REMOVE_SENT and htlc.resolution == resolution:
         return ch  # a duplicate
-    if htlc.state is not State.COMMITTED:
+    if htlc.state is not UpdateState.COMMITTED:
         raise PeerFault(f"HTLC {htlc.id} is removed while {htlc.state.name}")
     if htlc.resolution is not None and htlc.resolution != resolution:
         raise PeerFault(f"HTLC {htlc.id} was fulfilled and is failed")
-    removed = replace(htlc, state=State.REMOVE_SENT, resolution=resolution)
+    removed = replace(htlc, state=UpdateState.REMOVE_SENT, resolution=resolution)
     return replace(
         ch,
         offered=ch.offered | {htlc.id: removed},
-        local_view=views.leave(ch.local_view, removed, views.dust(ch, local=True), offered=True),
+        local_view=views.without_htlc(ch.local_view, removed, views.dust(ch, local=True), offered=True),
     )
 
 
-def update_fee(ch: Channel, event: UpdateFee, policy: Policy) -> tuple[Channel, Effects]:
+def update_fee(
+    ch: Channel, event: ProposeFeerate, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     """Send update_fee, replacing an unsigned one. Does nothing if we may not or cannot afford it."""
     count = ch.remote_view.untrimmed_count
     rate = capped(event.feerate_per_kw, policy, ch.funding_sat, form=ch.form, untrimmed_count=count)
@@ -297,33 +315,37 @@ def update_fee(ch: Channel, event: UpdateFee, policy: Policy) -> tuple[Channel, 
         return ch, ()
     if not limits.affords_feerate(ch, rate, policy):
         return ch, ()
-    after = replace(with_feerate(ch, ch.feerates | {State.ADD_SENT: rate}), unsigned_changes=True)
-    return after, (Send(bolt2.UpdateFee(ch.channel_id, rate)),)
+    after = replace(with_feerate(ch, ch.feerates | {UpdateState.ADD_SENT: rate}), unsigned_changes=True)
+    return after, (SendMessage(bolt2.UpdateFee(ch.channel_id, rate)),)
 
 
 def _is_settled_for_close(ch: Channel) -> bool:
     """BOLT 2, shutdown: no update may follow once nothing is left to clear, as the peer may see it already."""
     return (
         ch.closing is not None
-        and all(h.state > State.COMMITTED for h in ch.offered.values())
-        and all(h.state > State.COMMITTED for h in ch.received.values())
+        and all(h.state > UpdateState.COMMITTED for h in ch.offered.values())
+        and all(h.state > UpdateState.COMMITTED for h in ch.received.values())
     )
 
 
-def receive_update_fee(ch: Channel, message: bolt2.UpdateFee, policy: Policy) -> tuple[Channel, Effects]:
+def receive_update_fee(
+    ch: Channel, message: bolt2.UpdateFee, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     require_updating(ch)
     limits.check_received_feerate(ch, message.feerate_per_kw)
-    objection = limits.feerate_objection(ch, message.feerate_per_kw, policy)
+    objection = limits.feerate_rejection_reason(ch, message.feerate_per_kw, policy)
     if objection:
         # BOLT 2, update_fee, leaves the choice: two honest estimates that differ for a moment close no channel
         return warn(ch, objection)
-    return with_feerate(ch, ch.feerates | {State.ADD_SENT: message.feerate_per_kw}), ()
+    return with_feerate(ch, ch.feerates | {UpdateState.ADD_SENT: message.feerate_per_kw}), ()
 
 
-def take(ch: Channel, htlc_ids: Iterable[int]) -> tuple[Channel, Effects]:
+def drop_onions(ch: Channel, htlc_ids: Iterable[int]) -> tuple[Channel, Effects]:
     """Drop the onions of received HTLCs that the backend has processed."""
     named = (ch.received.get(htlc_id) for htlc_id in htlc_ids)
-    taken = [htlc for htlc in named if htlc is not None and htlc.onion and htlc.state >= State.COMMITTED]
+    taken = [
+        htlc for htlc in named if htlc is not None and htlc.onion and htlc.state >= UpdateState.COMMITTED
+    ]
     if not taken:
         return ch, ()
     return replace(ch, received=ch.received | {htlc.id: replace(htlc, onion=b"") for htlc in taken}), ()

@@ -4,9 +4,16 @@ from msgspec.structs import replace
 
 from node.bitcoin.fees import opener_cost_sat
 from node.bitcoin.scripts import is_standard_shutdown_script
-from node.channel.feerates import burns_too_much, is_reasonable
+from node.channel.feerates import is_fee_excessive, is_reasonable
 from node.channel.model import SAT, Channel
-from node.channel.parameters import Negotiated, OpenRequest, Party, Policy, Terms, format_of
+from node.channel.parameters import (
+    ChannelAcceptanceLimits,
+    NegotiatedFeatures,
+    OpenContext,
+    OpenRequest,
+    PartyParams,
+    format_of,
+)
 from node.crypto.keys import is_valid_point
 from node.errors import PeerFault, Refused
 from node.wire.bolt2 import AcceptChannel, OpenChannel
@@ -18,7 +25,7 @@ MAX_ACCEPTED_HTLCS = 483
 RESERVE_FLOOR_SAT = 1_000  # so that no peer's dust limit is above the reserve of a small channel
 
 
-def reserve_sat(terms: Terms, funding_sat: int, *dust_limits_sat: int) -> int:
+def reserve_sat(terms: OpenContext, funding_sat: int, *dust_limits_sat: int) -> int:
     """The reserve that we require of the peer: a share of the capacity, at least either dust limit."""
     if terms.params.reserve_sat is not None:
         return max(terms.params.reserve_sat, terms.params.dust_limit_sat, *dust_limits_sat)
@@ -27,7 +34,7 @@ def reserve_sat(terms: Terms, funding_sat: int, *dust_limits_sat: int) -> int:
     return max(share_sat, RESERVE_FLOOR_SAT, terms.params.dust_limit_sat, *dust_limits_sat)
 
 
-def choose_type(request: OpenRequest, features: Negotiated) -> ChannelType:
+def choose_type(request: OpenRequest, features: NegotiatedFeatures) -> ChannelType:
     """The type to ask for. Raises Refused for one that the two sides do not share."""
     best = ChannelType(features.anchors, scid_alias=features.scid_alias and not request.announce)
     wanted = request.type or best
@@ -43,7 +50,7 @@ def choose_type(request: OpenRequest, features: Negotiated) -> ChannelType:
     return wanted
 
 
-def is_supported(channel_type: ChannelType, features: Negotiated) -> bool:
+def is_supported(channel_type: ChannelType, features: NegotiatedFeatures) -> bool:
     return (
         (features.anchors or not channel_type.anchors)
         and (features.scid_alias or not channel_type.scid_alias)
@@ -51,7 +58,9 @@ def is_supported(channel_type: ChannelType, features: Negotiated) -> bool:
     )
 
 
-def check_request(request: OpenRequest, terms: Terms, channel_type: ChannelType, policy: Policy) -> None:
+def check_request(
+    request: OpenRequest, terms: OpenContext, channel_type: ChannelType, policy: ChannelAcceptanceLimits
+) -> None:
     """Raise Refused if our request cannot become a valid channel."""
     if terms.features.dual_fund:
         raise Refused("with option_dual_fund negotiated, version 1 opens are not allowed")
@@ -78,7 +87,7 @@ def check_request(request: OpenRequest, terms: Terms, channel_type: ChannelType,
         raise Refused("the funding would not pay the first commitment's fee above the reserve")
 
 
-def _check_close_script(terms: Terms) -> None:
+def _check_close_script(terms: OpenContext) -> None:
     features = terms.features
     if not features.upfront_shutdown_script:
         raise Refused("close_address: the peer does not support upfront shutdown scripts; leave it out")
@@ -89,7 +98,7 @@ def _check_close_script(terms: Terms) -> None:
         )
 
 
-def check_open(message: OpenChannel, terms: Terms, policy: Policy) -> ChannelType:
+def check_open(message: OpenChannel, terms: OpenContext, policy: ChannelAcceptanceLimits) -> ChannelType:
     """The type of the channel that the peer asks for. Raises PeerFault where BOLT 2 has us fail it."""
     if message.chain_hash != terms.params.chain_hash:  # bolt2.open_channel.chain
         raise PeerFault("unknown chain")
@@ -111,7 +120,7 @@ def check_open(message: OpenChannel, terms: Terms, policy: Policy) -> ChannelTyp
     # bolt2.open_channel.feerate
     if not is_reasonable(message.feerate_per_kw, policy, form=form):
         raise PeerFault("feerate_per_kw is unreasonable")
-    if burns_too_much(message.feerate_per_kw, policy, message.funding_satoshis, form=form):
+    if is_fee_excessive(message.feerate_per_kw, policy, message.funding_satoshis, form=form):
         raise PeerFault("feerate_per_kw leaves too much of the channel to miners")
     _check_parameters(message, message.funding_satoshis, policy)
     _check_points(message)
@@ -119,7 +128,7 @@ def check_open(message: OpenChannel, terms: Terms, policy: Policy) -> ChannelTyp
     return channel_type
 
 
-def _opened_type(message: OpenChannel, terms: Terms) -> ChannelType:
+def _opened_type(message: OpenChannel, terms: OpenContext) -> ChannelType:
     if message.channel_type is None:  # bolt2.open_channel.no_type
         raise PeerFault("open_channel without channel_type")
     channel_type = ChannelType.from_bytes(message.channel_type)
@@ -134,7 +143,7 @@ def _opened_type(message: OpenChannel, terms: Terms) -> ChannelType:
 
 
 def check_reserves(
-    message: OpenChannel, terms: Terms, channel_type: ChannelType, our_reserve_sat: int
+    message: OpenChannel, terms: OpenContext, channel_type: ChannelType, our_reserve_sat: int
 ) -> None:
     """PeerFault unless the opener can pay the first commitment, and one side has something to lose in it."""
     if message.channel_reserve_satoshis < terms.params.dust_limit_sat:  # bolt2.accept_channel.our_dust_limit
@@ -151,7 +160,7 @@ def check_reserves(
         )
 
 
-def check_accept(ch: Channel, message: AcceptChannel, policy: Policy) -> None:
+def check_accept(ch: Channel, message: AcceptChannel, policy: ChannelAcceptanceLimits) -> None:
     """PeerFault where BOLT 2 has us fail the channel over the peer's accept_channel."""
     if message.temporary_channel_id != ch.channel_id:  # bolt2.accept_channel.temporary_id
         raise PeerFault("accept_channel for another channel")
@@ -183,7 +192,9 @@ def check_accept(ch: Channel, message: AcceptChannel, policy: Policy) -> None:
         raise PeerFault("with this reserve neither side would have anything to spend")
 
 
-def _check_parameters(message: OpenChannel | AcceptChannel, funding_sat: int, policy: Policy) -> None:
+def _check_parameters(
+    message: OpenChannel | AcceptChannel, funding_sat: int, policy: ChannelAcceptanceLimits
+) -> None:
     """What open_channel and accept_channel have in common."""
     if message.dust_limit_satoshis < MIN_DUST_LIMIT_SAT:  # bolt2.open_channel.dust_limit
         raise PeerFault(f"dust_limit_satoshis is below {MIN_DUST_LIMIT_SAT}")
@@ -206,7 +217,7 @@ def _check_parameters(message: OpenChannel | AcceptChannel, funding_sat: int, po
         raise PeerFault("max_htlc_value_in_flight_msat is too small")
 
 
-def check_own_points(local: Party, message: OpenChannel | AcceptChannel) -> None:
+def check_own_points(local: PartyParams, message: OpenChannel | AcceptChannel) -> None:
     """Raise PeerFault if the peer reuses a key of ours: keys are how we tell whose an output is."""
     for name in (
         "funding_pubkey",
@@ -232,7 +243,7 @@ def _check_points(message: OpenChannel | AcceptChannel) -> None:
         raise PeerFault("not a point of secp256k1")
 
 
-def check_upfront_script(script: bytes | None, features: Negotiated) -> None:
+def check_upfront_script(script: bytes | None, features: NegotiatedFeatures) -> None:
     if script and not is_standard_shutdown_script(script, features.shutdown_anysegwit, features.simple_close):
         raise PeerFault("upfront_shutdown_script has no standard form")
 
@@ -258,9 +269,9 @@ def _is_affordable(
     )
 
 
-def party(message: OpenChannel | AcceptChannel) -> Party:
+def remote_parameters(message: OpenChannel | AcceptChannel) -> PartyParams:
     """The peer's channel parameters, from its open_channel or accept_channel."""
-    return Party(
+    return PartyParams(
         dust_limit_sat=message.dust_limit_satoshis,
         max_htlc_value_in_flight_msat=message.max_htlc_value_in_flight_msat,
         channel_reserve_sat=message.channel_reserve_satoshis,

@@ -16,24 +16,33 @@ from msgspec.structs import replace
 from node.bitcoin import transaction
 from node.bitcoin.scripts import funding_script, p2wsh
 from node.channel import commitments, open_checks, views
-from node.channel.effects import Effects, Fund, Identify, Publish, Reply, Send, Store, WatchFunding
-from node.channel.events import Funded
-from node.channel.failing import error_naming
+from node.channel.effects import (
+    AssignChannelId,
+    BuildFundingTx,
+    CommandReply,
+    Effects,
+    PublishTx,
+    SendMessage,
+    StoreChannel,
+    WatchFunding,
+)
+from node.channel.events import FundingTxBuilt
+from node.channel.failing import unknown_channel_error
 from node.channel.feerates import capped
 from node.channel.model import (
     SAT,
     Channel,
-    Funding,
-    Link,
+    ChannelLifecycle,
+    CommitmentTotals,
+    FundingTxInfo,
     LocalCommit,
-    Opening,
-    Phase,
+    OpeningParams,
+    PeerConnectivity,
     RemoteCommit,
     Revocations,
-    State,
-    View,
+    UpdateState,
 )
-from node.channel.parameters import OpenRequest, Party, Policy, Terms, format_of
+from node.channel.parameters import ChannelAcceptanceLimits, OpenContext, OpenRequest, PartyParams, format_of
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys, per_commitment_point
 from node.errors import MalformedMessage, PeerFault, Refused
@@ -45,7 +54,7 @@ MIN_DEPTH = 1  # unless the channel is zero-conf
 
 
 def open_outgoing(
-    request: OpenRequest, terms: Terms, keys: ChannelKeys, policy: Policy
+    request: OpenRequest, terms: OpenContext, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel | None, Effects]:
     """Start opening a channel. If it is refused, there is no channel and the reply has the reason."""
     try:
@@ -55,7 +64,7 @@ def open_outgoing(
         rate = capped(request.feerate_per_kw, policy, request.funding_sat, form=form)
         request = replace(request, feerate_per_kw=rate)
     except Refused as why:
-        return None, (Reply(request.command_id, str(why)),)
+        return None, (CommandReply(request.command_id, str(why)),)
     local = _our_party(terms, keys, open_checks.reserve_sat(terms, request.funding_sat), request.funding_sat)
     ch = Channel(
         channel_id=request.temporary_channel_id,
@@ -65,16 +74,16 @@ def open_outgoing(
         is_opener=True,
         announce=request.announce,
         type=channel_type,
-        phase=Phase.ACCEPT_CHANNEL,
-        link=Link.ONLINE,
+        phase=ChannelLifecycle.ACCEPT_CHANNEL,
+        link=PeerConnectivity.ONLINE,
         features=terms.features,
         local=local,
-        remote=Party(),
+        remote=PartyParams(),
         funding_sat=request.funding_sat,
         minimum_depth=0,
         alias=terms.alias,
         shutdown_script=terms.params.shutdown_script,
-        opening=Opening(
+        opening=OpeningParams(
             request.push_msat,
             request.feerate_per_kw,
             request.command_id,
@@ -84,10 +93,10 @@ def open_outgoing(
         height=terms.height,
         memo=request.memo,
     )
-    return ch, (Send(_open_message(ch, request, keys)),)
+    return ch, (SendMessage(_open_message(ch, request, keys)),)
 
 
-def _may_skip_depth(terms: Terms) -> bool:
+def _may_skip_depth(terms: OpenContext) -> bool:
     """Whether it may be zero-conf without option_zeroconf in its type, as with LDK. That needs an alias."""
     return terms.allows_zero_conf and terms.features.scid_alias
 
@@ -120,7 +129,7 @@ def _open_message(ch: Channel, request: OpenRequest, keys: ChannelKeys) -> bolt2
 
 
 def open_incoming(
-    message: bolt2.OpenChannel, terms: Terms, keys: ChannelKeys, policy: Policy
+    message: bolt2.OpenChannel, terms: OpenContext, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel | None, Effects]:
     """Accept a peer's open_channel. If it is refused, there is no channel and the effects have the error.
 
@@ -133,12 +142,16 @@ def open_incoming(
         ch = _incoming_channel(message, terms, keys, channel_type, reserve_sat)
         open_checks.check_own_points(ch.local, message)
     except PeerFault as fault:
-        return None, (Send(error_naming(message.temporary_channel_id, str(fault))),)
-    return ch, (Send(_accept_message(ch, keys)),)
+        return None, (SendMessage(unknown_channel_error(message.temporary_channel_id, str(fault))),)
+    return ch, (SendMessage(_accept_message(ch, keys)),)
 
 
 def _incoming_channel(
-    message: bolt2.OpenChannel, terms: Terms, keys: ChannelKeys, channel_type: ChannelType, reserve_sat: int
+    message: bolt2.OpenChannel,
+    terms: OpenContext,
+    keys: ChannelKeys,
+    channel_type: ChannelType,
+    reserve_sat: int,
 ) -> Channel:
     is_zero_conf = channel_type.zero_conf or _may_skip_depth(terms)  # bolt2.accept_channel.our_zeroconf
     return Channel(
@@ -149,16 +162,16 @@ def _incoming_channel(
         is_opener=False,
         announce=bool(message.channel_flags & 1),  # bolt2.open_channel.flags
         type=channel_type,
-        phase=Phase.FUNDING_CREATED,
-        link=Link.ONLINE,
+        phase=ChannelLifecycle.FUNDING_CREATED,
+        link=PeerConnectivity.ONLINE,
         features=terms.features,
         local=_our_party(terms, keys, reserve_sat, message.funding_satoshis),
-        remote=open_checks.party(message),
+        remote=open_checks.remote_parameters(message),
         funding_sat=message.funding_satoshis,
         minimum_depth=0 if is_zero_conf else max(MIN_DEPTH, terms.params.minimum_depth),
         alias=terms.alias,
         shutdown_script=terms.params.shutdown_script,
-        opening=Opening(message.push_msat, message.feerate_per_kw),
+        opening=OpeningParams(message.push_msat, message.feerate_per_kw),
         revocations=Revocations(message.first_per_commitment_point),
         height=terms.height,
     )
@@ -185,10 +198,10 @@ def _accept_message(ch: Channel, keys: ChannelKeys) -> bolt2.AcceptChannel:
     )
 
 
-def _our_party(terms: Terms, keys: ChannelKeys, reserve_sat: int, funding_sat: int) -> Party:
+def _our_party(terms: OpenContext, keys: ChannelKeys, reserve_sat: int, funding_sat: int) -> PartyParams:
     params = terms.params
     commits = params.commit_to_shutdown_script and terms.features.upfront_shutdown_script
-    return Party(
+    return PartyParams(
         dust_limit_sat=params.dust_limit_sat,
         max_htlc_value_in_flight_msat=min(params.max_htlc_value_in_flight_msat, funding_sat * SAT),
         channel_reserve_sat=reserve_sat,
@@ -204,20 +217,22 @@ def _our_party(terms: Terms, keys: ChannelKeys, reserve_sat: int, funding_sat: i
     )
 
 
-def receive_accept(ch: Channel, message: bolt2.AcceptChannel, policy: Policy) -> tuple[Channel, Effects]:
+def receive_accept(
+    ch: Channel, message: bolt2.AcceptChannel, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     """Validate accept_channel, and ask the wallet for the funding transaction."""
-    if ch.phase is not Phase.ACCEPT_CHANNEL:
+    if ch.phase is not ChannelLifecycle.ACCEPT_CHANNEL:
         raise PeerFault("accept_channel is not awaited")
     open_checks.check_accept(ch, message, policy)
     assert ch.opening is not None, "an opening channel knows what it opens"
     after = replace(
         ch,
-        phase=Phase.FUNDING_TX,
-        remote=open_checks.party(message),
+        phase=ChannelLifecycle.FUNDING_TX,
+        remote=open_checks.remote_parameters(message),
         minimum_depth=max(0 if ch.opening.allows_zero_conf else MIN_DEPTH, message.minimum_depth),
         revocations=replace(ch.revocations, point=message.first_per_commitment_point),
     )
-    return after, (Fund(output_script(after), ch.funding_sat),)
+    return after, (BuildFundingTx(output_script(after), ch.funding_sat),)
 
 
 def output_script(ch: Channel) -> bytes:
@@ -225,24 +240,24 @@ def output_script(ch: Channel) -> bytes:
     return p2wsh(funding_script(ch.local.funding_pubkey, ch.remote.funding_pubkey))
 
 
-def funded(ch: Channel, event: Funded, keys: ChannelKeys) -> tuple[Channel, Effects]:
+def funded(ch: Channel, event: FundingTxBuilt, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """The wallet made the funding transaction: sign the peer's first commitment."""
-    if ch.phase is not Phase.FUNDING_TX:
+    if ch.phase is not ChannelLifecycle.FUNDING_TX:
         raise Refused("no funding is awaited")
     txid = _checked_funding(ch, event)
-    funding = Funding(txid, event.output_index, event.tx, first_height=event.since_height or ch.height)
+    funding = FundingTxInfo(txid, event.output_index, event.tx, first_height=event.since_height or ch.height)
     ch = _with_first_balances(replace(ch, funding=funding))
     after, signature = _sign_first(ch, keys)  # bolt2.funding_created.our_signature
     channel_id = channel_id_of(txid, event.output_index)
-    after = replace(after, channel_id=channel_id, phase=Phase.FUNDING_SIGNED)
+    after = replace(after, channel_id=channel_id, phase=ChannelLifecycle.FUNDING_SIGNED)
     return after, (
-        Identify(ch.channel_id, channel_id),
+        AssignChannelId(ch.channel_id, channel_id),
         # bolt2.funding_created.our_temporary_id
-        Send(bolt2.FundingCreated(ch.channel_id, txid, event.output_index, signature)),
+        SendMessage(bolt2.FundingCreated(ch.channel_id, txid, event.output_index, signature)),
     )
 
 
-def _checked_funding(ch: Channel, event: Funded) -> bytes:
+def _checked_funding(ch: Channel, event: FundingTxBuilt) -> bytes:
     try:
         parsed = transaction.parse(event.tx)
     except MalformedMessage as error:
@@ -250,7 +265,7 @@ def _checked_funding(ch: Channel, event: Funded) -> bytes:
     if not all(spent.witness for spent in parsed.inputs):  # bolt2.funding_created.our_txid
         # BOLT 2, funding_created: a third party could change its txid, and so void the commitments
         raise Refused("the funding transaction is malleable")
-    outputs, expected = parsed.outputs, transaction.Output(ch.funding_sat, output_script(ch))
+    outputs, expected = parsed.outputs, transaction.TxOut(ch.funding_sat, output_script(ch))
     # bolt2.funding_created.our_output
     if not 0 <= event.output_index < len(outputs) or outputs[event.output_index] != expected:
         raise Refused("the funding transaction lacks the funding output")
@@ -266,8 +281,12 @@ def channel_id_of(funding_txid: bytes, output_index: int) -> ChannelId:
 def _with_first_balances(ch: Channel) -> Channel:
     assert ch.opening is not None, "an opening channel knows what it opens"
     opener_msat, accepter_msat = ch.funding_sat * SAT - ch.opening.push_msat, ch.opening.push_msat
-    view = View(opener_msat, accepter_msat) if ch.is_opener else View(accepter_msat, opener_msat)
-    feerates = {State.COMMITTED: ch.opening.feerate_per_kw}
+    view = (
+        CommitmentTotals(opener_msat, accepter_msat)
+        if ch.is_opener
+        else CommitmentTotals(accepter_msat, opener_msat)
+    )
+    feerates = {UpdateState.COMMITTED: ch.opening.feerate_per_kw}
     return replace(ch, local_view=view, remote_view=view, feerates=feerates, push_msat=ch.opening.push_msat)
 
 
@@ -296,26 +315,26 @@ def _take_first(ch: Channel, keys: ChannelKeys, signature: bytes) -> Channel:
         signature=signature,
         htlc_signatures=b"",
     )
-    return replace(ch, local_commit=commit, phase=Phase.FUNDING_CONFIRMED, opening=None)
+    return replace(ch, local_commit=commit, phase=ChannelLifecycle.FUNDING_CONFIRMED, opening=None)
 
 
 def receive_funding_created(
     ch: Channel, message: bolt2.FundingCreated, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
     """The accepter learns the outpoint, and from here on remembers the channel."""
-    if ch.phase is not Phase.FUNDING_CREATED or message.temporary_channel_id != ch.channel_id:
+    if ch.phase is not ChannelLifecycle.FUNDING_CREATED or message.temporary_channel_id != ch.channel_id:
         raise PeerFault("funding_created is not awaited")
     if message.funding_txid == bytes(32):
         raise PeerFault("funding_txid is zero")
-    funding = Funding(message.funding_txid, message.funding_output_index, first_height=ch.height)
+    funding = FundingTxInfo(message.funding_txid, message.funding_output_index, first_height=ch.height)
     # bolt2.funding_signed.our_signature
     after, signature = _sign_first(_with_first_balances(replace(ch, funding=funding)), keys)
     after = _take_first(after, keys, message.signature)
     channel_id = channel_id_of(funding.txid, funding.output_index)
     return replace(after, channel_id=channel_id), (
-        Identify(ch.channel_id, channel_id),
-        Store(),  # bolt2.channel_reestablish.remember_signed
-        Send(bolt2.FundingSigned(channel_id, signature)),
+        AssignChannelId(ch.channel_id, channel_id),
+        StoreChannel(),  # bolt2.channel_reestablish.remember_signed
+        SendMessage(bolt2.FundingSigned(channel_id, signature)),
         WatchFunding(funding.txid, funding.output_index),
     )
 
@@ -324,15 +343,19 @@ def receive_funding_signed(
     ch: Channel, message: bolt2.FundingSigned, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
     """Verify our first commitment, and only then broadcast the funding."""
-    if ch.phase is not Phase.FUNDING_SIGNED:
+    if ch.phase is not ChannelLifecycle.FUNDING_SIGNED:
         raise PeerFault("funding_signed is not awaited")
     assert ch.funding is not None, "funding_created named it"
     assert ch.opening is not None, "an opening channel knows what it opens"
     after = _take_first(ch, keys, message.signature)
-    replies = () if ch.opening.command_id is None else (Reply(ch.opening.command_id, value=ch.channel_id),)
+    replies = (
+        () if ch.opening.command_id is None else (CommandReply(ch.opening.command_id, value=ch.channel_id),)
+    )
     return after, (
-        Store(),  # bolt2.channel_reestablish.remember_funded
+        StoreChannel(),  # bolt2.channel_reestablish.remember_funded
         WatchFunding(ch.funding.txid, ch.funding.output_index),
-        Publish(ch.funding.tx, "funding"),  # bolt2.funding_created.our_silence, bolt2.funding_signed.publish
+        PublishTx(
+            ch.funding.tx, "funding"
+        ),  # bolt2.funding_created.our_silence, bolt2.funding_signed.publish
         *replies,
     )

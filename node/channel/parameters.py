@@ -9,7 +9,7 @@ from node.wire.ids import ChannelId, NodeId
 MIN_FEERATE_PER_KW = 253  # Bitcoin Core's relay minimum, one satoshi a virtual byte, rounded up
 
 
-class Negotiated(Struct, frozen=True):
+class NegotiatedFeatures(Struct, frozen=True):
     """The channel-related features that both ends of the current connection support."""
 
     static_remotekey: bool = True
@@ -25,13 +25,13 @@ class Negotiated(Struct, frozen=True):
     attribution: bool = False
 
 
-def negotiated(ours: Features, theirs: Features) -> Negotiated:
+def negotiated(ours: Features, theirs: Features) -> NegotiatedFeatures:
     """The features of two init messages that both sides set, with either bit."""
 
     def both(feature: Feature) -> bool:
         return ours.supports(feature) and theirs.supports(feature)
 
-    return Negotiated(
+    return NegotiatedFeatures(
         static_remotekey=both(Feature.OPTION_STATIC_REMOTEKEY),
         anchors=both(Feature.OPTION_ANCHORS),
         scid_alias=both(Feature.OPTION_SCID_ALIAS),
@@ -51,7 +51,7 @@ def format_of(kind: ChannelType) -> CommitmentFormat:
     return ANCHORS if kind.anchors else STATIC_REMOTEKEY  # bolt2.funding_signed.type
 
 
-class Party(Struct, frozen=True):
+class PartyParams(Struct, frozen=True):
     """One side's parameters from open_channel or accept_channel. Its limits bind the other side."""
 
     dust_limit_sat: int = 0
@@ -85,12 +85,12 @@ class LocalParams(Struct, frozen=True, kw_only=True):
     commit_to_shutdown_script: bool = False  # as upfront_shutdown_script
 
 
-class Terms(Struct, frozen=True, kw_only=True):
+class OpenContext(Struct, frozen=True, kw_only=True):
     """Our inputs for a new channel, whichever side opens it."""
 
     remote_node_id: NodeId
     params: LocalParams
-    features: Negotiated
+    features: NegotiatedFeatures
     alias: int  # random, of no other channel (BOLT 2, channel_ready)
     height: int  # of the chain, now
     allows_zero_conf: bool = False  # whoever funds it is trusted not to double-spend the funding
@@ -111,7 +111,7 @@ class OpenRequest(Struct, frozen=True, kw_only=True):
     zero_conf: bool = False  # the peer must accept it with a minimum_depth of 0
 
 
-class Policy(Struct, frozen=True, kw_only=True):
+class ChannelAcceptanceLimits(Struct, frozen=True, kw_only=True):
     """Limits on what we accept from a peer. The backend updates the feerates from its estimates."""
 
     min_funding_sat: int = 10_000

@@ -2,10 +2,10 @@
 
 from msgspec.structs import replace
 
-from node.channel.effects import Announce, Effects, Ready, Send, Store
+from node.channel.effects import AnnounceChannel, ChannelBecameReady, Effects, SendMessage, StoreChannel
 from node.channel.failing import warn
-from node.channel.model import OPENING, Channel, Link, Phase
-from node.channel.parameters import Policy
+from node.channel.model import OPENING, Channel, ChannelLifecycle, PeerConnectivity
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys, per_commitment_point
 from node.crypto.hashes import hash256
@@ -22,11 +22,11 @@ def ready_message(ch: Channel, keys: ChannelKeys) -> ChannelReady:
     return ChannelReady(ch.channel_id, point, short_channel_id=ch.alias)  # bolt2.channel_ready.our_alias
 
 
-def proceed(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
+def proceed(ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits) -> tuple[Channel, Effects]:
     """Send channel_ready and announcement_signatures once the funding is deep enough."""
-    if ch.link is Link.SYNCING and ch.ready.received:
+    if ch.link is PeerConnectivity.SYNCING and ch.ready.received:
         return _send_ready(ch, keys)  # see `receive_early_ready`
-    if ch.link is not Link.ONLINE:
+    if ch.link is not PeerConnectivity.ONLINE:
         return ch, ()
     ch, effects = _send_ready(ch, keys)
     # bolt7.announcement_signatures.again
@@ -43,26 +43,26 @@ def proceed(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Ef
 
 def _send_ready(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     # bolt2.channel_ready.our_depth
-    if ch.phase is not Phase.FUNDING_CONFIRMED or ch.ready.sent or ch.depth < ch.minimum_depth:
+    if ch.phase is not ChannelLifecycle.FUNDING_CONFIRMED or ch.ready.sent or ch.depth < ch.minimum_depth:
         return ch, ()
     ch, effects = _if_both(replace(ch, ready=replace(ch.ready, sent=True)))
-    return ch, (Store(), Send(ready_message(ch, keys)), *effects)
+    return ch, (StoreChannel(), SendMessage(ready_message(ch, keys)), *effects)
 
 
 def _if_both(ch: Channel) -> tuple[Channel, Effects]:
     # bolt7.channel_update.when
-    if ch.phase is Phase.FUNDING_CONFIRMED and ch.ready.sent and ch.ready.received:
-        return replace(ch, phase=Phase.NORMAL), (Ready(),)
+    if ch.phase is ChannelLifecycle.FUNDING_CONFIRMED and ch.ready.sent and ch.ready.received:
+        return replace(ch, phase=ChannelLifecycle.NORMAL), (ChannelBecameReady(),)
     return ch, ()
 
 
 def receive_ready(ch: Channel, message: ChannelReady) -> tuple[Channel, Effects]:
     # a zero-conf peer sends it right after its funding_signed, which waits while others of a batch have not signed
-    if ch.phase in OPENING and ch.phase is not Phase.FUNDING_SIGNED:
+    if ch.phase in OPENING and ch.phase is not ChannelLifecycle.FUNDING_SIGNED:
         raise PeerFault("channel_ready before the funding is signed")
     if message.short_channel_id is not None:
         ch = replace(ch, ready=replace(ch.ready, remote_alias=message.short_channel_id))
-    stored: Effects = () if ch.phase in OPENING else (Store(),)
+    stored: Effects = () if ch.phase in OPENING else (StoreChannel(),)
     if ch.ready.received:
         # bolt2.channel_reestablish.ready
         return ch, stored  # BOLT 2: redundant ones count for their alias only
@@ -80,7 +80,7 @@ def receive_early_ready(ch: Channel, message: ChannelReady, keys: ChannelKeys) -
     """
     after, effects = receive_ready(ch, message)
     if ch.ready.sent and not ch.ready.received:  # ours may have been lost with the last connection
-        return after, (*effects, Send(ready_message(after, keys)))
+        return after, (*effects, SendMessage(ready_message(after, keys)))
     after, more = _send_ready(after, keys)
     return after, effects + more
 
@@ -93,11 +93,11 @@ def keep_announcement_signatures(ch: Channel, message: AnnouncementSignatures) -
     return ch, ()
 
 
-def _may_announce(ch: Channel, policy: Policy) -> bool:
+def _may_announce(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
     """BOLT 7, announcement_signatures: ready both ways, deep enough, and no shutdown sent."""
     return (
         ch.announce
-        and ch.phase is Phase.NORMAL  # bolt7.announcement_signatures.never
+        and ch.phase is ChannelLifecycle.NORMAL  # bolt7.announcement_signatures.never
         and ch.depth >= policy.announce_depth  # bolt7.announcement_signatures.when
         and ch.short_channel_id is not None
     )
@@ -111,11 +111,11 @@ def _send_signatures(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
         secp.sign(keys.node_secret, digest),
         secp.sign(keys.funding_secret, digest),
     )
-    return replace(ch, announcement=replace(ch.announcement, sent=True)), (Send(message),)
+    return replace(ch, announcement=replace(ch.announcement, sent=True)), (SendMessage(message),)
 
 
 def receive_announcement_signatures(
-    ch: Channel, message: AnnouncementSignatures, keys: ChannelKeys, policy: Policy
+    ch: Channel, message: AnnouncementSignatures, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     """Complete the announcement, or keep the peer's signatures until we can."""
     if not ch.announce:
@@ -138,7 +138,7 @@ def receive_announcement_signatures(
     signatures = message.node_signature, message.bitcoin_signature
     after = replace(ch, announcement=replace(ch.announcement, remote_signatures=signatures))
     # bolt7.announcement_signatures.announce
-    return after, (Store(), *effects, Announce(announcement(after, keys)))
+    return after, (StoreChannel(), *effects, AnnounceChannel(announcement(after, keys)))
 
 
 def announcement(ch: Channel, keys: ChannelKeys) -> ChannelAnnouncement:

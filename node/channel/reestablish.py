@@ -5,11 +5,11 @@ from msgspec.structs import replace
 from node.channel import commitments, deadlines, normal
 from node.channel.closing.model import reconnected
 from node.channel.closing.shutdown import shutdown_message, skip_unsigned_fee_update
-from node.channel.effects import DataLost, Effect, Effects, Send, Store
-from node.channel.failing import error, force_close, forget, lose_data
-from node.channel.model import ENDED, OPENING, Channel, Link, Phase, State
+from node.channel.effects import DataLossDetected, Effect, Effects, SendMessage, StoreChannel
+from node.channel.failing import enter_data_loss, error, force_close, forget
+from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, PeerConnectivity, UpdateState
 from node.channel.normal import add_message, removal_message
-from node.channel.parameters import Negotiated
+from node.channel.parameters import NegotiatedFeatures
 from node.channel.ready import ready_message
 from node.channel.signing import revocation, signed
 from node.channel.updates import forget_uncommitted
@@ -25,17 +25,17 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
     if ch.phase in OPENING:  # bolt2.open_channel.again
         return forget(ch, "the connection was lost", tell=False)
     if ch.phase in ENDED:
-        return replace(ch, link=Link.OFFLINE), ()
+        return replace(ch, link=PeerConnectivity.OFFLINE), ()
     announcement = replace(ch.announcement, sent=False, early_signatures=None)
-    silent = replace(ch, link=Link.OFFLINE, announcement=announcement)
+    silent = replace(ch, link=PeerConnectivity.OFFLINE, announcement=announcement)
     if ch.is_broadcast_unsafe and _has_unsigned(ch):
         return silent, ()  # it may have been signed after the copy was made: only the peer can tell
     after, dropped = forget_uncommitted(silent)
     if after.closing is not None:
-        phase = Phase.SHUTTING_DOWN if after.phase is Phase.NEGOTIATING else after.phase
+        phase = ChannelLifecycle.SHUTTING_DOWN if after.phase is ChannelLifecycle.NEGOTIATING else after.phase
         after = replace(after, phase=phase, closing=reconnected(after.closing))
     # a restart derives the same state from the stored one, so idle channels need not be written
-    return after, dropped if after == silent else (Store(), *dropped)
+    return after, dropped if after == silent else (StoreChannel(), *dropped)
 
 
 def _confirmed(ch: Channel) -> Channel:
@@ -44,7 +44,7 @@ def _confirmed(ch: Channel) -> Channel:
 
 
 def _has_unsigned(ch: Channel) -> bool:
-    return any(htlc.state is State.ADD_SENT for htlc in ch.offered.values())
+    return any(htlc.state is UpdateState.ADD_SENT for htlc in ch.offered.values())
 
 
 def drop_unsigned(ch: Channel) -> tuple[Channel, Effects]:
@@ -57,29 +57,29 @@ def drop_unsigned(ch: Channel) -> tuple[Channel, Effects]:
 
 def restored(ch: Channel) -> tuple[Channel, Effects]:
     """Mark a restored channel, so that nothing is broadcast until the peer confirms its state."""
-    if ch.phase is Phase.FORCE_CLOSED and ch.awaits_reestablish:
+    if ch.phase is ChannelLifecycle.FORCE_CLOSED and ch.awaits_reestablish:
         # the peer never came back, and the commitment that we broadcast may be revoked
-        return _give_up_state(ch)
-    if ch.phase in ENDED or ch.phase in OPENING or ch.phase is Phase.CLOSING:
+        return _mark_outdated(ch)
+    if ch.phase in ENDED or ch.phase in OPENING or ch.phase is ChannelLifecycle.CLOSING:
         return ch, ()
     after = replace(ch, restart=replace(ch.restart, is_old_copy=True))
-    if ch.link is not Link.HELD:
-        return after, (Store(),)
+    if ch.link is not PeerConnectivity.HELD:
+        return after, (StoreChannel(),)
     after, dropped = disconnected(after)  # an adopted session has no channel_reestablish
-    return after, (Store(), *dropped)
+    return after, (StoreChannel(), *dropped)
 
 
 def outdated(ch: Channel) -> tuple[Channel, Effects]:
     """Handle proof, from the peer or the chain, that our stored state is outdated."""
-    after, effects = _give_up_state(ch)
-    return after, (*effects, DataLost(was_known=ch.restart.is_old_copy))
+    after, effects = _mark_outdated(ch)
+    return after, (*effects, DataLossDetected(was_known=ch.restart.is_old_copy))
 
 
-def _give_up_state(ch: Channel) -> tuple[Channel, Effects]:
+def _mark_outdated(ch: Channel) -> tuple[Channel, Effects]:
     after = replace(ch, restart=replace(ch.restart, is_old_copy=True))
-    if ch.phase is Phase.DATA_LOSS or (ch.spent is not None and ch.spent.height):
-        return after, (Store(),)
-    return lose_data(after, "our channel state is old: please close the channel")
+    if ch.phase is ChannelLifecycle.DATA_LOSS or (ch.spent is not None and ch.spent.height):
+        return after, (StoreChannel(),)
+    return enter_data_loss(after, "our channel state is old: please close the channel")
 
 
 def started(ch: Channel, height: int) -> tuple[Channel, Effects]:
@@ -90,57 +90,57 @@ def started(ch: Channel, height: int) -> tuple[Channel, Effects]:
         return replace(ch, height=height), ()
     restart = replace(ch.restart, grace_until_height=height + deadlines.DOUBT_BLOCKS)
     after = replace(ch, height=height, restart=restart)
-    return after, (Store(),) if ch.offered or ch.received else ()
+    return after, (StoreChannel(),) if ch.offered or ch.received else ()
 
 
-def connected(ch: Channel, features: Negotiated, keys: ChannelKeys) -> tuple[Channel, Effects]:
+def connected(ch: Channel, features: NegotiatedFeatures, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Send channel_reestablish, before any other message about the channel."""
-    if ch.phase is Phase.DATA_LOSS and ch.spent is None:
+    if ch.phase is ChannelLifecycle.DATA_LOSS and ch.spent is None:
         # some peers close for our numbers alone, others for the error that will follow theirs
-        return replace(ch, link=Link.ONLINE), (Send(_nothing_known(ch, keys)),)
+        return replace(ch, link=PeerConnectivity.ONLINE), (SendMessage(_data_loss_reestablish(ch, keys)),)
     if ch.phase in ENDED:
         # A peer that does not know yet sends channel_reestablish, and gets the error for an answer. Core Lightning, once
         # it knows, hangs up at every message about the channel, which takes our other channels with it offline.
-        return replace(ch, link=Link.ONLINE), ()  # bolt2.channel_reestablish.failed
-    if ch.link is not Link.OFFLINE:
+        return replace(ch, link=PeerConnectivity.ONLINE), ()  # bolt2.channel_reestablish.failed
+    if ch.link is not PeerConnectivity.OFFLINE:
         ch, effects = disconnected(ch)
     else:
         effects = ()
-    if ch.phase is Phase.CLOSING and ch.spent is not None and ch.spent.height:
+    if ch.phase is ChannelLifecycle.CLOSING and ch.spent is not None and ch.spent.height:
         return ch, effects  # nothing is left to agree on, and Core Lightning would hang up as above
     # bolt2.channel_reestablish.go_on, bolt2.channel_reestablish.our_turn
-    after = replace(ch, link=Link.SYNCING, features=features)
+    after = replace(ch, link=PeerConnectivity.SYNCING, features=features)
     if ch.has_peer_error and not ch.restart.is_old_copy:
         return after, effects  # Core Lightning would hang up as above. The peer's own message still counts.
-    return after, (*effects, Send(_message(after, keys)))
+    return after, (*effects, SendMessage(_message(after, keys)))
 
 
 def held(ch: Channel) -> tuple[Channel, Effects]:
     """Pause an idle channel until the peer's session is adopted or ends. Disconnect a busy one."""
-    return (replace(ch, link=Link.HELD), ()) if ch.is_quiet else disconnected(ch)
+    return (replace(ch, link=PeerConnectivity.HELD), ()) if ch.is_quiet else disconnected(ch)
 
 
 def adopted(ch: Channel) -> tuple[Channel, Effects]:
     """Continue the same message stream, and send the HTLC resolutions made in the meantime."""
-    assert ch.link is Link.HELD, "only what was held is adopted"
+    assert ch.link is PeerConnectivity.HELD, "only what was held is adopted"
     assert ch.phase in ENDED or not ch.restart.is_old_copy, "of an older copy nothing is held"
     if ch.phase in ENDED:
-        return _told_again(ch)
+        return _resend_error(ch)
     restart = replace(ch.restart, grace_until_height=0)
-    after, decisions = _send_decisions(replace(ch, link=Link.ONLINE, restart=restart))
-    sends = tuple(Send(message) for message in decisions)
-    return after, (Store(), *sends) if sends else ()
+    after, decisions = _send_decisions(replace(ch, link=PeerConnectivity.ONLINE, restart=restart))
+    sends = tuple(SendMessage(message) for message in decisions)
+    return after, (StoreChannel(), *sends) if sends else ()
 
 
-def _told_again(ch: Channel) -> tuple[Channel, Effects]:
+def _resend_error(ch: Channel) -> tuple[Channel, Effects]:
     """Send our error again, unless the peer has seen the close confirm."""
-    ch = replace(ch, link=Link.ONLINE)
+    ch = replace(ch, link=PeerConnectivity.ONLINE)
     # peers exist that end the whole session for an error about a channel that they know to be spent
     is_known = not ch.failure or (ch.spent is not None and ch.spent.height > 0)
-    return ch, () if is_known else (Send(error(ch, ch.failure)),)
+    return ch, () if is_known else (SendMessage(error(ch, ch.failure)),)
 
 
-def _nothing_known(ch: Channel, keys: ChannelKeys) -> ChannelReestablish:
+def _data_loss_reestablish(ch: Channel, keys: ChannelKeys) -> ChannelReestablish:
     """BOLT 2, message retransmission: for a next_commitment_number of zero the peer has to close at once."""
     return ChannelReestablish(
         ch.channel_id,
@@ -175,7 +175,7 @@ def receive_reestablish(
     if _proves_our_loss(ch, message, keys):
         return outdated(ch)  # bolt2.channel_reestablish.late
     # bolt2.channel_reestablish.no_commitment
-    if not message.next_commitment_number and ch.phase is not Phase.CLOSING:
+    if not message.next_commitment_number and ch.phase is not ChannelLifecycle.CLOSING:
         return force_close(ch, keys, "the peer has lost all data of this channel")
     resend_revocation = _lacks_revocation(ch, message, keys)
     # Core Lightning would hang up at it, on every connection
@@ -195,18 +195,22 @@ def receive_reestablish(
     if ch.closing is not None and ch.closing.shutdown_sent:
         messages.append(shutdown_message(ch))  # bolt2.channel_reestablish.shutdown
     ch = skip_unsigned_fee_update(ch)
-    after, decisions = _send_decisions(replace(_confirmed(ch), link=Link.ONLINE))
-    effects: list[Effect] = [Send(sent) for sent in messages + decisions]
-    return after, (Store(), *effects, *dropped) if decisions or was_kept else tuple(effects)
+    after, decisions = _send_decisions(replace(_confirmed(ch), link=PeerConnectivity.ONLINE))
+    effects: list[Effect] = [SendMessage(sent) for sent in messages + decisions]
+    return after, (StoreChannel(), *effects, *dropped) if decisions or was_kept else tuple(effects)
 
 
 def receive_late_reestablish(
     ch: Channel, message: ChannelReestablish, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
     """Answer for a failed channel with our error, unless the message proves our data loss."""
-    if ch.phase is Phase.FORCE_CLOSED and not ch.restart.is_old_copy and _proves_our_loss(ch, message, keys):
+    if (
+        ch.phase is ChannelLifecycle.FORCE_CLOSED
+        and not ch.restart.is_old_copy
+        and _proves_our_loss(ch, message, keys)
+    ):
         return outdated(ch)
-    return ch, (Send(error(ch, ch.failure)),)
+    return ch, (SendMessage(error(ch, ch.failure)),)
 
 
 def _proves_our_loss(ch: Channel, message: ChannelReestablish, keys: ChannelKeys) -> bool:
@@ -249,11 +253,11 @@ def _signed_again(ch: Channel, keys: ChannelKeys) -> list[Message]:
     Removals and the fee rate come first: whatever was affordable together is so in this order too.
     """
     assert ch.remote_next is not None, "there is a signature to repeat"
-    removed = [h for h in ch.received.values() if h.state is State.REMOVE_SIGNED]
-    added = [h for h in ch.offered.values() if h.state is State.ADD_SIGNED]
+    removed = [h for h in ch.received.values() if h.state is UpdateState.REMOVE_SIGNED]
+    added = [h for h in ch.offered.values() if h.state is UpdateState.ADD_SIGNED]
     messages: list[Message] = [removal_message(ch, htlc) for htlc in removed]
-    if ch.is_opener and State.ADD_SIGNED in ch.feerates:
-        messages.append(UpdateFee(ch.channel_id, ch.feerates[State.ADD_SIGNED]))
+    if ch.is_opener and UpdateState.ADD_SIGNED in ch.feerates:
+        messages.append(UpdateFee(ch.channel_id, ch.feerates[UpdateState.ADD_SIGNED]))
     messages += [add_message(ch, htlc) for htlc in added]
     commitment = commitments.remote_next_commitment(ch, ch.remote_next)
     return [*messages, signed(ch, keys, commitment, ch.revocations.next_point)]
@@ -264,7 +268,7 @@ def _send_decisions(ch: Channel) -> tuple[Channel, list[Message]]:
     messages = []
     if normal.is_updating(ch):
         for htlc in ch.received.values():
-            if htlc.state is State.COMMITTED and htlc.resolution is not None:
+            if htlc.state is UpdateState.COMMITTED and htlc.resolution is not None:
                 ch, message = normal.send_removal(ch, htlc)
                 messages.append(message)
     return ch, messages

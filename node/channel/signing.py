@@ -2,13 +2,13 @@
 
 from msgspec.structs import replace
 
-from node.bitcoin.commitment import Commitment
+from node.bitcoin.commitment import CommitmentTransaction
 from node.channel import commitments, views
-from node.channel.effects import Effects, Send, Store, StoreGone
+from node.channel.effects import Effects, SendMessage, StoreChannel, StoreRevocationLog
 from node.channel.model import Channel, LocalCommit, RemoteCommit, Revocations
 from node.channel.normal import require_updating
 from node.channel.onchain import revoked
-from node.channel.updates import Turn, advance
+from node.channel.updates import CommitmentStep, advance
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys, per_commitment_point, per_commitment_secret
 from node.crypto.shachain import FIRST_INDEX
@@ -27,7 +27,7 @@ def sign(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     balances = commitments.next_balances(ch, local=False)
     commitment = commitments.build(ch, views.NEXT, number, point, balances, local=False)
     message = signed(ch, keys, commitment, point)
-    after, effects = advance(ch, Turn.WE_SIGN)
+    after, effects = advance(ch, CommitmentStep.WE_SIGN)
     after = replace(
         after,
         remote_next=RemoteCommit(
@@ -35,10 +35,12 @@ def sign(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
         ),
         revoked_last=False,
     )
-    return after, (Store(), Send(message), *effects)
+    return after, (StoreChannel(), SendMessage(message), *effects)
 
 
-def signed(ch: Channel, keys: ChannelKeys, commitment: Commitment, point: bytes) -> bolt2.CommitmentSigned:
+def signed(
+    ch: Channel, keys: ChannelKeys, commitment: CommitmentTransaction, point: bytes
+) -> bolt2.CommitmentSigned:
     """The commitment_signed for this commitment of the peer."""
     assert ch.funding is not None, "commitments spend the funding output"
     signature, htlc_signatures = commitments.sign(ch, keys, commitment, point)
@@ -60,7 +62,7 @@ def receive_commitment_signed(
     balances = commitments.next_balances(ch, local=True)
     commitment = commitments.build(ch, views.NEXT, number, point, balances, local=True)
     commitments.check_signatures(ch, commitment, point, message.signature, message.htlc_signatures)
-    after, effects = advance(ch, Turn.THEY_SIGN)
+    after, effects = advance(ch, CommitmentStep.THEY_SIGN)
     after = replace(
         after,
         local_commit=LocalCommit(
@@ -75,7 +77,7 @@ def receive_commitment_signed(
         revoked_last=True,
     )
     # bolt2.commitment_signed.answer, bolt2.revoke_and_ack.our_count
-    return after, (Store(), Send(revocation(after, keys)), *effects)
+    return after, (StoreChannel(), SendMessage(revocation(after, keys)), *effects)
 
 
 def _require_committing(ch: Channel) -> None:
@@ -105,7 +107,7 @@ def receive_revoke_and_ack(ch: Channel, message: bolt2.RevokeAndAck) -> tuple[Ch
         raise PeerFault("per_commitment_secret does not belong to the revoked commitment")
     if not secp.is_valid_point(message.next_per_commitment_point):
         raise PeerFault("next_per_commitment_point is no point")
-    after, effects = advance(ch, Turn.THEY_REVOKE)
+    after, effects = advance(ch, CommitmentStep.THEY_REVOKE)
     after = replace(
         after,
         remote_commit=ch.remote_next,
@@ -119,5 +121,5 @@ def receive_revoke_and_ack(ch: Channel, message: bolt2.RevokeAndAck) -> tuple[Ch
     )
     if gone := revoked.leaving(ch):
         first = min(each.first for each in gone)
-        effects = (StoreGone(first, old.number, revoked.encode(gone)), *effects)
-    return after, (Store(), *effects)
+        effects = (StoreRevocationLog(first, old.number, revoked.encode(gone)), *effects)
+    return after, (StoreChannel(), *effects)

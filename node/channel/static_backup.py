@@ -13,9 +13,9 @@ from msgspec import DecodeError, Struct
 from msgspec.msgpack import Decoder, Encoder
 from msgspec.structs import replace
 
-from node.channel.model import ENDED, OPENING, Channel, Funding, Link, Phase
+from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, FundingTxInfo, PeerConnectivity
 from node.channel.opening import channel_id_of
-from node.channel.parameters import Negotiated, Party
+from node.channel.parameters import NegotiatedFeatures, PartyParams
 from node.crypto.derivation import ChannelKeys
 from node.crypto.keys import public_key
 from node.crypto.sealing import SEAL_SIZE, seal, unseal
@@ -33,7 +33,7 @@ MAX_UNCONFIRMED_BLOCKS = 2_016
 LOST = "all that we knew of this channel is lost: please close it"
 
 
-class Remains(Struct, frozen=True, array_like=True):
+class ChannelBackup(Struct, frozen=True, array_like=True):
     """The backup of one channel. This is a stored format: new fields come last, with a default."""
 
     key_index: int
@@ -59,16 +59,16 @@ class Remains(Struct, frozen=True, array_like=True):
 class StaticBackup(Struct, frozen=True, array_like=True):
     version: int
     height: int  # of the chain when it was made; a close that we had not found yet may be in any block below
-    channels: tuple[Remains, ...]
+    channels: tuple[ChannelBackup, ...]
 
 
 _ENCODER = Encoder()
 _DECODER = Decoder(StaticBackup)
 
 
-def remains(ch: Channel, key_index: int, address: str) -> Remains | None:
+def backup_of(ch: Channel, key_index: int, address: str) -> ChannelBackup | None:
     """The backup of a channel; None if it is unfunded or fully closed."""
-    over = ch.phase in OPENING or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN}
+    over = ch.phase in OPENING or ch.phase in {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN}
     if over or ch.is_pending_inbound or ch.funding is None:
         return None
     theirs = ch.remote
@@ -79,7 +79,7 @@ def remains(ch: Channel, key_index: int, address: str) -> Remains | None:
         theirs.delayed_payment_basepoint,
         theirs.htlc_basepoint,
     )
-    return Remains(
+    return ChannelBackup(
         key_index=key_index,
         node_id=ch.remote_node_id,
         address=address,
@@ -97,7 +97,7 @@ def remains(ch: Channel, key_index: int, address: str) -> Remains | None:
     )
 
 
-def merged(known: Remains, now: Remains) -> Remains:
+def merged(known: ChannelBackup, now: ChannelBackup) -> ChannelBackup:
     """`now`, with what only `known` has: an older database or an unfinished rescan must not make the backup worse."""
     funded = now if now.funding_height else known
     return replace(
@@ -110,20 +110,20 @@ def merged(known: Remains, now: Remains) -> Remains:
     )
 
 
-def rescan_height(kept: Remains, backup_height: int) -> int:
+def rescan_height(backup: ChannelBackup, backup_height: int) -> int:
     """The lowest block that can hold the close.
 
     The rescan goes down from the tip, only if the funding output is spent, and ends at the close: a low bound is free.
     """
-    known = filter(None, (kept.first_height, kept.funding_height))
+    known = filter(None, (backup.first_height, backup.funding_height))
     return min(known, default=max(1, backup_height - MAX_UNCONFIRMED_BLOCKS))
 
 
-def lost_channel(
-    kept: Remains, height: int, keys: ChannelKeys, local_node_id: NodeId, chain_hash: bytes
+def recovered_channel(
+    backup: ChannelBackup, height: int, keys: ChannelKeys, local_node_id: NodeId, chain_hash: bytes
 ) -> Channel:
     """A channel in DATA_LOSS, whose peer will be asked to force close. `height` is the backup's."""
-    points = [kept.points[at : at + POINT_SIZE] for at in range(0, len(kept.points), POINT_SIZE)]
+    points = [backup.points[at : at + POINT_SIZE] for at in range(0, len(backup.points), POINT_SIZE)]
     secrets = (
         keys.funding_secret,
         keys.revocation_base_secret,
@@ -132,37 +132,37 @@ def lost_channel(
         keys.htlc_base_secret,
     )
     return Channel(
-        channel_id=kept.channel_id,
+        channel_id=backup.channel_id,
         local_node_id=local_node_id,
-        remote_node_id=kept.node_id,
+        remote_node_id=backup.node_id,
         chain_hash=chain_hash,
-        is_opener=kept.is_opener,
+        is_opener=backup.is_opener,
         announce=False,
-        type=ChannelType(kept.anchors),
-        phase=Phase.DATA_LOSS,
-        link=Link.OFFLINE,
-        features=Negotiated(),
+        type=ChannelType(backup.anchors),
+        phase=ChannelLifecycle.DATA_LOSS,
+        link=PeerConnectivity.OFFLINE,
+        features=NegotiatedFeatures(),
         local=_party(map(public_key, secrets)),
-        remote=_party(points, kept.to_self_delay),
-        funding_sat=kept.funding_sat,
+        remote=_party(points, backup.to_self_delay),
+        funding_sat=backup.funding_sat,
         minimum_depth=0,
         alias=0,
         shutdown_script=b"",
-        funding=Funding(
-            kept.funding_txid,
-            kept.output_index,
-            first_height=rescan_height(kept, height),
-            height=kept.funding_height,
-            tx_index=kept.tx_index,
+        funding=FundingTxInfo(
+            backup.funding_txid,
+            backup.output_index,
+            first_height=rescan_height(backup, height),
+            height=backup.funding_height,
+            tx_index=backup.tx_index,
         ),
         failure=LOST,
         height=height,
     )
 
 
-def _party(points: Iterable[bytes], to_self_delay: int = 0) -> Party:
+def _party(points: Iterable[bytes], to_self_delay: int = 0) -> PartyParams:
     funding, revocation, payment, delayed_payment, htlc = points
-    return Party(
+    return PartyParams(
         funding_pubkey=funding,
         revocation_basepoint=revocation,
         payment_basepoint=payment,
@@ -174,18 +174,18 @@ def _party(points: Iterable[bytes], to_self_delay: int = 0) -> Party:
 
 def needs_peer(ch: Channel) -> bool:
     """Whether we still need to reach the peer. After a data loss, that is to ask it to close."""
-    return ch.phase not in ENDED or (ch.phase is Phase.DATA_LOSS and ch.spent is None)
+    return ch.phase not in ENDED or (ch.phase is ChannelLifecycle.DATA_LOSS and ch.spent is None)
 
 
 # encrypted forms
 
 
-def pack(secret: bytes, height: int, channels: Sequence[Remains]) -> bytes:
+def pack(secret: bytes, height: int, channels: Sequence[ChannelBackup]) -> bytes:
     """Encrypt all channels, for a backup file."""
     return seal(secret, _plain(height, channels))
 
 
-def pack_for_peer(secret: bytes, height: int, channels: Sequence[Remains], node_id: NodeId) -> bytes:
+def pack_for_peer(secret: bytes, height: int, channels: Sequence[ChannelBackup], node_id: NodeId) -> bytes:
     """Encrypt for peer_storage (BOLT 1), padded to a fixed size. `channels` is sorted by peer.
 
     If not all channels fit, each peer gets its own and those that follow in the order, so each recovered blob
@@ -201,7 +201,7 @@ def pack_for_peer(secret: bytes, height: int, channels: Sequence[Remains], node_
     return seal(secret, data.ljust(room, b"\0"))  # bolt1.peer_storage.our_size
 
 
-def _plain(height: int, channels: Sequence[Remains]) -> bytes:
+def _plain(height: int, channels: Sequence[ChannelBackup]) -> bytes:
     data = _ENCODER.encode(StaticBackup(VERSION, height, tuple(channels)))
     return len(data).to_bytes(LENGTH_SIZE, "big") + data
 

@@ -9,21 +9,21 @@ from typing import assert_never
 from node.channel import chain, events, normal, opening, ready
 from node.channel.closing import shutdown
 from node.channel.closing import simple as closing_simple
-from node.channel.effects import Disconnect, Effects, HtlcReady, Reply
-from node.channel.failing import fail, force_close, forget, publish_again, receive_error, warn
+from node.channel.effects import CommandReply, DisconnectPeer, Effects, HtlcLockedIn
+from node.channel.failing import fail, force_close, forget, rebroadcast_commitment, receive_error, warn
 from node.channel.model import (
     ENDED,
     OPENING,
     SAT,
     Channel,
-    Failed,
-    Fulfilled,
-    Link,
-    Malformed,
-    State,
+    FailResolution,
+    FulfillResolution,
+    MalformedResolution,
+    PeerConnectivity,
+    UpdateState,
 )
 from node.channel.onchain import spends
-from node.channel.parameters import Policy
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.reestablish import (
     adopted,
     connected,
@@ -43,7 +43,9 @@ from node.wire.codec import Message
 _INTERRUPTING = frozenset({bolt1.Error, bolt1.Warning, bolt2.ChannelReestablish})
 
 
-def step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
+def step(
+    ch: Channel, event: events.ChannelInput, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     """Advance a channel by one event. Never raises for what a peer or a user can cause."""
     try:
         after, effects = _step(ch, event, keys, policy)
@@ -51,7 +53,7 @@ def step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) ->
         after, effects = fail(ch, keys, str(fault))
     except Refused as why:
         return ch, _refusal(event, str(why))
-    if Disconnect in map(type, effects):
+    if DisconnectPeer in map(type, effects):
         # messages that the peer sent before it sees this belong to the ended session
         after, undone = disconnected(after)
         effects += undone
@@ -70,77 +72,84 @@ def _check_balances(before: Channel, after: Channel) -> None:
         assert after.remote_view.total_msat == funding_msat, "an event moves msat, never makes or loses it"
 
 
-def pending_ready(ch: Channel) -> Effects:
+def unprocessed_htlcs(ch: Channel) -> Effects:
     """After a restart: the received HTLCs whose processing was not stored, to be processed again."""
     return tuple(
-        HtlcReady(htlc)
+        HtlcLockedIn(htlc)
         for htlc in ch.received.values()
-        if htlc.onion and htlc.state is State.COMMITTED and htlc.resolution is None
+        if htlc.onion and htlc.state is UpdateState.COMMITTED and htlc.resolution is None
     )
 
 
-def _refusal(event: events.Event, why: str) -> Effects:
+def _refusal(event: events.ChannelInput, why: str) -> Effects:
     match event:
-        case events.Add() | events.Shutdown() | events.ForceClose():
-            return (Reply(event.command_id, why),)
+        case events.Add() | events.StartMutualClose() | events.ForceClose():
+            return (CommandReply(event.command_id, why),)
         case _:
             return ()  # commands without a reply are retried by their callers
 
 
-def _step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
+def _step(
+    ch: Channel, event: events.ChannelInput, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     match event:
-        case events.Received(message):
+        case events.MessageReceived(message):
             return _received(ch, message, keys, policy)
-        case events.Sign():
+        case events.SignCommitment():
             return _followed(sign(ch, keys), keys, policy)
         case events.Add():
             return normal.add(ch, event, policy)
         case events.Fulfill(htlc_id, preimage, is_short_keysend, attribution, payload):
             return normal.resolve(
-                ch, htlc_id, Fulfilled(preimage), attribution, payload, is_short_keysend=is_short_keysend
+                ch,
+                htlc_id,
+                FulfillResolution(preimage),
+                attribution,
+                payload,
+                is_short_keysend=is_short_keysend,
             )
         case events.Fail(htlc_id, reason, attribution, is_withheld):
-            return normal.resolve(ch, htlc_id, Failed(reason), attribution, is_withheld=is_withheld)
+            return normal.resolve(ch, htlc_id, FailResolution(reason), attribution, is_withheld=is_withheld)
         case events.FailMalformed(htlc_id, sha256_of_onion, failure_code):
-            return normal.resolve(ch, htlc_id, Malformed(sha256_of_onion, failure_code))
-        case events.Taken(htlc_ids):
-            return normal.take(ch, htlc_ids)
-        case events.Release(htlc_id):
-            return normal.release(ch, htlc_id)
-        case events.UpdateFee():
+            return normal.resolve(ch, htlc_id, MalformedResolution(sha256_of_onion, failure_code))
+        case events.HtlcsProcessed(htlc_ids):
+            return normal.drop_onions(ch, htlc_ids)
+        case events.SendWithheldFailure(htlc_id):
+            return normal.send_withheld_failure(ch, htlc_id)
+        case events.ProposeFeerate():
             return normal.update_fee(ch, event, policy)
-        case events.Connected(features):
+        case events.PeerConnected(features):
             return connected(ch, features, keys)
-        case events.Disconnected():
+        case events.PeerDisconnected():
             return disconnected(ch)
-        case events.Restored():
+        case events.DatabaseRestored():
             return restored(ch)
-        case events.Started(height):
+        case events.NodeStarted(height):
             return started(ch, height)
-        case events.Held():
+        case events.SessionHeld():
             return held(ch)
-        case events.Adopted():
+        case events.SessionAdopted():
             return _followed(adopted(ch), keys, policy)
-        case events.Shutdown():
+        case events.StartMutualClose():
             return _followed(shutdown.shutdown(ch, event, keys), keys, policy)
         case events.ForceClose(command_id, reason):
             return _force_close(ch, keys, command_id, reason)
-        case events.Abandon(reason, told):
+        case events.AbandonOpening(reason, told):
             return forget(ch, reason, told=told) if ch.phase in OPENING or ch.is_pending_inbound else (ch, ())
-        case events.Funded():
+        case events.FundingTxBuilt():
             return opening.funded(ch, event, keys)
         case events.OutputSpent():
             return spends.output_spent(ch, event, keys)
         case events.OutputUnspent():
             return spends.output_unspent(ch, event)
-        case events.RevokedFound(gone, commitment):
+        case events.RevocationLogLoaded(gone, commitment):
             return spends.revoked_found(ch, gone, commitment)
         case _:
             return _followed(_chain(ch, event, keys, policy), keys, policy)
 
 
 def _chain(
-    ch: Channel, event: events.ChainEvent, keys: ChannelKeys, policy: Policy
+    ch: Channel, event: events.ChainEvent, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     match event:
         case events.FundingConfirmed():
@@ -153,9 +162,9 @@ def _chain(
             return chain.funding_spent(ch, event, keys)
         case events.FundingUnspent():
             return chain.funding_unspent(ch, keys)
-        case events.Block() if ch.closing is not None and not ch.closing.local_script:
+        case events.NewBlock() if ch.closing is not None and not ch.closing.local_script:
             return _followed(chain.block(ch, event, keys, policy), keys, policy)  # a wallet may be back
-        case events.Block():
+        case events.NewBlock():
             return chain.block(ch, event, keys, policy)
         case _:
             assert_never(event)
@@ -164,16 +173,18 @@ def _chain(
 def _force_close(ch: Channel, keys: ChannelKeys, command_id: int, reason: str) -> tuple[Channel, Effects]:
     if ch.phase in OPENING:
         after, effects = forget(ch, reason)
-    elif again := publish_again(ch, keys):
+    elif again := rebroadcast_commitment(ch, keys):
         after, effects = ch, again
     elif ch.phase in ENDED:
         raise Refused(f"the channel is {ch.phase.value}")
     else:
         after, effects = force_close(ch, keys, reason)
-    return after, (*effects, Reply(command_id))
+    return after, (*effects, CommandReply(command_id))
 
 
-def _followed(result: tuple[Channel, Effects], keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
+def _followed(
+    result: tuple[Channel, Effects], keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     """Take the steps that an event may have unblocked: channel_ready, announcing and closing."""
     ch, effects = result
     if ch.phase in ENDED or ch.phase in OPENING:
@@ -183,8 +194,12 @@ def _followed(result: tuple[Channel, Effects], keys: ChannelKeys, policy: Policy
     return ch, effects + more + closes
 
 
-def _received(ch: Channel, message: Message, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
-    is_usual = ch.link is Link.ONLINE and ch.phase not in ENDED and type(message) not in _INTERRUPTING
+def _received(
+    ch: Channel, message: Message, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
+    is_usual = (
+        ch.link is PeerConnectivity.ONLINE and ch.phase not in ENDED and type(message) not in _INTERRUPTING
+    )
     if not is_usual and (answer := _received_out_of_turn(ch, message, keys)) is not None:
         return answer
     match message:
@@ -206,15 +221,15 @@ def _received_out_of_turn(ch: Channel, message: Message, keys: ChannelKeys) -> t
     """Handle errors and messages outside normal operation. None if the message is in order after all."""
     if isinstance(message, bolt1.Error):
         return receive_error(ch, message, keys)
-    if ch.link in {Link.OFFLINE, Link.HELD} or isinstance(message, bolt1.Warning):
+    if ch.link in {PeerConnectivity.OFFLINE, PeerConnectivity.HELD} or isinstance(message, bolt1.Warning):
         return ch, ()
     if ch.phase in ENDED:
         return _received_late(ch, message, keys)
-    if isinstance(message, bolt2.ChannelReady) and ch.link is Link.SYNCING:
+    if isinstance(message, bolt2.ChannelReady) and ch.link is PeerConnectivity.SYNCING:
         return ready.receive_early_ready(ch, message, keys)
-    if isinstance(message, bolt7.AnnouncementSignatures) and ch.link is Link.SYNCING:
+    if isinstance(message, bolt7.AnnouncementSignatures) and ch.link is PeerConnectivity.SYNCING:
         return ready.keep_announcement_signatures(ch, message)  # LND's may overtake its channel_reestablish
-    if isinstance(message, bolt2.ChannelReestablish) is not (ch.link is Link.SYNCING):
+    if isinstance(message, bolt2.ChannelReestablish) is not (ch.link is PeerConnectivity.SYNCING):
         # BOLT 2: channel_reestablish comes first, and only once
         return warn(ch, f"unexpected {type(message).__name__}")
     return None
@@ -224,7 +239,7 @@ def _received_late(ch: Channel, message: Message, keys: ChannelKeys) -> tuple[Ch
     """Handle the messages that still matter after the channel has failed."""
     match message:
         case bolt2.UpdateFulfillHtlc():  # it crossed our error, and its preimage settles the upstream HTLC
-            return spends.learn(ch, [message.payment_preimage])
+            return spends.learn_preimages(ch, [message.payment_preimage])
         case bolt2.ChannelReestablish() if ch.failure:
             return receive_late_reestablish(ch, message, keys)
         case _:
@@ -232,7 +247,7 @@ def _received_late(ch: Channel, message: Message, keys: ChannelKeys) -> tuple[Ch
 
 
 def _received_turn(
-    ch: Channel, message: Message, keys: ChannelKeys, policy: Policy
+    ch: Channel, message: Message, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     """Handle the messages that may unblock a further step of ours."""
     match message:

@@ -11,29 +11,38 @@ from msgspec.structs import replace
 
 from node.bitcoin.fees import dust_feerate_per_kw, opener_cost_sat, trim_threshold_sat
 from node.bitcoin.formats import CommitmentFormat
-from node.channel.model import SAT, Channel, Fulfilled, Htlc, State, View
+from node.channel.model import SAT, Channel, CommitmentTotals, FulfillResolution, Htlc, UpdateState
 
 # The HTLCs of one side's commitment, by state. Received by that side, then offered by it.
-NEXT = (range(State.ADD_SENT, State.REMOVE_REVOKED), range(State.ADD_REVOKED, State.REMOVE_SENT))
-SIGNED = (range(State.ADD_SIGNED, State.REMOVE_ACK_SIGNED), range(State.ADD_ACK_SIGNED, State.REMOVE_SIGNED))
+NEXT = (
+    range(UpdateState.ADD_SENT, UpdateState.REMOVE_REVOKED),
+    range(UpdateState.ADD_REVOKED, UpdateState.REMOVE_SENT),
+)
+SIGNED = (
+    range(UpdateState.ADD_SIGNED, UpdateState.REMOVE_ACK_SIGNED),
+    range(UpdateState.ADD_ACK_SIGNED, UpdateState.REMOVE_SIGNED),
+)
 # ... and of the commitment that the newest signature of the other side does not replace yet
-UNREVOKED = (range(State.ADD_REVOKED, State.REMOVED), range(State.COMMITTED, State.REMOVE_REVOKED))
+UNREVOKED = (
+    range(UpdateState.ADD_REVOKED, UpdateState.REMOVED),
+    range(UpdateState.COMMITTED, UpdateState.REMOVE_REVOKED),
+)
 # ... and of the next commitment, as far as the one who signs it has acknowledged that it will hold them
-ACKNOWLEDGED = (range(State.ADD_REVOKED, State.REMOVE_REVOKED), NEXT[1])
+ACKNOWLEDGED = (range(UpdateState.ADD_REVOKED, UpdateState.REMOVE_REVOKED), NEXT[1])
 
 MAX_KNOWN_TERMS = 4_096  # dust limits and fee rates of busy channels
-_COMMITTED = State.COMMITTED  # in Python 3.11 naming a member costs as much as a call
+_COMMITTED = UpdateState.COMMITTED  # in Python 3.11 naming a member costs as much as a call
 
 
 def next_feerate(ch: Channel, *, local: bool) -> int:
     """The fee rate of one side's next commitment: the newest update that it must already hold."""
     if len(ch.feerates) == 1:
         return ch.feerates[_COMMITTED]
-    first = State.ADD_REVOKED if ch.is_opener is local else State.ADD_SENT
+    first = UpdateState.ADD_REVOKED if ch.is_opener is local else UpdateState.ADD_SENT
     return min((state, rate) for state, rate in ch.feerates.items() if state >= first)[1]
 
 
-class Dust(Struct, frozen=True):
+class TrimThresholds(Struct, frozen=True):
     """HTLCs below these amounts have no output on one side's commitment (BOLT 3, trimmed outputs)."""
 
     offered_msat: int
@@ -43,17 +52,17 @@ class Dust(Struct, frozen=True):
     exposed_received_msat: int
 
 
-def dust(ch: Channel, *, local: bool, feerate_per_kw: int | None = None) -> Dust:
+def dust(ch: Channel, *, local: bool, feerate_per_kw: int | None = None) -> TrimThresholds:
     """The trim thresholds of one side's next commitment, or of one at this feerate."""
     rate = next_feerate(ch, local=local) if feerate_per_kw is None else feerate_per_kw
     return _dust((ch.local if local else ch.remote).dust_limit_sat, ch.form, rate, local)
 
 
 @lru_cache(maxsize=MAX_KNOWN_TERMS)
-def _dust(limit_sat: int, form: CommitmentFormat, rate: int, local: bool) -> Dust:
+def _dust(limit_sat: int, form: CommitmentFormat, rate: int, local: bool) -> TrimThresholds:
     raised = dust_feerate_per_kw(rate)
     # what we offer is offered by the holder on our commitment, and to the holder on theirs
-    return Dust(
+    return TrimThresholds(
         trim_threshold_sat(limit_sat, form, rate, local) * SAT,
         trim_threshold_sat(limit_sat, form, rate, not local) * SAT,
         trim_threshold_sat(limit_sat, form, raised, local) * SAT,
@@ -61,31 +70,37 @@ def _dust(limit_sat: int, form: CommitmentFormat, rate: int, local: bool) -> Dus
     )
 
 
-def enter(view: View, htlc: Htlc, dust: Dust, *, offered: bool) -> View:
+def with_htlc(view: CommitmentTotals, htlc: Htlc, dust: TrimThresholds, *, offered: bool) -> CommitmentTotals:
     """The view once the next commitment holds this HTLC."""
     return _move(view, htlc, dust, 1, offered=offered, local_pays=offered)
 
 
-def leave(view: View, htlc: Htlc, dust: Dust, *, offered: bool) -> View:
+def without_htlc(
+    view: CommitmentTotals, htlc: Htlc, dust: TrimThresholds, *, offered: bool
+) -> CommitmentTotals:
     """The totals after removing this HTLC, with its amount credited to the right side."""
     return _move(view, htlc, dust, -1, offered=offered, local_pays=offered is not _is_fulfilled(htlc))
 
 
-def return_to(view: View, htlc: Htlc, dust: Dust, *, offered: bool) -> View:
+def undo_removal(
+    view: CommitmentTotals, htlc: Htlc, dust: TrimThresholds, *, offered: bool
+) -> CommitmentTotals:
     """Undo `without_htlc`."""
     return _move(view, htlc, dust, 1, offered=offered, local_pays=offered is not _is_fulfilled(htlc))
 
 
 def _is_fulfilled(htlc: Htlc) -> bool:
-    return isinstance(htlc.resolution, Fulfilled)
+    return isinstance(htlc.resolution, FulfillResolution)
 
 
-def _move(view: View, htlc: Htlc, dust: Dust, count: int, *, offered: bool, local_pays: bool) -> View:
+def _move(
+    view: CommitmentTotals, htlc: Htlc, dust: TrimThresholds, count: int, *, offered: bool, local_pays: bool
+) -> CommitmentTotals:
     amount_msat = count * htlc.amount_msat
     exposed_below_msat = dust.exposed_offered_msat if offered else dust.exposed_received_msat
     exposed = htlc.amount_msat < exposed_below_msat
     trimmed = exposed and htlc.amount_msat < (dust.offered_msat if offered else dust.received_msat)
-    return View(
+    return CommitmentTotals(
         view.local_msat - amount_msat if local_pays else view.local_msat,
         view.remote_msat if local_pays else view.remote_msat - amount_msat,
         view.offered_msat + amount_msat if offered else view.offered_msat,
@@ -109,7 +124,9 @@ def _within(htlcs: dict[int, Htlc], states: range) -> list[Htlc]:
     return [htlc for htlc in htlcs.values() if start <= htlc.state < stop]
 
 
-def recounted(ch: Channel, feerate_per_kw: int, *, local: bool, states: tuple[range, range] = NEXT) -> View:
+def recounted(
+    ch: Channel, feerate_per_kw: int, *, local: bool, states: tuple[range, range] = NEXT
+) -> CommitmentTotals:
     """One side's totals, with trimmed HTLCs and dust exposure recomputed at this feerate."""
     limits = dust(ch, local=local, feerate_per_kw=feerate_per_kw)
     offered, received = select(ch, states, local=local)

@@ -11,9 +11,9 @@ from node.errors import Refused
 from node.inputs.addresses import expand_home
 from node.rpc import asynchronous, blocking
 from node.rpc.errors import InvalidArgument
-from node.rpc.failover import Endpoints, addresses_in
-from node.rpc.protocol import Api, Arguments
-from node.runtime.pulse import since_boot_s
+from node.rpc.failover import ApiEndpoints, addresses_in
+from node.rpc.protocol import ApiAccess, Arguments
+from node.runtime.periodic_thread import since_boot_s
 
 TIMEOUT_S = 120.0  # twice a payment's default timeout
 
@@ -36,9 +36,11 @@ class _Configured:
         """
         if not timeout_s > 0:
             raise InvalidArgument(f"timeout_s: {timeout_s} is out of range; use more than 0")
-        self._endpoints = Endpoints(Api("", password, os.fspath(authority)), addresses=addresses_in(address))
-        self._blocking = blocking.Failover(self._endpoints, since_boot_s)
-        self._connection = asynchronous.Failover(self._endpoints)
+        self._endpoints = ApiEndpoints(
+            ApiAccess("", password, os.fspath(authority)), addresses=addresses_in(address)
+        )
+        self._blocking = blocking.BlockingFailoverClient(self._endpoints, since_boot_s)
+        self._connection = asynchronous.AsyncFailoverClient(self._endpoints)
         self._timeout_s = timeout_s
 
     @classmethod

@@ -35,7 +35,9 @@ def _silent(timeout_s: float | None) -> TimeoutError:
 class EventStream:
     """Subscribed from its creation until it is closed, times out or fails."""
 
-    def __init__(self, endpoint: blocking.Failover, kinds: Sequence[str], timeout_s: float | None) -> None:
+    def __init__(
+        self, endpoint: blocking.BlockingFailoverClient, kinds: Sequence[str], timeout_s: float | None
+    ) -> None:
         self._timeout_s = timeout_s
         self._deadline = Deadline(None)
         self._is_closed = False

@@ -50,7 +50,7 @@ _CUTS = tuple(accumulate((_WORD * len(words) for words in _COVERED), initial=0))
 _by_column = itemgetter(*map(slice, _CUTS, _CUTS[1:]))
 
 
-class Attribution(Struct, frozen=True):
+class VerifiedAttribution(Struct, frozen=True):
     """The hold times that the payer could verify, and the first hop whose HMAC is bad. Hop 0 is its peer."""
 
     hold_times_ms: tuple[int, ...] = ()  # of the hops before `broken_at`; a hop may report 0 for "unknown"
@@ -81,7 +81,7 @@ def _hmacs(shared_secret: bytes, packet: bytes, covered: Iterable[bytes]) -> byt
 
 def verify(
     shared_secrets: Sequence[bytes], data: bytes, packet: bytes = b"", *, is_fulfill: bool = False
-) -> Attribution:
+) -> VerifiedAttribution:
     """As the origin. `packet`: a failure's return packet, or a fulfillment_payload, as it arrived.
 
     A hop's HMACs are valid for any distance at or beyond that of the last hop that added data, so the route's length serves.
@@ -95,10 +95,10 @@ def verify(
         words, column = np.frombuffer(data + bytes(_WORD), _WORDS), MAX_HOPS - len(secrets) + hop
         expected = _hmacs(secret, packet, (words[_COVERED[column]].tobytes(),))[:_WORD]
         if not hmac.compare_digest(expected, words[_OWN_ROW][column].tobytes()):
-            return Attribution(tuple(hold_times_ms), hop)
+            return VerifiedAttribution(tuple(hold_times_ms), hop)
         hold_times_ms.append(int.from_bytes(data[:_WORD], "big") * HOLD_UNIT_MS)
         data = words[_DOWNSTREAM].tobytes()  # with zeros for what has been dropped since
-    return Attribution(tuple(hold_times_ms))
+    return VerifiedAttribution(tuple(hold_times_ms))
 
 
 def _obfuscated(shared_secret: bytes, data: bytes) -> bytes:

@@ -14,7 +14,7 @@ from node.errors import MalformedMessage
 _NONCE = bytes(12)  # each key is used once
 
 
-class Unblinded(Struct, frozen=True):
+class BlindedHopKeys(Struct, frozen=True):
     """The secrets that a hop of a blinded path derives from its path key."""
 
     path_key: bytes
@@ -32,13 +32,13 @@ class Unblinded(Struct, frozen=True):
         return tweak_mul_point(self.path_key, sha256(self.path_key + self.shared_secret))
 
 
-def unblind(node_secret: bytes, path_key: bytes) -> Unblinded:
+def unblind(node_secret: bytes, path_key: bytes) -> BlindedHopKeys:
     """Raises MalformedMessage if the path key is not on the curve."""
     try:
         shared_secret = ecdh(node_secret, path_key)
     except ValueError:
         raise MalformedMessage("path_key is not on the curve") from None
-    return Unblinded(path_key, shared_secret, mul_secrets(node_secret, _tweak(shared_secret)))
+    return BlindedHopKeys(path_key, shared_secret, mul_secrets(node_secret, _tweak(shared_secret)))
 
 
 def blind(session_key: bytes, hops: Sequence[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:

@@ -46,7 +46,7 @@ def node_secret(seed: bytes) -> bytes:
     return secret
 
 
-def draw_key_index(entropy: bytes) -> int:
+def random_key_index(entropy: bytes) -> int:
     """A random key index, so that a restored database cannot reuse one. `entropy` has eight bytes.
 
     Among a million channels of one seed, the chance of any collision is one in ten million. The index fits

@@ -9,13 +9,13 @@ ZBASE32 = "ybndrfg8ejkmcpqxot1uwisza345h769"  # as Zooko ordered the letters
 SIZE = 65
 
 
-def sign_text(secret: bytes, text: str | bytes, *, single_hash: bool = False) -> str:
+def sign_node_message(secret: bytes, text: str | bytes, *, single_hash: bool = False) -> str:
     signature = sign_recoverable(secret, (sha256 if single_hash else hash256)(_prefixed(text)))
     number = int.from_bytes(bytes([COMPRESSED + signature[64]]) + signature[:64], "big")
     return "".join(ZBASE32[number >> shift & 31] for shift in range(8 * SIZE - 5, -1, -5))
 
 
-def speaker(text: str | bytes, signature: str) -> bytes | None:
+def recover_signer(text: str | bytes, signature: str) -> bytes | None:
     """The node id that signed this text, or None for an invalid signature."""
     digits = [ZBASE32.find(letter) for letter in signature]
     if len(digits) != 8 * SIZE // 5 or -1 in digits:

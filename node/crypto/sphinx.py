@@ -39,7 +39,7 @@ class BadOnion(MalformedMessage):
         self.shared_secret = shared_secret
 
 
-class Peeled(Struct, frozen=True):
+class PeeledLayer(Struct, frozen=True):
     """A hop's payload and shared secret, and the next hop's onion unless this is the final hop."""
 
     payload: bytes
@@ -47,7 +47,9 @@ class Peeled(Struct, frozen=True):
     shared_secret: bytes
 
 
-def peel(node_secret: bytes, onion: bytes, associated_data: bytes, size: int = HOP_PAYLOADS_LENGTH) -> Peeled:
+def peel(
+    node_secret: bytes, onion: bytes, associated_data: bytes, size: int = HOP_PAYLOADS_LENGTH
+) -> PeeledLayer:
     """Peel this node's layer. Raises BadOnion if it is malformed or altered. `size` is that of its payloads."""
     if not size or len(onion) != size + ENVELOPE_LENGTH or onion[0] != VERSION:  # bolt4.onion.version
         raise BadOnion(INVALID_ONION_VERSION, "unknown onion version")
@@ -63,11 +65,11 @@ def peel(node_secret: bytes, onion: bytes, associated_data: bytes, size: int = H
     start, end = _payload_span(clear, shared_secret, size)
     next_mac, next_payloads = clear[end : end + _HMAC_LENGTH], clear[end + _HMAC_LENGTH :]
     if next_mac == _NO_HMAC:
-        return Peeled(clear[start:end], None, shared_secret)
+        return PeeledLayer(clear[start:end], None, shared_secret)
     next_point = tweak_mul_point(point, sha256(point + shared_secret))
     # bolt4.onion.next
     next_onion = b"".join((b"\0", next_point, next_payloads[:size], next_mac))
-    return Peeled(clear[start:end], next_onion, shared_secret)
+    return PeeledLayer(clear[start:end], next_onion, shared_secret)
 
 
 def build(

@@ -8,22 +8,22 @@ import ipaddress
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 
-from node.link.messages import Shares
-from node.runtime.bucket import Bucket
+from node.link.messages import LimitShares
+from node.runtime.token_bucket import TokenBucket
 
 MAX_TRACKED = 100_000  # addresses; beyond that, the least recently seen is forgotten
 ADDRESS_BURST_S = 3.0  # seconds of unused rate that an address may save up
 IPV6_SITE_BITS = 64
 # What tor tells in a PROXY line with HiddenServiceExportCircuitID haproxy: the last 32 bits number the circuit.
 TOR_CIRCUITS = ipaddress.IPv6Network("fc00:dead:beef:4dad::/64")
-UNLIMITED = Shares(0, 1 << 31, 1 << 31, 1e9, 0.0)  # in force until the backend sends shares
+UNLIMITED = LimitShares(0, 1 << 31, 1 << 31, 1e9, 0.0)  # in force until the backend sends shares
 
 CROWDED = "node_handshakes"
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
-class Networks:
+class IpNetworks:
     """A set of IP networks from the configuration."""
 
     def __init__(self, listed: Iterable[str]) -> None:
@@ -35,32 +35,32 @@ class Networks:
         return ip is not None and any(ip in network for network in self._networks)
 
 
-class _Source:
+class _AddressUsage:
     """The connection and handshake counts of one source address."""
 
     __slots__ = ("connections", "fresh", "handshakes")
 
-    def __init__(self, fresh: Bucket) -> None:
+    def __init__(self, fresh: TokenBucket) -> None:
         self.connections = 0
         self.handshakes = 0
         self.fresh = fresh
 
 
-class Admission:
+class ConnectionLimiter:
     """Accepts or rejects inbound connections, within this frontend's share of the node's limits."""
 
     def __init__(self, exempt: Iterable[str], max_connections: int, now_s: float) -> None:
-        self.exempt = Networks(exempt)
+        self.exempt = IpNetworks(exempt)
         self._max_connections = max_connections  # of this process, whatever its share
         self._shares = UNLIMITED
-        self._fresh = Bucket(0.0, now_s)
-        self._sources: dict[str, _Source] = {}
+        self._fresh = TokenBucket(0.0, now_s)
+        self._sources: dict[str, _AddressUsage] = {}
         self.connections = 0
         self.handshakes = 0
         self.refused: dict[str, int] = {}
         self.accepted = 0
 
-    def share(self, shares: Shares) -> None:
+    def share(self, shares: LimitShares) -> None:
         """Apply new shares of the limits. UNLIMITED until a backend has sent any."""
         if self._shares is UNLIMITED:
             self._fresh.level = shares.connections_per_s
@@ -97,7 +97,7 @@ class Admission:
             source.fresh.level -= 1
         return ""
 
-    def shaken(self, address: str) -> None:
+    def handshake_completed(self, address: str) -> None:
         """A connection has completed its handshake."""
         self.handshakes -= 1
         if source := self._sources.get(site(address)):
@@ -106,7 +106,7 @@ class Admission:
     def leave(self, address: str, *, shaking: bool) -> None:
         """A connection has closed. `shaking`: before its handshake was complete."""
         if shaking:
-            self.shaken(address)
+            self.handshake_completed(address)
         self.connections -= 1
         if source := self._sources.get(site(address)):
             source.connections -= 1
@@ -119,14 +119,14 @@ class Admission:
             if not source.connections and source.fresh.refill(now_s, per_s, limit) >= limit:
                 del self._sources[name]
 
-    def _source(self, address: str, now_s: float) -> _Source | None:
+    def _source(self, address: str, now_s: float) -> _AddressUsage | None:
         if address in self.exempt or _ip(address) is None:
             return None
         name = site(address)
         source = self._sources.pop(name, None)
         if source is None:
             limit = self._shares.connections_per_s_per_address * ADDRESS_BURST_S
-            source = _Source(Bucket(limit, now_s))
+            source = _AddressUsage(TokenBucket(limit, now_s))
             if len(self._sources) >= MAX_TRACKED:
                 del self._sources[next(iter(self._sources))]
         self._sources[name] = source
@@ -144,7 +144,7 @@ class Admission:
             return "node_connection_rate"
         return ""
 
-    def _of_source(self, source: _Source, now_s: float) -> str:
+    def _of_source(self, source: _AddressUsage, now_s: float) -> str:
         limits = self._shares
         if 0 < limits.connections_per_address <= source.connections:
             return "address_connections"
@@ -156,16 +156,16 @@ class Admission:
         return ""
 
 
-class GossipBudget:
+class GossipReplyLimiter:
     """Rate-limits the bytes of replies to queries and filters: per peer, across reconnections, and in total."""
 
     def __init__(self, now_s: float) -> None:
         self._shares = UNLIMITED
-        self._share = Bucket(0.0, now_s)
-        self._peers: dict[bytes, Bucket] = {}
+        self._share = TokenBucket(0.0, now_s)
+        self._peers: dict[bytes, TokenBucket] = {}
         self.served = 0
 
-    def share(self, shares: Shares) -> None:
+    def share(self, shares: LimitShares) -> None:
         self._shares = shares
 
     @property
@@ -193,7 +193,7 @@ class GossipBudget:
         if bucket is None:
             if len(self._peers) >= MAX_TRACKED:
                 del self._peers[next(iter(self._peers))]
-            bucket = self._peers[node_id] = Bucket(self._burst, now_s)
+            bucket = self._peers[node_id] = TokenBucket(self._burst, now_s)
         bucket.refill(now_s, self._per_s, self._burst)
         bucket.level -= size
 

@@ -9,21 +9,21 @@ from enum import Enum
 from typing import cast
 
 from node.errors import MalformedMessage, PeerFault
-from node.frontend.frontend_parts import FrontendParts
-from node.frontend.goodbye import say_goodbye
-from node.frontend.turns import MUCH_BYTES
+from node.frontend.frontend_parts import ConnectionContext
+from node.frontend.graceful_close import close_gracefully
+from node.frontend.read_scheduler import MUCH_BYTES
 from node.link.flow import ReceiveWindow, SendWindow
-from node.link.messages import Established, HeldSession, Traffic
+from node.link.messages import HandshakeEstablished, HeldSession, SessionTraffic
 from node.peer.connection import ActBuffer
 from node.peer.handshake import ACT_ONE_SIZE, ACT_THREE_SIZE, ACT_TWO_SIZE, HandshakeFailed, HandshakeResult
 from node.peer.notice import warning
 from node.peer.proxy import is_header
-from node.peer.routing import ONION_MESSAGE, Route, is_custom, is_lsps
-from node.peer.session import Session
-from node.peer.transport import Transport
+from node.peer.routing import ONION_MESSAGE, MessageDestination, is_custom, is_lsps
+from node.peer.session import PeerSession
+from node.peer.transport import NoiseTransport
 from node.runtime import logs
 from node.runtime.addresses import join_address
-from node.runtime.bucket import Bucket
+from node.runtime.token_bucket import TokenBucket
 from node.wire.addresses import public_descriptor
 from node.wire.bolt1 import Init, PeerStorage
 from node.wire.bolt7 import ChannelUpdate
@@ -37,7 +37,7 @@ STRANGERS_WRITE_HIGH_BYTES = 64 * 1024  # memory that a stranger who does not re
 log = logs.get("connection")
 
 
-class Hold(Enum):
+class PauseReason(Enum):
     """Why reading from a socket is paused."""
 
     CREDIT = 1
@@ -81,7 +81,7 @@ class PeerConnection(asyncio.Protocol):
 
     def __init__(
         self,
-        frontend: FrontendParts["PeerConnection"],
+        frontend: ConnectionContext["PeerConnection"],
         *,
         dial: int | None = None,
         first_act: bytes = b"",
@@ -94,7 +94,7 @@ class PeerConnection(asyncio.Protocol):
         self.since_s = frontend.runtime.monotonic()
         self.node_id = b""
         self.bytes_in = self.bytes_out = 0
-        self.session: Session | None = None
+        self.session: PeerSession | None = None
         self.send_window = SendWindow(frontend.limits.session_window_bytes)
         self.receive_window = ReceiveWindow()
         self.unanswered = 0  # announcements that wait for their verdicts, see `frontend.gossip`
@@ -105,12 +105,12 @@ class PeerConnection(asyncio.Protocol):
         self._acts: ActBuffer | None = ActBuffer()
         self._wanted = ACT_ONE_SIZE if dial is None else ACT_TWO_SIZE
         self._waiting_for_backend = False
-        self._transport: Transport | None = None
+        self._transport: NoiseTransport | None = None
         self._socket: asyncio.Transport | None = None
         self._out: list[bytes] = [first_act] if first_act else []
         self.is_stranger = True  # until the backend says that it has channels
-        self._allowance: Bucket | None = None  # of a stranger that has said something
-        self._holds: set[Hold] | None = None
+        self._allowance: TokenBucket | None = None  # of a stranger that has said something
+        self._holds: set[PauseReason] | None = None
         self._writable = True
 
     # asyncio.Protocol
@@ -143,12 +143,12 @@ class PeerConnection(asyncio.Protocol):
         except HandshakeFailed as error:
             self.close(error.cause)
         except (MalformedMessage, PeerFault) as error:
-            self.blame(error)
+            self.close_for_fault(error)
         if len(data) >= MUCH_BYTES and not self.ended:
-            self.hold(Hold.TURN)
+            self.hold(PauseReason.TURN)
             self._frontend.turns.wait(self, self._frontend.runtime.monotonic() - since_s)
 
-    def blame(self, error: MalformedMessage | PeerFault) -> None:
+    def close_for_fault(self, error: MalformedMessage | PeerFault) -> None:
         """End the session because the peer broke a rule."""
         self.close(getattr(error, "cause", "malformed"), warning(str(error)))
 
@@ -193,21 +193,21 @@ class PeerConnection(asyncio.Protocol):
         self._waiting_for_backend = False
         self.data_received(b"")  # act three may be here already
 
-    def established(self, message: Established) -> None:
+    def established(self, message: HandshakeEstablished) -> None:
         """The handshake is complete: send init."""
         if self._socket is None or self._acts is None:
             return
         frontend = self._frontend
         self.node_id = message.node_id
         keys = (message.send_key, message.receive_key, message.chaining_key)
-        self._transport = Transport(HandshakeResult(message.node_id, *keys))
+        self._transport = NoiseTransport(HandshakeResult(message.node_id, *keys))
         if message.act:
             self._socket.write(message.act)
         spread = frontend.runtime.random.random()
         seen = public_descriptor(self.address) if self.dial is None else None
-        self.session = Session(frontend.rules, frontend.runtime.monotonic(), spread, seen)
+        self.session = PeerSession(frontend.rules, frontend.runtime.monotonic(), spread, seen)
         self.send(self.session.messages_to_send())
-        frontend.shaken(self)
+        frontend.handshake_completed(self)
         rest, self._acts = self._acts.rest(), None
         self.data_received(rest)
 
@@ -241,10 +241,10 @@ class PeerConnection(asyncio.Protocol):
             incoming=self.dial is None,
         )
 
-    def traffic(self, *, ignores_queries: bool = False) -> Traffic:
+    def traffic(self, *, ignores_queries: bool = False) -> SessionTraffic:
         latency_s = self.session.latency_s if self.session else None
         ping_us = None if latency_s is None else round(latency_s * 1e6)
-        return Traffic(self.number, self.bytes_in, self.bytes_out, ping_us, ignores_queries)
+        return SessionTraffic(self.number, self.bytes_in, self.bytes_out, ping_us, ignores_queries)
 
     # messages
 
@@ -272,13 +272,13 @@ class PeerConnection(asyncio.Protocol):
                 frontend.uplink.ready(self, raw)
             elif raw[:2] == ONION_MESSAGE:
                 self._onion_message(raw, now_s)
-            elif where is Route.BACKEND or (
-                where is Route.IGNORE and (is_lsps(raw) if self.is_stranger else is_custom(raw))
+            elif where is MessageDestination.BACKEND or (
+                where is MessageDestination.IGNORE and (is_lsps(raw) if self.is_stranger else is_custom(raw))
             ):
                 self.forward(raw)
-            elif where is Route.GOSSIP:
+            elif where is MessageDestination.GOSSIP:
                 frontend.gossip.receive(self, raw)
-            elif where is Route.IGNORE and self.is_stranger:
+            elif where is MessageDestination.IGNORE and self.is_stranger:
                 self._afford(raw)  # it is ignored, but reading it took time
         self.send(session.messages_to_send())
 
@@ -292,12 +292,12 @@ class PeerConnection(asyncio.Protocol):
             uplink.onion_message(self, raw)
         elif cause == "peer_rate" and self.is_stranger:  # reading a flood takes time too
             frontend.strangers.charge(self.address, raw, now_s)
-            if not frontend.strangers.may_go_on(self.address, now_s):
-                self.hold(Hold.STRANGER)
+            if not frontend.strangers.may_resume(self.address, now_s):
+                self.hold(PauseReason.STRANGER)
 
     def send_onion_message(self, raw: bytes) -> None:
         """Send it, unless the peer is behind with reading."""
-        if self.ready and self._frontend.onions.lets_out(self.unread_bytes):
+        if self.ready and self._frontend.onions.allows_outbound(self.unread_bytes):
             self.write([raw])
 
     def forward(self, raw: bytes) -> None:
@@ -310,7 +310,7 @@ class PeerConnection(asyncio.Protocol):
     def hand_over(self, raw: bytes) -> None:
         self._frontend.uplink.message(self, raw)
         if self.send_window.exhausted:
-            self.hold(Hold.CREDIT)
+            self.hold(PauseReason.CREDIT)
 
     def _afford(self, raw: bytes) -> bool:
         """Whether a stranger may have the backend deal with this."""
@@ -327,18 +327,18 @@ class PeerConnection(asyncio.Protocol):
             if raw[:2] != ONION_MESSAGE:  # those may get lost (BOLT 4, onion messages)
                 self.close("flood", warning("too many messages for a peer without channels"))
             return False
-        if not frontend.strangers.may_go_on(self.address, now_s):
-            self.hold(Hold.STRANGER)
+        if not frontend.strangers.may_resume(self.address, now_s):
+            self.hold(PauseReason.STRANGER)
         return True
 
-    def befriend(self) -> None:
+    def mark_has_channels(self) -> None:
         """The peer has channels: from now on only flow control limits it."""
         self.is_stranger = False
         self._allowance = None
         for raw in self._frontend.queue.leave(self):
             self.hand_over(raw)
-        self.release(Hold.STRANGER)
-        self.release(Hold.GOSSIP)
+        self.release(PauseReason.STRANGER)
+        self.release(PauseReason.GOSSIP)
         if self._socket is not None:
             self._socket.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
 
@@ -390,14 +390,14 @@ class PeerConnection(asyncio.Protocol):
 
     # pausing and resuming reads
 
-    def hold(self, why: Hold) -> None:
+    def hold(self, why: PauseReason) -> None:
         if self._holds is None:
             self._holds = set()
             if self._socket is not None:
                 self._socket.pause_reading()
         self._holds.add(why)
 
-    def release(self, why: Hold) -> None:
+    def release(self, why: PauseReason) -> None:
         if self._holds is None:
             return
         self._holds.discard(why)
@@ -409,7 +409,7 @@ class PeerConnection(asyncio.Protocol):
                 self._socket.resume_reading()
 
     def read_on(self) -> None:
-        self.release(Hold.TURN)
+        self.release(PauseReason.TURN)
 
     @property
     def unread(self) -> bool:
@@ -425,8 +425,10 @@ class PeerConnection(asyncio.Protocol):
                 self.close("handshake timeout")
             return
         if self._holds is not None:
-            if Hold.STRANGER in self._holds and self._frontend.strangers.may_go_on(self.address, now_s):
-                self.release(Hold.STRANGER)
+            if PauseReason.STRANGER in self._holds and self._frontend.strangers.may_resume(
+                self.address, now_s
+            ):
+                self.release(PauseReason.STRANGER)
             return
         try:
             self.session.check(now_s, pong_size)
@@ -444,5 +446,5 @@ class PeerConnection(asyncio.Protocol):
             self._out.append(message)
         self.flush()
         if self._socket is not None:
-            say_goodbye(self._socket)
+            close_gracefully(self._socket)
         self._frontend.closed(self, cause)

@@ -3,7 +3,7 @@
 import math
 
 
-class Draining:
+class DrainSchedule:
     """Spreads the disconnections evenly over the drain time."""
 
     __slots__ = ("_count", "_over_s", "_since_s")

@@ -6,49 +6,49 @@ from collections.abc import Iterable
 
 from node.crypto.keys import public_key
 from node.errors import Refused
-from node.frontend.admission import UNLIMITED, Admission, GossipBudget, Networks
-from node.frontend.answers import Answers
+from node.frontend.admission import UNLIMITED, ConnectionLimiter, GossipReplyLimiter, IpNetworks
 from node.frontend.connection import PeerConnection
-from node.frontend.draining import Draining
-from node.frontend.endings import Endings
-from node.frontend.frontend_parts import Acts
+from node.frontend.disconnect_counts import DisconnectCounts
+from node.frontend.draining import DrainSchedule
+from node.frontend.frontend_parts import HandshakeHandler
 from node.frontend.gossip import FrontendGossip
 from node.frontend.local_handshakes import LocalHandshakes
-from node.frontend.onion_gate import OnionGate
-from node.frontend.outgoing import Outgoing
-from node.frontend.pending_handshakes import Shaking
-from node.frontend.proxy_protocol import Door
-from node.frontend.queue import Queue
-from node.frontend.strangers import Strangers
-from node.frontend.turns import Turns
-from node.frontend.uplink import Uplink
+from node.frontend.onion_message_limiter import OnionMessageLimiter
+from node.frontend.outgoing import OutboundConnector
+from node.frontend.pending_handshakes import PendingHandshakes
+from node.frontend.proxy_protocol import ProxyHeaderProtocol
+from node.frontend.query_replies import QueryReplyQueue
+from node.frontend.read_scheduler import ReadScheduler
+from node.frontend.stranger_queue import StrangerQueue
+from node.frontend.strangers import StrangerRateLimiter
+from node.frontend.uplink import BackendLink
 from node.gossip.graph import Delta
-from node.gossip.validation import Verdict
-from node.link.beats import BEAT_INTERVAL_S
+from node.gossip.validation import GossipVerdict
+from node.link.heartbeats import BEAT_INTERVAL_S
 from node.link.messages import (
     DRAINS,
     KNOWS,
     ONIONS,
     PRESENTING,
     REDIALS,
-    Dial,
-    Dialling,
-    Limits,
-    Shares,
-    Status,
-    Traffic,
+    DialPeer,
+    DialPolicy,
+    FrontendStatus,
+    LimitShares,
+    SessionSettings,
+    SessionTraffic,
     Welcome,
 )
-from node.peer.session import SessionRules
+from node.peer.session import SessionParams
 from node.runtime import logs, node_key
 from node.runtime.config.model import FrontendConfig
 from node.runtime.membership.files import ports_of
 from node.runtime.membership.join_protocol import Roster
 from node.runtime.membership.joining import links_of
 from node.runtime.membership.sync import MemberSync
-from node.runtime.runtime import Listener, Runtime
+from node.runtime.runtime import BoundListener, Runtime
 from node.runtime.tls import mutual as tls
-from node.runtime.tls.certificates import Role
+from node.runtime.tls.certificates import MemberRole
 from node.wire.features import Features
 
 SWEEP_INTERVAL_S = BEAT_INTERVAL_S
@@ -58,7 +58,7 @@ MAX_EARLY = 500  # sockets that wait for a backend to run their handshake: about
 MAX_UNREAD_BYTES = 64 << 20  # written for strangers and not read by them, all together
 MAX_PONG_SIZE = 256  # asked for in our pings: some cover traffic, little cost
 
-_VERDICTS = frozenset(Verdict)
+_VERDICTS = frozenset(GossipVerdict)
 NUMBER_BITS = 24  # of a session's number, below the second at which its frontend started
 
 TRAFFIC_PER_BEAT = 100  # sessions
@@ -85,43 +85,43 @@ class Frontend:
         self.version = version
         self._config = config
         self.connections: dict[int, PeerConnection] = {}
-        self.uplink = Uplink(runtime, self, frontend_id, version)
+        self.uplink = BackendLink(runtime, self, frontend_id, version)
         self.uplink.addresses = (config.listen,)
         self.sync = (
             MemberSync(runtime, config.cluster.path, ports_of(config)) if config.cluster.is_managed else None
         )
         self._backends = list(config.backends)
-        self.tls = tls.load(config.tls, Role.FRONTEND, runtime.now)
+        self.tls = tls.load(config.tls, MemberRole.FRONTEND, runtime.now)
         self._key = node_key.load(config.node_key) if config.handshakes == "frontend" else None
         self._local: LocalHandshakes | None = None
         now_s = runtime.monotonic()
-        self.admission = Admission(config.limits_exempt, config.max_connections, now_s)
-        self.budget = GossipBudget(now_s)
-        self.answers = Answers(runtime, self.budget)
-        self.strangers = Strangers(now_s, self.admission.is_exempt)
-        self.queue = Queue(runtime.monotonic)
-        self.onions = OnionGate(now_s)
-        self.turns = Turns()
-        self._shaking: Shaking[PeerConnection] = Shaking()
-        self._proxies = Networks(config.proxy_from)
+        self.admission = ConnectionLimiter(config.limits_exempt, config.max_connections, now_s)
+        self.budget = GossipReplyLimiter(now_s)
+        self.answers = QueryReplyQueue(runtime, self.budget)
+        self.strangers = StrangerRateLimiter(now_s, self.admission.is_exempt)
+        self.queue = StrangerQueue(runtime.monotonic)
+        self.onions = OnionMessageLimiter(now_s)
+        self.turns = ReadScheduler()
+        self._shaking: PendingHandshakes[PeerConnection] = PendingHandshakes()
+        self._proxies = IpNetworks(config.proxy_from)
         self._counted = (now_s, 0, 0)  # when, accepted and served until then
-        self._outgoing = Outgoing(runtime, config)
+        self._outgoing = OutboundConnector(runtime, config)
         self.uplink.capabilities = (*self._outgoing.capabilities, DRAINS, KNOWS, ONIONS, REDIALS)
         self.gossip = FrontendGossip(runtime, self.uplink, self.connections, self.answers)
-        self.rules = SessionRules(features=Features(), chain_hash=bytes(32))
-        self.limits = Limits()
+        self.rules = SessionParams(features=Features(), chain_hash=bytes(32))
+        self.limits = SessionSettings()
         self.messages_in = 0
         self.messages_out = 0
         self.bytes_in = 0
         self.bytes_out = 0
         self._unreported: list[int] = []  # sessions whose traffic the next beats report
-        self.endings = Endings()
-        self.draining: Draining | None = None
+        self.endings = DisconnectCounts()
+        self.draining: DrainSchedule | None = None
         self._emptied = asyncio.Event()
         # (frontend, number) is never used twice, also not after a restart under the same name
         self._number = int(runtime.now()) << NUMBER_BITS
-        self._listener: Listener | None = None
-        self._proxy_listener: Listener | None = None
+        self._listener: BoundListener | None = None
+        self._proxy_listener: BoundListener | None = None
         self.listening = asyncio.Event()
         self._opening = asyncio.Lock()
         self._away_until_s: float | None = None  # while sessions wait for a backend to adopt them
@@ -143,8 +143,8 @@ class Frontend:
     def _take_roster(self, roster: Roster) -> None:
         """What the cluster says adds to the configuration."""
         self._backends[:] = links_of(self._config, roster) or self._backends
-        self._proxies = Networks((*self._config.proxy_from, *roster.proxy_from))
-        self.admission.exempt = Networks((*self._config.limits_exempt, *roster.limits_exempt))
+        self._proxies = IpNetworks((*self._config.proxy_from, *roster.proxy_from))
+        self.admission.exempt = IpNetworks((*self._config.limits_exempt, *roster.limits_exempt))
 
     async def stop(self) -> None:
         """Close every connection, then the link."""
@@ -180,8 +180,8 @@ class Frontend:
         self.limits = message.limits
         self.shares(UNLIMITED)
         self._take_up_handshakes(message)
-        self.dial_by(message.dialling)
-        self.rules = SessionRules(
+        self.set_dial_policy(message.dialling)
+        self.rules = SessionParams(
             features=Features.from_bytes(message.features),
             chain_hash=message.chain_hash,
             init_timeout_s=message.limits.init_timeout_s,
@@ -195,7 +195,7 @@ class Frontend:
         for connection in early.values():
             connection.wake()
 
-    def dial_by(self, dialling: Dialling) -> None:
+    def set_dial_policy(self, dialling: DialPolicy) -> None:
         for connection in self._outgoing.configure(dialling, self.connections.values()):
             connection.close("dialled another way now")
 
@@ -217,10 +217,10 @@ class Frontend:
             log.warning("handshakes_stay_at_the_backend", why="its configuration does not say otherwise")
 
     @property
-    def acts(self) -> Acts[PeerConnection]:
+    def acts(self) -> HandshakeHandler[PeerConnection]:
         return self._local or self.uplink
 
-    def shares(self, message: Shares) -> None:
+    def shares(self, message: LimitShares) -> None:
         self.admission.share(message)
         self.budget.share(message)
         self.onions.share(message)
@@ -277,17 +277,19 @@ class Frontend:
     def verdicts(self, verdicts: tuple[tuple[int, int], ...]) -> None:
         for offer, number in verdicts:
             # a backend one release ahead may have reasons to refuse that we do not know
-            self.gossip.verdict(offer, Verdict(number) if number in _VERDICTS else Verdict.UNSUITABLE)
+            self.gossip.verdict(
+                offer, GossipVerdict(number) if number in _VERDICTS else GossipVerdict.UNSUITABLE
+            )
 
     def start_sync(self, connection: PeerConnection) -> None:
         self.gossip.start_sync(connection)
 
-    def status(self) -> Status:
+    def status(self) -> FrontendStatus:
         now_s = self.runtime.monotonic()
         before_s, accepted, served = self._counted
         self._counted = (now_s, self.admission.accepted, self.budget.served)
         spent_s = max(now_s - before_s, 0.001)
-        return Status(
+        return FrontendStatus(
             handshakes=self.admission.handshakes,
             connections_per_s=(self.admission.accepted - accepted) / spent_s,
             gossip_bytes_per_s=(self.budget.served - served) / spent_s,
@@ -304,7 +306,7 @@ class Frontend:
             onion_messages_per_s=self.onions.demand_per_s(now_s),
         )
 
-    def _traffic(self) -> tuple[Traffic, ...]:
+    def _traffic(self) -> tuple[SessionTraffic, ...]:
         self._unreported = self._unreported or list(self.connections)
         due = [self.connections.get(number) for number in self._unreported[-TRAFFIC_PER_BEAT:]]
         del self._unreported[-TRAFFIC_PER_BEAT:]
@@ -336,11 +338,11 @@ class Frontend:
 
     def _at_the_door(self) -> asyncio.Protocol:
         if self._config.proxy_on_listen:
-            return Door(self, self._proxies, only_trusted=False)
+            return ProxyHeaderProtocol(self, self._proxies, only_trusted=False)
         return PeerConnection(self)
 
     def _at_the_proxy_door(self) -> asyncio.Protocol:
-        return Door(self, self._proxies, only_trusted=True)
+        return ProxyHeaderProtocol(self, self._proxies, only_trusted=True)
 
     def _close_port(self) -> None:
         self.listening.clear()
@@ -381,14 +383,14 @@ class Frontend:
 
     def _crowd_out(self) -> bool:
         """A newcomer is worth more than a connection that is half open in a crowd."""
-        other = self._shaking.least_worthy()
+        other = self._shaking.eviction_candidate()
         if other is not None:
             other.close("crowded out")
         return other is not None
 
-    def shaken(self, connection: PeerConnection) -> None:
+    def handshake_completed(self, connection: PeerConnection) -> None:
         if connection.dial is None:
-            self.admission.shaken(connection.address)
+            self.admission.handshake_completed(connection.address)
             self._shaking.leave(connection, connection.address)
 
     def closed(self, connection: PeerConnection, cause: str) -> None:
@@ -405,7 +407,7 @@ class Frontend:
             self.endings.count(cause, established=connection.session is not None)
             self.uplink.ended(connection, cause)
 
-    def dial(self, message: Dial) -> None:
+    def dial(self, message: DialPeer) -> None:
         self.runtime.spawn(self._dial(message), "dial")
 
     def drain(self, over_s: float | None) -> None:
@@ -417,7 +419,7 @@ class Frontend:
             if self.gossip.current:
                 self.runtime.spawn(self._open_port(), "listen")
             return
-        self.draining = Draining(self.runtime.monotonic(), over_s, len(self.connections))
+        self.draining = DrainSchedule(self.runtime.monotonic(), over_s, len(self.connections))
         self._close_port()
 
     async def leave(self) -> None:
@@ -436,7 +438,7 @@ class Frontend:
         if not self.connections:
             self._emptied.set()
 
-    async def _dial(self, message: Dial) -> None:
+    async def _dial(self, message: DialPeer) -> None:
         def connection() -> PeerConnection:
             return PeerConnection(self, dial=message.dial, first_act=message.act, address=message.address)
 
@@ -464,7 +466,7 @@ class Frontend:
             for connection in list(self.connections.values()):
                 connection.check(now_s, pong_size)
                 if connection.queries:
-                    self.gossip.relax(connection)
+                    self.gossip.refill_query_budget(connection)
                 if connection.starved:
                     self.answers.resume(connection)
             self._shed()

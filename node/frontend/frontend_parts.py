@@ -2,20 +2,20 @@
 
 from typing import Protocol, TypeVar
 
-from node.frontend.answers import Answers
-from node.frontend.onion_gate import OnionGate
-from node.frontend.queue import Queue
-from node.frontend.strangers import Strangers
-from node.frontend.turns import Turns
-from node.link.messages import Limits
-from node.peer.session import SessionRules
+from node.frontend.onion_message_limiter import OnionMessageLimiter
+from node.frontend.query_replies import QueryReplyQueue
+from node.frontend.read_scheduler import ReadScheduler
+from node.frontend.stranger_queue import StrangerQueue
+from node.frontend.strangers import StrangerRateLimiter
+from node.link.messages import SessionSettings
+from node.peer.session import SessionParams
 from node.runtime.runtime import Runtime
 
 # `PeerConnection`, whose module imports this one
 Connection_contra = TypeVar("Connection_contra", contravariant=True)
 
 
-class Uplink(Protocol[Connection_contra]):
+class BackendSender(Protocol[Connection_contra]):
     """The link to the backend, as a peer connection uses it."""
 
     @property
@@ -32,59 +32,59 @@ class Uplink(Protocol[Connection_contra]):
     def sent(self, connection: Connection_contra) -> None: ...
 
 
-class Acts(Protocol[Connection_contra]):
+class HandshakeHandler(Protocol[Connection_contra]):
     """Processes BOLT 8 handshake acts: the backend, or this frontend if it has the node key."""
 
     def handshake_started(self, connection: Connection_contra, act: bytes) -> None: ...
     def act(self, connection: Connection_contra, act: bytes) -> None: ...
 
 
-class Gossip(Protocol[Connection_contra]):
+class GossipReceiver(Protocol[Connection_contra]):
     """Takes the BOLT 7 messages of a connection."""
 
     def receive(self, connection: Connection_contra, raw: bytes) -> None: ...
 
 
-class FrontendParts(Protocol[Connection_contra]):
+class ConnectionContext(Protocol[Connection_contra]):
     """The frontend that a connection belongs to."""
 
     runtime: Runtime
-    rules: SessionRules
-    limits: Limits
+    rules: SessionParams
+    limits: SessionSettings
     messages_in: int
     messages_out: int
     bytes_in: int
     bytes_out: int
 
     @property
-    def uplink(self) -> Uplink[Connection_contra]: ...
+    def uplink(self) -> BackendSender[Connection_contra]: ...
 
     @property
-    def gossip(self) -> Gossip[Connection_contra]: ...
+    def gossip(self) -> GossipReceiver[Connection_contra]: ...
 
     @property
-    def acts(self) -> Acts[Connection_contra]: ...
+    def acts(self) -> HandshakeHandler[Connection_contra]: ...
 
     @property
-    def answers(self) -> Answers: ...
+    def answers(self) -> QueryReplyQueue: ...
 
     @property
-    def strangers(self) -> Strangers: ...
+    def strangers(self) -> StrangerRateLimiter: ...
 
     @property
-    def onions(self) -> OnionGate: ...
+    def onions(self) -> OnionMessageLimiter: ...
 
     @property
-    def queue(self) -> Queue: ...
+    def queue(self) -> StrangerQueue: ...
 
     @property
-    def turns(self) -> Turns: ...
+    def turns(self) -> ReadScheduler: ...
 
     def opened(self, connection: Connection_contra) -> str:
         """Admit a new connection: "", or one word for why it is rejected."""
         ...
 
-    def shaken(self, connection: Connection_contra) -> None:
+    def handshake_completed(self, connection: Connection_contra) -> None:
         """The connection has completed its handshake."""
         ...
 

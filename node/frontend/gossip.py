@@ -4,30 +4,30 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol, assert_never
 
 from node.errors import MalformedMessage
-from node.frontend.answers import Answers
-from node.frontend.connection import Hold, PeerConnection
-from node.frontend.inbox import Inbox
+from node.frontend.connection import PauseReason, PeerConnection
+from node.frontend.gossip_inbox import GossipInbox
+from node.frontend.query_replies import QueryReplyQueue
 from node.gossip import raw as gossip
 from node.gossip import revival, sync
-from node.gossip.dedupe import MAX_PROCESSING, Aggregation, Answer, Pending
+from node.gossip.dedupe import MAX_PROCESSING, GossipDeduplicator, GossipStash, SubmitResult
 from node.gossip.graph import (
     ChannelAdded,
     ChannelRemoved,
     ChannelSpent,
     ChannelUpdated,
     Delta,
-    Graph,
+    NetworkGraph,
     NodeAnnounced,
 )
-from node.gossip.queries import RangeAnswers, answer_ids, matching
-from node.gossip.rebroadcast import Rebroadcast
-from node.gossip.renewals import Renewals, is_renewal
-from node.gossip.repairs import Repairs
-from node.gossip.validation import Verdict, check
+from node.gossip.missed_gossip import MissedGossip
+from node.gossip.queries import ChannelRangeCache, answer_ids, matching
+from node.gossip.rate_limit import GossipRateLimiter, is_renewal
+from node.gossip.rebroadcast import RebroadcastLog
+from node.gossip.validation import GossipVerdict, check
 from node.link.messages import Welcome
 from node.peer.notice import warning
 from node.runtime import logs
-from node.runtime.histogram import Histogram
+from node.runtime.histogram import FixedHistogram
 from node.runtime.runtime import Runtime
 from node.wire import bolt7
 from node.wire.codec import decode, encode
@@ -36,7 +36,7 @@ from node.wire.features import Feature
 MAX_FLUSHES_PER_SWEEP = 200  # peers served per sweep; the next sweep serves the rest
 # Charged to a stranger's query budget: honest peers hardly ever announce a channel that is not on the chain.
 REFUTED_COST = 5
-_REFUTED = (Verdict.NOT_ON_CHAIN, Verdict.WRONG_FUNDING)
+_REFUTED = (GossipVerdict.NOT_ON_CHAIN, GossipVerdict.WRONG_FUNDING)
 # The final replies to our queries wait behind the requested gossip, so that we query no faster than we
 # verify.
 REPLIES = (bolt7.ReplyShortChannelIdsEnd.number, bolt7.ReplyChannelRange.number)
@@ -44,7 +44,7 @@ REPLIES = (bolt7.ReplyShortChannelIdsEnd.number, bolt7.ReplyChannelRange.number)
 log = logs.get("gossip")
 
 
-class Backend(Protocol):
+class GossipBackend(Protocol):
     """The backend, as gossip uses it: it validates announcements and sends the graph."""
 
     def offer(self, session: int, raw: bytes) -> int: ...
@@ -55,32 +55,36 @@ class FrontendGossip:
     """Handles all gossip of one frontend. Its graph is a replica of the backend's."""
 
     def __init__(
-        self, runtime: Runtime, backend: Backend, connections: dict[int, PeerConnection], answers: Answers
+        self,
+        runtime: Runtime,
+        backend: GossipBackend,
+        connections: dict[int, PeerConnection],
+        answers: QueryReplyQueue,
     ) -> None:
         self._runtime = runtime
         self._answers = answers
-        self._ranges = RangeAnswers()
+        self._ranges = ChannelRangeCache()
         self._backend = backend
         self._connections = connections
         self._node_id = b""
         self._queries_per_s = 5.0
-        self.graph = Graph(bytes(32))
+        self.graph = NetworkGraph(bytes(32))
         self._epoch = 0  # the epoch of this replica: sequence numbers of different epochs are unrelated
-        self._next_graph: Graph | None = None  # a snapshot on its way in
+        self._next_graph: NetworkGraph | None = None  # a snapshot on its way in
         self.current = False
-        self._rebroadcast = Rebroadcast()
-        self._aggregation = Aggregation()
-        self._pending = Pending()
-        self._repairs = Repairs()
-        self._renewals = Renewals()
-        self._inbox = Inbox(self._take, self._overflow)
+        self._rebroadcast = RebroadcastLog()
+        self._aggregation = GossipDeduplicator()
+        self._pending = GossipStash()
+        self._repairs = MissedGossip()
+        self._renewals = GossipRateLimiter()
+        self._inbox = GossipInbox(self._take, self._overflow)
         self._offers: dict[int, tuple[bytes, float]] = {}  # what waits for a verdict, and since when
-        self.verdict_s = Histogram()
-        self._syncs: dict[int, sync.Sync] = {}
+        self.verdict_s = FixedHistogram()
+        self._syncs: dict[int, sync.GossipSync] = {}
         self._mute: set[int] = set()  # peers that left a query open: they get no other
         self.unanswered: set[int] = set()  # of those, the ones that sent no reply at all
-        self._repeats = revival.Repeats()
-        self.verdicts: dict[Verdict, int] = {}
+        self._repeats = revival.RevivedChannels()
+        self.verdicts: dict[GossipVerdict, int] = {}
 
     # the backend's side
 
@@ -90,7 +94,7 @@ class FrontendGossip:
         self._queries_per_s = welcome.limits.queries_per_s
         self._rebroadcast.interval_s = self._renewals.interval_s = welcome.limits.flush_interval_s
         if self.graph.chain_hash != welcome.chain_hash:
-            self.graph = Graph(welcome.chain_hash)
+            self.graph = NetworkGraph(welcome.chain_hash)
         same = self._epoch == welcome.epoch and self.graph.channels
         self._epoch = welcome.epoch
         self._want(self.graph.sequence if same else -1)
@@ -107,14 +111,14 @@ class FrontendGossip:
     def _want(self, after: int) -> None:
         """Ask for all changes after this one; from -1 on it is the whole graph, which may be an empty one."""
         self.current = False
-        self._next_graph = Graph(self.graph.chain_hash) if after < 0 else None
+        self._next_graph = NetworkGraph(self.graph.chain_hash) if after < 0 else None
         self._backend.graph_wanted(after)
 
     def records(self, first_sequence: int, deltas: Iterable[Delta]) -> None:
         """Apply graph deltas. A first sequence number of 0 marks part of a snapshot."""
         if first_sequence == 0:
             if self._next_graph is None:
-                self._next_graph = Graph(self.graph.chain_hash)
+                self._next_graph = NetworkGraph(self.graph.chain_hash)
             for delta in deltas:
                 _check_size(delta)
                 self._next_graph.apply(delta)
@@ -141,7 +145,7 @@ class FrontendGossip:
             return
         self.current = True
 
-    def _say_own_news(self, before: Graph) -> None:
+    def _say_own_news(self, before: NetworkGraph) -> None:
         """What this node said while no frontend listened, as a backend does that comes back with other fees or addresses."""
         for channel in self.graph.channels.values():
             if self._node_id not in (channel.node_id_1, channel.node_id_2):
@@ -194,23 +198,23 @@ class FrontendGossip:
         channel = self.graph.channels.get(int.from_bytes(gossip.update_channel(raw), "big"))
         return channel is not None and channel.node_id(gossip.update_direction(raw)) == self._node_id
 
-    def verdict(self, offer: int, verdict: Verdict) -> None:
+    def verdict(self, offer: int, verdict: GossipVerdict) -> None:
         """Apply the backend's verdict on an announcement, once for each peer that sent it."""
         self.verdicts[verdict] = self.verdicts.get(verdict, 0) + 1
         raw, since_s = self._offers.pop(offer, (None, 0.0))
         if raw is None:
             return
-        accepted, now_s = verdict is Verdict.ACCEPTED, self._runtime.monotonic()
+        accepted, now_s = verdict is GossipVerdict.ACCEPTED, self._runtime.monotonic()
         self.verdict_s.observe(now_s - since_s)
         origins = self._aggregation.settle(raw, accepted, now_s)
         self._answer(origins)
-        if verdict is Verdict.BUSY:
+        if verdict is GossipVerdict.BUSY:
             self._miss(raw, origins)
         elif verdict in _REFUTED:
             self._blame(origins)
         if accepted or int.from_bytes(raw[:2], "big") != gossip.CHANNEL_ANNOUNCEMENT:
             return
-        if verdict is Verdict.UNCONFIRMED:  # the backend keeps it until its block is deep enough
+        if verdict is GossipVerdict.UNCONFIRMED:  # the backend keeps it until its block is deep enough
             self._pending.postpone(raw, self._runtime.now())
         else:
             self._release(raw)
@@ -218,7 +222,7 @@ class FrontendGossip:
     def _release(self, announcement: bytes) -> None:
         """What came too early for this channel is looked at again, also where its sender is gone."""
         for held in self._pending.release(announcement):
-            if check(self.graph, held.raw, int(self._runtime.now())) is Verdict.ACCEPTED:
+            if check(self.graph, held.raw, int(self._runtime.now())) is GossipVerdict.ACCEPTED:
                 self._submit(held.origin, held.raw)
 
     def _miss(self, raw: bytes, origins: Iterable[int]) -> None:
@@ -279,7 +283,7 @@ class FrontendGossip:
             return
         message = decode(raw)
         assert isinstance(message, bolt7.ReplyChannelRange | bolt7.ReplyShortChannelIdsEnd)
-        self._sync(connection, sync.Received(message))
+        self._sync(connection, sync.ReplyReceived(message))
 
     def _overflow(self, connection: PeerConnection, raw: bytes) -> None:
         """A lost reply is a sync that ends by the clock; a lost announcement is asked for."""
@@ -312,7 +316,7 @@ class FrontendGossip:
         """Queries have a rate; above it the peer is not read for a while (security: query amplification)."""
         connection.queries += cost
         if connection.queries > 4 * self._queries_per_s:
-            connection.hold(Hold.QUERIES)
+            connection.hold(PauseReason.QUERIES)
 
     def _announcement(self, connection: PeerConnection, raw: bytes) -> None:
         gossip.check_size(raw)  # bytes that are no message end the session
@@ -321,21 +325,21 @@ class FrontendGossip:
             return
         verdict = check(self.graph, raw, int(self._runtime.now()))
         self.verdicts[verdict] = self.verdicts.get(verdict, 0) + 1
-        if verdict is Verdict.ACCEPTED:
+        if verdict is GossipVerdict.ACCEPTED:
             if is_renewal(self.graph, raw) and not self._renewals.may_pass(
                 raw, connection.number, self._runtime.monotonic()
             ):
                 return
             self._submit(connection.number, raw)
-        elif verdict is Verdict.DUPLICATE:
+        elif verdict is GossipVerdict.DUPLICATE:
             self._rebroadcast.add_origin(raw, connection.number)
-        elif verdict is Verdict.UNKNOWN_CHANNEL:
+        elif verdict is GossipVerdict.UNKNOWN_CHANNEL:
             now_s = self._runtime.now()
             held = self._pending.hold(self.graph, raw, connection.number, now_s)
             if not held and raw[:2] == b"\x01\x02":
                 connection.forward(raw)  # perhaps of an unannounced channel of ours
                 self._ask_for_channel(connection, raw)
-        elif verdict is Verdict.PRIVATE:
+        elif verdict is GossipVerdict.PRIVATE:
             connection.forward(raw)
         elif verdict.is_fault:
             self._throttle(connection)  # signatures cost more to check than to forge
@@ -351,19 +355,21 @@ class FrontendGossip:
     def _submit(self, origin: int, raw: bytes) -> None:
         now_s = self._runtime.monotonic()
         answer = self._aggregation.submit(raw, origin, now_s)
-        if answer in (Answer.FORWARD, Answer.JOINED) and (connection := self._connections.get(origin)):
+        if answer in (SubmitResult.FORWARD, SubmitResult.JOINED) and (
+            connection := self._connections.get(origin)
+        ):
             connection.unanswered += 1
         match answer:
-            case Answer.FORWARD:
+            case SubmitResult.FORWARD:
                 is_channel = int.from_bytes(raw[:2], "big") == gossip.CHANNEL_ANNOUNCEMENT
                 if is_channel and not self._pending.expect(raw, self._runtime.now()):
                     self._miss(raw, (origin,))  # its updates will not be stashed
                 while len(self._offers) >= MAX_PROCESSING:  # verdicts that never came
                     del self._offers[next(iter(self._offers))]
                 self._offers[self._backend.offer(origin, raw)] = (raw, now_s)
-            case Answer.FULL:
+            case SubmitResult.FULL:
                 self._miss(raw, (origin,))
-            case Answer.JOINED | Answer.DONE:
+            case SubmitResult.JOINED | SubmitResult.DONE:
                 pass
             case _:
                 assert_never(answer)
@@ -383,13 +389,13 @@ class FrontendGossip:
         if connection.number in self._syncs or connection.number in self._mute:  # bolt7.queries.one
             return
         extended = features.supports(Feature.GOSSIP_QUERIES_EX)
-        self._syncs[connection.number] = sync.Sync(
+        self._syncs[connection.number] = sync.GossipSync(
             chain_hash=self.graph.chain_hash,
             extended=extended,
             first_block=missed_from or 0,
             wants_news=missed_from is None and not channels,
         )
-        self._sync(connection, sync.Start(tuple(channels)))
+        self._sync(connection, sync.StartQueries(tuple(channels)))
 
     def _sync(self, connection: PeerConnection, event: sync.Event) -> None:
         state = self._syncs.get(connection.number)
@@ -399,11 +405,11 @@ class FrontendGossip:
         self._syncs[connection.number] = state
         for effect in effects:
             match effect:
-                case sync.Send(message):
+                case sync.SendQuery(message):
                     connection.send([encode(message)])
-                case sync.Finished():
+                case sync.SyncFinished():
                     self._syncs.pop(connection.number, None)
-                case sync.Abandon():
+                case sync.SyncAbandoned():
                     self._syncs.pop(connection.number, None)
                     self._mute.add(connection.number)
                     if state.wants_news and not state.replies:
@@ -428,14 +434,14 @@ class FrontendGossip:
         for held in self._pending.expire(clock_s):
             self._miss(held.raw, (held.origin,))
         for held in self._renewals.due(now_s):
-            if check(self.graph, held.raw, int(clock_s)) is Verdict.ACCEPTED:
+            if check(self.graph, held.raw, int(clock_s)) is GossipVerdict.ACCEPTED:
                 self._submit(held.origin, held.raw)
         for short_channel_id in self._repeats.take_due(now_s):
             self._relay_again(short_channel_id)
         self._repair(now_s)
         for number in list(self._syncs):
             if connection := self._connections.get(number):
-                self._sync(connection, sync.Tick())
+                self._sync(connection, sync.SyncTick())
 
     def _repair(self, now_s: float) -> None:
         """Ask again for what was missed."""
@@ -451,11 +457,11 @@ class FrontendGossip:
             if channels and connection is not None and connection.ready:
                 self.start_sync(connection, channels=channels)
 
-    def relax(self, connection: PeerConnection) -> None:
+    def refill_query_budget(self, connection: PeerConnection) -> None:
         """Refill a peer's query budget. Called once a second for each peer that has queried."""
         connection.queries = max(0.0, connection.queries - self._queries_per_s)
         if connection.queries <= self._queries_per_s:
-            connection.release(Hold.QUERIES)
+            connection.release(PauseReason.QUERIES)
 
     def _flush(self, number: int, now_s: float) -> bool:
         """False where its turn stays due: until init is through, until the socket has room."""

@@ -3,7 +3,7 @@
 from node.frontend.frontend import Frontend
 
 
-def complaints(frontend: Frontend) -> list[str]:
+def readiness_problems(frontend: Frontend) -> list[str]:
     """The reasons why the frontend should not be sent peers."""
     uplink, found = frontend.uplink, []
     if uplink.welcomed is None:

@@ -3,15 +3,15 @@
 from typing import Protocol
 
 from node.frontend.connection import PeerConnection
-from node.link.messages import Established
-from node.peer.handshake import HandshakeFailed, Responder
-from node.runtime.handshakes import Handshakes
+from node.link.messages import HandshakeEstablished
+from node.peer.handshake import HandshakeFailed, HandshakeResponder
+from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime
 
 HANDSHAKES_PER_S = 2_000  # more than a core does
 
 
-class Uplink(Protocol):
+class HandshakeUplink(Protocol):
     """The link to the backend, as local handshakes use it."""
 
     def act(self, connection: PeerConnection, act: bytes) -> None: ...
@@ -21,11 +21,11 @@ class Uplink(Protocol):
 class LocalHandshakes:
     """Processes the acts of inbound handshakes. Outbound ones still go to the backend."""
 
-    def __init__(self, runtime: Runtime, uplink: Uplink, secret: bytes) -> None:
+    def __init__(self, runtime: Runtime, uplink: HandshakeUplink, secret: bytes) -> None:
         self._runtime = runtime
         self._uplink = uplink
-        self._handshakes = Handshakes(runtime, secret, HANDSHAKES_PER_S)
-        self._running: dict[int, Responder] = {}
+        self._handshakes = HandshakeWorker(runtime, secret, HANDSHAKES_PER_S)
+        self._running: dict[int, HandshakeResponder] = {}
 
     def handshake_started(self, connection: PeerConnection, act: bytes) -> None:
         try:
@@ -62,4 +62,4 @@ class LocalHandshakes:
         keys = (result.send_key, result.receive_key, result.chaining_key)
         connection.node_id = result.remote_static
         self._uplink.handshake_done(connection)
-        connection.established(Established(connection.number, result.remote_static, *keys))
+        connection.established(HandshakeEstablished(connection.number, result.remote_static, *keys))

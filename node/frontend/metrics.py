@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from prometheus_client.metrics_core import Metric
 
 from node.frontend.frontend import Frontend
-from node.frontend.health import complaints
+from node.frontend.health import readiness_problems
 from node.runtime.metrics import certificate_expiry, counter, counters, gauge, gauges, histogram
 
 QUANTILES = (0.5, 0.9, 0.99, 1.0)
@@ -15,7 +15,7 @@ QUANTILES = (0.5, 0.9, 0.99, 1.0)
 def gather(frontend: Frontend) -> Iterator[Metric]:
     labels = ((frontend.id, frontend.version), 1.0)
     yield gauges("lnnode_frontend_info", "identity of the frontend", ("frontend", "version"), [labels])
-    yield gauge("lnnode_frontend_ready", "1 if the frontend accepts peers", not complaints(frontend))
+    yield gauge("lnnode_frontend_ready", "1 if the frontend accepts peers", not readiness_problems(frontend))
     yield gauge("lnnode_frontend_draining", "1 if the frontend is draining", frontend.draining is not None)
     if frontend.tls is not None:
         yield certificate_expiry(frontend.tls.expires_s)

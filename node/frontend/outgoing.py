@@ -6,24 +6,24 @@ from collections.abc import Iterable
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.frontend.connection import PeerConnection
-from node.link.messages import OWN_PROXY, PROXIES, Dialling
+from node.link.messages import OWN_PROXY, PROXIES, DialPolicy
 from node.runtime.addresses import is_loopback, kind_of
 from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import ProtocolFactory, Runtime
-from node.runtime.socks import Proxy
+from node.runtime.socks import SocksProxy
 
 SECRET_SIZE = 32
 NAME_DIGITS = 32  # of a user name: too many to meet another peer's
 
 
-class Outgoing:
+class OutboundConnector:
     """Opens the TCP connections of outbound dials."""
 
     def __init__(self, runtime: Runtime, config: FrontendConfig) -> None:
         self._runtime = runtime
         self._config = config
         self._secret = b""
-        self._dialling = Dialling()
+        self._dialling = DialPolicy()
         self.leaks = ""  # why no port may be opened
 
     @property
@@ -36,10 +36,10 @@ class Outgoing:
     def socks(self) -> str:
         return self._config.socks or self._dialling.socks
 
-    def configure(self, dialling: Dialling, open_: Iterable[PeerConnection]) -> list[PeerConnection]:
+    def configure(self, dialling: DialPolicy, open_: Iterable[PeerConnection]) -> list[PeerConnection]:
         """Apply a dial policy. Returns the open direct connections that it no longer allows."""
         before, self._dialling = self._dialling, dialling
-        self.leaks = leak(self._config) if dialling.only else ""
+        self.leaks = tor_only_violation(self._config) if dialling.only else ""
         if self.leaks:
             self._runtime.spawn(_refuse(self.leaks), "tor_only")
         dialled = [each for each in open_ if each.dial is not None]
@@ -58,25 +58,25 @@ class Outgoing:
             via = f" through the proxy at {proxy.address}" if proxy else ""
             raise TimeoutError(f"no answer{via} within {timeout_s:g} s") from None
 
-    def _proxy(self, node_id: bytes) -> Proxy:
+    def _proxy(self, node_id: bytes) -> SocksProxy:
         address = self.socks
         if not address:
             raise Refused("no SOCKS proxy is set (tor.socks)")
         if not self._dialling.isolate:
-            return Proxy(address)
+            return SocksProxy(address)
         self._secret = self._secret or self._runtime.entropy(SECRET_SIZE)
         # without the secret, the proxy could tell who our peers are; it is stable so that a peer keeps its
         # circuit
         name = sha256(self._secret + node_id).hex()
-        return Proxy(address, name[:NAME_DIGITS], name[NAME_DIGITS:])
+        return SocksProxy(address, name[:NAME_DIGITS], name[NAME_DIGITS:])
 
 
-def _was_direct(address: str, before: Dialling, after: Dialling) -> bool:
+def _was_direct(address: str, before: DialPolicy, after: DialPolicy) -> bool:
     kind = kind_of(address)
     return before.way(kind) == "direct" != after.way(kind)
 
 
-def leak(config: FrontendConfig) -> str:
+def tor_only_violation(config: FrontendConfig) -> str:
     """The setting, if any, that a Tor-only node must not have."""
     for field in ("listen", "proxy_listen"):
         address = getattr(config, field)

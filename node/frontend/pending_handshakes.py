@@ -14,31 +14,31 @@ NETWORK_BITS = {4: 24, 6: 48}  # the prefix that one owner usually controls
 C = TypeVar("C")
 
 
-class Shaking(Generic[C]):
+class PendingHandshakes(Generic[C]):
     """The unfinished handshakes, by subnet. `C` is a connection."""
 
     def __init__(self) -> None:
         self._networks: dict[str, dict[C, None]] = {}
 
     def enter(self, connection: C, address: str) -> None:
-        self._networks.setdefault(network(address), {})[connection] = None
+        self._networks.setdefault(subnet_of(address), {})[connection] = None
 
     def leave(self, connection: C, address: str) -> None:
         """The connection has completed its handshake, or closed."""
-        name = network(address)
+        name = subnet_of(address)
         crowd = self._networks.get(name)
         if crowd is not None:
             crowd.pop(connection, None)
             if not crowd:
                 del self._networks[name]
 
-    def least_worthy(self) -> C | None:
+    def eviction_candidate(self) -> C | None:
         """The oldest connection of the subnet with the most pending handshakes."""
         crowd = max(self._networks.values(), key=len, default=None)
         return None if crowd is None else next(iter(crowd))
 
 
-def network(address: str) -> str:
+def subnet_of(address: str) -> str:
     """The subnet of an address. All circuits of an onion service count as one."""
     where = site(address)
     if not where:

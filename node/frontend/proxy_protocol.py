@@ -4,10 +4,10 @@ import asyncio
 from typing import Any, cast
 
 from node.errors import MalformedMessage
-from node.frontend.admission import Networks
+from node.frontend.admission import IpNetworks
 from node.frontend.connection import PeerConnection
-from node.frontend.frontend_parts import FrontendParts
-from node.peer.proxy import ProxyHeader
+from node.frontend.frontend_parts import ConnectionContext
+from node.peer.proxy import ProxyHeaderParser
 from node.runtime import logs
 from node.runtime.addresses import join_address
 
@@ -16,17 +16,17 @@ HEADER_TIMEOUT_S = 5.0  # a balancer sends it with the connection
 log = logs.get("door")
 
 
-class Door(asyncio.Protocol):
+class ProxyHeaderProtocol(asyncio.Protocol):
     """Reads the PROXY header, then hands the socket to a `PeerConnection`."""
 
     def __init__(
-        self, frontend: FrontendParts[PeerConnection], trusted: Networks, *, only_trusted: bool
+        self, frontend: ConnectionContext[PeerConnection], trusted: IpNetworks, *, only_trusted: bool
     ) -> None:
         """`only_trusted`: who is not a load balancer has no business here; otherwise it is a peer itself."""
         self._frontend = frontend
         self._trusted = trusted
         self._only_trusted = only_trusted
-        self._header = ProxyHeader()
+        self._header = ProxyHeaderParser()
         self._source = ""
         self._socket: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None

@@ -9,7 +9,7 @@ have flow control instead (`node.link.flow`).
 from collections.abc import Callable
 
 from node.frontend.admission import MAX_TRACKED, site
-from node.runtime.bucket import Bucket
+from node.runtime.token_bucket import TokenBucket
 from node.wire.bolt2 import FundingCreated, OpenChannel
 
 # Messages per session: enough to open several channels at once, and to return 64 KiB of our peer storage.
@@ -22,19 +22,19 @@ DEAR = frozenset(kind.number.to_bytes(2, "big") for kind in (OpenChannel, Fundin
 DEAR_COST = 5  # in messages; a peer can still open its three channels
 
 
-class Strangers:
+class StrangerRateLimiter:
     """The token buckets of strangers' sessions and addresses."""
 
     def __init__(self, now_s: float, is_exempt: Callable[[str], bool]) -> None:
         """`is_exempt`: addresses behind which many peers are."""
         self._is_exempt = is_exempt
-        self._sites: dict[str, Bucket] = {}
+        self._sites: dict[str, TokenBucket] = {}
 
-    def allowance(self, now_s: float) -> Bucket:
+    def allowance(self, now_s: float) -> TokenBucket:
         """The token bucket for a new session."""
-        return Bucket(BURST, now_s)
+        return TokenBucket(BURST, now_s)
 
-    def spend(self, allowance: Bucket, address: str, raw: bytes, now_s: float) -> bool:
+    def spend(self, allowance: TokenBucket, address: str, raw: bytes, now_s: float) -> bool:
         """Account for a message to the backend; False if the session has used up what it may."""
         allowance.refill(now_s, PER_S, BURST)
         allowance.level -= self.charge(address, raw, now_s)
@@ -47,11 +47,11 @@ class Strangers:
             self._of_site(address, now_s).level -= cost
         return cost
 
-    def has_spare(self, allowance: Bucket, now_s: float) -> bool:
+    def has_spare(self, allowance: TokenBucket, now_s: float) -> bool:
         """Whether a session can afford a low-value message, and still open its channels afterwards."""
         return allowance.refill(now_s, PER_S, BURST) > BURST / 2
 
-    def may_go_on(self, address: str, now_s: float) -> bool:
+    def may_resume(self, address: str, now_s: float) -> bool:
         """Whether reading may resume."""
         return (
             self._is_exempt(address)
@@ -64,11 +64,11 @@ class Strangers:
             if bucket.refill(now_s, SITE_PER_S, SITE_BURST) >= SITE_BURST:
                 del self._sites[name]
 
-    def _of_site(self, address: str, now_s: float) -> Bucket:
+    def _of_site(self, address: str, now_s: float) -> TokenBucket:
         name = site(address)
         bucket = self._sites.get(name)
         if bucket is None:
             if len(self._sites) >= MAX_TRACKED:
                 del self._sites[next(iter(self._sites))]
-            bucket = self._sites[name] = Bucket(SITE_BURST, now_s)
+            bucket = self._sites[name] = TokenBucket(SITE_BURST, now_s)
         return bucket

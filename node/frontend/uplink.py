@@ -6,51 +6,51 @@ from itertools import count
 from typing import Protocol, assert_never, cast
 
 from node.errors import MalformedMessage
-from node.frontend.connection import Hold, PeerConnection
-from node.frontend.onion_gate import MAX_AHEAD_BYTES
-from node.frontend.queue import Queue
+from node.frontend.connection import PauseReason, PeerConnection
+from node.frontend.onion_message_limiter import MAX_AHEAD_BYTES
+from node.frontend.stranger_queue import StrangerQueue
 from node.gossip.graph import Delta
 from node.link import frames
-from node.link.beats import stalled_s
 from node.link.graph_records import decode_deltas
+from node.link.heartbeats import stalled_s
+from node.link.held_sessions import held_session_batches
 from node.link.messages import (
     PRESENTING,
     PROTOCOL_MAX,
     PROTOCOL_MIN,
-    Acks,
-    Act,
-    Adopted,
-    Beat,
+    BackendStopping,
     CloseSession,
-    Control,
-    Dial,
+    ControlMessage,
     DialFailed,
-    Dialling,
-    Drain,
-    Established,
-    GraphCurrent,
-    GraphWanted,
-    HandshakeDone,
+    DialPeer,
+    DialPolicy,
+    DialPolicyChanged,
+    DrainFrontend,
+    FrontendStatus,
+    GossipVerdicts,
+    GraphRequest,
+    GraphSynced,
+    HandshakeAct,
+    HandshakeEstablished,
     HandshakeRefused,
     HandshakeStarted,
+    Heartbeat,
     Hello,
-    Known,
-    Leaving,
-    NewDialling,
-    Rejected,
+    LimitShares,
+    LinkRejected,
+    LocalHandshakeDone,
+    PeerHasChannels,
+    SessionAcks,
     SessionEnded,
     SessionReady,
-    Shares,
-    StartSync,
-    Status,
+    SessionsAdopted,
+    StartGossipSync,
     ToFrontend,
-    Verdicts,
     Welcome,
 )
-from node.link.presenting import presented
 from node.runtime import logs
 from node.runtime.runtime import Runtime
-from node.runtime.tls.mutual import Tls
+from node.runtime.tls.mutual import MutualTls
 from node.wire.features import Feature, Features
 
 CONNECT_TIMEOUT_S = 3.0  # a host that is gone does not even refuse
@@ -63,7 +63,7 @@ class UplinkHandler(Protocol):
     """The frontend's callbacks for the backend's messages."""
 
     connections: dict[int, PeerConnection]
-    queue: Queue
+    queue: StrangerQueue
 
     def welcome(self, message: Welcome) -> None: ...
     def link_lost(self, *, hold: bool, silent: bool) -> None: ...
@@ -71,18 +71,18 @@ class UplinkHandler(Protocol):
         """A backend accepted the connection, and closed it before its Welcome."""
         ...
 
-    def status(self) -> Status: ...
-    def dial(self, message: Dial) -> None: ...
-    def dial_by(self, dialling: Dialling) -> None: ...
+    def status(self) -> FrontendStatus: ...
+    def dial(self, message: DialPeer) -> None: ...
+    def set_dial_policy(self, dialling: DialPolicy) -> None: ...
     def drain(self, over_s: float | None) -> None: ...
     def start_sync(self, connection: PeerConnection) -> None: ...
     def verdicts(self, verdicts: tuple[tuple[int, int], ...]) -> None: ...
-    def shares(self, message: Shares) -> None: ...
+    def shares(self, message: LimitShares) -> None: ...
     def graph_records(self, first_sequence: int, deltas: Iterable[Delta]) -> None: ...
     def graph_current(self, sequence: int) -> None: ...
 
 
-class Uplink(asyncio.Protocol):
+class BackendLink(asyncio.Protocol):
     """The link to the backend. One object serves all reconnections."""
 
     def __init__(self, runtime: Runtime, handler: UplinkHandler, frontend_id: str, version: str) -> None:
@@ -102,7 +102,7 @@ class Uplink(asyncio.Protocol):
         self._silent = False  # the link ended by a heartbeat timeout
         self.rejected = ""
         self._refused = False
-        self._tls: Tls | None = None
+        self._tls: MutualTls | None = None
         self.addresses: tuple[str, ...] = ()
         self.capabilities: tuple[str, ...] = ()
         self.heard_s = 0.0
@@ -127,7 +127,7 @@ class Uplink(asyncio.Protocol):
 
     # connecting
 
-    async def run(self, addresses: Sequence[str], pause_s: float, tls: Tls | None = None) -> None:
+    async def run(self, addresses: Sequence[str], pause_s: float, tls: MutualTls | None = None) -> None:
         """Connect and reconnect for ever: a frontend never exits because its backend is gone.
 
         Of several addresses, one is the leader's; the others do not listen, or send no Welcome. The list may
@@ -211,7 +211,7 @@ class Uplink(asyncio.Protocol):
             self.abort()
         if welcomed is None:
             return
-        self._control(Beat(1))
+        self._control(Heartbeat(1))
         self._control(self._handler.status())
 
     # frames
@@ -245,50 +245,50 @@ class Uplink(asyncio.Protocol):
             return
         connections = self._handler.connections
         match message:
-            case Welcome() | Rejected():
+            case Welcome() | LinkRejected():
                 raise MalformedMessage("a welcome comes first, and once")
-            case Beat(number, _):
+            case Heartbeat(number, _):
                 if number:
-                    self._control(Beat(0, echo=number))
-            case Acks(acks):
+                    self._control(Heartbeat(0, echo=number))
+            case SessionAcks(acks):
                 for number, sequence in acks:
                     if connection := connections.get(number):
                         self._acked(connection, sequence)
-            case Act(number, act, _):
+            case HandshakeAct(number, act, _):
                 if connection := connections.get(number):
                     connection.act(act)
-            case Established():
+            case HandshakeEstablished():
                 if connection := connections.get(message.session):
                     connection.established(message)
             case HandshakeRefused(number, cause):
                 if connection := connections.get(number):
                     connection.close(cause)
-            case Dial():
+            case DialPeer():
                 self._handler.dial(message)
             case CloseSession(number, cause, last):
                 if connection := connections.get(number):
                     connection.close(cause, last)
-            case Adopted(sessions):
+            case SessionsAdopted(sessions):
                 for number, sequence in sessions:
                     if connection := connections.get(number):
                         self._adopted(connection, sequence)
-            case Leaving(returns):
+            case BackendStopping(returns):
                 self._hold = returns
-            case StartSync(number):
+            case StartGossipSync(number):
                 if connection := connections.get(number):
                     self._handler.start_sync(connection)
-            case Known(number):
+            case PeerHasChannels(number):
                 if connection := connections.get(number):
-                    connection.befriend()
-            case NewDialling(dialling):
-                self._handler.dial_by(dialling)
-            case Shares():
+                    connection.mark_has_channels()
+            case DialPolicyChanged(dialling):
+                self._handler.set_dial_policy(dialling)
+            case LimitShares():
                 self._handler.shares(message)
-            case Drain(over_s):
+            case DrainFrontend(over_s):
                 self._handler.drain(over_s)
-            case GraphCurrent(sequence):
+            case GraphSynced(sequence):
                 self._handler.graph_current(sequence)
-            case Verdicts(verdicts):
+            case GossipVerdicts(verdicts):
                 self._handler.verdicts(verdicts)
             case _:
                 assert_never(message)
@@ -297,11 +297,11 @@ class Uplink(asyncio.Protocol):
         """Before its welcome a backend has no say: it may be one whose term is over."""
         if isinstance(message, Welcome):
             self._welcome(message)
-        elif isinstance(message, Rejected):
+        elif isinstance(message, LinkRejected):
             self.rejected, self._turned_away = message.reason, True
             log.error("rejected", reason=message.reason)
             self.abort()
-        elif not isinstance(message, Beat):
+        elif not isinstance(message, Heartbeat):
             raise MalformedMessage(f"{type(message).__name__} before the welcome")
 
     def _welcome(self, message: Welcome) -> None:
@@ -321,7 +321,9 @@ class Uplink(asyncio.Protocol):
         self._hold = message.protocol >= PRESENTING
         self._handler.welcome(message)
         if self._hold:
-            for part in presented([c.held() for c in self._handler.connections.values() if c.suspended]):
+            for part in held_session_batches(
+                [c.held() for c in self._handler.connections.values() if c.suspended]
+            ):
                 self._control(part)
         self._control(self._handler.status())  # a frontend that is drained is not dialled through
 
@@ -337,11 +339,11 @@ class Uplink(asyncio.Protocol):
     def _acked(self, connection: PeerConnection, sequence: int) -> None:
         connection.send_window.acked(sequence)
         if not connection.send_window.unacked_bytes:
-            self._handler.queue.dealt_with(connection)
+            self._handler.queue.on_acknowledged(connection)
         if not connection.send_window.exhausted:
-            connection.release(Hold.CREDIT)
+            connection.release(PauseReason.CREDIT)
 
-    def _control(self, message: Control) -> None:
+    def _control(self, message: ControlMessage) -> None:
         self._write(frames.control(message))
 
     def gather(self) -> None:
@@ -361,7 +363,7 @@ class Uplink(asyncio.Protocol):
 
     def _flush_acks(self) -> None:
         if self._acks:
-            self._control(Acks(tuple(self._acks.items())))
+            self._control(SessionAcks(tuple(self._acks.items())))
             self._acks.clear()
 
     # what connections ask for
@@ -371,10 +373,10 @@ class Uplink(asyncio.Protocol):
 
     def handshake_done(self, connection: PeerConnection) -> None:
         """Report a handshake that ran in this frontend. `connection.node_id` is the peer."""
-        self._control(HandshakeDone(connection.number, connection.address, connection.node_id))
+        self._control(LocalHandshakeDone(connection.number, connection.address, connection.node_id))
 
     def act(self, connection: PeerConnection, act: bytes) -> None:
-        self._control(Act(connection.number, act, connection.dial))
+        self._control(HandshakeAct(connection.number, act, connection.dial))
 
     def ready(self, connection: PeerConnection, init: bytes) -> None:
         self._control(SessionReady(connection.number, init, connection.address))
@@ -419,4 +421,4 @@ class Uplink(asyncio.Protocol):
         return self._offer
 
     def graph_wanted(self, after: int) -> None:
-        self._control(GraphWanted(after))
+        self._control(GraphRequest(after))

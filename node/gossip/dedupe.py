@@ -10,7 +10,7 @@ from msgspec import Struct, field
 
 from node.crypto.hashes import sha256
 from node.gossip import raw as gossip
-from node.gossip.graph import Graph
+from node.gossip.graph import NetworkGraph
 from node.gossip.validation import MAX_FUTURE_S, is_signed_by
 
 VERDICT_TIMEOUT_S = 60  # a chain lookup takes milliseconds; a restart of the backend a few seconds
@@ -22,7 +22,7 @@ MAX_AWAITED_CHANNELS = 1_000
 MAX_HELD_PER_CHANNEL = 8  # two updates and two node_announcements, and room for renewed ones
 
 
-class Answer(Enum):
+class SubmitResult(Enum):
     """The result of submitting a message to `GossipDeduplicator`."""
 
     FORWARD = 1  # the first copy: offer it to the backend
@@ -31,19 +31,19 @@ class Answer(Enum):
     FULL = 4  # answer now: dropped unread
 
 
-class _Entry(Struct):
+class _PendingVerdict(Struct):
     raw: bytes
     deadline_s: float
     seen_from: set[int] = field(default_factory=set)  # who has it, so that it is not sent back
     waiting: set[int] = field(default_factory=set)  # who is to be answered
 
 
-class Aggregation:
+class GossipDeduplicator:
     """The messages that await the backend's verdict, and those that were just accepted."""
 
     def __init__(self) -> None:
-        self._processing: dict[bytes, _Entry] = {}
-        self._accepted: dict[bytes, _Entry] = {}
+        self._processing: dict[bytes, _PendingVerdict] = {}
+        self._accepted: dict[bytes, _PendingVerdict] = {}
         self._load: dict[int, int] = {}
 
     def __len__(self) -> int:
@@ -54,23 +54,23 @@ class Aggregation:
         digest = sha256(raw)
         return digest in self._processing or digest in self._accepted
 
-    def submit(self, raw: bytes, origin: int, now_s: float) -> Answer:
+    def submit(self, raw: bytes, origin: int, now_s: float) -> SubmitResult:
         """Register that a peer sent this message."""
         digest = sha256(raw)
         if (done := self._accepted.get(digest)) is not None:
             done.seen_from.add(origin)
-            return Answer.DONE
+            return SubmitResult.DONE
         entry = self._processing.get(digest)
         if entry is not None and origin in entry.waiting:
-            return Answer.DONE
+            return SubmitResult.DONE
         if self._load.get(origin, 0) >= MAX_PER_ORIGIN:
-            return Answer.FULL
-        answer = Answer.JOINED
+            return SubmitResult.FULL
+        answer = SubmitResult.JOINED
         if entry is None:
             if len(self._processing) >= MAX_PROCESSING:
-                return Answer.FULL
-            entry = self._processing[digest] = _Entry(raw, now_s + VERDICT_TIMEOUT_S)
-            answer = Answer.FORWARD
+                return SubmitResult.FULL
+            entry = self._processing[digest] = _PendingVerdict(raw, now_s + VERDICT_TIMEOUT_S)
+            answer = SubmitResult.FORWARD
         entry.waiting.add(origin)
         entry.seen_from.add(origin)
         self._load[origin] = self._load.get(origin, 0) + 1
@@ -111,7 +111,7 @@ class Aggregation:
             del self._accepted[next(iter(self._accepted))]
         return tuple(released)
 
-    def _release(self, entry: _Entry) -> frozenset[int]:
+    def _release(self, entry: _PendingVerdict) -> frozenset[int]:
         waiting = frozenset(entry.waiting)
         entry.waiting.clear()
         for origin in waiting:
@@ -121,26 +121,26 @@ class Aggregation:
         return waiting
 
 
-def _oldest(table: dict[bytes, _Entry]) -> _Entry:
+def _oldest(table: dict[bytes, _PendingVerdict]) -> _PendingVerdict:
     return next(iter(table.values()))
 
 
-class Held(Struct, frozen=True):
+class StashedMessage(Struct, frozen=True):
     """A message that arrived before its channel was validated, and the session that sent it."""
 
     raw: bytes
     origin: int
 
 
-class _Awaited(Struct):
+class _AwaitedChannel(Struct):
     short_channel_id: bytes
     node_ids: tuple[bytes, bytes]
     deadline_s: float
-    held: list[Held] = field(default_factory=list)
+    held: list[StashedMessage] = field(default_factory=list)
     early: bytes = b""  # the announcement, where the backend waits for its block
 
 
-class Pending:
+class GossipStash:
     """Keeps channel_updates and node_announcements until their channel_announcement is validated.
 
     Keys are bytes, because peers choose them and int hashes are not seeded. Only messages that the announced
@@ -149,8 +149,8 @@ class Pending:
     """
 
     def __init__(self) -> None:
-        self._by_channel: dict[bytes, _Awaited] = {}
-        self._by_node: dict[bytes, _Awaited] = {}
+        self._by_channel: dict[bytes, _AwaitedChannel] = {}
+        self._by_node: dict[bytes, _AwaitedChannel] = {}
 
     def expect(self, announcement: bytes, now_s: float) -> bool:
         """Register a channel_announcement that was offered to the backend. False if the stash is full."""
@@ -161,7 +161,7 @@ class Pending:
         if len(self._by_channel) >= MAX_AWAITED_CHANNELS:
             return False
         nodes = (fields.node_id_1, fields.node_id_2)
-        awaited = self._by_channel[key] = _Awaited(key, nodes, now_s + VERDICT_TIMEOUT_S)
+        awaited = self._by_channel[key] = _AwaitedChannel(key, nodes, now_s + VERDICT_TIMEOUT_S)
         for node_id in nodes:
             self._by_node.setdefault(node_id, awaited)
         return True
@@ -179,7 +179,7 @@ class Pending:
         """The postponed announcements, which must be offered to a new backend again."""
         return [awaited.early for awaited in self._by_channel.values() if awaited.early]
 
-    def hold(self, graph: Graph, raw: bytes, origin: int, now_s: float) -> bool:
+    def hold(self, graph: NetworkGraph, raw: bytes, origin: int, now_s: float) -> bool:
         """Keep a message whose channel is unknown yet awaited."""
         kind = gossip.check_size(raw)
         if kind == gossip.CHANNEL_UPDATE:
@@ -196,21 +196,21 @@ class Pending:
             return False
         if not is_signed_by(raw, node_id):
             return False
-        awaited.held.append(Held(raw, origin))
+        awaited.held.append(StashedMessage(raw, origin))
         return True
 
-    def release(self, announcement: bytes) -> tuple[Held, ...]:
+    def release(self, announcement: bytes) -> tuple[StashedMessage, ...]:
         """The verdict on this channel_announcement is in: what to check again now, oldest first."""
         key = gossip.channel_fields(announcement).short_channel_id.to_bytes(8, "big")
         awaited = self._by_channel.get(key)
         return self._forget(awaited) if awaited is not None else ()
 
-    def expire(self, now_s: float) -> tuple[Held, ...]:
+    def expire(self, now_s: float) -> tuple[StashedMessage, ...]:
         """What was held for announcements whose verdict never came."""
         overdue = [awaited for awaited in self._by_channel.values() if awaited.deadline_s <= now_s]
         return tuple(held for awaited in overdue for held in self._forget(awaited))
 
-    def _forget(self, awaited: _Awaited) -> tuple[Held, ...]:
+    def _forget(self, awaited: _AwaitedChannel) -> tuple[StashedMessage, ...]:
         del self._by_channel[awaited.short_channel_id]
         for node_id in awaited.node_ids:
             if self._by_node.get(node_id) is awaited:

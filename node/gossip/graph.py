@@ -22,7 +22,7 @@ NO_TIMES = bytes(8)
 UNKNOWN_CAPACITY_SAT = 21_000_000 * 100_000_000  # of a channel that nobody looked up: no more than there is
 
 
-class KnownChannel(Struct, frozen=True, gc=False):
+class AnnouncedChannel(Struct, frozen=True, gc=False):
     """A channel as announced; timestamps and checksums are eight bytes each, as reply_channel_range carries them."""
 
     short_channel_id: int
@@ -47,7 +47,7 @@ class KnownChannel(Struct, frozen=True, gc=False):
         return int.from_bytes(self.timestamps[4 * direction : 4 * direction + 4], "big")
 
 
-class KnownNode(Struct, frozen=True, gc=False):
+class AnnouncedNode(Struct, frozen=True, gc=False):
     """A node with at least one channel; its announcement if it made one."""
 
     node_id: bytes
@@ -92,13 +92,13 @@ class ChannelRemoved(Struct, frozen=True, tag=True, gc=False):
 Delta = ChannelAdded | ChannelUpdated | NodeAnnounced | ChannelSpent | ChannelRemoved
 
 
-class Graph:
+class NetworkGraph:
     """Channels and nodes, each with the raw messages that announced them."""
 
     def __init__(self, chain_hash: bytes) -> None:
         self.chain_hash = chain_hash
-        self.channels: dict[int, KnownChannel] = {}
-        self.nodes: dict[bytes, KnownNode] = {}
+        self.channels: dict[int, AnnouncedChannel] = {}
+        self.nodes: dict[bytes, AnnouncedNode] = {}
         self.spent: dict[int, int] = {}  # short_channel_id -> height of the spending block
         self.sequence = 0  # of the last delta; the two ends of a link compare it
         self.newest = bytes(4)  # timestamp of any message that was ever kept: nothing here is later
@@ -127,7 +127,7 @@ class Graph:
         short_channel_id = fields.short_channel_id
         if short_channel_id in self.channels:
             return False
-        self.channels[short_channel_id] = KnownChannel(
+        self.channels[short_channel_id] = AnnouncedChannel(
             short_channel_id,
             self._join(fields.node_id_1),
             self._join(fields.node_id_2),
@@ -243,7 +243,7 @@ class Graph:
             if node is not None and node.announcement is not None:
                 yield NodeAnnounced(node.announcement)
 
-    def _deltas(self, channel: KnownChannel) -> Iterator[Delta]:
+    def _deltas(self, channel: AnnouncedChannel) -> Iterator[Delta]:
         yield ChannelAdded(channel.announcement, channel.capacity_sat)
         if channel.update_1 is not None:
             yield ChannelUpdated(channel.update_1)
@@ -263,7 +263,7 @@ class Graph:
         """Count a channel of this node; return the one bytes object that stands for the node."""
         node = self.nodes.get(node_id)
         if node is None:
-            self.nodes[node_id] = KnownNode(node_id, 1)
+            self.nodes[node_id] = AnnouncedNode(node_id, 1)
             return node_id
         self.nodes[node_id] = replace(node, channels=node.channels + 1)
         return node.node_id

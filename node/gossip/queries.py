@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from node.errors import MalformedMessage
 from node.gossip import raw as gossip
-from node.gossip.graph import Graph, KnownChannel
+from node.gossip.graph import AnnouncedChannel, NetworkGraph
 from node.wire import codec
 from node.wire.bolt7 import (
     EncodedArray,
@@ -75,7 +75,7 @@ def decode_pairs(data: bytes) -> tuple[int, ...]:
     return struct.unpack(f">{len(data) // 4}I", data)
 
 
-def answer_range(graph: Graph, query: QueryChannelRange) -> Iterator[ReplyChannelRange]:
+def answer_range(graph: NetworkGraph, query: QueryChannelRange) -> Iterator[ReplyChannelRange]:
     """The replies to a query_channel_range: they cover exactly the range asked for, in whole blocks where possible."""
     if query.chain_hash != graph.chain_hash:
         yield ReplyChannelRange(
@@ -102,16 +102,16 @@ def answer_range(graph: Graph, query: QueryChannelRange) -> Iterator[ReplyChanne
         first, start = min(covered, gossip.block_height(ids[end])), end
 
 
-class RangeAnswers:
+class ChannelRangeCache:
     """Caches encoded replies to query_channel_range, since most peers ask for the same ranges.
 
     A reply that is a few seconds old is good enough, since the peer gets later changes through its filter.
     """
 
     def __init__(self) -> None:
-        self._made: dict[tuple[bytes, int, int, int | None], tuple[_Shared, float]] = {}
+        self._made: dict[tuple[bytes, int, int, int | None], tuple[_SharedIterator, float]] = {}
 
-    def answer(self, graph: Graph, query: QueryChannelRange, now_s: float) -> Iterator[bytes]:
+    def answer(self, graph: NetworkGraph, query: QueryChannelRange, now_s: float) -> Iterator[bytes]:
         """The encoded replies, each made when the first peer gets to it."""
         key = (query.chain_hash, query.first_blocknum, query.number_of_blocks, query.query_option)
         shared, since_s = self._made.get(key, (None, 0.0))
@@ -119,12 +119,12 @@ class RangeAnswers:
             self._made.pop(key, None)
             if len(self._made) >= MAX_ANSWERS:
                 del self._made[next(iter(self._made))]
-            shared = _Shared(map(codec.encode, answer_range(graph, query)))
+            shared = _SharedIterator(map(codec.encode, answer_range(graph, query)))
             self._made[key] = (shared, now_s)
         return iter(shared)
 
 
-class _Shared:
+class _SharedIterator:
     """Lets several readers consume one iterator, each at its own position."""
 
     def __init__(self, source: Iterator[bytes]) -> None:
@@ -143,7 +143,7 @@ class _Shared:
             place += 1
 
 
-def answer_ids(graph: Graph, query: QueryShortChannelIds) -> Iterator[bytes]:
+def answer_ids(graph: NetworkGraph, query: QueryShortChannelIds) -> Iterator[bytes]:
     """Raw messages for the channels asked for, then reply_short_channel_ids_end. Raises MalformedMessage at once."""
     asked = _asked(graph, query)
     ours = query.chain_hash == graph.chain_hash
@@ -151,7 +151,7 @@ def answer_ids(graph: Graph, query: QueryShortChannelIds) -> Iterator[bytes]:
     return _answers(graph, asked if ours else {}, ReplyShortChannelIdsEnd(query.chain_hash, int(ours)))
 
 
-def matching(graph: Graph, wanted: GossipTimestampFilter) -> Iterator[bytes]:
+def matching(graph: NetworkGraph, wanted: GossipTimestampFilter) -> Iterator[bytes]:
     """Every message in the graph that a filter lets through: channels with their updates, then nodes.
 
     The graph may change during the iteration: each slice continues after the last short_channel_id. An empty
@@ -205,7 +205,7 @@ def _whole_blocks(ids: Sequence[int], start: int, most: int) -> int:
 
 
 def _with_channels(
-    graph: Graph, reply: ReplyChannelRange, ids: Sequence[int], option: int
+    graph: NetworkGraph, reply: ReplyChannelRange, ids: Sequence[int], option: int
 ) -> ReplyChannelRange:
     channels = [
         channel
@@ -221,7 +221,7 @@ def _with_channels(
     return replace(reply, encoded_short_ids=encoded, timestamps=timestamps, checksums=checksums)
 
 
-def _asked(graph: Graph, query: QueryShortChannelIds) -> dict[int, int]:
+def _asked(graph: NetworkGraph, query: QueryShortChannelIds) -> dict[int, int]:
     """The ids asked for that we know, each once, with its flags.
 
     Peers choose the ids, up to 8,000 in a message. Unknown ones cost only a lookup, and never become keys of
@@ -236,7 +236,7 @@ def _asked(graph: Graph, query: QueryShortChannelIds) -> dict[int, int]:
     return {each: wanted for each, wanted in zip(ids, flags, strict=True) if each in channels}
 
 
-def _answers(graph: Graph, asked: dict[int, int], end: ReplyShortChannelIdsEnd) -> Iterator[bytes]:
+def _answers(graph: NetworkGraph, asked: dict[int, int], end: ReplyShortChannelIdsEnd) -> Iterator[bytes]:
     announced: set[bytes] = set()
     for short_channel_id, flags in asked.items():
         channel = graph.channels.get(short_channel_id)
@@ -252,7 +252,9 @@ def _answers(graph: Graph, asked: dict[int, int], end: ReplyShortChannelIdsEnd) 
     yield codec.encode(end)
 
 
-def _nodes(graph: Graph, channel: KnownChannel, flags: int, announced: set[bytes]) -> Iterator[bytes]:
+def _nodes(
+    graph: NetworkGraph, channel: AnnouncedChannel, flags: int, announced: set[bytes]
+) -> Iterator[bytes]:
     for wanted, node_id in ((WANT_NODE_1, channel.node_id_1), (WANT_NODE_2, channel.node_id_2)):
         if flags & wanted and node_id not in announced:  # bolt7.answers.nodes
             announced.add(node_id)

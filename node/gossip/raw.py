@@ -36,7 +36,7 @@ DISABLE = 2  # channel_flags
 DONT_FORWARD = 2  # message_flags
 
 
-class ChannelFields(NamedTuple):
+class ChannelAnnouncementFields(NamedTuple):
     """The fields of a channel_announcement that follow its features."""
 
     chain_hash: bytes
@@ -47,7 +47,7 @@ class ChannelFields(NamedTuple):
     bitcoin_key_2: bytes
 
 
-class UpdateFields(NamedTuple):
+class ChannelUpdateFields(NamedTuple):
     """A channel_update without its signature."""
 
     chain_hash: bytes
@@ -90,12 +90,14 @@ def _node_fits(raw: bytes) -> bool:
     return len(raw) >= NODE_ANNOUNCEMENT_SIZE + features + addresses
 
 
-def channel_fields(raw: bytes) -> ChannelFields:
-    return ChannelFields._make(_CHANNEL.unpack_from(raw, 260 + _U16.unpack_from(raw, SIGNATURES_END)[0]))
+def channel_fields(raw: bytes) -> ChannelAnnouncementFields:
+    return ChannelAnnouncementFields._make(
+        _CHANNEL.unpack_from(raw, 260 + _U16.unpack_from(raw, SIGNATURES_END)[0])
+    )
 
 
-def update_fields(raw: bytes) -> UpdateFields:
-    return UpdateFields._make(_UPDATE.unpack_from(raw, SIGNATURE_END))
+def update_fields(raw: bytes) -> ChannelUpdateFields:
+    return ChannelUpdateFields._make(_UPDATE.unpack_from(raw, SIGNATURE_END))
 
 
 def update_channel(raw: bytes) -> bytes:
@@ -147,7 +149,7 @@ def node_addresses(raw: bytes) -> bytes:
     return raw[start : start + int.from_bytes(raw[start - 2 : start], "big")]
 
 
-def about(raw: bytes) -> bytes:
+def replacement_key(raw: bytes) -> bytes:
     """The key under which a newer message replaces this: 8 bytes per channel, 9 per direction, 33 per node."""
     kind = int.from_bytes(raw[:2], "big")
     if kind == CHANNEL_ANNOUNCEMENT:

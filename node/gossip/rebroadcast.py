@@ -19,7 +19,7 @@ MAX_PER_FLUSH = 2_000  # messages handed out at once; `flush` tells whether more
 ON_ITS_WAY_S = 600
 
 
-class _Record(Struct, gc=False):
+class _LogEntry(Struct, gc=False):
     about: bytes  # channel, channel and direction, or node: a newer record about the same replaces this one
     raw: bytes | None  # None: replaced
     timestamp: int
@@ -27,7 +27,7 @@ class _Record(Struct, gc=False):
     origins: frozenset[int]
 
 
-class _Cursor(Struct):
+class _PeerCursor(Struct):
     next_flush_s: float
     position: int  # sequence number of the next record to look at
     relayed_from: (
@@ -36,23 +36,23 @@ class _Cursor(Struct):
     wanted: GossipTimestampFilter | None = None
 
 
-class Flush(Struct, frozen=True):
+class GossipBatch(Struct, frozen=True):
     """The messages to send to a peer now. `more`: the batch was full, and another flush gives the rest."""
 
     messages: tuple[bytes, ...]
     more: bool
 
 
-class Rebroadcast:
+class RebroadcastLog:
     """The log of new gossip, and each peer's position in it."""
 
     def __init__(self, interval_s: float = FLUSH_INTERVAL_S) -> None:
         self.interval_s = interval_s
-        self._log: list[_Record] = []
+        self._log: list[_LogEntry] = []
         self._base = 0  # sequence number of the first record in the log
         self._newest: dict[bytes, int] = {}  # what a message is about -> sequence number of its record
-        self._waiting: dict[bytes, _Record] = {}  # channel_announcements without an update so far
-        self._peers: dict[int, _Cursor] = {}
+        self._waiting: dict[bytes, _LogEntry] = {}  # channel_announcements without an update so far
+        self._peers: dict[int, _PeerCursor] = {}
         self._trim_at_s = 0.0
 
     def __len__(self) -> int:
@@ -61,7 +61,7 @@ class Rebroadcast:
     def join(self, peer: int, now_s: float, offset_s: float) -> None:
         """A peer is connected. `offset_s`, drawn from [0, interval), staggers its flushes against the others'."""
         end = self._base + len(self._log)
-        self._peers[peer] = _Cursor(now_s + offset_s, end, end)
+        self._peers[peer] = _PeerCursor(now_s + offset_s, end, end)
 
     def leave(self, peer: int) -> None:
         self._peers.pop(peer, None)
@@ -77,23 +77,23 @@ class Rebroadcast:
 
         BOLT 7: a channel_announcement has the time of its first channel_update, and waits for that.
         """
-        about = gossip.about(raw)
+        about = gossip.replacement_key(raw)
         match int.from_bytes(raw[:2], "big"):
             case gossip.CHANNEL_ANNOUNCEMENT:
-                self._wait(_Record(about, raw, 0, own, origins))  # bolt7.filter.no_update
+                self._wait(_LogEntry(about, raw, 0, own, origins))  # bolt7.filter.no_update
             case gossip.CHANNEL_UPDATE:
                 timestamp = gossip.update_timestamp(raw)
                 announcement = self._waiting.pop(gossip.update_channel(raw), None)
                 if announcement is not None:
                     announcement.timestamp = timestamp
                     self._append(announcement)  # bolt7.filter.order
-                self._append(_Record(about, raw, timestamp, own, origins))
+                self._append(_LogEntry(about, raw, timestamp, own, origins))
             case _:
-                self._append(_Record(about, raw, gossip.node_timestamp(raw), own, origins))
+                self._append(_LogEntry(about, raw, gossip.node_timestamp(raw), own, origins))
 
     def add_origin(self, raw: bytes, peer: int) -> None:
         """Note that this peer has the message too, so that it is not sent there."""
-        about = gossip.about(raw)
+        about = gossip.replacement_key(raw)
         record = self._waiting.get(about)
         if record is None and (place := self._newest.get(about)) is not None:
             record = self._log[place - self._base]
@@ -120,7 +120,7 @@ class Rebroadcast:
         ]
         return tuple([peer for _, peer in sorted(due)])
 
-    def flush(self, peer: int, now_s: float) -> Flush:
+    def flush(self, peer: int, now_s: float) -> GossipBatch:
         """Take what this peer is to get. The next turn is an interval later, unless `more` is left."""
         cursor = self._peers[peer]
         end = self._base + len(self._log)
@@ -136,9 +136,9 @@ class Rebroadcast:
         while position == end and cursor.next_flush_s <= now_s:  # bolt7.relay.staggered
             missed = (now_s - cursor.next_flush_s) // self.interval_s  # many, after the host was suspended
             cursor.next_flush_s += (missed + 1) * self.interval_s
-        return Flush(tuple(messages), position < end)
+        return GossipBatch(tuple(messages), position < end)
 
-    def _is_for(self, record: _Record, peer: int, cursor: _Cursor, sequence: int) -> bool:
+    def _is_for(self, record: _LogEntry, peer: int, cursor: _PeerCursor, sequence: int) -> bool:
         if peer in record.origins:
             return False
         if record.own:  # bolt7.filter.own
@@ -151,12 +151,12 @@ class Rebroadcast:
         # bolt7.filter.news
         return -ON_ITS_WAY_S <= record.timestamp - wanted.first_timestamp < wanted.timestamp_range
 
-    def _wait(self, record: _Record) -> None:
+    def _wait(self, record: _LogEntry) -> None:
         if len(self._waiting) >= MAX_WAITING_ANNOUNCEMENTS:
             del self._waiting[next(iter(self._waiting))]
         self._waiting[record.about] = record
 
-    def _append(self, record: _Record) -> None:
+    def _append(self, record: _LogEntry) -> None:
         older = self._newest.get(record.about)
         if older is not None:
             self._log[older - self._base].raw = None

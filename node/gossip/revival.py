@@ -1,7 +1,7 @@
 """Re-announces zombie channels: nodes that have pruned a channel ignore its channel_update alone."""
 
 from node.gossip import raw as gossip
-from node.gossip.graph import STALE_AFTER_S, Graph
+from node.gossip.graph import STALE_AFTER_S, NetworkGraph
 
 CLOCK_MARGIN_S = 3_600  # others prune by their own clocks
 # LND drops the announcement of a pruned channel until it has seen a fresh update, so it is sent a second time.
@@ -9,7 +9,7 @@ REPEAT_AFTER_S = 180.0
 MAX_REPEATS = 10_000
 
 
-def revives(graph: Graph, update: bytes, now_s: float) -> bool:
+def revives(graph: NetworkGraph, update: bytes, now_s: float) -> bool:
     """Whether this channel_update, not yet in the graph, replaces one so old that others have pruned the channel."""
     channel = graph.channels.get(int.from_bytes(gossip.update_channel(update), "big"))
     if channel is None:
@@ -20,7 +20,7 @@ def revives(graph: Graph, update: bytes, now_s: float) -> bool:
     )
 
 
-def messages_of(graph: Graph, short_channel_id: int) -> list[bytes]:
+def messages_of(graph: NetworkGraph, short_channel_id: int) -> list[bytes]:
     """All that a node needs to take the channel in again, in the order of BOLT 7."""
     channel = graph.channels.get(short_channel_id)
     if channel is None or short_channel_id in graph.spent:
@@ -31,7 +31,7 @@ def messages_of(graph: Graph, short_channel_id: int) -> list[bytes]:
     ]
 
 
-class Repeats:
+class RevivedChannels:
     """Revived channels whose announcements are due to be relayed once more."""
 
     def __init__(self) -> None:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from node.errors import MalformedMessage, PeerFault
 from node.gossip import queries
-from node.gossip.graph import STALE_AFTER_S, Graph, KnownChannel
+from node.gossip.graph import STALE_AFTER_S, AnnouncedChannel, NetworkGraph
 from node.wire.bolt7 import (
     EncodedArray,
     GossipTimestampFilter,
@@ -34,7 +34,7 @@ ALL_BLOCKS = 0xFFFF_FFFF
 OVERLAP_S = 600
 
 
-class Phase(Enum):
+class SyncPhase(Enum):
     NEW = auto()
     RANGE = auto()
     IDS = auto()
@@ -42,14 +42,14 @@ class Phase(Enum):
     FAILED = auto()
 
 
-class Sync(Struct, frozen=True, kw_only=True):
+class GossipSync(Struct, frozen=True, kw_only=True):
     """The state of one sync. Wanted ids and flags are kept in their wire encoding."""
 
     chain_hash: bytes
     extended: bool  # the peer offers gossip_queries_ex: it can tell timestamps and takes flags
     first_block: int = 0
     wants_news: bool = True  # False: the filter is already set, and only this range is compared
-    phase: Phase = Phase.NEW
+    phase: SyncPhase = SyncPhase.NEW
     started_s: float = 0.0
     deadline_s: float = 0.0
     replies: int = 0
@@ -58,103 +58,105 @@ class Sync(Struct, frozen=True, kw_only=True):
     wanted_flags: bytes = b""
 
 
-class Start(Struct, frozen=True):
+class StartQueries(Struct, frozen=True):
     """Event: the session is ready, and the sync begins."""
 
     channels: tuple[int, ...] = ()  # for these alone, without comparing a range
 
 
-class Received(Struct, frozen=True):
+class ReplyReceived(Struct, frozen=True):
     """Event: the peer replied to a query."""
 
     message: ReplyChannelRange | ReplyShortChannelIdsEnd
 
 
-class Tick(Struct, frozen=True):
+class SyncTick(Struct, frozen=True):
     """Event: time has passed."""
 
 
-class Send(Struct, frozen=True):
+class SendQuery(Struct, frozen=True):
     """Effect: send this message to the peer."""
 
     message: QueryChannelRange | QueryShortChannelIds | GossipTimestampFilter
 
 
-class Finished(Struct, frozen=True):
+class SyncFinished(Struct, frozen=True):
     """Effect: all queries were answered."""
 
 
-class Abandon(Struct, frozen=True):
+class SyncAbandoned(Struct, frozen=True):
     """Effect: the peer's replies are missing or invalid, so sync with another peer."""
 
     reason: str
 
 
-Event = Start | Received | Tick
-Effect = Send | Finished | Abandon
+Event = StartQueries | ReplyReceived | SyncTick
+Effect = SendQuery | SyncFinished | SyncAbandoned
 
 
-def step(sync: Sync, event: Event, graph: Graph, now_s: float) -> tuple[Sync, tuple[Effect, ...]]:
+def step(
+    sync: GossipSync, event: Event, graph: NetworkGraph, now_s: float
+) -> tuple[GossipSync, tuple[Effect, ...]]:
     """Advance a sync by one event."""
     match event:
-        case Start() if sync.phase is not Phase.NEW:
+        case StartQueries() if sync.phase is not SyncPhase.NEW:
             return sync, ()
-        case Start(channels) if channels:
+        case StartQueries(channels) if channels:
             flags = bytes((queries.WANT_ALL,)) * len(channels)
             return _ask_ids(
                 replace(sync, wanted_ids=queries.encode_ids(channels)[1:], wanted_flags=flags), now_s
             )
-        case Start():
+        case StartQueries():
             return _start(sync, now_s)
-        case Received(message):
+        case ReplyReceived(message):
             try:
                 return _receive(sync, message, graph, now_s)
             except (MalformedMessage, PeerFault) as fault:
                 return _abandon(sync, str(fault))
-        case Tick():
-            if sync.phase in (Phase.RANGE, Phase.IDS) and now_s >= sync.deadline_s:
+        case SyncTick():
+            if sync.phase in (SyncPhase.RANGE, SyncPhase.IDS) and now_s >= sync.deadline_s:
                 return _abandon(sync, "no reply in time")
             return sync, ()
         case _:
             assert_never(event)
 
 
-def _abandon(sync: Sync, reason: str) -> tuple[Sync, tuple[Effect, ...]]:
+def _abandon(sync: GossipSync, reason: str) -> tuple[GossipSync, tuple[Effect, ...]]:
     """It may know no queries, as LDK knows none for ids: a filter has it tell everything all the same."""
     everything = GossipTimestampFilter(sync.chain_hash, 0, ALL_BLOCKS)
-    sends = (Send(everything),) if sync.wants_news else ()
-    return replace(sync, phase=Phase.FAILED), (*sends, Abandon(reason))
+    sends = (SendQuery(everything),) if sync.wants_news else ()
+    return replace(sync, phase=SyncPhase.FAILED), (*sends, SyncAbandoned(reason))
 
 
 def _receive(
-    sync: Sync, message: ReplyChannelRange | ReplyShortChannelIdsEnd, graph: Graph, now_s: float
-) -> tuple[Sync, tuple[Effect, ...]]:
+    sync: GossipSync, message: ReplyChannelRange | ReplyShortChannelIdsEnd, graph: NetworkGraph, now_s: float
+) -> tuple[GossipSync, tuple[Effect, ...]]:
     """Take a reply that we wait for; one unasked for, or about another chain, changes nothing."""
     if message.chain_hash != sync.chain_hash:
         return sync, ()
-    if sync.phase is Phase.RANGE and isinstance(message, ReplyChannelRange):
+    if sync.phase is SyncPhase.RANGE and isinstance(message, ReplyChannelRange):
         return _receive_range(sync, message, graph, now_s)
-    if sync.phase is Phase.IDS and isinstance(message, ReplyShortChannelIdsEnd):
+    if sync.phase is SyncPhase.IDS and isinstance(message, ReplyShortChannelIdsEnd):
         return _ask_ids(sync, now_s)
     return sync, ()
 
 
-def _start(sync: Sync, now_s: float) -> tuple[Sync, tuple[Effect, ...]]:
+def _start(sync: GossipSync, now_s: float) -> tuple[GossipSync, tuple[Effect, ...]]:
     option = queries.WANT_TIMESTAMPS | queries.WANT_CHECKSUMS if sync.extended else None
     # bolt7.queries.range
     query = QueryChannelRange(sync.chain_hash, sync.first_block, ALL_BLOCKS - sync.first_block, option)
     started = replace(
         sync,
-        phase=Phase.RANGE,
+        phase=SyncPhase.RANGE,
         started_s=now_s,
         deadline_s=now_s + REPLY_TIMEOUT_S,
     )
-    return started, (Send(query),)
+    return started, (SendQuery(query),)
 
 
 def _receive_range(
-    sync: Sync, reply: ReplyChannelRange, graph: Graph, now_s: float
-) -> tuple[Sync, tuple[Effect, ...]]:
+    sync: GossipSync, reply: ReplyChannelRange, graph: NetworkGraph, now_s: float
+) -> tuple[GossipSync, tuple[Effect, ...]]:
     ids = queries.decode_ids(reply.encoded_short_ids)
     _check_reply(sync, ids)
     wanted_ids, wanted_flags = _wanted(reply, ids, graph, now_s)
@@ -171,7 +173,7 @@ def _receive_range(
     return _ask_ids(sync, now_s) if complete else (sync, ())
 
 
-def _check_reply(sync: Sync, ids: tuple[int, ...]) -> None:
+def _check_reply(sync: GossipSync, ids: tuple[int, ...]) -> None:
     """What no network needs: a peer could go on for ever."""
     if sync.replies >= MAX_REPLIES:
         raise PeerFault("reply_channel_range never ends")
@@ -180,7 +182,7 @@ def _check_reply(sync: Sync, ids: tuple[int, ...]) -> None:
 
 
 def _wanted(
-    reply: ReplyChannelRange, ids: tuple[int, ...], graph: Graph, now_s: float
+    reply: ReplyChannelRange, ids: tuple[int, ...], graph: NetworkGraph, now_s: float
 ) -> tuple[bytes, bytes]:
     """Which of these channels to ask for, and what about each."""
     times = queries.decode_timestamps(reply.timestamps) if reply.timestamps is not None else None
@@ -214,7 +216,7 @@ def _is_stale(times: tuple[int, ...], oldest: int) -> bool:
 
 
 def _newer(
-    channel: KnownChannel, times: tuple[int, ...], checksums: tuple[int, ...] | None, oldest: int
+    channel: AnnouncedChannel, times: tuple[int, ...], checksums: tuple[int, ...] | None, oldest: int
 ) -> int:
     """Flags for the updates that the peer has newer and, where it can tell, different."""
     flags = 0
@@ -228,26 +230,26 @@ def _newer(
     return flags
 
 
-def _ask_ids(sync: Sync, now_s: float) -> tuple[Sync, tuple[Effect, ...]]:
+def _ask_ids(sync: GossipSync, now_s: float) -> tuple[GossipSync, tuple[Effect, ...]]:
     """The next piece of what is wanted; after the last one, the filter that starts the stream of news."""
     if not sync.wanted_ids:
         since = max(0, int(sync.started_s) - OVERLAP_S)
         news = GossipTimestampFilter(sync.chain_hash, since, ALL_BLOCKS - since)  # bolt7.filter.chain
-        sends = (Send(news),) if sync.wants_news else ()
-        return replace(sync, phase=Phase.DONE), (*sends, Finished())
+        sends = (SendQuery(news),) if sync.wants_news else ()
+        return replace(sync, phase=SyncPhase.DONE), (*sends, SyncFinished())
     ids, flags = sync.wanted_ids[: queries.ID_SIZE * IDS_PER_QUERY], sync.wanted_flags[:IDS_PER_QUERY]
     query = _query(sync, ids, flags)
     asking = replace(
         sync,
-        phase=Phase.IDS,
+        phase=SyncPhase.IDS,
         deadline_s=now_s + REPLY_TIMEOUT_S,
         wanted_ids=sync.wanted_ids[len(ids) :],
         wanted_flags=sync.wanted_flags[len(flags) :],
     )
-    return asking, (Send(query),)
+    return asking, (SendQuery(query),)
 
 
-def _query(sync: Sync, ids: bytes, flags: bytes) -> QueryShortChannelIds:
+def _query(sync: GossipSync, ids: bytes, flags: bytes) -> QueryShortChannelIds:
     """BOLT 7, query_short_channel_ids: in ascending order, and LND takes none twice."""
     wanted: dict[bytes, int] = {}
     for start, flag in zip(range(0, len(ids), queries.ID_SIZE), flags, strict=True):

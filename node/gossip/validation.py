@@ -13,7 +13,7 @@ from node.crypto.hashes import hash256
 from node.crypto.keys import is_valid_point, verify, verify_once
 from node.errors import MalformedMessage
 from node.gossip import raw as gossip
-from node.gossip.graph import STALE_AFTER_S, UNKNOWN_CAPACITY_SAT, Graph
+from node.gossip.graph import STALE_AFTER_S, UNKNOWN_CAPACITY_SAT, NetworkGraph
 
 MAX_FUTURE_S = 24 * 3600  # clocks differ; an update from the far future could not be replaced for as long
 MIN_CONFIRMATIONS = 6  # BOLT 7, channel_announcement
@@ -25,7 +25,7 @@ _ADDRESS_SIZES = {1: 6, 2: 18, 3: 12, 4: 37}
 _DNS_HOSTNAME = 5
 
 
-class Verdict(IntEnum):
+class GossipVerdict(IntEnum):
     """The result of validating a gossip message. The numbers are sent on the link: never reuse one."""
 
     ACCEPTED = 0  # by a frontend: worth the backend's attention; by the backend: part of the graph now
@@ -47,10 +47,10 @@ class Verdict(IntEnum):
     @property
     def is_fault(self) -> bool:
         """Whether the peer broke a rule (BOLT 7: send a warning), rather than being late or unlucky."""
-        return self in (Verdict.MALFORMED, Verdict.INVALID_SIGNATURE)  # bolt7.pruning.stale
+        return self in (GossipVerdict.MALFORMED, GossipVerdict.INVALID_SIGNATURE)  # bolt7.pruning.stale
 
 
-class FundingOutput(Struct, frozen=True):
+class AnnouncedOutput(Struct, frozen=True):
     """The unspent transaction output that a short_channel_id points to."""
 
     script: bytes
@@ -58,12 +58,12 @@ class FundingOutput(Struct, frozen=True):
     confirmations: int
 
 
-def check(graph: Graph, raw: bytes, now_s: int) -> Verdict:
+def check(graph: NetworkGraph, raw: bytes, now_s: int) -> GossipVerdict:
     """A frontend's verdict on a message: it checks form, then novelty, then the costly signatures."""
     try:
         kind = gossip.check_size(raw)
     except MalformedMessage:
-        return Verdict.MALFORMED
+        return GossipVerdict.MALFORMED
     if kind == gossip.CHANNEL_ANNOUNCEMENT:
         verdict = _check_channel(graph, raw)
     elif kind == gossip.CHANNEL_UPDATE:
@@ -73,7 +73,9 @@ def check(graph: Graph, raw: bytes, now_s: int) -> Verdict:
     return _signed(graph, raw, verdict)
 
 
-def admit(graph: Graph, raw: bytes, now_s: int, funding: FundingOutput | None = None) -> Verdict:
+def admit(
+    graph: NetworkGraph, raw: bytes, now_s: int, funding: AnnouncedOutput | None = None
+) -> GossipVerdict:
     """The backend's verdict on a message that a frontend accepted; `funding` belongs to a channel_announcement.
 
     security: signatures are checked again, for a frontend may lie, and the others relay what is in the graph.
@@ -88,14 +90,14 @@ def admit(graph: Graph, raw: bytes, now_s: int, funding: FundingOutput | None = 
     return _signed(graph, raw, verdict)
 
 
-def assumed_funding(fields: gossip.ChannelFields, known_channels: int) -> FundingOutput | None:
+def assumed_funding(fields: gossip.ChannelAnnouncementFields, known_channels: int) -> AnnouncedOutput | None:
     """The funding output that an announcement implies, without a chain lookup. None if it can't be assumed."""
     if known_channels >= MAX_ASSUMED_CHANNELS or gossip.block_height(fields.short_channel_id) > MAX_HEIGHT:
         return None
     if not (is_valid_point(fields.node_id_1) and is_valid_point(fields.node_id_2)):
         return None  # no route may lead through an invalid node id
     script = p2wsh(funding_script(fields.bitcoin_key_1, fields.bitcoin_key_2))
-    return FundingOutput(script, UNKNOWN_CAPACITY_SAT, MIN_CONFIRMATIONS)
+    return AnnouncedOutput(script, UNKNOWN_CAPACITY_SAT, MIN_CONFIRMATIONS)
 
 
 def is_signed_by(raw: bytes, node_id: bytes) -> bool:
@@ -103,9 +105,9 @@ def is_signed_by(raw: bytes, node_id: bytes) -> bool:
     return verify(node_id, hash256(raw[gossip.SIGNATURE_END :]), raw[2 : gossip.SIGNATURE_END])
 
 
-def _signed(graph: Graph, raw: bytes, verdict: Verdict) -> Verdict:
+def _signed(graph: NetworkGraph, raw: bytes, verdict: GossipVerdict) -> GossipVerdict:
     """The verdict on what is signed by all who should have; what was refused is refused without a look."""
-    if verdict is not Verdict.ACCEPTED:
+    if verdict is not GossipVerdict.ACCEPTED:
         return verdict
     kind = gossip.check_size(raw)
     if kind == gossip.CHANNEL_ANNOUNCEMENT:
@@ -116,7 +118,7 @@ def _signed(graph: Graph, raw: bytes, verdict: Verdict) -> Verdict:
         signed = is_signed_by(raw, channel.node_id(gossip.update_direction(raw)))
     else:
         signed = is_signed_by(raw, gossip.node_id(raw))  # bolt7.node_announcement.signed
-    return Verdict.ACCEPTED if signed else Verdict.INVALID_SIGNATURE
+    return GossipVerdict.ACCEPTED if signed else GossipVerdict.INVALID_SIGNATURE
 
 
 def _is_signed_by_all(announcement: bytes) -> bool:
@@ -129,75 +131,75 @@ def _is_signed_by_all(announcement: bytes) -> bool:
     )
 
 
-def _check_channel(graph: Graph, raw: bytes) -> Verdict:
+def _check_channel(graph: NetworkGraph, raw: bytes) -> GossipVerdict:
     fields = gossip.channel_fields(raw)
     if fields.chain_hash != graph.chain_hash:  # bolt7.channel_announcement.chain
-        return Verdict.WRONG_CHAIN
+        return GossipVerdict.WRONG_CHAIN
     if fields.short_channel_id in graph.channels:
         # whatever differs in a second announcement of an output, the first was checked against the chain
-        return Verdict.DUPLICATE
+        return GossipVerdict.DUPLICATE
     if fields.node_id_1 >= fields.node_id_2 or gossip.block_height(fields.short_channel_id) == 0:
-        return Verdict.MALFORMED
+        return GossipVerdict.MALFORMED
     if len(raw) > gossip.MAX_CHANNEL_ANNOUNCEMENT_SIZE:
-        return Verdict.UNSUITABLE
-    return Verdict.ACCEPTED
+        return GossipVerdict.UNSUITABLE
+    return GossipVerdict.ACCEPTED
 
 
-def _check_node(graph: Graph, raw: bytes, now_s: int) -> Verdict:
+def _check_node(graph: NetworkGraph, raw: bytes, now_s: int) -> GossipVerdict:
     verdict = _node_novelty(graph, raw, now_s)
-    if verdict is not Verdict.ACCEPTED:
+    if verdict is not GossipVerdict.ACCEPTED:
         return verdict
     return _addresses_verdict(gossip.node_addresses(raw))
 
 
-def _update_novelty(graph: Graph, raw: bytes, now_s: int) -> Verdict:
+def _update_novelty(graph: NetworkGraph, raw: bytes, now_s: int) -> GossipVerdict:
     """Everything about a channel_update that costs no signature check."""
     if raw[66:98] != graph.chain_hash:  # bolt7.channel_update.chain
-        return Verdict.WRONG_CHAIN
+        return GossipVerdict.WRONG_CHAIN
     timestamp = gossip.update_timestamp(raw)
     if timestamp == 0:
-        return Verdict.MALFORMED  # BOLT 7, channel_update: timestamp is above zero
+        return GossipVerdict.MALFORMED  # BOLT 7, channel_update: timestamp is above zero
     if raw[110] & gossip.DONT_FORWARD:
-        return Verdict.PRIVATE  # bolt7.channel_update.private_relay
+        return GossipVerdict.PRIVATE  # bolt7.channel_update.private_relay
     channel = graph.channels.get(int.from_bytes(raw[98:106], "big"))
     if channel is None:
-        return Verdict.UNKNOWN_CHANNEL  # bolt7.channel_update.unknown
+        return GossipVerdict.UNKNOWN_CHANNEL  # bolt7.channel_update.unknown
     known = channel.update(raw[111] & 1)
     if known is not None and raw[106:110] <= known[106:110]:  # bolt7.channel_update.novelty
         # BOLT 7, channel_update: the same again, perhaps signed anew, is ignored; so is what is older or contradicts
-        return Verdict.DUPLICATE if gossip.same_update(raw, known) else Verdict.STALE
+        return GossipVerdict.DUPLICATE if gossip.same_update(raw, known) else GossipVerdict.STALE
     if len(raw) > gossip.MAX_CHANNEL_UPDATE_SIZE:
-        return Verdict.UNSUITABLE
+        return GossipVerdict.UNSUITABLE
     # bolt7.channel_update.spent
     if channel.short_channel_id in graph.spent and not raw[111] & gossip.DISABLE:
-        return Verdict.SPENT
+        return GossipVerdict.SPENT
     return _time_verdict(timestamp, now_s)
 
 
-def _node_novelty(graph: Graph, raw: bytes, now_s: int) -> Verdict:
+def _node_novelty(graph: NetworkGraph, raw: bytes, now_s: int) -> GossipVerdict:
     timestamp = gossip.node_timestamp(raw)
     if timestamp == 0:
-        return Verdict.MALFORMED
+        return GossipVerdict.MALFORMED
     node = graph.nodes.get(gossip.node_id(raw))
     if node is None:  # bolt7.node_announcement.novelty
-        return Verdict.UNKNOWN_CHANNEL
+        return GossipVerdict.UNKNOWN_CHANNEL
     # bolt7.node_announcement.novelty
     if node.announcement is not None and timestamp <= gossip.node_timestamp(node.announcement):
         same = raw[gossip.SIGNATURE_END :] == node.announcement[gossip.SIGNATURE_END :]
-        return Verdict.DUPLICATE if same else Verdict.STALE
+        return GossipVerdict.DUPLICATE if same else GossipVerdict.STALE
     if len(raw) > gossip.MAX_NODE_ANNOUNCEMENT_SIZE:
-        return Verdict.UNSUITABLE
+        return GossipVerdict.UNSUITABLE
     # an old node_announcement is still its node's latest, so age alone does not matter
-    return Verdict.TOO_FAR_IN_FUTURE if timestamp > now_s + MAX_FUTURE_S else Verdict.ACCEPTED
+    return GossipVerdict.TOO_FAR_IN_FUTURE if timestamp > now_s + MAX_FUTURE_S else GossipVerdict.ACCEPTED
 
 
-def _time_verdict(timestamp: int, now_s: int) -> Verdict:
+def _time_verdict(timestamp: int, now_s: int) -> GossipVerdict:
     if timestamp > now_s + MAX_FUTURE_S:
-        return Verdict.TOO_FAR_IN_FUTURE
-    return Verdict.STALE if timestamp < now_s - STALE_AFTER_S else Verdict.ACCEPTED
+        return GossipVerdict.TOO_FAR_IN_FUTURE
+    return GossipVerdict.STALE if timestamp < now_s - STALE_AFTER_S else GossipVerdict.ACCEPTED
 
 
-def _addresses_verdict(addresses: bytes) -> Verdict:
+def _addresses_verdict(addresses: bytes) -> GossipVerdict:
     """BOLT 7, node_announcement: descriptors fit, unknown ones end the list, at most one hostname."""
     offset = hostnames = 0
     while offset < len(addresses):
@@ -211,29 +213,31 @@ def _addresses_verdict(addresses: bytes) -> Verdict:
             break
         offset += 1 + size
         if offset > len(addresses):  # bolt7.node_announcement.cut_address
-            return Verdict.MALFORMED
-    return Verdict.UNSUITABLE if hostnames > 1 else Verdict.ACCEPTED  # bolt7.node_announcement.host_names
+            return GossipVerdict.MALFORMED
+    return (
+        GossipVerdict.UNSUITABLE if hostnames > 1 else GossipVerdict.ACCEPTED
+    )  # bolt7.node_announcement.host_names
 
 
-def _admit_channel(graph: Graph, raw: bytes, funding: FundingOutput | None) -> Verdict:
+def _admit_channel(graph: NetworkGraph, raw: bytes, funding: AnnouncedOutput | None) -> GossipVerdict:
     fields = gossip.channel_fields(raw)
     if fields.chain_hash != graph.chain_hash:
-        return Verdict.WRONG_CHAIN
+        return GossipVerdict.WRONG_CHAIN
     if fields.short_channel_id in graph.channels:
-        return Verdict.DUPLICATE
+        return GossipVerdict.DUPLICATE
     if funding is None:  # bolt7.channel_announcement.output
-        return Verdict.NOT_ON_CHAIN
+        return GossipVerdict.NOT_ON_CHAIN
     # BOLT 7, channel_announcement: the output pays to the two bitcoin keys
     # bolt7.channel_announcement.output
     if funding.script != p2wsh(funding_script(fields.bitcoin_key_1, fields.bitcoin_key_2)):
-        return Verdict.WRONG_FUNDING
+        return GossipVerdict.WRONG_FUNDING
     # bolt7.channel_announcement.depth
-    return Verdict.ACCEPTED if funding.confirmations >= MIN_CONFIRMATIONS else Verdict.UNCONFIRMED
+    return GossipVerdict.ACCEPTED if funding.confirmations >= MIN_CONFIRMATIONS else GossipVerdict.UNCONFIRMED
 
 
-def _admit_update(graph: Graph, raw: bytes, now_s: int) -> Verdict:
+def _admit_update(graph: NetworkGraph, raw: bytes, now_s: int) -> GossipVerdict:
     verdict = _update_novelty(graph, raw, now_s)
-    if verdict is not Verdict.ACCEPTED:
+    if verdict is not GossipVerdict.ACCEPTED:
         return verdict
     fields = gossip.update_fields(raw)
     channel = graph.channels[fields.short_channel_id]
@@ -242,4 +246,4 @@ def _admit_update(graph: Graph, raw: bytes, now_s: int) -> Verdict:
     # How often a channel changes is not judged: the newest always counts, and one flush sends only the last.
     # bolt7.channel_update.amounts
     suitable = fields.htlc_minimum_msat <= fields.htlc_maximum_msat <= most_msat
-    return Verdict.ACCEPTED if suitable else Verdict.UNSUITABLE
+    return GossipVerdict.ACCEPTED if suitable else GossipVerdict.UNSUITABLE

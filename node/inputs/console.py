@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NoReturn
 
-from node.errors import Ended, Refused
+from node.errors import FatalError, Refused
 from node.inputs.log_sink import LogSink
 from node.inputs.text import printable
 
@@ -29,7 +29,7 @@ def reporting(program: str) -> Iterator[None]:
     try:
         yield
     except Refused as error:
-        fail(program, str(error), FAILED if isinstance(error, Ended) else REFUSED)
+        fail(program, str(error), FAILED if isinstance(error, FatalError) else REFUSED)
     except OSError as error:
         if error.filename is None and error.errno != errno.ENOSPC:
             raise  # of no file that the user named, so a bug of ours

@@ -10,7 +10,7 @@ from msgspec import inspect
 
 from node.errors import Invalid
 from node.inputs.amounts import parse_field
-from node.inputs.yaml_files import BASE_60, BOOLEAN_WORD, DATE, LEADING_ZERO, QUOTE, Unquoted
+from node.inputs.yaml_files import BASE_60, BOOLEAN_WORD, DATE, LEADING_ZERO, QUOTE, UnquotedScalar
 
 _ANY = inspect.AnyType()
 _TYPE_NAMES = {type(None): "null", dict: "object", list: "array"}  # as msgspec's own errors have them
@@ -45,7 +45,7 @@ def _resolve(value: Any, kind: inspect.Type, path: str) -> Any:
 
 
 def _text(text: str, kinds: list[inspect.Type], path: str) -> Any:
-    is_unquoted = isinstance(text, Unquoted)
+    is_unquoted = isinstance(text, UnquotedScalar)
     if is_unquoted and DATE.fullmatch(text):
         raise Invalid(f"{path}: YAML reads this as a date; {QUOTE}")
     if _has(kinds, inspect.StrType, inspect.LiteralType):

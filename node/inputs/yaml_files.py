@@ -1,6 +1,6 @@
 """The YAML parser of all programs. Errors name the line but never the value, which may be a secret.
 
-What YAML 1.1 would read as something surprising stays text here, as `Unquoted`; `yaml_fields.resolve` decides by the
+What YAML 1.1 would read as something surprising stays text here, as `UnquotedScalar`; `yaml_fields.resolve` decides by the
 field's type.
 """
 
@@ -36,7 +36,7 @@ _KNOWN_TAGS = {_TAG + name for name in ("str", "int", "float", "bool", "null", "
 _UNQUOTED = "unquoted"
 
 
-class Unquoted(str):
+class UnquotedScalar(str):
     """Written without quotes, and a number, a boolean or text depending on the field."""
 
     __slots__ = ()
@@ -58,7 +58,7 @@ def parse_mapping(text: str, source: str, example: str = "name: value") -> dict[
 def parse_yaml(text: str, source: str) -> Any:
     """Any one value. Raises Invalid, beginning with `source`."""
     with _explained(text, source):
-        loader = _Loader(text)
+        loader = _YamlLoader(text)
         root = loader.root()
         return None if root is None else loader.value(root)
 
@@ -67,13 +67,13 @@ def split_list(listed: str, source: str) -> list[str]:
     """The items of "A,B,C" as they are written; each may itself be a list or a mapping. Raises Invalid."""
     text = f"[{listed}]"
     with _explained(text, source):
-        root = _Loader(text).root()
+        root = _YamlLoader(text).root()
     if not isinstance(root, yaml.SequenceNode):
         return []
     return [text[node.start_mark.index : node.end_mark.index] for node in root.value]
 
 
-class _Mistake(Exception):  # noqa: N818 - of the file's author
+class _YamlError(Exception):
     def __init__(self, mark: Any, text: str) -> None:
         super().__init__(text)
         self.line: int = mark.line + 1
@@ -86,7 +86,7 @@ def _explained(text: str, source: str) -> Iterator[None]:
 
     try:
         yield
-    except _Mistake as error:
+    except _YamlError as error:
         raise at(error.line, str(error)) from None
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
@@ -115,7 +115,7 @@ def _syntax(error: yaml.MarkedYAMLError, text: str) -> str:
     )
 
 
-class _Loader(yaml.SafeLoader):
+class _YamlLoader(yaml.SafeLoader):
     def __init__(self, text: str) -> None:
         super().__init__(text)
         self._depth = self._aliases = self._values = 0
@@ -128,7 +128,7 @@ class _Loader(yaml.SafeLoader):
             if node is None or node.tag == _TAG + "null":
                 continue
             if found is not None:
-                raise _Mistake(node.start_mark, "a second YAML document begins; remove the `---` before it")
+                raise _YamlError(node.start_mark, "a second YAML document begins; remove the `---` before it")
             found = node
         return found
 
@@ -137,9 +137,9 @@ class _Loader(yaml.SafeLoader):
         if isinstance(event, yaml.AliasEvent):
             self._aliases += 1
             if self._aliases > MAX_ALIASES:
-                raise _Mistake(event.start_mark, f"more than {MAX_ALIASES} aliases, which is the limit")
+                raise _YamlError(event.start_mark, f"more than {MAX_ALIASES} aliases, which is the limit")
         elif event.tag is not None and event.tag not in _KNOWN_TAGS:
-            raise _Mistake(event.start_mark, f"a value that begins with ! is a YAML tag; {QUOTE}")
+            raise _YamlError(event.start_mark, f"a value that begins with ! is a YAML tag; {QUOTE}")
         self._depth += 1
         _check_depth(event.start_mark, self._depth)
         node = super().compose_node(parent, index)
@@ -156,7 +156,9 @@ class _Loader(yaml.SafeLoader):
         _check_depth(node.start_mark, depth)  # an alias can contain itself
         self._values += 1
         if self._values > MAX_VALUES:
-            raise _Mistake(node.start_mark, f"more than {MAX_VALUES} values with aliases expanded, the limit")
+            raise _YamlError(
+                node.start_mark, f"more than {MAX_VALUES} values with aliases expanded, the limit"
+            )
         if isinstance(node, yaml.MappingNode):
             return self._mapping(node, depth)
         if isinstance(node, yaml.SequenceNode):
@@ -170,7 +172,7 @@ class _Loader(yaml.SafeLoader):
         for key_node, value_node in node.value:
             key, value = self._key(key_node), self.value(value_node, depth + 1)
             if key in lines:
-                raise _Mistake(
+                raise _YamlError(
                     key_node.start_mark,
                     f"duplicate key {quoted(str(key), 40)}, which is also on line {lines[key]}; merge the two",
                 )
@@ -180,32 +182,32 @@ class _Loader(yaml.SafeLoader):
                 continue
             for each in reversed(value) if isinstance(value, list) else [value]:
                 if not isinstance(each, dict):
-                    raise _Mistake(key_node.start_mark, "`<<` takes a mapping, or a list of mappings")
+                    raise _YamlError(key_node.start_mark, "`<<` takes a mapping, or a list of mappings")
                 merged |= each
         return merged | own
 
     def _key(self, node: yaml.Node) -> Any:
         if not isinstance(node, yaml.ScalarNode):
-            raise _Mistake(node.start_mark, f"a list or mapping stands where a key is expected; {QUOTE}")
+            raise _YamlError(node.start_mark, f"a list or mapping stands where a key is expected; {QUOTE}")
         if "\xa0" in node.value:
-            raise _Mistake(node.start_mark, "has a no-break space; use plain spaces")
+            raise _YamlError(node.start_mark, "has a no-break space; use plain spaces")
         return str(node.value) if node.tag == _UNQUOTED else self._scalar(node)
 
     def _scalar(self, node: yaml.Node) -> Any:
         if node.tag == _UNQUOTED and len(node.value) <= MAX_NUMBER_CHARACTERS:
-            return Unquoted(node.value)
+            return UnquotedScalar(node.value)
         try:
             if node.tag in _KNOWN_TAGS - {_TAG + "str"} and len(node.value) <= MAX_NUMBER_CHARACTERS:
                 return self.construct_object(node, deep=True)
             # JSON writes an emoji as two escapes, which PyYAML leaves apart
             return node.value.encode("utf-16", "surrogatepass").decode("utf-16")
         except (ValueError, LookupError):
-            raise _Mistake(node.start_mark, f"is not a valid number, boolean or text; {QUOTE}") from None
+            raise _YamlError(node.start_mark, f"is not a valid number, boolean or text; {QUOTE}") from None
 
 
 def _check_depth(mark: Any, depth: int) -> None:
     if depth > MAX_DEPTH:
-        raise _Mistake(mark, f"nested deeper than {MAX_DEPTH} levels, which is the limit")
+        raise _YamlError(mark, f"nested deeper than {MAX_DEPTH} levels, which is the limit")
 
 
 def _check_commas(node: yaml.CollectionNode) -> None:
@@ -215,9 +217,9 @@ def _check_commas(node: yaml.CollectionNode) -> None:
         for one, other in pairwise(node.value):
             is_adjacent = other.start_mark.index == one.end_mark.index + 1
             if is_adjacent and other.tag == _UNQUOTED and re.fullmatch("0[0-9]{2}", other.value):
-                raise _Mistake(other.start_mark, problem)
+                raise _YamlError(other.start_mark, problem)
         return
     for key, value in node.value:
         has_colon = value.start_mark.buffer[key.end_mark.index : value.end_mark.index].strip()
         if value.value == "" and value.start_mark.index >= key.end_mark.index and not has_colon:
-            raise _Mistake(key.start_mark, f"a key lacks `: ` and a value, or {problem}")
+            raise _YamlError(key.start_mark, f"a key lacks `: ` and a value, or {problem}")

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 import msgspec
 
 from node.errors import MalformedMessage
-from node.link.messages import Control, ToBackend, ToFrontend
+from node.link.messages import ControlMessage, ToBackend, ToFrontend
 from node.peer.routing import ONION_MESSAGE
 
 CONTROL, PEER, OFFER, GRAPH, ONION = range(5)
@@ -34,7 +34,7 @@ _to_backend: msgspec.msgpack.Decoder[ToBackend] = msgspec.msgpack.Decoder(ToBack
 _to_frontend: msgspec.msgpack.Decoder[ToFrontend] = msgspec.msgpack.Decoder(ToFrontend)
 
 
-def control(message: Control) -> bytes:
+def control(message: ControlMessage) -> bytes:
     """A control message as a frame."""
     body = _encoder.encode(message)
     return _HEAD.pack(len(body) + 1, CONTROL) + body

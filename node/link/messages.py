@@ -18,7 +18,7 @@ PROXIES = "proxy"  # of one that does as Welcome.dialling says
 KNOWS = "known"  # of one that understands Known
 # Of one that limits onion messages and understands ONION frames; a backend does if it announces the feature.
 ONIONS = "onion_messages"
-REDIALS = "dialling"  # of one that understands NewDialling
+REDIALS = "dialling"  # of one that understands DialPolicyChanged
 OWN_PROXY = "own_proxy"  # of one that knows a SOCKS proxy by itself
 
 MAX_FRONTEND_ID = 64  # characters; names a process in logs and metrics
@@ -32,11 +32,11 @@ Count = Annotated[
 Interval = Annotated[float, Meta(gt=0)]
 
 
-class Control(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="t"):
+class ControlMessage(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="t"):
     """A control message of the link."""
 
 
-class Limits(msgspec.Struct, frozen=True):
+class SessionSettings(msgspec.Struct, frozen=True):
     """The timeouts and limits that the backend sets for all frontends."""
 
     session_window_bytes: int = 262_144
@@ -52,7 +52,7 @@ class Limits(msgspec.Struct, frozen=True):
     max_write_buffer_bytes: int = 4_194_304
 
 
-class Dialling(msgspec.Struct, frozen=True, omit_defaults=True):
+class DialPolicy(msgspec.Struct, frozen=True, omit_defaults=True):
     """How frontends reach peers: "direct", "proxy" or "never" for each kind of address.
 
     `socks` is for frontends without a proxy of their own. `isolate` asks for a separate proxy user name for
@@ -84,7 +84,7 @@ class Dialling(msgspec.Struct, frozen=True, omit_defaults=True):
                 return "never"
 
 
-class Hello(Control, frozen=True, tag="hello"):
+class Hello(ControlMessage, frozen=True, tag="hello"):
     """A frontend's first message: its id, capabilities and protocol versions."""
 
     protocol_min: int
@@ -96,7 +96,7 @@ class Hello(Control, frozen=True, tag="hello"):
     addresses: tuple[str, ...] = ()
 
 
-class Welcome(Control, frozen=True, tag="welcome"):
+class Welcome(ControlMessage, frozen=True, tag="welcome"):
     """The backend's reply to Hello: protocol version, epoch, node id, features and settings."""
 
     protocol: int
@@ -105,25 +105,25 @@ class Welcome(Control, frozen=True, tag="welcome"):
     chain_hash: bytes
     features: bytes
     graph_sequence: int
-    limits: Limits = Limits()
+    limits: SessionSettings = SessionSettings()
     frontend_handshakes: bool = False
-    dialling: Dialling = Dialling()
+    dialling: DialPolicy = DialPolicy()
 
 
-class Rejected(Control, frozen=True, tag="rejected"):
+class LinkRejected(ControlMessage, frozen=True, tag="rejected"):
     """The backend refuses this frontend, and closes the link."""
 
     reason: str
 
 
-class Beat(Control, frozen=True, tag="beat"):
+class Heartbeat(ControlMessage, frozen=True, tag="beat"):
     """`echo` is the number of the other side's last heartbeat, to measure the delay."""
 
     number: int
     echo: int = 0
 
 
-class Traffic(msgspec.Struct, frozen=True, array_like=True):
+class SessionTraffic(msgspec.Struct, frozen=True, array_like=True):
     """The traffic counters of one session."""
 
     session: Count
@@ -133,7 +133,7 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
     ignores_queries: bool = False  # it sent no reply to our query_channel_range
 
 
-class Status(Control, frozen=True, tag="status"):
+class FrontendStatus(ControlMessage, frozen=True, tag="status"):
     """A frontend's load, sent with each heartbeat."""
 
     sessions: int
@@ -148,11 +148,11 @@ class Status(Control, frozen=True, tag="status"):
     shares: int = 0  # the last Shares that came
     draining: bool = False
     ready: bool = True
-    traffic: tuple[Traffic, ...] = ()  # of some sessions; each has its turn
+    traffic: tuple[SessionTraffic, ...] = ()  # of some sessions; each has its turn
     onion_messages_per_s: float = 0.0
 
 
-class Shares(Control, frozen=True, tag="shares"):
+class LimitShares(ControlMessage, frozen=True, tag="shares"):
     """A frontend's share of the node-wide limits. Sent only to frontends with the capability for it.
 
     What holds for one address or one peer is the same for all frontends.
@@ -172,7 +172,7 @@ class Shares(Control, frozen=True, tag="shares"):
     onion_messages_per_s_per_peer: int = 0
 
 
-class Drain(Control, frozen=True, tag="drain"):
+class DrainFrontend(ControlMessage, frozen=True, tag="drain"):
     """Refuse new peers, and disconnect the others evenly over this time. None ends the drain.
 
     Only for a frontend whose Hello names the capability DRAINS: an older one would not know the message.
@@ -181,13 +181,13 @@ class Drain(Control, frozen=True, tag="drain"):
     over_s: Annotated[float, Meta(ge=0)] | None
 
 
-class Acks(Control, frozen=True, tag="acks"):
+class SessionAcks(ControlMessage, frozen=True, tag="acks"):
     """Cumulative acknowledgements: (session, highest sequence number processed)."""
 
     acks: tuple[tuple[int, int], ...]
 
 
-class HandshakeStarted(Control, frozen=True, tag="started"):
+class HandshakeStarted(ControlMessage, frozen=True, tag="started"):
     """An inbound connection has sent act one."""
 
     session: Count
@@ -195,7 +195,7 @@ class HandshakeStarted(Control, frozen=True, tag="started"):
     act: bytes
 
 
-class Act(Control, frozen=True, tag="act"):
+class HandshakeAct(ControlMessage, frozen=True, tag="act"):
     """A later handshake act, from the peer to the backend or the other way."""
 
     session: Count
@@ -203,7 +203,7 @@ class Act(Control, frozen=True, tag="act"):
     dial: int | None = None
 
 
-class Established(Control, frozen=True, tag="established"):
+class HandshakeEstablished(ControlMessage, frozen=True, tag="established"):
     """The backend finished a handshake: the transport keys, and act three if we are the initiator."""
 
     session: int
@@ -214,7 +214,7 @@ class Established(Control, frozen=True, tag="established"):
     act: bytes = b""
 
 
-class HandshakeDone(Control, frozen=True, tag="done"):
+class LocalHandshakeDone(ControlMessage, frozen=True, tag="done"):
     """A frontend with the node key finished an inbound handshake. Needs `Welcome.frontend_handshakes`."""
 
     session: Count
@@ -222,12 +222,12 @@ class HandshakeDone(Control, frozen=True, tag="done"):
     node_id: Annotated[bytes, Meta(min_length=33, max_length=33)]
 
 
-class HandshakeRefused(Control, frozen=True, tag="refused"):
+class HandshakeRefused(ControlMessage, frozen=True, tag="refused"):
     session: int
     cause: str
 
 
-class Dial(Control, frozen=True, tag="dial"):
+class DialPeer(ControlMessage, frozen=True, tag="dial"):
     """Connect to a peer and start the handshake with this act one."""
 
     dial: int
@@ -237,12 +237,12 @@ class Dial(Control, frozen=True, tag="dial"):
     timeout_s: float = 20.0
 
 
-class DialFailed(Control, frozen=True, tag="dial_failed"):
+class DialFailed(ControlMessage, frozen=True, tag="dial_failed"):
     dial: int
     cause: str
 
 
-class SessionReady(Control, frozen=True, tag="ready"):
+class SessionReady(ControlMessage, frozen=True, tag="ready"):
     """Init messages were exchanged; `init` is the peer's, raw."""
 
     session: int
@@ -250,12 +250,12 @@ class SessionReady(Control, frozen=True, tag="ready"):
     address: str
 
 
-class SessionEnded(Control, frozen=True, tag="ended"):
+class SessionEnded(ControlMessage, frozen=True, tag="ended"):
     session: int
     cause: str
 
 
-class CloseSession(Control, frozen=True, tag="close"):
+class CloseSession(ControlMessage, frozen=True, tag="close"):
     """End a session; `message` (raw) goes out first."""
 
     session: int
@@ -282,38 +282,38 @@ class HeldSession(msgspec.Struct, frozen=True, array_like=True):
     incoming: bool = True
 
 
-class Present(Control, frozen=True, tag="present"):
+class HeldSessions(ControlMessage, frozen=True, tag="present"):
     """After Welcome: a batch of the frontend's held sessions. The backend adopts or closes each."""
 
     sessions: tuple[HeldSession, ...]
     last: bool = False
 
 
-class Adopted(Control, frozen=True, tag="adopted"):
+class SessionsAdopted(ControlMessage, frozen=True, tag="adopted"):
     """(session, sequence) pairs of held sessions that continue. Messages after `sequence` are resent."""
 
     sessions: tuple[tuple[int, int], ...]
 
 
-class Leaving(Control, frozen=True, tag="leaving"):
+class BackendStopping(ControlMessage, frozen=True, tag="leaving"):
     """The backend is shutting down. If it `returns`, frontends hold their sessions for the next one."""
 
     returns: bool = True
 
 
-class StartSync(Control, frozen=True, tag="sync"):
+class StartGossipSync(ControlMessage, frozen=True, tag="sync"):
     """Run a BOLT 7 gossip sync with this peer."""
 
     session: int
 
 
-class NewDialling(Control, frozen=True, tag="dialling"):
+class DialPolicyChanged(ControlMessage, frozen=True, tag="dialling"):
     """Replaces `Welcome.dialling`. Only for a frontend whose Hello names the capability REDIALS."""
 
-    dialling: Dialling = Dialling()
+    dialling: DialPolicy = DialPolicy()
 
 
-class Known(Control, frozen=True, tag="known"):
+class PeerHasChannels(ControlMessage, frozen=True, tag="known"):
     """The session's peer has channels, so only flow control limits its messages.
 
     Only for a frontend whose Hello names the capability KNOWS.
@@ -322,19 +322,19 @@ class Known(Control, frozen=True, tag="known"):
     session: int
 
 
-class GraphWanted(Control, frozen=True, tag="graph_wanted"):
+class GraphRequest(ControlMessage, frozen=True, tag="graph_wanted"):
     """Requests the graph deltas after sequence number `after`; -1 for a snapshot."""
 
     after: int
 
 
-class GraphCurrent(Control, frozen=True, tag="graph_current"):
+class GraphSynced(ControlMessage, frozen=True, tag="graph_current"):
     """All records up to `sequence` have been sent."""
 
     sequence: int
 
 
-class Verdicts(Control, frozen=True, tag="verdicts"):
+class GossipVerdicts(ControlMessage, frozen=True, tag="verdicts"):
     """(offer, `GossipVerdict`) pairs for the announcements that a frontend has offered."""
 
     verdicts: tuple[tuple[int, int], ...]
@@ -342,35 +342,35 @@ class Verdicts(Control, frozen=True, tag="verdicts"):
 
 ToBackend = (
     Hello
-    | Beat
-    | Status
-    | Acks
+    | Heartbeat
+    | FrontendStatus
+    | SessionAcks
     | HandshakeStarted
-    | HandshakeDone
-    | Act
+    | LocalHandshakeDone
+    | HandshakeAct
     | DialFailed
     | SessionReady
     | SessionEnded
-    | GraphWanted
-    | Present
+    | GraphRequest
+    | HeldSessions
 )
 ToFrontend = (
     Welcome
-    | Rejected
-    | Beat
-    | Acks
-    | Act
-    | Established
+    | LinkRejected
+    | Heartbeat
+    | SessionAcks
+    | HandshakeAct
+    | HandshakeEstablished
     | HandshakeRefused
-    | Dial
+    | DialPeer
     | CloseSession
-    | Adopted
-    | Leaving
-    | StartSync
-    | Known
-    | NewDialling
-    | Drain
-    | GraphCurrent
-    | Verdicts
-    | Shares
+    | SessionsAdopted
+    | BackendStopping
+    | StartGossipSync
+    | PeerHasChannels
+    | DialPolicyChanged
+    | DrainFrontend
+    | GraphSynced
+    | GossipVerdicts
+    | LimitShares
 )

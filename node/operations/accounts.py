@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from node.operations.asking import Node
+from node.operations.node_options import CommandClient
 from node.operations.records import purpose
 from node.schema.accounting import DayTotals, LedgerEntry, LedgerInfo
 
@@ -16,7 +16,7 @@ DAY_S = 86_400
 LEDGER_ANSWER_S = 600.0  # it reads every transaction of the wallet
 
 
-class Row(NamedTuple):
+class StatementRow(NamedTuple):
     """One balance change. Income is positive, and spending is negative and includes its fee."""
 
     time_s: float
@@ -35,7 +35,7 @@ class Row(NamedTuple):
         return self.wallet_msat + self.channels_msat
 
 
-class Period(NamedTuple):
+class StatementPeriod(NamedTuple):
     start_s: float
     end_s: float  # the first moment after it
 
@@ -43,14 +43,16 @@ class Period(NamedTuple):
         return self.start_s <= time_s < self.end_s
 
 
-def activity(node: Node, period: Period, *, each_forward: bool) -> list[Row]:
+def activity(node: CommandClient, period: StatementPeriod, *, each_forward: bool) -> list[StatementRow]:
     """The rows of this period, oldest first."""
     ledger = node.within(LEDGER_ANSWER_S).ledger()
     rows = _rows(node, ledger, period, _number(period.start_s), each_forward=each_forward)
     return _in_order([row for row in rows if period.holds(row.time_s)])
 
 
-def statement(node: Node, period: Period, now_s: float, *, each_forward: bool) -> list[Row]:
+def statement(
+    node: CommandClient, period: StatementPeriod, now_s: float, *, each_forward: bool
+) -> list[StatementRow]:
     """As `activity`, after an opening balance, so that the rows add up to what the node owned at the period's end."""
     ledger = node.within(LEDGER_ANSWER_S).ledger()
     listed, wallet_msat, channels_msat = [], 0, 0
@@ -60,13 +62,13 @@ def statement(node: Node, period: Period, now_s: float, *, each_forward: bool) -
         elif row.time_s < period.start_s:
             wallet_msat += row.wallet_msat
             channels_msat += row.channels_msat
-    opening = Row(
+    opening = StatementRow(
         period.start_s, "opening balance", "the sum of all earlier rows", channels_msat, wallet_msat
     )
     return [opening] * bool(wallet_msat or channels_msat) + _in_order(listed)
 
 
-def _reconciled(rows: Iterator[Row], ledger: LedgerInfo, now_s: float) -> Iterator[Row]:
+def _reconciled(rows: Iterator[StatementRow], ledger: LedgerInfo, now_s: float) -> Iterator[StatementRow]:
     """With a last row for whatever the channels hold and no record explains, so that it is never hidden."""
     unexplained_msat = ledger["channels_msat"]
     for row in rows:
@@ -76,51 +78,57 @@ def _reconciled(rows: Iterator[Row], ledger: LedgerInfo, now_s: float) -> Iterat
         return
     if ledger["has_unknown_pushes"]:
         first_s = min((each["time_s"] for each in ledger["entries"] if each["what"] == "open"), default=now_s)
-        yield Row(
+        yield StatementRow(
             first_s,
             "adjustment",
             "pushes and forwards that an older release did not record",
             unexplained_msat,
         )
     else:
-        yield Row(
+        yield StatementRow(
             now_s, "adjustment", "a change of channel balances that no record explains", unexplained_msat
         )
 
 
-def _rows(node: Node, ledger: LedgerInfo, period: Period, after: int, *, each_forward: bool) -> Iterator[Row]:
+def _rows(
+    node: CommandClient, ledger: LedgerInfo, period: StatementPeriod, after: int, *, each_forward: bool
+) -> Iterator[StatementRow]:
     """All that the node has, except payments and invoices numbered up to `after`."""
     yield from map(_on_chain, ledger["entries"])
     yield from _payments(node, after, ledger["number"])
     for each in ledger["stranded"]:
         text = "; ".join(filter(None, (purpose(each), "its on-chain claim is pending")))
         amount_msat = each["received_msat"] + each["stranded_msat"]
-        yield Row(each["created_s"], "received", text, amount_msat, payment_hash=each["payment_hash"])
+        yield StatementRow(
+            each["created_s"], "received", text, amount_msat, payment_hash=each["payment_hash"]
+        )
     if each_forward:
         yield from _forwards(node, period, ledger["number"])
     yield from _days(ledger["days"], period, each_forward=each_forward)
 
 
-def _forwards(node: Node, period: Period, before: int) -> Iterator[Row]:
+def _forwards(node: CommandClient, period: StatementPeriod, before: int) -> Iterator[StatementRow]:
     for each in _pages(node.forwards, lambda each: each["number"], _number(period.start_s), before):
         if period.holds(each["ended_s"]):
             channels = f"{each['in_channel']} to {each['out_channel']}"
-            yield Row(each["ended_s"], "forward", "routing fee", each["fee_msat"], counterparty=channels)
+            yield StatementRow(
+                each["ended_s"], "forward", "routing fee", each["fee_msat"], counterparty=channels
+            )
 
 
-def _days(days: list[DayTotals], period: Period, *, each_forward: bool) -> Iterator[Row]:
+def _days(days: list[DayTotals], period: StatementPeriod, *, each_forward: bool) -> Iterator[StatementRow]:
     for each in days:
         end_s = (each["day"] + 1) * DAY_S - 1
         if each["forwarded"] and not (each_forward and period.holds(end_s)):
             count = "1 forward" if each["forwarded"] == 1 else f"{each['forwarded']} forwards"
-            yield Row(end_s, "forwards", count, each["forward_fees_msat"])
+            yield StatementRow(end_s, "forwards", count, each["forward_fees_msat"])
         if each["lost_sat"]:
             text = "forwards that were claimed downstream after they were failed upstream"
-            yield Row(end_s, "lost", text, -each["lost_sat"] * 1_000)
+            yield StatementRow(end_s, "lost", text, -each["lost_sat"] * 1_000)
 
 
-def _on_chain(entry: LedgerEntry) -> Row:
-    return Row(
+def _on_chain(entry: LedgerEntry) -> StatementRow:
+    return StatementRow(
         entry["time_s"],
         entry["what"],
         entry["description"] + ("" if entry["block_height"] else " (unconfirmed)"),
@@ -133,7 +141,7 @@ def _on_chain(entry: LedgerEntry) -> Row:
     )
 
 
-def _payments(node: Node, after: int, before: int) -> Iterator[Row]:
+def _payments(node: CommandClient, after: int, before: int) -> Iterator[StatementRow]:
     circular = set[str]()
     for each in _pages(node.payments, lambda each: each["number"], after, before):
         if each["status"] != "settled":
@@ -141,7 +149,7 @@ def _payments(node: Node, after: int, before: int) -> Iterator[Row]:
         if each["to_ourselves"]:
             circular.add(each["payment_hash"])
         what, left_msat = ("rebalanced", 0) if each["to_ourselves"] else ("sent", each["amount_msat"])
-        yield Row(
+        yield StatementRow(
             each["ended_s"] or each["begun_s"] or each["number"] / US_PER_S,
             what,
             purpose(each),
@@ -154,7 +162,7 @@ def _payments(node: Node, after: int, before: int) -> Iterator[Row]:
     for paid in _pages(settled, lambda each: each["paid_number"], after, before):
         if paid["payment_hash"] not in circular:  # paying our own invoice is no income
             what = "keysend" if paid["keysend"] else "received"
-            yield Row(
+            yield StatementRow(
                 paid["received_s"],
                 what,
                 purpose(paid),
@@ -174,5 +182,5 @@ def _number(time_s: float) -> int:
     return max(0, int(time_s) * US_PER_S - 1)
 
 
-def _in_order(rows: list[Row]) -> list[Row]:
+def _in_order(rows: list[StatementRow]) -> list[StatementRow]:
     return sorted(rows, key=lambda row: row.time_s)

@@ -5,22 +5,22 @@ from typing import Annotated
 
 import typer
 
-from node.errors import Invalid, Missing, Refused
+from node.errors import DoesNotExist, Invalid, Refused
 from node.inputs.amounts import parse_sat
 from node.inputs.text import printable
-from node.operations.asking import Node, asks
 from node.operations.daily import (
     SHOWN,
     AsJson,
     Count,
     SatPerVbyte,
     Yes,
-    ask_first,
+    confirm_spending,
     given_per_kw,
     per_kw,
     print_json,
     print_table,
 )
+from node.operations.node_options import CommandClient, with_node_options
 from node.schema.transactions import TransactionInfo
 from node.schema.wallet import CoinInfo
 
@@ -34,10 +34,10 @@ Txid = Annotated[str, typer.Argument(help="As in `lnnode transactions`.")]
 
 def register(app: typer.Typer) -> None:
     for command in (coins, transactions, label, freeze, unfreeze, bump_tx, abandon, split_reserve):
-        app.command(rich_help_panel="On-chain wallet")(asks(command))
+        app.command(rich_help_panel="On-chain wallet")(with_node_options(command))
 
 
-def coins(node: Node, as_json: AsJson = False) -> None:
+def coins(node: CommandClient, as_json: AsJson = False) -> None:
     """List the wallet's UTXOs. `open` and `withdraw` spend chosen ones with --coin."""
     seen = node.coins()
     if as_json:
@@ -60,7 +60,7 @@ def _note(coin: CoinInfo) -> str:
     return printable("; ".join(filter(None, (lease, coin["label"]))))
 
 
-def transactions(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
+def transactions(node: CommandClient, count: Count = SHOWN, as_json: AsJson = False) -> None:
     """List the wallet's on-chain transactions."""
     seen = node.transactions(count=LISTED_OUTPUTS)[:count]
     if as_json:
@@ -92,27 +92,29 @@ def _depth(entry: TransactionInfo) -> str:
 
 
 def label(
-    node: Node, txid: Txid, text: Annotated[str, typer.Argument(help="It replaces an earlier label.")]
+    node: CommandClient,
+    txid: Txid,
+    text: Annotated[str, typer.Argument(help="It replaces an earlier label.")],
 ) -> None:
     """Label a transaction of the wallet, and with it its UTXOs."""
     node.label(txid=txid, label=text, overwrite=True)
     typer.echo("labelled")
 
 
-def freeze(node: Node, utxo: Utxo) -> None:
+def freeze(node: CommandClient, utxo: Utxo) -> None:
     """Keep a UTXO out of opens and withdrawals. A fee bump for a force close may still spend it."""
     node.lease(coin=utxo, holder=HOLDER, for_s=FROZEN_S)
     typer.echo("frozen until `lnnode unfreeze`")
 
 
-def unfreeze(node: Node, utxo: Utxo) -> None:
+def unfreeze(node: CommandClient, utxo: Utxo) -> None:
     """Let the wallet spend a frozen UTXO again."""
     node.release(coin=utxo, holder=HOLDER)
     typer.echo("unfrozen")
 
 
 def bump_tx(
-    node: Node,
+    node: CommandClient,
     txid: Txid,
     sat_per_vbyte: Annotated[float, typer.Argument(min=1, help="New feerate in sat/vB.")],
     cpfp: Annotated[bool, typer.Option("--cpfp", help="Add a child, also where RBF is possible.")] = False,
@@ -128,11 +130,11 @@ def bump_tx(
     rate, max_fee_sat = per_kw(sat_per_vbyte), None if max_fee is None else parse_sat(max_fee, "--max-fee")
     found = node.transactiondetails(txids=[txid])
     if not found:
-        raise Missing(f"txid: the wallet has no such transaction: {txid}; see `lnnode transactions`")
+        raise DoesNotExist(f"txid: the wallet has no such transaction: {txid}; see `lnnode transactions`")
     name = found[0]["txid"]
     is_funding = any(each["funding_txid"] == name for each in node.channels())
     if not (cpfp or is_funding) and all(each["ours"] for each in found[0]["inputs"]):
-        ask_first(f"Replace {name} by one that pays {sat_per_vbyte:g} sat/vB?", yes=yes)
+        confirm_spending(f"Replace {name} by one that pays {sat_per_vbyte:g} sat/vB?", yes=yes)
         made = node.rbf(txid=name, less_fee=less_fee, feerate_per_kw=rate, max_fee_sat=max_fee_sat)
         typer.echo(f"replaced by {made['txid']}, with a fee of {made['fee_sat']:,} sat")
         return
@@ -141,22 +143,22 @@ def bump_tx(
     ours = {index: each["sat"] for index, each in enumerate(found[0]["outputs"]) if each["ours"]}
     if not ours:
         raise Refused(f"txid: {name} has no output of the wallet, so no child can pay for it (CPFP)")
-    ask_first(f"Add a child that raises {name} to {sat_per_vbyte:g} sat/vB?", yes=yes)
+    confirm_spending(f"Add a child that raises {name} to {sat_per_vbyte:g} sat/vB?", yes=yes)
     made = node.cpfp(
         coin=f"{name}:{max(ours, key=ours.__getitem__)}", feerate_per_kw=rate, max_fee_sat=max_fee_sat
     )
     typer.echo(f"its child {made['txid']} pays a fee of {made['fee_sat']:,} sat")
 
 
-def abandon(node: Node, txid: Txid, yes: Yes = False) -> None:
+def abandon(node: CommandClient, txid: Txid, yes: Yes = False) -> None:
     """Free the UTXOs of a withdrawal that has left the mempool. It can still confirm, until one of them is spent."""
-    ask_first(f"Abandon {txid}? If you pay again from other UTXOs, both may confirm.", yes=yes)
+    confirm_spending(f"Abandon {txid}? If you pay again from other UTXOs, both may confirm.", yes=yes)
     node.abandon(txid=txid)
     typer.echo("abandoned")
 
 
-def split_reserve(node: Node, sat_per_vbyte: SatPerVbyte = None, yes: Yes = False) -> None:
+def split_reserve(node: CommandClient, sat_per_vbyte: SatPerVbyte = None, yes: Yes = False) -> None:
     """Split the anchor reserve into several UTXOs, so that force closes can be bumped at the same time."""
-    ask_first("Pay an on-chain fee to split the anchor reserve?", yes=yes)
+    confirm_spending("Pay an on-chain fee to split the anchor reserve?", yes=yes)
     made = node.splitreserve(feerate_per_kw=given_per_kw(sat_per_vbyte))
     typer.echo(f"split by {made['txid']}, with a fee of {made['fee_sat']:,} sat")

@@ -27,11 +27,11 @@ from node.operations import (
     wallet,
     wallet_upkeep,
 )
-from node.operations.asking import Node, asks
 from node.operations.daily import PIPED_WIDTH
 from node.operations.doctor.command import doctor
 from node.operations.durations import seconds
 from node.operations.launch import commands as launch
+from node.operations.node_options import CommandClient, with_node_options
 from node.operations.render import commands as render
 from node.schema.cluster import ClusterInfo
 
@@ -56,7 +56,7 @@ def register(app: typer.Typer) -> None:
     app.add_typer(settings.app, name="config", rich_help_panel="Cluster")
     render.register(app)
     for asking in (cluster, drain, undrain):
-        app.command(rich_help_panel="Cluster")(asks(asking))
+        app.command(rich_help_panel="Cluster")(with_node_options(asking))
     app.command(rich_help_panel="Monitoring and maintenance")(doctor)
     upgrade.register(app)
     recovery.register(app)
@@ -79,13 +79,13 @@ def beanstalk(out: Annotated[Path, typer.Argument(help="The zip file to write.")
     typer.echo(f"{out}: {len(bundle(out))} files; upload it, then set LNNODE_BACKEND")
 
 
-def cluster(node: Node, as_json: AsJson = False) -> None:
+def cluster(node: CommandClient, as_json: AsJson = False) -> None:
     """Show the state, sessions, traffic and version of each frontend."""
     _show(node.cluster(), as_json=as_json)
 
 
 def drain(
-    node: Node,
+    node: CommandClient,
     frontend: Annotated[str, typer.Argument(help="Its id, as in `lnnode cluster`.")],
     over: Annotated[
         str, typer.Option(help="Time over which its peers are disconnected: 60s, 5m, 1h.")
@@ -97,7 +97,7 @@ def drain(
 
 
 def undrain(
-    node: Node,
+    node: CommandClient,
     frontend: Annotated[str, typer.Argument(help="Its id, as in `lnnode cluster`.")],
 ) -> None:
     """Let a drained frontend accept peers again."""

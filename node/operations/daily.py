@@ -14,7 +14,7 @@ from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import ErrorCode, Refused
 from node.inputs.amounts import parse_msat, parse_sat
 from node.inputs.text import printable, quoted
-from node.operations.asking import Node, asks
+from node.operations.node_options import CommandClient, with_node_options
 from node.operations.records import MESSAGE_TYPE, custom_records, purpose
 from node.payment.bolt12 import pasted
 from node.payment.bolt12.text import INVOICE, OFFER
@@ -87,10 +87,10 @@ def register(app: typer.Typer) -> None:
         invoices,
     ):
         name = "open" if command is open_channel else command.__name__
-        app.command(name, rich_help_panel="Channels and payments")(asks(command))
+        app.command(name, rich_help_panel="Channels and payments")(with_node_options(command))
 
 
-def info(node: Node, as_json: AsJson = False) -> None:
+def info(node: CommandClient, as_json: AsJson = False) -> None:
     """Show the node's id, addresses, block height, balances and earnings."""
     seen = node.getinfo()
     if as_json:
@@ -109,7 +109,7 @@ def info(node: Node, as_json: AsJson = False) -> None:
             "addresses": ", ".join(seen["addresses"]) or "none announced",
             **_holdings(node),
             "wallet": f"{wallet_sat:,} sat, of which {seen['wallet']['kept_for_closes_sat']:,} is the anchor reserve",
-            "forwards": f"{seen['forwards']['settled']} settled, {shown_sat(seen['forwards']['fee_msat'])} sat earned",
+            "forwards": f"{seen['forwards']['settled']} settled, {format_sat(seen['forwards']['fee_msat'])} sat earned",
         }
     )
     if trouble := seen["chain_trouble"]:
@@ -123,20 +123,20 @@ def _bitcoinds(found: list[BitcoindInfo]) -> dict[str, str]:
     }
 
 
-def _holdings(node: Node) -> dict[str, str]:
+def _holdings(node: CommandClient) -> dict[str, str]:
     """Each satoshi once: what a close has paid is the wallet's."""
     known = node.channels()
     live = [each for each in known if each["phase"] not in CLOSED_PHASES]
     live_msat = sum(each["balance_msat"] for each in live)
     closing_msat = [each["balance_msat"] for each in known if each["phase"] == "closing"]
     closing_msat += [each["limbo_sat"] * SAT for each in node.closes()["closes"]]
-    lines = {"channels": f"{len(live)}, with {shown_sat(live_msat)} sat of ours"}
+    lines = {"channels": f"{len(live)}, with {format_sat(live_msat)} sat of ours"}
     if count := sum(map(bool, closing_msat)):
-        lines["closing"] = f"{count}, with {shown_sat(sum(closing_msat))} sat to come before fees"
+        lines["closing"] = f"{count}, with {format_sat(sum(closing_msat))} sat to come before fees"
     return lines
 
 
-def peers(node: Node, as_json: AsJson = False) -> None:
+def peers(node: CommandClient, as_json: AsJson = False) -> None:
     """List peers that are connected or have channels."""
     seen = node.peers()
     if as_json:
@@ -150,7 +150,8 @@ def peers(node: Node, as_json: AsJson = False) -> None:
 
 
 def connect(
-    node: Node, peer: Annotated[str, typer.Argument(help="NODE_ID@HOST:PORT, or the id of a known node.")]
+    node: CommandClient,
+    peer: Annotated[str, typer.Argument(help="NODE_ID@HOST:PORT, or the id of a known node.")],
 ) -> None:
     """Connect to a peer."""
     peer = peer_text(peer)
@@ -158,14 +159,14 @@ def connect(
     typer.echo(f"connected to {peer.partition('@')[0]}")
 
 
-def disconnect(node: Node, peer: Annotated[str, typer.Argument(help="The peer's node id.")]) -> None:
+def disconnect(node: CommandClient, peer: Annotated[str, typer.Argument(help="The peer's node id.")]) -> None:
     """Disconnect a peer, and stop dialling a persistent one. A peer with channels is reconnected."""
     node_id = peer_text(peer).partition("@")[0]
     node.disconnect(node_id=node_id)
     typer.echo(f"disconnected from {node_id}")
 
 
-def channels(node: Node, as_json: AsJson = False) -> None:
+def channels(node: CommandClient, as_json: AsJson = False) -> None:
     """List channels with their outbound and inbound liquidity."""
     seen = node.channels()
     if as_json:
@@ -179,8 +180,8 @@ def channels(node: Node, as_json: AsJson = False) -> None:
                 each["node_id"][:16],
                 each["state"],
                 f"{each['capacity_sat']:,}",
-                shown_sat(each["spendable_msat"]),
-                shown_sat(each["receivable_msat"]),
+                format_sat(each["spendable_msat"]),
+                format_sat(each["receivable_msat"]),
             )
             for each in seen
         ),
@@ -190,7 +191,7 @@ def channels(node: Node, as_json: AsJson = False) -> None:
 
 
 def open_channel(
-    node: Node,
+    node: CommandClient,
     channels: ChannelPairs,
     private: Private = False,
     sat_per_vbyte: SatPerVbyte = None,
@@ -204,7 +205,7 @@ def open_channel(
     wanted = peers_and_amounts(channels)
     many = "a channel" if len(wanted) == 1 else f"{len(wanted)} channels"
     names = " and ".join(f"{sat:,} sat with {peer.partition('@')[0]}" for peer, sat in wanted)
-    ask_first(f"Open {many} of {names}?", yes=yes)
+    confirm_spending(f"Open {many} of {names}?", yes=yes)
     made = node.within(OPEN_ANSWER_S).openmany(
         channels=connected(node, wanted, private=private, zero_conf=zero_conf),
         feerate_per_kw=given_per_kw(sat_per_vbyte),
@@ -214,7 +215,7 @@ def open_channel(
 
 
 def connected(
-    node: Node, wanted: list[tuple[str, int]], *, private: bool, zero_conf: bool = False
+    node: CommandClient, wanted: list[tuple[str, int]], *, private: bool, zero_conf: bool = False
 ) -> list[ChannelRequest]:
     """Connects to the peers; returns the channels as the API takes them."""
     here = {each["node_id"] for each in node.peers() if each["connected"]}
@@ -246,7 +247,7 @@ def peers_and_amounts(words: list[str]) -> list[tuple[str, int]]:
 
 
 def close(
-    node: Node,
+    node: CommandClient,
     channel: ChannelName,
     force: Annotated[
         bool,
@@ -264,9 +265,9 @@ def close(
     if force and to is not None:
         raise Refused("--to cannot be used with --force: a force close always pays the wallet")
     found = find_channel(node.channels(), channel)
-    ours = f"{shown_sat(found['local_msat'])} sat of local balance"
+    ours = f"{format_sat(found['local_msat'])} sat of local balance"
     how = "FORCE CLOSE" if force else "Close"
-    ask_first(f"{how} the channel with {found['node_id']}, {ours}?", yes=yes)
+    confirm_spending(f"{how} the channel with {found['node_id']}, {ours}?", yes=yes)
     if force:
         node.forceclose(found["channel_id"])
     else:
@@ -287,7 +288,7 @@ def _close_outcome(channel: ChannelInfo, *, force: bool) -> str:
 
 
 def pay(
-    node: Node,
+    node: CommandClient,
     bolt11: Annotated[
         str,
         typer.Argument(
@@ -341,8 +342,8 @@ def pay(
     items = f"{bolt12['quantity']} of " if bolt12 and (bolt12["quantity"] or 1) > 1 else ""
     text = f" for {items}{quoted(wanted['description'])}" if wanted["description"] else ""
     issuer = f", who claims to be {quoted(bolt12['issuer'], 60)}," if bolt12 and bolt12["issuer"] else ""
-    ask_first(
-        f"Pay {shown_sat(asked_msat)} sat to {wanted['node_id']}{issuer}{text}".rstrip(",") + "?", yes=yes
+    confirm_spending(
+        f"Pay {format_sat(asked_msat)} sat to {wanted['node_id']}{issuer}{text}".rstrip(",") + "?", yes=yes
     )
     assert wanted["payment_hash"] is not None, "every invoice has one"
     with _unless_in_flight(node, wanted["payment_hash"]), waiting("paying"):
@@ -357,7 +358,7 @@ def pay(
 
 
 def send(
-    node: Node,
+    node: CommandClient,
     to: Annotated[str, typer.Argument(metavar="NODE_ID", help="The payee.")],
     sat: Annotated[str, typer.Argument(help=AMOUNT_HELP)],
     timeout_s: Annotated[
@@ -376,7 +377,7 @@ def send(
     """Pay a node without an invoice (keysend)."""
     amount_msat, records = parse_msat(sat, "amount"), custom_records(message, record or [])
     to = peer_text(to).partition("@")[0]
-    ask_first(f"Send {shown_sat(amount_msat)} sat to {to}?", yes=yes)
+    confirm_spending(f"Send {format_sat(amount_msat)} sat to {to}?", yes=yes)
     with waiting("paying"):
         result = node.within(timeout_s + ANSWER_MARGIN_S).keysend(
             to, amount_msat, timeout_s=timeout_s, custom_records=records or None
@@ -385,7 +386,7 @@ def send(
 
 
 def invoice(
-    node: Node,
+    node: CommandClient,
     sat: Annotated[str | None, typer.Argument(help=f"{AMOUNT_HELP} If omitted, the payer chooses.")] = None,
     description: Annotated[str, typer.Option("--for", help="Description shown to the payer.")] = "",
     expiry_s: Annotated[int, typer.Option(min=1, help="Seconds until the invoice expires.")] = 3_600,
@@ -403,7 +404,7 @@ def invoice(
     typer.echo(made["bolt11"])
 
 
-def payments(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
+def payments(node: CommandClient, count: Count = SHOWN, as_json: AsJson = False) -> None:
     """List outgoing payments."""
     seen = node.payments(count=count)
     if as_json:
@@ -415,8 +416,8 @@ def payments(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
             (
                 each["payment_hash"][:16],
                 "ourselves" if each["to_ourselves"] else each["destination"][:16],
-                shown_sat(each["amount_msat"]),
-                shown_sat(each["fee_msat"]),
+                format_sat(each["amount_msat"]),
+                format_sat(each["fee_msat"]),
                 f"failed: {each['reason']}" if each["status"] == "failed" else each["status"],
                 purpose(each),
             )
@@ -426,7 +427,7 @@ def payments(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
     )
 
 
-def invoices(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
+def invoices(node: CommandClient, count: Count = SHOWN, as_json: AsJson = False) -> None:
     """List invoices."""
     seen = node.invoices(count=count)
     if as_json:
@@ -439,7 +440,7 @@ def invoices(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
                 each["payment_hash"][:16],
                 time.strftime("%Y-%m-%d %H:%M", time.localtime(each["created_s"])),
                 _asked(each),
-                shown_sat(each["received_msat"] or each["held_msat"]),
+                format_sat(each["received_msat"] or each["held_msat"]),
                 "expired" if each["expired"] else each["state"],
                 purpose(each),
             )
@@ -452,11 +453,11 @@ def invoices(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
 def _asked(received: InvoiceInfo) -> str:
     if received["amount_msat"] is None:
         return "-" if received["keysend"] else "any"
-    return shown_sat(received["amount_msat"])
+    return format_sat(received["amount_msat"])
 
 
 @contextmanager
-def _unless_in_flight(node: Node, payment_hash: str) -> Iterator[None]:
+def _unless_in_flight(node: CommandClient, payment_hash: str) -> Iterator[None]:
     """A payment that the payee holds must not read like a failure, or people pay another way as well."""
     try:
         yield
@@ -481,7 +482,7 @@ def _print_outcome(result: PaymentOutcome, *, as_json: bool) -> None:
         print_json(result)
     elif result["status"] == "settled":
         typer.echo(
-            f"paid in {result['duration_ms'] / 1_000:.1f} s, {shown_sat(result['fee_msat'])} sat of fees"
+            f"paid in {result['duration_ms'] / 1_000:.1f} s, {format_sat(result['fee_msat'])} sat of fees"
         )
         typer.echo(f"preimage {result['preimage']}")
     else:
@@ -513,7 +514,7 @@ def find_channel(known: list[ChannelInfo], name: str) -> ChannelInfo:
     return found[0]
 
 
-def ask_first(question: str, *, yes: bool) -> None:
+def confirm_spending(question: str, *, yes: bool) -> None:
     """Ask for confirmation before money moves."""
     if yes:
         return
@@ -523,7 +524,7 @@ def ask_first(question: str, *, yes: bool) -> None:
     typer.confirm(question, abort=True)
 
 
-def shown_sat(msat: int) -> str:
+def format_sat(msat: int) -> str:
     """Whole satoshis, with the fraction if there is one."""
     whole, rest = divmod(abs(msat), SAT)
     return f"{'-' if msat < 0 else ''}{whole:,}" + (f".{rest:03}" if rest else "")
@@ -565,9 +566,9 @@ def print_table(
     """`aside`: the columns that move below their row first in a narrow terminal. A pipe gets one line per row."""
     from rich.console import Console  # noqa: PLC0415 - a frontend never needs it
 
-    from node.operations.layout import Listing  # noqa: PLC0415 - as above
+    from node.operations.layout import ResponsiveTable  # noqa: PLC0415 - as above
 
-    listing, console = Listing(columns, rows, aside), Console()
+    listing, console = ResponsiveTable(columns, rows, aside), Console()
     if not listing.rows:
         typer.echo(empty)
     elif sys.stdout.isatty():

@@ -12,9 +12,9 @@ import typer
 
 from node.errors import Refused
 from node.inputs.text import csv_cell
-from node.operations.accounts import DAY_S, Period, Row, activity, statement
-from node.operations.asking import Node, asks
-from node.operations.daily import SHOWN, AsJson, Count, print_json, print_table, shown_sat
+from node.operations.accounts import DAY_S, StatementPeriod, StatementRow, activity, statement
+from node.operations.daily import SHOWN, AsJson, Count, format_sat, print_json, print_table
+from node.operations.node_options import CommandClient, with_node_options
 from node.schema.accounting import DayTotals
 
 MONTH_DAYS = 30
@@ -25,11 +25,11 @@ CSV_COLUMNS = (
 )
 EARNED: dict[str, Callable[[int], str]] = {  # the columns of `earned`, each with its format
     "forwards": "{:,}".format,
-    "volume": shown_sat,
-    "earned": shown_sat,
-    "rebalance fees": shown_sat,
+    "volume": format_sat,
+    "earned": format_sat,
+    "rebalance fees": format_sat,
     "sent": "{:,}".format,
-    "fees paid": shown_sat,
+    "fees paid": format_sat,
     "received": "{:,}".format,
 }
 
@@ -41,11 +41,11 @@ Until = Annotated[datetime | None, typer.Option(formats=["%Y-%m-%d"], help="Last
 
 def register(app: typer.Typer) -> None:
     for command in (forwards, earned, history):
-        app.command(rich_help_panel="Accounting")(asks(command))
+        app.command(rich_help_panel="Accounting")(with_node_options(command))
 
 
 def forwards(
-    node: Node,
+    node: CommandClient,
     count: Count = SHOWN,
     failed: Annotated[
         bool, typer.Option("--failed", help="List failed forwards and their reasons instead.")
@@ -64,9 +64,9 @@ def forwards(
                 _time(each["ended_s"]),
                 each["in_channel"] or "-",
                 each["out_channel"] or "-",
-                shown_sat(each["out_msat"]),
+                format_sat(each["out_msat"]),
                 f"{each['took_ms'] / 1_000:.1f} s",
-                each["reason"].replace("_", " ") or shown_sat(each["fee_msat"]),
+                each["reason"].replace("_", " ") or format_sat(each["fee_msat"]),
             )
             for each in reversed(seen)
         ),
@@ -76,7 +76,7 @@ def forwards(
 
 
 def earned(
-    node: Node,
+    node: CommandClient,
     since: Since = None,
     until: Until = None,
     as_json: AsJson = False,
@@ -109,7 +109,7 @@ def _figures(day: DayTotals) -> tuple[int, ...]:
 
 
 def history(
-    node: Node,
+    node: CommandClient,
     as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV.")] = False,
     since: Since = None,
     until: Until = None,
@@ -123,7 +123,7 @@ def history(
     """
     first, last = _span(since, until)
     # without --until, also what a clock that was ahead has dated in the future
-    period = Period(_start_s(first), _start_s(last) + DAY_S if until else math.inf)
+    period = StatementPeriod(_start_s(first), _start_s(last) + DAY_S if until else math.inf)
     if as_csv:
         now_s = datetime.now(UTC).timestamp()
         write_csv(sys.stdout, statement(node, period, now_s, each_forward=each_forward))
@@ -134,8 +134,8 @@ def history(
             (
                 _time(row.time_s),
                 row.what,
-                shown_sat(row.msat),
-                shown_sat(row.fee_msat),
+                format_sat(row.msat),
+                format_sat(row.fee_msat),
                 (row.payment_hash or row.txid)[:16],
                 NODE_ID.sub(r"\1", row.counterparty),
                 row.description,
@@ -147,7 +147,7 @@ def history(
     )
 
 
-def write_csv(out: TextIO, rows: Iterable[Row]) -> None:
+def write_csv(out: TextIO, rows: Iterable[StatementRow]) -> None:
     writer = csv.writer(out)
     writer.writerow(CSV_COLUMNS)
     for row in rows:

@@ -23,7 +23,7 @@ PROPERTIES = "Id,ActiveState,ExecStart,ExecMainStartTimestampMonotonic"
 POLL_S = 0.25
 
 
-class HostService(NamedTuple):
+class InstalledService(NamedTuple):
     """`command`: of its ExecStart. `is_stale`: it was started before the package was installed."""
 
     name: str
@@ -76,11 +76,11 @@ class HostService(NamedTuple):
 
 
 def _not_answering(config: BackendConfig) -> str:
-    from node.runtime.http.api_client import NobodyAnswers, api_of, backend_at  # noqa: PLC0415 - a frontend never needs it
+    from node.runtime.http.api_client import BackendUnreachable, api_of, backend_at  # noqa: PLC0415 - a frontend never needs it
 
     try:
         return "" if backend_at(api_of(config)).role()["leader"] else "it is taking over"
-    except NobodyAnswers:
+    except BackendUnreachable:
         # A standby that was set up by hand opens its API only under a leader of 0.4.0 or later.
         may_lack_api = config.database and not config.cluster.is_managed
         return "" if may_lack_api and is_alive(config.admin) else "its API does not answer"
@@ -94,7 +94,7 @@ def has_systemd() -> bool:
     return SYSTEMD_RUNS.is_dir()
 
 
-def active() -> list[HostService]:
+def active() -> list[InstalledService]:
     """In the order in which to restart them: the backend last. Raises Refused."""
     runtime = SystemRuntime(lambda *_: None)
     booted_s, found = runtime.now() - runtime.monotonic(), []
@@ -102,7 +102,7 @@ def active() -> list[HostService]:
         start = re.search(r"path=(.*?) ; argv\[\]=(.*?) ;", unit.get("ExecStart", ""))
         if start and unit["ActiveState"] in ("active", "activating", "reloading"):
             started_s = booted_s + int(unit["ExecMainStartTimestampMonotonic"]) / 1e6
-            found.append(HostService(unit["Id"], Path(start[1]), start[2], started_s < installed_s()))
+            found.append(InstalledService(unit["Id"], Path(start[1]), start[2], started_s < installed_s()))
     ours = [each for each in found if each.program.name in ("lnnode", "lntor", "lnd-api")]
     return sorted(ours, key=lambda each: (each.kind == "backend", each.name))
 

@@ -14,7 +14,7 @@ BLANK = ("", "-")
 NUMBER = re.compile(r"[-+]?[\d,]{1,21}(\.\d+)?( %)?|any")
 
 
-class Listing:
+class ResponsiveTable:
     """A table for `rich` to print. A cell that is a `Text` keeps its style; no other is read as markup."""
 
     def __init__(

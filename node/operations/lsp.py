@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from node.operations.asking import Node, asks
-from node.operations.daily import SHOWN, AsJson, Count, print_json, print_table, shown_sat
+from node.operations.daily import SHOWN, AsJson, Count, format_sat, print_json, print_table
+from node.operations.node_options import CommandClient, with_node_options
 from node.schema.lsp import LspOrderInfo
 
 app = typer.Typer(no_args_is_help=True)
@@ -18,7 +18,7 @@ def _lsp() -> None:
 
 
 def orders(
-    node: Node,
+    node: CommandClient,
     state: Annotated[str, typer.Option(help="Only these: waiting, expired, opened, paid or failed.")] = "",
     count: Count = SHOWN,
     as_json: AsJson = False,
@@ -32,7 +32,7 @@ def orders(
     print_table(columns, map(_row, reversed(found)), "no orders", aside=("note",))
 
 
-app.command()(asks(orders))
+app.command()(with_node_options(orders))
 
 
 def _row(order: LspOrderInfo) -> tuple[str, ...]:
@@ -43,7 +43,7 @@ def _row(order: LspOrderInfo) -> tuple[str, ...]:
         order["node_id"][:16],
         order["state"],
         f"{order['capacity_sat']:,}" if order["capacity_sat"] else "-",
-        shown_sat(order["fee_msat"]) if order["fee_msat"] else "-",
-        shown_sat(order["paid_msat"]),
+        format_sat(order["fee_msat"]) if order["fee_msat"] else "-",
+        format_sat(order["paid_msat"]),
         order["failure"] or (f"keep open until block {height}" if height else ""),
     )

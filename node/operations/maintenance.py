@@ -7,17 +7,17 @@ import typer
 
 from node.errors import Refused
 from node.inputs.text import printable
-from node.operations.asking import Node, asks
 from node.operations.daily import (
     AsJson,
     ChannelName,
     channel_name,
     find_channel,
+    format_sat,
     per_kw,
     print_json,
     print_table,
-    shown_sat,
 )
+from node.operations.node_options import CommandClient, with_node_options
 from node.runtime.config.loading import load_backend
 from node.schema.closing import ForceCloseInfo
 
@@ -26,10 +26,10 @@ COPY_TIMEOUT_S = 3_600.0  # a large database on a slow disk
 
 def register(app: typer.Typer) -> None:
     for command in (alarms, waits, closes, bump, htlcs, backup):
-        app.command(rich_help_panel="Monitoring and maintenance")(asks(command))
+        app.command(rich_help_panel="Monitoring and maintenance")(with_node_options(command))
 
 
-def alarms(node: Node, as_json: AsJson = False) -> None:
+def alarms(node: CommandClient, as_json: AsJson = False) -> None:
     """List conditions that need attention. Exits with 1 if one is urgent."""
     seen = node.alarms()
     if as_json:
@@ -45,7 +45,7 @@ def alarms(node: Node, as_json: AsJson = False) -> None:
 
 
 def waits(
-    node: Node,
+    node: CommandClient,
     overdue: Annotated[bool, typer.Option("--overdue", help="Show only what has an alarm.")] = False,
     as_json: AsJson = False,
 ) -> None:
@@ -70,7 +70,7 @@ def waits(
     )
 
 
-def closes(node: Node, as_json: AsJson = False) -> None:
+def closes(node: CommandClient, as_json: AsJson = False) -> None:
     """List force closes with their unswept outputs and deadlines."""
     seen = node.closes(mempool=True)["closes"]
     if as_json:
@@ -100,7 +100,7 @@ def _claims(close: ForceCloseInfo) -> list[tuple[str, ...]]:
 
 
 def bump(
-    node: Node,
+    node: CommandClient,
     channel: ChannelName,
     sat_per_vbyte: Annotated[float, typer.Argument(min=1, help="Minimum feerate in sat/vB.")],
 ) -> None:
@@ -111,7 +111,7 @@ def bump(
 
 
 def htlcs(
-    node: Node,
+    node: CommandClient,
     payment_hash: Annotated[str, typer.Argument(help="Show only the HTLCs of this payment.")] = "",
     as_json: AsJson = False,
 ) -> None:
@@ -127,7 +127,7 @@ def htlcs(
                 each["payment_hash"][:16],
                 each["node_id"][:16],
                 each["direction"],
-                shown_sat(each["amount_msat"]),
+                format_sat(each["amount_msat"]),
                 str(each["blocks_left"]),
                 each["waits_for"] or "-",
             )
@@ -138,7 +138,7 @@ def htlcs(
 
 
 def backup(
-    node: Node,
+    node: CommandClient,
     places: Annotated[
         list[Path],
         typer.Argument(

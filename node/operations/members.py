@@ -10,10 +10,10 @@ from typing import Annotated, TypedDict, get_args
 import typer
 
 from node import certs
-from node.errors import Ended, Invalid
-from node.operations.asking import Node, asks
+from node.errors import FatalError, Invalid
 from node.operations.daily import PIPED_WIDTH
 from node.operations.durations import seconds
+from node.operations.node_options import CommandClient, with_node_options
 from node.schema.cluster import FormerMember, MembershipInfo, TokenRole
 
 POLL_S = 0.25
@@ -35,13 +35,13 @@ class _TokenArguments(TypedDict, total=False):
 
 def register(app: typer.Typer) -> None:
     for command in (token, revoke_token, members, remove, balancers):
-        app.command(rich_help_panel="Cluster")(asks(command))
+        app.command(rich_help_panel="Cluster")(with_node_options(command))
     for upkeep in (renew, rotate):
-        certs.app.command()(asks(upkeep))
+        certs.app.command()(with_node_options(upkeep))
 
 
 def token(
-    node: Node,
+    node: CommandClient,
     role: Annotated[
         str, typer.Option(help="What the new member is: frontend, standby, balancer or tor.")
     ] = "frontend",
@@ -99,14 +99,14 @@ def token(
 
 
 def revoke_token(
-    node: Node, token_id: Annotated[str, typer.Argument(help="Its id, as in `lnnode members`.")]
+    node: CommandClient, token_id: Annotated[str, typer.Argument(help="Its id, as in `lnnode members`.")]
 ) -> None:
     """Revoke an unused or reusable join token. Members that have joined stay."""
     revoked = node.revoketoken(token_id=token_id)
     typer.echo(f"the {revoked['role']} token {revoked['id']} is revoked")
 
 
-def members(node: Node, as_json: AsJson = False) -> None:
+def members(node: CommandClient, as_json: AsJson = False) -> None:
     """List the cluster's members, their state and their certificates."""
     view = node.members()
     if as_json:
@@ -168,7 +168,7 @@ def _has_departed(member: FormerMember) -> bool:
 
 
 def remove(
-    node: Node, name: Annotated[str, typer.Argument(help="Its name, as in `lnnode members`.")]
+    node: CommandClient, name: Annotated[str, typer.Argument(help="Its name, as in `lnnode members`.")]
 ) -> None:
     """Remove a member and revoke its certificates. Drain a frontend first to move its peers gradually."""
     removed = node.remove(name=name)
@@ -186,7 +186,7 @@ def remove(
 
 
 def balancers(
-    node: Node,
+    node: CommandClient,
     add: Annotated[
         list[str] | None, typer.Option(help="An IP address or network to trust. Repeatable.")
     ] = None,
@@ -200,7 +200,7 @@ def balancers(
 
 
 def renew(
-    node: Node,
+    node: CommandClient,
     name: Annotated[str, typer.Argument(help="The member. If omitted, all.")] = "",
     wait: Wait = "60s",
 ) -> None:
@@ -214,7 +214,7 @@ def renew(
     typer.echo(f"{'renewed' if _await(node, pending, wait_s) else 'renewing'}: {', '.join(names)}")
 
 
-def rotate(node: Node, wait: Wait = "60s") -> None:
+def rotate(node: CommandClient, wait: Wait = "60s") -> None:
     """Replace the cluster's CA and all certificates, without closing a link."""
     wait_s = seconds(wait)
     node.rotate_ca()
@@ -233,8 +233,8 @@ def rotate(node: Node, wait: Wait = "60s") -> None:
         typer.echo("CA rotation begun; `lnnode members` shows its progress")
 
 
-def _await(node: Node, pending: Callable[[MembershipInfo], list[str]], wait_s: float) -> bool:
-    """Whether it waited. Raises Ended if somebody is still missing then."""
+def _await(node: CommandClient, pending: Callable[[MembershipInfo], list[str]], wait_s: float) -> bool:
+    """Whether it waited. Raises FatalError if somebody is still missing then."""
     if not wait_s:
         return False
     for _ in range(int(wait_s / POLL_S)):
@@ -242,7 +242,7 @@ def _await(node: Node, pending: Callable[[MembershipInfo], list[str]], wait_s: f
             return True
         time.sleep(POLL_S)
     if missing := pending(node.members()):
-        raise Ended(
+        raise FatalError(
             f"still waiting for {', '.join(missing)} after {wait_s:g} s; it goes on by itself once each is "
             "running or removed"
         )

@@ -12,7 +12,6 @@ import typer
 from node.errors import Invalid, Refused
 from node.inputs.amounts import parse_msat
 from node.inputs.text import quoted
-from node.operations.asking import Node, asks
 from node.operations.daily import (
     AMOUNT_HELP,
     ANSWER_MARGIN_S,
@@ -21,14 +20,15 @@ from node.operations.daily import (
     Count,
     MaxFee,
     Yes,
-    ask_first,
+    confirm_spending,
+    format_sat,
     print_json,
     print_pairs,
     print_table,
-    shown_sat,
     waiting,
 )
 from node.operations.durations import seconds
+from node.operations.node_options import CommandClient, with_node_options
 from node.payment.bolt12 import pasted
 from node.schema.invoices import Bolt11Info
 from node.schema.offers import Bolt12Info, OfferInfo, RefundInfo
@@ -58,18 +58,18 @@ QrFile = Annotated[
 
 def register(app: typer.Typer) -> None:
     panel = "Channels and payments"
-    app.command(rich_help_panel=panel)(asks(decode))
+    app.command(rich_help_panel=panel)(with_node_options(decode))
     for group, name, commands in (
         (offer_app, "offer", (create_offer, list_offers, show_offer, disable_offer)),
         (refund_app, "refund", (create_refund, list_refunds, show_refund, disable_refund, claim_refund)),
     ):
         for command in commands:
-            group.command(command.__name__.partition("_")[0])(asks(command))
+            group.command(command.__name__.partition("_")[0])(with_node_options(command))
         app.add_typer(group, name=name, rich_help_panel=panel)
 
 
 def create_offer(
-    node: Node,
+    node: CommandClient,
     sat: Annotated[str | None, typer.Argument(help=f"{AMOUNT_HELP} If omitted, the payer chooses.")] = None,
     description: Annotated[
         str, typer.Option("--for", help="Description shown to the payer. Required with an amount.")
@@ -109,7 +109,7 @@ def _warn_of_problem(offer: OfferInfo) -> None:
         typer.secho(f"this offer may fail to be paid: {problem}", fg="yellow", err=True)
 
 
-def list_offers(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
+def list_offers(node: CommandClient, count: Count = SHOWN, as_json: AsJson = False) -> None:
     """List offers with what they have received."""
     seen = _newest(node.offers, count)
     if as_json:
@@ -121,9 +121,9 @@ def list_offers(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> No
             (
                 each["offer_id"][:SHOWN_ID_DIGITS],
                 _time(each["created_s"]),
-                "any" if each["amount_msat"] is None else shown_sat(each["amount_msat"]),
+                "any" if each["amount_msat"] is None else format_sat(each["amount_msat"]),
                 f"{each['payments']:,}",
-                shown_sat(each["received_msat"]),
+                format_sat(each["received_msat"]),
                 "see alarms" if _problem(each) else each["state"],
                 each["description"],
             )
@@ -133,7 +133,9 @@ def list_offers(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> No
     )
 
 
-def show_offer(node: Node, name: Id, qr: Qr = False, qr_file: QrFile = None, as_json: AsJson = False) -> None:
+def show_offer(
+    node: CommandClient, name: Id, qr: Qr = False, qr_file: QrFile = None, as_json: AsJson = False
+) -> None:
     """Print an offer again, to publish it."""
     _check_image_file(qr_file)
     found = _find_offer(node, name)
@@ -143,17 +145,17 @@ def show_offer(node: Node, name: Id, qr: Qr = False, qr_file: QrFile = None, as_
     _publish(found, qr=qr, qr_file=qr_file, as_json=as_json)
 
 
-def disable_offer(node: Node, name: Id, yes: Yes = False) -> None:
+def disable_offer(node: CommandClient, name: Id, yes: Yes = False) -> None:
     """Refuse all further payments of an offer. This cannot be undone."""
     found = _find_offer(node, name)
     shown = found["offer_id"][:SHOWN_ID_DIGITS]
-    ask_first(f"Disable offer {shown} for {quoted(found['description'])}, for good?", yes=yes)
+    confirm_spending(f"Disable offer {shown} for {quoted(found['description'])}, for good?", yes=yes)
     node.disableoffer(offer_id=found["offer_id"])
     typer.echo(f"offer {shown} is disabled")
 
 
 def create_refund(
-    node: Node,
+    node: CommandClient,
     sat: Annotated[str, typer.Argument(help=AMOUNT_HELP)],
     description: Annotated[str, typer.Option("--for", help="Description shown to the recipient.")],
     issuer: Issuer = "",
@@ -172,7 +174,7 @@ def create_refund(
     _check_image_file(qr_file)
     amount_msat, expiry_s = parse_msat(sat, "amount"), round(seconds(expiry))
     max_fee_msat = None if max_fee_sat is None else parse_msat(max_fee_sat, "--max-fee-sat")
-    ask_first(f"Pay {shown_sat(amount_msat)} sat to whoever claims this refund first?", yes=yes)
+    confirm_spending(f"Pay {format_sat(amount_msat)} sat to whoever claims this refund first?", yes=yes)
     made = node.createrefund(
         amount_msat=amount_msat,
         description=description,
@@ -185,7 +187,7 @@ def create_refund(
     _publish(made, qr=qr, qr_file=qr_file, as_json=as_json)
 
 
-def list_refunds(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
+def list_refunds(node: CommandClient, count: Count = SHOWN, as_json: AsJson = False) -> None:
     """List this node's refunds."""
     seen = _newest(node.refunds, count)
     if as_json:
@@ -197,7 +199,7 @@ def list_refunds(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> N
             (
                 each["refund_id"][:SHOWN_ID_DIGITS],
                 _time(each["expires_at_s"]),
-                shown_sat(each["amount_msat"]),
+                format_sat(each["amount_msat"]),
                 each["state"],
                 each["description"],
             )
@@ -208,7 +210,7 @@ def list_refunds(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> N
 
 
 def show_refund(
-    node: Node, name: Id, qr: Qr = False, qr_file: QrFile = None, as_json: AsJson = False
+    node: CommandClient, name: Id, qr: Qr = False, qr_file: QrFile = None, as_json: AsJson = False
 ) -> None:
     """Print a refund again."""
     _check_image_file(qr_file)
@@ -218,7 +220,7 @@ def show_refund(
     _publish(found, qr=qr, qr_file=qr_file, as_json=as_json)
 
 
-def disable_refund(node: Node, name: Id) -> None:
+def disable_refund(node: CommandClient, name: Id) -> None:
     """Withdraw a refund that nobody has claimed."""
     found = node.disablerefund(refund_id=_find_refund(node, name)["refund_id"])
     shown = found["refund_id"][:SHOWN_ID_DIGITS]
@@ -230,7 +232,7 @@ def disable_refund(node: Node, name: Id) -> None:
 
 
 def claim_refund(
-    node: Node,
+    node: CommandClient,
     refund: Annotated[str, typer.Argument(help="Somebody else's refund: lnr1...")],
     timeout_s: Annotated[float, typer.Option(min=1, help="Seconds to wait for the payment.")] = 60.0,
     as_json: AsJson = False,
@@ -241,7 +243,7 @@ def claim_refund(
     if as_json:
         print_json(claim)
     elif claim["paid"]:
-        typer.echo(f"received {shown_sat(claim['amount_msat'])} sat")
+        typer.echo(f"received {format_sat(claim['amount_msat'])} sat")
     else:
         typer.secho(
             f"not paid yet; `lnnode invoices` lists {claim['payment_hash'][:16]} once it is", err=True
@@ -251,7 +253,7 @@ def claim_refund(
 
 
 def decode(
-    node: Node,
+    node: CommandClient,
     text: Annotated[str, typer.Argument(help="A BOLT 11 invoice, or a BOLT 12 offer, refund or invoice.")],
     as_json: AsJson = False,
 ) -> None:
@@ -269,7 +271,7 @@ def _fields(decoded: Bolt11Info | Bolt12Info) -> Iterator[tuple[str, str]]:
     amount_msat, expires_at_s = decoded["amount_msat"], decoded["expires_at_s"]
     for name, value in decoded.items():
         if name == "amount_msat" and amount_msat is not None:
-            yield "amount", f"{shown_sat(amount_msat)} sat"
+            yield "amount", f"{format_sat(amount_msat)} sat"
         elif name == "expires_at_s" and expires_at_s is not None:
             yield "expires", _time(expires_at_s)
         elif value not in (None, "", []) and name != "bolt12":
@@ -290,11 +292,11 @@ def _newest(read: Callable[..., list[Listed]], count: int) -> list[Listed]:
     return found[:count]
 
 
-def _find_offer(node: Node, name: str) -> OfferInfo:
+def _find_offer(node: CommandClient, name: str) -> OfferInfo:
     return _find({each["offer_id"]: each for each in _newest(node.offers, sys.maxsize)}, "offer", name)
 
 
-def _find_refund(node: Node, name: str) -> RefundInfo:
+def _find_refund(node: CommandClient, name: str) -> RefundInfo:
     return _find({each["refund_id"]: each for each in _newest(node.refunds, sys.maxsize)}, "refund", name)
 
 

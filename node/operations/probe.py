@@ -5,7 +5,7 @@ from contextlib import closing
 
 from node.errors import Refused
 from node.rpc.blocking import connection_to
-from node.rpc.protocol import Api, Endpoint
+from node.rpc.protocol import ApiAccess, ApiEndpoint
 from node.runtime.addresses import join_address, split_address
 
 TIMEOUT_S = 3.0
@@ -14,23 +14,23 @@ MAX_SHOWN = 300
 WILDCARDS = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - read, not bound
 
 
-class Unanswered(Refused):
+class ProbeFailed(Refused):
     """No answer, or one with a status other than 200."""
 
 
 def get(address: str, path: str, timeout_s: float = TIMEOUT_S) -> bytes:
-    """Raises Unanswered."""
+    """Raises ProbeFailed."""
     if not address:
-        raise Unanswered("it has no admin listener")
+        raise ProbeFailed("it has no admin listener")
     try:
-        with closing(connection_to(Endpoint(Api(dialable(address))), timeout_s)) as connection:
+        with closing(connection_to(ApiEndpoint(ApiAccess(dialable(address))), timeout_s)) as connection:
             connection.request("GET", path)
             answer = connection.getresponse()
             body = answer.read(MAX_ANSWER_BYTES)
     except (OSError, ValueError, http.client.HTTPException) as error:
-        raise Unanswered(f"{address}: {getattr(error, 'strerror', None) or error}") from error
+        raise ProbeFailed(f"{address}: {getattr(error, 'strerror', None) or error}") from error
     if answer.status != http.HTTPStatus.OK:
-        raise Unanswered(
+        raise ProbeFailed(
             printable("; ".join(body.decode(errors="replace").splitlines()))[:MAX_SHOWN]
             or f"HTTP {answer.status}"
         )
@@ -40,7 +40,7 @@ def get(address: str, path: str, timeout_s: float = TIMEOUT_S) -> bytes:
 def is_alive(address: str) -> bool:
     try:
         get(address, "/healthz")
-    except Unanswered:
+    except ProbeFailed:
         return False
     return True
 

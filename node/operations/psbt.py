@@ -11,7 +11,6 @@ import typer
 from node.bitcoin.psbt import MAGIC
 from node.errors import Invalid
 from node.inputs.files import decode_text
-from node.operations.asking import Node, asks
 from node.operations.daily import (
     OPEN_ANSWER_S,
     AsJson,
@@ -24,6 +23,7 @@ from node.operations.daily import (
     print_table,
 )
 from node.operations.durations import seconds
+from node.operations.node_options import CommandClient, with_node_options
 from node.schema.opening import PsbtOpen
 
 MAX_PSBT_BYTES = 700_000  # in base64, it fits into a request
@@ -34,9 +34,9 @@ OpenId = Annotated[str, typer.Argument(help="From `lnnode psbt open` or `lnnode 
 
 
 @app.command("open")
-@asks
+@with_node_options
 def open_channels(
-    node: Node,
+    node: CommandClient,
     channels: ChannelPairs,
     private: Private = False,
     timeout: Annotated[str, typer.Option(help="How long the wallet has to sign: 90s, 10m.")] = "10m",
@@ -60,9 +60,9 @@ def open_channels(
 
 
 @app.command()
-@asks
+@with_node_options
 def fund(
-    node: Node,
+    node: CommandClient,
     open_id: OpenId,
     file: Annotated[
         Path,
@@ -74,16 +74,16 @@ def fund(
 
 
 @app.command()
-@asks
-def cancel(node: Node, open_id: OpenId) -> None:
+@with_node_options
+def cancel(node: CommandClient, open_id: OpenId) -> None:
     """Give up an open that waits for its PSBT."""
     node.cancelpsbt(open_id=open_id)
     typer.echo("cancelled; never broadcast a transaction that was signed for it")
 
 
 @app.command("list")
-@asks
-def list_opens(node: Node, as_json: AsJson = False) -> None:
+@with_node_options
+def list_opens(node: CommandClient, as_json: AsJson = False) -> None:
     """List the opens that wait for a signed PSBT."""
     (print_json if as_json else _print_outputs)(node.psbtopens())
 

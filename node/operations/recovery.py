@@ -14,10 +14,10 @@ import typer
 
 from node.errors import Invalid, Refused
 from node.inputs.text import printable
-from node.operations.asking import Node, declare
-from node.operations.daily import Yes, ask_first
+from node.operations.daily import Yes, confirm_spending
 from node.operations.database import become_owner
 from node.operations.launch import commands as launch
+from node.operations.node_options import CommandClient, declare
 from node.operations.wallet_upkeep import POLL_S, follow_rescan, for_core
 from node.runtime.config.default_files import find_node_configs
 from node.runtime.config.loading import load_backend
@@ -62,7 +62,7 @@ def words(
         _write_secret(out, " ".join(words_of(secret)))
         typer.echo(f"wrote {out}. {screen.WARNING}")
     elif screen.is_terminal():
-        ask_first("Show the words that control all funds of this node?", yes=yes)
+        confirm_spending("Show the words that control all funds of this node?", yes=yes)
         screen.show(secret, settings.wallet.birthday_height)
     else:
         raise Refused(
@@ -207,19 +207,19 @@ def _checked(words_file: Path | None, backups: Sequence[Path]) -> tuple[bytes, b
 def _set_up(
     secrets: tuple[bytes, bytes], birthday: int | None, follow: Callable[[Path], None], setup: dict[str, Any]
 ) -> None:
-    from node.operations.launch.init import Restore  # noqa: PLC0415 - loads much
+    from node.operations.launch.init import RestoreSource  # noqa: PLC0415 - loads much
 
     seed, sealed = secrets
-    launch.init(**setup, restore=Restore(seed, birthday, sealed, follow))
+    launch.init(**setup, restore=RestoreSource(seed, birthday, sealed, follow))
 
 
 def _put_back(config: Path, secret: bytes, sealed: bytes, birthday: int | None) -> bool:
     """Seed and backup, for a configuration that was written by hand. Returns whether the node runs."""
     from node.backend.store.identity import write_durably  # noqa: PLC0415 - a frontend never needs it
     from node.operations.launch import seed  # noqa: PLC0415 - as above
-    from node.runtime.http.api_client import NobodyAnswers  # noqa: PLC0415 - as above
+    from node.runtime.http.api_client import BackendUnreachable  # noqa: PLC0415 - as above
 
-    settings, node = load_backend(config), Node.at("", config=config)
+    settings, node = load_backend(config), CommandClient.at("", config=config)
     seed.plan(settings, secret)
     if not (path := settings.directory / seed.FILE).exists():
         settings.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -228,7 +228,7 @@ def _put_back(config: Path, secret: bytes, sealed: bytes, birthday: int | None) 
         typer.echo(f"wrote {path}")
     try:
         node.getinfo()
-    except NobodyAnswers:
+    except BackendUnreachable:
         if sealed:
             become_owner(settings.directory)
             seed.place_backup(settings, sealed)
@@ -242,7 +242,7 @@ def _put_back(config: Path, secret: bytes, sealed: bytes, birthday: int | None) 
 
 
 def _follow(config: Path, *, backups: Sequence[Path], peers: Sequence[str], birthday: int | None) -> None:
-    node = Node.at("", config=config)
+    node = CommandClient.at("", config=config)
     status = node.walletstatus()
     if birthday is not None and (status["birthday_height"] is None or birthday < status["birthday_height"]):
         node.rescan(from_height=birthday)
@@ -271,7 +271,7 @@ def _follow(config: Path, *, backups: Sequence[Path], peers: Sequence[str], birt
         raise Refused("; ".join(failures))
 
 
-def _import_all(node: Node, backups: Sequence[Path]) -> list[RecoveryProgress]:
+def _import_all(node: CommandClient, backups: Sequence[Path]) -> list[RecoveryProgress]:
     """The channels that are being recovered. Of several backups, one that can be read is enough."""
     failures = []
     for each in backups:
@@ -286,7 +286,7 @@ def _import_all(node: Node, backups: Sequence[Path]) -> list[RecoveryProgress]:
     return node.recover()
 
 
-def _import(node: Node, backup: Path) -> None:
+def _import(node: CommandClient, backup: Path) -> None:
     try:
         node.recover(source=str(backup.absolute()))
     except Refused:
@@ -296,7 +296,7 @@ def _import(node: Node, backup: Path) -> None:
         node.restorebackup(backups=[backup.read_bytes().hex()])
 
 
-def _connect(node: Node, peers: Sequence[str]) -> list[str]:
+def _connect(node: CommandClient, peers: Sequence[str]) -> list[str]:
     """Why some could not be reached; one that answers is enough."""
     failures = []
     for each in peers:

@@ -9,22 +9,22 @@ import typer
 from node.errors import Refused
 from node.inputs.amounts import parse_msat
 from node.inputs.text import printable
-from node.operations.asking import Node, asks
 from node.operations.daily import (
     AMOUNT_HELP,
     ANSWER_MARGIN_S,
     AsJson,
     MaxFee,
     Yes,
-    ask_first,
     channel_name,
+    confirm_spending,
     find_channel,
+    format_sat,
     is_named,
     print_json,
     print_table,
-    shown_sat,
     waiting,
 )
+from node.operations.node_options import CommandClient, with_node_options
 from node.schema.forwards import ChannelPolicy, DefaultPolicy, FeePolicies, PeerPolicy, ValueSources
 
 DEFAULT = "default"
@@ -56,11 +56,11 @@ class Policies(TypedDict):
 
 def register(app: typer.Typer) -> None:
     for command in (fees, rebalance):
-        app.command(rich_help_panel="Routing")(asks(command))
+        app.command(rich_help_panel="Routing")(with_node_options(command))
 
 
 def fees(
-    node: Node,
+    node: CommandClient,
     of: Annotated[
         str | None,
         typer.Argument(
@@ -123,7 +123,7 @@ def fees(
 
 
 def rebalance(
-    node: Node,
+    node: CommandClient,
     out: Annotated[str, typer.Argument(metavar="FROM", help="The channel to send from.")],
     into: Annotated[str, typer.Argument(metavar="TO", help="The channel to receive on.")],
     sat: Annotated[str, typer.Argument(help=AMOUNT_HELP)],
@@ -138,9 +138,9 @@ def rebalance(
     amount_msat, max_fee_msat = parse_msat(sat, "amount"), _msat(max_fee_sat, "--max-fee-sat")
     known = node.channels()
     first, last = find_channel(known, out), find_channel(known, into)
-    cost = "one percent" if max_fee_msat is None else f"{shown_sat(max_fee_msat)} sat"
-    moved = f"{shown_sat(amount_msat)} sat"
-    ask_first(
+    cost = "one percent" if max_fee_msat is None else f"{format_sat(max_fee_msat)} sat"
+    moved = f"{format_sat(amount_msat)} sat"
+    confirm_spending(
         f"Move {moved} from {channel_name(first)} to {channel_name(last)}, for fees of {cost} at most?",
         yes=yes,
     )
@@ -155,7 +155,7 @@ def rebalance(
     if as_json:
         print_json(result)
     elif result["status"] == "settled":
-        typer.echo(f"moved {moved} for {shown_sat(result['fee_msat'])} sat of fees")
+        typer.echo(f"moved {moved} for {format_sat(result['fee_msat'])} sat of fees")
     else:
         typer.secho(f"not moved: {printable(result['reason'])}", fg="red", err=True)
     if result["status"] != "settled":
@@ -196,7 +196,7 @@ def _only(seen: FeePolicies, scope: PolicyScope) -> Policies:
     }
 
 
-def _print(node: Node, seen: Policies) -> None:
+def _print(node: CommandClient, seen: Policies) -> None:
     """With how much of each channel is ours: what fees are to steer."""
     ours = {c["channel_id"]: f"{c['local_msat'] // (c['capacity_sat'] * 10)} %" for c in node.channels()}
     print_table(
@@ -224,7 +224,7 @@ def _terms(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: ValueSourc
     ppm: int | str = each.get("ppm", "-")
     delta: int | str = each.get("cltv_delta", "-")
     is_disabled: bool = each.get("disabled", False)
-    off = [f"{shown_sat(off_msat)} sat" if off_msat else "", f"{off_ppm} ppm" if off_ppm else ""]
+    off = [f"{format_sat(off_msat)} sat" if off_msat else "", f"{off_ppm} ppm" if off_ppm else ""]
     return (
         _shown(each.get("base_msat")),
         str(ppm),
@@ -247,7 +247,7 @@ def _nearer(sources: ValueSources) -> str:
 
 
 def _shown(msat: int | None) -> str:
-    return "-" if msat is None else shown_sat(msat)
+    return "-" if msat is None else format_sat(msat)
 
 
 def _msat(text: str | None, option: str) -> int | None:

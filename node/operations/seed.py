@@ -8,12 +8,12 @@ import typer
 
 from node.errors import Invalid, Refused
 from node.inputs.files import read_text
-from node.operations.daily import ask_first
+from node.operations.daily import confirm_spending
 from node.runtime import seed_file
-from node.runtime.seed_file import Encrypted, Method
+from node.runtime.seed_file import EncryptedSeed, Method
 
 if TYPE_CHECKING:
-    from node.operations.launch.seed_place import SeedPlace
+    from node.operations.launch.seed_storage import SeedStorage
 
 MIN_PASSPHRASE = 10  # characters
 
@@ -46,7 +46,9 @@ def encrypt(
         )
     place.check_credentials_arrive()
     seed = seed_file.read(place.path)
-    ask_first("If the key is lost, only the recovery words (`lnnode words`) help. Do you have them?", yes=yes)
+    confirm_spending(
+        "If the key is lost, only the recovery words (`lnnode words`) help. Do you have them?", yes=yes
+    )
     method: Method = "systemd" if systemd else "passphrase"
     secret = place.credential() if systemd else _new_passphrase(passphrase_file)
     if place.has_unit and not systemd:
@@ -74,7 +76,7 @@ def unlock(config: Config = None, passphrase_file: PassphraseFile = None) -> Non
     """After a reboot: give the backend's unit the passphrase, and start it."""
     place = _place(config)
     found = seed_file.parse(place.path)
-    if not isinstance(found, Encrypted) or found.method != "passphrase":
+    if not isinstance(found, EncryptedSeed) or found.method != "passphrase":
         raise Refused(f"{place.path}: has no passphrase, so there is nothing to unlock")
     if not place.has_unit:
         raise Refused(
@@ -89,10 +91,10 @@ def unlock(config: Config = None, passphrase_file: PassphraseFile = None) -> Non
     typer.echo("started lnnode-backend.service; it can restart by itself until the next reboot")
 
 
-def _place(config: Path | None) -> "SeedPlace":
-    from node.operations.launch.seed_place import SeedPlace  # noqa: PLC0415 - a frontend never needs it
+def _place(config: Path | None) -> "SeedStorage":
+    from node.operations.launch.seed_storage import SeedStorage  # noqa: PLC0415 - a frontend never needs it
 
-    return SeedPlace(config)
+    return SeedStorage(config)
 
 
 def _given(file: Path | None, prompt: str) -> str:

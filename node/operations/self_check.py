@@ -14,18 +14,18 @@ from node.operations.doctor import checks as doctor
 from node.operations.doctor import database as doctor_database
 from node.operations.doctor import link as doctor_link
 from node.operations.doctor import tor as doctor_tor
-from node.operations.doctor.finding import Finding, Level, bad
-from node.operations.probe import Unanswered, get, printable
+from node.operations.doctor.finding import Finding, Severity, bad
+from node.operations.probe import ProbeFailed, get, printable
 from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.membership import joining
 from node.runtime.release import release
-from node.runtime.tls.certificates import Role
+from node.runtime.tls.certificates import MemberRole
 
 PATH = "/checkz"
 TIMEOUT_S = 30.0
 
 
-class Report(Struct, frozen=True):
+class SelfCheckReport(Struct, frozen=True):
     """It is served without authentication, so it holds nothing but problems and public facts."""
 
     problems: tuple[Finding, ...] = ()
@@ -45,7 +45,7 @@ async def answer(
     `socks`: the proxy that a frontend dials through.
     """
     if config is None:
-        return msgspec.json.encode(Report())
+        return msgspec.json.encode(SelfCheckReport())
     return msgspec.json.encode(
         await (
             _of_standby(config, now_s, has_api)
@@ -55,33 +55,36 @@ async def answer(
     )
 
 
-async def _of_standby(config: BackendConfig, now_s: float, has_api: bool) -> Report:
+async def _of_standby(config: BackendConfig, now_s: float, has_api: bool) -> SelfCheckReport:
     from node.operations.doctor import state as doctor_state  # noqa: PLC0415 - a frontend never needs it
 
-    def blocking() -> Report:
-        found = [*doctor.credentials(config, Role.BACKEND, now_s), *doctor_database.database(config, now_s)]
+    def blocking() -> SelfCheckReport:
+        found = [
+            *doctor.credentials(config, MemberRole.BACKEND, now_s),
+            *doctor_database.database(config, now_s),
+        ]
         for name, address in doctor.leaders_ports(config):
             if not (has_api and name == "api"):
                 found += doctor.port(name, address, must_be_free=True)
-        if doctor.worst(found) is Level.BAD:
-            return Report(tuple(found))
+        if doctor.worst(found) is Severity.BAD:
+            return SelfCheckReport(tuple(found))
         node_id, epoch = (
             doctor_state.node_id_of(config).hex(),
             doctor_database.contents(config).position.epoch,
         )
-        return Report(tuple(found), node_id, epoch)
+        return SelfCheckReport(tuple(found), node_id, epoch)
 
     try:
         report = await asyncio.to_thread(blocking)
     except (Refused, OSError) as error:
-        report = Report((bad(str(error), "run `lnnode doctor` on its host"),))
+        report = SelfCheckReport((bad(str(error), "run `lnnode doctor` on its host"),))
     found = [*report.problems, *[each async for each in doctor_backend.chain(config, now_s)]]
     return msgspec.structs.replace(
-        report, version=release(), problems=tuple(each for each in found if each.level is not Level.GOOD)
+        report, version=release(), problems=tuple(each for each in found if each.level is not Severity.GOOD)
     )
 
 
-async def _of_frontend(config: FrontendConfig, socks: str) -> Report:
+async def _of_frontend(config: FrontendConfig, socks: str) -> SelfCheckReport:
     addresses = joining.frontend_backends(config)
     errors = await asyncio.gather(*map(doctor_link.unreachable, addresses))
     # A standby does not listen yet: its host's refusal shows that no firewall drops the packets.
@@ -90,20 +93,22 @@ async def _of_frontend(config: FrontendConfig, socks: str) -> Report:
         for each in errors
     )
     failure = (await doctor_tor.no_proxy(socks) if socks else None) or ""
-    return Report(backends=dict(zip(addresses, blocked, strict=True)), socks=socks, socks_failure=failure)
+    return SelfCheckReport(
+        backends=dict(zip(addresses, blocked, strict=True)), socks=socks, socks_failure=failure
+    )
 
 
-def ask(admin: str) -> Report:
-    """Raises Unanswered."""
+def ask(admin: str) -> SelfCheckReport:
+    """Raises ProbeFailed."""
     try:
-        report = msgspec.json.decode(get(admin, PATH, TIMEOUT_S), type=Report)
+        report = msgspec.json.decode(get(admin, PATH, TIMEOUT_S), type=SelfCheckReport)
     except msgspec.MsgspecError as error:
-        raise Unanswered(f"{admin}: is not the admin listener of an lnnode process") from error
+        raise ProbeFailed(f"{admin}: is not the admin listener of an lnnode process") from error
     problems = tuple(
         Finding(each.level, printable(each.text), printable(each.mend)) for each in report.problems
     )
     backends = {address: printable(why) for address, why in report.backends.items()}
-    return Report(
+    return SelfCheckReport(
         problems,
         printable(report.node_id),
         report.epoch,
@@ -117,6 +122,6 @@ def ask(admin: str) -> Report:
 def obstacle(admin: str) -> str:
     """What keeps that standby from taking over; empty if nothing does."""
     try:
-        return "; ".join(each.text for each in ask(admin).problems if each.level is Level.BAD)
-    except Unanswered as error:
+        return "; ".join(each.text for each in ask(admin).problems if each.level is Severity.BAD)
+    except ProbeFailed as error:
         return str(error)

@@ -10,8 +10,8 @@ import yaml
 from node.errors import Invalid, Refused
 from node.inputs.text import printable
 from node.inputs.yaml_files import parse_mapping
-from node.operations.asking import Node, asks
 from node.operations.daily import AsJson, print_json, print_table
+from node.operations.node_options import CommandClient, with_node_options
 from node.runtime.config import scope
 from node.runtime.config.scope import Values
 from node.runtime.editor import edited
@@ -26,7 +26,7 @@ app = typer.Typer(no_args_is_help=True, help="Show and change the node's setting
 
 
 def get(
-    node: Node,
+    node: CommandClient,
     key: Annotated[str, typer.Argument(help="A key such as fees.ppm, or a section. Default: all.")] = "",
     as_json: AsJson = False,
 ) -> None:
@@ -46,7 +46,7 @@ def get(
 
 
 def set_values(
-    node: Node,
+    node: CommandClient,
     pairs: Annotated[
         list[str],
         typer.Argument(metavar="KEY VALUE...", help="Also KEY=VALUE. Separate a list's entries by commas."),
@@ -66,13 +66,14 @@ def set_values(
 
 
 def unset(
-    node: Node, keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Such as fees.ppm.")]
+    node: CommandClient,
+    keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Such as fees.ppm.")],
 ) -> None:
     """Return settings to their defaults."""
     _report(node.setconfig(unset=keys))
 
 
-def edit(node: Node) -> None:
+def edit(node: CommandClient) -> None:
     """Change settings in $VISUAL or $EDITOR. If the result is refused, the edited file is kept."""
     seen = node.getconfig()
     before: Values = seen["values"]
@@ -95,7 +96,7 @@ def edit(node: Node) -> None:
             typer.echo("nothing was changed")
 
 
-def history(node: Node, as_json: AsJson = False) -> None:
+def history(node: CommandClient, as_json: AsJson = False) -> None:
     """List the last changes of the settings, newest first."""
     changes = node.getconfig()["history"][::-1]
     if as_json:
@@ -141,4 +142,6 @@ for _name, _command in (
     ("history", history),
 ):
     # A negative number is a value to refuse with its reason, not an unknown option.
-    app.command(_name, context_settings={"ignore_unknown_options": _name == "set"})(asks(_command))
+    app.command(_name, context_settings={"ignore_unknown_options": _name == "set"})(
+        with_node_options(_command)
+    )

@@ -5,18 +5,18 @@ from typing import Annotated
 import typer
 
 from node.errors import Refused
-from node.operations.asking import Node, asks
+from node.operations.node_options import CommandClient, with_node_options
 
 Message = Annotated[str, typer.Argument(help="The exact text; quote it for the shell.")]
 
 
 def register(app: typer.Typer) -> None:
     for command in (sign, verify):
-        app.command(rich_help_panel="On-chain wallet")(asks(command))
+        app.command(rich_help_panel="On-chain wallet")(with_node_options(command))
 
 
 def sign(
-    node: Node,
+    node: CommandClient,
     message: Message,
     address: Annotated[
         str | None, typer.Option(help="Sign with this address of the wallet instead of the node key.")
@@ -30,7 +30,7 @@ def sign(
 
 
 def verify(
-    node: Node,
+    node: CommandClient,
     message: Message,
     signature: Annotated[str, typer.Argument(help="As `lnnode sign` prints it.")],
     address: Annotated[

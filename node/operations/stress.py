@@ -6,8 +6,8 @@ from typing import Annotated
 import typer
 
 from node.errors import Refused
-from node.operations.asking import Node, asks
 from node.operations.daily import KW_PER_VBYTE, AsJson, channel_name, given_per_kw, print_json, print_table
+from node.operations.node_options import CommandClient, with_node_options
 from node.schema.closing import StressCosts, StressForecast
 
 MAX_SHOWN = 5  # channels
@@ -15,11 +15,11 @@ ANSWER_S = 300.0  # thousands of HTLCs and a short wallet take hundreds of plans
 
 
 def register(app: typer.Typer) -> None:
-    app.command(rich_help_panel="On-chain wallet")(asks(stress))
+    app.command(rich_help_panel="On-chain wallet")(with_node_options(stress))
 
 
 def stress(
-    node: Node,
+    node: CommandClient,
     peer: Annotated[
         str | None,
         typer.Argument(help="Node id, or its first digits. Default: all peers.", show_default=False),
@@ -79,7 +79,7 @@ def _costs(costs: StressCosts) -> dict[str, int]:
     }
 
 
-def _node_id(node: Node, peer: str) -> str:
+def _node_id(node: CommandClient, peer: str) -> str:
     start = peer.partition("@")[0].lower()
     found = {each["node_id"] for each in node.channels() if each["node_id"].startswith(start)}
     if len(found) != 1 or not start:

@@ -3,18 +3,18 @@
 from rich.text import Text
 
 from node.inputs.text import printable
-from node.operations.layout import Listing
+from node.operations.layout import ResponsiveTable
 from node.schema.cluster import ClusterInfo, FrontendDetails
 
 COLUMNS = ("frontend", "state", "sessions", "in", "out", "version", "delay", "queue", "graph", "heard")
 STYLES = {"serving": "green", "syncing": "yellow", "draining": "yellow", "drained": "cyan"}
 
 
-def frontends(view: ClusterInfo) -> Listing:
+def frontends(view: ClusterInfo) -> ResponsiveTable:
     """One line each; a version that is not the backend's stands out."""
     here = sorted(view["frontends"], key=lambda each: str(each["id"]))
     away = [(each["id"], Text("away", "yellow"), f"{each['held']} held") for each in view["away"]]
-    return Listing(COLUMNS, [*(_row(each, view["backend"]["version"]) for each in here), *away])
+    return ResponsiveTable(COLUMNS, [*(_row(each, view["backend"]["version"]) for each in here), *away])
 
 
 def _row(each: FrontendDetails, backend_version: str) -> tuple[str | Text, ...]:

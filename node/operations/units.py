@@ -20,7 +20,7 @@ BACKUPS = Path("/var/backups/lnnode")
 INSTANCE = re.compile(r"\w[\w.-]{0,199}", re.ASCII)
 
 
-class Unit(Struct, frozen=True):
+class SystemdUnit(Struct, frozen=True):
     """`name` is its file's. `user` has a group of the same name, and may write to `state_dir`."""
 
     name: str
@@ -30,46 +30,46 @@ class Unit(Struct, frozen=True):
     state_dir: Path
 
 
-def backend_unit(*, standby: bool = False, program: Path | None = None) -> Unit:
+def backend_unit(*, standby: bool = False, program: Path | None = None) -> SystemdUnit:
     """`program`: the path of `lnnode`; by default, that of this installation."""
     config = CONFIG_DIR / "backend.yaml"
     text = _text("backend", BACKEND_USER, program or installed("lnnode"), config, standby=standby)
-    return Unit("lnnode-backend.service", text, BACKEND_USER, config, BACKEND_STATE)
+    return SystemdUnit("lnnode-backend.service", text, BACKEND_USER, config, BACKEND_STATE)
 
 
-def frontend_unit(name: str, *, program: Path | None = None) -> Unit:
+def frontend_unit(name: str, *, program: Path | None = None) -> SystemdUnit:
     """Of a frontend with a configuration file of its own. Raises Refused for a name that no unit can have."""
     if not INSTANCE.fullmatch(name):
         raise Refused(f"{name!r:.80} can't name a systemd unit; use letters, digits and ._-")
     config = CONFIG_DIR / f"frontend-{name}.yaml"
     text = _text("frontend", FRONTEND_USER, program or installed("lnnode"), config, instance=name)
-    return Unit(f"lnnode-frontend@{name}.service", text, FRONTEND_USER, config, FRONTEND_STATE / name)
+    return SystemdUnit(f"lnnode-frontend@{name}.service", text, FRONTEND_USER, config, FRONTEND_STATE / name)
 
 
-def frontend_template_unit(*, program: Path | None = None) -> Unit:
+def frontend_template_unit(*, program: Path | None = None) -> SystemdUnit:
     """Of frontends that share one configuration file, written by hand."""
     config = CONFIG_DIR / "frontend.yaml"
     text = _text("frontend", FRONTEND_USER, program or installed("lnnode"), config, instance="%i")
-    return Unit("lnnode-frontend@.service", text, FRONTEND_USER, config, FRONTEND_STATE)
+    return SystemdUnit("lnnode-frontend@.service", text, FRONTEND_USER, config, FRONTEND_STATE)
 
 
-def balancer_unit(*, program: Path | None = None) -> Unit:
+def balancer_unit(*, program: Path | None = None) -> SystemdUnit:
     config = CONFIG_DIR / "balancer.yaml"
     text = _text("balancer", "root", program or installed("lnnode"), config)
-    return Unit("lnnode-balancer.service", text, "root", config, BALANCER_STATE)
+    return SystemdUnit("lnnode-balancer.service", text, "root", config, BALANCER_STATE)
 
 
-def firewall_unit(*, program: Path | None = None) -> Unit:
+def firewall_unit(*, program: Path | None = None) -> SystemdUnit:
     """It reads the configuration of every member of its host."""
     text = _text("firewall", "root", program or installed("lnnode"), CONFIG_DIR)
-    return Unit("lnnode-firewall.service", text, "root", CONFIG_DIR, FIREWALL_STATE)
+    return SystemdUnit("lnnode-firewall.service", text, "root", CONFIG_DIR, FIREWALL_STATE)
 
 
-def lnd_api_unit(*, program: Path | None = None) -> Unit:
+def lnd_api_unit(*, program: Path | None = None) -> SystemdUnit:
     """`program`: the path of `lnd-api`."""
     config = CONFIG_DIR / "lnd-api.yaml"
     text = _text("lnd-api", BACKEND_USER, program or installed("lnd-api"), config)
-    return Unit("lnnode-lnd-api.service", text, BACKEND_USER, config, BACKEND_STATE)
+    return SystemdUnit("lnnode-lnd-api.service", text, BACKEND_USER, config, BACKEND_STATE)
 
 
 def installed(command: str) -> Path:

@@ -5,9 +5,9 @@ from typing import Annotated, NamedTuple
 
 import typer
 
-from node.errors import Ended, ErrorCode, Refused
-from node.operations.asking import Node, asks
+from node.errors import ErrorCode, FatalError, Refused
 from node.operations.daily import AsJson, print_json, print_table
+from node.operations.node_options import CommandClient, with_node_options
 from node.runtime.extras import pip_command
 from node.runtime.release import release
 from node.schema.cluster import MemberInfo
@@ -18,7 +18,7 @@ UNKNOWN = "unknown"
 LAST_ROLES = ("standby", "leader")  # the leader migrates the database, which an older standby could not use
 
 
-class Step(NamedTuple):
+class UpgradeStep(NamedTuple):
     name: str
     role: str
     host: str
@@ -26,11 +26,11 @@ class Step(NamedTuple):
 
 
 def register(app: typer.Typer) -> None:
-    app.command(rich_help_panel="Monitoring and maintenance")(asks(upgrade))
+    app.command(rich_help_panel="Monitoring and maintenance")(with_node_options(upgrade))
 
 
 def upgrade(
-    node: Node,
+    node: CommandClient,
     *,
     check: Annotated[
         bool, typer.Option("--check", help="Change nothing: list the members in order, and what is left.")
@@ -78,19 +78,19 @@ def _number(version: str) -> list[int]:
     return [int(each) for each in re.findall(r"\d+", version)[:3]]
 
 
-def _members(node: Node) -> tuple[list[Step], str]:
+def _members(node: CommandClient) -> tuple[list[UpgradeStep], str]:
     """In the order of the upgrade, and what could not be seen."""
-    from node.runtime.http.api_client import NobodyAnswers, if_known  # noqa: PLC0415 - a frontend never needs it
+    from node.runtime.http.api_client import BackendUnreachable, if_known  # noqa: PLC0415 - a frontend never needs it
 
     try:
         cluster = node.cluster()
-    except NobodyAnswers as error:
+    except BackendUnreachable as error:
         if error.error_code is not ErrorCode.NOT_LEADER:
             return [], "the other members, since no backend answers here; run this on a backend's host"
         own = node.role()
         steps = [
-            Step("this backend", "standby", "", own["version"]),
-            Step(own["leader"], "leader", "", UNKNOWN),
+            UpgradeStep("this backend", "standby", "", own["version"]),
+            UpgradeStep(own["leader"], "leader", "", UNKNOWN),
         ]
         return steps, f"the other members: {error}"
     membership = if_known(node.members)
@@ -105,7 +105,7 @@ def _members(node: Node) -> tuple[list[Step], str]:
     found |= {name: each for name, each in versions.items() if each[0] != "leader"}
     found[leaders[0] if leaders else "backend"] = ("leader", cluster["backend"]["version"])
     steps = [
-        Step(name, role, members[name]["host"] if name in members else "", ver)
+        UpgradeStep(name, role, members[name]["host"] if name in members else "", ver)
         for name, (role, ver) in found.items()
     ]
     steps.sort(key=lambda each: (each.role in LAST_ROLES, each.role == "leader", each.role, each.name))
@@ -115,7 +115,7 @@ def _members(node: Node) -> tuple[list[Step], str]:
 def _of_member(member: MemberInfo) -> tuple[str, str]:
     """Its role and release. A leader of 0.3.0 does not note releases, but a standby's admin listener tells."""
     from node.operations import self_check  # noqa: PLC0415 - loads much
-    from node.operations.probe import Unanswered  # noqa: PLC0415 - as above
+    from node.operations.probe import ProbeFailed  # noqa: PLC0415 - as above
 
     role = "standby" if member["role"] == "backend" else member["role"]
     if member["state"] in ("down", "unknown"):
@@ -125,7 +125,7 @@ def _of_member(member: MemberInfo) -> tuple[str, str]:
         return role, version or OLDER
     try:
         return role, (self_check.ask(member["admin"]).version or OLDER) if role == "standby" else UNKNOWN
-    except Unanswered:
+    except ProbeFailed:
         return role, UNKNOWN
 
 
@@ -144,5 +144,5 @@ def _restart(wait_s: float) -> None:
             each.restart(wait_s)
         except Refused as error:
             rest = ", ".join(later.name for later in services[number + 1 :]) or "none"
-            raise Ended(f"{error}; see `journalctl -u {each.name}`. Not restarted: {rest}") from error
+            raise FatalError(f"{error}; see `journalctl -u {each.name}`. Not restarted: {rest}") from error
         typer.echo(f"{each.name} runs {release()}")

@@ -6,7 +6,6 @@ from typing import Annotated
 import typer
 
 from node.inputs.amounts import parse_sat
-from node.operations.asking import Node, asks
 from node.operations.coins import coins as list_coins
 from node.operations.daily import (
     AMOUNT_HELP,
@@ -14,11 +13,12 @@ from node.operations.daily import (
     Coins,
     SatPerVbyte,
     Yes,
-    ask_first,
+    confirm_spending,
     given_per_kw,
     print_json,
     print_pairs,
 )
+from node.operations.node_options import CommandClient, with_node_options
 from node.operations.wallet_upkeep import USUAL_GAP, migration_text, rescan_text
 from node.payment.request import onchain_address
 from node.schema.wallet import WalletStatusInfo
@@ -26,11 +26,11 @@ from node.schema.wallet import WalletStatusInfo
 
 def register(app: typer.Typer) -> None:
     for command in (wallet, address, withdraw):
-        app.command(rich_help_panel="On-chain wallet")(asks(command))
+        app.command(rich_help_panel="On-chain wallet")(with_node_options(command))
 
 
 def wallet(
-    node: Node,
+    node: CommandClient,
     coins: Annotated[bool, typer.Option("--coins", help="List the UTXOs instead.")] = False,
     as_json: AsJson = False,
 ) -> None:
@@ -74,7 +74,8 @@ def _status(status: WalletStatusInfo) -> Iterator[tuple[str, str]]:
 
 
 def address(
-    node: Node, taproot: Annotated[bool, typer.Option("--taproot", help="P2TR instead of P2WPKH.")] = False
+    node: CommandClient,
+    taproot: Annotated[bool, typer.Option("--taproot", help="P2TR instead of P2WPKH.")] = False,
 ) -> None:
     """Print a new on-chain address."""
     made = node.newaddress(address_type="bech32m") if taproot else node.newaddress()
@@ -82,7 +83,7 @@ def address(
 
 
 def withdraw(
-    node: Node,
+    node: CommandClient,
     to: Annotated[str, typer.Argument(metavar="ADDRESS", help="Destination address, or a bitcoin: URI.")],
     sat: Annotated[str, typer.Argument(help=f"{AMOUNT_HELP} `all` is everything but the anchor reserve.")],
     sat_per_vbyte: SatPerVbyte = None,
@@ -94,7 +95,7 @@ def withdraw(
     amount_sat = None if sat.lower() == "all" else parse_sat(sat, "amount")
     to = onchain_address(to, amount_sat)
     what = "everything but the anchor reserve" if amount_sat is None else f"{amount_sat:,} sat"
-    ask_first(f"Send {what} to {to}?", yes=yes)
+    confirm_spending(f"Send {what} to {to}?", yes=yes)
     sent = node.withdraw(
         to, amount_sat, feerate_per_kw=given_per_kw(sat_per_vbyte), coins=coin or None, label=label
     )

@@ -9,8 +9,8 @@ from typing import Annotated, Any, cast
 import typer
 
 from node.inputs.text import printable
-from node.operations.asking import Node, asks
-from node.operations.daily import AsJson, SatPerVbyte, Yes, ask_first, given_per_kw, print_json
+from node.operations.daily import AsJson, SatPerVbyte, Yes, confirm_spending, given_per_kw, print_json
+from node.operations.node_options import CommandClient, with_node_options
 from node.schema.wallet import MigrationInfo, RescanProgress
 
 POLL_S = 0.5
@@ -25,11 +25,11 @@ Wait = Annotated[
 
 def register(app: typer.Typer) -> None:
     for command in (descriptors, rescan, migrate_wallet):
-        app.command(rich_help_panel="On-chain wallet")(asks(command))
+        app.command(rich_help_panel="On-chain wallet")(with_node_options(command))
 
 
 def descriptors(
-    node: Node,
+    node: CommandClient,
     core: Annotated[
         bool, typer.Option("--core", help="Print the argument of `bitcoin-cli importdescriptors`.")
     ] = False,
@@ -56,7 +56,7 @@ def for_core(text: str, next_index: int = 0, birthday_s: int = 0, *, is_change: 
 
 
 def rescan(
-    node: Node,
+    node: CommandClient,
     from_height: Annotated[
         int | None, typer.Option("--from", min=0, help="First block height. Default: the wallet's birthday.")
     ] = None,
@@ -80,7 +80,7 @@ def rescan_text(rescan: RescanProgress) -> str:
     return f"{rescan['percent']}%, at block {rescan['height']:,} of {rescan['to_height']:,}, {how}{stalled}"
 
 
-def follow_rescan(node: Node) -> None:
+def follow_rescan(node: CommandClient) -> None:
     """Until none runs."""
     is_terminal, shown = sys.stdout.isatty(), None
     while (running := node.walletstatus()["rescan"]) is not None:
@@ -95,7 +95,7 @@ def follow_rescan(node: Node) -> None:
 
 
 def migrate_wallet(
-    node: Node,
+    node: CommandClient,
     sat_per_vbyte: SatPerVbyte = None,
     wait: Wait = True,
     finish: Annotated[
@@ -114,7 +114,7 @@ def migrate_wallet(
     status = node.walletstatus()
     if status["migration"] is None and status["kind"] == "bitcoind":
         sat = sum(each["sat"] for each in node.coins())
-        ask_first(
+        confirm_spending(
             f'Send all of bitcoind\'s wallet "{status["name"]}" ({sat:,} sat), and whatever it receives later, to '
             "the wallet of this node's recovery words?",
             yes=yes,

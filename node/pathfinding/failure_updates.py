@@ -6,18 +6,18 @@ reveal who paid.
 
 from node.errors import MalformedMessage
 from node.gossip import raw as gossip
-from node.gossip.graph import Graph
+from node.gossip.graph import NetworkGraph
 from node.gossip.validation import is_signed_by
-from node.pathfinding.topology import Topology
+from node.pathfinding.topology import RoutingGraph
 from node.pathfinding.work import Work
 
 MAX_CLAIMS = 1_000  # any node on a route can send one for each of our attempts
 
 
-class Claims:
+class FailureUpdates:
     """The channel_updates from failures that are newer than those in the graph."""
 
-    def __init__(self, graph: Graph, topology: Topology) -> None:
+    def __init__(self, graph: NetworkGraph, topology: RoutingGraph) -> None:
         self._graph = graph
         self._topology = topology
         self._written_in = topology.version
@@ -52,7 +52,9 @@ class Claims:
             if channel is not None and is_current and self._is_news(key, raw, channel.node_id(key[1])):
                 self._topology.update(raw)
 
-    def terms(self, short_channel_id: int, node_id: bytes, target: bytes) -> gossip.UpdateFields | None:
+    def terms(
+        self, short_channel_id: int, node_id: bytes, target: bytes
+    ) -> gossip.ChannelUpdateFields | None:
         """The node's policy for its channel to the other, which may be known only from a route hint."""
         raw = self._updates.get((short_channel_id, int(node_id > target)))
         return gossip.update_fields(raw) if raw is not None and is_signed_by(raw, node_id) else None

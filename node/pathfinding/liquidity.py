@@ -11,9 +11,16 @@ from typing import NamedTuple, assert_never
 
 import numpy as np
 
-from node.pathfinding.observations import HoldTime, Lesson, NodeFailure, Observation, Outage, Settlement
-from node.pathfinding.records import Records
-from node.pathfinding.topology import MAX_ID, Floats, Ints, Topology
+from node.pathfinding.observations import (
+    ChannelOutage,
+    HoldTime,
+    Lesson,
+    LiquidityObservation,
+    NodeFailure,
+    SettledAmount,
+)
+from node.pathfinding.score_table import ScoreTable
+from node.pathfinding.topology import MAX_ID, Floats, Ints, RoutingGraph
 
 HALF_LIFE_S = 3600.0
 MAX_ENTRIES = 20_000  # directions of channels
@@ -34,7 +41,7 @@ HOLD_WEIGHT = 0.3  # of the newest hold time in a node's average
 _KEY = np.dtype([("id", ">u8"), ("direction", "u1")])
 
 
-class _Balance(NamedTuple):
+class _BalanceBounds(NamedTuple):
     lower_msat: float = 0.0
     moved_msat: float = 0.0  # by our payments, out of this side; the prior is of the balance before that
     seen_s: float = 0.0  # of these two
@@ -42,34 +49,34 @@ class _Balance(NamedTuple):
     failed_s: float = 0.0  # of the upper bound
 
 
-class _Node(NamedTuple):
+class _NodeScore(NamedTuple):
     offline: float = OFFLINE
     hold_s: float = 0.0
     seen_s: float = 0.0
 
 
-class Liquidity:
+class LiquidityScorer:
     """Liquidity bounds per channel and reliability per node. `balances` and `nodes` are its whole state."""
 
     def __init__(self) -> None:
-        self.balances = Records(_Balance(), MAX_ENTRIES, _edges)
-        self.nodes = Records(_Node(), MAX_NODES, _nodes)
+        self.balances = ScoreTable(_BalanceBounds(), MAX_ENTRIES, _edges)
+        self.nodes = ScoreTable(_NodeScore(), MAX_NODES, _nodes)
 
     def __len__(self) -> int:
         return len(self.balances)
 
-    def learn(self, topology: Topology, lessons: Iterable[Lesson], now_s: float) -> None:
+    def learn(self, topology: RoutingGraph, lessons: Iterable[Lesson], now_s: float) -> None:
         for lesson in lessons:
             match lesson:
-                case Observation(channel, amount_msat, True):
+                case LiquidityObservation(channel, amount_msat, True):
                     self._passed(topology, channel.short_channel_id, channel.direction, amount_msat, now_s)
-                case Observation():
+                case LiquidityObservation():
                     self._lacked(topology, lesson, now_s)
-                case Settlement(channel, amount_msat):
+                case SettledAmount(channel, amount_msat):
                     self._passed(topology, channel.short_channel_id, channel.direction, amount_msat, now_s)
                     self._move(channel.short_channel_id, channel.direction, amount_msat, now_s)
                     self._move(channel.short_channel_id, 1 - channel.direction, -amount_msat, now_s)
-                case Outage(channel, unreachable):
+                case ChannelOutage(channel, unreachable):
                     self.observe(channel.short_channel_id, channel.direction, 1, now_s, succeeded=False)
                     if unreachable is not None:
                         self._missed(unreachable, now_s)
@@ -101,7 +108,7 @@ class Liquidity:
             lower = lower if lower <= upper else 0.0  # others have used the channel since
         self.balances.put(key, (lower, moved, now_s, upper, failed_s))
 
-    def believe(
+    def import_bounds(
         self, short_channel_id: int, direction: int, bounds_msat: tuple[float, float], at_s: float
     ) -> None:
         """Replace the bounds with those that another source observed at that time."""
@@ -109,7 +116,7 @@ class Liquidity:
             _key(short_channel_id, direction), (bounds_msat[0], 0.0, at_s, bounds_msat[1], at_s)
         )
 
-    def edge_rows(self, topology: Topology) -> Ints:
+    def edge_rows(self, topology: RoutingGraph) -> Ints:
         """For `chances`; 0 where nothing is known."""
         return self.balances.rows_in(topology, len(topology.source))
 
@@ -127,7 +134,7 @@ class Liquidity:
         """The probability that channels can carry an amount besides their HTLCs in flight. Arguments broadcast."""
         values = self.balances.values[rows]
         lower, moved, seen_s, upper, failed_s = (
-            values[..., column] for column in range(len(_Balance._fields))
+            values[..., column] for column in range(len(_BalanceBounds._fields))
         )
         weight = 0.5 ** (np.maximum(now_s - seen_s, 0.0) / HALF_LIFE_S)  # bolt4.blame.restored
         trust = TRUST * 0.5 ** (np.maximum(now_s - failed_s, 0.0) / HALF_LIFE_S)
@@ -141,7 +148,7 @@ class Liquidity:
         found: Floats = np.minimum(np.maximum(chances, MIN_CHANCE), 1.0)
         return found
 
-    def node_outlook(self, topology: Topology, now_s: float) -> tuple[Floats, Floats]:
+    def node_estimates(self, topology: RoutingGraph, now_s: float) -> tuple[Floats, Floats]:
         """For each node the chance that it is online, and the seconds that it is expected to hold an HTLC."""
         rows = self.nodes.rows_in(topology, len(topology.node_ids))
         offline, hold_s, seen_s = self.nodes.values[: len(self.nodes) + 1].T
@@ -152,7 +159,7 @@ class Liquidity:
         return 1 - self._node(node_id, now_s).offline
 
     def _passed(
-        self, topology: Topology, short_channel_id: int, direction: int, amount_msat: int, now_s: float
+        self, topology: RoutingGraph, short_channel_id: int, direction: int, amount_msat: int, now_s: float
     ) -> None:
         self.observe(short_channel_id, direction, amount_msat, now_s, succeeded=True)
         if edges := topology.edges_of(short_channel_id):
@@ -163,7 +170,7 @@ class Liquidity:
             if known.moved_msat + amount_msat > topology.capacity_msat[edge]:  # it was refilled
                 self.balances.put(key, known._replace(moved_msat=0.0))
 
-    def _lacked(self, topology: Topology, seen: Observation, now_s: float) -> None:
+    def _lacked(self, topology: RoutingGraph, seen: LiquidityObservation, now_s: float) -> None:
         """BOLT 4, non-strict forwarding: the node would have used a parallel channel that asks no more."""
         short_channel_id, direction = seen.channel.short_channel_id, seen.channel.direction
         self.observe(short_channel_id, direction, seen.amount_msat + seen.held_msat, now_s, succeeded=False)
@@ -185,15 +192,15 @@ class Liquidity:
         offline = node.offline / (node.offline + (1 - node.offline) * BROKEN)
         self.nodes.put(node_id, node._replace(offline=min(offline, OFFLINE_AT_MOST)))
 
-    def _balance(self, key: bytes, now_s: float) -> _Balance:
+    def _balance(self, key: bytes, now_s: float) -> _BalanceBounds:
         lower, moved, seen_s, upper, failed_s = self.balances.get(key)
         weight = _weight(now_s - seen_s)
-        return _Balance(lower * weight, moved * weight, now_s, upper, failed_s)
+        return _BalanceBounds(lower * weight, moved * weight, now_s, upper, failed_s)
 
-    def _node(self, node_id: bytes, now_s: float) -> _Node:
+    def _node(self, node_id: bytes, now_s: float) -> _NodeScore:
         offline, hold_s, seen_s = self.nodes.get(node_id)
         weight = _weight(now_s - seen_s)
-        return _Node(OFFLINE + (offline - OFFLINE) * weight, hold_s * weight, now_s)
+        return _NodeScore(OFFLINE + (offline - OFFLINE) * weight, hold_s * weight, now_s)
 
 
 def prior(share: Floats) -> Floats:
@@ -212,12 +219,12 @@ def _key(short_channel_id: int, direction: int) -> bytes:
     return (short_channel_id << 8 | direction).to_bytes(_KEY.itemsize, "big")
 
 
-def _edges(topology: Topology, keys: Sequence[bytes]) -> Ints:
+def _edges(topology: RoutingGraph, keys: Sequence[bytes]) -> Ints:
     fields = np.frombuffer(b"".join(keys), _KEY)
     # an alias may be larger than what the arrays hold; it is in no topology anyway
     ids = np.minimum(fields["id"], MAX_ID).astype(np.int64)
     return topology.positions(ids, fields["direction"].astype(np.int64))
 
 
-def _nodes(topology: Topology, keys: Sequence[bytes]) -> Ints:
+def _nodes(topology: RoutingGraph, keys: Sequence[bytes]) -> Ints:
     return np.array([topology.index.get(key, -1) for key in keys], np.int64)

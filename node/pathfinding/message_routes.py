@@ -4,16 +4,16 @@ from collections.abc import Callable, Iterable, Iterator
 
 import numpy as np
 
-from node.pathfinding.topology import Topology
+from node.pathfinding.topology import RoutingGraph
 
 MAX_RELAYS = 6
 MAX_EDGES = 20_000  # looked at in one search: some 10 ms
 
 
-class MessageSearch:
+class MessagePathSearch:
     """Breadth first from the destination, until it meets our peers."""
 
-    def __init__(self, topology: Topology, source: bytes, relays: Callable[[bytes], bool]) -> None:
+    def __init__(self, topology: RoutingGraph, source: bytes, relays: Callable[[bytes], bool]) -> None:
         """`relays`: whether a node announces that it relays onion messages."""
         self._topology = topology
         self._source = source

@@ -8,7 +8,7 @@ class ChannelDirection(Struct, frozen=True):
     direction: int  # 0: sent by the lesser node id
 
 
-class Observation(Struct, frozen=True):
+class LiquidityObservation(Struct, frozen=True):
     """A channel forwarded this amount, or lacked the liquidity for it."""
 
     channel: ChannelDirection
@@ -18,14 +18,14 @@ class Observation(Struct, frozen=True):
     parallel_msat: int = 0  # the same, in other channels between the two nodes
 
 
-class Settlement(Struct, frozen=True):
+class SettledAmount(Struct, frozen=True):
     """The amount has moved to the other side of the channel."""
 
     channel: ChannelDirection
     amount_msat: int
 
 
-class Outage(Struct, frozen=True):
+class ChannelOutage(Struct, frozen=True):
     """A channel fails for any amount."""
 
     channel: ChannelDirection
@@ -45,4 +45,4 @@ class HoldTime(Struct, frozen=True):
     hold_s: float
 
 
-Lesson = Observation | Settlement | Outage | NodeFailure | HoldTime
+Lesson = LiquidityObservation | SettledAmount | ChannelOutage | NodeFailure | HoldTime

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from node.pathfinding.records import Changed
+from node.pathfinding.score_table import Changed
 
 MAX_PAIRS = 20_000  # beyond that, the least recently used pair is evicted
 RECENT_S = 300.0  # for so long a failure keeps a pair out of the routes that a tool asks for

@@ -13,15 +13,15 @@ from math import inf
 import numpy as np
 
 from node.pathfinding import splitting
-from node.pathfinding.request import MAX_EXPIRY_DELTA, Hop, LocalChannel, Request, Route, fee_msat
+from node.pathfinding.request import MAX_EXPIRY_DELTA, LocalChannel, PathHop, Route, RouteRequest, fee_msat
 from node.pathfinding.search import (
     LOWEST_FEE,
     MAX_HOPS,
     SHORTEST_EXPIRY,
     STEP_US,
-    Profile,
-    Search,
-    Step,
+    CostWeights,
+    PathEdge,
+    PathSearch,
     attempt_msat,
     profiles,
 )
@@ -36,14 +36,14 @@ SPLITS = (2, 3, 5, 8)  # the amount is divided by each in turn, while more parts
 SHRINK = 0.7  # of a piece that finds no path
 LOCAL_RESERVE = 50  # one part in so many of a channel's balance is left for the fees of the next nodes
 
-Path = tuple[Step, ...]  # the first is a channel of ours
+Path = tuple[PathEdge, ...]  # the first is a channel of ours
 Plan = list[tuple[Path, int]]  # with the msat that each delivers
 
 
-class Planner:
+class RoutePlanner:
     """Plans one request, and tracks the liquidity that its parts have used."""
 
-    def __init__(self, search: Search, request: Request, channels: Sequence[LocalChannel]) -> None:
+    def __init__(self, search: PathSearch, request: RouteRequest, channels: Sequence[LocalChannel]) -> None:
         self._search, self._request = search, request
         self._channels = {c.short_channel_id: c for c in channels}
         self._spendable = {c.short_channel_id: c.spendable_msat for c in channels}
@@ -111,7 +111,7 @@ class Planner:
             banned.clear()
         return None
 
-    def _profiles(self, amount_msat: int, max_fee_msat: int) -> tuple[Profile, ...]:
+    def _profiles(self, amount_msat: int, max_fee_msat: int) -> tuple[CostWeights, ...]:
         request = self._request
         usual = profiles(amount_msat, max_fee_msat, request.max_expiry_delta, self._attempt_msat)
         first = (LOWEST_FEE,) if request.by_fee_alone else ()
@@ -168,15 +168,15 @@ class Planner:
         shares = np.cumsum([0, *(amount_msat / request.amount_msat for _, amount_msat in pieces)])
         units[places] = np.diff(np.rint(shares * UNITS))
         tables = yield from self._tables(paths)
-        splitter = splitting.Splitter(tables, self._max_parts, request.max_fee_msat, self._attempt_msat)
+        splitter = splitting.MppSplitter(tables, self._max_parts, request.max_fee_msat, self._attempt_msat)
         attempts, units = yield from splitter.improve(units)
         ends_msat = [request.amount_msat * end // UNITS for end in (0, *units.cumsum().tolist())]
         amounts_msat = (end - start for start, end in pairwise(ends_msat))
         return attempts, [part for part in zip(paths, amounts_msat, strict=True) if part[1]]
 
-    def _tables(self, paths: Sequence[Path]) -> Work[splitting.Paths]:
+    def _tables(self, paths: Sequence[Path]) -> Work[splitting.PathCosts]:
         delivered_msat = np.linspace(0, self._request.amount_msat, UNITS + 1)
-        carried_msat: dict[Step, Floats] = {}
+        carried_msat: dict[PathEdge, Floats] = {}
         fees_msat, allowed = [], []
         for path in paths:
             amounts_msat, is_allowed = delivered_msat, delivered_msat >= MIN_PART_MSAT
@@ -198,7 +198,7 @@ class Planner:
         yield STEP_US + 20 * len(steps)
         rows = {step: row for row, step in enumerate(steps)}
         channels = [[rows[step] for step in path] for path in paths]
-        return splitting.Paths(channels, logs, np.array(fees_msat), np.array(allowed))
+        return splitting.PathCosts(channels, logs, np.array(fees_msat), np.array(allowed))
 
     def _fits(self, plan: Plan) -> bool:
         """Whether the parts keep every limit together, with exact amounts."""
@@ -212,7 +212,7 @@ class Planner:
             self._reserve(path, amount_msat, -1)
         return fits
 
-    def _unfit(self, steps: Sequence[Step], route: Route) -> Step | None:
+    def _unfit(self, steps: Sequence[PathEdge], route: Route) -> PathEdge | None:
         """The first channel that does not take exactly its amount."""
         for at, (step, hop) in enumerate(zip(steps, route, strict=True)):
             least_msat, most_msat = self._htlc_range_msat(step, is_ours=not at)
@@ -220,12 +220,12 @@ class Planner:
                 return step
         return None
 
-    def _htlc_range_msat(self, step: Step, *, is_ours: bool) -> tuple[float, float]:
+    def _htlc_range_msat(self, step: PathEdge, *, is_ours: bool) -> tuple[float, float]:
         if is_ours:
             return self._channels[step.short_channel_id].htlc_minimum_msat, inf
         return self._search.htlc_range_msat(step)
 
-    def _room_msat(self, step: Step, *, is_ours: bool) -> float:
+    def _room_msat(self, step: PathEdge, *, is_ours: bool) -> float:
         return self._spendable[step.short_channel_id] if is_ours else self._search.room_msat(step)
 
     def _reserve(self, path: Path, amount_msat: int, sign: int) -> None:
@@ -238,21 +238,21 @@ class Planner:
     def _fee_msat(plan: Plan) -> int:
         return sum(fee_msat(route_of(path, amount_msat, 0)) for path, amount_msat in plan)
 
-    def _starts(self, amount_msat: int, banned: Collection[int]) -> list[Step]:
+    def _starts(self, amount_msat: int, banned: Collection[int]) -> list[PathEdge]:
         """Our channels that could carry the amount, fees not counted."""
         return [
-            Step(channel.node_id, short_channel_id, edge=-short_channel_id - 2)
+            PathEdge(channel.node_id, short_channel_id, edge=-short_channel_id - 2)
             for short_channel_id, channel in self._channels.items()
             if channel.htlc_minimum_msat <= amount_msat <= self._spendable[short_channel_id]
             and -short_channel_id - 2 not in banned
         ]
 
 
-def route_of(steps: Sequence[Step], amount_msat: int, expiry_delta: int) -> Route:
+def route_of(steps: Sequence[PathEdge], amount_msat: int, expiry_delta: int) -> Route:
     """Walk back from the payee: each node but the first asks its fee for what it sends on."""
-    hops: list[Hop] = []
+    hops: list[PathHop] = []
     for step in reversed(steps):
-        hops.append(Hop(step.node_id, step.short_channel_id, amount_msat, expiry_delta))
+        hops.append(PathHop(step.node_id, step.short_channel_id, amount_msat, expiry_delta))
         amount_msat += step.fee_msat(amount_msat)
         expiry_delta += step.expiry_delta
     return tuple(reversed(hops))

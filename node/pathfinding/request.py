@@ -12,7 +12,7 @@ from node.pathfinding.search import (
 MAX_EXPIRY_DELTA = 2016  # blocks: two weeks of locked money is what others accept too
 
 
-class Hop(Struct, frozen=True):
+class PathHop(Struct, frozen=True):
     """An HTLC over one channel, to the node at its far end."""
 
     node_id: bytes
@@ -21,7 +21,7 @@ class Hop(Struct, frozen=True):
     expiry_delta: int  # blocks from the height at which the route is used; the payee's own at the last hop
 
 
-Route = tuple[Hop, ...]
+Route = tuple[PathHop, ...]
 
 
 class LocalChannel(Struct, frozen=True):
@@ -34,7 +34,7 @@ class LocalChannel(Struct, frozen=True):
     other_ids: tuple[int | None, ...] = ()  # by which a route hint may name it
 
 
-class HintHop(Protocol):
+class RouteHintChannel(Protocol):
     """A channel of an invoice's route hint, from `node_id` towards the payee."""
 
     @property
@@ -49,7 +49,7 @@ class HintHop(Protocol):
     def cltv_expiry_delta(self) -> int: ...
 
 
-class Request(Struct, frozen=True, kw_only=True):
+class RouteRequest(Struct, frozen=True, kw_only=True):
     """The payment to find routes for, and its limits."""
 
     source: bytes  # our node id
@@ -60,7 +60,7 @@ class Request(Struct, frozen=True, kw_only=True):
     channels: tuple[LocalChannel, ...]
     max_parts: int = 1
     max_expiry_delta: int = MAX_EXPIRY_DELTA
-    route_hints: Sequence[Sequence[HintHop]] = ()
+    route_hints: Sequence[Sequence[RouteHintChannel]] = ()
     excluded_channels: Collection[tuple[int, int]] = frozenset()  # (short_channel_id, direction)
     excluded_nodes: Collection[bytes] = frozenset()
     limits_msat: Mapping[

@@ -7,25 +7,33 @@ from math import inf
 
 from msgspec.structs import replace
 
-from node.pathfinding.liquidity import Liquidity
-from node.pathfinding.planner import Planner, route_of
-from node.pathfinding.request import MAX_EXPIRY_DELTA, HintHop, Hop, LocalChannel, Request, Route, fee_msat
+from node.pathfinding.liquidity import LiquidityScorer
+from node.pathfinding.planner import RoutePlanner, route_of
+from node.pathfinding.request import (
+    MAX_EXPIRY_DELTA,
+    LocalChannel,
+    PathHop,
+    Route,
+    RouteHintChannel,
+    RouteRequest,
+    fee_msat,
+)
 from node.pathfinding.search import (
     STEP_US,
-    Search,
-    Step,
+    PathEdge,
+    PathSearch,
     Tail,
 )
-from node.pathfinding.topology import Topology
+from node.pathfinding.topology import RoutingGraph
 from node.pathfinding.work import Work, batches, finish
 
 __all__ = [
     "MAX_EXPIRY_DELTA",
-    "HintHop",
-    "Hop",
     "LocalChannel",
-    "Request",
+    "PathHop",
     "Route",
+    "RouteHintChannel",
+    "RouteRequest",
     "fee_msat",
     "find_routes",
     "finding_routes",
@@ -37,13 +45,13 @@ MAX_WAYS_BACK = 8  # channels tried as the last one of a circular route: each ta
 
 
 def find_routes(
-    topology: Topology, liquidity: Liquidity, request: Request, now_s: float
+    topology: RoutingGraph, liquidity: LiquidityScorer, request: RouteRequest, now_s: float
 ) -> tuple[Route, ...]:
     return finish(finding_routes(topology, liquidity, request, now_s))
 
 
 def finding_routes(
-    topology: Topology, liquidity: Liquidity, request: Request, now_s: float
+    topology: RoutingGraph, liquidity: LiquidityScorer, request: RouteRequest, now_s: float
 ) -> Work[tuple[Route, ...]]:
     """Routes whose parts add up to the amount, all limits kept; none where there is no such set.
 
@@ -55,7 +63,7 @@ def finding_routes(
         return (yield from _find_circle(topology, liquidity, request, now_s))
     yield from topology.refreshing(now_s)
     tails = _tails(topology, request)
-    search = Search(topology, liquidity, now_s, (request.destination, request.amount_msat), tails)
+    search = PathSearch(topology, liquidity, now_s, (request.destination, request.amount_msat), tails)
     yield STEP_US // 2 + len(topology.node_ids) // 20
     channels = yield from _first_hops(search.topology, request, tails)
     peers = [channel.node_id for channel in channels]
@@ -67,12 +75,12 @@ def finding_routes(
     for route in request.pending:
         for before, hop in pairwise(route):
             search.reserve((hop.short_channel_id, int(before.node_id > hop.node_id)), hop.amount_msat)
-    plan = yield from Planner(search, request, channels).plan()
+    plan = yield from RoutePlanner(search, request, channels).plan()
     return tuple(route_of(path, amount_msat, request.final_expiry_delta) for path, amount_msat in plan)
 
 
 def _find_circle(
-    topology: Topology, liquidity: Liquidity, request: Request, now_s: float
+    topology: RoutingGraph, liquidity: LiquidityScorer, request: RouteRequest, now_s: float
 ) -> Work[tuple[Route, ...]]:
     """A route to the peer that a last channel is with, and then that channel; of several, the cheapest."""
     ways_back = [
@@ -106,13 +114,15 @@ def _find_circle(
             # out and back by one channel would move nothing
             channels=tuple(each for each in request.channels if last.short_channel_id not in each.other_ids),
         )
-        back = Hop(request.source, last.short_channel_id, amount_msat, request.final_expiry_delta)
+        back = PathHop(request.source, last.short_channel_id, amount_msat, request.final_expiry_delta)
         if found := (yield from finding_routes(topology, liquidity, there, now_s)):
             circles.append((*found[0], back))
     return tuple(sorted(circles, key=fee_msat)[:1])
 
 
-def _first_hops(topology: Topology, request: Request, tails: Sequence[Tail]) -> Work[list[LocalChannel]]:
+def _first_hops(
+    topology: RoutingGraph, request: RouteRequest, tails: Sequence[Tail]
+) -> Work[list[LocalChannel]]:
     """Our channels that the request allows and that lead anywhere."""
     ends = {request.destination, *(node_id for node_id, _ in tails)}
     found: list[LocalChannel] = []
@@ -135,12 +145,12 @@ def _first_hops(topology: Topology, request: Request, tails: Sequence[Tail]) -> 
     return found
 
 
-def _is_allowed(request: Request, source: bytes, target: bytes) -> bool:
+def _is_allowed(request: RouteRequest, source: bytes, target: bytes) -> bool:
     is_wrong_last = target == request.destination and request.last_hop not in (None, source)
     return not is_wrong_last and (source, target) not in request.excluded_pairs
 
 
-def _tails(topology: Topology, request: Request) -> tuple[Tail, ...]:
+def _tails(topology: RoutingGraph, request: RouteRequest) -> tuple[Tail, ...]:
     """Route hints as (node where the hint begins, steps to the payee), those that exclusions leave.
 
     A route hint starts where the public graph ends. For a public channel, the graph has a newer policy, the
@@ -165,7 +175,7 @@ def _tails(topology: Topology, request: Request) -> tuple[Tail, ...]:
         ):
             continue
         steps = tuple(
-            Step(
+            PathEdge(
                 target,
                 hop.short_channel_id,
                 hop.fee_base_msat,
@@ -180,5 +190,5 @@ def _tails(topology: Topology, request: Request) -> tuple[Tail, ...]:
     return tuple(tails)
 
 
-def _is_public(topology: Topology, hop: HintHop, target: bytes) -> bool:
+def _is_public(topology: RoutingGraph, hop: RouteHintChannel, target: bytes) -> bool:
     return topology.knows(hop.short_channel_id, hop.node_id, target)

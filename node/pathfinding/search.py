@@ -10,8 +10,8 @@ from msgspec import Struct
 from scipy.sparse import csr_array
 from scipy.sparse.csgraph import dijkstra
 
-from node.pathfinding.liquidity import MIN_CHANCE, Liquidity, prior
-from node.pathfinding.topology import Floats, Ints, Topology
+from node.pathfinding.liquidity import MIN_CHANCE, LiquidityScorer, prior
+from node.pathfinding.topology import Floats, Ints, RoutingGraph
 from node.pathfinding.work import Work
 
 MAX_HOPS = 20  # BOLT 4: an onion of 1,300 bytes has room for some twenty
@@ -26,7 +26,7 @@ STEP_US = 100  # what a few dozen calls of numpy take, however small the arrays
 Channel = tuple[int, int]  # short_channel_id, direction
 
 
-class Profile(Struct, frozen=True):
+class CostWeights(Struct, frozen=True):
     """The cost of a failed attempt, of a block of CLTV delta and of a hop, in msat, for one amount."""
 
     attempt_msat: float  # what a failed attempt costs us
@@ -43,7 +43,7 @@ def attempt_msat(amount_msat: int, time_preference: float) -> float:
 
 def profiles(
     amount_msat: int, max_fee_msat: int, max_expiry_delta: int, attempt_msat: float
-) -> tuple[Profile, ...]:
+) -> tuple[CostWeights, ...]:
     """In the order to be tried: well balanced; twice cheaper, where the fee was too high; and within all limits at once.
 
     The last one scales blocks and hops so that a path which uses up one limit costs as much as one that uses up the
@@ -51,18 +51,18 @@ def profiles(
     """
     risk_msat = amount_msat * RISK_PER_BLOCK
     return (
-        Profile(attempt_msat, risk_msat, 1),
-        Profile(min(attempt_msat, max_fee_msat) / 10, risk_msat, 1),
-        Profile(max_fee_msat * MIN_CHANCE / 10, risk_msat / 100, 1),
-        Profile(0, max_fee_msat / max(max_expiry_delta, 1), max_fee_msat / MAX_HOPS + 1),
+        CostWeights(attempt_msat, risk_msat, 1),
+        CostWeights(min(attempt_msat, max_fee_msat) / 10, risk_msat, 1),
+        CostWeights(max_fee_msat * MIN_CHANCE / 10, risk_msat / 100, 1),
+        CostWeights(0, max_fee_msat / max(max_expiry_delta, 1), max_fee_msat / MAX_HOPS + 1),
     )
 
 
-SHORTEST_EXPIRY = Profile(0, 1e15, 1)  # blocks outweigh any fee
-LOWEST_FEE = Profile(0, 1e-6, 1e-3)  # balances are no concern; blocks and hops only break ties
+SHORTEST_EXPIRY = CostWeights(0, 1e15, 1)  # blocks outweigh any fee
+LOWEST_FEE = CostWeights(0, 1e-6, 1e-3)  # balances are no concern; blocks and hops only break ties
 
 
-class Step(Struct, frozen=True):
+class PathEdge(Struct, frozen=True):
     """One channel of a path; `edge` is its position in the topology, negative where it is not part of that."""
 
     node_id: bytes
@@ -83,28 +83,28 @@ class Step(Struct, frozen=True):
         return self.base_msat + amount_msat * self.ppm // 1_000_000
 
 
-Tail = tuple[bytes, tuple[Step, ...]]
-Ends = dict[bytes, tuple[float, tuple[Step, ...]]]
+Tail = tuple[bytes, tuple[PathEdge, ...]]
+Ends = dict[bytes, tuple[float, tuple[PathEdge, ...]]]
 
 
-class _Priced(NamedTuple):
+class _CostMatrix(NamedTuple):
     """The costs of the edges that can carry an amount, as a sparse matrix."""
 
     amount_msat: int
-    profile: Profile
+    profile: CostWeights
     edges: Ints
     costs: Floats
     sources: Ints
     row_starts: Ints
 
 
-class Search:
+class PathSearch:
     """All searches for one payee. It keeps the topology that it began with, even if that is rebuilt meanwhile."""
 
     def __init__(
         self,
-        topology: Topology,
-        liquidity: Liquidity,
+        topology: RoutingGraph,
+        liquidity: LiquidityScorer,
         now_s: float,
         payment: tuple[bytes, int],
         tails: Sequence[Tail],
@@ -114,7 +114,7 @@ class Search:
         self._liquidity, self._now_s = liquidity, now_s
         self._destination, self._amount_msat = payment
         self._tails = tails
-        self._online, hold_s = liquidity.node_outlook(topology, now_s)
+        self._online, hold_s = liquidity.node_estimates(topology, now_s)
         self._delay = np.maximum(hold_s - PROMPT_HOLD_S, 0.0) / HOLD_PER_ATTEMPT_S
         if (payee := topology.index.get(self._destination)) is not None:
             self._online[payee], self._delay[payee] = 1.0, 0.0  # the same for every route
@@ -123,7 +123,7 @@ class Search:
         self._reserved_msat: dict[Channel, int] = {}  # by this payment
         self._busy_msat: Mapping[Channel, int] = {}  # by all of ours
         self._in_use: dict[Channel, int] = {}  # the edge of each public channel in those three
-        self._priced: _Priced | None = None
+        self._priced: _CostMatrix | None = None
 
     def exclude(
         self, peers: Collection[bytes], nodes: Collection[bytes], channels: Collection[Channel]
@@ -165,7 +165,7 @@ class Search:
         if channel not in self._in_use and (edges := self.topology.edges_of(channel[0])):
             self._in_use[channel] = edges[channel[1]]
 
-    def room_msat(self, step: Step) -> float:
+    def room_msat(self, step: PathEdge) -> float:
         """The total that further parts may send over a channel."""
         return self._room_msat(step.channel, step.edge)
 
@@ -177,13 +177,13 @@ class Search:
     def _held_msat(self, channel: Channel) -> int:
         return max(self._reserved_msat.get(channel, 0), self._busy_msat.get(channel, 0))
 
-    def htlc_range_msat(self, step: Step) -> tuple[float, float]:
+    def htlc_range_msat(self, step: PathEdge) -> tuple[float, float]:
         if step.edge < 0:
             return step.htlc_range_msat
         # bolt7.channel_update.route
         return float(self.topology.minimum_msat[step.edge]), float(self.topology.maximum_msat[step.edge])
 
-    def chances(self, steps: Sequence[Step], amounts_msat: Floats) -> Floats:
+    def chances(self, steps: Sequence[PathEdge], amounts_msat: Floats) -> Floats:
         """For each channel of others and each amount in its row: that it has the balance and its far end is online."""
         topology, liquidity, columns = self.topology, self._liquidity, []
         for step in steps:
@@ -200,8 +200,8 @@ class Search:
         return chances
 
     def best(
-        self, amount_msat: int, profile: Profile, starts: Sequence[Step], banned: Collection[int]
-    ) -> Work[list[Step] | None]:
+        self, amount_msat: int, profile: CostWeights, starts: Sequence[PathEdge], banned: Collection[int]
+    ) -> Work[list[PathEdge] | None]:
         """The cheapest path that begins with one of `starts`, costs being taken at `amount_msat`."""
         priced = self._priced
         if priced is None or (priced.amount_msat, priced.profile) != (amount_msat, profile):
@@ -230,7 +230,7 @@ class Search:
             return [first, *first_tail[1]]
         return self._path(first, priced, costs, following, ends)
 
-    def _price(self, amount_msat: int, profile: Profile) -> Work[_Priced]:
+    def _price(self, amount_msat: int, profile: CostWeights) -> Work[_CostMatrix]:
         topology, amount = self.topology, float(amount_msat)
         takes = self._usable & (topology.minimum_msat <= amount)
         takes &= (topology.maximum_msat >= amount) & (topology.capacity_msat >= amount)
@@ -251,9 +251,9 @@ class Search:
         yield len(edges) // 40
         row_starts = np.searchsorted(topology.target[edges], np.arange(len(topology.node_ids) + 1))
         yield STEP_US // 2 + len(edges) // 50
-        return _Priced(amount_msat, profile, edges, costs, topology.source[edges], row_starts)
+        return _CostMatrix(amount_msat, profile, edges, costs, topology.source[edges], row_starts)
 
-    def _costs(self, edges: Ints, chances: Floats, amount_msat: float, profile: Profile) -> Floats:
+    def _costs(self, edges: Ints, chances: Floats, amount_msat: float, profile: CostWeights) -> Floats:
         """In msat: the fee, the time lock, and the 1 / chance - 1 attempts that are expected to fail."""
         topology = self.topology
         targets = topology.target[edges]
@@ -264,7 +264,7 @@ class Search:
         )
         return costs
 
-    def _costs_now(self, priced: _Priced, banned: Collection[int]) -> Floats:
+    def _costs_now(self, priced: _CostMatrix, banned: Collection[int]) -> Floats:
         """With what parts have taken since the edges were priced; inf: impossible."""
         if not len(priced.edges) or not (self._in_use or banned):
             return priced.costs
@@ -285,7 +285,7 @@ class Search:
         costs[places[is_priced]] = changed[is_priced]
         return costs
 
-    def _ends(self, amount_msat: int, profile: Profile) -> Ends:
+    def _ends(self, amount_msat: int, profile: CostWeights) -> Ends:
         """Where the search starts: the payee, and the beginnings of route hints with the cost of what follows."""
         ends: Ends = {self._destination: (0.0, ())}
         for node_id, steps in self._tails:
@@ -303,7 +303,7 @@ class Search:
                 ends[node_id] = (cost, steps)
         return ends
 
-    def _distances(self, priced: _Priced, costs: Floats, ends: Ends) -> tuple[Floats, Ints]:
+    def _distances(self, priced: _CostMatrix, costs: Floats, ends: Ends) -> tuple[Floats, Ints]:
         """For each node its distance from the payee and the node that follows, by one more node behind all ends."""
         index, count = self.topology.index, len(self.topology.node_ids)
         last = sorted((index[node], cost) for node, (cost, _) in ends.items() if node in index)
@@ -318,7 +318,9 @@ class Search:
         found: tuple[Floats, Ints] = dijkstra(matrix, directed=True, indices=count, return_predecessors=True)  # type: ignore[call-overload]  # the stubs do not know that csr_array is sparse
         return found
 
-    def _path(self, first: Step, priced: _Priced, costs: Floats, following: Ints, ends: Ends) -> list[Step]:
+    def _path(
+        self, first: PathEdge, priced: _CostMatrix, costs: Floats, following: Ints, ends: Ends
+    ) -> list[PathEdge]:
         topology, steps = self.topology, [first]
         node = topology.index[first.node_id]
         behind = len(topology.node_ids)
@@ -330,10 +332,10 @@ class Search:
         steps.extend(ends[topology.node_ids[node]][1])
         return steps
 
-    def _step(self, edge: int) -> Step:
+    def _step(self, edge: int) -> PathEdge:
         topology = self.topology
         source, target = topology.node_ids[topology.source[edge]], topology.node_ids[topology.target[edge]]
-        return Step(
+        return PathEdge(
             target,
             int(topology.short_channel_id[edge]),
             int(topology.base_msat[edge]),

@@ -27,7 +27,7 @@ IMPOSSIBLE = -50.0  # as the logarithm of a chance
 BREACH = 100.0  # added to a rating for each limit that is broken, so that the search can find its way out
 
 
-class Paths(NamedTuple):
+class PathCosts(NamedTuple):
     """Each path's success probability and fee, with a column for each number of units from 0 to UNITS."""
 
     channels: Sequence[Sequence[int]]  # of each path, as rows of `log_chances`
@@ -36,8 +36,8 @@ class Paths(NamedTuple):
     is_allowed: Bools  # as one part on a path
 
 
-class Splitter:
-    def __init__(self, paths: Paths, max_parts: int, max_fee_msat: int, attempt_msat: float) -> None:
+class MppSplitter:
+    def __init__(self, paths: PathCosts, max_parts: int, max_fee_msat: int, attempt_msat: float) -> None:
         self._paths = paths
         self._max_parts, self._max_fee_msat, self._attempt_msat = max_parts, max_fee_msat, attempt_msat
         self._uses = np.zeros((len(paths.channels), len(paths.log_chances)), np.int64)
@@ -96,7 +96,7 @@ def place_attempts(max_parts: int) -> float:
 
 
 def whole_attempts(chance: float, fee_attempts: float, max_parts: int) -> float:
-    """What the undivided amount costs, on the scale of `Splitter.improve`."""
+    """What the undivided amount costs, on the scale of `MppSplitter.improve`."""
     chance = max(chance, 1e-12)
     return 1 / chance + place_attempts(max_parts) + fee_attempts - COMPLETION_ATTEMPTS * log(chance)
 

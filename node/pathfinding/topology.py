@@ -15,14 +15,14 @@ from numpy.typing import NDArray
 from node.gossip import raw as gossip
 from node.gossip.graph import (
     UNKNOWN_CAPACITY_SAT,
+    AnnouncedChannel,
+    AnnouncedNode,
     ChannelAdded,
     ChannelRemoved,
     ChannelSpent,
     ChannelUpdated,
     Delta,
-    Graph,
-    KnownChannel,
-    KnownNode,
+    NetworkGraph,
     NodeAnnounced,
 )
 from node.pathfinding.work import Work, batches, finish
@@ -54,10 +54,10 @@ _POLICY_START, _POLICY_END = 111, 138
 _NO_POLICY = bytes((gossip.DISABLE,)) + bytes(26)
 
 
-class Topology:
+class RoutingGraph:
     """One array per edge attribute. Amounts are floats, which are exact up to 2^53 msat."""
 
-    def __init__(self, graph: Graph) -> None:
+    def __init__(self, graph: NetworkGraph) -> None:
         self._graph = graph
         self._rebuilt_s = float("-inf")
         self._is_stale = True
@@ -167,7 +167,9 @@ class Topology:
         for delta in missed:
             self.apply(delta)
 
-    def _build(self, channels: list[KnownChannel], nodes: list[KnownNode], spent: set[int]) -> Work[None]:
+    def _build(
+        self, channels: list[AnnouncedChannel], nodes: list[AnnouncedNode], spent: set[int]
+    ) -> Work[None]:
         """BOLT 7: channels and nodes with compulsory features that we do not know are barred."""
         is_unknown = lru_cache(maxsize=None)(needs_unknown)
         self.node_ids: list[bytes] = []

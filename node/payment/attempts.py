@@ -23,7 +23,7 @@ class AttemptFailure(Struct, frozen=True):
     message: bytes = b""  # as that node wrote it
 
 
-class Attempt(Struct, frozen=True):
+class PaymentAttempt(Struct, frozen=True):
     """One HTLC. Its expiries count from `height`."""
 
     part_id: int
@@ -35,14 +35,14 @@ class Attempt(Struct, frozen=True):
     hold_times_ms: tuple[int, ...] = ()  # as the first nodes of the route reported them (BOLT 4)
 
 
-def with_attempt(attempts: tuple[Attempt, ...], attempt: Attempt) -> tuple[Attempt, ...]:
+def with_attempt(attempts: tuple[PaymentAttempt, ...], attempt: PaymentAttempt) -> tuple[PaymentAttempt, ...]:
     """Append an attempt, dropping the oldest failed one if there are too many."""
     failed = [each for each in attempts if each.failure is not None]
     is_full = attempt.failure is not None and len(failed) >= MAX_FAILED_ATTEMPTS
     return (*(each for each in attempts if not is_full or each is not failed[0]), attempt)
 
 
-def unreachable(attempts: tuple[Attempt, ...]) -> bytes | None:
+def offline_node(attempts: tuple[PaymentAttempt, ...]) -> bytes | None:
     """The node that the newest attempt could not reach, if it has been missed MAX_MISSES times in a row."""
     node_id, misses = _missed(attempts[-1]), 0
     for attempt in reversed(attempts if node_id else ()):
@@ -53,7 +53,7 @@ def unreachable(attempts: tuple[Attempt, ...]) -> bytes | None:
     return node_id if misses >= MAX_MISSES else None
 
 
-def _missed(attempt: Attempt) -> bytes | None:
+def _missed(attempt: PaymentAttempt) -> bytes | None:
     failure = attempt.failure
     if (
         failure is None
@@ -64,7 +64,7 @@ def _missed(attempt: Attempt) -> bytes | None:
     return attempt.route[failure.hop].node_id
 
 
-def remember(history: PairHistory, source: bytes, attempt: Attempt) -> None:
+def update_pair_history(history: PairHistory, source: bytes, attempt: PaymentAttempt) -> None:
     """Record a success for each node pair before the failing hop, and a failure for the pair after it."""
     failure, route = attempt.failure, attempt.route
     senders = (source, *(hop.node_id for hop in route))

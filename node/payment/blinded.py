@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from node.crypto import sphinx
 from node.errors import Refused
-from node.payment.payment_path import PaymentPath
-from node.payment.route import Onion, Route, forwarding_payloads
+from node.payment.payment_path import BlindedPaymentPath
+from node.payment.route import PaymentOnion, Route, forwarding_payloads
 from node.wire.blinding import BlindedPath, BlindedPayInfo, PaymentRelay
 from node.wire.bolt4 import HopPayload
 from node.wire.codec import encode_tlvs
@@ -41,12 +41,12 @@ def without_own_hop(info: BlindedPayInfo, relay: PaymentRelay) -> BlindedPayInfo
 
 def build_onion(
     route: Route,
-    paths: Sequence[PaymentPath],
+    paths: Sequence[BlindedPaymentPath],
     height: int,
     payment_hash: bytes,
     total_msat: int,
     session_key: bytes,
-) -> Onion:
+) -> PaymentOnion:
     """It has a shared secret for each blinded hop too. Raises Refused where the payloads do not fit."""
     *public, last = route
     path = next((each.path for each in paths if each.short_channel_id == last.short_channel_id), None)
@@ -56,7 +56,7 @@ def build_onion(
     node_ids = [*(hop.node_id for hop in public), *(hop.blinded_node_id for hop in path.hops[1:])]
     inside = path_payloads(path, last.amount_msat, height + last.expiry_delta, total_msat)
     payloads = [*map(encode_tlvs, forwarding_payloads(public, height)), *inside]
-    return Onion(*sphinx.build(session_key, list(zip(node_ids, payloads, strict=True)), payment_hash))
+    return PaymentOnion(*sphinx.build(session_key, list(zip(node_ids, payloads, strict=True)), payment_hash))
 
 
 def path_payloads(path: BlindedPath, amount_msat: int, cltv_expiry: int, total_msat: int) -> list[bytes]:

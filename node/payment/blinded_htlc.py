@@ -6,7 +6,7 @@ from node.crypto import sphinx
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.errors import MalformedMessage
-from node.payment.blinded_path import Unblinded, amount_to_forward, next_path_key, open_hop, unblind
+from node.payment.blinded_path import BlindedHopKeys, amount_to_forward, next_path_key, open_hop, unblind
 from node.wire.blinding import BlindedPayInfo, EncryptedData
 from node.wire.bolt4 import HopPayload, PaymentData
 from node.wire.codec import decode_tlvs, split_tlvs
@@ -17,7 +17,7 @@ RELAY_RECORDS = frozenset((ENCRYPTED_DATA, CURRENT_PATH_KEY))
 FINAL_RECORDS = RELAY_RECORDS | {2, 4, 18}  # amount, expiry and total
 
 
-class Blinded(Struct, frozen=True, kw_only=True):
+class BlindedHopInfo(Struct, frozen=True, kw_only=True):
     """The data of a blinded hop that an ordinary payload lacks."""
 
     next_path_key: bytes | None = None
@@ -28,7 +28,7 @@ class Blinded(Struct, frozen=True, kw_only=True):
     is_alone: bool = False  # we are both introduction node and final hop, so a failure reveals no other node
 
 
-class Received(Struct, frozen=True):
+class BlindedHtlc(Struct, frozen=True):
     """The fields of a received HTLC that its blinded hop's data constrains."""
 
     amount_msat: int
@@ -37,8 +37,8 @@ class Received(Struct, frozen=True):
 
 
 def read(
-    htlc: Received, peeled: sphinx.Peeled, keys: Unblinded | None, node_secret: bytes
-) -> tuple[HopPayload, bytes | None, Blinded]:
+    htlc: BlindedHtlc, peeled: sphinx.PeeledLayer, keys: BlindedHopKeys | None, node_secret: bytes
+) -> tuple[HopPayload, bytes | None, BlindedHopInfo]:
     """The plain payload and the next onion. `keys`: of the HTLC's path key, or None at the introduction node.
 
     Hops that lead from us to ourselves are dummies, and are skipped. Raises MalformedMessage for whatever is wrong.
@@ -47,7 +47,7 @@ def read(
     for _ in range(MAX_DUMMY_HOPS + 1):
         payload, keys, data = _open(htlc, peeled, keys, node_secret)
         if peeled.next_onion is None:
-            return _final(payload, data), None, Blinded(path_id=data.path_id, is_alone=is_alone)
+            return _final(payload, data), None, BlindedHopInfo(path_id=data.path_id, is_alone=is_alone)
         path_key = next_path_key(keys, data)
         onward, rounding_msat = _relayed(htlc, data)
         if data.next_node_id is None or data.next_node_id != public_key(node_secret):
@@ -56,7 +56,7 @@ def read(
                 outgoing_cltv_value=onward.cltv_expiry,
                 short_channel_id=data.short_channel_id,
             )
-            blinded = Blinded(
+            blinded = BlindedHopInfo(
                 next_path_key=path_key, next_node_id=data.next_node_id, rounding_msat=rounding_msat
             )
             return plain, peeled.next_onion, blinded
@@ -79,8 +79,8 @@ def payment_secret(path_id: bytes) -> bytes:
 
 
 def _open(
-    htlc: Received, peeled: sphinx.Peeled, keys: Unblinded | None, node_secret: bytes
-) -> tuple[HopPayload, Unblinded, EncryptedData]:
+    htlc: BlindedHtlc, peeled: sphinx.PeeledLayer, keys: BlindedHopKeys | None, node_secret: bytes
+) -> tuple[HopPayload, BlindedHopKeys, EncryptedData]:
     allowed = FINAL_RECORDS if peeled.next_onion is None else RELAY_RECORDS
     if any(number not in allowed for number, _ in split_tlvs(peeled.payload)):  # bolt4.blinded.records
         raise MalformedMessage("a blinded hop's payload has other records")
@@ -98,7 +98,7 @@ def _open(
     return payload, keys, data
 
 
-def _relayed(htlc: Received, data: EncryptedData) -> tuple[Received, int]:
+def _relayed(htlc: BlindedHtlc, data: EncryptedData) -> tuple[BlindedHtlc, int]:
     """The HTLC to offer next, and what rounding took from the fee."""
     relay = data.payment_relay
     if relay is None or (data.short_channel_id is None and data.next_node_id is None):  # bolt4.blinded.relay
@@ -109,7 +109,7 @@ def _relayed(htlc: Received, data: EncryptedData) -> tuple[Received, int]:
         raise MalformedMessage("payment_relay leaves nothing to forward")
     granted = BlindedPayInfo(relay.fee_base_msat, relay.fee_proportional_millionths, 0, 0, 0)
     is_short = htlc.amount_msat - amount_msat < granted.fee_msat(amount_msat)
-    return Received(amount_msat, cltv_expiry, htlc.payment_hash), int(is_short)
+    return BlindedHtlc(amount_msat, cltv_expiry, htlc.payment_hash), int(is_short)
 
 
 def _final(payload: HopPayload, data: EncryptedData) -> HopPayload:

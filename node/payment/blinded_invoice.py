@@ -12,8 +12,8 @@ from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.crypto.hashes import hmac_sha256, sha256
 from node.payment.blinded_htlc import payment_secret
 from node.payment.blinded_path import aggregate, make_path
-from node.payment.invoice_fields import HintHop
-from node.payment.receive import Promise
+from node.payment.invoice_fields import Bolt11RouteHintHop
+from node.payment.receive import InvoiceTerms
 from node.wire.blinding import BlindedPath, BlindedPayInfo, EncryptedData, PaymentConstraints, PaymentRelay
 
 MAX_ORIGIN_BYTES = 300  # with it, a path takes about 750 of an onion's 1,300 bytes
@@ -29,7 +29,7 @@ _HEAD = struct.Struct(f">B{NONCE_SIZE}sQQI")
 _DUMMY_RELAY = PaymentRelay(0, 0, 0)
 
 
-class Ticket(Struct, frozen=True):
+class StatelessInvoice(Struct, frozen=True):
     """The invoice data that is encoded in a path_id."""
 
     nonce: bytes
@@ -44,8 +44,8 @@ class Ticket(Struct, frozen=True):
             _HEAD.pack(_VERSION, self.nonce, self.amount_msat, self.created_at_s, self.expiry_s) + self.origin
         )
 
-    def promise(self, key: bytes) -> Promise:
-        return Promise(
+    def promise(self, key: bytes) -> InvoiceTerms:
+        return InvoiceTerms(
             preimage=preimage(key, self.path_id),
             payment_secret=payment_secret(self.path_id),
             amount_msat=self.amount_msat,
@@ -54,7 +54,7 @@ class Ticket(Struct, frozen=True):
         )
 
 
-class Issued(Struct, frozen=True):
+class BlindedInvoiceFields(Struct, frozen=True):
     """The fields that go into the invoice. Each path has its payinfo."""
 
     payment_hash: bytes
@@ -64,10 +64,10 @@ class Issued(Struct, frozen=True):
     payinfos: tuple[BlindedPayInfo, ...]
 
 
-class Entrance(Struct, frozen=True):
+class IntroductionHop(Struct, frozen=True):
     """A peer as introduction node, with its routing policy for its channel to us."""
 
-    hop: HintHop
+    hop: Bolt11RouteHintHop
     htlc_minimum_msat: int
     htlc_maximum_msat: int
 
@@ -76,20 +76,20 @@ def preimage(key: bytes, path_id: bytes) -> bytes:
     return hmac_sha256(key, path_id)
 
 
-def redeem(key: bytes, path_id: bytes, payment_hash: bytes) -> Ticket | None:
+def verify_path_id(key: bytes, path_id: bytes, payment_hash: bytes) -> StatelessInvoice | None:
     """Decode a path_id; None unless we issued it for this payment hash."""
     if sha256(preimage(key, path_id)) != payment_hash:  # bolt4.blinded.path_id
         return None
     _, nonce, amount_msat, created_at_s, expiry_s = _HEAD.unpack_from(path_id)
-    return Ticket(nonce, amount_msat, created_at_s, expiry_s, path_id[_HEAD.size :])
+    return StatelessInvoice(nonce, amount_msat, created_at_s, expiry_s, path_id[_HEAD.size :])
 
 
 def payment_path(
     session_key: bytes,
     node_id: bytes,
-    ticket: Ticket,
+    ticket: StatelessInvoice,
     height: int,
-    entrance: Entrance | None,
+    entrance: IntroductionHop | None,
     dummy_hops: int = 0,
 ) -> tuple[BlindedPath, BlindedPayInfo]:
     """A path to us, from `entrance` or from ourselves. Raises Refused if the peer's terms do not fit into an invoice."""

@@ -4,14 +4,14 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from node.crypto.blinding import Unblinded, blind, unblind
+from node.crypto.blinding import BlindedHopKeys, blind, unblind
 from node.crypto.keys import is_valid_point, public_key
 from node.errors import MalformedMessage, Refused
 from node.wire.blinding import BlindedHop, BlindedPath, BlindedPayInfo, EncryptedData, PaymentRelay
 from node.wire.codec import decode_tlvs, encode_tlvs
 
 __all__ = [
-    "Unblinded",
+    "BlindedHopKeys",
     "aggregate",
     "amount_to_forward",
     "is_valid",
@@ -50,7 +50,7 @@ def is_valid(path: BlindedPath) -> bool:
     return all(map(is_valid_point, points))
 
 
-def open_hop(unblinded: Unblinded, encrypted_recipient_data: bytes) -> EncryptedData:
+def open_hop(unblinded: BlindedHopKeys, encrypted_recipient_data: bytes) -> EncryptedData:
     """Decrypt and check this hop's encrypted_recipient_data. Raises MalformedMessage."""
     data = decode_tlvs(EncryptedData, unblinded.decrypt(encrypted_recipient_data))
     if any(data.allowed_features or b""):  # none is defined, and odd ones count too
@@ -63,7 +63,7 @@ def open_hop(unblinded: Unblinded, encrypted_recipient_data: bytes) -> Encrypted
     return data
 
 
-def next_path_key(unblinded: Unblinded, data: EncryptedData) -> bytes:
+def next_path_key(unblinded: BlindedHopKeys, data: EncryptedData) -> bytes:
     return data.next_path_key_override or unblinded.next_path_key()
 
 

@@ -4,20 +4,20 @@ import wallycore
 
 from node.errors import Invalid
 from node.payment.invoice import NETWORKS
-from node.payment.invoice_fields import P2PKH, P2SH, Fallback
+from node.payment.invoice_fields import P2PKH, P2SH, InvoiceFallback
 
 OP_1 = 0x51
 # What comes before and after the hash in a script
 LEGACY_SCRIPTS = {P2PKH: (b"\x76\xa9\x14", b"\x88\xac"), P2SH: (b"\xa9\x14", b"\x87")}
 
 
-def fallback_of(address: str, network: str) -> Fallback:
+def fallback_of(address: str, network: str) -> InvoiceFallback:
     """Raises Invalid. `network` is named as in invoices."""
     # bolt11.fields.fallback
     try:
         if address.lower().startswith(f"{_prefix(network)}1"):
             script = bytes(wallycore.addr_segwit_to_bytes(address, _prefix(network), 0))
-            return Fallback(script[0] and script[0] - OP_1 + 1, script[2:])
+            return InvoiceFallback(script[0] and script[0] - OP_1 + 1, script[2:])
         script = bytes(wallycore.address_to_scriptpubkey(address, _legacy_network(network)))
     except ValueError as error:
         raise Invalid(
@@ -25,10 +25,10 @@ def fallback_of(address: str, network: str) -> Fallback:
         ) from error
     version = P2PKH if script.startswith(LEGACY_SCRIPTS[P2PKH][0]) else P2SH
     before, after = LEGACY_SCRIPTS[version]
-    return Fallback(version, script[len(before) : -len(after)])
+    return InvoiceFallback(version, script[len(before) : -len(after)])
 
 
-def fallback_address(fallback: Fallback, network: str) -> str:
+def fallback_address(fallback: InvoiceFallback, network: str) -> str:
     if fallback.version in LEGACY_SCRIPTS:
         before, after = LEGACY_SCRIPTS[fallback.version]
         script = before + fallback.program + after

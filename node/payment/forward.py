@@ -14,7 +14,7 @@ from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.wire.bolt4 import PermanentChannelFailure, TemporaryChannelFailure
 
 
-class Forward(Struct, frozen=True, kw_only=True):
+class ForwardCircuit(Struct, frozen=True, kw_only=True):
     """One forward; `shared_secret` is that of the received HTLC's onion."""
 
     upstream: HtlcKey
@@ -35,21 +35,21 @@ class Forward(Struct, frozen=True, kw_only=True):
         return self.amount_in_msat - self.amount_out_msat
 
 
-class Offered(Struct, frozen=True):
+class DownstreamAdded(Struct, frozen=True):
     """The downstream channel took the HTLC."""
 
     downstream: HtlcKey
 
 
-class NotOffered(Struct, frozen=True):
+class DownstreamRefused(Struct, frozen=True):
     """The downstream channel refused the HTLC, or dropped it before it was committed."""
 
 
-class Abandoned(Struct, frozen=True):
+class DownstreamAbandoned(Struct, frozen=True):
     """The peer keeps the HTLC beyond its expiry, and it is not worth closing the channel for."""
 
 
-class Fulfilled(Struct, frozen=True):
+class DownstreamFulfilled(Struct, frozen=True):
     """The preimage, from the peer or from the chain."""
 
     preimage: bytes
@@ -57,31 +57,38 @@ class Fulfilled(Struct, frozen=True):
     fulfillment_payload: bytes | None = None
 
 
-class Failed(Struct, frozen=True):
+class DownstreamFailed(Struct, frozen=True):
     """The downstream HTLC is irrevocably removed, with this return packet; none where the chain removed it."""
 
     reason: bytes
     attribution: bytes | None = None
 
 
-class Malformed(Struct, frozen=True):
+class DownstreamMalformed(Struct, frozen=True):
     """The next node could not read the onion, and the HTLC is irrevocably removed."""
 
     sha256_of_onion: bytes
     failure_code: int
 
 
-Event = Offered | NotOffered | Abandoned | Fulfilled | Failed | Malformed
+DownstreamEvent = (
+    DownstreamAdded
+    | DownstreamRefused
+    | DownstreamAbandoned
+    | DownstreamFulfilled
+    | DownstreamFailed
+    | DownstreamMalformed
+)
 Effect = SettleHtlc | FailHtlc
 Effects = tuple[Effect, ...]
 
 
-def step(forward: Forward, event: Event) -> tuple[Forward, Effects]:
+def step(forward: ForwardCircuit, event: DownstreamEvent) -> tuple[ForwardCircuit, Effects]:
     """Apply a downstream event, and return what to do with the upstream HTLC."""
     match event:
-        case Offered(downstream=downstream):
+        case DownstreamAdded(downstream=downstream):
             return replace(forward, downstream=downstream), ()
-        case Fulfilled(preimage=preimage):
+        case DownstreamFulfilled(preimage=preimage):
             # Also after a failure and when repeated: the channel ignores it if it comes too late.
             # bolt2.forwarding.preimage
             settle = SettleHtlc(
@@ -91,7 +98,7 @@ def step(forward: Forward, event: Event) -> tuple[Forward, Effects]:
                 fulfillment_payload=event.fulfillment_payload,
             )
             return replace(forward, preimage=preimage), (settle,)
-        case Failed() | Malformed() | NotOffered() | Abandoned():
+        case DownstreamFailed() | DownstreamMalformed() | DownstreamRefused() | DownstreamAbandoned():
             if forward.preimage is not None:
                 return forward, ()
             return replace(forward, failed=True), (_failure(forward, event),)
@@ -99,19 +106,22 @@ def step(forward: Forward, event: Event) -> tuple[Forward, Effects]:
             assert_never(event)
 
 
-def _failure(forward: Forward, event: Failed | Malformed | NotOffered | Abandoned) -> FailHtlc:
+def _failure(
+    forward: ForwardCircuit,
+    event: DownstreamFailed | DownstreamMalformed | DownstreamRefused | DownstreamAbandoned,
+) -> FailHtlc:
     match event:
-        case Failed(reason=b""):
+        case DownstreamFailed(reason=b""):
             return fail_htlc(forward.upstream, forward.shared_secret, PermanentChannelFailure())
-        case Failed(reason=reason):
+        case DownstreamFailed(reason=reason):
             # bolt4.errors.return
             return FailHtlc(forward.upstream, wrap_failure(forward.shared_secret, reason), event.attribution)
-        case Malformed(sha256_of_onion=digest, failure_code=code):
+        case DownstreamMalformed(sha256_of_onion=digest, failure_code=code):
             # BOLT 2, update_fail_malformed_htlc: we convert it into an ordinary failure of our own
             message = code.to_bytes(2, "big") + digest
             # bolt2.removal.malformed
             return FailHtlc(forward.upstream, build_failure(forward.shared_secret, message))
-        case NotOffered() | Abandoned():
+        case DownstreamRefused() | DownstreamAbandoned():
             return fail_htlc(forward.upstream, forward.shared_secret, TemporaryChannelFailure(b""))
         case _:
             assert_never(event)

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from node.crypto.failures import build_failure
-from node.wire.bolt4 import Failure, encode_failure
+from node.wire.bolt4 import FailureMessage, encode_failure
 from node.wire.ids import ChannelId
 
 
@@ -33,6 +33,6 @@ class FailHtlc(Struct, frozen=True):
     attribution: bytes | None = None  # as it came from downstream
 
 
-def fail_htlc(key: HtlcKey, shared_secret: bytes, failure: Failure) -> FailHtlc:
+def fail_htlc(key: HtlcKey, shared_secret: bytes, failure: FailureMessage) -> FailHtlc:
     """Fail with a failure of our own, encrypted to the payer."""
     return FailHtlc(key, build_failure(shared_secret, encode_failure(failure)))

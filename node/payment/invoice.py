@@ -8,9 +8,16 @@ from msgspec.structs import asdict
 from node.crypto import keys
 from node.crypto.hashes import sha256
 from node.errors import Invalid, MalformedMessage
-from node.payment.invoice_fields import Fallback, Fields, HintHop, decode_fields, encode_fields, integer
+from node.payment.invoice_fields import (
+    Bolt11RouteHintHop,
+    InvoiceFallback,
+    TaggedFields,
+    decode_fields,
+    encode_fields,
+    integer,
+)
 
-__all__ = ["NETWORKS", "Fallback", "HintHop", "Invoice", "decode", "encode"]
+__all__ = ["NETWORKS", "Bolt11Invoice", "Bolt11RouteHintHop", "InvoiceFallback", "decode", "encode"]
 
 # BIP 173 prefix after the `ln` of every network that we take part in
 NETWORKS = {"bitcoin": "bc", "testnet": "tb", "signet": "tbs", "regtest": "bcrt"}
@@ -24,7 +31,7 @@ _PREFIX = re.compile(r"ln(bcrt|tbs|tb|bc)(?:([1-9][0-9]{0,19})([munp]?))?", re.A
 _TENTHS_OF_MSAT = {"": 10**12, "m": 10**9, "u": 10**6, "n": 10**3, "p": 1}
 
 
-class Invoice(Fields, frozen=True, kw_only=True):
+class Bolt11Invoice(TaggedFields, frozen=True, kw_only=True):
     """A request for a payment; `node_id` is the payee's, proven by the signature."""
 
     network: str
@@ -37,7 +44,7 @@ class Invoice(Fields, frozen=True, kw_only=True):
         return self.timestamp_s + self.expiry_s
 
 
-def decode(text: str) -> Invoice:
+def decode(text: str) -> Bolt11Invoice:
     """The invoice in `text`, its signature checked. Raises MalformedMessage for everything else."""
     if len(text) > MAX_INVOICE_LENGTH:
         raise MalformedMessage(f"an invoice of {len(text)} characters")
@@ -51,7 +58,7 @@ def decode(text: str) -> Invoice:
         raise MalformedMessage("too short to hold a timestamp and a signature")
     signed, signature = data[:-SIGNATURE_SIZE], data[-SIGNATURE_SIZE:]
     fields, node_id = decode_fields(signed[TIMESTAMP_SIZE:])
-    return Invoice(
+    return Bolt11Invoice(
         network=network,
         amount_msat=amount_msat,
         timestamp_s=integer(signed[:TIMESTAMP_SIZE]),
@@ -60,7 +67,7 @@ def decode(text: str) -> Invoice:
     )
 
 
-def encode(invoice: Invoice, node_secret: bytes) -> str:
+def encode(invoice: Bolt11Invoice, node_secret: bytes) -> str:
     """The text of `invoice`, signed; `node_secret` is that of its node_id. Raises Refused for what does not fit."""
     assert keys.public_key(node_secret) == invoice.node_id, "an invoice is signed by its payee"
     prefix = "ln" + NETWORKS[invoice.network] + _encode_amount(invoice.amount_msat)  # bolt11.amount.network

@@ -9,7 +9,7 @@ from msgspec import Struct
 from node.crypto import keys
 from node.errors import Invalid, MalformedMessage
 from node.payment.invoice_paths import decode_path, encode_path
-from node.payment.payment_path import PaymentPath
+from node.payment.payment_path import BlindedPaymentPath
 from node.wire.features import Feature, Features
 
 PAYMENT_HASH = 1
@@ -49,7 +49,7 @@ OF_BLINDED_PATHS = Features(1 << BLINDED_PATHS_REQUIRED | 1 << Feature.OPTION_RO
 T = TypeVar("T")
 
 
-class HintHop(Struct, frozen=True):
+class Bolt11RouteHintHop(Struct, frozen=True):
     """A channel of a route hint, from `node_id` towards the payee."""
 
     node_id: bytes
@@ -59,14 +59,14 @@ class HintHop(Struct, frozen=True):
     cltv_expiry_delta: int
 
 
-class Fallback(Struct, frozen=True):
+class InvoiceFallback(Struct, frozen=True):
     """An address on the chain: a witness version and program, or 17 (P2PKH) or 18 (P2SH) and the hash."""
 
     version: int
     program: bytes
 
 
-class Fields(Struct, frozen=True, kw_only=True):
+class TaggedFields(Struct, frozen=True, kw_only=True):
     """The tagged fields, except the node id."""
 
     payment_hash: bytes
@@ -75,14 +75,14 @@ class Fields(Struct, frozen=True, kw_only=True):
     description_hash: bytes | None = None
     expiry_s: int = 3600
     min_final_cltv_expiry_delta: int = 18
-    fallbacks: tuple[Fallback, ...] = ()
-    route_hints: tuple[tuple[HintHop, ...], ...] = ()
+    fallbacks: tuple[InvoiceFallback, ...] = ()
+    route_hints: tuple[tuple[Bolt11RouteHintHop, ...], ...] = ()
     features: Features = Features()
     payment_metadata: bytes | None = None
-    blinded_paths: tuple[PaymentPath, ...] = ()
+    blinded_paths: tuple[BlindedPaymentPath, ...] = ()
 
 
-def decode_fields(groups: list[int]) -> tuple[Fields, bytes | None]:
+def decode_fields(groups: list[int]) -> tuple[TaggedFields, bytes | None]:
     """The fields, and the node id where one is given.
 
     Raises MalformedMessage, also for what is well-formed and must not be paid.
@@ -96,7 +96,7 @@ def decode_fields(groups: list[int]) -> tuple[Fields, bytes | None]:
             "is an AMP invoice, which this node cannot pay; ask the payee for one without AMP"
         )
     paths = _blinded_paths(found, bits)
-    fields = Fields(
+    fields = TaggedFields(
         payment_hash=_required(_fixed(found, PAYMENT_HASH, HASH_SIZE), "payment hash"),
         # bolt11.reading.secret
         payment_secret=b""
@@ -119,7 +119,7 @@ def decode_fields(groups: list[int]) -> tuple[Fields, bytes | None]:
     return fields, _fixed(found, NODE_ID, POINT_SIZE)
 
 
-def encode_fields(fields: Fields) -> list[int]:
+def encode_fields(fields: TaggedFields) -> list[int]:
     """The groups of all fields; what has its default value is left out."""
     out = [] if fields.blinded_paths else _tagged(PAYMENT_SECRET, _groups(fields.payment_secret))
     out += _tagged(PAYMENT_HASH, _groups(fields.payment_hash))
@@ -144,7 +144,7 @@ def encode_fields(fields: Fields) -> list[int]:
     return out
 
 
-def _blinded_paths(found: dict[int, list[list[int]]], bits: int) -> tuple[PaymentPath, ...]:
+def _blinded_paths(found: dict[int, list[list[int]]], bits: int) -> tuple[BlindedPaymentPath, ...]:
     """BLIP 39. In an invoice that can be paid without them, the field is skipped like any unknown one."""
     is_required = bits >> BLINDED_PATHS_REQUIRED & 1
     if not is_required and (PAYMENT_SECRET in found or BLINDED_PATH not in found):
@@ -218,7 +218,7 @@ def _features(found: dict[int, list[list[int]]], *, is_blinded: bool) -> Feature
     return features
 
 
-def _fallback(data: list[int]) -> Fallback | None:
+def _fallback(data: list[int]) -> InvoiceFallback | None:
     """None where the version or the program is none that we know."""
     if not data or data[0] > P2SH:  # bolt11.reading.fallback
         return None
@@ -231,24 +231,26 @@ def _fallback(data: list[int]) -> Fallback | None:
         known = len(program) in (20, 32)
     else:
         known = 2 <= len(program) <= 40
-    return Fallback(version, bytes(program)) if known else None
+    return InvoiceFallback(version, bytes(program)) if known else None
 
 
-def _route_hint(data: list[int]) -> tuple[HintHop, ...]:
+def _route_hint(data: list[int]) -> tuple[Bolt11RouteHintHop, ...]:
     raw = _bytes(data)
     if not raw or len(raw) % HINT_HOP_SIZE:
         raise MalformedMessage("a route hint that is no list of channels")
     return tuple(_hint_hop(raw[at : at + HINT_HOP_SIZE]) for at in range(0, len(raw), HINT_HOP_SIZE))
 
 
-def _hint_hop(raw: bytes) -> HintHop:
+def _hint_hop(raw: bytes) -> Bolt11RouteHintHop:
     if not keys.is_valid_point(raw[:33]):
         raise MalformedMessage("a route hint through no valid node id")
     scid, base, proportional, delta = raw[33:41], raw[41:45], raw[45:49], raw[49:]
-    return HintHop(raw[:33], *(int.from_bytes(part, "big") for part in (scid, base, proportional, delta)))
+    return Bolt11RouteHintHop(
+        raw[:33], *(int.from_bytes(part, "big") for part in (scid, base, proportional, delta))
+    )
 
 
-def _hint_hop_bytes(hop: HintHop) -> bytes:
+def _hint_hop_bytes(hop: Bolt11RouteHintHop) -> bytes:
     return b"".join(
         (
             hop.node_id,

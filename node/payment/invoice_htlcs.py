@@ -5,12 +5,12 @@ from msgspec.structs import replace
 
 from node.payment.custom_records import CustomRecords
 from node.payment.htlc import HtlcKey
-from node.payment.receive import PaymentIn
+from node.payment.receive import IncomingPayment
 
 MAX_FAILED_HTLCS = 20  # kept of one invoice, the newest: a payer can cause any number
 
 
-class InvoiceHtlc(Struct, frozen=True, kw_only=True):
+class InvoiceHtlcRecord(Struct, frozen=True, kw_only=True):
     key: HtlcKey
     short_channel_id: int  # which outlives the channel
     amount_msat: int
@@ -24,8 +24,11 @@ class InvoiceHtlc(Struct, frozen=True, kw_only=True):
 
 
 def updated(
-    htlcs: tuple[InvoiceHtlc, ...], payment: PaymentIn, arrived: InvoiceHtlc | None, now_s: float
-) -> tuple[InvoiceHtlc, ...]:
+    htlcs: tuple[InvoiceHtlcRecord, ...],
+    payment: IncomingPayment,
+    arrived: InvoiceHtlcRecord | None,
+    now_s: float,
+) -> tuple[InvoiceHtlcRecord, ...]:
     """Update the records after a step of `payment`: add a new part, and mark removed ones as failed."""
     keys = {part.key for part in payment.parts}
     if arrived is not None and arrived.key in keys and all(each.key != arrived.key for each in htlcs):

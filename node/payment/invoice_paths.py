@@ -2,13 +2,13 @@
 
 from node.errors import MalformedMessage
 from node.payment.blinded_path import is_valid
-from node.payment.payment_path import PaymentPath
+from node.payment.payment_path import BlindedPaymentPath
 from node.wire.blinding import BlindedHop, BlindedPath, BlindedPayInfo
 from node.wire.codec import decode_record, encode_record
 from node.wire.fields import POINT_SIZE, decode_bigsize, encode_bigsize, take
 
 
-def decode_path(data: bytes) -> PaymentPath:
+def decode_path(data: bytes) -> BlindedPaymentPath:
     """The first hop has the introduction node's real id in place of a blinded one. Raises MalformedMessage."""
     info, offset = decode_record(BlindedPayInfo, data, 0)
     head = take(data, offset, offset + POINT_SIZE + 1)
@@ -23,10 +23,10 @@ def decode_path(data: bytes) -> PaymentPath:
     path = BlindedPath(hops[0].blinded_node_id, head[:-1], tuple(hops))
     if not is_valid(path):
         raise MalformedMessage("a blinded path has a key that is not on the curve")
-    return PaymentPath(path, info)
+    return BlindedPaymentPath(path, info)
 
 
-def encode_path(found: PaymentPath) -> bytes:
+def encode_path(found: BlindedPaymentPath) -> bytes:
     path = found.path
     out = encode_record(found.info) + path.first_path_key + bytes((len(path.hops),))
     for at, hop in enumerate(path.hops):

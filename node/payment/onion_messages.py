@@ -21,14 +21,14 @@ PAYLOADS_LENGTHS = (sphinx.HOP_PAYLOADS_LENGTH, 32_768)  # bolt4.messages.length
 HOP_OVERHEAD = 3 + 32  # a payload's length and HMAC, at most
 
 
-class Payload(TlvStream, frozen=True, kw_only=True):
+class OnionMessagePayload(TlvStream, frozen=True, kw_only=True):
     """`onionmsg_tlv`, without the content."""
 
     reply_path: Annotated[BlindedPath | None, Tlv(2)] = None
     encrypted_recipient_data: Annotated[Remainder | None, Tlv(ENCRYPTED_DATA_TYPE)] = None
 
 
-class Delivered(Struct, frozen=True):
+class ReceivedOnionMessage(Struct, frozen=True):
     """A message for us. Anybody can make a path to us, so `path_id` proves something only if it is secret."""
 
     number: int  # the content's TLV type; 0 if there is none
@@ -40,14 +40,14 @@ class Delivered(Struct, frozen=True):
     came_by: bytes | None = None  # the peer that handed it to us
 
 
-class Onward(Struct, frozen=True):
+class OnionMessageToRelay(Struct, frozen=True):
     """A message to pass on."""
 
     next_hop: bytes | int  # a node id or a short channel id
     message: OnionMessage
 
 
-def open_message(node_secret: bytes, message: OnionMessage) -> Delivered | Onward:
+def open_message(node_secret: bytes, message: OnionMessage) -> ReceivedOnionMessage | OnionMessageToRelay:
     """Take off this node's layer. Raises MalformedMessage for a message that is to be ignored."""
     unblinded = unblind(node_secret, message.path_key)
     packet = message.onion_message_packet
@@ -55,17 +55,21 @@ def open_message(node_secret: bytes, message: OnionMessage) -> Delivered | Onwar
     peeled = sphinx.peel(unblinded.onion_secret, packet, b"", max(0, len(packet) - sphinx.ENVELOPE_LENGTH))
     records = split_tlvs(peeled.payload)
     contents = [record for record in records if record[0] >= FIRST_CONTENT_TYPE]
-    payload = decode_tlvs(Payload, _joined(records[: len(records) - len(contents)]))
+    payload = decode_tlvs(OnionMessagePayload, _joined(records[: len(records) - len(contents)]))
     data = open_hop(unblinded, payload.encrypted_recipient_data or b"")  # bolt4.messages.features
     if peeled.next_onion is not None:
         if len(records) > 1 or data.path_id is not None:  # bolt4.messages.relayed_fields
             raise MalformedMessage("a hop that relays is given more than the next hop")
-        return Onward(next_hop(data), OnionMessage(next_path_key(unblinded, data), peeled.next_onion))
+        return OnionMessageToRelay(
+            next_hop(data), OnionMessage(next_path_key(unblinded, data), peeled.next_onion)
+        )
     if len(contents) > 1:  # bolt4.messages.one_content
         raise MalformedMessage("an onion message has several contents")
     number, content = contents[0] if contents else (0, b"")
     blinded_id = public_key(unblinded.onion_secret)
-    return Delivered(number, content, data.path_id, payload.reply_path, message.path_key, blinded_id)
+    return ReceivedOnionMessage(
+        number, content, data.path_id, payload.reply_path, message.path_key, blinded_id
+    )
 
 
 def next_hop(data: EncryptedData) -> bytes | int:
@@ -97,9 +101,11 @@ def build_message(
     if not is_valid(path):
         raise Refused("the blinded path has a key that is not on the curve")
     *relays, last = (hop.encrypted_recipient_data for hop in path.hops)
-    final = encode_tlvs(Payload(reply_path=reply_path, encrypted_recipient_data=last))
+    final = encode_tlvs(OnionMessagePayload(reply_path=reply_path, encrypted_recipient_data=last))
     payloads = [
-        *(encode_tlvs(Payload(encrypted_recipient_data=each)) for each in relays),  # bolt4.messages.written
+        *(
+            encode_tlvs(OnionMessagePayload(encrypted_recipient_data=each)) for each in relays
+        ),  # bolt4.messages.written
         _joined(sorted([*split_tlvs(final), (number, content)])),
     ]
     size = sum(len(payload) + HOP_OVERHEAD for payload in payloads)

@@ -11,14 +11,14 @@ MAX_OWN_HOPS = 4  # in a row: each costs us as much as an onion
 UNKNOWN = "the blinded path leads to no known node or channel"
 
 
-class Names(Protocol):
+class ScidResolver(Protocol):
     """Resolves a short channel id in a blinded path to a node id."""
 
     def end_of(self, short_channel_id: int, direction: int) -> bytes | None: ...
     def peer_behind(self, short_channel_id: int) -> bytes | None: ...
 
 
-def resolved(path: BlindedPath, names: Names) -> BlindedPath:
+def resolved(path: BlindedPath, names: ScidResolver) -> BlindedPath:
     """With its introduction node given by its id. Raises Refused."""
     named = path.first_channel
     first = path.first_node_id if named is None else names.end_of(*named)
@@ -27,8 +27,8 @@ def resolved(path: BlindedPath, names: Names) -> BlindedPath:
     return BlindedPath(first, path.first_path_key, path.hops)
 
 
-def entered(
-    path: BlindedPath, node_id: bytes, node_secret: bytes, names: Names
+def skip_own_hops(
+    path: BlindedPath, node_id: bytes, node_secret: bytes, names: ScidResolver
 ) -> tuple[BlindedPath, tuple[EncryptedData, ...]]:
     """The path from its first node that is not us, given by its id, and our hops before that. Raises Refused.
 

@@ -7,7 +7,7 @@ from node.wire.blinding import BlindedPath, BlindedPayInfo
 from node.wire.codec import encode_record
 
 
-class PaymentPath(Struct, frozen=True):
+class BlindedPaymentPath(Struct, frozen=True):
     path: BlindedPath
     info: BlindedPayInfo
 

@@ -15,10 +15,10 @@ from node.channel.deadlines import LAST_CLAIM_BLOCKS, MIN_FINAL_BLOCKS, MIN_KEYS
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode, Refused
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
-from node.payment.invoice import Invoice
+from node.payment.invoice import Bolt11Invoice
 from node.payment.relay import IncomingHtlc
 from node.wire.bolt4 import (
-    Failure,
+    FailureMessage,
     HopPayload,
     IncorrectOrUnknownPaymentDetails,
     MppTimeout,
@@ -29,7 +29,7 @@ MPP_TIMEOUT_S = 60  # BOLT 4, basic multi-part payments: wait at least so long
 MAX_PARTS = 100  # of one payment: each takes one of a peer's slots while it waits
 
 
-class Phase(Enum):
+class IncomingPhase(Enum):
     """The phase of a payment that is not claimed."""
 
     OPEN = "open"
@@ -37,7 +37,7 @@ class Phase(Enum):
     CANCELLED = "cancelled"  # for ever
 
 
-class Promise(Struct, frozen=True, kw_only=True):
+class InvoiceTerms(Struct, frozen=True, kw_only=True):
     """The conditions of an invoice of ours, and its preimage. A hold invoice may lack the preimage."""
 
     preimage: bytes | None
@@ -49,7 +49,7 @@ class Promise(Struct, frozen=True, kw_only=True):
     hold: bool = False  # a hold invoice: a complete set waits for SettleHoldInvoice
 
 
-class Part(Struct, frozen=True):
+class IncomingPart(Struct, frozen=True):
     """An HTLC of the set."""
 
     key: HtlcKey
@@ -59,17 +59,17 @@ class Part(Struct, frozen=True):
     is_stranded: bool = False  # its channel is closed, so it can only be claimed on chain
 
 
-class PaymentIn(Struct, frozen=True, kw_only=True):
+class IncomingPayment(Struct, frozen=True, kw_only=True):
     """All that was received for one payment hash; `preimage` is set once it is claimed, and then for ever."""
 
     payment_hash: bytes
-    promise: Promise | None = None
-    parts: tuple[Part, ...] = ()
+    promise: InvoiceTerms | None = None
+    parts: tuple[IncomingPart, ...] = ()
     total_msat: int = 0
     deadline_s: float | None = None  # when an incomplete set is failed (MPP timeout)
     release_height: int | None = None  # when a held or incomplete set is failed
     preimage: bytes | None = None
-    phase: Phase = Phase.OPEN
+    phase: IncomingPhase = IncomingPhase.OPEN
     awaits_chain: bool = False  # claimed, and the chain has not decided every stranded part yet
     lost_msat: int = 0  # of stranded parts that we did not get
 
@@ -86,7 +86,7 @@ class PaymentIn(Struct, frozen=True, kw_only=True):
         # release 0.2.0 did not follow the claims: what it left with nothing certain stays undecided
         if self.awaits_chain or (self.stranded_msat and not self.amount_msat):
             return "stranded"
-        return Phase.CANCELLED.value if self.lost_msat and not self.parts else "settled"
+        return IncomingPhase.CANCELLED.value if self.lost_msat and not self.parts else "settled"
 
     @property
     def amount_msat(self) -> int:
@@ -109,40 +109,40 @@ class PartArrived(Struct, frozen=True, kw_only=True):
     now_s: float
 
 
-class Stranded(Struct, frozen=True):
+class PartsWentOnChain(Struct, frozen=True):
     """The channels of these HTLCs, and of no others, are closed, or about to be."""
 
     keys: frozenset[HtlcKey]
 
 
-class PartResolved(Struct, frozen=True):
+class OnChainPartResolved(Struct, frozen=True):
     """A stranded part of a claimed payment has paid us, or never will."""
 
     key: HtlcKey
     is_claimed: bool
 
 
-class Tick(Struct, frozen=True):
+class CheckTimeouts(Struct, frozen=True):
     """The set's deadline may have passed."""
 
     now_s: float
     height: int
 
 
-class Settle(Struct, frozen=True):
+class SettleHoldInvoice(Struct, frozen=True):
     """Settle the held HTLCs. Repeating it does nothing."""
 
     preimage: bytes
     height: int
 
 
-class Cancel(Struct, frozen=True):
+class CancelInvoice(Struct, frozen=True):
     """Fail back all HTLCs, and accept no more."""
 
     height: int
 
 
-class StorePayment(Struct, frozen=True):
+class StoreIncomingPayment(Struct, frozen=True):
     """Store the payment, in one transaction with the effects that follow."""
 
 
@@ -155,18 +155,20 @@ class StorePaymentReceived(Struct, frozen=True):
     keysend: bool
 
 
-Event = PartArrived | Stranded | PartResolved | Tick | Settle | Cancel
-Effect = StorePayment | StorePaymentReceived | SettleHtlc | FailHtlc
+ReceiveEvent = (
+    PartArrived | PartsWentOnChain | OnChainPartResolved | CheckTimeouts | SettleHoldInvoice | CancelInvoice
+)
+Effect = StoreIncomingPayment | StorePaymentReceived | SettleHtlc | FailHtlc
 Effects = tuple[Effect, ...]
-Step = tuple[PaymentIn, Effects]
+Step = tuple[IncomingPayment, Effects]
 
 
-def promise(invoice: Invoice, preimage: bytes | None, *, hold: bool = False) -> Promise:
+def invoice_terms(invoice: Bolt11Invoice, preimage: bytes | None, *, hold: bool = False) -> InvoiceTerms:
     """The terms of an invoice of ours. Without a preimage it must be a hold invoice."""
     assert preimage is not None or hold, "only what is held can do without"
     # bolt11.fields.hash
     assert preimage is None or sha256(preimage) == invoice.payment_hash, "the invoice sells this preimage"
-    return Promise(
+    return InvoiceTerms(
         preimage=preimage,
         payment_secret=invoice.payment_secret,
         amount_msat=invoice.amount_msat,
@@ -177,7 +179,7 @@ def promise(invoice: Invoice, preimage: bytes | None, *, hold: bool = False) -> 
     )
 
 
-def step(payment: PaymentIn, event: Event) -> Step:
+def step(payment: IncomingPayment, event: ReceiveEvent) -> Step:
     """Advance by one event. An HTLC gets its answer now, or with the rest of its set.
 
     Raises Refused if settling or cancelling comes too late, or there is nothing to settle.
@@ -185,21 +187,21 @@ def step(payment: PaymentIn, event: Event) -> Step:
     match event:
         case PartArrived():
             return _receive(payment, event)
-        case Stranded(keys):
+        case PartsWentOnChain(keys):
             return _strand(payment, keys)
-        case PartResolved():
+        case OnChainPartResolved():
             return _resolve(payment, event)
-        case Tick():
-            return _pass_time(payment, event)
-        case Settle():
+        case CheckTimeouts():
+            return _check_timeouts(payment, event)
+        case SettleHoldInvoice():
             return _settle(payment, event)
-        case Cancel(height=height):
+        case CancelInvoice(height=height):
             return _cancel(payment, height)
         case _:
             assert_never(event)
 
 
-def _receive(payment: PaymentIn, event: PartArrived) -> Step:
+def _receive(payment: IncomingPayment, event: PartArrived) -> Step:
     assert event.htlc.payment_hash == payment.payment_hash, "one value per payment hash"
     known = any(part.key == event.htlc.key for part in payment.parts)
     if payment.preimage is not None:
@@ -207,16 +209,16 @@ def _receive(payment: PaymentIn, event: PartArrived) -> Step:
         return payment, (SettleHtlc(event.htlc.key, payment.preimage) if known else _unknown(event),)
     if known:
         return payment, ()
-    if payment.phase is not Phase.OPEN:
+    if payment.phase is not IncomingPhase.OPEN:
         return payment, (_unknown(event),)
     if payment.promise is None:
         return _receive_keysend(payment, event)
-    if not _is_kept(payment.promise, event):
+    if not _matches_invoice(payment.promise, event):
         return payment, (_unknown(event),)
     return _join(payment, payment.promise, event)
 
 
-def _is_kept(promise: Promise, event: PartArrived) -> bool:
+def _matches_invoice(promise: InvoiceTerms, event: PartArrived) -> bool:
     """Whether an HTLC matches the invoice. Every mismatch gets the same failure (BOLT 4, final node)."""
     data = event.payload.payment_data
     if data is None or data.payment_secret != promise.payment_secret:  # bolt4.final.secret, bolt4.set.secret
@@ -232,7 +234,7 @@ def _is_kept(promise: Promise, event: PartArrived) -> bool:
     )
 
 
-def _join(payment: PaymentIn, promise: Promise, event: PartArrived) -> Step:
+def _join(payment: IncomingPayment, promise: InvoiceTerms, event: PartArrived) -> Step:
     data = event.payload.payment_data
     assert data is not None
     if len(payment.parts) >= MAX_PARTS:
@@ -254,12 +256,12 @@ def _join(payment: PaymentIn, promise: Promise, event: PartArrived) -> Step:
     if _is_too_late(joined, event.height):  # for the parts that came first
         return _drop_set(joined, lambda part: _details(part.amount_msat, event.height))
     if promise.hold:
-        return replace(joined, phase=Phase.HELD, deadline_s=None), (StorePayment(),)
+        return replace(joined, phase=IncomingPhase.HELD, deadline_s=None), (StoreIncomingPayment(),)
     assert promise.preimage is not None
     return _claim(joined, promise.preimage, keysend=False)
 
 
-def _receive_keysend(payment: PaymentIn, event: PartArrived) -> Step:
+def _receive_keysend(payment: IncomingPayment, event: PartArrived) -> Step:
     """A payment without invoice (bLIP 3): the origin brings the preimage along; in one part, for nothing proves that two have one origin."""
     preimage, data = event.payload.keysend_preimage, event.payload.payment_data
     amount_msat = event.payload.amt_to_forward
@@ -274,28 +276,28 @@ def _receive_keysend(payment: PaymentIn, event: PartArrived) -> Step:
     return _claim(replace(payment, parts=(_part(event),)), preimage, keysend=True, is_short=is_short)
 
 
-def _part(event: PartArrived) -> Part:
+def _part(event: PartArrived) -> IncomingPart:
     declared_msat = event.payload.amt_to_forward
     assert declared_msat is not None, "relay.decide lets no other payload through"
-    return Part(event.htlc.key, event.htlc.amount_msat, declared_msat, event.shared_secret)
+    return IncomingPart(event.htlc.key, event.htlc.amount_msat, declared_msat, event.shared_secret)
 
 
-def _claim(payment: PaymentIn, preimage: bytes, *, keysend: bool, is_short: bool = False) -> Step:
+def _claim(payment: IncomingPayment, preimage: bytes, *, keysend: bool, is_short: bool = False) -> Step:
     claimed = replace(payment, preimage=preimage, deadline_s=None, release_height=None)
     settled = tuple(SettleHtlc(part.key, preimage, is_short) for part in payment.parts)  # bolt4.set.complete
     if payment.stranded_msat:
-        return replace(claimed, awaits_chain=True), (StorePayment(), *settled)
+        return replace(claimed, awaits_chain=True), (StoreIncomingPayment(), *settled)
     stored = StorePaymentReceived(payment.payment_hash, preimage, payment.amount_msat, keysend)
     return claimed, (stored, *settled)
 
 
-def _strand(payment: PaymentIn, keys: frozenset[HtlcKey]) -> Step:
+def _strand(payment: IncomingPayment, keys: frozenset[HtlcKey]) -> Step:
     """Drop these parts from an incomplete set, or mark them as stranded in a held one."""
     if payment.preimage is not None:
         return payment, ()
-    if payment.phase is Phase.HELD:
+    if payment.phase is IncomingPhase.HELD:
         parts = tuple(replace(part, is_stranded=part.key in keys) for part in payment.parts)
-        return replace(payment, parts=parts), (StorePayment(),)
+        return replace(payment, parts=parts), (StoreIncomingPayment(),)
     lost = replace(payment, parts=tuple(part for part in payment.parts if part.key in keys))
     left = tuple(part for part in payment.parts if part.key not in keys)
     # failed for the record: whatever completes the set later, these are not claimed with it
@@ -303,7 +305,7 @@ def _strand(payment: PaymentIn, keys: frozenset[HtlcKey]) -> Step:
     return replace(payment, parts=left) if left else empty, failed
 
 
-def _resolve(payment: PaymentIn, event: PartResolved) -> Step:
+def _resolve(payment: IncomingPayment, event: OnChainPartResolved) -> Step:
     """Record an on-chain outcome. The payment is reported once, with its final amount."""
     part = next((part for part in payment.parts if part.key == event.key and part.is_stranded), None)
     if part is None or payment.preimage is None or not payment.awaits_chain:
@@ -315,16 +317,16 @@ def _resolve(payment: PaymentIn, event: PartResolved) -> Step:
         after = replace(payment, parts=others, lost_msat=payment.lost_msat + part.amount_msat)
     after = replace(after, awaits_chain=after.stranded_msat > 0)
     if after.awaits_chain or not after.parts:
-        return after, (StorePayment(),)
+        return after, (StoreIncomingPayment(),)
     return after, (
         StorePaymentReceived(after.payment_hash, payment.preimage, after.amount_msat, keysend=False),
     )
 
 
-def _pass_time(payment: PaymentIn, tick: Tick) -> Step:
+def _check_timeouts(payment: IncomingPayment, tick: CheckTimeouts) -> Step:
     if payment.preimage is not None:
         return payment, ()
-    if payment.phase is Phase.HELD:
+    if payment.phase is IncomingPhase.HELD:
         # bolt2.removal.our_expiry
         return _cancel(payment, tick.height) if _is_too_late(payment, tick.height) else (payment, ())
     is_over = payment.deadline_s is not None and tick.now_s >= payment.deadline_s  # bolt4.set.timeout
@@ -333,11 +335,11 @@ def _pass_time(payment: PaymentIn, tick: Tick) -> Step:
     return payment, ()
 
 
-def _settle(payment: PaymentIn, event: Settle) -> Step:
+def _settle(payment: IncomingPayment, event: SettleHoldInvoice) -> Step:
     assert sha256(event.preimage) == payment.payment_hash, "one value per payment hash"
-    if payment.preimage is not None and payment.status != Phase.CANCELLED.value:
+    if payment.preimage is not None and payment.status != IncomingPhase.CANCELLED.value:
         return payment, ()
-    if payment.status != Phase.HELD.value:
+    if payment.status != IncomingPhase.HELD.value:
         raise Refused(
             f"the invoice is {payment.status}, not held; only a hold invoice with accepted HTLCs can be settled",
             error_code=ErrorCode.INVOICE_NOT_HELD,
@@ -351,8 +353,8 @@ def _settle(payment: PaymentIn, event: Settle) -> Step:
     return _claim(payment, event.preimage, keysend=False)
 
 
-def _cancel(payment: PaymentIn, height: int) -> Step:
-    if payment.status == Phase.CANCELLED.value:
+def _cancel(payment: IncomingPayment, height: int) -> Step:
+    if payment.status == IncomingPhase.CANCELLED.value:
         return payment, ()
     if payment.preimage is not None:
         raise Refused(
@@ -360,14 +362,14 @@ def _cancel(payment: PaymentIn, height: int) -> Step:
             error_code=ErrorCode.INVOICE_SETTLED,
         )
     after, failed = _drop_set(payment, lambda part: _details(part.amount_msat, height))
-    return replace(after, phase=Phase.CANCELLED), (StorePayment(), *failed)
+    return replace(after, phase=IncomingPhase.CANCELLED), (StoreIncomingPayment(), *failed)
 
 
-def _is_too_late(payment: PaymentIn, height: int) -> bool:
+def _is_too_late(payment: IncomingPayment, height: int) -> bool:
     return payment.release_height is not None and height >= payment.release_height
 
 
-def _drop_set(payment: PaymentIn, why: Callable[[Part], Failure]) -> Step:
+def _drop_set(payment: IncomingPayment, why: Callable[[IncomingPart], FailureMessage]) -> Step:
     assert payment.preimage is None, "never fail what was claimed"
     failed = tuple(fail_htlc(part.key, part.shared_secret, why(part)) for part in payment.parts)
     return replace(payment, parts=(), total_msat=0, deadline_s=None, release_height=None), failed

@@ -15,11 +15,11 @@ from node.crypto.failures import build_failure
 from node.crypto.hashes import sha256
 from node.errors import MalformedMessage
 from node.payment import blinded_htlc
-from node.payment.blinded_htlc import Blinded
-from node.payment.blinded_path import Unblinded, unblind
+from node.payment.blinded_htlc import BlindedHopInfo
+from node.payment.blinded_path import BlindedHopKeys, unblind
 from node.payment.custom_records import CustomRecords, decode_final
 from node.payment.htlc import HtlcKey
-from node.payment.terms import Fees
+from node.payment.routing_policy import RoutingFees
 from node.wire.bolt4 import (
     BADONION,
     PERM,
@@ -27,7 +27,7 @@ from node.wire.bolt4 import (
     ChannelDisabled,
     ExpiryTooFar,
     ExpiryTooSoon,
-    Failure,
+    FailureMessage,
     FeeInsufficient,
     FinalIncorrectCltvExpiry,
     FinalIncorrectHtlcAmount,
@@ -64,9 +64,11 @@ class OutgoingChannel(Struct, frozen=True, kw_only=True):
     """One of our channels, as a candidate for a forward."""
 
     channel_id: ChannelId
-    fees: Fees
-    former_fees: tuple[Fees, ...] = ()  # still honoured
-    discounts: tuple[Fees, ...] = ()  # inbound fee discounts of the incoming channel, current and recent
+    fees: RoutingFees
+    former_fees: tuple[RoutingFees, ...] = ()  # still honoured
+    discounts: tuple[
+        RoutingFees, ...
+    ] = ()  # inbound fee discounts of the incoming channel, current and recent
     cltv_expiry_delta: int
     htlc_minimum_msat: int
     htlc_maximum_msat: int
@@ -85,17 +87,17 @@ class OutgoingChannel(Struct, frozen=True, kw_only=True):
         return max(0, asked_msat - off_msat)
 
 
-class Opened(Struct, frozen=True):
+class DecodedOnion(Struct, frozen=True):
     """Our decrypted layer of a payment onion."""
 
     payload: HopPayload
     next_onion: bytes | None  # None: we are the payee
     shared_secret: bytes
     custom_records: CustomRecords = ()
-    blinded: Blinded | None = None  # on a blinded path, whose instructions `payload` then holds
+    blinded: BlindedHopInfo | None = None  # on a blinded path, whose instructions `payload` then holds
 
 
-class Forward(Struct, frozen=True, kw_only=True):
+class ForwardDecision(Struct, frozen=True, kw_only=True):
     channel_id: ChannelId
     amount_msat: int
     cltv_expiry: int
@@ -105,7 +107,7 @@ class Forward(Struct, frozen=True, kw_only=True):
     path_key: bytes | None = None
 
 
-class Final(Struct, frozen=True):
+class FinalHopDecision(Struct, frozen=True):
     """We are the payee: see `node.payment.receive`."""
 
     payload: HopPayload
@@ -114,15 +116,15 @@ class Final(Struct, frozen=True):
     path_id: bytes | None = None  # of the blinded path that it came over
 
 
-class Fail(Struct, frozen=True):
+class FailDecision(Struct, frozen=True):
     """Answer with update_fail_htlc; `failure` is what the packet says, for our own records."""
 
     reason: bytes
-    failure: Failure
+    failure: FailureMessage
     shared_secret: bytes = b""
 
 
-class FailMalformed(Struct, frozen=True):
+class FailMalformedDecision(Struct, frozen=True):
     """Answer with update_fail_malformed_htlc."""
 
     sha256_of_onion: bytes
@@ -132,10 +134,10 @@ class FailMalformed(Struct, frozen=True):
 # Given the onion's short_channel_id (real or alias) and the incoming channel, returns our channels with that
 # peer, the named one first.
 Lookup = Callable[[int, ChannelId], Sequence[OutgoingChannel]]
-Decision = Forward | Final | Fail
+Decision = ForwardDecision | FinalHopDecision | FailDecision
 
 
-def peel(htlc: IncomingHtlc, node_secret: bytes) -> Opened | Fail | FailMalformed:
+def peel(htlc: IncomingHtlc, node_secret: bytes) -> DecodedOnion | FailDecision | FailMalformedDecision:
     """Open the onion of `htlc`: about 0.1 ms of arithmetic, needs nothing else of ours."""
     if htlc.path_key is not None:
         return _peel_inside(htlc, htlc.path_key, node_secret)
@@ -143,7 +145,9 @@ def peel(htlc: IncomingHtlc, node_secret: bytes) -> Opened | Fail | FailMalforme
         peeled = sphinx.peel(node_secret, htlc.onion, htlc.payment_hash)  # bolt2.update_add_htlc.onion
     except sphinx.BadOnion as bad:
         if bad.shared_secret is None:
-            return FailMalformed(sha256(htlc.onion), bad.failure_code)  # bolt2.update_add_htlc.bad_onion
+            return FailMalformedDecision(
+                sha256(htlc.onion), bad.failure_code
+            )  # bolt2.update_add_htlc.bad_onion
         return _fail(bad.shared_secret, InvalidOnionPayload(0, 0))
     try:
         if peeled.next_onion is None:
@@ -155,14 +159,16 @@ def peel(htlc: IncomingHtlc, node_secret: bytes) -> Opened | Fail | FailMalforme
             return _fail(peeled.shared_secret, InvalidOnionBlinding(sha256(htlc.onion)))
         return _fail(peeled.shared_secret, InvalidOnionPayload(0, 0))
     if payload.encrypted_recipient_data is None and payload.current_path_key is None:
-        return Opened(payload, peeled.next_onion, peeled.shared_secret, records)
+        return DecodedOnion(payload, peeled.next_onion, peeled.shared_secret, records)
     try:
         return _unblinded(htlc, peeled, None, node_secret)
     except MalformedMessage:
         return _fail(peeled.shared_secret, InvalidOnionBlinding(sha256(htlc.onion)))  # bolt4.blinded.refused
 
 
-def _peel_inside(htlc: IncomingHtlc, path_key: bytes, node_secret: bytes) -> Opened | FailMalformed:
+def _peel_inside(
+    htlc: IncomingHtlc, path_key: bytes, node_secret: bytes
+) -> DecodedOnion | FailMalformedDecision:
     """Past the introduction node, the onion is for our blinded node id."""
     try:
         keys = unblind(node_secret, path_key)  # bolt2.update_add_htlc.path_key
@@ -170,27 +176,27 @@ def _peel_inside(htlc: IncomingHtlc, path_key: bytes, node_secret: bytes) -> Ope
             htlc, sphinx.peel(keys.onion_secret, htlc.onion, htlc.payment_hash), keys, node_secret
         )
     except MalformedMessage:
-        return FailMalformed(sha256(htlc.onion), INVALID_ONION_BLINDING)  # bolt4.blinded.refused
+        return FailMalformedDecision(sha256(htlc.onion), INVALID_ONION_BLINDING)  # bolt4.blinded.refused
 
 
 def _unblinded(
-    htlc: IncomingHtlc, peeled: sphinx.Peeled, keys: Unblinded | None, node_secret: bytes
-) -> Opened:
-    received = blinded_htlc.Received(htlc.amount_msat, htlc.cltv_expiry, htlc.payment_hash)
+    htlc: IncomingHtlc, peeled: sphinx.PeeledLayer, keys: BlindedHopKeys | None, node_secret: bytes
+) -> DecodedOnion:
+    received = blinded_htlc.BlindedHtlc(htlc.amount_msat, htlc.cltv_expiry, htlc.payment_hash)
     payload, next_onion, blinded = blinded_htlc.read(received, peeled, keys, node_secret)
-    return Opened(payload, next_onion, peeled.shared_secret, blinded=blinded)
+    return DecodedOnion(payload, next_onion, peeled.shared_secret, blinded=blinded)
 
 
-def blinded_onion_hash(htlc: IncomingHtlc, opened: Opened | Fail) -> bytes:
+def blinded_onion_hash(htlc: IncomingHtlc, opened: DecodedOnion | FailDecision) -> bytes:
     """The data of invalid_onion_blinding, where that must replace every failure of this HTLC; else nothing."""
-    if isinstance(opened, Fail):
+    if isinstance(opened, FailDecision):
         is_hidden = isinstance(opened.failure, InvalidOnionBlinding)
     else:
         is_hidden = opened.blinded is not None and not opened.blinded.is_alone
     return sha256(htlc.onion) if is_hidden else b""
 
 
-def decide(htlc: IncomingHtlc, opened: Opened, height: int, lookup: Lookup) -> Decision:
+def decide(htlc: IncomingHtlc, opened: DecodedOnion, height: int, lookup: Lookup) -> Decision:
     """Decide on an HTLC with a peeled onion. On a blinded path, the failure is only for our records."""
     payload, blinded = opened.payload, opened.blinded
     # `peel` has replaced these records: a payload that still has them must not be taken for a plain one
@@ -207,10 +213,10 @@ def decide(htlc: IncomingHtlc, opened: Opened, height: int, lookup: Lookup) -> D
     if payload.short_channel_id is None:
         return _fail(opened.shared_secret, InvalidOnionPayload(NEXT_CHANNEL, 0))  # bolt4.forward.channel
     rounding_msat = 0 if blinded is None else blinded.rounding_msat
-    offer = _Offer(htlc, payload.short_channel_id, amount_msat, cltv_expiry, height, rounding_msat)
+    offer = _ForwardRequest(htlc, payload.short_channel_id, amount_msat, cltv_expiry, height, rounding_msat)
     match _choose(offer, lookup(payload.short_channel_id, htlc.key.channel_id)):
         case OutgoingChannel(channel_id=channel_id):
-            return Forward(
+            return ForwardDecision(
                 channel_id=channel_id,
                 amount_msat=amount_msat,
                 cltv_expiry=cltv_expiry,
@@ -221,23 +227,23 @@ def decide(htlc: IncomingHtlc, opened: Opened, height: int, lookup: Lookup) -> D
                 if blinded is None
                 else blinded.next_path_key,  # bolt2.update_add_htlc.our_path_key
             )
-        case Failure() as failure:
+        case FailureMessage() as failure:
             return _fail(opened.shared_secret, failure)
         case _ as never:
             assert_never(never)
 
 
-def refuse(opened: Opened) -> Fail:
+def refuse(opened: DecodedOnion) -> FailDecision:
     """Fail an HTLC that its channel does not let us keep, whether it is a forward or for us."""
     return _fail(opened.shared_secret, TemporaryNodeFailure())
 
 
-def refuse_payment(htlc: IncomingHtlc, opened: Opened, height: int) -> Fail:
+def refuse_payment(htlc: IncomingHtlc, opened: DecodedOnion, height: int) -> FailDecision:
     """Fail as the payee, without revealing why."""
     return _fail(opened.shared_secret, IncorrectOrUnknownPaymentDetails(htlc.amount_msat, height))
 
 
-def _amp_failure(htlc: IncomingHtlc, opened: Opened, height: int) -> Failure:
+def _amp_failure(htlc: IncomingHtlc, opened: DecodedOnion, height: int) -> FailureMessage:
     """Fail an AMP HTLC. LND avoids all channels of a payee that calls its payload invalid.
 
     So as the payee we answer that the payment is unknown, which is also true and ends it harmlessly.
@@ -247,17 +253,19 @@ def _amp_failure(htlc: IncomingHtlc, opened: Opened, height: int) -> Failure:
     return IncorrectOrUnknownPaymentDetails(htlc.amount_msat, height)
 
 
-def _decide_final(htlc: IncomingHtlc, opened: Opened, amount_msat: int, cltv_expiry: int) -> Final | Fail:
+def _decide_final(
+    htlc: IncomingHtlc, opened: DecodedOnion, amount_msat: int, cltv_expiry: int
+) -> FinalHopDecision | FailDecision:
     # BOLT 4, payload, final node: the hop before us took neither blocks nor money for itself
     if htlc.cltv_expiry < cltv_expiry:  # bolt4.final.expiry
         return _fail(opened.shared_secret, FinalIncorrectCltvExpiry(htlc.cltv_expiry))
     if htlc.amount_msat < amount_msat:  # bolt4.final.amount
         return _fail(opened.shared_secret, FinalIncorrectHtlcAmount(htlc.amount_msat))
     path_id = None if opened.blinded is None else opened.blinded.path_id
-    return Final(opened.payload, opened.shared_secret, opened.custom_records, path_id)
+    return FinalHopDecision(opened.payload, opened.shared_secret, opened.custom_records, path_id)
 
 
-class _Offer(Struct, frozen=True):
+class _ForwardRequest(Struct, frozen=True):
     """The forward that the onion asks for, with the incoming HTLC."""
 
     htlc: IncomingHtlc
@@ -268,7 +276,7 @@ class _Offer(Struct, frozen=True):
     rounding_msat: int = 0
 
 
-def _choose(offer: _Offer, channels: Sequence[OutgoingChannel]) -> OutgoingChannel | Failure:
+def _choose(offer: _ForwardRequest, channels: Sequence[OutgoingChannel]) -> OutgoingChannel | FailureMessage:
     """The named channel, or another with the same peer that can (BOLT 4, non-strict forwarding)."""
     if not channels:
         return UnknownNextPeer()  # bolt4.forward.unable
@@ -280,7 +288,7 @@ def _choose(offer: _Offer, channels: Sequence[OutgoingChannel]) -> OutgoingChann
     return min(able, key=lambda channel: channel.spendable_msat, default=refusal)  # bolt4.forward.unable
 
 
-def _refusal(offer: _Offer, channel: OutgoingChannel) -> Failure | None:
+def _refusal(offer: _ForwardRequest, channel: OutgoingChannel) -> FailureMessage | None:
     """The first failure that applies to this forward, in BOLT 4's order, with temporary ones last."""
     htlc, update = offer.htlc, _update(channel, offer.short_channel_id)
     if offer.amount_msat < channel.htlc_minimum_msat:  # bolt4.codes.first
@@ -312,5 +320,5 @@ def _update(channel: OutgoingChannel, short_channel_id: int) -> bytes:
     return channel.channel_update if named == short_channel_id.to_bytes(8, "big") else b""
 
 
-def _fail(shared_secret: bytes, failure: Failure) -> Fail:
-    return Fail(build_failure(shared_secret, encode_failure(failure)), failure, shared_secret)
+def _fail(shared_secret: bytes, failure: FailureMessage) -> FailDecision:
+    return FailDecision(build_failure(shared_secret, encode_failure(failure)), failure, shared_secret)

@@ -41,7 +41,7 @@ _OTHER_KINDS = (
 )
 
 
-def parse_invoice(text: str, field: str = "bolt11") -> bolt11.Invoice:
+def parse_invoice(text: str, field: str = "bolt11") -> bolt11.Bolt11Invoice:
     """The invoice in `text`; one without an amount gets that of its URI. Raises Invalid, naming what `text` is."""
     bare, asked_msat = _unwrap(text, field)
     try:

@@ -6,15 +6,15 @@ from msgspec import Struct
 
 from node.crypto import sphinx
 from node.crypto.hashes import hmac_sha256
-from node.pathfinding.routes import Hop, Route
+from node.pathfinding.routes import PathHop, Route
 from node.payment.custom_records import CustomRecords, encode_final
 from node.wire.bolt4 import HopPayload, PaymentData
 from node.wire.codec import encode_tlvs
 
 __all__ = [
     "FinalPayload",
-    "Hop",
-    "Onion",
+    "PathHop",
+    "PaymentOnion",
     "Route",
     "amount_msat",
     "build_onion",
@@ -35,7 +35,7 @@ class FinalPayload(Struct, frozen=True, kw_only=True):
     custom_records: CustomRecords = ()
 
 
-class Onion(Struct, frozen=True):
+class PaymentOnion(Struct, frozen=True):
     packet: bytes
     shared_secrets: tuple[bytes, ...]
 
@@ -61,15 +61,15 @@ def session_key(entropy: bytes, part_id: int) -> bytes:
 
 def build_onion(
     route: Route, height: int, payment_hash: bytes, final: FinalPayload, session_key: bytes
-) -> Onion:
+) -> PaymentOnion:
     """Raises Refused where the payloads do not fit into an onion."""
     last = encode_final(_final(route[-1], height, final), final.custom_records)
     payloads = [*map(encode_tlvs, forwarding_payloads(route, height)), last]
     hops = [(hop.node_id, payload) for hop, payload in zip(route, payloads, strict=True)]
-    return Onion(*sphinx.build(session_key, hops, payment_hash))
+    return PaymentOnion(*sphinx.build(session_key, hops, payment_hash))
 
 
-def forwarding_payloads(route: Sequence[Hop], height: int) -> list[HopPayload]:
+def forwarding_payloads(route: Sequence[PathHop], height: int) -> list[HopPayload]:
     """The payloads of all hops but the last. Each describes the HTLC that the hop is to offer."""
     return [
         HopPayload(
@@ -81,7 +81,7 @@ def forwarding_payloads(route: Sequence[Hop], height: int) -> list[HopPayload]:
     ]
 
 
-def _final(last: Hop, height: int, final: FinalPayload) -> HopPayload:
+def _final(last: PathHop, height: int, final: FinalPayload) -> HopPayload:
     secret = final.payment_secret
     return HopPayload(
         amt_to_forward=last.amount_msat,  # bolt4.payload.final

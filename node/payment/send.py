@@ -13,22 +13,27 @@ from msgspec.structs import replace
 
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.crypto.hashes import sha256
-from node.errors import Already, ErrorCode, Refused
+from node.errors import AlreadyDone, ErrorCode, Refused
 from node.pathfinding.observations import Lesson
-from node.payment import attributed, blame, blinded, blinded_blame, route
+from node.payment import attribution_analysis, blinded, blinded_failures, failure_analysis, route
 from node.payment.attempts import (
     MAX_FAILURE_BYTES,
     UNREADABLE,
-    Attempt,
     AttemptFailure,
-    unreachable,
+    PaymentAttempt,
+    offline_node,
     with_attempt,
 )
-from node.payment.blame import ChannelDirection, Observation, OnionFailure, Verdict
 from node.payment.custom_records import CustomRecords
+from node.payment.failure_analysis import (
+    ChannelDirection,
+    FailureAnalysis,
+    LiquidityObservation,
+    OnionFailure,
+)
 from node.payment.htlc import HtlcKey
-from node.payment.invoice import HintHop
-from node.payment.payment_path import PaymentPath
+from node.payment.invoice import Bolt11RouteHintHop
+from node.payment.payment_path import BlindedPaymentPath
 from node.payment.route import FinalPayload, Route
 from node.wire.bolt4 import FAILURES, MppTimeout, TemporaryChannelFailure, UnknownNextPeer
 
@@ -36,13 +41,13 @@ MAX_SHORTFALLS = 12  # liquidity failures of one channel, at falling amounts, be
 MAX_SENT_PARTS = 60  # per payment in all: bounds retries whatever failures say
 
 
-class Phase(Enum):
+class OutgoingPhase(Enum):
     RUNNING = "running"
     SETTLED = "settled"
     FAILED = "failed"
 
 
-class Constraints(Struct, frozen=True, kw_only=True, omit_defaults=True):
+class SendConstraints(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The payer's limits on every route, besides the fee limit."""
 
     max_expiry_delta: int = MAX_EXPIRY_BLOCKS  # of the first HTLC
@@ -52,7 +57,7 @@ class Constraints(Struct, frozen=True, kw_only=True, omit_defaults=True):
     time_preference: float = 0.0  # -1: cheap, 1: likely to succeed at once
 
 
-class Part(Struct, frozen=True):
+class OutgoingPart(Struct, frozen=True):
     """A pending HTLC, with the data needed to decode its failure."""
 
     part_id: int
@@ -65,9 +70,9 @@ class Part(Struct, frozen=True):
 
     def attempt(
         self, ended_s: float, failure: AttemptFailure | None = None, hold_times_ms: tuple[int, ...] = ()
-    ) -> Attempt:
+    ) -> PaymentAttempt:
         first = replace(self.route[0], short_channel_id=self.first_channel or self.route[0].short_channel_id)
-        return Attempt(
+        return PaymentAttempt(
             self.part_id, (first, *self.route[1:]), self.height, self.begun_s, ended_s, failure, hold_times_ms
         )
 
@@ -80,23 +85,23 @@ class Part(Struct, frozen=True):
         return route.fee_msat(self.route)
 
 
-class ClosedPart(Struct, frozen=True):
+class ForceClosedPart(Struct, frozen=True):
     """A part written off with its force-closed channel. The peer may have forwarded it, and reveal the preimage yet."""
 
     key: HtlcKey
     amount_msat: int
     fee_msat: int
-    attempt: Attempt | None = None
+    attempt: PaymentAttempt | None = None
 
 
-class NoRoute(Struct, frozen=True):
+class NoRouteFound(Struct, frozen=True):
     """The answer to FindRoutes when there is no route."""
 
     reason: str
     failure_code: ErrorCode = ErrorCode.NO_ROUTE
 
 
-class Payment(Struct, frozen=True, kw_only=True):
+class OutgoingPayment(Struct, frozen=True, kw_only=True):
     """The whole state of one outgoing payment, stored as msgpack."""
 
     payment_hash: bytes
@@ -110,15 +115,15 @@ class Payment(Struct, frozen=True, kw_only=True):
     payment_secret: bytes | None = None
     payment_metadata: bytes | None = None
     keysend_preimage: bytes | None = None
-    route_hints: tuple[tuple[HintHop, ...], ...] = ()  # to ourselves: the channel to come back by
+    route_hints: tuple[tuple[Bolt11RouteHintHop, ...], ...] = ()  # to ourselves: the channel to come back by
     last_channel: bytes = b""  # to ourselves: that one's channel_id
     first_channels: tuple[int, ...] = ()  # of ours, by alias, that may be used; none: all
     route: Route = ()  # the only route to try, unless the caller adds parts
     whole_msat: int = 0  # the total that the payee expects, if others pay the rest
 
-    phase: Phase = Phase.RUNNING
+    phase: OutgoingPhase = OutgoingPhase.RUNNING
     searching: bool = False  # FindRoutes is out
-    parts: tuple[Part, ...] = ()  # pending
+    parts: tuple[OutgoingPart, ...] = ()  # pending
     sent_parts: int = 0  # ever: also the next part's id
     settled_msat: int = 0
     settled_fee_msat: int = 0
@@ -128,29 +133,29 @@ class Payment(Struct, frozen=True, kw_only=True):
     excluded_channels: tuple[ChannelDirection, ...] = ()
     excluded_nodes: tuple[bytes, ...] = ()
     suspects: tuple[ChannelDirection, ...] = ()
-    shortfalls: tuple[Observation, ...] = ()  # amounts that a channel lacked the liquidity for
+    shortfalls: tuple[LiquidityObservation, ...] = ()  # amounts that a channel lacked the liquidity for
     begun_s: float = 0.0
     failure_code: ErrorCode | None = None  # of `last_reason`
     onion_failure: OnionFailure | None = None  # the last part's
     attempt_id: str = ""  # the caller's, to tell this attempt from others with the same hash
-    closed_parts: tuple[ClosedPart, ...] = ()  # of earlier attempts too
+    closed_parts: tuple[ForceClosedPart, ...] = ()  # of earlier attempts too
     # an older database lacks parts that may have been sent: only a preimage ends it
     is_in_doubt: bool = False
     is_restored: bool = False  # it was running in an older database, which lacks any later retry
 
-    constraints: Constraints = Constraints()
+    constraints: SendConstraints = SendConstraints()
     custom_records: CustomRecords = ()  # for the payee
     bolt11: str = ""
     description: str = ""
     index: int = 0  # its number in the payment history
-    attempts: tuple[Attempt, ...] = ()  # resolved parts
+    attempts: tuple[PaymentAttempt, ...] = ()  # resolved parts
     # with `route`: after a part has failed, the caller may still add another
     takes_replacements: bool = False
     is_deleted: bool = False  # from the lists; what remains is for the accounts, and against paying twice
     offer_id: bytes = b""  # of the BOLT 12 offer that it pays
     bolt12: str = ""  # that offer's invoice
-    blinded_paths: tuple[PaymentPath, ...] = ()  # the only routes to the payee
-    stuck: NoRoute | None = None  # why the last search found nothing, while parts were pending
+    blinded_paths: tuple[BlindedPaymentPath, ...] = ()  # the only routes to the payee
+    stuck: NoRouteFound | None = None  # why the last search found nothing, while parts were pending
 
     @property
     def ended_s(self) -> float | None:
@@ -169,7 +174,7 @@ class Payment(Struct, frozen=True, kw_only=True):
     @property
     def is_running(self) -> bool:
         """Whether anything can still happen to it."""
-        return self.phase is Phase.RUNNING or bool(self.parts)
+        return self.phase is OutgoingPhase.RUNNING or bool(self.parts)
 
     @property
     def fee_msat(self) -> int:
@@ -177,7 +182,7 @@ class Payment(Struct, frozen=True, kw_only=True):
         return self.settled_fee_msat + sum(part.fee_msat for part in self.parts)
 
 
-class Start(Struct, frozen=True):
+class StartPayment(Struct, frozen=True):
     """Start, or resume after a restart. Parts whose HTLC was never added must be failed first."""
 
     now_s: float
@@ -196,14 +201,14 @@ class RoutesFound(Struct, frozen=True, kw_only=True):
 class AddPart(Struct, frozen=True, kw_only=True):
     """The caller sends one more part of a payment along given routes; `other` is that part as a payment of its own."""
 
-    other: Payment
+    other: OutgoingPayment
     height: int
     entropy: bytes
     now_s: float
     short_channel_ids: Mapping[int, int] = {}
 
 
-class Cancel(Struct, frozen=True):
+class CancelPayment(Struct, frozen=True):
     """Add no more parts. Pending ones may still settle."""
 
 
@@ -215,7 +220,7 @@ class PartFulfilled(Struct, frozen=True):
     fulfillment_payload: bytes | None = None  # not decrypted: the BOLT defines no content but padding
 
 
-class ClosedPartFulfilled(Struct, frozen=True):
+class ForceClosedPartFulfilled(Struct, frozen=True):
     """The preimage for an HTLC that is no pending part. It counts if that is one of `closed_parts`."""
 
     key: HtlcKey
@@ -252,7 +257,7 @@ class PartFailed(Struct, frozen=True):
     now_s: float
 
 
-class Timeout(Struct, frozen=True):
+class CheckDeadline(Struct, frozen=True):
     """The deadline may have passed."""
 
     now_s: float
@@ -266,13 +271,13 @@ class FindRoutes(Struct, frozen=True, kw_only=True):
     max_fee_msat: int
     max_parts: int
     final_expiry_delta: int
-    route_hints: tuple[tuple[HintHop, ...], ...]
+    route_hints: tuple[tuple[Bolt11RouteHintHop, ...], ...]
     excluded_channels: tuple[ChannelDirection, ...]
     excluded_nodes: tuple[bytes, ...]
-    shortfalls: tuple[Observation, ...] = ()
+    shortfalls: tuple[LiquidityObservation, ...] = ()
     first_channels: tuple[int, ...] = ()
     route: Route = ()
-    constraints: Constraints = Constraints()
+    constraints: SendConstraints = SendConstraints()
     pending: tuple[Route, ...] = ()  # of the parts in flight
     htlc_ranges_msat: Mapping[int, tuple[int, int]] = {}  # of the channels that stand for blinded paths
 
@@ -288,80 +293,82 @@ class SendPart(Struct, frozen=True, kw_only=True):
     onion: bytes
 
 
-class Learn(Struct, frozen=True):
+class RecordObservations(Struct, frozen=True):
     """Record what the attempt showed about the channels and nodes on its route."""
 
     observations: tuple[Lesson, ...]
 
 
-class UpdateChannel(Struct, frozen=True):
+class ApplyChannelUpdate(Struct, frozen=True):
     """A channel_update from a failure: unchecked, for our own routes only, never to be passed on."""
 
     channel_update: bytes
     node_id: bytes  # who sent the failure, and must have signed this
 
 
-class Settled(Struct, frozen=True):
+class SettledResult(Struct, frozen=True):
     preimage: bytes
     fee_msat: int
 
 
-class Failed(Struct, frozen=True):
+class FailedResult(Struct, frozen=True):
     reason: str
 
 
-class Report(Struct, frozen=True):
+class ReportResult(Struct, frozen=True):
     """Report the result, once. Only ForceClosedPartFulfilled can follow a failure with a success."""
 
-    result: Settled | Failed
+    result: SettledResult | FailedResult
 
 
-Event = (
-    Start
+SendEvent = (
+    StartPayment
     | RoutesFound
     | AddPart
-    | Cancel
-    | NoRoute
+    | CancelPayment
+    | NoRouteFound
     | PartFulfilled
-    | ClosedPartFulfilled
+    | ForceClosedPartFulfilled
     | PartFailed
-    | Timeout
+    | CheckDeadline
 )
-Effect = FindRoutes | SendPart | Learn | UpdateChannel | Report
+Effect = FindRoutes | SendPart | RecordObservations | ApplyChannelUpdate | ReportResult
 Effects = tuple[Effect, ...]
-Step = tuple[Payment, Effects]
+Step = tuple[OutgoingPayment, Effects]
 
 
-def step(payment: Payment, event: Event) -> Step:
+def step(payment: OutgoingPayment, event: SendEvent) -> Step:
     """Advance by one event. Raises Refused for an AddPart that does not fit."""
     if isinstance(event, AddPart):
         return _add_given_part(payment, event)
-    if payment.is_in_doubt and not isinstance(event, PartFulfilled | ClosedPartFulfilled):
+    if payment.is_in_doubt and not isinstance(event, PartFulfilled | ForceClosedPartFulfilled):
         return payment, ()
     match event:
-        case Start(now_s=now_s):
-            return _go_on(replace(payment, searching=False), now_s)
+        case StartPayment(now_s=now_s):
+            return _continue(replace(payment, searching=False), now_s)
         case RoutesFound():
             return _send(replace(payment, searching=False, stuck=None), event)
-        case NoRoute() if payment.parts:  # a part that fails frees its slot, its fee budget and its liquidity
+        case NoRouteFound() if (
+            payment.parts
+        ):  # a part that fails frees its slot, its fee budget and its liquidity
             return replace(payment, searching=False, stuck=event), ()
-        case NoRoute(reason=reason, failure_code=code):
+        case NoRouteFound(reason=reason, failure_code=code):
             return _end(_give_up(replace(payment, searching=False), reason, code))
-        case Cancel():
+        case CancelPayment():
             return _end(_give_up(payment, "cancelled", ErrorCode.CANCELLED))
         case PartFulfilled():
             return _fulfilled(payment, event)
-        case ClosedPartFulfilled():
+        case ForceClosedPartFulfilled():
             return _closed_part_fulfilled(payment, event)
         case PartFailed():
             return _failed(payment, event)
-        case Timeout(now_s=now_s):
+        case CheckDeadline(now_s=now_s):
             return _end(_time_out(payment)) if now_s >= payment.deadline_s else (payment, ())
         case _:
             assert_never(event)
 
 
-def erased(payment: Payment) -> Payment:
+def erased(payment: OutgoingPayment) -> OutgoingPayment:
     """A deleted payment. Its amount, fee, payee and description are still needed for the accounts."""
     return replace(
         payment,
@@ -380,9 +387,9 @@ def erased(payment: Payment) -> Payment:
     )
 
 
-def _go_on(payment: Payment, now_s: float) -> Step:
+def _continue(payment: OutgoingPayment, now_s: float) -> Step:
     """Look for routes for what is missing, unless the payment is at its end."""
-    if payment.phase is not Phase.RUNNING or payment.searching or payment.missing_msat <= 0:
+    if payment.phase is not OutgoingPhase.RUNNING or payment.searching or payment.missing_msat <= 0:
         return payment, ()
     if now_s >= payment.deadline_s:
         payment = _time_out(payment)
@@ -398,7 +405,7 @@ def _go_on(payment: Payment, now_s: float) -> Step:
     return replace(payment, searching=True), (_find_routes(payment, free_parts),)
 
 
-def _find_routes(payment: Payment, max_parts: int) -> FindRoutes:
+def _find_routes(payment: OutgoingPayment, max_parts: int) -> FindRoutes:
     """With a limit on the size of parts, for one such part at a time; the others keep their places."""
     amount_msat = min(payment.missing_msat, payment.constraints.max_part_msat or payment.missing_msat)
     later_parts = (payment.missing_msat - 1) // amount_msat
@@ -423,16 +430,18 @@ def _find_routes(payment: Payment, max_parts: int) -> FindRoutes:
     )
 
 
-def _as_hint(found: PaymentPath) -> tuple[HintHop]:
+def _as_hint(found: BlindedPaymentPath) -> tuple[Bolt11RouteHintHop]:
     info = found.info
     fees = info.fee_base_msat, info.fee_proportional_millionths
-    return (HintHop(found.path.first_node_id, found.short_channel_id, *fees, info.cltv_expiry_delta),)
+    return (
+        Bolt11RouteHintHop(found.path.first_node_id, found.short_channel_id, *fees, info.cltv_expiry_delta),
+    )
 
 
-def _send(payment: Payment, event: RoutesFound) -> Step:
-    if payment.phase is not Phase.RUNNING or payment.giving_up or event.now_s >= payment.deadline_s:
-        return _go_on(payment, event.now_s)
-    unfit = _unfit(payment, event.routes)
+def _send(payment: OutgoingPayment, event: RoutesFound) -> Step:
+    if payment.phase is not OutgoingPhase.RUNNING or payment.giving_up or event.now_s >= payment.deadline_s:
+        return _continue(payment, event.now_s)
+    unfit = _rejection_reason(payment, event.routes)
     if unfit is not None:
         return _end(_give_up(payment, unfit, ErrorCode.NO_ROUTE))
     sent: list[SendPart] = []
@@ -444,11 +453,11 @@ def _send(payment: Payment, event: RoutesFound) -> Step:
             payment = _give_up(payment, str(why))
             break
         sent.append(part)
-    after, effects = _go_on(payment, event.now_s)
+    after, effects = _continue(payment, event.now_s)
     return after, (*sent, *effects)
 
 
-def _unfit(payment: Payment, routes: tuple[Route, ...]) -> str | None:
+def _rejection_reason(payment: OutgoingPayment, routes: tuple[Route, ...]) -> str | None:
     """Why these routes must not be used, or None. The limits hold whatever found the routes."""
     if not routes:
         return "no route"
@@ -464,7 +473,7 @@ def _unfit(payment: Payment, routes: tuple[Route, ...]) -> str | None:
     return next(filter(None, (_violation(payment, found) for found in routes)), None)
 
 
-def _violation(payment: Payment, found: Route) -> str | None:
+def _violation(payment: OutgoingPayment, found: Route) -> str | None:
     wanted = payment.constraints
     if found[0].expiry_delta > min(wanted.max_expiry_delta, MAX_EXPIRY_BLOCKS):
         return "routes above the expiry limit"  # bolt11.payment.limits
@@ -475,13 +484,13 @@ def _violation(payment: Payment, found: Route) -> str | None:
     return None
 
 
-def _add_given_part(payment: Payment, event: AddPart) -> Step:
+def _add_given_part(payment: OutgoingPayment, event: AddPart) -> Step:
     """Settled and pending parts never add up to more than the total."""
     other = event.other
     sent_msat = payment.amount_msat - payment.missing_msat
     refusals = {
         "takes no more parts": (
-            payment.phase is not Phase.RUNNING
+            payment.phase is not OutgoingPhase.RUNNING
             or payment.giving_up
             or payment.is_restored
             or not (payment.whole_msat and 0 < payment.sent_parts < MAX_SENT_PARTS)
@@ -496,7 +505,7 @@ def _add_given_part(payment: Payment, event: AddPart) -> Step:
     }
     for refusal, holds in refusals.items():
         if holds:
-            raise Already(
+            raise AlreadyDone(
                 f"payment {payment.payment_hash.hex()} is in flight and {refusal}; follow it with `payment`",
                 error_code=ErrorCode.PAYMENT_IN_FLIGHT,
             )
@@ -512,7 +521,7 @@ def _add_given_part(payment: Payment, event: AddPart) -> Step:
     return after, (part,)
 
 
-def _final_payload(payment: Payment) -> FinalPayload:
+def _final_payload(payment: OutgoingPayment) -> FinalPayload:
     return FinalPayload(
         total_msat=payment.whole_msat or payment.amount_msat,
         payment_secret=payment.payment_secret,
@@ -522,7 +531,9 @@ def _final_payload(payment: Payment) -> FinalPayload:
     )
 
 
-def _add_part(payment: Payment, found: Route, event: RoutesFound | AddPart) -> tuple[Payment, SendPart]:
+def _add_part(
+    payment: OutgoingPayment, found: Route, event: RoutesFound | AddPart
+) -> tuple[OutgoingPayment, SendPart]:
     part_id = payment.sent_parts
     final = _final_payload(payment)
     session_key = route.session_key(event.entropy, part_id)
@@ -533,7 +544,7 @@ def _add_part(payment: Payment, found: Route, event: RoutesFound | AddPart) -> t
     else:
         onion = route.build_onion(found, event.height, payment.payment_hash, final, session_key)
     first_channel = event.short_channel_ids.get(found[0].short_channel_id, 0)
-    part = Part(part_id, found, onion.shared_secrets, event.height, event.now_s, first_channel)
+    part = OutgoingPart(part_id, found, onion.shared_secrets, event.height, event.now_s, first_channel)
     send = SendPart(
         part_id=part_id,
         short_channel_id=found[0].short_channel_id,
@@ -545,23 +556,26 @@ def _add_part(payment: Payment, found: Route, event: RoutesFound | AddPart) -> t
     return replace(payment, parts=(*payment.parts, part), sent_parts=part_id + 1), send
 
 
-def _fulfilled(payment: Payment, event: PartFulfilled) -> Step:
+def _fulfilled(payment: OutgoingPayment, event: PartFulfilled) -> Step:
     assert sha256(event.preimage) == payment.payment_hash, "the channel lets no other through"
     payment, part = _take(payment, event.part_id)
     if part is None:
         return payment, ()
-    found = attributed.read(
+    found = attribution_analysis.read(
         part.route, part.shared_secrets, event.attribution, event.fulfillment_payload or b"", is_fulfill=True
     )
     payment = _record(payment, part.attempt(event.now_s, None, found.hold_times_ms))
-    learn = Learn(
-        (*blame.judge_success(part.route, payment.source), *attributed.hold_times(part.route, found))
+    learn = RecordObservations(
+        (
+            *failure_analysis.success_observations(part.route, payment.source),
+            *attribution_analysis.hold_times(part.route, found),
+        )
     )
     settled, reports = _settle(payment, part, event.preimage)
     return settled, (learn, *reports)
 
 
-def _closed_part_fulfilled(payment: Payment, event: ClosedPartFulfilled) -> Step:
+def _closed_part_fulfilled(payment: OutgoingPayment, event: ForceClosedPartFulfilled) -> Step:
     part = next((part for part in payment.closed_parts if part.key == event.key), None)
     unpaid_msat = payment.missing_msat + max(0, payment.whole_msat - payment.amount_msat)
     if part is None or (payment.preimage is not None and part.amount_msat > unpaid_msat):
@@ -574,7 +588,7 @@ def _closed_part_fulfilled(payment: Payment, event: ClosedPartFulfilled) -> Step
     return _settle(replace(payment, closed_parts=others), part, event.preimage)
 
 
-def _settle(payment: Payment, part: Part | ClosedPart, preimage: bytes) -> Step:
+def _settle(payment: OutgoingPayment, part: OutgoingPart | ForceClosedPart, preimage: bytes) -> Step:
     settled = replace(
         payment,
         preimage=preimage,
@@ -587,40 +601,42 @@ def _settle(payment: Payment, part: Part | ClosedPart, preimage: bytes) -> Step:
     if payment.preimage is not None:
         return settled, ()
     # The first preimage proves the payment; the other parts are the payee's to claim.
-    return replace(settled, phase=Phase.SETTLED), (Report(Settled(preimage, settled.fee_msat)),)
+    return replace(settled, phase=OutgoingPhase.SETTLED), (
+        ReportResult(SettledResult(preimage, settled.fee_msat)),
+    )
 
 
-def _failed(payment: Payment, event: PartFailed) -> Step:
+def _failed(payment: OutgoingPayment, event: PartFailed) -> Step:
     payment, part = _take(payment, event.part_id)
     if part is None:
         return payment, ()
-    verdict = _with_held(_judge(payment, part, event), payment, part)
+    analysis = _with_held(_analyze(payment, part, event), payment, part)
     hold_times_ms: tuple[int, ...] = ()
     if isinstance(packet := event.failure, ReturnPacket):
-        found = attributed.read(part.route, part.shared_secrets, packet.attribution, packet.reason)
-        verdict, hold_times_ms = (
-            attributed.judge(verdict, part.route, payment.source, found),
+        found = attribution_analysis.read(part.route, part.shared_secrets, packet.attribution, packet.reason)
+        analysis, hold_times_ms = (
+            attribution_analysis.refine_analysis(analysis, part.route, payment.source, found),
             found.hold_times_ms,
         )
-    attempt = part.attempt(event.now_s, _attempt_failure(event, verdict), hold_times_ms)
+    attempt = part.attempt(event.now_s, _attempt_failure(event, analysis), hold_times_ms)
     payment = _record(payment, attempt)
     if isinstance(event.failure, LocalRefusal) and event.failure.closed_htlc is not None:
-        closed = ClosedPart(event.failure.closed_htlc, part.amount_msat, part.fee_msat, attempt)
+        closed = ForceClosedPart(event.failure.closed_htlc, part.amount_msat, part.fee_msat, attempt)
         payment = replace(payment, closed_parts=(*payment.closed_parts, closed)[-MAX_SENT_PARTS:])
     learnt: list[Effect] = []
-    if verdict.observations:
-        learnt.append(Learn(verdict.observations))
-    if verdict.channel_update:
-        learnt.append(UpdateChannel(verdict.channel_update, verdict.claimed_by))
-    payment = _heed(payment, verdict)
+    if analysis.observations:
+        learnt.append(RecordObservations(analysis.observations))
+    if analysis.channel_update:
+        learnt.append(ApplyChannelUpdate(analysis.channel_update, analysis.claimed_by))
+    payment = _apply_analysis(payment, analysis)
     # bolt4.parts.retry, bolt4.blame.retry
-    after, effects = _end(payment) if payment.giving_up else _go_on(payment, event.now_s)
+    after, effects = _end(payment) if payment.giving_up else _continue(payment, event.now_s)
     return after, (*learnt, *effects)
 
 
-def _attempt_failure(event: PartFailed, verdict: Verdict) -> AttemptFailure:
-    if (read := verdict.onion_failure) is not None:
-        return AttemptFailure(read.name, read.hop, verdict.message[:MAX_FAILURE_BYTES])
+def _attempt_failure(event: PartFailed, analysis: FailureAnalysis) -> AttemptFailure:
+    if (read := analysis.onion_failure) is not None:
+        return AttemptFailure(read.name, read.hop, analysis.message[:MAX_FAILURE_BYTES])
     if isinstance(event.failure, MalformedOnion):
         known = FAILURES.get(event.failure.failure_code)
         return AttemptFailure("unknown" if known is None else known.name, 0)
@@ -631,25 +647,29 @@ def _attempt_failure(event: PartFailed, verdict: Verdict) -> AttemptFailure:
     return AttemptFailure(UNREADABLE, 0)
 
 
-def _record(payment: Payment, attempt: Attempt) -> Payment:
+def _record(payment: OutgoingPayment, attempt: PaymentAttempt) -> OutgoingPayment:
     return replace(payment, attempts=with_attempt(payment.attempts, attempt))
 
 
-def _judge(payment: Payment, part: Part, event: PartFailed) -> Verdict:
+def _analyze(payment: OutgoingPayment, part: OutgoingPart, event: PartFailed) -> FailureAnalysis:
     match event.failure:
         case ReturnPacket(reason=packet) if blinded.is_blinded(part.route):
-            return blinded_blame.judge(part.route, payment.source, part.shared_secrets, packet)
+            return blinded_failures.analyze_return_packet(
+                part.route, payment.source, part.shared_secrets, packet
+            )
         case ReturnPacket(reason=packet):
-            return blame.judge(part.route, payment.source, part.shared_secrets, packet)
+            return failure_analysis.analyze_return_packet(
+                part.route, payment.source, part.shared_secrets, packet
+            )
         case MalformedOnion(failure_code=code):
-            return blame.judge_malformed(part.route, payment.source, code)
+            return failure_analysis.analyze_malformed(part.route, payment.source, code)
         case LocalRefusal(reason=reason):
-            return blame.judge_local(part.route, payment.source, reason)
+            return failure_analysis.analyze_local_failure(part.route, payment.source, reason)
         case _:
             assert_never(event.failure)
 
 
-def _with_held(verdict: Verdict, payment: Payment, part: Part) -> Verdict:
+def _with_held(analysis: FailureAnalysis, payment: OutgoingPayment, part: OutgoingPart) -> FailureAnalysis:
     """A channel that lacked the balance for this part may have been holding earlier ones."""
     ahead = [each.route for each in payment.parts if each.part_id < part.part_id]
     ahead += (
@@ -658,68 +678,72 @@ def _with_held(verdict: Verdict, payment: Payment, part: Part) -> Verdict:
         if each.failure is not None and each.part_id < part.part_id and each.ended_s > part.begun_s
     )
     lessons = (
-        blame.beside(seen, part.route, ahead)
-        if isinstance(seen, Observation) and not seen.succeeded
+        failure_analysis.with_concurrent_htlcs(seen, part.route, ahead)
+        if isinstance(seen, LiquidityObservation) and not seen.succeeded
         else seen
-        for seen in verdict.observations
+        for seen in analysis.observations
     )
-    return replace(verdict, observations=tuple(lessons)) if ahead else verdict
+    return replace(analysis, observations=tuple(lessons)) if ahead else analysis
 
 
-def _heed(payment: Payment, verdict: Verdict) -> Payment:
+def _apply_analysis(payment: OutgoingPayment, analysis: FailureAnalysis) -> OutgoingPayment:
     """Exclude what failed. A channel that may have failed only for its policy gets a second try."""
-    channels, suspects = verdict.channels, payment.suspects
-    if verdict.suspect is not None:
-        if verdict.suspect in suspects:
-            channels = (*channels, verdict.suspect)
+    channels, suspects = analysis.channels, payment.suspects
+    if analysis.suspect is not None:
+        if analysis.suspect in suspects:
+            channels = (*channels, analysis.suspect)
         else:
-            suspects = (*suspects, verdict.suspect)
+            suspects = (*suspects, analysis.suspect)
     short = tuple(
-        seen for seen in verdict.observations if isinstance(seen, Observation) and not seen.succeeded
+        seen
+        for seen in analysis.observations
+        if isinstance(seen, LiquidityObservation) and not seen.succeeded
     )
     shortfalls = (*payment.shortfalls, *short)
     failed = [seen.channel for seen in shortfalls]
     channels = (*channels, *(seen.channel for seen in short if failed.count(seen.channel) >= MAX_SHORTFALLS))
-    offline = unreachable(payment.attempts)
+    offline = offline_node(payment.attempts)
     heeded = replace(
         payment,
         shortfalls=shortfalls,
-        last_reason=payment.last_reason if payment.giving_up else verdict.reason,  # bolt4.errors.kept
-        failure_code=payment.failure_code if payment.giving_up else verdict.failure_code,
-        onion_failure=verdict.onion_failure,
+        last_reason=payment.last_reason if payment.giving_up else analysis.reason,  # bolt4.errors.kept
+        failure_code=payment.failure_code if payment.giving_up else analysis.failure_code,
+        onion_failure=analysis.onion_failure,
         suspects=suspects,
         excluded_channels=(*payment.excluded_channels, *channels),
-        excluded_nodes=(*payment.excluded_nodes, *filter(None, (verdict.node, offline))),
+        excluded_nodes=(*payment.excluded_nodes, *filter(None, (analysis.node, offline))),
     )
-    if verdict.is_final:
-        return _give_up(heeded, verdict.reason, verdict.failure_code)
+    if analysis.is_final:
+        return _give_up(heeded, analysis.reason, analysis.failure_code)
     if offline == payment.destination:
         return _give_up(heeded, "the payee seems to be offline", ErrorCode.NO_ROUTE)
-    is_given_back = verdict.onion_failure is not None and verdict.onion_failure.name == MppTimeout.name
+    is_given_back = analysis.onion_failure is not None and analysis.onion_failure.name == MppTimeout.name
     return _time_out(heeded) if is_given_back and payment.stuck is not None else heeded
 
 
-def _take(payment: Payment, part_id: int) -> tuple[Payment, Part | None]:
+def _take(payment: OutgoingPayment, part_id: int) -> tuple[OutgoingPayment, OutgoingPart | None]:
     """The part leaves the pending ones; None where it had left before (answers may be repeated)."""
     part = next((part for part in payment.parts if part.part_id == part_id), None)
     return replace(payment, parts=tuple(p for p in payment.parts if p.part_id != part_id)), part
 
 
-def _time_out(payment: Payment) -> Payment:
+def _time_out(payment: OutgoingPayment) -> OutgoingPayment:
     if payment.stuck is not None:
         return _give_up(payment, payment.stuck.reason, payment.stuck.failure_code)
     return _give_up(payment, "timed out", ErrorCode.TIMEOUT)
 
 
-def _give_up(payment: Payment, reason: str, code: ErrorCode = ErrorCode.PAYMENT_ERROR) -> Payment:
+def _give_up(
+    payment: OutgoingPayment, reason: str, code: ErrorCode = ErrorCode.PAYMENT_ERROR
+) -> OutgoingPayment:
     if payment.giving_up:
         return payment
     last = f" (last: {payment.last_reason})" if payment.last_reason not in ("", reason) else ""
     return replace(payment, giving_up=True, last_reason=reason + last, failure_code=code)
 
 
-def _end(payment: Payment) -> Step:
+def _end(payment: OutgoingPayment) -> Step:
     """Failed, once nothing is pending that could still succeed."""
-    if payment.phase is not Phase.RUNNING or payment.parts:
+    if payment.phase is not OutgoingPhase.RUNNING or payment.parts:
         return payment, ()
-    return replace(payment, phase=Phase.FAILED), (Report(Failed(payment.last_reason)),)
+    return replace(payment, phase=OutgoingPhase.FAILED), (ReportResult(FailedResult(payment.last_reason)),)

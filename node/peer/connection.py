@@ -2,8 +2,14 @@
 
 from collections.abc import Iterable
 
-from node.peer.handshake import ACT_THREE_SIZE, HandshakeFailed, HandshakeResult, Initiator, Responder
-from node.peer.transport import MAX_PACKET_SIZE, Transport
+from node.peer.handshake import (
+    ACT_THREE_SIZE,
+    HandshakeFailed,
+    HandshakeInitiator,
+    HandshakeResponder,
+    HandshakeResult,
+)
+from node.peer.transport import MAX_PACKET_SIZE, NoiseTransport
 
 # The last act and one packet right behind it (an honest peer sends its init, and waits for ours).
 MAX_EARLY_BYTES = ACT_THREE_SIZE + MAX_PACKET_SIZE
@@ -43,13 +49,13 @@ class NoiseConnection:
 
     __slots__ = ("_acts", "_handshake", "_out", "_transport", "result")
 
-    def __init__(self, handshake: Initiator | Responder) -> None:
+    def __init__(self, handshake: HandshakeInitiator | HandshakeResponder) -> None:
         self.result: HandshakeResult | None = None
         self._handshake = handshake
         self._acts = ActBuffer()
-        self._transport: Transport | None = None
+        self._transport: NoiseTransport | None = None
         self._out = bytearray()
-        if isinstance(handshake, Initiator):
+        if isinstance(handshake, HandshakeInitiator):
             self._out += handshake.act_one()
 
     @property
@@ -70,7 +76,7 @@ class NoiseConnection:
                 return []
             self._out += self._handshake.receive(act)
             self.result = self._handshake.result
-        self._transport = Transport(self.result)
+        self._transport = NoiseTransport(self.result)
         return self._transport.receive(self._acts.rest())
 
     def send(self, messages: Iterable[bytes]) -> None:

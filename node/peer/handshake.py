@@ -149,7 +149,7 @@ def _twin(thing: T) -> T:
     return twin
 
 
-class Initiator(_Handshake):
+class HandshakeInitiator(_Handshake):
     """The side that dials, and knows whom: `act_one()`, then `act_two(...)`, then `result` is there."""
 
     __slots__ = ()
@@ -173,7 +173,7 @@ class Initiator(_Handshake):
         return self.act_two(message)
 
 
-class Responder(_Handshake):
+class HandshakeResponder(_Handshake):
     """The side that is dialled: `act_one(...)`, then `act_three(...)`, then `result` is there."""
 
     __slots__ = ("_ephemeral_secret",)

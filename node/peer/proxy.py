@@ -29,14 +29,14 @@ def is_header(data: bytes) -> bool:
     return data.startswith((V1_START, SIGNATURE[: len(V1_START)]))
 
 
-class Proxied(Struct, frozen=True):
+class ParsedProxyHeader(Struct, frozen=True):
     """The client's HOST:PORT, or "" if the header has none, and the bytes after the header."""
 
     address: str
     rest: bytes  # what followed the header
 
 
-class ProxyHeader:
+class ProxyHeaderParser:
     """Takes bytes until the header is complete."""
 
     __slots__ = ("_bytes",)
@@ -44,7 +44,7 @@ class ProxyHeader:
     def __init__(self) -> None:
         self._bytes = b""
 
-    def receive(self, data: bytes) -> Proxied | None:
+    def receive(self, data: bytes) -> ParsedProxyHeader | None:
         """None while more is needed. Raises MalformedMessage for what is no header, as soon as that shows."""
         self._bytes += data
         start = self._bytes[: len(SIGNATURE)]
@@ -54,13 +54,13 @@ class ProxyHeader:
             return self._first()
         raise MalformedMessage("no PROXY header")
 
-    def _first(self) -> Proxied | None:
+    def _first(self) -> ParsedProxyHeader | None:
         line, end, rest = self._bytes.partition(b"\r\n")
         if len(line) + 2 > MAX_V1 or b"\n" in line:
             raise MalformedMessage("a PROXY line that does not end")
-        return Proxied(_line(line), rest) if end else None
+        return ParsedProxyHeader(_line(line), rest) if end else None
 
-    def _second(self) -> Proxied | None:
+    def _second(self) -> ParsedProxyHeader | None:
         if len(self._bytes) < V2_HEAD:
             return None
         command, family = self._bytes[12], self._bytes[13] >> 4
@@ -74,7 +74,7 @@ class ProxyHeader:
         if len(self._bytes) < V2_HEAD + size:
             return None
         body, rest = self._bytes[V2_HEAD : V2_HEAD + size], self._bytes[V2_HEAD + size :]
-        return Proxied(_addresses(family, body) if command == _PROXY else "", rest)
+        return ParsedProxyHeader(_addresses(family, body) if command == _PROXY else "", rest)
 
 
 def _line(line: bytes) -> str:

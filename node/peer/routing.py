@@ -10,7 +10,7 @@ LSPS_TYPE = 37_913  # bLIP 50
 ONION_MESSAGE = bolt4.OnionMessage.number.to_bytes(2, "big")
 
 
-class Route(Enum):
+class MessageDestination(Enum):
     """The part of the node that handles a message."""
 
     SESSION = "session"  # the frontend's session, at once
@@ -42,21 +42,21 @@ _BACKEND: tuple[type[Message], ...] = (
     *(message for message in BY_NUMBER.values() if message.__module__ == bolt2.__name__),
 )
 
-ROUTES: dict[type[Message], Route] = {
-    **dict.fromkeys(_SESSION, Route.SESSION),
-    **dict.fromkeys(_GOSSIP, Route.GOSSIP),
-    **dict.fromkeys(_BACKEND, Route.BACKEND),
+ROUTES: dict[type[Message], MessageDestination] = {
+    **dict.fromkeys(_SESSION, MessageDestination.SESSION),
+    **dict.fromkeys(_GOSSIP, MessageDestination.GOSSIP),
+    **dict.fromkeys(_BACKEND, MessageDestination.BACKEND),
 }
 _ROUTES_BY_TYPE_BYTES = {message.number.to_bytes(2, "big"): where for message, where in ROUTES.items()}
 
 
-def route(message: bytes) -> Route:
+def route(message: bytes) -> MessageDestination:
     """Where these bytes go. Raises MalformedMessage where there is no type to go by."""
     found = _ROUTES_BY_TYPE_BYTES.get(message[:2])
     if found is None:
         # BOLT 1: an unknown odd message may be ignored, an unknown even one may not
         # bolt1.messages.odd, bolt1.messages.even
-        return Route.IGNORE if message_type(message) % 2 else Route.FORBIDDEN
+        return MessageDestination.IGNORE if message_type(message) % 2 else MessageDestination.FORBIDDEN
     return found
 
 

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from node.errors import MalformedMessage, PeerFault
 from node.peer.notice import notice, warning
-from node.peer.routing import Route, route
+from node.peer.routing import MessageDestination, route
 from node.wire import bolt1
 from node.wire.codec import decode_as, encode, message_type
 from node.wire.features import MAX_FEATURE_BYTES, Feature, Features
@@ -46,7 +46,7 @@ class SessionFault(PeerFault):
         self.cause = cause
 
 
-class SessionRules(Struct, frozen=True, kw_only=True):
+class SessionParams(Struct, frozen=True, kw_only=True):
     """The features, chain and timeouts that all sessions of a node share."""
 
     features: Features
@@ -58,7 +58,7 @@ class SessionRules(Struct, frozen=True, kw_only=True):
     ping_timeout_s: float = 60.0
 
 
-class Session:
+class PeerSession:
     """One peer's session. Mutable, one owner; some 300 bytes while idle.
 
     `features` are the peer's, None until its init; `remote_addr` is our address as the peer sees it (BOLT 7
@@ -81,7 +81,7 @@ class Session:
     )
 
     def __init__(
-        self, rules: SessionRules, now_s: float, spread: float, remote_addr: bytes | None = None
+        self, rules: SessionParams, now_s: float, spread: float, remote_addr: bytes | None = None
     ) -> None:
         """Queue our init; `spread` in [0, 1) is this session's share of ping_spread_s, drawn by the shell.
 
@@ -111,7 +111,7 @@ class Session:
         outgoing, self._outgoing = self._outgoing, []
         return outgoing
 
-    def receive(self, message: bytes, now_s: float) -> Route:
+    def receive(self, message: bytes, now_s: float) -> MessageDestination:
         """Take one decrypted message; SESSION and IGNORE need nothing more of the caller.
 
         Raises SessionFault or MalformedMessage: the session is over.
@@ -119,9 +119,9 @@ class Session:
         where = route(message)
         if self.features is None:
             self._receive_first(message)
-        elif where is Route.SESSION:
+        elif where is MessageDestination.SESSION:
             self._receive(message, now_s)
-        elif where is Route.FORBIDDEN:
+        elif where is MessageDestination.FORBIDDEN:
             raise SessionFault("unknown_even", f"unknown even message type {message_type(message)}")
         else:
             self._messages_since_ping += 1
@@ -198,7 +198,7 @@ class Session:
         self.ping_sent_s = None
 
 
-def _init(rules: SessionRules, remote_addr: bytes | None) -> bolt1.Init:
+def _init(rules: SessionParams, remote_addr: bytes | None) -> bolt1.Init:
     # bolt1.init.our_features, bolt1.init.our_chain
     return bolt1.Init(b"", rules.features.to_bytes(), networks=rules.chain_hash, remote_addr=remote_addr)
 

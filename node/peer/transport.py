@@ -29,7 +29,7 @@ _NO_DATA = repeat(None)
 _pack_length = Struct(">H").pack  # bolt8.messages.size
 
 
-class _Direction:
+class _CipherState:
     """The key of one direction and how many messages it has served."""
 
     __slots__ = ("aead", "chaining_key", "key", "messages")
@@ -59,7 +59,7 @@ class _Direction:
         return packets
 
 
-class Transport:
+class NoiseTransport:
     """Both directions of one established connection. Mutable, one owner, no locks.
 
     Holds at most one packet (65,569 bytes) that has not come in whole; nothing at all while idle.
@@ -68,8 +68,8 @@ class Transport:
     __slots__ = ("_body_size", "_is_broken", "_pending", "_receiving", "_sending")
 
     def __init__(self, result: HandshakeResult) -> None:
-        self._sending = _Direction(result.send_key, result.chaining_key)
-        self._receiving = _Direction(result.receive_key, result.chaining_key)
+        self._sending = _CipherState(result.send_key, result.chaining_key)
+        self._receiving = _CipherState(result.receive_key, result.chaining_key)
         self._pending: bytearray | None = None
         # Of the packet whose length is known and whose body is not here yet, MAC included.
         self._body_size: int | None = None

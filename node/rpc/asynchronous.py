@@ -10,7 +10,7 @@ from aiohttp.http import HttpProcessingError
 from yarl import URL
 
 from node.rpc.errors import ApiError
-from node.rpc.failover import FAILOVER_S, Attempts, Endpoints
+from node.rpc.failover import FAILOVER_S, ApiEndpoints, CallRetries
 from node.rpc.protocol import (
     ANSWER_S,
     MAX_ANSWER_BYTES,
@@ -18,8 +18,8 @@ from node.rpc.protocol import (
     MAX_LINE_BYTES,
     OK,
     SILENCE_S,
+    ApiEndpoint,
     Arguments,
-    Endpoint,
     check_not_streamed,
     request,
 )
@@ -31,10 +31,10 @@ FAILURES = (aiohttp.ClientError, HttpProcessingError, OSError, ValueError)
 NOT_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
 
 
-class Connection:
+class AsyncApiConnection:
     """Within `async with`, calls share a pool of connections. Otherwise each has its own, and nothing needs closing."""
 
-    def __init__(self, endpoint: Endpoint, max_connections: int = MAX_CONNECTIONS) -> None:
+    def __init__(self, endpoint: ApiEndpoint, max_connections: int = MAX_CONNECTIONS) -> None:
         self.endpoint = endpoint
         self._max_connections = max_connections
         self._pool: aiohttp.ClientSession | None = None
@@ -123,12 +123,12 @@ class Connection:
         return bytes(body)
 
 
-class Failover:
-    """A `Connection` to whichever of several addresses answers."""
+class AsyncFailoverClient:
+    """A `AsyncApiConnection` to whichever of several addresses answers."""
 
-    def __init__(self, endpoints: Endpoints, max_connections: int = MAX_CONNECTIONS) -> None:
+    def __init__(self, endpoints: ApiEndpoints, max_connections: int = MAX_CONNECTIONS) -> None:
         self._endpoints = endpoints
-        self._connections = [Connection(each, max_connections) for each in endpoints.all]
+        self._connections = [AsyncApiConnection(each, max_connections) for each in endpoints.all]
 
     async def __aenter__(self) -> Self:
         for each in self._connections:
@@ -140,7 +140,7 @@ class Failover:
             await each.__aexit__()
 
     async def call(self, name: str, arguments: Arguments, answer_s: float = ANSWER_S) -> Any:
-        attempts = Attempts(self._endpoints, name, arguments, asyncio.get_running_loop().time, answer_s)
+        attempts = CallRetries(self._endpoints, name, arguments, asyncio.get_running_loop().time, answer_s)
         while True:
             try:
                 return await self._connections[attempts.index].call(name, arguments, answer_s)
@@ -149,7 +149,7 @@ class Failover:
 
     async def lines(self, name: str, arguments: Arguments) -> AsyncGenerator[Any]:
         """A stream that has begun is not continued elsewhere: its reader has to know that it may have missed lines."""
-        attempts = Attempts(self._endpoints, name, arguments, asyncio.get_running_loop().time, FAILOVER_S)
+        attempts = CallRetries(self._endpoints, name, arguments, asyncio.get_running_loop().time, FAILOVER_S)
         has_begun = False
         while True:
             try:

@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 from typing import Any
 
 from node.rpc.errors import ApiError
-from node.rpc.failover import FAILOVER_S, Attempts, Endpoints
+from node.rpc.failover import FAILOVER_S, ApiEndpoints, CallRetries
 from node.rpc.protocol import (
     ANSWER_S,
     MAX_ANSWER_BYTES,
@@ -19,8 +19,8 @@ from node.rpc.protocol import (
     MAX_LINE_BYTES,
     OK,
     SILENCE_S,
+    ApiEndpoint,
     Arguments,
-    Endpoint,
     check_not_streamed,
     request,
 )
@@ -28,7 +28,7 @@ from node.rpc.protocol import (
 FAILURES = (OSError, ValueError, http.client.HTTPException)
 
 
-class _OverUnixSocket(http.client.HTTPConnection):
+class _UnixHttpConnection(http.client.HTTPConnection):
     def __init__(self, path: str, timeout_s: float) -> None:
         super().__init__("localhost", timeout=timeout_s)
         self._path = path
@@ -39,18 +39,18 @@ class _OverUnixSocket(http.client.HTTPConnection):
         self.sock.connect(self._path)
 
 
-def connection_to(endpoint: Endpoint, timeout_s: float) -> http.client.HTTPConnection:
+def connection_to(endpoint: ApiEndpoint, timeout_s: float) -> http.client.HTTPConnection:
     """Not yet connected. `timeout_s` holds for each step: connecting, TLS, and every read."""
     timeout_s = min(timeout_s, MAX_ANSWER_S)
     if endpoint.socket_path:
-        return _OverUnixSocket(endpoint.socket_path, timeout_s)
+        return _UnixHttpConnection(endpoint.socket_path, timeout_s)
     if (context := endpoint.tls) is None:
         return http.client.HTTPConnection(endpoint.host, endpoint.port, timeout=timeout_s)
     return http.client.HTTPSConnection(endpoint.host, endpoint.port, timeout=timeout_s, context=context)
 
 
 def call(
-    endpoint: Endpoint,
+    endpoint: ApiEndpoint,
     name: str,
     arguments: Arguments,
     answer_s: float = ANSWER_S,
@@ -67,7 +67,7 @@ def call(
 
 
 def lines(
-    endpoint: Endpoint, name: str, arguments: Arguments, silence_s: Callable[[], float] = lambda: SILENCE_S
+    endpoint: ApiEndpoint, name: str, arguments: Arguments, silence_s: Callable[[], float] = lambda: SILENCE_S
 ) -> Generator[Any]:
     """A stream, until the node ends it. `silence_s()` is how long to wait for the next line. Raises ApiError."""
     try:
@@ -82,15 +82,15 @@ def lines(
         raise endpoint.unreachable(error) from error
 
 
-class Failover:
+class BlockingFailoverClient:
     """`call` and `lines` at whichever of several addresses answers."""
 
-    def __init__(self, endpoints: Endpoints, clock: Callable[[], float]) -> None:
+    def __init__(self, endpoints: ApiEndpoints, clock: Callable[[], float]) -> None:
         self._endpoints = endpoints
         self._clock = clock
 
     def call(self, name: str, arguments: Arguments, answer_s: float = ANSWER_S) -> Any:
-        attempts = Attempts(self._endpoints, name, arguments, self._clock, answer_s)
+        attempts = CallRetries(self._endpoints, name, arguments, self._clock, answer_s)
         while True:
             try:
                 return call(self._endpoints.all[attempts.index], name, arguments, answer_s)
@@ -101,7 +101,7 @@ class Failover:
         self, name: str, arguments: Arguments, silence_s: Callable[[], float] = lambda: SILENCE_S
     ) -> Generator[Any]:
         """A stream that has begun is not continued elsewhere: its reader has to know that it may have missed lines."""
-        attempts, has_begun = Attempts(self._endpoints, name, arguments, self._clock, FAILOVER_S), False
+        attempts, has_begun = CallRetries(self._endpoints, name, arguments, self._clock, FAILOVER_S), False
         while True:
             try:
                 with closing(lines(self._endpoints.all[attempts.index], name, arguments, silence_s)) as found:
@@ -118,7 +118,7 @@ class Failover:
 
 @contextmanager
 def _sent(
-    endpoint: Endpoint, path: str, body: bytes, timeout_s: float
+    endpoint: ApiEndpoint, path: str, body: bytes, timeout_s: float
 ) -> Iterator[tuple[socket.socket, http.client.HTTPResponse]]:
     with closing(connection_to(endpoint, min(timeout_s, endpoint.connect_s or timeout_s))) as connection:
         try:
@@ -132,7 +132,7 @@ def _sent(
             yield sock, response
 
 
-def _answer(endpoint: Endpoint, response: http.client.HTTPResponse, max_bytes: int) -> Any:
+def _answer(endpoint: ApiEndpoint, response: http.client.HTTPResponse, max_bytes: int) -> Any:
     if (response.length or 0) > max_bytes:
         raise endpoint.too_long(response.status, max_bytes)
     # Only a read without a size notices that the answer broke off.

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from node.rpc.errors import AlreadyExists, ApiError, InvalidArgument, OutcomeUnknown, Unreachable
-from node.rpc.protocol import Api, Arguments, Endpoint
+from node.rpc.protocol import ApiAccess, ApiEndpoint, Arguments
 
 MAX_ADDRESSES = 16
 FAILOVER_S = 30.0  # for which a call looks for a leader: three times the default lease
@@ -29,16 +29,18 @@ def addresses_in(given: str | Sequence[str]) -> list[str]:
     return parts if all(":" in each for each in parts) or not given.lstrip().startswith("unix:") else [given]
 
 
-class Endpoints:
+class ApiEndpoints:
     """The API addresses of one node, with one password and CA. The last one that answered is tried first."""
 
-    def __init__(self, api: Api, field: str = "address", addresses: Sequence[str] | None = None) -> None:
+    def __init__(
+        self, api: ApiAccess, field: str = "address", addresses: Sequence[str] | None = None
+    ) -> None:
         """`addresses`: in place of those of `api`. Raises InvalidArgument."""
         addresses = addresses_in(api.address) if addresses is None else addresses
         if not 0 < len(addresses) <= MAX_ADDRESSES:
             raise InvalidArgument(f"{field}: has {len(addresses)} addresses; give 1 to {MAX_ADDRESSES}")
         connect_s = CONNECT_S if len(addresses) > 1 else None
-        self.all = [Endpoint(replace(api, address=each), field, connect_s) for each in addresses]
+        self.all = [ApiEndpoint(replace(api, address=each), field, connect_s) for each in addresses]
         self.first = 0
 
     @property
@@ -46,12 +48,12 @@ class Endpoints:
         return ",".join(each.address for each in self.all)
 
 
-class Attempts:
+class CallRetries:
     """The retries of one call: only if it did not arrive, changes nothing, or has an idempotency key."""
 
     def __init__(
         self,
-        endpoints: Endpoints,
+        endpoints: ApiEndpoints,
         name: str,
         arguments: Arguments,
         clock: Callable[[], float],

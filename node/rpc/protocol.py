@@ -30,7 +30,7 @@ Arguments = Mapping[str, object]
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 
 
-class Api(Struct, frozen=True):
+class ApiAccess(Struct, frozen=True):
     """The address and credentials of a backend's API. `authority` is its CA file, if it uses TLS."""
 
     address: str
@@ -42,10 +42,10 @@ class Api(Struct, frozen=True):
         return f"Api({self.address!r})"
 
 
-class Endpoint:
+class ApiEndpoint:
     """A validated `ApiAccess`, ready to connect to."""
 
-    def __init__(self, api: Api, field: str = "address", connect_s: float | None = None) -> None:
+    def __init__(self, api: ApiAccess, field: str = "address", connect_s: float | None = None) -> None:
         """`field` names the address in errors. Raises InvalidArgument; its cause is an OSError for the CA file."""
         self.address = api.address.strip()
         self.connect_s = connect_s  # None: as long as for the answer

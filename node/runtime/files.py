@@ -25,6 +25,6 @@ def share_with_group(address: str) -> None:
     Path(split_address(address)[1]).chmod(0o660)
 
 
-def room_for(connections: int) -> int:
+def cap_by_file_limit(connections: int) -> int:
     """The given number, or less if the process may not open that many files."""
     return max(1, min(connections, raise_file_limit() - SPARE_FILES))

@@ -6,7 +6,7 @@ and the transport keys. Nothing is derived from an act before its MAC is verifie
 
 from functools import partial
 
-from node.peer.handshake import HandshakeFailed, HandshakeResult, Initiator, Responder
+from node.peer.handshake import HandshakeFailed, HandshakeInitiator, HandshakeResponder, HandshakeResult
 from node.runtime.runtime import Runtime
 
 MAX_WAITING = 256  # acts queued for the worker; bounded, since anybody can send them
@@ -15,7 +15,7 @@ MAX_WAITING = 256  # acts queued for the worker; bounded, since anybody can send
 MAX_ASKERS = 64  # frontends that are remembered: as many as there can be
 
 
-class _Allowance:
+class _HandshakeRate:
     """A token bucket with a burst of one second."""
 
     def __init__(self, per_s: float, now_s: float) -> None:
@@ -31,15 +31,15 @@ class _Allowance:
         return True
 
 
-class Handshakes:
+class HandshakeWorker:
     def __init__(self, runtime: Runtime, node_secret: bytes, per_s: int, *, elsewhere: bool = False) -> None:
         """`elsewhere`: frontends that have the key may run them as well."""
         self._runtime = runtime
         self._secret = node_secret
         self._common_per_s, self._own_per_s = per_s - per_s // 2, per_s // 2
         self.elsewhere = elsewhere
-        self._common = _Allowance(self._common_per_s, runtime.monotonic())
-        self._own: dict[str, _Allowance] = {}  # by frontend
+        self._common = _HandshakeRate(self._common_per_s, runtime.monotonic())
+        self._own: dict[str, _HandshakeRate] = {}  # by frontend
         self._waiting = 0
         self.refused = 0
         self.resting = False  # the backend is stopping, so new peers would only be disconnected
@@ -49,17 +49,21 @@ class Handshakes:
         """The number of acts in the worker's queue."""
         return self._waiting
 
-    def responder(self, frontend: str = "") -> Responder:
+    def responder(self, frontend: str = "") -> HandshakeResponder:
         """Raises HandshakeFailed("busy") if inbound handshakes exceed the rate limit."""
         if self.resting or not self._may_have_one(frontend):
             self.refused += not self.resting
             raise HandshakeFailed(1, "busy")
-        return Responder(self._secret, self._runtime.entropy(32))  # bolt8.handshake.ephemeral
+        return HandshakeResponder(self._secret, self._runtime.entropy(32))  # bolt8.handshake.ephemeral
 
-    def initiator(self, node_id: bytes) -> Initiator:
-        return Initiator(self._secret, self._runtime.entropy(32), node_id)  # bolt8.handshake.ephemeral
+    def initiator(self, node_id: bytes) -> HandshakeInitiator:
+        return HandshakeInitiator(
+            self._secret, self._runtime.entropy(32), node_id
+        )  # bolt8.handshake.ephemeral
 
-    async def act(self, handshake: Responder | Initiator, act: bytes) -> tuple[bytes, HandshakeResult | None]:
+    async def act(
+        self, handshake: HandshakeResponder | HandshakeInitiator, act: bytes
+    ) -> tuple[bytes, HandshakeResult | None]:
         """The next act and, once the handshake is through, its result. Raises HandshakeFailed."""
         if self._waiting >= MAX_WAITING:
             self.refused += 1
@@ -82,7 +86,7 @@ class Handshakes:
         if own is None:
             if len(self._own) >= MAX_ASKERS:
                 del self._own[next(iter(self._own))]
-            own = self._own[frontend] = _Allowance(self._own_per_s / (len(self._own) + 1), now_s)
+            own = self._own[frontend] = _HandshakeRate(self._own_per_s / (len(self._own) + 1), now_s)
         return own.take(self._own_per_s / len(self._own), now_s) or self._common.take(
             self._common_per_s, now_s
         )

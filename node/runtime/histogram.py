@@ -6,7 +6,7 @@ from bisect import bisect_left
 SECONDS = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
-class Histogram:
+class FixedHistogram:
     """Counts observations in fixed buckets."""
 
     __slots__ = ("bounds", "counts", "total")

@@ -56,7 +56,7 @@ def _configure(config: LogConfig, *first: structlog.typing.Processor, cache: boo
     structlog.configure(
         processors=[
             *first,
-            _Sparing(),
+            _LogRateLimiter(),
             _add_message,
             structlog.contextvars.merge_contextvars,
             structlog.processors.add_log_level,
@@ -95,7 +95,7 @@ def _show_bytes(_logger: Any, _method: str, event: structlog.typing.EventDict) -
     return event
 
 
-class _Sparing:
+class _LogRateLimiter:
     """Rate-limits the lines of each event, so that peers cannot fill the disk. Errors always pass."""
 
     def __init__(self) -> None:

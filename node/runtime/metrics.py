@@ -11,13 +11,13 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from node.runtime.histogram import Histogram
+from node.runtime.histogram import FixedHistogram
 
 Gather = Callable[[], Iterator[Metric]]
 Rows = Iterable[tuple[tuple[str, ...], float]]
 
 
-class _Figures(Collector):
+class _CallbackCollector(Collector):
     def __init__(self, gather: Gather) -> None:
         self._gather = gather
 
@@ -29,7 +29,7 @@ def registry(*gatherers: Gather) -> CollectorRegistry:
     """What one process shows, its own memory, CPU and open files included."""
     made = CollectorRegistry()
     for gather in gatherers:
-        made.register(_Figures(gather))
+        made.register(_CallbackCollector(gather))
     ProcessCollector(registry=made)
     PlatformCollector(registry=made)
     return made
@@ -64,5 +64,5 @@ def counters(name: str, about: str, labels: tuple[str, ...], rows: Rows) -> Metr
     return family
 
 
-def histogram(name: str, about: str, value: Histogram) -> Metric:
+def histogram(name: str, about: str, value: FixedHistogram) -> Metric:
     return HistogramMetricFamily(name, about, buckets=value.cumulative(), sum_value=value.total)

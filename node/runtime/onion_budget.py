@@ -1,6 +1,6 @@
 """Rate limits on onion messages: per peer, across reconnections, and in total."""
 
-from node.runtime.bucket import Bucket
+from node.runtime.token_bucket import TokenBucket
 
 # A larger message counts as several. Most invoices need BOLT 4's 32 kB packet, which takes under twice the CPU time.
 MESSAGE_BYTES = 16_500
@@ -14,12 +14,12 @@ def cost(size: int) -> int:
     return 1 + size // MESSAGE_BYTES
 
 
-class PeerRates:
+class PeerTokenBuckets:
     """A token bucket for each peer that has used some of its rate."""
 
     def __init__(self, per_s: float) -> None:
         self.per_s = per_s
-        self._buckets: dict[bytes, Bucket] = {}
+        self._buckets: dict[bytes, TokenBucket] = {}
 
     def spend(self, node_id: bytes, size: int, now_s: float) -> float | None:
         """The part of its burst that the peer had left before; None if that was too little."""
@@ -28,7 +28,7 @@ class PeerRates:
         if bucket is None:
             if len(self._buckets) >= MAX_TRACKED:
                 del self._buckets[next(iter(self._buckets))]
-            bucket = self._buckets[node_id] = Bucket(burst, now_s)
+            bucket = self._buckets[node_id] = TokenBucket(burst, now_s)
         level = bucket.refill(now_s, self.per_s, burst)
         if level < 1:
             return None
@@ -42,14 +42,14 @@ class PeerRates:
                 del self._buckets[node_id]
 
 
-class OnionBudget:
+class OnionMessageBudget:
     """Applies both limits. The last tokens are kept for quiet peers and those with channels."""
 
     def __init__(self, per_s: float, per_s_per_peer: float, now_s: float) -> None:
         self.per_s = per_s
-        self.peers = PeerRates(per_s_per_peer)
+        self.peers = PeerTokenBuckets(per_s_per_peer)
         self.asked = 0  # of the total, granted or not
-        self._total = Bucket(self._burst, now_s)
+        self._total = TokenBucket(self._burst, now_s)
 
     @property
     def _burst(self) -> float:

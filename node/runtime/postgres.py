@@ -18,8 +18,8 @@ from psycopg import pq
 from psycopg.conninfo import make_conninfo
 from psycopg.rows import TupleRow
 
+from node.runtime.periodic_thread import since_boot_s
 from node.runtime.postgres_url import Host, hosts_of
-from node.runtime.pulse import since_boot_s
 
 T = TypeVar("T")
 
@@ -45,11 +45,11 @@ FULL = re.compile("too many (clients|connections)|connection slots are reserved"
 logging.getLogger("psycopg").addHandler(logging.NullHandler())
 
 
-class Stalled(psycopg.OperationalError):
+class PostgresStalled(psycopg.OperationalError):
     """No answer in time, or a commit that no replica confirmed. It may have been carried out all the same."""
 
 
-class TurnedAway(psycopg.OperationalError):
+class PostgresMisconfigured(psycopg.OperationalError):
     """The server is up and cannot be used until an operator changes something: role, password, pg_hba.conf, fsync."""
 
 
@@ -58,19 +58,19 @@ def text_of(error: psycopg.Error) -> str:
     return " ".join(str(error).split())
 
 
-class Connection(psycopg.Connection[TupleRow]):
+class PostgresConnection(psycopg.Connection[TupleRow]):
     """Closes itself when the server is silent for too long, or reports a commit that its replica may lack."""
 
     silence_s = MAX_SILENCE_S
     host_index = 0
     is_abandoned: Callable[[], bool] = staticmethod(lambda: False)
-    failure: Stalled | None = None
+    failure: PostgresStalled | None = None
 
     def wait(self, gen: Generator[Any, Any, T], *args: Any, **kwargs: Any) -> T:
         """Every exchange of psycopg with the server goes through here."""
         try:
             return super().wait(self._timed(gen), *args, **kwargs)
-        except Stalled as error:
+        except PostgresStalled as error:
             self.failure = error
             self.close()
             with suppress(
@@ -90,9 +90,9 @@ class Connection(psycopg.Connection[TupleRow]):
                 now_s = since_boot_s()
                 heard_s = now_s if ready else heard_s
                 if self.is_abandoned():
-                    raise Stalled("the connection is being closed")
+                    raise PostgresStalled("the connection is being closed")
                 if now_s - heard_s > self.silence_s or now_s - began_s > MAX_SILENCES * self.silence_s:
-                    raise Stalled(
+                    raise PostgresStalled(
                         f"no answer within {self.silence_s:.3g} s: the server hangs, is cut off, "
                         "or waits for its synchronous replica"
                     )
@@ -105,12 +105,12 @@ class Connection(psycopg.Connection[TupleRow]):
     def on_notice(self, notice: psycopg.errors.Diagnostic) -> None:
         """COMMIT succeeds after this warning. It has no SQLSTATE of its own, and its text is translated."""
         if notice.source_function == "SyncRepWaitForLSN":
-            self.failure = Stalled(
+            self.failure = PostgresStalled(
                 "the wait for the synchronous replica was cancelled: the commit is not durable"
             )
 
 
-class Servers:
+class PostgresHosts:
     """The hosts of one URL, and which to try first. Mutable; shared by the sessions of one backend."""
 
     def __init__(self, url: str) -> None:
@@ -119,10 +119,10 @@ class Servers:
         self._first = 0
         self._ends_s = math.inf
 
-    def prefer(self, db: Connection) -> None:
+    def prefer(self, db: PostgresConnection) -> None:
         self._first = db.host_index
 
-    def avoid(self, db: Connection) -> None:
+    def avoid(self, db: PostgresConnection) -> None:
         """A primary whose replica was promoted may accept connections for ever, and finish no commit."""
         self._first = db.host_index + 1
 
@@ -130,7 +130,7 @@ class Servers:
         """From any thread: after so long every call fails, those under way included."""
         self._ends_s = min(self._ends_s, since_boot_s() + seconds)
 
-    def connect(self, name: str, is_closed: Callable[[], bool] = lambda: False) -> Connection:
+    def connect(self, name: str, is_closed: Callable[[], bool] = lambda: False) -> PostgresConnection:
         """To the first host that is a primary. Raises psycopg's OperationalError with what each host said."""
 
         def is_abandoned() -> bool:
@@ -148,14 +148,16 @@ class Servers:
             self.prefer(db)
             return db
         kind = (
-            TurnedAway if any(isinstance(each, TurnedAway) for each in errors) else psycopg.OperationalError
+            PostgresMisconfigured
+            if any(isinstance(each, PostgresMisconfigured) for each in errors)
+            else psycopg.OperationalError
         )
         raise kind("; ".join(map(text_of, errors)))
 
 
-def _connect_in_time(host: Host, name: str, is_abandoned: Callable[[], bool]) -> Connection:
+def _connect_in_time(host: Host, name: str, is_abandoned: Callable[[], bool]) -> PostgresConnection:
     """On a thread that can be left behind, because nothing interrupts name resolution."""
-    made: futures.Future[Connection] = futures.Future()
+    made: futures.Future[PostgresConnection] = futures.Future()
 
     def work() -> None:
         try:
@@ -164,45 +166,45 @@ def _connect_in_time(host: Host, name: str, is_abandoned: Callable[[], bool]) ->
             made.set_exception(error)
 
     if is_abandoned():
-        raise Stalled("the connection is being closed")
+        raise PostgresStalled("the connection is being closed")
     threading.Thread(target=work, name="connect", daemon=True).start()
     end_s = since_boot_s() + MAX_CONNECT_S
     while not futures.wait([made], POLL_S).done:
         if is_abandoned() or since_boot_s() > end_s:
             made.add_done_callback(_discard)
-            raise Stalled(f"{_named(host)}: no connection within {MAX_CONNECT_S:g} s")
+            raise PostgresStalled(f"{_named(host)}: no connection within {MAX_CONNECT_S:g} s")
     return made.result()
 
 
-def _discard(late: futures.Future[Connection]) -> None:
+def _discard(late: futures.Future[PostgresConnection]) -> None:
     if late.exception() is None:
         late.result().close()
 
 
-def _connect(host: Host, name: str) -> Connection:
+def _connect(host: Host, name: str) -> PostgresConnection:
     # A server without a locale makes SQL_ASCII databases, whose text psycopg would return as bytes.
     ours = {"application_name": name, "connect_timeout": CONNECT_TIMEOUT_S, "client_encoding": "UTF8", **TCP}
     conninfo = make_conninfo("", **(host | {key: str(value) for key, value in ours.items()}))
     try:
-        db = Connection.connect(conninfo, autocommit=True)
+        db = PostgresConnection.connect(conninfo, autocommit=True)
     except psycopg.errors.ConnectionTimeout:
-        raise Stalled(f"{_named(host)}: no connection within {CONNECT_TIMEOUT_S} s") from None
+        raise PostgresStalled(f"{_named(host)}: no connection within {CONNECT_TIMEOUT_S} s") from None
     except UnicodeError:
-        raise TurnedAway(f"{_named(host)}: is no host name") from None
+        raise PostgresMisconfigured(f"{_named(host)}: is no host name") from None
     except psycopg.OperationalError as error:
         if not FULL.search(str(error)) and pq.PGconn.ping(conninfo.encode()) == pq.Ping.OK:
-            raise TurnedAway(str(error)) from None
+            raise PostgresMisconfigured(str(error)) from None
         raise
     if _set_up_if_primary(db):
         return db
     # Only now, since the ping above takes a replica for a server that turns us away: the name may have more addresses.
-    db = Connection.connect(conninfo, autocommit=True, target_session_attrs="read-write")
+    db = PostgresConnection.connect(conninfo, autocommit=True, target_session_attrs="read-write")
     if _set_up_if_primary(db):
         return db
     raise psycopg.OperationalError(f"{_named(host)}: is read-only, not a primary")
 
 
-def _set_up_if_primary(db: Connection) -> bool:
+def _set_up_if_primary(db: PostgresConnection) -> bool:
     """Otherwise the connection is closed."""
     db.add_notice_handler(db.on_notice)
     db.silence_s = CONNECT_TIMEOUT_S
@@ -222,20 +224,22 @@ def _named(host: Host) -> str:
     return f"{place}:{host['port']}" if host.get("port") else place
 
 
-class Session:
+class PostgresSession:
     """One connection at a time, made anew after a failure. Mutable; `close` may come from any thread."""
 
-    def __init__(self, servers: Servers, name: str, on_connect: Callable[[Connection], object]) -> None:
+    def __init__(
+        self, servers: PostgresHosts, name: str, on_connect: Callable[[PostgresConnection], object]
+    ) -> None:
         self._servers = servers
         self._name = name
         self._on_connect = on_connect
-        self._db: Connection | None = None
+        self._db: PostgresConnection | None = None
         self._stalls = 0  # in a row
         self._is_closed = False
         self._lock = threading.RLock()
 
     @contextmanager
-    def use(self, silence_s: float | None = None) -> Iterator[Connection]:
+    def use(self, silence_s: float | None = None) -> Iterator[PostgresConnection]:
         """Raises psycopg's errors. Each stall in a row doubles a short `silence_s`, so a slow server gets through."""
         silence_s = silence_s or MAX_SILENCE_S
         silence_s = max(silence_s, min(silence_s * 2**self._stalls, MAX_SILENCE_S))
@@ -254,7 +258,7 @@ class Session:
                 raise stall from None  # psycopg may have replaced it while it unwound
             self._stalls = 0
 
-    def _connected(self, silence_s: float) -> Connection:
+    def _connected(self, silence_s: float) -> PostgresConnection:
         if self._db is not None and not self._db.closed:
             self._db.silence_s = silence_s
             return self._db

@@ -17,10 +17,10 @@ from typing import Any, Protocol, TypeVar
 from node.errors import Refused
 from node.runtime import socks
 from node.runtime.addresses import join_address, split_address
-from node.runtime.lane import Lane
 from node.runtime.socket_files import binding
 from node.runtime.tls.listener import HANDSHAKE_TIMEOUT_S, TlsListener, bind
-from node.runtime.tls.mutual import Gate, Tls, explain
+from node.runtime.tls.mutual import CertificateCheckProtocol, MutualTls, explain
+from node.runtime.worker_thread import WorkerThread
 
 T = TypeVar("T")
 ProtocolFactory = Callable[[], asyncio.Protocol]
@@ -28,7 +28,7 @@ ProtocolFactory = Callable[[], asyncio.Protocol]
 LISTEN_BACKLOG = 1_024  # a reconnect storm fills a short queue at once
 
 
-class Listener(Protocol):
+class BoundListener(Protocol):
     """A listening socket. `address` has the port that was chosen for port 0."""
 
     @property
@@ -63,8 +63,13 @@ class Runtime(Protocol):
         ...
 
     async def listen(
-        self, address: str, factory: ProtocolFactory, *, share_port: bool = False, tls: Tls | None = None
-    ) -> Listener:
+        self,
+        address: str,
+        factory: ProtocolFactory,
+        *,
+        share_port: bool = False,
+        tls: MutualTls | None = None,
+    ) -> BoundListener:
         """With `tls`, a TCP port is for members alone; a Unix socket needs none."""
         ...
 
@@ -73,8 +78,8 @@ class Runtime(Protocol):
         address: str,
         factory: ProtocolFactory,
         *,
-        tls: Tls | None = None,
-        proxy: socks.Proxy | None = None,
+        tls: MutualTls | None = None,
+        proxy: socks.SocksProxy | None = None,
     ) -> asyncio.Protocol:
         """Raises OSError or TimeoutError where nobody answers, Refused for what is no address.
 
@@ -91,7 +96,7 @@ class SystemRuntime:
         self.random = random.Random(secrets.randbits(128))  # noqa: S311 - jitter and choices, never keys
         self._on_failure = on_failure
         self._tasks: set[asyncio.Task[None]] = set()
-        self._lanes: dict[str, Lane] = {}
+        self._lanes: dict[str, WorkerThread] = {}
 
     def now(self) -> float:
         return time.time()
@@ -115,12 +120,17 @@ class SystemRuntime:
 
     async def run_blocking(self, lane: str, work: Callable[[], T]) -> T:
         if lane not in self._lanes:  # a flood in one worker thread never delays another
-            self._lanes[lane] = Lane(lane)
+            self._lanes[lane] = WorkerThread(lane)
         return await self._lanes[lane].run(work)
 
     async def listen(
-        self, address: str, factory: ProtocolFactory, *, share_port: bool = False, tls: Tls | None = None
-    ) -> Listener:
+        self,
+        address: str,
+        factory: ProtocolFactory,
+        *,
+        share_port: bool = False,
+        tls: MutualTls | None = None,
+    ) -> BoundListener:
         loop = asyncio.get_running_loop()
         kind, host, port = split_address(address)
         if kind == "unix":
@@ -147,8 +157,8 @@ class SystemRuntime:
         address: str,
         factory: ProtocolFactory,
         *,
-        tls: Tls | None = None,
-        proxy: socks.Proxy | None = None,
+        tls: MutualTls | None = None,
+        proxy: socks.SocksProxy | None = None,
     ) -> asyncio.Protocol:
         loop = asyncio.get_running_loop()
         kind, host, port = split_address(address)
@@ -167,7 +177,7 @@ class SystemRuntime:
 
 
 async def _connect_through(
-    proxy: socks.Proxy, host: str, port: int, factory: ProtocolFactory
+    proxy: socks.SocksProxy, host: str, port: int, factory: ProtocolFactory
 ) -> asyncio.Protocol:
     connected = await socks.connect(proxy, host, port)
     try:
@@ -178,8 +188,8 @@ async def _connect_through(
     return protocol
 
 
-async def _connect_tls(host: str, port: int, factory: ProtocolFactory, tls: Tls) -> asyncio.Protocol:
-    gate = Gate(tls, factory)
+async def _connect_tls(host: str, port: int, factory: ProtocolFactory, tls: MutualTls) -> asyncio.Protocol:
+    gate = CertificateCheckProtocol(tls, factory)
     try:
         await asyncio.get_running_loop().create_connection(
             lambda: gate,
@@ -198,7 +208,7 @@ async def _connect_tls(host: str, port: int, factory: ProtocolFactory, tls: Tls)
     return gate.inner
 
 
-async def _listen_unix(path: str, factory: ProtocolFactory) -> Listener:
+async def _listen_unix(path: str, factory: ProtocolFactory) -> BoundListener:
     with binding(path):
         server = await asyncio.get_running_loop().create_unix_server(factory, path, backlog=LISTEN_BACKLOG)
     return _SocketListener(server, f"unix:{path}")

@@ -39,7 +39,7 @@ Hex = Annotated[str, Meta(pattern=r"^([0-9a-f]{2})+\Z")]
 _held: dict[Path, bytes] = {}
 
 
-class Encrypted(Struct, frozen=True):
+class EncryptedSeed(Struct, frozen=True):
     """`node_id` is public. It lets `lnnode doctor` check the database without the passphrase."""
 
     format: Literal["lnseed1"]
@@ -66,7 +66,7 @@ def plain(seed: bytes) -> bytes:
 def encrypted(seed: bytes, method: Method, passphrase: str) -> bytes:
     salt, log_n = secrets.token_bytes(16), PASSPHRASE_LOG_N if method == "passphrase" else KEY_LOG_N
     sealed = seal(_key(passphrase, salt, log_n), seed)
-    file = Encrypted("lnseed1", method, node_id_of(seed).hex(), log_n, salt.hex(), sealed.hex())
+    file = EncryptedSeed("lnseed1", method, node_id_of(seed).hex(), log_n, salt.hex(), sealed.hex())
     return msgspec.json.encode(file) + b"\n"
 
 
@@ -77,12 +77,12 @@ def _key(passphrase: str, salt: bytes, log_n: int) -> bytes:
     return hashlib.scrypt(text, salt=salt, n=2**log_n, r=SCRYPT_R, p=1, maxmem=room, dklen=32)
 
 
-def parse(path: Path, remedy: str = UNREADABLE) -> bytes | Encrypted:
+def parse(path: Path, remedy: str = UNREADABLE) -> bytes | EncryptedSeed:
     """Raises Refused, which shows nothing of the file."""
     text = read_secret(path, remedy)
     if text.startswith("{"):
         try:
-            return msgspec.json.decode(text, type=Encrypted)
+            return msgspec.json.decode(text, type=EncryptedSeed)
         except (msgspec.MsgspecError, RecursionError):
             raise Refused(
                 f"{path}: is a damaged encrypted seed, or a later release's; restore it from your backup"

@@ -32,7 +32,7 @@ REASONS = {
 UNKNOWN_CODE = re.compile(r"Invalid reply code: 0x([0-9a-f]{1,2})$", re.IGNORECASE)
 
 
-class Proxy(Struct, frozen=True):
+class SocksProxy(Struct, frozen=True):
     """A proxy's HOST:PORT and credentials. Tor isolates each user name on its own circuit."""
 
     address: str
@@ -40,7 +40,7 @@ class Proxy(Struct, frozen=True):
     password: str = ""
 
 
-async def connect(proxy: Proxy, host: str, port: int) -> socket.socket:
+async def connect(proxy: SocksProxy, host: str, port: int) -> socket.socket:
     """A connected socket. Raises OSError that says why not, Refused for what is no host name."""
     # here, since only those who use a proxy need it
     from python_socks import (  # noqa: PLC0415 - as above

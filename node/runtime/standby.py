@@ -6,27 +6,27 @@ from typing import Any, NamedTuple, TypeVar
 
 from node.errors import ErrorCode, Refused
 from node.runtime.config.model import BackendConfig
-from node.runtime.config.stored import LeadersApi
+from node.runtime.config.stored import LeaderApiInfo
 from node.runtime.membership import join_protocol
 from node.runtime.membership.files import ports_of, read_roster
 from node.runtime.membership.sync import MemberSync
 from node.runtime.runtime import Runtime
 from node.runtime.tls import mutual as tls
-from node.runtime.tls.certificates import Role
+from node.runtime.tls.certificates import MemberRole
 
 UNUSABLE_GRACE_S = 10.0  # certificate and key are copied one after the other
 
 T = TypeVar("T")
 
 
-class Leader(NamedTuple):
+class CurrentLeader(NamedTuple):
     """`holder`: HOSTNAME:PID in the lease. `api`: none for a leader of 0.3.0."""
 
     holder: str
-    api: LeadersApi | None
+    api: LeaderApiInfo | None
 
 
-OnWaiting = Callable[[Leader], Awaitable[None]]
+OnWaiting = Callable[[CurrentLeader], Awaitable[None]]
 
 
 def has_other_backends(config: BackendConfig) -> bool:
@@ -34,7 +34,7 @@ def has_other_backends(config: BackendConfig) -> bool:
     return roster is not None and any(each.name != roster.name for each in roster.backends)
 
 
-class Standby:
+class StandbyMonitor:
     def __init__(self, config: BackendConfig, runtime: Runtime, on_waiting: OnWaiting | None = None) -> None:
         """Raises Refused for a certificate with which it could not lead."""
         self._config = config
@@ -42,16 +42,16 @@ class Standby:
         self._on_waiting = on_waiting
         self._settings_trouble = ""
         self.trouble = "it has not reached the database yet"
-        self.tls: tls.Tls | None = None
+        self.tls: tls.MutualTls | None = None
         if config.tls.configured and not config.cluster.is_managed:  # otherwise a new leader issues its own
-            tls.check(config.tls, Role.BACKEND)
-            self.tls = tls.Tls(config.tls, Role.BACKEND, runtime.now)
+            tls.check(config.tls, MemberRole.BACKEND)
+            self.tls = tls.MutualTls(config.tls, MemberRole.BACKEND, runtime.now)
 
     def database_trouble(self, text: str) -> None:
         """Empty: the database answers."""
         self.trouble = text
 
-    async def saw(self, leader: Leader, settings_trouble: str) -> None:
+    async def saw(self, leader: CurrentLeader, settings_trouble: str) -> None:
         self._settings_trouble = settings_trouble
         if self._on_waiting is not None:
             await self._on_waiting(leader)
@@ -75,13 +75,13 @@ class Standby:
         elif self._config.cluster.is_managed and read_roster(self._config.cluster.path):
             await self._follow_leader()
 
-    async def _watch_files(self, loaded: tls.Tls) -> None:
+    async def _watch_files(self, loaded: tls.MutualTls) -> None:
         usable_s = self._runtime.monotonic()
         while True:
             await asyncio.sleep(join_protocol.SYNC_INTERVAL_S)
             loaded.sweep()
             try:
-                tls.check(self._config.tls, Role.BACKEND)
+                tls.check(self._config.tls, MemberRole.BACKEND)
             except Refused as error:
                 if self._runtime.monotonic() - usable_s > UNUSABLE_GRACE_S:
                     raise Refused(f"this standby could not take over: {error}") from error

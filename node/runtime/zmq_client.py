@@ -10,7 +10,7 @@ KEEPALIVE_S = 5
 TOPICS = (b"hashblock", b"rawtx")
 
 
-class ZmqHints:
+class ZmqSubscriber:
     """Subscribes to new blocks and mempool transactions on one or more endpoints, and reconnects by itself."""
 
     def __init__(self, *endpoints: str) -> None:

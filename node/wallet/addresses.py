@@ -8,7 +8,7 @@ one that a block has paid. Receive addresses are never handed out twice, since u
 from collections.abc import Iterator, Sequence
 
 from node.errors import ErrorCode, Refused
-from node.wallet.keys import BRANCHES, Branch, Keychain, KeyPath, KeyType
+from node.wallet.keys import BRANCHES, AddressBranch, Keychain, KeyPath, KeyType
 
 GAP_LIMIT = 20  # BIP 44
 CHANGE_WINDOW = 10  # Electrum's gap limit for change
@@ -17,7 +17,7 @@ SKIPPED_AFTER_RESTORE = 10  # receive addresses that may have been handed out, a
 SPARE_AFTER_RESTORE = 5
 
 
-class Addresses:
+class AddressPool:
     """The issued and watched addresses. Each count is per branch: one above the highest such index."""
 
     def __init__(self, keys: Keychain, issued: Sequence[int] = (), *, is_wide: bool = False) -> None:
@@ -27,7 +27,7 @@ class Addresses:
         self.is_wide = is_wide
         self._issued = dict(zip(BRANCHES, issued or [0] * len(BRANCHES), strict=True))
         self._confirmed = dict.fromkeys(BRANCHES, 0)
-        self._scripts: dict[Branch, list[bytes]] = {branch: [] for branch in BRANCHES}
+        self._scripts: dict[AddressBranch, list[bytes]] = {branch: [] for branch in BRANCHES}
         self._paid = set[bytes]()  # scripts, by any transaction
         self._turn = 0  # in a change window that is used up
         for branch in BRANCHES:
@@ -37,12 +37,12 @@ class Addresses:
     def issued(self) -> tuple[int, ...]:
         return tuple(self._issued.values())
 
-    def next_index(self, branch: Branch) -> int:
+    def next_index(self, branch: AddressBranch) -> int:
         return self._issued[branch]
 
     def gap(self, address_type: KeyType) -> int:
         """Receive addresses handed out since the last that a block has paid."""
-        branch = Branch(address_type, False)
+        branch = AddressBranch(address_type, False)
         return self._issued[branch] - self._confirmed[branch]
 
     def received(self) -> Iterator[tuple[bytes, bool]]:
@@ -61,11 +61,11 @@ class Addresses:
                 "have one of them paid, or ask for an `unused` address",
                 error_code=ErrorCode.LIMIT_REACHED,
             )
-        return self._issue(Branch(address_type, False))
+        return self._issue(AddressBranch(address_type, False))
 
     def change(self, address_type: KeyType = "bech32") -> KeyPath:
         """A new change path. Once the window is used up, reuse one of it, preferably unpaid."""
-        branch = Branch(address_type, True)
+        branch = AddressBranch(address_type, True)
         first = self._confirmed[branch]
         if self._issued[branch] < first + CHANGE_WINDOW:
             return self._issue(branch)
@@ -88,7 +88,7 @@ class Addresses:
         """Forget confirmations after a reorg. The caller reports the remaining ones again."""
         self._confirmed = dict.fromkeys(BRANCHES, 0)
 
-    def widen(self) -> None:
+    def widen_lookahead(self) -> None:
         self.is_wide = True
         for branch in BRANCHES:
             self._watch(branch)
@@ -102,15 +102,15 @@ class Addresses:
                 self._issued[branch] = max(issued, min(issued + SKIPPED_AFTER_RESTORE, most))
                 self._watch(branch)
 
-    def _issue(self, branch: Branch) -> KeyPath:
+    def _issue(self, branch: AddressBranch) -> KeyPath:
         self._issued[branch] += 1
         self._watch(branch)
         return KeyPath(*branch, self._issued[branch] - 1)
 
-    def _watch(self, branch: Branch) -> None:
+    def _watch(self, branch: AddressBranch) -> None:
         scripts = self._scripts[branch]
         # change too: a scan that leaves out early blocks does not see what led up to a high index
-        ahead = MAX_GAP if self.is_wide and branch != Branch("bech32m", True) else GAP_LIMIT
+        ahead = MAX_GAP if self.is_wide and branch != AddressBranch("bech32m", True) else GAP_LIMIT
         for number in range(len(scripts), self._issued[branch] + ahead):
             path = KeyPath(*branch, number)
             scripts.append(self.keys.script(path))

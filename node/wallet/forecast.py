@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from node.channel.onchain import claim_fees
 from node.channel.onchain.claim_fees import LAST_BLOCKS, LAST_BUDGET_PERCENT, TARGETS, fee_sat
-from node.channel.onchain.fee_inputs import Utxo, ancestors_lack_sat
+from node.channel.onchain.fee_inputs import CandidateUtxo, ancestor_deficit_sat
 from node.wallet.planner.caps import commitment_cap_sat
 from node.wallet.planner.jobs import REACHED_PERCENT
 from node.wallet.planner.model import (
@@ -22,14 +22,14 @@ from node.wallet.planner.model import (
     CHILD_WEIGHT,
     HTLC_WEIGHT,
     WALLET_WEIGHT,
-    Bump,
-    Coin,
-    Commitment,
-    Exposure,
-    Htlc,
+    ChannelExposure,
+    CommitmentFeeRequest,
+    HtlcAtStake,
+    HtlcFeeRequest,
     Outpoint,
-    Situation,
-    Stake,
+    PlannedBump,
+    PlannerInput,
+    PlannerUtxo,
 )
 from node.wallet.planner.plan import plan
 from node.wallet.planner.pool import CHANGE_SCRIPT, payable_sat
@@ -47,7 +47,7 @@ MARGIN_PERCENT = 105  # of the first that is tried: a tight wallet needs more in
 MAX_DEPOSITS = 8  # that are tried, each a quarter larger
 
 
-class Due(Struct, frozen=True, kw_only=True):
+class ForecastHtlc(Struct, frozen=True, kw_only=True):
     """An HTLC that is ours to claim."""
 
     payment: Hashable  # the same for both HTLCs of a forward, whose amount can be lost only once
@@ -60,7 +60,7 @@ class Due(Struct, frozen=True, kw_only=True):
     presigned_fee_sat: int = 0
 
 
-class Close(Struct, frozen=True, kw_only=True):
+class ForecastClose(Struct, frozen=True, kw_only=True):
     channel_id: bytes
     is_ours: bool
     has_anchor: bool  # of ours
@@ -71,16 +71,16 @@ class Close(Struct, frozen=True, kw_only=True):
     balance_sat: int = 0  # our output
     offered_sat: int = 0
     dust_sat: int = 0  # our HTLCs without an output
-    htlcs: tuple[Due, ...] = ()
+    htlcs: tuple[ForecastHtlc, ...] = ()
 
 
-class Wallet(Struct, frozen=True, kw_only=True):
-    coins: Sequence[Coin]
-    exposures: Sequence[Exposure] = ()  # of the channels that stay open
+class ForecastWallet(Struct, frozen=True, kw_only=True):
+    coins: Sequence[PlannerUtxo]
+    exposures: Sequence[ChannelExposure] = ()  # of the channels that stay open
     reserve_sat: int = 0
 
 
-class Cost(Struct):
+class CloseCost(Struct):
     """The fees and losses of one force close. Mutable."""
 
     commitment_sat: int = 0
@@ -98,8 +98,8 @@ class Cost(Struct):
         return self.commitment_sat + self.cpfp_sat + self.htlc_fee_sat + self.sweep_sat
 
 
-class Forecast(Struct, frozen=True, kw_only=True):
-    costs: dict[bytes, Cost]  # by channel id
+class ForceCloseForecast(Struct, frozen=True, kw_only=True):
+    costs: dict[bytes, CloseCost]  # by channel id
     unavoidable_sat: int  # of the loss: no deposit helps
     deposit_sat: int
 
@@ -112,14 +112,20 @@ class Forecast(Struct, frozen=True, kw_only=True):
         return _lost_sat(self.costs)
 
 
-def forecast(closes: Sequence[Close], wallet: Wallet, height: int, feerate_per_kw: int) -> Work[Forecast]:
-    def with_deposit(sat: int) -> _Run:
-        coins = [*wallet.coins, Coin(Utxo((b"deposit", 0), sat, CHANGE_SCRIPT))] if sat else wallet.coins
-        return _Run(closes, replace(wallet, coins=coins), height, feerate_per_kw)
+def forecast(
+    closes: Sequence[ForecastClose], wallet: ForecastWallet, height: int, feerate_per_kw: int
+) -> Work[ForceCloseForecast]:
+    def with_deposit(sat: int) -> _ForecastSimulation:
+        coins = (
+            [*wallet.coins, PlannerUtxo(CandidateUtxo((b"deposit", 0), sat, CHANGE_SCRIPT))]
+            if sat
+            else wallet.coins
+        )
+        return _ForecastSimulation(closes, replace(wallet, coins=coins), height, feerate_per_kw)
 
     costs = yield from with_deposit(0).run()
     if _lost_sat(costs) == (dust_sat := sum(each.dust_sat for each in closes)):
-        return Forecast(costs=costs, unavoidable_sat=dust_sat, deposit_sat=0)
+        return ForceCloseForecast(costs=costs, unavoidable_sat=dust_sat, deposit_sat=0)
     ample = with_deposit(AMPLE_SAT)
     unavoidable_sat = min(_lost_sat(costs), _lost_sat((yield from ample.run())))
     deposit_sat = 0
@@ -133,33 +139,35 @@ def forecast(closes: Sequence[Close], wallet: Wallet, height: int, feerate_per_k
             if _lost_sat((yield from with_deposit(deposit_sat).run())) <= unavoidable_sat:
                 break
             deposit_sat += max(deposit_sat, ample.needed_sat // 2) // 4
-    return Forecast(costs=costs, unavoidable_sat=unavoidable_sat, deposit_sat=deposit_sat)
+    return ForceCloseForecast(costs=costs, unavoidable_sat=unavoidable_sat, deposit_sat=deposit_sat)
 
 
-def _lost_sat(costs: dict[bytes, Cost]) -> int:
+def _lost_sat(costs: dict[bytes, CloseCost]) -> int:
     return sum(each.lost_sat for each in costs.values())
 
 
-class _Run:
-    def __init__(self, closes: Sequence[Close], wallet: Wallet, height: int, feerate_per_kw: int) -> None:
+class _ForecastSimulation:
+    def __init__(
+        self, closes: Sequence[ForecastClose], wallet: ForecastWallet, height: int, feerate_per_kw: int
+    ) -> None:
         self._closes = {each.channel_id: each for each in closes}
         self._wallet = wallet
         self._height = height
         self._feerate_per_kw = feerate_per_kw
         self._coins = {each.utxo.outpoint: each for each in wallet.coins}
-        self._costs = {each.channel_id: Cost(each.opener_sat, lost_sat=each.dust_sat) for each in closes}
-        self._unconfirmed: dict[bytes, Commitment] = {}  # by channel id
-        self._commitments: dict[bytes, Commitment] = {}  # those of them that CPFP may confirm
+        self._costs = {each.channel_id: CloseCost(each.opener_sat, lost_sat=each.dust_sat) for each in closes}
+        self._unconfirmed: dict[bytes, CommitmentFeeRequest] = {}  # by channel id
+        self._commitments: dict[bytes, CommitmentFeeRequest] = {}  # those of them that CPFP may confirm
         self._late = {  # by payment, until its preimage comes
             due.payment: (close, n) for close in closes for n, due in enumerate(close.htlcs) if due.is_late
         }
-        self._htlcs: dict[Outpoint, Htlc] = {}  # unclaimed, by channel id and position
+        self._htlcs: dict[Outpoint, HtlcFeeRequest] = {}  # unclaimed, by channel id and position
         self._lost_payments = set[Hashable]()
         self._plans = 0
         self._is_expired = self._is_last = False
         self.needed_sat = 0  # from the wallet, for what has a deadline, at no more than the feerate
 
-    def run(self) -> Work[dict[bytes, Cost]]:
+    def run(self) -> Work[dict[bytes, CloseCost]]:
         for close in self._closes.values():
             self._request(close)
         for close in self._closes.values():
@@ -185,27 +193,29 @@ class _Run:
     def _reaches(self, feerate_per_kw: int) -> bool:
         return feerate_per_kw * 100 >= self._feerate_per_kw * REACHED_PERCENT
 
-    def _known(self, close: Close) -> list[tuple[int, Due]]:
+    def _known(self, close: ForecastClose) -> list[tuple[int, ForecastHtlc]]:
         return [(n, h) for n, h in enumerate(close.htlcs) if not (h.is_late and h.payment in self._late)]
 
-    def _request(self, close: Close) -> None:
+    def _request(self, close: ForecastClose) -> None:
         """Rebuild the commitment's CPFP request, whenever its HTLCs or their deadlines change."""
         last_height = self._height + LAST_BLOCKS if self._is_last else None
         dues = (due for _, due in self._known(close))
-        commitment = self._unconfirmed[close.channel_id] = Commitment(
+        commitment = self._unconfirmed[close.channel_id] = CommitmentFeeRequest(
             outpoint=(close.channel_id, -1),
             weight=close.weight,
             fee_sat=close.fee_sat,
             is_ours=close.is_ours,
             balance_sat=close.balance_sat + close.offered_sat,
-            stakes=tuple(Stake(h.sat, last_height or h.deadline_height) for h in dues if h.deadline_height),
+            stakes=tuple(
+                HtlcAtStake(h.sat, last_height or h.deadline_height) for h in dues if h.deadline_height
+            ),
         )
         most_sat = commitment_cap_sat(commitment) + close.fee_sat + ANCHOR_SAT
         is_in_reach = commitment.stakes or self._reaches(most_sat * 1_000 // (close.weight + CHILD_WEIGHT))
         if close.has_anchor and is_in_reach:
             self._commitments[close.channel_id] = commitment
 
-    def _stuck(self, close: Close, commitment: Commitment) -> None:
+    def _stuck(self, close: ForecastClose, commitment: CommitmentFeeRequest) -> None:
         cost = self._costs[close.channel_id]
         cost.is_waiting = not commitment.stakes
         cost.waiting_fee_sat = commitment_cap_sat(commitment) if cost.is_waiting and close.has_anchor else 0
@@ -213,7 +223,7 @@ class _Run:
         for _, each in self._known(close):
             self._lose(close, each)
 
-    def _confirm(self, close: Close) -> None:
+    def _confirm(self, close: ForecastClose) -> None:
         del self._unconfirmed[close.channel_id]
         self._commitments.pop(close.channel_id, None)
         self._sweep(close, close.balance_sat)
@@ -229,14 +239,14 @@ class _Run:
         for upstream in upstreams.values():
             self._request(upstream)
 
-    def _claim(self, close: Close, position: int) -> None:
+    def _claim(self, close: ForecastClose, position: int) -> None:
         due = close.htlcs[position]
         if due.presigned_per_kw is not None:
             self._claim_presigned(close, due, due.presigned_per_kw)
         elif not close.is_ours:
             self._claim_directly(close, due)
         else:
-            htlc = Htlc(
+            htlc = HtlcFeeRequest(
                 outpoint=(close.channel_id, position),
                 sat=due.sat,
                 deadline_height=due.deadline_height,
@@ -245,7 +255,7 @@ class _Run:
             )
             self._htlcs[htlc.outpoint] = self._staged(htlc)
 
-    def _staged(self, htlc: Htlc) -> Htlc:
+    def _staged(self, htlc: HtlcFeeRequest) -> HtlcFeeRequest:
         """With its heights as they are in this stage. Locktimes stay apart, since they decide the batches."""
         deadline = htlc.deadline_height
         if self._is_expired and htlc.locktime > self._height:
@@ -255,14 +265,14 @@ class _Run:
             replace(htlc, deadline_height=self._height + LAST_BLOCKS) if self._is_last and deadline else htlc
         )
 
-    def _claim_presigned(self, close: Close, due: Due, feerate_per_kw: int) -> None:
+    def _claim_presigned(self, close: ForecastClose, due: ForecastHtlc, feerate_per_kw: int) -> None:
         if due.deadline_height and not self._reaches(feerate_per_kw):
             self._lose(close, due)
         else:
             self._costs[close.channel_id].htlc_fee_sat += due.presigned_fee_sat
             self._sweep(close, due.sat - due.presigned_fee_sat)
 
-    def _claim_directly(self, close: Close, due: Due) -> None:
+    def _claim_directly(self, close: ForecastClose, due: ForecastHtlc) -> None:
         """From the peer's commitment. The output pays, by the sweeper's curve."""
         weight, rate = TIMEOUT_WEIGHT if due.locktime else SUCCESS_WEIGHT, self._feerate_per_kw
         if fee_sat(rate, weight) * 100 > due.sat * LAST_BUDGET_PERCENT:
@@ -271,15 +281,17 @@ class _Run:
         if due.deadline_height:
             left_blocks = due.deadline_height - max(self._height, due.locktime)
             most = min(due.sat * claim_fees.BUDGET_PERCENT * 10 // weight, claim_fees.MAX_FEERATE_PER_KW)
-            rate = min(claim_fees.curve_per_kw(rate, most, left_blocks), claim_fees.FIRST_BID_FACTOR * rate)
+            rate = min(
+                claim_fees.curve_per_kw(rate, most, left_blocks), claim_fees.FIRST_FEERATE_FACTOR * rate
+            )
         self._costs[close.channel_id].htlc_fee_sat += fee_sat(rate, weight)
 
-    def _sweep(self, close: Close, sat: int) -> None:
+    def _sweep(self, close: ForecastClose, sat: int) -> None:
         """It has no deadline, and waits for a low feerate."""
-        rate = min(self._feerate_per_kw, claim_fees.CALM_FEERATE_PER_KW)
+        rate = min(self._feerate_per_kw, claim_fees.NO_DEADLINE_FEERATE_PER_KW)
         self._costs[close.channel_id].sweep_sat += min(sat, fee_sat(rate, SWEEP_WEIGHT))
 
-    def _lose(self, close: Close, due: Due) -> None:
+    def _lose(self, close: ForecastClose, due: ForecastHtlc) -> None:
         if due.deadline_height and due.payment not in self._lost_payments:
             self._lost_payments.add(due.payment)
             self._costs[close.channel_id].lost_sat += due.sat
@@ -289,7 +301,7 @@ class _Run:
         for _ in range(MAX_BLOCKS):
             if not self._commitments and all(each.locktime > self._height for each in self._htlcs.values()):
                 return
-            situation = Situation(
+            situation = PlannerInput(
                 height=self._height,
                 estimates=dict.fromkeys(TARGETS, self._feerate_per_kw),
                 coins=list(self._coins.values()),
@@ -305,7 +317,7 @@ class _Run:
             self._height += not self._is_expired
             self._connect(mined)
 
-    def _mined(self, bumps: Sequence[Bump]) -> list[Bump]:
+    def _mined(self, bumps: Sequence[PlannedBump]) -> list[PlannedBump]:
         """Those that pay enough, and those that they pay for. Parents first."""
         mined, parents = [], set[bytes]()
         for bump in reversed(bumps):
@@ -314,7 +326,7 @@ class _Run:
                 parents.update(each.outpoint[0] for each in bump.selection.inputs)
         return mined[::-1]
 
-    def _connect(self, bumps: Iterable[Bump]) -> None:
+    def _connect(self, bumps: Iterable[PlannedBump]) -> None:
         for bump in bumps:
             chosen = bump.selection
             above_per_kw = max(0, chosen.feerate_per_kw - self._feerate_per_kw)
@@ -325,7 +337,9 @@ class _Run:
                 del self._coins[utxo.outpoint]
             for n, sat in enumerate(chosen.change_sat or [0] * bool(saved_sat)):
                 outpoint = bump.name, n
-                self._coins[outpoint] = Coin(Utxo(outpoint, sat + (0 if n else saved_sat), CHANGE_SCRIPT))
+                self._coins[outpoint] = PlannerUtxo(
+                    CandidateUtxo(outpoint, sat + (0 if n else saved_sat), CHANGE_SCRIPT)
+                )
             if bump.commitment.stakes if bump.commitment else bump.htlcs[0].deadline_height:
                 self.needed_sat += chosen.fee_sat - above_sat
             self._pay(bump, chosen.fee_sat - saved_sat)
@@ -333,16 +347,18 @@ class _Run:
         coins = (self._settled(each) for each in self._coins.values())
         self._coins = {each.utxo.outpoint: each for each in coins}
 
-    def _settled(self, coin: Coin) -> Coin:
+    def _settled(self, coin: PlannerUtxo) -> PlannerUtxo:
         """After a block. Its name changes, since each plan uses the same ones."""
         utxo = coin.utxo
-        if ancestors_lack_sat(utxo, self._feerate_per_kw):
+        if ancestor_deficit_sat(utxo, self._feerate_per_kw):
             return coin
-        return Coin(
-            Utxo((b"%d %s" % (self._plans, utxo.outpoint[0]), utxo.outpoint[1]), utxo.sat, utxo.script)
+        return PlannerUtxo(
+            CandidateUtxo(
+                (b"%d %s" % (self._plans, utxo.outpoint[0]), utxo.outpoint[1]), utxo.sat, utxo.script
+            )
         )
 
-    def _pay(self, bump: Bump, paid_sat: int) -> None:
+    def _pay(self, bump: PlannedBump, paid_sat: int) -> None:
         if bump.commitment is not None:
             close = self._closes[bump.commitment.outpoint[0]]
             self._costs[close.channel_id].cpfp_sat += paid_sat

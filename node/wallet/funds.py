@@ -6,23 +6,23 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.bitcoin.block import ChainTransaction
-from node.channel.onchain.fee_inputs import Utxo
+from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.errors import Refused
-from node.wallet.selection import Order, Plan, is_economical, select
-from node.wallet.tracker import MATURITY, Coin, Known, Outpoint, Tracker
+from node.wallet.selection import CoinSelection, SpendRequest, is_economical, select
+from node.wallet.tracker import MATURITY, Outpoint, TrackedTx, TrackedUtxo, UtxoTracker
 
 # What others send us up to this amount is spent only by name: it could link our addresses, or pose as the reserve.
 DUST_SAT = 1_000
 MAX_ANCESTORS = 24  # of an unconfirmed UTXO; mempools take chains of 25
 
 
-class Balance(Struct, frozen=True):
+class WalletFunds(Struct, frozen=True):
     spendable_sat: int  # confirmed, or our own change
     unconfirmed_sat: int
     immature_sat: int
 
 
-class Limits(Struct, frozen=True):
+class CoinControl(Struct, frozen=True):
     """Restrictions on the UTXOs that one payment may spend."""
 
     chosen: tuple[Outpoint, ...] = ()  # all of these, and no others
@@ -31,13 +31,13 @@ class Limits(Struct, frozen=True):
     reserve_sat: int = 0
 
 
-def mature(tracker: Tracker, height: int) -> list[Coin]:
+def mature(tracker: UtxoTracker, height: int) -> list[TrackedUtxo]:
     return [
         each for each in tracker.coins() if not each.is_coinbase or each.confirmations(height) >= MATURITY
     ]
 
 
-def balance(tracker: Tracker, height: int, on_way: Collection[bytes] = ()) -> Balance:
+def balance(tracker: UtxoTracker, height: int, on_way: Collection[bytes] = ()) -> WalletFunds:
     """The change of a transaction that no mempool has is unconfirmed, unless its broadcast is `on_way`."""
     spendable_sat = unconfirmed_sat = immature_sat = 0
     for coin in tracker.coins():
@@ -52,10 +52,10 @@ def balance(tracker: Tracker, height: int, on_way: Collection[bytes] = ()) -> Ba
             spendable_sat += coin.sat
         else:
             unconfirmed_sat += coin.sat
-    return Balance(spendable_sat, unconfirmed_sat, immature_sat)
+    return WalletFunds(spendable_sat, unconfirmed_sat, immature_sat)
 
 
-def dust(tracker: Tracker, height: int, feerate_per_kw: int) -> list[Coin]:
+def dust(tracker: UtxoTracker, height: int, feerate_per_kw: int) -> list[TrackedUtxo]:
     """The spendable coins that selection leaves alone."""
     return [
         each
@@ -65,7 +65,7 @@ def dust(tracker: Tracker, height: int, feerate_per_kw: int) -> list[Coin]:
     ]
 
 
-def plan(tracker: Tracker, height: int, order: Order, limits: Limits) -> Plan:
+def plan(tracker: UtxoTracker, height: int, order: SpendRequest, limits: CoinControl) -> CoinSelection:
     """Select the inputs and change of a payment. Raises Refused."""
     coins = [each for each in mature(tracker, height) if each.outpoint not in limits.locked]
     chosen = dict.fromkeys(limits.chosen)
@@ -79,7 +79,7 @@ def plan(tracker: Tracker, height: int, order: Order, limits: Limits) -> Plan:
             f"coins: {txid[::-1].hex()}:{vout} may yet be replaced by an earlier version of its transaction; "
             "wait until it confirms"
         )
-    free, others = list[Utxo](), list[Utxo]()
+    free, others = list[CandidateUtxo](), list[CandidateUtxo]()
     for coin in coins:
         if coin.is_safe and not _is_dust(coin) and coin.outpoint not in chosen:
             is_deep = coin.confirmations(height) >= limits.min_confirmations
@@ -87,25 +87,27 @@ def plan(tracker: Tracker, height: int, order: Order, limits: Limits) -> Plan:
             (free if is_deep and is_short and not chosen else others).append(_utxo(tracker, coin))
     paths = tracker.addresses.paths
     others += [
-        Utxo((b"", n), each.sat, each.script) for n, each in enumerate(order.outputs) if each.script in paths
+        CandidateUtxo((b"", n), each.sat, each.script)
+        for n, each in enumerate(order.outputs)
+        if each.script in paths
     ]
     order = replace(order, required=tuple(required[each] for each in chosen), reserve_sat=limits.reserve_sat)
     return select(order, free, others)
 
 
-def history(tracker: Tracker) -> Iterator[Known]:
+def history(tracker: UtxoTracker) -> Iterator[TrackedTx]:
     """The transactions that move our funds, the newest first."""
     return (each for each in tracker.newest_first() if tracker.moves_funds(each.tx))
 
 
-def counts(tracker: Tracker, known: Known, height: int) -> bool:
+def counts(tracker: UtxoTracker, known: TrackedTx, height: int) -> bool:
     """Whether it is in the mempool or in a block, and no immature coinbase."""
     if not known.height:
         return tracker.is_in_mempool(known.tx.txid)
     return not known.is_coinbase or height - known.height + 1 >= MATURITY
 
 
-def payees(tracker: Tracker, tx: ChainTransaction) -> list[bytes]:
+def payee_scripts(tracker: UtxoTracker, tx: ChainTransaction) -> list[bytes]:
     """Our scripts in an incoming transaction, or all but the change in an outgoing one."""
     paths = tracker.addresses.paths
     if tracker.fee_sat(tx) is None:
@@ -115,14 +117,16 @@ def payees(tracker: Tracker, tx: ChainTransaction) -> list[bytes]:
     ]
 
 
-def _is_dust(coin: Coin) -> bool:
+def _is_dust(coin: TrackedUtxo) -> bool:
     return coin.sat <= DUST_SAT and not coin.is_ours
 
 
-def _utxo(tracker: Tracker, coin: Coin) -> Utxo:
+def _utxo(tracker: UtxoTracker, coin: TrackedUtxo) -> CandidateUtxo:
     if coin.height:
-        return Utxo(coin.outpoint, coin.sat, coin.script)
+        return CandidateUtxo(coin.outpoint, coin.sat, coin.script)
     # What another wallet paid for its transaction is not known here; it is taken to be enough.
     ancestors = [(each.tx, tracker.fee_sat(each.tx)) for each in tracker.ancestors(coin.outpoint[0])]
     weight = sum(tx.weight for tx, fee_sat in ancestors if fee_sat is not None)
-    return Utxo(coin.outpoint, coin.sat, coin.script, weight, sum(fee_sat or 0 for _, fee_sat in ancestors))
+    return CandidateUtxo(
+        coin.outpoint, coin.sat, coin.script, weight, sum(fee_sat or 0 for _, fee_sat in ancestors)
+    )

@@ -18,7 +18,7 @@ HARDENED = 1 << 31
 _PRIVATE, _PUBLIC = wally.BIP32_FLAG_KEY_PRIVATE, wally.BIP32_FLAG_KEY_PUBLIC
 
 
-class Branch(NamedTuple):
+class AddressBranch(NamedTuple):
     """One sequence of addresses."""
 
     address_type: KeyType
@@ -31,21 +31,21 @@ class KeyPath(NamedTuple):
     number: int  # BIP 44's address index
 
     @property
-    def branch(self) -> Branch:
-        return Branch(self.address_type, self.is_change)
+    def branch(self) -> AddressBranch:
+        return AddressBranch(self.address_type, self.is_change)
 
 
-BRANCHES = tuple(Branch(kind, is_change) for kind in PURPOSES for is_change in (False, True))
+BRANCHES = tuple(AddressBranch(kind, is_change) for kind in PURPOSES for is_change in (False, True))
 
 
-class Descriptor(Struct, frozen=True):
+class OutputDescriptor(Struct, frozen=True):
     text: str  # with its checksum
     address_type: KeyType
     is_change: bool
 
     @property
-    def branch(self) -> Branch:
-        return Branch(self.address_type, self.is_change)
+    def branch(self) -> AddressBranch:
+        return AddressBranch(self.address_type, self.is_change)
 
 
 class Keychain:
@@ -75,7 +75,7 @@ class Keychain:
     def xpub(self, address_type: KeyType) -> str:
         return str(wally.bip32_key_to_base58(self._accounts[address_type], _PUBLIC))
 
-    def descriptors(self, *, private: bool = False) -> list[Descriptor]:
+    def descriptors(self, *, private: bool = False) -> list[OutputDescriptor]:
         """As Bitcoin Core imports them. Whoever has the `private` ones can spend."""
         found = []
         for kind, is_change in BRANCHES:
@@ -83,7 +83,9 @@ class Keychain:
             key = wally.bip32_key_to_base58(self._accounts[kind], _PRIVATE if private else _PUBLIC)
             text = f"{FUNCTIONS[kind]}([{origin}]{key}/{int(is_change)}/*)"
             parsed = wally.descriptor_parse(text, None, wally.WALLY_NETWORK_NONE, 0)
-            found.append(Descriptor(f"{text}#{wally.descriptor_get_checksum(parsed, 0)}", kind, is_change))
+            found.append(
+                OutputDescriptor(f"{text}#{wally.descriptor_get_checksum(parsed, 0)}", kind, is_change)
+            )
         return found
 
     def script(self, path: KeyPath) -> bytes:

@@ -7,14 +7,14 @@ from msgspec import Struct
 from node.bitcoin.block import compact_size
 from node.bitcoin.fees import DUST_P2WPKH_SAT
 from node.bitcoin.scripts import is_witness_program
-from node.bitcoin.transaction import Output
+from node.bitcoin.transaction import TxOut
 from node.channel.onchain.claim_fees import INCREMENT_PER_KW, fee_sat
 from node.channel.onchain.fee_inputs import (
     CHANGE_WEIGHT,
     MIN_SPLIT_SAT,
     P2WPKH_INPUT_WEIGHT,
-    Utxo,
-    ancestors_lack_sat,
+    CandidateUtxo,
+    ancestor_deficit_sat,
     net_sat,
 )
 from node.errors import Refused
@@ -27,18 +27,18 @@ MIN_RESERVE_UTXOS = 2  # one for the commitment's CPFP child, one for an HTLC tr
 DUST_RELAY_SAT_PER_VBYTE = 3
 
 
-class Order(Struct, frozen=True, kw_only=True):
-    outputs: tuple[Output, ...]
+class SpendRequest(Struct, frozen=True, kw_only=True):
+    outputs: tuple[TxOut, ...]
     feerate_per_kw: int
     less_fee: bool = False  # the fee comes out of the first output
-    required: tuple[Utxo, ...] = ()  # are spent in any case
+    required: tuple[CandidateUtxo, ...] = ()  # are spent in any case
     replaced_fee_sat: int = 0  # of the transaction that this replaces by RBF
     reserve_sat: int = 0  # the anchor reserve
 
 
-class Plan(Struct, frozen=True):
-    inputs: tuple[Utxo, ...]
-    outputs: tuple[Output, ...]  # the order's, after any fee
+class CoinSelection(Struct, frozen=True):
+    inputs: tuple[CandidateUtxo, ...]
+    outputs: tuple[TxOut, ...]  # the order's, after any fee
     change_sat: tuple[int, ...]
     fee_sat: int
 
@@ -48,7 +48,7 @@ def reserve_utxos(reserve_sat: int) -> int:
     return max(MIN_RESERVE_UTXOS, -(-reserve_sat // MIN_SPLIT_SAT)) if reserve_sat else 0
 
 
-def is_economical(utxo: Utxo, feerate_per_kw: int) -> bool:
+def is_economical(utxo: CandidateUtxo, feerate_per_kw: int) -> bool:
     """Whether it is worth more than spending it costs."""
     return net_sat(utxo, feerate_per_kw) > 0
 
@@ -58,7 +58,9 @@ def dust_limit_sat(script: bytes) -> int:
     return DUST_RELAY_SAT_PER_VBYTE * (_size(script) + (67 if is_witness_program(script) else 148))
 
 
-def select(order: Order, free: Sequence[Utxo], others: Sequence[Utxo] = ()) -> Plan:
+def select(
+    order: SpendRequest, free: Sequence[CandidateUtxo], others: Sequence[CandidateUtxo] = ()
+) -> CoinSelection:
     """Pay the order from `free`. `others` stay in the wallet, and count towards the reserve. Raises Refused.
 
     Confirmed UTXOs come first, and those that make up the anchor reserve last. Where too few of those are left, the
@@ -78,7 +80,7 @@ def select(order: Order, free: Sequence[Utxo], others: Sequence[Utxo] = ()) -> P
     )
 
 
-def _pools(usable: Sequence[Utxo], reserve_sat: int) -> Iterator[Sequence[Utxo]]:
+def _pools(usable: Sequence[CandidateUtxo], reserve_sat: int) -> Iterator[Sequence[CandidateUtxo]]:
     """Ascending by amount, as `usable` is."""
     kept, kept_sat = set[tuple[bytes, int]](), 0
     for each in usable:
@@ -94,7 +96,7 @@ def _pools(usable: Sequence[Utxo], reserve_sat: int) -> Iterator[Sequence[Utxo]]
         yield usable
 
 
-def _gather(order: Order, pool: Sequence[Utxo]) -> tuple[Utxo, ...] | None:
+def _gather(order: SpendRequest, pool: Sequence[CandidateUtxo]) -> tuple[CandidateUtxo, ...] | None:
     """The largest UTXOs until one more suffices, and then the smallest that does."""
     rate = 0 if order.less_fee else order.feerate_per_kw
     inputs, left = list(order.required), list(pool)
@@ -111,14 +113,16 @@ def _gather(order: Order, pool: Sequence[Utxo]) -> tuple[Utxo, ...] | None:
     return tuple(inputs)
 
 
-def _lacking_sat(order: Order, inputs: Sequence[Utxo]) -> int:
+def _lacking_sat(order: SpendRequest, inputs: Sequence[CandidateUtxo]) -> int:
     lacking_sat = sum(each.sat for each in order.outputs) - sum(each.sat for each in inputs)
     if not order.outputs:  # it needs change, then
         return lacking_sat + _fee_sat(order, inputs, 1) + _least_change_sat(order)
     return lacking_sat if order.less_fee else lacking_sat + _fee_sat(order, inputs, 0)
 
 
-def _split(order: Order, inputs: tuple[Utxo, ...], left: Sequence[Utxo]) -> Plan:
+def _split(
+    order: SpendRequest, inputs: tuple[CandidateUtxo, ...], left: Sequence[CandidateUtxo]
+) -> CoinSelection:
     """With as many change outputs as the reserve lacks and the change allows."""
     over_sat = sum(each.sat for each in inputs) - sum(each.sat for each in order.outputs)
     lacking = reserve_utxos(order.reserve_sat) - sum(each.sat >= MIN_RESERVE_UTXO_SAT for each in left)
@@ -131,19 +135,19 @@ def _split(order: Order, inputs: tuple[Utxo, ...], left: Sequence[Utxo]) -> Plan
         least_sat = DUST_P2WPKH_SAT if left_sat < order.reserve_sat else _least_change_sat(order)
         if is_ample or (count == 1 and change_sat >= least_sat):
             parts = (*[MIN_SPLIT_SAT] * (count - 1), change_sat - MIN_SPLIT_SAT * (count - 1))
-            return Plan(inputs, _less(order, paid_sat), parts, paid_sat)
+            return CoinSelection(inputs, _less(order, paid_sat), parts, paid_sat)
     paid_sat = max(over_sat, _fee_sat(order, inputs, 0))
-    return Plan(inputs, _less(order, paid_sat - over_sat), (), paid_sat)
+    return CoinSelection(inputs, _less(order, paid_sat - over_sat), (), paid_sat)
 
 
-def _less(order: Order, sat: int) -> tuple[Output, ...]:
+def _less(order: SpendRequest, sat: int) -> tuple[TxOut, ...]:
     if not order.less_fee:
         return order.outputs
     first, *others = order.outputs
-    return (Output(first.sat - sat, first.script), *others)
+    return (TxOut(first.sat - sat, first.script), *others)
 
 
-def _checked(plan: Plan) -> Plan:
+def _checked(plan: CoinSelection) -> CoinSelection:
     for output in plan.outputs:
         if output.sat < (least_sat := dust_limit_sat(output.script)):
             raise Refused(
@@ -164,21 +168,21 @@ def _checked(plan: Plan) -> Plan:
     return plan
 
 
-def _least_change_sat(order: Order) -> int:
+def _least_change_sat(order: SpendRequest) -> int:
     """Less is left to the miner: spending it would cost as much."""
     return max(DUST_P2WPKH_SAT, fee_sat(order.feerate_per_kw, P2WPKH_INPUT_WEIGHT))
 
 
-def _fee_sat(order: Order, inputs: Sequence[Utxo], change_outputs: int) -> int:
+def _fee_sat(order: SpendRequest, inputs: Sequence[CandidateUtxo], change_outputs: int) -> int:
     rate, weight = order.feerate_per_kw, _weight(inputs, order.outputs, change_outputs)
     parents = {each.outpoint[0]: each for each in inputs if each.ancestor_weight}.values()
-    wanted_sat = fee_sat(rate, weight) + sum(ancestors_lack_sat(each, rate) for each in parents)
+    wanted_sat = fee_sat(rate, weight) + sum(ancestor_deficit_sat(each, rate) for each in parents)
     return max(
         wanted_sat, order.replaced_fee_sat and order.replaced_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
     )
 
 
-def _weight(inputs: Sequence[Utxo], outputs: Sequence[Output], change_outputs: int) -> int:
+def _weight(inputs: Sequence[CandidateUtxo], outputs: Sequence[TxOut], change_outputs: int) -> int:
     """In whole vbytes, as mempools count."""
     counts = compact_size(len(inputs)) + compact_size(len(outputs) + change_outputs)
     size = len(counts) + sum(_size(each.script) for each in outputs)

@@ -6,11 +6,11 @@ import wallycore as wally
 from msgspec.structs import replace
 
 from node.bitcoin.block import serialize_transaction
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output, parse, script_signature
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxIn, TxOut, parse, script_signature
 from node.crypto.keys import sign as sign_ecdsa
 from node.errors import Refused
-from node.wallet.addresses import Addresses
-from node.wallet.selection import Plan
+from node.wallet.addresses import AddressPool
+from node.wallet.selection import CoinSelection
 from node.wallet.tracker import Outpoint
 
 VERSION = 2
@@ -25,16 +25,16 @@ def locktime_for(height: int, draw: Draw) -> int:
     return height if draw(BACKDATED_ONE_IN) else max(0, height - draw(MAX_BACKDATED_BLOCKS))
 
 
-def unsigned(plan: Plan, change_scripts: Sequence[bytes], locktime: int, draw: Draw) -> bytes:
+def unsigned(plan: CoinSelection, change_scripts: Sequence[bytes], locktime: int, draw: Draw) -> bytes:
     """It signals RBF, and its change is at random places."""
     outputs = list(plan.outputs)
     for sat, script in zip(plan.change_sat, change_scripts, strict=True):
-        outputs.insert(draw(len(outputs) + 1), Output(sat, script))
-    inputs = [Input(*each.outpoint, REPLACEABLE_SEQUENCE) for each in plan.inputs]
+        outputs.insert(draw(len(outputs) + 1), TxOut(sat, script))
+    inputs = [TxIn(*each.outpoint, REPLACEABLE_SEQUENCE) for each in plan.inputs]
     return serialize_transaction(VERSION, inputs, outputs, locktime)
 
 
-def sign(addresses: Addresses, raw: bytes, previous: Mapping[Outpoint, Output]) -> bytes:
+def sign(addresses: AddressPool, raw: bytes, previous: Mapping[Outpoint, TxOut]) -> bytes:
     """With a witness for each input whose `previous` output is ours; the others stay as they are. Raises Refused."""
     tx, keys = parse(raw), addresses.keys
     spent = [previous.get(each.outpoint) for each in tx.inputs]

@@ -11,9 +11,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.bitcoin.block import Block, ChainTransaction
-from node.bitcoin.transaction import Output
+from node.bitcoin.transaction import TxOut
 from node.channel.onchain.fee_inputs import is_fee_bump
-from node.wallet.addresses import Addresses
+from node.wallet.addresses import AddressPool
 
 Outpoint = tuple[bytes, int]
 
@@ -22,7 +22,7 @@ MAX_INACTIVE = 500  # replaced and evicted transactions that are kept for the hi
 NO_TXID = bytes(32)
 
 
-class Known(Struct, frozen=True, gc=False):
+class TrackedTx(Struct, frozen=True, gc=False):
     """A transaction that pays us, spends from us, or conflicts with one that does. Stored as it is."""
 
     tx: ChainTransaction
@@ -36,11 +36,11 @@ class Known(Struct, frozen=True, gc=False):
         return self.tx.inputs[0].txid == NO_TXID
 
 
-def _age(known: Known) -> tuple[int, int]:
+def _age(known: TrackedTx) -> tuple[int, int]:
     return known.height, known.time_s
 
 
-class Coin(Struct, frozen=True, gc=False):
+class TrackedUtxo(Struct, frozen=True, gc=False):
     outpoint: Outpoint
     sat: int
     script: bytes
@@ -58,38 +58,38 @@ class Coin(Struct, frozen=True, gc=False):
         return self.height and tip_height - self.height + 1
 
 
-class Unconfirmed(Struct):
+class UnconfirmedState(Struct):
     """The effect of unconfirmed transactions on the confirmed UTXOs."""
 
-    active: dict[bytes, Known]  # in the mempool, or wanted and unopposed; parents first
+    active: dict[bytes, TrackedTx]  # in the mempool, or wanted and unopposed; parents first
     conflicted: set[bytes]  # by a block
     spent: set[Outpoint]
-    coins: list[Coin]  # of transactions in the mempool
-    waiting: list[Coin]  # of wanted ones that it lacks
+    coins: list[TrackedUtxo]  # of transactions in the mempool
+    waiting: list[TrackedUtxo]  # of wanted ones that it lacks
 
 
-class Tracker:
+class UtxoTracker:
     """Tracks our transactions. `changed` collects the txids whose rows must be written or deleted."""
 
-    def __init__(self, addresses: Addresses, known: Iterable[Known] = ()) -> None:
+    def __init__(self, addresses: AddressPool, known: Iterable[TrackedTx] = ()) -> None:
         self.addresses = addresses
-        self.known: dict[bytes, Known] = {}
+        self.known: dict[bytes, TrackedTx] = {}
         self.changed: dict[bytes, None] = {}
         self.unverified = set[Outpoint]()  # may be spent in a block that is not scanned yet
         self._mempool = set[bytes]()
         self._held = set[bytes]()  # fundings: they keep their inputs as what `is_sent` does
         self._spenders: dict[Outpoint, list[bytes]] = {}
-        self._utxos: dict[Outpoint, Coin] = {}  # the confirmed UTXO set
+        self._utxos: dict[Outpoint, TrackedUtxo] = {}  # the confirmed UTXO set
         self._outside: dict[bytes, None] = {}  # txids in no block
-        self._mined: list[Known] = []  # the others, by `_age`
-        self._derived: Unconfirmed | None = None
+        self._mined: list[TrackedTx] = []  # the others, by `_age`
+        self._derived: UnconfirmedState | None = None
         for each in known:
             self._insert(each)
         self._rebuild()
 
     # updates
 
-    def concerns(self, tx: ChainTransaction) -> bool:
+    def is_relevant(self, tx: ChainTransaction) -> bool:
         paths, spenders = self.addresses.paths, self._spenders
         for output in tx.outputs:
             if output.script in paths:
@@ -104,8 +104,8 @@ class Tracker:
         new, watched = [], -1
         while watched != len(self.addresses.paths):  # a payment near the gap limit shows more addresses
             watched = len(self.addresses.paths)
-            for tx in filter(self.concerns, block.transactions):
-                before = self.known.get(tx.txid) or Known(tx, min(now_s, block.time_s))
+            for tx in filter(self.is_relevant, block.transactions):
+                before = self.known.get(tx.txid) or TrackedTx(tx, min(now_s, block.time_s))
                 # with the witness that was mined
                 self._put(known := replace(before, tx=tx, height=height, block_hash=block.hash))
                 new += self._confirm(known)
@@ -121,8 +121,8 @@ class Tracker:
 
     def add(self, tx: ChainTransaction, now_s: int) -> bool:
         """Add a transaction that may be in the mempool. Returns whether it concerns us."""
-        if tx.txid not in self.known and self.concerns(tx):
-            self._put(Known(tx, now_s))
+        if tx.txid not in self.known and self.is_relevant(tx):
+            self._put(TrackedTx(tx, now_s))
         return tx.txid in self.known
 
     def set_mempool(self, txids: Iterable[bytes]) -> None:
@@ -162,12 +162,12 @@ class Tracker:
 
     # queries
 
-    def newest_first(self) -> Iterator[Known]:
+    def newest_first(self) -> Iterator[TrackedTx]:
         """Those in no block, then the mined ones. Nothing may change while it is read."""
         yield from sorted((self.known[txid] for txid in self._outside), key=_age)[::-1]
         yield from reversed(self._mined)
 
-    def ours(self, outpoint: Outpoint) -> Output | None:
+    def ours(self, outpoint: Outpoint) -> TxOut | None:
         """The output, if it pays us; spent or not."""
         known = self.known.get(outpoint[0])
         if known is None or outpoint[1] >= len(known.tx.outputs):
@@ -204,14 +204,14 @@ class Tracker:
             found += [child for child in dict.fromkeys(self.children(each)) if child not in found]
         return found
 
-    def rivals(self, tx: ChainTransaction) -> list[bytes]:
+    def conflicting_txids(self, tx: ChainTransaction) -> list[bytes]:
         return [
             other for each in tx.inputs for other in self._spenders.get(each.outpoint, ()) if other != tx.txid
         ]
 
-    def ancestors(self, txid: bytes) -> list[Known]:
+    def ancestors(self, txid: bytes) -> list[TrackedTx]:
         """An unconfirmed transaction, with those that have to confirm before it."""
-        found, waiting = dict[bytes, Known](), [txid]
+        found, waiting = dict[bytes, TrackedTx](), [txid]
         while waiting:
             if (name := waiting.pop()) in self._outside and name not in found:
                 found[name] = self.known[name]
@@ -226,18 +226,18 @@ class Tracker:
         known, derived = self.known[txid], self.unconfirmed
         if known.height or txid in derived.active:
             return False
-        is_outbid = any(other in derived.active for other in self.rivals(known.tx))
+        is_outbid = any(other in derived.active for other in self.conflicting_txids(known.tx))
         return is_outbid or txid in derived.conflicted or not self._is_wanted(txid)
 
     def is_held(self, txid: bytes) -> bool:
         return txid in self._held
 
-    def open(self) -> list[Known]:
+    def open(self) -> list[TrackedTx]:
         """The unconfirmed transactions that may still confirm."""
         conflicted = self.unconfirmed.conflicted
         return [self.known[txid] for txid in self._outside if txid not in conflicted]
 
-    def to_rebroadcast(self) -> list[Known]:
+    def to_rebroadcast(self) -> list[TrackedTx]:
         """What the mempool lacks of our best versions, and of the deposits that fundings spend. Parents first."""
         conflicted = self.unconfirmed.conflicted
         return [
@@ -256,11 +256,13 @@ class Tracker:
         is_deposit = not self.is_held(txid) and not self.our_inputs(known.tx)
         return known.is_sent or (is_deposit and self.funds_channel(txid))
 
-    def _is_superseded(self, known: Known, conflicted: Collection[bytes]) -> bool:
+    def _is_superseded(self, known: TrackedTx, conflicted: Collection[bytes]) -> bool:
         """Whether we have sent a version with a higher fee, which may yet confirm. A funding has no versions."""
         txid = known.tx.txid
-        versions = (each for each in self.rivals(known.tx) if self.known[each].is_sent)
-        is_outbid = any(each not in conflicted and self._bid(each) > self._bid(txid) for each in versions)
+        versions = (each for each in self.conflicting_txids(known.tx) if self.known[each].is_sent)
+        is_outbid = any(
+            each not in conflicted and self._fee_of(each) > self._fee_of(txid) for each in versions
+        )
         return is_outbid and not self.is_held(txid)
 
     def evicted(self) -> list[bytes]:
@@ -271,7 +273,7 @@ class Tracker:
         """Whether it is a funding, or one builds on it."""
         return any(map(self.is_held, self.descendants(txid)))
 
-    def coins_held_by(self, withdrawals: Collection[bytes]) -> list[Coin]:
+    def coins_held_by(self, withdrawals: Collection[bytes]) -> list[TrackedUtxo]:
         """Their confirmed inputs, but none that the mempool spends or that a funding needs."""
         inputs = dict.fromkeys(each.outpoint for txid in withdrawals for each in self.known[txid].tx.inputs)
         return [
@@ -293,7 +295,7 @@ class Tracker:
             txid: rival
             for txid in self._outside
             if self.known[txid].is_sent and txid not in self._mempool
-            for rival in self.rivals(self.known[txid].tx)
+            for rival in self.conflicting_txids(self.known[txid].tx)
             if (rival in self._mempool or self.known[rival].height)
             and not self.known[rival].is_sent
             and not self.funds_channel(txid)
@@ -306,29 +308,29 @@ class Tracker:
     def other_version(self, txid: bytes) -> bytes | None:
         """The best RBF version that is still being sent. Versions may differ in their inputs, and so in their fate."""
         conflicted = self.unconfirmed.conflicted
-        versions = (each for each in self.rivals(self.known[txid].tx) if self.known[each].is_sent)
-        return max((each for each in versions if each not in conflicted), key=self._bid, default=None)
+        versions = (each for each in self.conflicting_txids(self.known[txid].tx) if self.known[each].is_sent)
+        return max((each for each in versions if each not in conflicted), key=self._fee_of, default=None)
 
     @property
     def confirmed_outpoints(self) -> Collection[Outpoint]:
         return self._utxos.keys()
 
-    def coins(self) -> list[Coin]:
+    def coins(self) -> list[TrackedUtxo]:
         """Unspent outputs in blocks and in the mempool, immature ones included."""
         derived = self.unconfirmed
         gone = derived.spent | self.unverified
         return [coin for coin in (*self._utxos.values(), *derived.coins) if coin.outpoint not in gone]
 
     @property
-    def unconfirmed(self) -> Unconfirmed:
+    def unconfirmed(self) -> UnconfirmedState:
         if self._derived is None:
             self._derived = self._derive()
         return self._derived
 
-    def _derive(self) -> Unconfirmed:
-        found, ordered = Unconfirmed({}, set(), set(), [], []), self._sorted()
+    def _derive(self) -> UnconfirmedState:
+        found, ordered = UnconfirmedState({}, set(), set(), [], []), self._sorted()
         for known in ordered:
-            is_beaten = any(self.known[other].height for other in self.rivals(known.tx))
+            is_beaten = any(self.known[other].height for other in self.conflicting_txids(known.tx))
             if is_beaten or any(each.txid in found.conflicted for each in known.tx.inputs):
                 found.conflicted.add(known.tx.txid)
         possible = [each for each in ordered if each.tx.txid not in found.conflicted]
@@ -344,13 +346,15 @@ class Tracker:
         self._derive_coins(found)
         return found
 
-    def _derive_coins(self, found: Unconfirmed) -> None:
+    def _derive_coins(self, found: UnconfirmedState) -> None:
         ours, contested = set[bytes](), set[bytes]()
         for txid, known in found.active.items():
             parents = {each.txid for each in known.tx.inputs if each.txid in self._outside}
             if self.fee_sat(known.tx) is not None and parents <= ours:
                 ours.add(txid)
-            if parents & contested or any(other not in found.conflicted for other in self.rivals(known.tx)):
+            if parents & contested or any(
+                other not in found.conflicted for other in self.conflicting_txids(known.tx)
+            ):
                 contested.add(txid)
             (found.coins if txid in self._mempool else found.waiting).extend(
                 replace(coin, is_ours=txid in ours, is_contested=txid in contested)
@@ -358,9 +362,9 @@ class Tracker:
                 if coin.outpoint not in found.spent
             )
 
-    def _sorted(self) -> list[Known]:
+    def _sorted(self) -> list[TrackedTx]:
         """Those in no block, parents first."""
-        done = dict[bytes, Known]()
+        done = dict[bytes, TrackedTx]()
         waiting = list(reversed(self._outside))
         while waiting:
             known = self.known[waiting[-1]]
@@ -376,24 +380,26 @@ class Tracker:
     def _is_wanted(self, txid: bytes) -> bool:
         return self.known[txid].is_sent or txid in self._held
 
-    def _bid(self, txid: bytes) -> int:
+    def _fee_of(self, txid: bytes) -> int:
         return self.fee_sat(self.known[txid].tx) or 0
 
-    def _coins_of(self, known: Known) -> Iterator[Coin]:
+    def _coins_of(self, known: TrackedTx) -> Iterator[TrackedUtxo]:
         tx, paths = known.tx, self.addresses.paths
         is_ours = all(self.ours(each.outpoint) for each in tx.inputs)
         for n, output in enumerate(tx.outputs):
             if output.script in paths:
-                yield Coin((tx.txid, n), output.sat, output.script, known.height, known.is_coinbase, is_ours)
+                yield TrackedUtxo(
+                    (tx.txid, n), output.sat, output.script, known.height, known.is_coinbase, is_ours
+                )
 
     # indexes
 
-    def _put(self, known: Known) -> None:
+    def _put(self, known: TrackedTx) -> None:
         if self.known.get(known.tx.txid) != known:
             self._insert(known)
             self.changed[known.tx.txid] = None
 
-    def _insert(self, known: Known) -> None:
+    def _insert(self, known: TrackedTx) -> None:
         txid = known.tx.txid
         if txid not in self.known and not known.is_coinbase:
             for each in known.tx.inputs:
@@ -411,7 +417,7 @@ class Tracker:
             if output.script in self.addresses.paths:
                 self.addresses.paid(output.script, is_confirmed=False)
 
-    def _confirm(self, known: Known) -> list[Outpoint]:
+    def _confirm(self, known: TrackedTx) -> list[Outpoint]:
         for each in known.tx.inputs:
             self._utxos.pop(each.outpoint, None)
             self.unverified.discard(each.outpoint)

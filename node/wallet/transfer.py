@@ -11,18 +11,18 @@ MIN_OUTPUT_SAT = 1_000
 MIN_SPLIT_SAT = 4 * MIN_OUTPUT_SAT  # less is no reserve worth keeping in both wallets
 
 
-class Transfer(NamedTuple):
+class WalletTransfer(NamedTuple):
     coins: tuple[Outpoint, ...]
     sat: int  # the fee comes out of it; what the coins have beyond it is change
 
 
-def sweep(coins: Mapping[Outpoint, int], feerate_per_kw: int) -> Transfer | None:
+def sweep(coins: Mapping[Outpoint, int], feerate_per_kw: int) -> WalletTransfer | None:
     """All that are worth their fee, the largest first. None if that leaves too little."""
     worth = _worth_spending(coins, feerate_per_kw)
     return _transfer(worth, sum(coins[each] for each in worth), feerate_per_kw)
 
 
-def first_part(coins: Mapping[Outpoint, int], reserve_sat: int, feerate_per_kw: int) -> Transfer | None:
+def first_part(coins: Mapping[Outpoint, int], reserve_sat: int, feerate_per_kw: int) -> WalletTransfer | None:
     """The built-in wallet's reserve, while bitcoind's keeps its own: in untouched UTXOs if it can, else as change."""
     worth = _worth_spending(coins, feerate_per_kw)
     kept = min((each for each in worth if coins[each] >= reserve_sat), key=coins.__getitem__, default=None)
@@ -41,10 +41,10 @@ def _worth_spending(coins: Mapping[Outpoint, int], feerate_per_kw: int) -> list[
     return sorted(worth, key=lambda each: (-coins[each], each))[:MAX_INPUTS]
 
 
-def _transfer(coins: list[Outpoint], sat: int, feerate_per_kw: int) -> Transfer | None:
+def _transfer(coins: list[Outpoint], sat: int, feerate_per_kw: int) -> WalletTransfer | None:
     """Never one whose fee takes more than half."""
     fee_sat = _fee_sat(len(coins), feerate_per_kw)
-    return Transfer(tuple(coins), sat) if sat - fee_sat >= max(MIN_OUTPUT_SAT, fee_sat) else None
+    return WalletTransfer(tuple(coins), sat) if sat - fee_sat >= max(MIN_OUTPUT_SAT, fee_sat) else None
 
 
 def _fee_sat(inputs: int, feerate_per_kw: int) -> int:

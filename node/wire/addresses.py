@@ -17,14 +17,14 @@ ONION_VERSION = b"\x03"
 _HOST_NAME = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 
 
-class Address(NamedTuple):
+class NodeAddress(NamedTuple):
     host: str
     port: int
 
 
-def decode_addresses(descriptors: bytes) -> tuple[Address, ...]:
+def decode_addresses(descriptors: bytes) -> tuple[NodeAddress, ...]:
     """All that can be used; BOLT 7: from the first of unknown type on, nothing can."""
-    found: list[Address] = []
+    found: list[NodeAddress] = []
     names = 0
     while descriptors and len(found) < MAX_ADDRESSES:
         kind = descriptors[0]
@@ -35,7 +35,7 @@ def decode_addresses(descriptors: bytes) -> tuple[Address, ...]:
         names += kind == NAME
         host = _host(kind, body) if kind != NAME or names == 1 else None  # BOLT 7: no more than one
         if host is not None and any(port):  # bolt7.node_announcement.useless_address
-            found.append(Address(host, int.from_bytes(port, "big")))
+            found.append(NodeAddress(host, int.from_bytes(port, "big")))
         descriptors = descriptors[start + size + 2 :]
     return tuple(found)
 

@@ -3,7 +3,7 @@
 from typing import Annotated
 
 from node.errors import MalformedMessage
-from node.wire.codec import Record, Repeated, TlvStream, decode_record, encode_record
+from node.wire.codec import RepeatedField, TlvStream, WireStruct, decode_record, encode_record
 from node.wire.fields import (
     POINT_SIZE,
     TU32,
@@ -46,12 +46,12 @@ def sciddir(short_channel_id: int, direction: int) -> bytes:
     return bytes((direction,)) + short_channel_id.to_bytes(8, "big")
 
 
-class BlindedHop(Record, frozen=True):
+class BlindedHop(WireStruct, frozen=True):
     blinded_node_id: Point
     encrypted_recipient_data: Data
 
 
-class Hops:
+class BlindedHopsField:
     """A count in one byte, then that many hops."""
 
     code: str | None = None
@@ -72,12 +72,12 @@ class Hops:
         return tuple(hops), offset
 
 
-class BlindedPath(Record, frozen=True):
+class BlindedPath(WireStruct, frozen=True):
     """The first hop is the introduction node's."""
 
     first_node_id: Annotated[bytes, SciddirOrPubkey()]
     first_path_key: Point
-    hops: Annotated[tuple[BlindedHop, ...], Hops()]
+    hops: Annotated[tuple[BlindedHop, ...], BlindedHopsField()]
 
     @property
     def first_channel(self) -> tuple[int, int] | None:
@@ -87,7 +87,7 @@ class BlindedPath(Record, frozen=True):
         return int.from_bytes(self.first_node_id[1:], "big"), self.first_node_id[0]
 
 
-class BlindedPayInfo(Record, frozen=True):
+class BlindedPayInfo(WireStruct, frozen=True):
     """A whole path as one hop; the delta includes the recipient's final one."""
 
     fee_base_msat: U32
@@ -102,17 +102,17 @@ class BlindedPayInfo(Record, frozen=True):
         return self.fee_base_msat + amount_msat * self.fee_proportional_millionths // 1_000_000
 
 
-BlindedPaths = Annotated[tuple[BlindedPath, ...], Repeated(BlindedPath)]
-BlindedPayInfos = Annotated[tuple[BlindedPayInfo, ...], Repeated(BlindedPayInfo)]
+BlindedPaths = Annotated[tuple[BlindedPath, ...], RepeatedField(BlindedPath)]
+BlindedPayInfos = Annotated[tuple[BlindedPayInfo, ...], RepeatedField(BlindedPayInfo)]
 
 
-class PaymentRelay(Record, frozen=True):
+class PaymentRelay(WireStruct, frozen=True):
     cltv_expiry_delta: U16
     fee_proportional_millionths: U32
     fee_base_msat: TU32
 
 
-class PaymentConstraints(Record, frozen=True):
+class PaymentConstraints(WireStruct, frozen=True):
     max_cltv_expiry: U32
     htlc_minimum_msat: TU64
 

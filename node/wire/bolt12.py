@@ -4,7 +4,7 @@ from typing import Annotated
 
 from node.errors import MalformedMessage
 from node.wire.blinding import BlindedPaths, BlindedPayInfos
-from node.wire.codec import Record, Repeated, TlvStream
+from node.wire.codec import RepeatedField, TlvStream, WireStruct
 from node.wire.fields import TU32, TU64, U8, ChainHash, Data, Point, Remainder, Sha256, Signature, Tlv, take
 
 # Their TLV types in an onion message's payload
@@ -13,7 +13,7 @@ SIGNATURE = 240
 CHAIN_HASH_SIZE = 32
 
 
-class Utf8:
+class Utf8Field:
     """Text to the end of its record."""
 
     code: str | None = None
@@ -30,7 +30,7 @@ class Utf8:
             raise MalformedMessage("a text field is not UTF-8") from error
 
 
-class ChainHashes:
+class ChainHashesField:
     """Chain hashes to the end of their record."""
 
     code: str | None = None
@@ -45,7 +45,7 @@ class ChainHashes:
         return tuple(take(data, at, at + CHAIN_HASH_SIZE) for at in starts), len(data)
 
 
-class ShortBytes:
+class ShortBytesField:
     """A length in one byte, then that many bytes."""
 
     code: str | None = None
@@ -60,21 +60,21 @@ class ShortBytes:
         return take(data, offset + 1, end), end
 
 
-Text = Annotated[str, Utf8()]
+Text = Annotated[str, Utf8Field()]
 
 
-class Bip353Name(Record, frozen=True):
-    name: Annotated[bytes, ShortBytes()]
-    domain: Annotated[bytes, ShortBytes()]
+class Bip353Name(WireStruct, frozen=True):
+    name: Annotated[bytes, ShortBytesField()]
+    domain: Annotated[bytes, ShortBytesField()]
 
 
-class FallbackAddress(Record, frozen=True):
+class FallbackAddress(WireStruct, frozen=True):
     version: U8
     address: Data
 
 
 class OfferFields(TlvStream, frozen=True, kw_only=True):
-    offer_chains: Annotated[tuple[bytes, ...] | None, Tlv(2, ChainHashes())] = None
+    offer_chains: Annotated[tuple[bytes, ...] | None, Tlv(2, ChainHashesField())] = None
     offer_metadata: Annotated[Remainder | None, Tlv(4)] = None
     offer_currency: Annotated[Text | None, Tlv(6)] = None
     offer_amount: Annotated[TU64 | None, Tlv(8)] = None
@@ -87,7 +87,7 @@ class OfferFields(TlvStream, frozen=True, kw_only=True):
     offer_issuer_id: Annotated[Point | None, Tlv(22)] = None
 
 
-class RequestFields(OfferFields, frozen=True, kw_only=True):
+class InvoiceRequestFields(OfferFields, frozen=True, kw_only=True):
     invreq_metadata: Annotated[Remainder | None, Tlv(0)] = None
     invreq_chain: Annotated[ChainHash | None, Tlv(80)] = None
     invreq_amount: Annotated[TU64 | None, Tlv(82)] = None
@@ -100,16 +100,16 @@ class RequestFields(OfferFields, frozen=True, kw_only=True):
     signature: Annotated[Signature | None, Tlv(SIGNATURE)] = None
 
 
-class InvoiceFields(RequestFields, frozen=True, kw_only=True):
+class InvoiceFields(InvoiceRequestFields, frozen=True, kw_only=True):
     invoice_paths: Annotated[BlindedPaths | None, Tlv(160)] = None
     invoice_blindedpay: Annotated[BlindedPayInfos | None, Tlv(162)] = None
     invoice_created_at: Annotated[TU64 | None, Tlv(164)] = None
     invoice_relative_expiry: Annotated[TU32 | None, Tlv(166)] = None
     invoice_payment_hash: Annotated[Sha256 | None, Tlv(168)] = None
     invoice_amount: Annotated[TU64 | None, Tlv(170)] = None
-    invoice_fallbacks: Annotated[tuple[FallbackAddress, ...] | None, Tlv(172, Repeated(FallbackAddress))] = (
-        None
-    )
+    invoice_fallbacks: Annotated[
+        tuple[FallbackAddress, ...] | None, Tlv(172, RepeatedField(FallbackAddress))
+    ] = None
     invoice_features: Annotated[Remainder | None, Tlv(174)] = None
     invoice_node_id: Annotated[Point | None, Tlv(176)] = None
 

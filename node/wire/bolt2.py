@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from node.wire.codec import Message, Record, message
+from node.wire.codec import Message, WireStruct, message
 from node.wire.fields import (
     U8,
     U16,
@@ -25,14 +25,14 @@ from node.wire.fields import (
 ACCOUNTABLE_TYPE, UNACCOUNTABLE, ACCOUNTABLE = 106_823, b"\0", b"\7"  # bLIP 4
 
 
-class FeeRange(Record, frozen=True):
+class FeeRange(WireStruct, frozen=True):
     """The closing fees that the sender of closing_signed accepts."""
 
     min_fee_satoshis: U64
     max_fee_satoshis: U64
 
 
-class NextFunding(Record, frozen=True):
+class NextFunding(WireStruct, frozen=True):
     """A splice's or RBF's funding transaction, of channel_reestablish."""
 
     funding_txid: Sha256

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Annotated, ClassVar, TypeVar
 
 from node.errors import MalformedMessage
-from node.wire.codec import Message, Record, TlvStream, Unknown, decode_as, encode, message
+from node.wire.codec import Message, TlvStream, Unknown, WireStruct, decode_as, encode, message
 from node.wire.fields import (
     TU32,
     TU64,
@@ -28,7 +28,7 @@ NODE = 0x2000
 UPDATE = 0x1000
 
 
-class PaymentData(Record, frozen=True):
+class PaymentData(WireStruct, frozen=True):
     payment_secret: Bytes32
     total_msat: TU64
 
@@ -54,14 +54,14 @@ class OnionMessage(Message, frozen=True):
     onion_message_packet: Data
 
 
-class Failure(Message, frozen=True):
+class FailureMessage(Message, frozen=True):
     """A failure message; its number is the failure code. It travels inside an onion, never as a peer message."""
 
     name: ClassVar[str]  # BOLT 4's
 
 
-FAILURES: dict[int, type[Failure]] = {}
-F = TypeVar("F", bound=Failure)
+FAILURES: dict[int, type[FailureMessage]] = {}
+F = TypeVar("F", bound=FailureMessage)
 
 
 def failure(code: int) -> Callable[[type[F]], type[F]]:
@@ -76,127 +76,127 @@ def failure(code: int) -> Callable[[type[F]], type[F]]:
 
 
 @failure(NODE | 2)
-class TemporaryNodeFailure(Failure, frozen=True):
+class TemporaryNodeFailure(FailureMessage, frozen=True):
     pass
 
 
 @failure(PERM | NODE | 2)
-class PermanentNodeFailure(Failure, frozen=True):
+class PermanentNodeFailure(FailureMessage, frozen=True):
     pass
 
 
 @failure(PERM | NODE | 3)
-class RequiredNodeFeatureMissing(Failure, frozen=True):
+class RequiredNodeFeatureMissing(FailureMessage, frozen=True):
     pass
 
 
 @failure(BADONION | PERM | 4)
-class InvalidOnionVersion(Failure, frozen=True):
+class InvalidOnionVersion(FailureMessage, frozen=True):
     sha256_of_onion: Sha256
 
 
 @failure(BADONION | PERM | 5)
-class InvalidOnionHmac(Failure, frozen=True):
+class InvalidOnionHmac(FailureMessage, frozen=True):
     sha256_of_onion: Sha256
 
 
 @failure(BADONION | PERM | 6)
-class InvalidOnionKey(Failure, frozen=True):
+class InvalidOnionKey(FailureMessage, frozen=True):
     sha256_of_onion: Sha256
 
 
 @failure(UPDATE | 7)
-class TemporaryChannelFailure(Failure, frozen=True):
+class TemporaryChannelFailure(FailureMessage, frozen=True):
     channel_update: Data
 
 
 @failure(PERM | 8)
-class PermanentChannelFailure(Failure, frozen=True):
+class PermanentChannelFailure(FailureMessage, frozen=True):
     pass
 
 
 @failure(PERM | 9)
-class RequiredChannelFeatureMissing(Failure, frozen=True):
+class RequiredChannelFeatureMissing(FailureMessage, frozen=True):
     pass
 
 
 @failure(PERM | 10)
-class UnknownNextPeer(Failure, frozen=True):
+class UnknownNextPeer(FailureMessage, frozen=True):
     pass
 
 
 @failure(UPDATE | 11)
-class AmountBelowMinimum(Failure, frozen=True):
+class AmountBelowMinimum(FailureMessage, frozen=True):
     htlc_msat: U64
     channel_update: Data
 
 
 @failure(UPDATE | 12)
-class FeeInsufficient(Failure, frozen=True):
+class FeeInsufficient(FailureMessage, frozen=True):
     htlc_msat: U64
     channel_update: Data
 
 
 @failure(UPDATE | 13)
-class IncorrectCltvExpiry(Failure, frozen=True):
+class IncorrectCltvExpiry(FailureMessage, frozen=True):
     cltv_expiry: U32
     channel_update: Data
 
 
 @failure(UPDATE | 14)
-class ExpiryTooSoon(Failure, frozen=True):
+class ExpiryTooSoon(FailureMessage, frozen=True):
     channel_update: Data
 
 
 @failure(PERM | 15)
-class IncorrectOrUnknownPaymentDetails(Failure, frozen=True):
+class IncorrectOrUnknownPaymentDetails(FailureMessage, frozen=True):
     htlc_msat: U64
     height: U32
 
 
 @failure(18)
-class FinalIncorrectCltvExpiry(Failure, frozen=True):
+class FinalIncorrectCltvExpiry(FailureMessage, frozen=True):
     cltv_expiry: U32
 
 
 @failure(19)
-class FinalIncorrectHtlcAmount(Failure, frozen=True):
+class FinalIncorrectHtlcAmount(FailureMessage, frozen=True):
     incoming_htlc_amt: U64
 
 
 @failure(UPDATE | 20)
-class ChannelDisabled(Failure, frozen=True):
+class ChannelDisabled(FailureMessage, frozen=True):
     disabled_flags: U16
     channel_update: Data
 
 
 @failure(21)
-class ExpiryTooFar(Failure, frozen=True):
+class ExpiryTooFar(FailureMessage, frozen=True):
     pass
 
 
 @failure(PERM | 22)
-class InvalidOnionPayload(Failure, frozen=True):
+class InvalidOnionPayload(FailureMessage, frozen=True):
     type: Size
     offset: U16
 
 
 @failure(23)
-class MppTimeout(Failure, frozen=True):
+class MppTimeout(FailureMessage, frozen=True):
     pass
 
 
 @failure(BADONION | PERM | 24)
-class InvalidOnionBlinding(Failure, frozen=True):
+class InvalidOnionBlinding(FailureMessage, frozen=True):
     sha256_of_onion: Sha256
 
 
-def encode_failure(value: Failure) -> bytes:
+def encode_failure(value: FailureMessage) -> bytes:
     """A failure message, code first."""
     return encode(value)
 
 
-def decode_failure(data: bytes) -> Failure | Unknown:
+def decode_failure(data: bytes) -> FailureMessage | Unknown:
     """Decode an untrusted failure message. An unknown code gives Unknown.
 
     Raises MalformedMessage for fewer than two bytes or a known code whose data is cut.

@@ -3,7 +3,7 @@
 from typing import Annotated
 
 from node.wire.bolt2 import ChannelMessage
-from node.wire.codec import Message, Record, message
+from node.wire.codec import Message, WireStruct, message
 from node.wire.fields import (
     I32,
     U8,
@@ -23,7 +23,7 @@ from node.wire.fields import (
 )
 
 
-class EncodedArray(Record, frozen=True):
+class EncodedArray(WireStruct, frozen=True):
     """An encoding byte, then the encoded values (query flags, timestamps)."""
 
     encoding_type: U8
@@ -71,7 +71,7 @@ class ChannelUpdate(Message, frozen=True):
     htlc_maximum_msat: U64
 
 
-class InboundFees(Record, frozen=True):
+class InboundFees(WireStruct, frozen=True):
     """bLIP 18: the fee for HTLCs that arrive over the channel. A negative one is a discount."""
 
     base_msat: I32

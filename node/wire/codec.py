@@ -14,10 +14,10 @@ from typing import Annotated, Any, ClassVar, TypeVar, Union, get_args, get_origi
 import msgspec
 
 from node.errors import MalformedMessage
-from node.wire.fields import MAX_MESSAGE_SIZE, Field, Tlv, decode_bigsize, encode_bigsize, take
+from node.wire.fields import MAX_MESSAGE_SIZE, FieldCodec, Tlv, decode_bigsize, encode_bigsize, take
 
 
-class Record(msgspec.Struct, frozen=True):
+class WireStruct(msgspec.Struct, frozen=True):
     """A sequence of fields without a type number, such as the value of a TLV record."""
 
 
@@ -46,7 +46,7 @@ BY_NUMBER: dict[int, type[Message]] = {}
 
 S = TypeVar("S", bound=msgspec.Struct)
 M = TypeVar("M", bound=Message)
-R = TypeVar("R", bound=Record)
+R = TypeVar("R", bound=WireStruct)
 
 
 def message(number: int) -> Callable[[type[M]], type[M]]:
@@ -110,7 +110,7 @@ def decode_tlvs(cls: type[S], data: bytes) -> S:
     return found
 
 
-def encode_record(value: Record) -> bytes:
+def encode_record(value: WireStruct) -> bytes:
     return _codec(type(value)).encode(value)
 
 
@@ -122,13 +122,13 @@ def decode_record(cls: type[R], data: bytes, offset: int = 0) -> tuple[R, int]:
     return cls(*values), offset
 
 
-class Repeated:
+class RepeatedField:
     """Records of one class, as a tuple, up to the end of a TLV record."""
 
     code: str | None = None
     size: int | None = None
 
-    def __init__(self, cls: type[Record]) -> None:
+    def __init__(self, cls: type[WireStruct]) -> None:
         self.cls = cls
 
     def encode(self, value: object) -> bytes:
@@ -212,7 +212,7 @@ class _Codec:
 class _FixedRun:
     """Consecutive fields of fixed size: one struct call for all of them."""
 
-    def __init__(self, names: list[str], fields: list[Field]) -> None:
+    def __init__(self, names: list[str], fields: list[FieldCodec]) -> None:
         self.struct = struct.Struct(">" + "".join(field.code or "" for field in fields))
         self.size = self.struct.size
         self.lengths = tuple((i, f.size) for i, f in enumerate(fields) if (f.code or "").endswith("s"))
@@ -234,10 +234,10 @@ class _FixedRun:
         return offset + self.size
 
 
-class _Single:
+class _VariableField:
     """One field whose size varies."""
 
-    def __init__(self, name: str, field: Field) -> None:
+    def __init__(self, name: str, field: FieldCodec) -> None:
         self.get = attrgetter(name)
         self.field = field
 
@@ -256,7 +256,7 @@ class _RecordField:
     code: str | None = None
     size: int | None = None
 
-    def __init__(self, cls: type[Record]) -> None:
+    def __init__(self, cls: type[WireStruct]) -> None:
         self.cls = cls
         self.parts = _parts(*_declared(cls)[:2])
 
@@ -280,7 +280,7 @@ def _codec(cls: type[Any]) -> _Codec:
     return codec
 
 
-def _declared(cls: type[Any]) -> tuple[list[str], list[Field], list[tuple[int, str, Field]]]:
+def _declared(cls: type[Any]) -> tuple[list[str], list[FieldCodec], list[tuple[int, str, FieldCodec]]]:
     """Names and kinds of the plain fields, then the TLV records."""
     names, fields, tlvs = [], [], []
     for name, hint in get_type_hints(cls, include_extras=True).items():
@@ -300,22 +300,22 @@ def _tlv(hint: Any) -> Tlv | None:
     return next((mark for mark in getattr(hint, "__metadata__", ()) if isinstance(mark, Tlv)), None)
 
 
-def _kind(hint: Any) -> Field:
+def _kind(hint: Any) -> FieldCodec:
     """The kind of a field, from `Annotated[int, Uint(4)]`, `Annotated[U64 | None, Tlv(1)]` or a Record."""
     if get_origin(hint) is Annotated:
         for mark in hint.__metadata__:
             if hasattr(mark, "decode"):
-                field: Field = mark
+                field: FieldCodec = mark
                 return field
         return _kind(hint.__origin__)
     if get_origin(hint) in (Union, UnionType):
         return _kind(next(arm for arm in get_args(hint) if arm is not type(None)))
-    assert issubclass(hint, Record), f"no way to encode {hint}"
+    assert issubclass(hint, WireStruct), f"no way to encode {hint}"
     return _RecordField(hint)
 
 
-def _parts(names: list[str], fields: list[Field]) -> tuple[_FixedRun | _Single, ...]:
-    parts: list[_FixedRun | _Single] = []
+def _parts(names: list[str], fields: list[FieldCodec]) -> tuple[_FixedRun | _VariableField, ...]:
+    parts: list[_FixedRun | _VariableField] = []
     run: list[int] = []
     for index, field in enumerate([*fields, None]):
         if field is not None and field.code is not None:
@@ -325,5 +325,5 @@ def _parts(names: list[str], fields: list[Field]) -> tuple[_FixedRun | _Single, 
             parts.append(_FixedRun([names[i] for i in run], [fields[i] for i in run]))
             run = []
         if field is not None:
-            parts.append(_Single(names[index], field))
+            parts.append(_VariableField(names[index], field))
     return tuple(parts)

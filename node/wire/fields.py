@@ -13,7 +13,7 @@ SIGNATURE_SIZE = 64
 POINT_SIZE = 33
 
 
-class Field(Protocol):
+class FieldCodec(Protocol):
     """One kind of field: `code` is its struct code, or None where its size varies."""
 
     code: str | None
@@ -55,7 +55,7 @@ class Int:
         return int.from_bytes(take(data, offset, offset + 4), "big", signed=True), offset + 4
 
 
-class Fixed:
+class FixedBytes:
     """Exactly `size` bytes."""
 
     def __init__(self, size: int) -> None:
@@ -72,7 +72,7 @@ class Fixed:
         return take(data, offset, end), end
 
 
-class Counted:
+class LengthPrefixedBytes:
     """A u16 length, then that many bytes."""
 
     code: str | None = None
@@ -88,7 +88,7 @@ class Counted:
         return take(data, start, end), end
 
 
-class CountedItems:
+class CountedArray:
     """A u16 count, then that many items of `item` bytes."""
 
     code: str | None = None
@@ -110,7 +110,7 @@ class CountedItems:
         return tuple(data[at : at + self.item] for at in range(start, end, self.item)), end
 
 
-class Rest:
+class RemainingBytes:
     """All bytes that are left (last field of a TLV record)."""
 
     code: str | None = None
@@ -124,7 +124,7 @@ class Rest:
         return data[offset:], len(data)
 
 
-class Truncated:
+class TruncatedUint:
     """tu16, tu32, tu64: leading zero bytes left out (last field of a TLV record)."""
 
     code: str | None = None
@@ -162,7 +162,7 @@ class BigSize:
 class Tlv:
     """Marks a field as record `number` of the TLV stream that ends a message."""
 
-    def __init__(self, number: int, field: Field | None = None) -> None:
+    def __init__(self, number: int, field: FieldCodec | None = None) -> None:
         self.number = number
         self.field = field
 
@@ -203,18 +203,18 @@ U16 = Annotated[int, Uint(2)]
 U32 = Annotated[int, Uint(4)]
 U64 = Annotated[int, Uint(8)]
 I32 = Annotated[int, Int()]
-Bytes3 = Annotated[bytes, Fixed(3)]
-Bytes32 = Annotated[bytes, Fixed(32)]
-Sha256 = Annotated[bytes, Fixed(32)]
-ChannelId = Annotated[ids.ChannelId, Fixed(32)]
-ChainHash = Annotated[bytes, Fixed(32)]
-Point = Annotated[bytes, Fixed(POINT_SIZE)]
-Signature = Annotated[bytes, Fixed(SIGNATURE_SIZE)]
+Bytes3 = Annotated[bytes, FixedBytes(3)]
+Bytes32 = Annotated[bytes, FixedBytes(32)]
+Sha256 = Annotated[bytes, FixedBytes(32)]
+ChannelId = Annotated[ids.ChannelId, FixedBytes(32)]
+ChainHash = Annotated[bytes, FixedBytes(32)]
+Point = Annotated[bytes, FixedBytes(POINT_SIZE)]
+Signature = Annotated[bytes, FixedBytes(SIGNATURE_SIZE)]
 ShortChannelId = Annotated[int, Uint(8)]
-OnionPacket = Annotated[bytes, Fixed(1366)]
-Data = Annotated[bytes, Counted()]
-Signatures = Annotated[tuple[bytes, ...], CountedItems(SIGNATURE_SIZE)]
-Remainder = Annotated[bytes, Rest()]
-TU32 = Annotated[int, Truncated(4)]
-TU64 = Annotated[int, Truncated(8)]
+OnionPacket = Annotated[bytes, FixedBytes(1366)]
+Data = Annotated[bytes, LengthPrefixedBytes()]
+Signatures = Annotated[tuple[bytes, ...], CountedArray(SIGNATURE_SIZE)]
+Remainder = Annotated[bytes, RemainingBytes()]
+TU32 = Annotated[int, TruncatedUint(4)]
+TU64 = Annotated[int, TruncatedUint(8)]
 Size = Annotated[int, BigSize()]

@@ -30,7 +30,7 @@ from machine import ROOT, install_wheel
 from services import RPC_PORT, ZMQ_PORT, HostRpc
 
 from node.errors import Refused
-from node.runtime.http.api_client import Api, call
+from node.runtime.http.api_client import ApiAccess, call
 from tor.daemon import BASE
 
 BIN = Path(sys.executable).parent
@@ -184,14 +184,14 @@ class BootedSite:
 
     # asking
 
-    def peer(self, name: str = "peer") -> Api:
-        return Api(f"unix:{self.facts['tmp']}/{name}.sock")
+    def peer(self, name: str = "peer") -> ApiAccess:
+        return ApiAccess(f"unix:{self.facts['tmp']}/{name}.sock")
 
     def ask(self, name: str, /, **arguments):
         """The node, at whichever backend answers. None while none does."""
         for host in (self.hosts[each] for each in ("be1", "be2", "fe1")):
             with contextlib.suppress(Refused):
-                return call(Api(f"unix:{host.socket('/var/lib/lnnode/api.sock')}"), name, **arguments)
+                return call(ApiAccess(f"unix:{host.socket('/var/lib/lnnode/api.sock')}"), name, **arguments)
         return None
 
     def states(self) -> dict[str, str]:

@@ -20,7 +20,7 @@ from processes import Child, until
 from services import START_S, Database, HostRpc, PrivateTor, start_chain
 from systemd import Unit
 
-from lnsim.process.api_client import NodeApi
+from lnsim.process.api_client import NodeApiClient
 from node.runtime.config.model import BackendConfig
 
 ADDRESSES = {
@@ -137,11 +137,11 @@ class Deployed:
 
     # asking
 
-    def api_of(self, host: str) -> NodeApi:
-        return NodeApi(f"unix:{self.machines[host].socket('/var/lib/lnnode/api.sock')}")
+    def api_of(self, host: str) -> NodeApiClient:
+        return NodeApiClient(f"unix:{self.machines[host].socket('/var/lib/lnnode/api.sock')}")
 
     @property
-    def api(self) -> NodeApi:
+    def api(self) -> NodeApiClient:
         return self.api_of(self.leader)
 
     async def members(self) -> dict[str, dict]:

@@ -4,8 +4,8 @@ import asyncio
 import itertools
 import sys
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.swarm.swarm import LocalSwarm, SwarmConfig
 from lnsim.scenario.graph_generator import REGTEST
 from node.runtime.addresses import split_address
 from node.runtime.runtime import SystemRuntime
@@ -31,7 +31,7 @@ class FromManyAddresses(SystemRuntime):
 async def main(node_id: str, address: str, count: str, *sources: str) -> None:
     runtime, loop = FromManyAddresses(list(sources)), asyncio.get_running_loop()
     config = SwarmConfig(hub_id=node_id, addresses=(address,), count=int(count), chain_hash=REGTEST.hex())
-    swarm = Swarm(runtime, "idle", config, Recorder(loop.time))
+    swarm = LocalSwarm(runtime, "idle", config, MetricsRecorder(loop.time))
     print(await swarm.connect(PER_S), flush=True)
     await loop.create_future()
 

@@ -81,7 +81,7 @@ async def test_idle_peers_spread_over_both_frontends(site, traffic):
     assert min(spread.values()) > IDLE // 4
 
 
-async def test_the_doctor_is_content_behind_the_firewalls_and_through_tor(site, traffic):
+async def test_doctor_passes_behind_the_firewalls_and_through_tor(site, traffic):
     async with undisturbed(site, traffic):
         await site.follow("Monitoring")
         await asyncio.to_thread(site.hurry_prometheus)
@@ -261,7 +261,7 @@ async def announced(site):
     return next(each["addresses"] for each in nodes if each["node_id"] == site.node_id)
 
 
-async def test_a_leader_cut_off_from_the_database_falls_silent_and_the_standby_leads(site, traffic):
+async def test_a_leader_cut_off_from_the_database_is_fenced_and_the_standby_leads(site, traffic):
     lonely = site.leader
     async with traffic.running():
         site.machines[lonely].host.lose(DATABASE)
@@ -312,7 +312,7 @@ async def test_tc_shapes_the_line():
 
 
 @pytest.mark.parametrize("holds", ["no certificate", "a certificate of another authority"])
-async def test_a_stranger_on_the_link_port_gets_nowhere(site, holds):
+async def test_the_link_port_rejects_a_client_that_is_no_member(site, holds):
     """From a frontend's host: the firewall lets nobody else come so far."""
     frontends = await site.frontends()
     place = site.machines["fe1"].path("/var/lib/other")
@@ -345,7 +345,7 @@ async def test_a_whole_host_goes_and_comes_back(site, traffic):
     await until(lambda: taken_in(site), 60, "the balancer takes both")
 
 
-async def test_prometheus_has_seen_it_all_and_cried_no_wolf(site):
+async def test_prometheus_records_the_faults_without_false_alerts(site):
     async def all_up():
         up = {each["instance"]: each["value"] for each in await site.prometheus("up")}
         return up == dict.fromkeys(TARGETS, 1.0)

@@ -35,7 +35,7 @@ def connect_s(host) -> float:
     return host.here(connect)
 
 
-def test_a_cable_is_pulled_and_plugged_in_slowed_and_hastened(pair):
+def test_a_host_link_is_cut_restored_delayed_and_undelayed(pair):
     left, right = pair
     with right.here(lambda: socket.create_server(("10.0.0.2", 9735))):
         connect_s(left)  # the first SYN may be lost while the new bridge comes up

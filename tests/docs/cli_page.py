@@ -12,7 +12,7 @@ import lnsim.commands.bench.command
 import lnsim.commands.cli
 import node.cli
 import tor.cli
-from node.operations.asking import OPTIONS
+from node.operations.node_options import OPTIONS
 
 MACHINE_DEFAULTS = {"jobs": "all cores"}
 

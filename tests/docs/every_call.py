@@ -15,7 +15,7 @@ from road import Road
 from strangers import Strangers
 from world_line import on_a_line
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from node.backend.backend import Backend
 from node.backend.recovery import recovery
 from node.channel import events as ev
@@ -47,7 +47,7 @@ LIKE = {
 @asynccontextmanager
 async def busy_backend() -> AsyncIterator[Road]:
     """With two peers, a settled and a failed forward, and a public channel of others."""
-    chain = EmbeddedNode(lambda: START_S, blocks=130)
+    chain = EmbeddedBitcoind(lambda: START_S, blocks=130)
     with tempfile.TemporaryDirectory() as directory:
         bench = await Bench(Path(directory) / "node", chain).start()
         road = await Road(bench).build()

@@ -12,17 +12,17 @@ from functools import cache, reduce
 from markup import ROOT, sources
 
 import tor.config
-from node.channel.parameters import Policy
-from node.link.messages import Limits
+from node.channel.parameters import ChannelAcceptanceLimits
+from node.link.messages import SessionSettings
 from node.runtime.config.model import BackendConfig, FrontendConfig
 
 NUMBER = re.compile(r"(?:\d[\d,.]*)?<!--([\w.]+)(?:([/*])(\d+))?-->")
 DEFAULTS = {
     "backend": BackendConfig,
     "frontend": FrontendConfig,
-    "lntor": tor.config.Config,
-    "policy": Policy,
-    "link": Limits,
+    "lntor": tor.config.LntorConfig,
+    "policy": ChannelAcceptanceLimits,
+    "link": SessionSettings,
 }
 
 

@@ -3,7 +3,7 @@
 from markup import codes, page, table
 
 from lndapi.codec.declaration import slots
-from lndapi.fields import Rule
+from lndapi.fields import FieldRule
 from lndapi.table import CALLS
 
 
@@ -12,7 +12,7 @@ def _refused(call):
     whole = [
         slot.word
         for slot in slots(call.request)
-        if fields.rule(slot.word)[0] is Rule.REFUSE
+        if fields.rule(slot.word)[0] is FieldRule.REFUSE
         and not any(name.startswith(f"{slot.word}.") for name in (*fields.reads, *fields.hints))
     ]
     return dict.fromkeys([*whole, *fields.refuses])

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 import lnsim
 from lnsim import client, testing
-from lnsim.run.cashier import Outcome
+from lnsim.run.payment_runner import Outcome
 from lnsim.run.script import User
 from node.client import events, results, states
 from node.client.calls import Calls

@@ -16,10 +16,10 @@ from node.runtime import logs
 from node.runtime.config.model import FrontendConfig
 from node.runtime.metrics import certificate_expiry
 from tor import status
-from tor.config import Backend, Config
-from tor.following import Follower
-from tor.joining import Member
-from tor.server import Server
+from tor.config import BackendApiConfig, LntorConfig
+from tor.following import RosterFollower
+from tor.joining import MembershipClient
+from tor.server import LntorServer
 
 SUFFIXES = {"counter": "_total", "info": "_info"}
 LEVELS = {"debug": "debug", "info": "info", "warning": "warning", "error": "error", "exception": "error"}
@@ -34,8 +34,8 @@ a sentence for people and may change; in `peer_in_arrears` it names the overdue 
 
 def metrics(backend) -> str:
     frontend = Frontend(backend.runtime, FrontendConfig(), "f1", "0")
-    keeper = Server(Config(backend=Backend(api="unix:/api.sock")), Path())
-    keeper.follower = Follower(Member(Path()), keeper.config.service)
+    keeper = LntorServer(LntorConfig(backend=BackendApiConfig(api="unix:/api.sock")), Path())
+    keeper.follower = RosterFollower(MembershipClient(Path()), keeper.config.service)
     backend_rows = _declared(Path(backend_metrics.__file__)) | _rows(backend_metrics.gather(backend))
     with_tls = _rows([certificate_expiry(0)])
     backend_rows |= with_tls
@@ -46,7 +46,7 @@ def metrics(backend) -> str:
         "metrics. `lntor` serves it on `admin.metrics`. [Monitoring](../operate/monitoring.md) covers the alerts.",
         *("## Backend", table(head, sorted(backend_rows.values()))),
         *("## Frontend", table(head, sorted((_rows(frontend_metrics.gather(frontend)) | with_tls).values()))),
-        *("## lntor", table(head, sorted(_rows(status.Metrics(keeper).collect()).values()))),
+        *("## lntor", table(head, sorted(_rows(status.LntorMetrics(keeper).collect()).values()))),
     )
 
 

@@ -3,7 +3,7 @@
 from markup import page, table
 
 from node.backend.api.wait_alarms import MAX_ALARMS
-from node.backend.wait_table import MAX_BACKOFF, Limit, Wait
+from node.backend.wait_table import MAX_BACKOFF, WaitKind, WaitLimit
 
 HEAD = f"""
 Every state in which a channel, payment, order, dial or sync waits for somebody else has a deadline, an action and an
@@ -36,8 +36,8 @@ TITLES = {
 
 def waits() -> str:
     parts = []
-    for subject in dict.fromkeys(wait.row.subject for wait in Wait):
-        rows = (_row(wait) for wait in Wait if wait.row.subject == subject)
+    for subject in dict.fromkeys(wait.row.subject for wait in WaitKind):
+        rows = (_row(wait) for wait in WaitKind if wait.row.subject == subject)
         parts += [
             f"## {TITLES[subject]}",
             table(("Wait", "Waiting for", "Deadline", "Action", "Alarm"), rows),
@@ -45,9 +45,9 @@ def waits() -> str:
     return page("Waits", HEAD, *parts)
 
 
-def _row(wait: Wait) -> tuple[str, ...]:
+def _row(wait: WaitKind) -> tuple[str, ...]:
     row = wait.row
-    alarm = f"after {row.alarm}" if isinstance(row.deadline, Limit) else f"{row.alarm} after the deadline"
-    alarm = "at once" if row.alarm == Limit() else alarm
+    alarm = f"after {row.alarm}" if isinstance(row.deadline, WaitLimit) else f"{row.alarm} after the deadline"
+    alarm = "at once" if row.alarm == WaitLimit() else alarm
     deadline = f"{row.deadline}{' *' * row.backs_off}"
     return f"`{wait.label}`", row.awaited, deadline, row.action, alarm + ", urgent" * row.is_urgent

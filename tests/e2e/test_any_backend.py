@@ -16,7 +16,7 @@ from node.cli import app
 from node.client import Client
 from node.errors import ErrorCode, Refused
 from node.rpc.errors import ApiError, OutcomeUnknown, Unauthorized, Unreachable
-from node.runtime.http.forwarding import Dialler
+from node.runtime.http.forwarding import LeaderConnector
 from node.runtime.membership.joining import join, parse_token
 
 pytestmark = pytest.mark.e2e
@@ -54,7 +54,7 @@ def test_only_a_backend_can_pass_calls_on(pair: Pair, tmp_path):
     join(token, tmp_path, "front")
 
     async def connect(directory) -> None:
-        (await Dialler(directory).connect(token.backends[0])).abort()
+        (await LeaderConnector(directory).connect(token.backends[0])).abort()
 
     asyncio.run(connect(pair.standby.directory / "cluster"))
     with pytest.raises((EOFError, ConnectionError)):

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from ports import free_port
 
-from lnsim.chain.server import ChainServer, ServerOptions
+from lnsim.chain.server import ChainServer, ChainServerOptions
 from lnsim.process.process import command
 from lnsim.process.waiting import wait_until
 
@@ -44,7 +44,7 @@ async def started(path):
 def chain(directory, config) -> ChainServer:
     (directory / "chain").mkdir(exist_ok=True)
     port = int(config["bitcoind"]["url"].rpartition(":")[2])
-    return ChainServer(time.time, ServerOptions(datadir=directory / "chain", rpc_port=port))
+    return ChainServer(time.time, ChainServerOptions(datadir=directory / "chain", rpc_port=port))
 
 
 async def readiness(config) -> tuple[int, str]:
@@ -58,7 +58,7 @@ async def readiness(config) -> tuple[int, str]:
         return 0, ""
 
 
-async def test_it_waits_for_its_bitcoind_and_goes_on_by_itself(tmp_path):
+async def test_a_backend_waits_for_bitcoind_and_then_starts(tmp_path):
     path, config = written(tmp_path)
     process = await started(path)
 
@@ -77,7 +77,7 @@ async def test_it_waits_for_its_bitcoind_and_goes_on_by_itself(tmp_path):
     assert b"bitcoind_is_there" in said
 
 
-async def test_an_alarm_says_what_keeps_it_from_starting(tmp_path):
+async def test_an_alarm_names_what_keeps_the_backend_from_starting(tmp_path):
     path, config = written(tmp_path)
     process = await started(path)
 
@@ -111,7 +111,7 @@ async def test_an_alarm_says_what_keeps_it_from_starting(tmp_path):
     assert process.returncode == 0
 
 
-async def test_it_can_be_stopped_while_it_waits(tmp_path):
+async def test_a_backend_can_be_stopped_while_it_waits_for_bitcoind(tmp_path):
     path, config = written(tmp_path)
     process = await started(path)
 
@@ -132,7 +132,7 @@ async def test_it_can_be_stopped_while_it_waits(tmp_path):
         ({"bitcoind": {"user": "me", "password": "x", "cookie_file": ""}}, "bitcoind: bitcoind refuses our"),
     ],
 )
-async def test_what_only_an_operator_can_mend_names_the_file_too(tmp_path, changes, words):
+async def test_a_configuration_error_names_the_file(tmp_path, changes, words):
     path, config = written(tmp_path)
     config |= changes | {"bitcoind": {**config["bitcoind"], **changes.get("bitcoind", {})}}
     path.write_bytes(msgspec.yaml.encode(config))

@@ -14,7 +14,7 @@ import pytest_asyncio
 
 from lnsim.chain.model import DEPTH
 from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 from node.cli import main
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
@@ -24,7 +24,7 @@ BLOCKS_TIMEOUT_S = 60.0
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(tmp_path_factory):
-    made = Cluster(tmp_path_factory.mktemp("run"), 1, ["alice"], lambda *_: None)
+    made = ManualCluster(tmp_path_factory.mktemp("run"), 1, ["alice"], lambda *_: None)
     try:
         await made.start()
         yield made
@@ -50,7 +50,7 @@ async def lnnode(cluster, *arguments, status=0):
     return said.strip()
 
 
-async def test_a_day(cluster):
+async def test_everyday_commands(cluster):
     (alice,) = cluster.peers
     place = f"{alice.node_id}@{alice.address}"
     assert cluster.node_id in await lnnode(cluster, "info")
@@ -154,7 +154,7 @@ async def test_several_channels_by_one_transaction(cluster):
     assert "PEER SAT" in await lnnode(cluster, "open", place, status=2)
 
 
-async def test_its_care_and_its_coins(cluster):
+async def test_maintenance_and_coin_control_commands(cluster):
     assert await lnnode(cluster, "alarms") == "no alarms"
     assert await lnnode(cluster, "closes") == "none"
     assert await lnnode(cluster, "htlcs") == "no pending HTLCs"

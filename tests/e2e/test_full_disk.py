@@ -13,7 +13,7 @@ from missing import missing
 
 from lnsim.peers.hub import HUB
 from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
@@ -41,7 +41,7 @@ def small_disk(tmp_path_factory):
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(small_disk):
     said = []
-    made = Cluster(small_disk, 2, ["payer", "payee"], lambda *what: said.append(what))
+    made = ManualCluster(small_disk, 2, ["payer", "payee"], lambda *what: said.append(what))
     try:
         await made.start()
         await build_network(made)
@@ -60,7 +60,7 @@ def fill(ballast) -> None:
     assert os.statvfs(ballast).f_bavail == 0
 
 
-async def test_a_disk_that_fills_under_payments_costs_nothing_but_time(cluster: Cluster):
+async def test_a_full_disk_under_payments_loses_no_funds(cluster: ManualCluster):
     backend, ballast = cluster.supervisor.children["backend"], cluster.directory / HUB / "ballast"
     ended = asyncio.get_running_loop().create_future()
 

@@ -7,7 +7,7 @@ from cluster_network import build_network
 from missing import missing
 
 from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
@@ -18,7 +18,7 @@ CARD = "document.querySelector('[data-id={}]')"
 async def cluster(tmp_path_factory):
     if program() is None:
         missing("chromium is not installed; run `make peers`")
-    made = Cluster(tmp_path_factory.mktemp("run"), 2, ["alice", "bob"], lambda *_: None)
+    made = ManualCluster(tmp_path_factory.mktemp("run"), 2, ["alice", "bob"], lambda *_: None)
     made.serve_page()
     try:
         await made.start()

@@ -6,18 +6,18 @@ import os
 import pytest
 from cluster_network import build_network
 
-from lnsim.peers.hub import HUB, Purse
+from lnsim.peers.hub import HUB, InitialUtxos
 from lnsim.process.process import command
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 
 pytestmark = pytest.mark.e2e
 
 
-class Keyed(Cluster):
+class Keyed(ManualCluster):
     """The key goes from the backend's seed to the frontends' file, or into their environment."""
 
     async def _start_hub(self) -> None:
-        await self.start_chain(dict.fromkeys((HUB, *(peer.name for peer in self.peers)), Purse()))
+        await self.start_chain(dict.fromkeys((HUB, *(peer.name for peer in self.peers)), InitialUtxos()))
         await self.start_backend({"handshakes": "frontend"})
         path = self.directory / "node.key"
         argv = [*command("lnnode"), "node-key", str(path), str(self.directory / "backend.yaml")]
@@ -31,7 +31,7 @@ class Keyed(Cluster):
         await self.start_frontend("f2", {"handshakes": "frontend", "node_key": {"provider": "env"}})
 
 
-async def test_peers_come_in_and_pay(tmp_path, monkeypatch):
+async def test_peers_connect_and_pay_with_the_node_key_on_the_frontend(tmp_path, monkeypatch):
     monkeypatch.setenv("NODE_PRIV_KEY", "")  # and as it was afterwards
     cluster = Keyed(tmp_path, 2, ["payer", "payee"], lambda *_: None)
     try:

@@ -8,9 +8,9 @@ from hub_traffic import paying
 
 from lnsim.peers.hub import peer_config
 from lnsim.process import process as cluster_process
-from lnsim.process.process import Child, command
+from lnsim.process.process import ChildProcess, command
 from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
@@ -20,7 +20,9 @@ TERM_S = 15.0
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(tmp_path_factory):
     said = []
-    made = Cluster(tmp_path_factory.mktemp("run"), 2, ["payer", "payee"], lambda *what: said.append(what))
+    made = ManualCluster(
+        tmp_path_factory.mktemp("run"), 2, ["payer", "payee"], lambda *what: said.append(what)
+    )
     try:
         await made.start()
         await build_network(made)
@@ -31,7 +33,7 @@ async def cluster(tmp_path_factory):
     assert made.supervisor.left_over() == 0
 
 
-async def test_a_frontend_is_killed_and_its_peers_pay_on_through_the_other(cluster: Cluster):
+async def test_a_frontend_is_killed_and_its_peers_pay_on_through_the_other(cluster: ManualCluster):
     async with paying(cluster) as traffic:
         held = await sessions(cluster)
         victim = held[cluster.peers[0].node_id]
@@ -45,7 +47,7 @@ async def test_a_frontend_is_killed_and_its_peers_pay_on_through_the_other(clust
         await traffic.settle(20)
 
 
-async def test_the_backend_is_killed_twice_and_every_channel_carries_on(cluster: Cluster, monkeypatch):
+async def test_the_backend_is_killed_twice_and_every_channel_carries_on(cluster: ManualCluster, monkeypatch):
     monkeypatch.setattr(cluster_process, "RESTART_PAUSE_S", 0.1)
     backend = cluster.supervisor.children["backend"]
     async with paying(cluster) as traffic:
@@ -60,12 +62,12 @@ async def test_the_backend_is_killed_twice_and_every_channel_carries_on(cluster:
             await traffic.settle(60)
 
 
-async def ends_in_time(child: Child) -> int | None:
+async def ends_in_time(child: ChildProcess) -> int | None:
     await child.stop(grace_s=TERM_S)
     return child._process.returncode
 
 
-async def test_sigterm_ends_every_kind_of_process_in_time_and_with_status_0(cluster: Cluster, tmp_path):
+async def test_sigterm_ends_every_kind_of_process_in_time_and_with_status_0(cluster: ManualCluster, tmp_path):
     await cluster.chain.call("createwallet", "alone")
     config = peer_config(tmp_path, "alone", cluster.endpoint, 1.0)
     path = tmp_path / "alone.yaml"

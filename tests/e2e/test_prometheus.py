@@ -14,7 +14,7 @@ import pytest_asyncio
 from missing import installed
 from ports import free_port
 
-from lnsim.peers.hub import Hub, Purse
+from lnsim.peers.hub import InitialUtxos, NodeUnderTest
 from lnsim.process.waiting import wait_until
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
@@ -102,11 +102,11 @@ async def scraped(tmp_path_factory):
     """A backend, two frontends, and a Prometheus that has heard of all three."""
     installed("prometheus")
     directory = tmp_path_factory.mktemp("run")
-    hub = Hub(directory, 2, lambda *_: None)
+    hub = NodeUnderTest(directory, 2, lambda *_: None)
     ports = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     prometheus = None
     try:
-        await hub.start_chain({HUB: Purse()})
+        await hub.start_chain({HUB: InitialUtxos()})
         await hub.start_backend({"admin": ports[0]})
         for name, admin in zip(hub.frontends, ports[1:], strict=True):
             await hub.start_frontend(name, {"admin": admin})
@@ -146,7 +146,7 @@ async def test_every_query_is_one_that_prometheus_understands(scraped):
         assert (await prometheus.ask("query", query=query)).get("resultType") == "vector", query
 
 
-async def test_a_healthy_cluster_raises_no_alarm_that_pages(scraped):
+async def test_a_healthy_cluster_raises_no_paging_alert(scraped):
     _, prometheus, _ = scraped
     alerts = (await prometheus.ask("alerts"))["alerts"]
     loud = [each for each in alerts if each["labels"]["severity"] == "page" and each["state"] == "firing"]

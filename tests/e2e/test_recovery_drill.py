@@ -10,10 +10,10 @@ import pytest
 from cluster_network import build_network
 
 from lnsim.chain.chain_control import over_rpc
-from lnsim.peers.hub import HUB, Purse
+from lnsim.peers.hub import HUB, InitialUtxos
 from lnsim.process.process import command
 from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 
 pytestmark = pytest.mark.e2e
 
@@ -29,13 +29,13 @@ def drill() -> list[str]:
     return COMMAND.findall(MANUAL.read_text().partition("## Recover from a frontend")[0])
 
 
-class Site(Cluster):
+class Site(ManualCluster):
     """A host that was configured by hand, on bitcoind's wallet: /var/lib/lnnode and /etc/lnnode are the test's."""
 
     async def _start_hub(self) -> None:
         self.safe = self.directory / "elsewhere"
         self.safe.mkdir()
-        await self.start_chain(dict.fromkeys((HUB, *PEERS), Purse()))
+        await self.start_chain(dict.fromkeys((HUB, *PEERS), InitialUtxos()))
         await self.start_units()
 
     async def start_units(self) -> None:
@@ -98,7 +98,7 @@ async def test_every_balance_is_back_after_the_drill(tmp_path) -> None:
     assert site.supervisor.left_over() == 0
 
 
-async def test_without_the_backup_a_peer_brings_it(tmp_path) -> None:
+async def test_peer_storage_restores_the_channels_without_a_backup_file(tmp_path) -> None:
     *_, ask = drill()
     site = Site(tmp_path, 1, PEERS, lambda *_: None)
     try:

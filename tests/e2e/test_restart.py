@@ -14,7 +14,7 @@ from idle_sessions import BACK_S, IDLE, adopted, idle_peers, still_pinged
 
 from lnsim.process import process as cluster_process
 from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
@@ -24,7 +24,7 @@ async def cluster(tmp_path_factory):
     said = []
     limits = {"max_peers_without_channels": 2 * IDLE}
     directory = tmp_path_factory.mktemp("restart")
-    made = Cluster(directory, 2, ["payer", "payee"], lambda *what: said.append(what), limits)
+    made = ManualCluster(directory, 2, ["payer", "payee"], lambda *what: said.append(what), limits)
     try:
         await made.start()
         await build_network(made)
@@ -35,7 +35,7 @@ async def cluster(tmp_path_factory):
     assert made.supervisor.left_over() == 0
 
 
-async def has_gone(cluster: Cluster, restarts: int) -> None:
+async def has_gone(cluster: ManualCluster, restarts: int) -> None:
     backend = cluster.supervisor.children["backend"]
 
     async def back() -> bool:
@@ -44,7 +44,7 @@ async def has_gone(cluster: Cluster, restarts: int) -> None:
     await wait_until(back, BACK_S, "the backend is up again")
 
 
-async def resumed_s(cluster: Cluster, traffic) -> float:
+async def resumed_s(cluster: ManualCluster, traffic) -> float:
     """How long after the backend was back the next payment settled."""
     began_s, settled = time.monotonic(), traffic.settled
 
@@ -55,7 +55,7 @@ async def resumed_s(cluster: Cluster, traffic) -> float:
     return time.monotonic() - began_s
 
 
-async def test_a_planned_restart_closes_no_session_and_payments_go_on(cluster: Cluster):
+async def test_a_planned_restart_closes_no_session_and_payments_go_on(cluster: ManualCluster):
     async with idle_peers(cluster) as (swarm, figures), paying(cluster) as traffic:
         held = await sessions(cluster)
         backend = cluster.supervisor.children["backend"]
@@ -82,7 +82,9 @@ async def test_a_planned_restart_closes_no_session_and_payments_go_on(cluster: C
     )
 
 
-async def test_a_killed_backend_closes_no_idle_session_and_payments_go_on(cluster: Cluster, monkeypatch):
+async def test_a_killed_backend_closes_no_idle_session_and_payments_go_on(
+    cluster: ManualCluster, monkeypatch
+):
     monkeypatch.setattr(cluster_process, "RESTART_PAUSE_S", 0.1)
     backend = cluster.supervisor.children["backend"]
     async with idle_peers(cluster) as (swarm, figures), paying(cluster) as traffic:

@@ -15,10 +15,10 @@ from idle_sessions import IDLE, adopted, idle_peers, still_pinged
 from postgres_server import Server
 
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, bitcoind_config
-from lnsim.process.api_client import NodeApi
-from lnsim.process.process import Child, command
+from lnsim.process.api_client import NodeApiClient
+from lnsim.process.process import ChildProcess, command
 from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 from node.client import AsyncClient
 from node.rpc.errors import Unreachable
 
@@ -37,10 +37,10 @@ class Active:
 
     async def call(self, name, **arguments):
         directory = self._cluster.directory / self._cluster.leader
-        return await NodeApi(f"unix:{directory / 'api.sock'}").call(name, **arguments)
+        return await NodeApiClient(f"unix:{directory / 'api.sock'}").call(name, **arguments)
 
 
-class Pair(Cluster):
+class Pair(ManualCluster):
     """The hub has two backends; each has a data_dir of its own, and the seed is in both."""
 
     def __init__(self, directory, url, report) -> None:
@@ -57,7 +57,7 @@ class Pair(Cluster):
         shutil.copy(self.directory / "one" / "seed", self.directory / "two" / "seed")
         await self.start_one("two", "--standby")
 
-    async def start_one(self, name, *options) -> Child:
+    async def start_one(self, name, *options) -> ChildProcess:
         config = {
             "data_dir": str(self.directory / name),
             "database": self.url,
@@ -69,7 +69,7 @@ class Pair(Cluster):
             "channels": {"max_peers_without_channels": 2 * IDLE},
             "log": {"level": "info"},
         }
-        child = Child(
+        child = ChildProcess(
             name, [*command("lnnode"), "backend", self.write(name, config), *options], self.directory
         )
         self.supervisor.children[name] = child
@@ -185,9 +185,7 @@ async def test_idle_peers_do_not_notice_that_the_standby_leads(pair: Pair, how):
     await pair.rejoin(gone)
 
 
-async def test_a_leader_that_froze_and_wakes_up_replaced_stores_nothing_says_nothing_and_ends(
-    pair: Pair, server
-):
+async def test_a_frozen_leader_that_was_replaced_is_fenced_and_exits(pair: Pair, server):
     async with paying(pair) as traffic:
         frozen = pair.leader
         child, began_s = pair.supervisor.children[frozen], now_s()
@@ -217,9 +215,7 @@ async def passed(seconds: float) -> None:
     await wait_until(long_enough, seconds + 10, "time passes")
 
 
-async def test_the_database_is_away_for_longer_than_a_term_and_all_goes_on_when_it_is_back(
-    pair: Pair, server
-):
+async def test_the_cluster_survives_a_database_outage_longer_than_the_lease(pair: Pair, server):
     async with paying(pair) as traffic:
         leader = pair.leader
         await asyncio.to_thread(server.stop, "immediate")
@@ -235,7 +231,7 @@ async def test_the_database_is_away_for_longer_than_a_term_and_all_goes_on_when_
         await pair.rejoin(leader)
 
 
-async def test_the_database_stands_still_and_all_goes_on_when_it_moves(pair: Pair, server):
+async def test_the_cluster_survives_a_frozen_database(pair: Pair, server):
     """It neither answers nor refuses: what was asked of it hangs."""
     async with paying(pair) as traffic:
         leader = pair.leader

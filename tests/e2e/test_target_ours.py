@@ -72,7 +72,7 @@ def node(chain, tmp_path):
         yield it
 
 
-def test_a_node_of_ours_that_was_there_before(chain, node, tmp_path):
+def test_a_run_targets_an_already_running_node_of_ours(chain, node, tmp_path):
     path = tmp_path / "everything.yaml"
     path.write_text(SCENARIO)
     target = f"{node['node_id']}@{node['listen']}"

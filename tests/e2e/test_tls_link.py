@@ -9,13 +9,13 @@ import pytest_asyncio
 from cluster_network import build_network, sessions
 
 from lnsim.peers.hub import peer_config
-from lnsim.process.api_client import CallFailed, NodeApi
+from lnsim.process.api_client import CallFailed, NodeApiClient
 from lnsim.process.ports import ReservedPort
 from lnsim.process.process import command
 from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
-from node.runtime.http.api_client import Api, call
-from node.runtime.tls.certificates import Role, read_certificate, revocations
+from lnsim.stages.cluster.cluster import ManualCluster
+from node.runtime.http.api_client import ApiAccess, call
+from node.runtime.tls.certificates import MemberRole, read_certificate, revocations
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(tmp_path_factory):
     said = []
-    made = Cluster(
+    made = ManualCluster(
         tmp_path_factory.mktemp("run"), 2, ["payer", "payee"], lambda *what: said.append(what), tls=True
     )
     try:
@@ -36,22 +36,22 @@ async def cluster(tmp_path_factory):
     assert made.supervisor.left_over() == 0
 
 
-async def pays(cluster: Cluster) -> bool:
+async def pays(cluster: ManualCluster) -> bool:
     payer, payee = cluster.peers
     result = await payer.call("keysend", node_id=payee.node_id, amount_msat=50_000, timeout_s=30)
     return result["status"] == "settled"
 
 
-async def test_peers_pay_through_a_link_of_tls(cluster: Cluster):
+async def test_peers_pay_through_a_link_of_tls(cluster: ManualCluster):
     assert await pays(cluster)
     links = (await cluster.api.call("getinfo"))["frontends"]
     assert sorted(link["id"] for link in links) == ["f1", "f2"]
 
 
-async def test_a_standalone_nodes_api_takes_no_password_in_clear(cluster: Cluster, tmp_path):
+async def test_a_standalone_nodes_api_takes_no_password_in_clear(cluster: ManualCluster, tmp_path):
     await cluster.chain.call("createwallet", "alone")
     config = peer_config(tmp_path, "alone", cluster.endpoint, 1.0)
-    tls = cluster.certificates.section("alone", Role.BACKEND)
+    tls = cluster.certificates.section("alone", MemberRole.BACKEND)
     port = ReservedPort("127.0.0.1")
     config["backend"] |= {
         "api": f"127.0.0.1:{port.number}",
@@ -63,14 +63,16 @@ async def test_a_standalone_nodes_api_takes_no_password_in_clear(cluster: Cluste
     path = tmp_path / "alone.yaml"
     path.write_bytes(msgspec.yaml.encode(config))
     started = await cluster.supervisor.start("alone", [*command("lnnode"), "standalone", str(path)])
-    api = Api(started.ready["api"], "sesame", tls["authority"])
+    api = ApiAccess(started.ready["api"], "sesame", tls["authority"])
     assert (await asyncio.to_thread(call, api, "getinfo"))["alias"] == "alone"
     with pytest.raises(CallFailed):
-        await NodeApi(api.address, "sesame").call("getinfo")
+        await NodeApiClient(api.address, "sesame").call("getinfo")
     await cluster.supervisor.stop(["alone"])
 
 
-async def test_a_frontend_that_is_revoked_while_it_runs_is_out_and_its_peers_go_elsewhere(cluster: Cluster):
+async def test_a_frontend_that_is_revoked_while_it_runs_is_out_and_its_peers_go_elsewhere(
+    cluster: ManualCluster,
+):
     held = await sessions(cluster)
     victim = held[cluster.peers[0].node_id]
     (other,) = {"f1", "f2"} - {victim}

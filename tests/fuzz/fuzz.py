@@ -21,7 +21,7 @@ with atheris.instrument_imports(include=["node"]):
     from fuzz_links import links
 
     from node.bitcoin.block import parse_block, parse_transaction, serialize_transaction
-    from node.bitcoin.transaction import Input, Output, parse, txid, weight
+    from node.bitcoin.transaction import TxIn, TxOut, parse, txid, weight
     from node.channel import events as ev
     from node.channel.onchain.claims import claims
     from node.channel.onchain.losses import lost_sat
@@ -58,9 +58,9 @@ def spends(data: bytes) -> None:
         witness = [
             draw.ConsumeBytes(draw.PickValueInList(sizes)) for _ in range(draw.ConsumeIntInRange(0, 5))
         ]
-        inputs.append(Input(name, place, draw.ConsumeUInt(4), witness=tuple(witness)))
+        inputs.append(TxIn(name, place, draw.ConsumeUInt(4), witness=tuple(witness)))
     outputs = [
-        Output(draw.ConsumeUInt(4), draw.ConsumeBytes(draw.PickValueInList([0, 22, 34])))
+        TxOut(draw.ConsumeUInt(4), draw.ConsumeBytes(draw.PickValueInList([0, 22, 34])))
         for _ in range(draw.ConsumeIntInRange(1, 4))
     ]
     tx = serialize_transaction(2, inputs, outputs, draw.ConsumeUInt(4))
@@ -70,7 +70,7 @@ def spends(data: bytes) -> None:
         assert lost_sat(channel, event) >= 0
         channel, _ = step(channel, event, keys, policy)
     for blocks in (1, 7, 200):
-        channel, _ = step(channel, ev.Block(height + blocks), keys, policy)
+        channel, _ = step(channel, ev.NewBlock(height + blocks), keys, policy)
     claims(channel, keys)
 
 
@@ -80,17 +80,15 @@ def closes(data: bytes) -> None:
     channel, keys, policy = LIVES[draw.ConsumeIntInRange(0, len(LIVES) - 1)]
     if channel.funding is None:
         return
-    spent = Input(
-        channel.funding.txid, channel.funding.output_index, draw.ConsumeUInt(4), witness=(b"", b"s")
-    )
-    paid = [Output(draw.ConsumeUInt(4), draw.ConsumeBytes(34)) for _ in range(draw.ConsumeIntInRange(1, 4))]
+    spent = TxIn(channel.funding.txid, channel.funding.output_index, draw.ConsumeUInt(4), witness=(b"", b"s"))
+    paid = [TxOut(draw.ConsumeUInt(4), draw.ConsumeBytes(34)) for _ in range(draw.ConsumeIntInRange(1, 4))]
     tx = serialize_transaction(2, [spent], paid, draw.ConsumeUInt(4))
     height = channel.height + draw.ConsumeIntInRange(0, 1)
     for event in (
         ev.FundingSpent(tx, height),
-        ev.RevokedFound((), b""),
-        ev.Block(height + 7),
-        ev.Block(height + 300),
+        ev.RevocationLogLoaded((), b""),
+        ev.NewBlock(height + 7),
+        ev.NewBlock(height + 300),
     ):
         channel, _ = step(channel, event, keys, policy)
     claims(channel, keys)
@@ -106,7 +104,7 @@ def messages(data: bytes) -> None:
     except MalformedMessage:
         return
     if isinstance(message, codec.Message):
-        step(channel, ev.Received(message), keys, policy)
+        step(channel, ev.MessageReceived(message), keys, policy)
 
 
 STRANGERS = (

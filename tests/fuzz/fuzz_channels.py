@@ -5,7 +5,7 @@ from channel_pair import ANCHORS, FEERATES, HEIGHT, STATIC, Pair, preimage
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.commitments import published
-from node.channel.onchain.spends import revoked_unread
+from node.channel.onchain.spends import breach_awaiting_log
 from node.channel.step import step
 
 
@@ -43,9 +43,9 @@ def closed_channels():
         alice.do(ev.Fulfill(0, preimage(2)))
         for tx in (published(alice.channel, alice.keys), published(bob.channel, bob.keys), revoked):
             channel, _ = step(alice.channel, ev.FundingSpent(tx, HEIGHT + 10), alice.keys, alice.policy)
-            if revoked_unread(channel) is not None:
-                gone = tuple(effect.data for effect in alice.told(fx.StoreGone))
-                channel, _ = step(channel, ev.RevokedFound(gone, b""), alice.keys, alice.policy)
+            if breach_awaiting_log(channel) is not None:
+                gone = tuple(effect.data for effect in alice.told(fx.StoreRevocationLog))
+                channel, _ = step(channel, ev.RevocationLogLoaded(gone, b""), alice.keys, alice.policy)
             found.append((channel, alice.keys, alice.policy))
     return found
 
@@ -69,6 +69,6 @@ def said():
     pair.settle()
     pair.fulfill(pair.bob, ids[0])
     pair.fail(pair.alice, ids[1])
-    pair.alice.do(ev.Shutdown(5, b"", FEERATES))
+    pair.alice.do(ev.StartMutualClose(5, b"", FEERATES))
     pair.settle()
     return pair.said

@@ -46,16 +46,16 @@ def _frame(draw: atheris.FuzzedDataProvider) -> bytes:
     if kind == 5:
         return draw.ConsumeBytes(20)
     held = m.HeldSession(number, NODE_ID, INIT, "1.2.3.4:5", count, count, draw.ConsumeIntInRange(0, 5))
-    messages: tuple[m.Control, ...] = (
+    messages: tuple[m.ControlMessage, ...] = (
         HELLO,
-        m.Beat(number, count),
-        m.Acks(((number, count), (number, draw.ConsumeInt(8)))),
+        m.Heartbeat(number, count),
+        m.SessionAcks(((number, count), (number, draw.ConsumeInt(8)))),
         m.HandshakeStarted(number, "1.2.3.4:5", draw.ConsumeBytes(50)),
-        m.HandshakeDone(number, "1.2.3.4:5", NODE_ID if count else draw.ConsumeBytes(33)),
-        m.Act(number, draw.ConsumeBytes(66), count or None),
+        m.LocalHandshakeDone(number, "1.2.3.4:5", NODE_ID if count else draw.ConsumeBytes(33)),
+        m.HandshakeAct(number, draw.ConsumeBytes(66), count or None),
         m.SessionReady(number, INIT, "1.2.3.4:5"),
         m.SessionEnded(number, draw.ConsumeUnicodeNoSurrogates(400)),
-        m.Present((held, held)[: count % 3], last=bool(count & 1)),
-        m.GraphWanted(draw.ConsumeInt(8)),
+        m.HeldSessions((held, held)[: count % 3], last=bool(count & 1)),
+        m.GraphRequest(draw.ConsumeInt(8)),
     )
     return frames.control(messages[kind - 6])

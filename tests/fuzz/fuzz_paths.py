@@ -8,13 +8,19 @@ from node.crypto import sphinx
 from node.crypto.blinding import blind
 from node.crypto.keys import public_key
 from node.errors import MalformedMessage, Refused
-from node.payment.blinded_order import with_usable_paths
 from node.payment.blinded_path import make_path
+from node.payment.builders import pay_blinded
 from node.payment.invoice_paths import decode_path, encode_path
-from node.payment.onion_messages import Delivered, Payload, build_message, extended, open_message
-from node.payment.order import pay_blinded
-from node.payment.path_entry import entered
-from node.payment.payment_path import PaymentPath
+from node.payment.onion_messages import (
+    OnionMessagePayload,
+    ReceivedOnionMessage,
+    build_message,
+    extended,
+    open_message,
+)
+from node.payment.path_entry import skip_own_hops
+from node.payment.payment_path import BlindedPaymentPath
+from node.payment.usable_paths import with_usable_paths
 from node.wire import codec
 from node.wire.blinding import BlindedPayInfo, EncryptedData, PaymentRelay
 from node.wire.bolt4 import OnionMessage
@@ -23,7 +29,7 @@ from node.wire.fields import encode_bigsize
 OURS, ONCE = b"\1" * 32, b"\3" * 32
 US, THEM = public_key(OURS), public_key(b"\2" * 32)
 NEXT = EncryptedData(next_node_id=THEM, payment_relay=PaymentRelay(40, 100, 1_000))
-PATH = PaymentPath(
+PATH = BlindedPaymentPath(
     make_path(ONCE, [(US, NEXT), (THEM, EncryptedData())]), BlindedPayInfo(1_000, 100, 58, 1, 10**9)
 )
 PAYMENT = pay_blinded(
@@ -60,8 +66,8 @@ def onion_messages(data: bytes) -> None:
     packet, _ = sphinx.build(ONCE, hops, b"", len(payload) + 100)
     with suppress(MalformedMessage, Refused):
         opened = open_message(OURS, OnionMessage(public_key(ONCE), packet))
-        if isinstance(opened, Delivered) and opened.reply_path is not None:
-            path, _ = entered(opened.reply_path, US, OURS, Names())
+        if isinstance(opened, ReceivedOnionMessage) and opened.reply_path is not None:
+            path, _ = skip_own_hops(opened.reply_path, US, OURS, Names())
             codec.encode(build_message(ONCE, extended(ONCE, [THEM], path), 66, data))
 
 
@@ -74,7 +80,7 @@ def invoice_paths(data: bytes) -> None:
         assert payment.blinded_paths[0].info.fee_msat(payment.amount_msat) <= payment.max_fee_msat
 
 
-_ONWARD, _REPLY = codec.encode_tlvs(NEXT), codec.encode_tlvs(Payload(reply_path=PATH.path))
+_ONWARD, _REPLY = codec.encode_tlvs(NEXT), codec.encode_tlvs(OnionMessagePayload(reply_path=PATH.path))
 TARGETS = (onion_messages, invoice_paths)
 SEEDS = {
     "onion_messages": [

@@ -14,16 +14,16 @@ from node.crypto.hashes import sha256
 from node.crypto.keys import public_key, sign_recoverable
 from node.errors import MalformedMessage, PeerFault, Refused
 from node.gossip import queries, sync
-from node.gossip.graph import Graph
-from node.gossip.validation import Verdict, check
+from node.gossip.graph import NetworkGraph
+from node.gossip.validation import GossipVerdict, check
 from node.payment import invoice
 from node.payment.blinded_path import make_path
 from node.payment.htlc import HtlcKey
-from node.payment.invoice_fields import HintHop
-from node.payment.relay import IncomingHtlc, Opened, decide, peel
+from node.payment.invoice_fields import Bolt11RouteHintHop
+from node.payment.relay import DecodedOnion, IncomingHtlc, decide, peel
 from node.peer.connection import NoiseConnection
-from node.peer.handshake import Initiator, Responder
-from node.peer.session import Session, SessionRules
+from node.peer.handshake import HandshakeInitiator, HandshakeResponder
+from node.peer.session import PeerSession, SessionParams
 from node.wire import bolt1, bolt7, codec
 from node.wire.addresses import decode_addresses
 from node.wire.blinding import BlindedPath, BlindedPayInfo, EncryptedData, PaymentConstraints, PaymentRelay
@@ -33,8 +33,8 @@ from node.wire.features import Features
 OURS, THEIRS, ONCE = b"\1" * 32, b"\2" * 32, b"\3" * 32
 MAX_PIECE = 200  # of what a socket gives at once
 HEIGHT = 800_000
-RULES = SessionRules(features=Features.of(), chain_hash=REGTEST)
-GRAPH = Graph(REGTEST)
+RULES = SessionParams(features=Features.of(), chain_hash=REGTEST)
+GRAPH = NetworkGraph(REGTEST)
 for _delta in generate(channels=40, nodes=12, seed=1):
     GRAPH.apply(_delta)
 
@@ -43,8 +43,8 @@ def connections(data: bytes) -> None:
     """Bytes in pieces of any size, to whom was dialled and to whom dialled; and behind a handshake that went well."""
     if not data:
         return
-    ours = NoiseConnection(Responder(OURS, ONCE))
-    dialled = NoiseConnection(Initiator(THEIRS, ONCE, public_key(OURS)))
+    ours = NoiseConnection(HandshakeResponder(OURS, ONCE))
+    dialled = NoiseConnection(HandshakeInitiator(THEIRS, ONCE, public_key(OURS)))
     place, size = 1, 1 + data[0] % MAX_PIECE
     if data[0] & 1:
         ours.receive(dialled.data_to_send())
@@ -62,7 +62,7 @@ def connections(data: bytes) -> None:
 
 def sessions(data: bytes) -> None:
     """Messages in their order, each with its length before it; and time that passes."""
-    session, now_s = Session(RULES, 0.0, 0.5), 0.0
+    session, now_s = PeerSession(RULES, 0.0, 0.5), 0.0
     while data:
         size, data = data[0], data[1:]
         message, data = data[:size], data[size:]
@@ -78,7 +78,7 @@ def sessions(data: bytes) -> None:
 
 def gossip(data: bytes) -> None:
     """Announcements, questions about the graph, answers to ours."""
-    assert check(GRAPH, data, TIMESTAMP) is not Verdict.ACCEPTED, "nobody signed this"
+    assert check(GRAPH, data, TIMESTAMP) is not GossipVerdict.ACCEPTED, "nobody signed this"
     try:
         message = codec.decode(data)
         match message:
@@ -89,9 +89,9 @@ def gossip(data: bytes) -> None:
             case bolt7.GossipTimestampFilter():
                 list(queries.matching(GRAPH, message))
             case bolt7.ReplyChannelRange() | bolt7.ReplyShortChannelIdsEnd():
-                asked = sync.Sync(chain_hash=message.chain_hash, extended=True)
-                asked, _ = sync.step(asked, sync.Start(), GRAPH, TIMESTAMP)
-                sync.step(asked, sync.Received(message), GRAPH, TIMESTAMP)
+                asked = sync.GossipSync(chain_hash=message.chain_hash, extended=True)
+                asked, _ = sync.step(asked, sync.StartQueries(), GRAPH, TIMESTAMP)
+                sync.step(asked, sync.ReplyReceived(message), GRAPH, TIMESTAMP)
             case bolt7.NodeAnnouncement():
                 decode_addresses(message.addresses)
             case _:
@@ -108,7 +108,9 @@ def onions(data: bytes) -> None:
     )
     peel(htlc, OURS)
     with suppress(MalformedMessage):
-        decide(htlc, Opened(codec.decode_tlvs(HopPayload, data), data or None, ONCE), HEIGHT, lambda *_: ())
+        decide(
+            htlc, DecodedOnion(codec.decode_tlvs(HopPayload, data), data or None, ONCE), HEIGHT, lambda *_: ()
+        )
     try:
         decode_failure(data)
     except MalformedMessage:
@@ -117,7 +119,7 @@ def onions(data: bytes) -> None:
 
 def blinded(data: bytes) -> None:
     """Paths as an invoice has them; and a hop's data and payload, correctly encrypted, since nobody gets in by luck."""
-    for field in (codec.Repeated(BlindedPath), codec.Repeated(BlindedPayInfo)):
+    for field in (codec.RepeatedField(BlindedPath), codec.RepeatedField(BlindedPayInfo)):
         with suppress(MalformedMessage):
             assert field.encode(field.decode(data, 0)[0]) == data
     flags, clear = sum(data[:1]), data[1:MAX_PIECE]
@@ -140,7 +142,7 @@ def blinded(data: bytes) -> None:
         onion=sphinx.build(THEIRS, [hop] * (1 if is_final else 2), bytes(32))[0],
         path_key=public_key(ONCE) if is_inside else None,
     )
-    if isinstance(opened := peel(htlc, OURS), Opened):
+    if isinstance(opened := peel(htlc, OURS), DecodedOnion):
         decide(htlc, opened, HEIGHT, lambda *_: ())
     passed_on = attribute(ONCE, len(data), data[:ATTRIBUTION_SIZE].ljust(ATTRIBUTION_SIZE), data)
     assert verify([ONCE, OURS], passed_on, wrap_failure(ONCE, data)).broken_at != 0
@@ -185,14 +187,14 @@ def _said() -> list[bytes]:
 
 def _invoices() -> list[str]:
     """Real ones, with all the fields that ours may have."""
-    hop = HintHop(
+    hop = Bolt11RouteHintHop(
         node_id=public_key(THEIRS),
         short_channel_id=1 << 40,
         fee_base_msat=1,
         fee_proportional_millionths=1,
         cltv_expiry_delta=80,
     )
-    plain = invoice.Invoice(
+    plain = invoice.Bolt11Invoice(
         network="regtest",
         timestamp_s=TIMESTAMP,
         amount_msat=1_000_000,

@@ -6,15 +6,15 @@ from chain_rpc import JsonRpc
 from peers import START_S, Peer
 from processes import WHERE, until
 
-from lnsim.peers.foreign.electrum import Electrum
+from lnsim.peers.foreign.electrum import ElectrumDriver
 
 FUNDS_BTC = 1
 
 
-class ElectrumPeer(Electrum, Peer):
+class ElectrumPeer(ElectrumDriver, Peer):
     def __init__(self, chain: JsonRpc, name: str = "electrum") -> None:
         Peer.__init__(self, chain, name)
-        Electrum.__init__(self, str(WHERE["electrum"]), name, self.child.directory, self.chain_at)
+        ElectrumDriver.__init__(self, str(WHERE["electrum"]), name, self.child.directory, self.chain_at)
 
     async def start(self) -> None:
         """With a confirmed coin of the chain's: mines a block."""

@@ -6,7 +6,7 @@ from typing import Self
 from chain_rpc import JsonRpc
 from processes import until
 
-from lnsim.chain.server import ChainServer, ServerOptions
+from lnsim.chain.server import ChainServer, ChainServerOptions
 
 MEMPOOL_S = 20
 
@@ -15,7 +15,9 @@ class Regtest:
     """`async with Regtest() as chain`: `chain.rpc` is what the drivers want."""
 
     def __init__(self) -> None:
-        self._server = ChainServer(time.time, ServerOptions(user="lnsim", password="lnsim", zmq_port=None))
+        self._server = ChainServer(
+            time.time, ChainServerOptions(user="lnsim", password="lnsim", zmq_port=None)
+        )
         self.rpc: JsonRpc
 
     async def __aenter__(self) -> Self:

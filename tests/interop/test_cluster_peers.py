@@ -82,7 +82,7 @@ async def test_an_unannounced_channel_pays_by_route_hint_and_alias(chain, ldk, c
     assert (await bob.pay(await alice.invoice(3_000_000))).fee_msat == FEES["base_msat"]
 
 
-async def test_we_relay_between_ldk_nodes_and_tell_what_is_wrong(chain, ldk, cluster):
+async def test_we_relay_between_ldk_nodes_and_return_the_right_failures(chain, ldk, cluster):
     """LDK -> us -> LDK and back; each failure code comes back as BOLT 4 says."""
     node = await cluster(fees=FEES)
     alice, bob = await ldk("alice"), await ldk("bob")

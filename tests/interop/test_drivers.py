@@ -5,7 +5,7 @@ import pytest
 from ldk_peer import hop
 from peers import PaymentFailed
 
-from lnsim.process.api_client import Unreachable
+from lnsim.process.api_client import CallUnanswered
 
 pytestmark = pytest.mark.interop
 
@@ -78,7 +78,7 @@ async def test_nothing_is_left_of_a_peer(chain, ldk, peers):
     alice, bob = await ldk("alice"), await ldk("bob")
     pids = [peer.child.process.pid for peer in (alice, bob)]
     bob.child.kill()
-    with pytest.raises(Unreachable, match="bob has ended"):
+    with pytest.raises(CallUnanswered, match="bob has ended"):
         await bob.event("never")
     await peers.aclose()
     assert not any(psutil.pid_exists(pid) for pid in pids)

@@ -24,7 +24,7 @@ async def test_ldk_pays_by_the_fees_that_a_channel_has_now(chain, ldk, cluster):
     await until(pays_more, 60, "LDK goes by the new fees, and minds no discount that it doesn't know")
 
 
-async def test_balance_goes_round_through_ldk(chain, ldk, cluster):
+async def test_a_circular_rebalance_through_ldk(chain, ldk, cluster):
     """LDK pays back by that channel with us in which it has the least that suffices, whichever we name."""
     node, alice = await cluster(), await ldk("alice")
     for push_msat in (300_000_000, 600_000_000):

@@ -76,7 +76,7 @@ async def test_ldk_relays_beside_our_node(chain, ldk):
     assert len(rows["relay"]) == 2
 
 
-async def test_who_is_not_there_is_one_line(ldk, tmp_path):
+async def test_an_unreachable_target_is_a_one_line_error(ldk, tmp_path):
     node = await ldk()
     for target, words in (
         (f"{node.node_id}@127.0.0.1:1", "nobody listens there"),

@@ -98,7 +98,7 @@ def test_the_same_run_with_its_peers_on_two_nodes(ray_address, tmp_path):
     assert not list(Path(tempfile.gettempdir()).glob("lnsim-ray-*"))
 
 
-def test_a_cluster_that_is_not_there_is_told(tmp_path):
+def test_a_missing_ray_cluster_is_reported(tmp_path):
     require("ray")
     done = lnsim_run(tmp_path / "far.yaml", "--ray", "127.0.0.1:1")
     assert done.returncode == 1

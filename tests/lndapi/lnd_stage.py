@@ -10,7 +10,7 @@ from lnsim.chain.model import DEPTH
 from lnsim.peers.hub import HUB
 from lnsim.process.process import command
 from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 
 CAPACITY_SAT = 2_000_000
 CHANNEL_TIMEOUT_S = 60.0
@@ -21,7 +21,7 @@ class Stage:
 
     def __init__(self, directory: Path, *others: str) -> None:
         self.directory = directory
-        self.cluster = Cluster(directory, 1, ["alice", *others], lambda *_: None)
+        self.cluster = ManualCluster(directory, 1, ["alice", *others], lambda *_: None)
         self.alice, *self.others = self.cluster.peers
 
     async def __aenter__(self):

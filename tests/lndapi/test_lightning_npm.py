@@ -59,7 +59,7 @@ async def client(stage):
     await process.wait()
 
 
-async def test_the_node(stage, client):
+async def test_node_info_calls(stage, client):
     info = await client("getWalletInfo")
     assert info["public_key"] == stage.cluster.node_id
     assert (info["active_channels_count"], info["is_synced_to_chain"]) == (1, True)
@@ -119,7 +119,7 @@ async def test_the_graph(stage, client):
     assert (await client("getForwards"))["forwards"] == []
 
 
-async def test_it_is_asked_about_a_forward(stage, client):
+async def test_the_htlc_interceptor(stage, client):
     buyer = Buyer(stage)
     asked = await client("subscribeToForwardRequests", until="forward_request")
     assert asked["hash"] == hashlib.sha256(buyer.preimage).hexdigest()
@@ -127,7 +127,7 @@ async def test_it_is_asked_about_a_forward(stage, client):
     buyer.paying.cancel()
 
 
-async def test_a_held_invoice(stage, client):
+async def test_a_hold_invoice(stage, client):
     secret = b"\11" * 32
     made = await client("createHodlInvoice", tokens=100, id=hashlib.sha256(secret).hexdigest())
     paying = asyncio.create_task(stage.alice.call("pay", bolt11=made["request"], timeout_s=30))

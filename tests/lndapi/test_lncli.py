@@ -34,7 +34,7 @@ async def lncli(stage, *words, role="admin", status=0):
     return json.loads(said) if said.startswith("{") else said
 
 
-async def test_it_looks_around(stage):
+async def test_lncli_read_commands(stage):
     info = await lncli(stage, "getinfo")
     assert info["identity_pubkey"] == stage.cluster.node_id
     (channel,) = (await lncli(stage, "listchannels"))["channels"]

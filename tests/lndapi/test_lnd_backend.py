@@ -7,13 +7,13 @@ from contextlib import AsyncExitStack, aclosing
 import pytest
 
 from lndapi import backend as backend_module
-from lndapi.backend import MAX_STREAMS, Backend
-from lndapi.errors import Code, Failed
+from lndapi.backend import MAX_STREAMS, BackendClient
+from lndapi.errors import GrpcCode, LndError
 from node.backend.api.commands import Commands
 from node.backend.api.server import ApiServer
-from node.errors import Already, Missing, Refused
+from node.errors import AlreadyDone, DoesNotExist, Refused
 from node.runtime.http.server import HttpServer
-from node.runtime.tls.certificates import Role, issue, new_authority
+from node.runtime.tls.certificates import MemberRole, issue, new_authority
 
 
 class FewCommands(Commands):
@@ -31,10 +31,10 @@ class FewCommands(Commands):
         return endless()
 
     async def cancel(self, *, payment_hash: str):
-        raise Already("it is cancelled")
+        raise AlreadyDone("it is cancelled")
 
     async def received(self, *, payment_hash: str):
-        raise Missing("no such payment")
+        raise DoesNotExist("no such payment")
 
     async def decode(self, *, bolt11: str):
         raise Refused("bolt11: is none")
@@ -48,7 +48,7 @@ async def place(request, tmp_path):
     if request.param == "tls":
         now = dt.datetime.now(dt.UTC)
         vouching = new_authority(now, 1)
-        backend = issue(vouching, "main", Role.BACKEND, now, 1)
+        backend = issue(vouching, "main", MemberRole.BACKEND, now, 1)
         for name, data in (("a", vouching.certificate), ("c", backend.certificate), ("k", backend.key)):
             (tmp_path / name).write_bytes(data)
         tls, authority = (str(tmp_path / "c"), str(tmp_path / "k")), str(tmp_path / "a")
@@ -59,39 +59,39 @@ async def place(request, tmp_path):
 
 
 async def code(backend, name, **arguments):
-    with pytest.raises(Failed) as failed:
+    with pytest.raises(LndError) as failed:
         await backend(name, **arguments)
     return failed.value.code
 
 
-async def test_it_answers_and_refuses(place):
-    async with Backend(*place) as backend:
+async def test_the_backend_client_returns_results_and_errors(place):
+    async with BackendClient(*place) as backend:
         assert await backend("getinfo") == {"node_id": "02"}
-        assert await code(backend, "cancel", payment_hash="") is Code.ALREADY_EXISTS
-        assert await code(backend, "received", payment_hash="") is Code.NOT_FOUND
-        assert await code(backend, "decode", bolt11="") is Code.INVALID_ARGUMENT
+        assert await code(backend, "cancel", payment_hash="") is GrpcCode.ALREADY_EXISTS
+        assert await code(backend, "received", payment_hash="") is GrpcCode.NOT_FOUND
+        assert await code(backend, "decode", bolt11="") is GrpcCode.INVALID_ARGUMENT
 
 
-async def test_a_wrong_password_is_not_a_node_that_is_away(place):
+async def test_a_wrong_password_is_not_reported_as_unavailable(place):
     address, _, authority = place
-    async with Backend(address, "guess", authority) as backend:
-        assert await code(backend, "getinfo") is Code.PERMISSION_DENIED
+    async with BackendClient(address, "guess", authority) as backend:
+        assert await code(backend, "getinfo") is GrpcCode.PERMISSION_DENIED
 
 
 async def test_streams_are_limited_and_take_no_connection_from_calls(place, monkeypatch):
     monkeypatch.setattr(backend_module, "MAX_CONNECTIONS", 1)
-    async with Backend(*place) as backend, AsyncExitStack() as streams:
+    async with BackendClient(*place) as backend, AsyncExitStack() as streams:
         for _ in range(MAX_STREAMS):
             await anext(await streams.enter_async_context(aclosing(backend.lines("events"))))
-        with pytest.raises(Failed, match="streams of this kind"):
+        with pytest.raises(LndError, match="streams of this kind"):
             await anext(backend.lines("events"))
         assert await backend("getinfo") == {"node_id": "02"}
 
 
-async def test_nobody_is_there(tmp_path):
-    async with Backend(f"unix:{tmp_path / 'nobody'}") as backend:
-        assert await code(backend, "getinfo") is Code.UNAVAILABLE
-        with pytest.raises(Failed, match="ask again"):
+async def test_an_unreachable_backend_is_reported(tmp_path):
+    async with BackendClient(f"unix:{tmp_path / 'nobody'}") as backend:
+        assert await code(backend, "getinfo") is GrpcCode.UNAVAILABLE
+        with pytest.raises(LndError, match="ask again"):
             await backend("withdraw")
 
 
@@ -101,12 +101,12 @@ async def test_a_call_whose_answer_is_lost_is_not_to_be_repeated_blindly(tmp_pat
         writer.close()
 
     path = tmp_path / "api.sock"
-    async with await asyncio.start_unix_server(dies, path), Backend(f"unix:{path}") as backend:
-        with pytest.raises(Failed, match="may have been carried out") as failed:
+    async with await asyncio.start_unix_server(dies, path), BackendClient(f"unix:{path}") as backend:
+        with pytest.raises(LndError, match="may have been carried out") as failed:
             await backend("withdraw")
-    assert failed.value.code is Code.UNAVAILABLE
+    assert failed.value.code is GrpcCode.UNAVAILABLE
 
 
-def test_an_authority_that_is_not_there(tmp_path):
+def test_a_missing_ca_file_is_refused(tmp_path):
     with pytest.raises(Refused, match="api_authority"):
-        Backend("127.0.0.1:1", authority=str(tmp_path / "nowhere"))
+        BackendClient("127.0.0.1:1", authority=str(tmp_path / "nowhere"))

@@ -3,15 +3,15 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from lndapi.handlers import terms
+from lndapi.handlers import request_fields
 
 VECTOR = json.loads((Path(__file__).parents[1] / "vectors" / "blip39_invoice.json").read_bytes())
 
 
 def test_a_blinded_path_is_shown_as_decodepayreq_has_it():
-    path, _ = terms.decoded(VECTOR["invoice"]).blinded_paths
+    path, _ = request_fields.decoded(VECTOR["invoice"]).blinded_paths
 
-    shown = terms.shown_path(replace(path, info=replace(path.info, features=b"\2\0")))
+    shown = request_fields.shown_path(replace(path, info=replace(path.info, features=b"\2\0")))
 
     assert (shown.base_fee_msat, shown.proportional_fee_rate, shown.total_cltv_delta) == (40, 20, 130)
     assert (shown.htlc_min_msat, shown.htlc_max_msat, list(shown.features)) == (2, 100, [9])

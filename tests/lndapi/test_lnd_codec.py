@@ -5,8 +5,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from protobuf_messages import messages
 
-from lndapi.codec.plain import from_plain, to_plain
-from lndapi.errors import Failed
+from lndapi.codec.json_mapping import from_plain, to_plain
+from lndapi.errors import LndError
 from lndapi.protos import invoices_pb2
 from lndapi.protos import lightning_pb2 as ln
 
@@ -56,10 +56,10 @@ def test_clients_write_json_in_many_ways():
     ],
 )
 def test_a_wrong_field_is_named(asked, named):
-    with pytest.raises(Failed, match=named):
+    with pytest.raises(LndError, match=named):
         from_plain(ln.Invoice, asked)
 
 
 def test_two_fields_of_a_oneof_are_refused():
-    with pytest.raises(Failed, match=r"fee_limit\.fixed and fee_limit\.percent"):
+    with pytest.raises(LndError, match=r"fee_limit\.fixed and fee_limit\.percent"):
         from_plain(ln.QueryRoutesRequest, {"fee_limit": {"fixed": 1, "percent": 2}})

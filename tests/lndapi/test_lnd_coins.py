@@ -2,10 +2,10 @@
 
 import pytest
 
+from lndapi.events import EventFanout
 from lndapi.handlers.channels import open_channel_sync
 from lndapi.handlers.wallet import send_coins
-from lndapi.news import News
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos.lightning_pb2 import OpenChannelRequest, OutPoint, SendCoinsRequest
 
 PEER = b"\2" * 33
@@ -32,8 +32,8 @@ class Backend:
         ),
     ],
 )
-async def test_the_node_hears_which_coins_and_which_fee(handler, request_):
+async def test_coin_selection_and_feerate_reach_the_node(handler, request_):
     backend = Backend()
-    await handler(Node(backend, News(backend)), request_)
+    await handler(HandlerContext(backend, EventFanout(backend)), request_)
     assert backend.asked["coins"] == [f"{'ab' * 32}:1"]
     assert backend.asked["feerate_per_kw"] == 750

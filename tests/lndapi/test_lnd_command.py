@@ -10,7 +10,7 @@ from node.runtime import logs
 from node.runtime.config.model import LogConfig
 
 
-def test_a_missing_extra_is_told_though_no_node_answers(tmp_path, monkeypatch):
+def test_a_missing_extra_is_reported_without_a_running_node(tmp_path, monkeypatch):
     """Only once there was a node did it say so: the operator had left by then."""
     monkeypatch.delitem(sys.modules, "lndapi.rpc", raising=False)
     monkeypatch.setitem(sys.modules, "grpc", None)

@@ -80,7 +80,7 @@ async def test_we_answer_as_lnd_does(name, tmp_path):
         pytest.fail("\n".join(map(str, unexplained)), pytrace=False)
 
 
-def test_the_story_makes_every_served_call():
+def test_the_comparison_makes_every_served_call():
     """A chapter names its calls in `story.step(label, call)` and `story.stream(call)`, or in a table for them."""
     trees = [ast.parse(inspect.getsource(chapter)) for chapter in CHAPTERS.values()]
     texts = {node.value for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Constant)}

@@ -12,8 +12,8 @@ from structlog.testing import capture_logs
 
 from lndapi.calls import SERVED
 from lndapi.codec.declaration import slots
-from lndapi.errors import Code, Failed
-from lndapi.fields import Rule
+from lndapi.errors import GrpcCode, LndError
+from lndapi.fields import FieldRule
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.table import CALLS
 
@@ -69,7 +69,7 @@ def attributes_read(thing, seen):
 @every_call
 def test_a_field_that_is_declared_as_read_is_read(call):
     read = attributes_read(call.handler, set())
-    declared = [path for path, _ in leaves(call.request) if call.fields.rule(path)[0] is Rule.READ]
+    declared = [path for path, _ in leaves(call.request) if call.fields.rule(path)[0] is FieldRule.READ]
     assert [path for path in declared if not set(path.split(".")) <= read] == []
 
 
@@ -80,16 +80,16 @@ async def test_any_other_field_is_refused_before_the_handler_runs(call):
 
     for path, arguments in leaves(call.request):
         request = call.request(**arguments)
-        if call.fields.rule(path)[0] is not Rule.REFUSE:
+        if call.fields.rule(path)[0] is not FieldRule.REFUSE:
             call.fields.check(request)
             continue
         if call.hears:
             refused = anext(call._checked(only(request)))
         else:
             refused = anext(call.stream(None, request)) if call.streams else call.answer(None, request)
-        with pytest.raises(Failed) as failed:
+        with pytest.raises(LndError) as failed:
             await refused
-        assert failed.value.code is Code.UNIMPLEMENTED
+        assert failed.value.code is GrpcCode.UNIMPLEMENTED
         assert path.startswith(failed.value.text.partition(":")[0])
 
 
@@ -126,10 +126,10 @@ def test_defaults_that_a_client_spells_out_are_accepted():
     check = SERVED["lnrpc.Lightning.OpenChannelSync"].fields.check
     check(ln.OpenChannelRequest(funding_shim={"psbt_shim": {}}))
     check(ln.OpenChannelRequest.FromString(FIELD_999 + b"\0"))
-    with pytest.raises(Failed, match=r"^funding_shim"):
+    with pytest.raises(LndError, match=r"^funding_shim"):
         check(ln.OpenChannelRequest(funding_shim={"psbt_shim": {"no_publish": True}}))
 
 
 def test_an_enum_value_of_a_later_lnd_is_refused():
-    with pytest.raises(Failed, match=r"^type: one of WITNESS_PUBKEY_HASH"):
+    with pytest.raises(LndError, match=r"^type: one of WITNESS_PUBKEY_HASH"):
         SERVED["lnrpc.Lightning.NewAddress"].fields.check(ln.NewAddressRequest(type=99))

@@ -78,7 +78,7 @@ async def test_a_gateway_sells_a_preimage(stage, calls):
     assert await ended(call) is grpc.StatusCode.OK
 
 
-async def test_who_answers_nonsense_is_asked_again(stage, calls):
+async def test_a_forward_is_sent_again_after_an_invalid_interceptor_response(stage, calls):
     call, buyer = calls(), Buyer(stage)
     forward = await buyer.asked_about(call)
     assert await calls().details() == "interceptor already exists"

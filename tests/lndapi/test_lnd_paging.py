@@ -7,7 +7,7 @@ from lndapi.handlers import forwarding_history as forwards
 from lndapi.handlers import paging
 from lndapi.handlers.forwarding_history import forwarding_history
 from lndapi.handlers.payment_history import list_payments
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos.lightning_pb2 import ForwardingHistoryRequest, ListPaymentsRequest
 
 US = 1_000_000
@@ -47,7 +47,7 @@ async def ask(name, *, after=None, before=None, count, skip=0, settled=False, in
 def node(monkeypatch):
     monkeypatch.setattr(paging, "MAX_LISTED", 4)
     monkeypatch.setattr(forwards, "PAGE", 4)
-    return Node(ask, None)
+    return HandlerContext(ask, None)
 
 
 async def times(node, **request):
@@ -68,7 +68,7 @@ async def test_payments_forwards_and_backwards(node):
 
 
 @pytest.mark.parametrize(("newest", "expected"), [(False, [9, 10, 11]), (True, [12, 13, 14])])
-async def test_a_span_of_time_is_asked_of_the_node(newest, expected):
+async def test_a_time_range_is_passed_to_the_node(newest, expected):
     answers = []
 
     async def counting(name, **arguments):
@@ -76,7 +76,9 @@ async def test_a_span_of_time_is_asked_of_the_node(newest, expected):
         return answers[-1]
 
     span = {"creation_date_start": 9, "creation_date_end": 14}
-    assert (await times(Node(counting, None), max_payments=3, reversed=newest, **span))[0] == expected
+    assert (await times(HandlerContext(counting, None), max_payments=3, reversed=newest, **span))[
+        0
+    ] == expected
     assert list(map(len, answers)) == [3]
 
 

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 from payment_views import ANOTHER, HASH, OURS, PREIMAGE, view
 
-from lndapi.errors import Code, Failed
+from lndapi.errors import GrpcCode, LndError
+from lndapi.events import EventFanout
 from lndapi.handlers.payments import send_payment, track_payment
-from lndapi.news import News
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos.lightning_pb2 import Payment
 from lndapi.protos.router_pb2 import SendPaymentRequest, TrackPaymentRequest
 
@@ -44,7 +44,7 @@ async def backend():
 
 
 async def paid(backend, **more):
-    updates = send_payment(Node(backend, News(backend)), SendPaymentRequest(**ORDER, **more))
+    updates = send_payment(HandlerContext(backend, EventFanout(backend)), SendPaymentRequest(**ORDER, **more))
     return [each.status async for each in updates]
 
 
@@ -61,13 +61,13 @@ async def test_another_attempt_fails_first(backend):
     assert await paying == [Payment.IN_FLIGHT, Payment.IN_FLIGHT, Payment.SUCCEEDED]
 
 
-@pytest.mark.parametrize("code", [Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.INTERNAL])
+@pytest.mark.parametrize("code", [GrpcCode.UNAVAILABLE, GrpcCode.DEADLINE_EXCEEDED, GrpcCode.INTERNAL])
 async def test_a_backend_that_does_not_answer_has_not_failed_it(backend, code):
     backend.tell("failed", ANOTHER)
-    backend.answer.set_exception(Failed(code, "gone"))
-    with pytest.raises(Failed) as failed:
+    backend.answer.set_exception(LndError(code, "gone"))
+    with pytest.raises(LndError) as failed:
         await paid(backend)
-    assert failed.value.code is Code.UNAVAILABLE
+    assert failed.value.code is GrpcCode.UNAVAILABLE
 
 
 async def test_a_cancelable_payment_is_cancelled_when_its_client_leaves(backend):
@@ -79,7 +79,9 @@ async def test_a_cancelable_payment_is_cancelled_when_its_client_leaves(backend)
 
 
 async def test_tracking_ignores_the_late_event_of_an_earlier_attempt(backend):
-    updates = track_payment(Node(backend, News(backend)), TrackPaymentRequest(payment_hash=HASH))
+    updates = track_payment(
+        HandlerContext(backend, EventFanout(backend)), TrackPaymentRequest(payment_hash=HASH)
+    )
     assert (await anext(updates)).status == Payment.IN_FLIGHT
     backend.tell("failed", ANOTHER, number=99)
     backend.tell("settled", number=101)

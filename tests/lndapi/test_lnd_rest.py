@@ -16,10 +16,10 @@ from macaroon_caveats import narrowed
 from msgspec.structs import replace
 from protobuf_messages import messages
 
-from lndapi.codec.plain import to_plain
-from lndapi.errors import Code
-from lndapi.fields import Rule
-from lndapi.gate import MAX_SUBSCRIPTIONS
+from lndapi.authorization import MAX_SUBSCRIPTIONS
+from lndapi.codec.json_mapping import to_plain
+from lndapi.errors import GrpcCode
+from lndapi.fields import FieldRule
 from lndapi.table import CALLS
 from lnsim.process.waiting import wait_until
 from node.bitcoin.addresses import address_of
@@ -27,7 +27,7 @@ from node.bitcoin.scripts import p2wpkh
 from node.crypto.keys import public_key
 from node.payment import invoice
 from node.payment.bolt12 import pasted
-from node.payment.payment_path import PaymentPath
+from node.payment.payment_path import BlindedPaymentPath
 from node.wire.features import Features
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
@@ -37,7 +37,7 @@ PAYMENT_HASH = hashlib.sha256(PREIMAGE).digest()
 URL_SAFE = str.maketrans("+/", "-_")
 
 
-async def test_who_we_are(stage):
+async def test_getinfo(stage):
     info = await stage.get("/v1/getinfo")
     assert info["identity_pubkey"] == stage.cluster.node_id
     assert info["chains"] == [{"chain": "bitcoin", "network": "regtest"}]
@@ -83,7 +83,7 @@ async def test_channels_and_coins(stage):
     assert (await stage.get("/v1/channels/pending"))["pending_open_channels"] == []
 
 
-async def test_an_invoice_is_made_paid_and_told(stage):
+async def test_an_invoice_is_created_paid_and_streamed(stage):
     async def told():
         """Paid invoices: those since an index, and then as they come."""
         async with stage.ask("GET", "/v1/invoices/subscribe?settle_index=1") as stream:
@@ -128,7 +128,7 @@ async def test_the_same_preimage_is_taken_once(stage):
         assert (response.status, (await response.json())["code"]) == (500, 2)
 
 
-async def test_an_invoice_for_a_text_elsewhere(stage):
+async def test_an_invoice_with_a_description_hash(stage):
     made = await stage.post("/v1/invoices", value=1, description_hash=b64(PAYMENT_HASH))
     read = await stage.get(f"/v1/payreq/{made['payment_request']}")
     assert (read["description_hash"], read["num_satoshis"]) == (PAYMENT_HASH.hex(), "1")
@@ -154,7 +154,7 @@ async def test_paying(stage):
         assert (await lines(response))[0]["error"]["message"] == "invoice is already paid"
 
 
-async def test_a_channel_to_leave_by(stage):
+async def test_a_payment_uses_the_given_outgoing_channel(stage):
     (channel,) = (await stage.get("/v1/channels"))["channels"]
     asked = await stage.alice.call("invoice", amount_msat=1_000)
     order = {"payment_request": asked["bolt11"], "no_inflight_updates": True}
@@ -179,7 +179,7 @@ async def blinded_invoice(stage, amount_msat, **changes):
     issued = pasted.parse_invoice(
         (await stage.cluster.api.call("fetchinvoice", offer=offer["bolt12"]))["bolt12"], ""
     )
-    made = invoice.Invoice(
+    made = invoice.Bolt11Invoice(
         network="regtest",
         timestamp_s=issued.fields.invoice_created_at,
         node_id=public_key(PREIMAGE),
@@ -188,7 +188,9 @@ async def blinded_invoice(stage, amount_msat, **changes):
         payment_secret=b"",
         description="tea",
         features=Features(sum(1 << bit for bit in (8, 15, 17, 25, 262))),
-        blinded_paths=tuple(PaymentPath(path, replace(info, **changes)) for path, info in issued.paths),
+        blinded_paths=tuple(
+            BlindedPaymentPath(path, replace(info, **changes)) for path, info in issued.paths
+        ),
     )
     return invoice.encode(made, PREIMAGE)
 
@@ -226,7 +228,7 @@ async def test_blinded_paths_above_the_limits_are_no_route(stage):
             assert [line["result"]["status"] for line in await lines(response)] == ["FAILED"]
 
 
-async def test_paying_a_node_that_asked_for_nothing(stage):
+async def test_keysend(stage):
     secret = b"\12" * 32
     order = {
         "dest": b64(bytes.fromhex(stage.alice.node_id)),
@@ -253,7 +255,7 @@ async def test_a_payment_that_fails(stage):
         assert (await lines(response))[0]["error"]["message"] == "payment isn't initiated"
 
 
-async def test_by_a_route_of_ones_own(stage):
+async def test_send_to_route(stage):
     """As nutshell pays a part of a sum: it asks for a route, adds of which invoice this is, and sends along it."""
     asked = await stage.alice.call("invoice", amount_msat=3_000_000)
     read = await stage.get(f"/v1/payreq/{asked['bolt11']}")
@@ -274,7 +276,7 @@ async def test_by_a_route_of_ones_own(stage):
     assert nowhere["message"] == "insufficient local balance"
 
 
-async def test_over_nodes_of_ones_own_choice(stage):
+async def test_build_route(stage):
     (channel,) = (await stage.get("/v1/channels"))["channels"]
     asked = {"amt_msat": "3000000", "final_cltv_delta": 40, "outgoing_chan_id": channel["chan_id"]}
     nodes, secret = [b64(bytes.fromhex(stage.alice.node_id))], b64(bytes(32))
@@ -311,7 +313,7 @@ async def test_a_bad_fallback_address_is_refused_in_lnds_words(stage):
     assert refusal["message"] == "invalid fallback address: decoded address is of unknown format"
 
 
-async def test_what_a_transaction_costs(stage):
+async def test_transaction_fee_estimate(stage):
     asked = await stage.get("/v2/wallet/estimatefee/6")
     assert int(asked["sat_per_kw"]) >= int(asked["min_relay_fee_sat_per_kw"]) == 253
 
@@ -332,7 +334,7 @@ async def test_fees(stage):
     assert (await stage.post("/v1/switch", start_time="0"))["forwarding_events"] == []
 
 
-async def test_what_is_held(stage):
+async def test_hold_invoices(stage):
     secret = b"\7" * 32
     payment_hash = hashlib.sha256(secret).digest()
     made = await stage.post("/v2/invoices/hodl", hash=b64(payment_hash), value=500)
@@ -487,7 +489,7 @@ async def test_a_subscription_may_repeat_the_body_that_made_its_invoice(stage):
         assert json.loads(await stream.content.readline())["result"]["state"] == "OPEN"
 
 
-async def test_what_each_macaroon_opens(stage):
+async def test_what_each_default_macaroon_authorizes(stage):
     async def refusal(method, path, role):
         async with stage.ask(method, path, role=role, json={}) as response:
             return (await response.json()).get("message")
@@ -500,7 +502,7 @@ async def test_what_each_macaroon_opens(stage):
     assert await refusal("POST", "/v1/macaroon", "readonly") == "permission denied"
 
 
-async def test_a_wrong_macaroon_waits(stage):
+async def test_a_wrong_macaroon_is_answered_after_a_delay(stage):
     wrong = stage.macaroon()[:-8] + "00000000"
     begun_s = time.monotonic()
     assert "signature mismatch" in (await stage.get("/v1/getinfo", macaroon=wrong))["message"]
@@ -587,7 +589,7 @@ def bodies(call):
     @given(st.data())
     def draw(data):
         fields = to_plain(
-            data.draw(messages(call.request, lambda path: call.fields.rule(path)[0] is not Rule.REFUSE))
+            data.draw(messages(call.request, lambda path: call.fields.rule(path)[0] is not FieldRule.REFUSE))
         )
         for name in data.draw(st.sets(st.sampled_from(sorted(fields)), max_size=2)) if fields else ():
             fields[name] = data.draw(JUNK)
@@ -607,7 +609,7 @@ async def test_every_call_takes_whatever_it_is_asked(stage):
                 stage.ask(method, path, data=body) as response,
             ):
                 said = await response.text() if response.status == 500 else ""
-                assert f'"code":{Code.INTERNAL},' not in said, (call.name, body, said)
+                assert f'"code":{GrpcCode.INTERNAL},' not in said, (call.name, body, said)
         except TimeoutError:
             assert call.streams, (call.name, body)
 

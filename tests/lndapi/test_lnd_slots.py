@@ -14,7 +14,7 @@ from story.story_client import plain
 from lndapi.protos import invoices_pb2
 from lndapi.protos import lightning_pb2 as ln
 from lnsim.process.waiting import wait_until
-from node.runtime.http.callers import MAX_CALLERS
+from node.runtime.http.connection_limits import MAX_CALLERS
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 

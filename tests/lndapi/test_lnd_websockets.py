@@ -5,14 +5,14 @@ import asyncio
 import aiohttp
 import pytest
 
-from lndapi.gate import Gate
-from lndapi.node import Node
+from lndapi.authorization import CallAuthorizer
+from lndapi.node import HandlerContext
 from lndapi.rest import application
-from lndapi.websockets import WebSockets
+from lndapi.websockets import WebSocketServer
 from node.runtime.http.server import HttpServer
 
 
-class OpenGate(Gate):
+class OpenGate(CallAuthorizer):
     async def admit(self, node, *_):
         return node
 
@@ -20,8 +20,8 @@ class OpenGate(Gate):
 @pytest.fixture
 async def address():
     """A server without a node: its sockets wait for their request."""
-    node, gate = Node(None, None, None), OpenGate(None)
-    sockets = WebSockets(node, gate)
+    node, gate = HandlerContext(None, None, None), OpenGate(None)
+    sockets = WebSocketServer(node, gate)
     server = HttpServer(application(node, gate), "127.0.0.1:0", websocket=sockets.protocol)
     await server.start()
     yield server.address
@@ -30,7 +30,7 @@ async def address():
 
 
 async def test_a_socket_outlives_the_deadline_of_an_http_request_and_has_its_own(address, monkeypatch):
-    monkeypatch.setattr("node.runtime.http.callers.REQUEST_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("node.runtime.http.connection_limits.REQUEST_TIMEOUT_S", 1.0)
     monkeypatch.setattr("lndapi.websockets.REQUEST_S", 1.2)
     async with (
         aiohttp.ClientSession() as session,

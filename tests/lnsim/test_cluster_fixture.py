@@ -16,7 +16,7 @@ from lnsim import client as ln
 from lnsim.peers.foreign.driver import find
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.testing import Cluster, ProgramMissing
-from node.channel.model import Link, Phase
+from node.channel.model import ChannelLifecycle, PeerConnectivity
 from node.payment import send
 
 LINE = [("hub", "alice"), ("alice", "bob"), ("bob", "carol")]
@@ -56,7 +56,11 @@ def test_states_equal_their_strings_and_a_later_one_is_no_error():
         "'refunded'",
         True,
     )
-    for ours, nodes in ((ln.ChannelPhase, Phase), (ln.ChannelLink, Link), (ln.PaymentStatus, send.Phase)):
+    for ours, nodes in (
+        (ln.ChannelPhase, ChannelLifecycle),
+        (ln.ChannelLink, PeerConnectivity),
+        (ln.PaymentStatus, send.OutgoingPhase),
+    ):
         assert set(ours) == {each.value for each in nodes}
 
 

@@ -77,11 +77,11 @@ def run(file, seeds):
     get_code = SourceFileLoader.get_code
     SourceFileLoader.get_code = lambda loader, name: code.get(loader.path) or get_code(loader, name)
     from lnsim.commands.explore.search import try_seed  # only now: the node is instrumented
-    from lnsim.commands.explore.world import what_breaks
+    from lnsim.commands.explore.world import find_violations
 
     for seed in seeds:
         began_s = time.process_time()
-        complaints = try_seed(None, seed, what_breaks).complaints
+        complaints = try_seed(None, seed, find_violations).complaints
         row = {"seed": seed, "cpu_s": round(time.process_time() - began_s, 1), "complaints": complaints}
         print(row, flush=True)
         with file.open("a") as out:

@@ -80,31 +80,31 @@ BUGS = (
     Bug(
         "removals are not repeated with the signature that covers them",
         "channel/reestablish.py",
-        "removed = [h for h in ch.received.values() if h.state is State.REMOVE_SIGNED]",
+        "removed = [h for h in ch.received.values() if h.state is UpdateState.REMOVE_SIGNED]",
         "removed = []",
     ),
     Bug(
         "a new fee rate is not repeated with the signature that covers it",
         "channel/reestablish.py",
-        "if ch.is_opener and State.ADD_SIGNED in ch.feerates:",
-        "if ch.is_opener and State.ADD_SENT in ch.feerates:",
+        "if ch.is_opener and UpdateState.ADD_SIGNED in ch.feerates:",
+        "if ch.is_opener and UpdateState.ADD_SENT in ch.feerates:",
     ),
     Bug(
         "what was decided while the peer was away is not told when it is back",
         "channel/reestablish.py",
-        "after, decisions = _send_decisions(replace(_confirmed(ch), link=Link.ONLINE))",
-        "after, decisions = replace(_confirmed(ch), link=Link.ONLINE), []",
+        "after, decisions = _send_decisions(replace(_confirmed(ch), link=PeerConnectivity.ONLINE))",
+        "after, decisions = replace(_confirmed(ch), link=PeerConnectivity.ONLINE), []",
     ),
     Bug(
         "what was decided while a session was held is not told when it is adopted",
         "channel/reestablish.py",
-        "after, decisions = _send_decisions(replace(ch, link=Link.ONLINE, restart=restart))",
-        "after, decisions = replace(ch, link=Link.ONLINE, restart=restart), []",
+        "after, decisions = _send_decisions(replace(ch, link=PeerConnectivity.ONLINE, restart=restart))",
+        "after, decisions = replace(ch, link=PeerConnectivity.ONLINE, restart=restart), []",
     ),
     Bug(
         "a decision about an HTLC is not stored while its peer is away",
         "channel/normal.py",
-        "        return ch, (Store(),)\n    after, message = send_removal(ch, decided)",
+        "        return ch, (StoreChannel(),)\n    after, message = send_removal(ch, decided)",
         "        return ch, ()\n    after, message = send_removal(ch, decided)",
     ),
     Bug(
@@ -191,8 +191,8 @@ BUGS = (
     Bug(
         "a held payment is not stored",
         "payment/receive.py",
-        "return replace(joined, phase=Phase.HELD, deadline_s=None), (StorePayment(),)",
-        "return replace(joined, phase=Phase.HELD, deadline_s=None), ()",
+        "return replace(joined, phase=IncomingPhase.HELD, deadline_s=None), (StoreIncomingPayment(),)",
+        "return replace(joined, phase=IncomingPhase.HELD, deadline_s=None), ()",
     ),
     Bug(
         "paid invoices stay in memory",
@@ -265,13 +265,13 @@ BUGS = (
     ),
     Bug(
         "channel_updates are not stored",
-        "backend/graph/graph_keeper.py",
+        "backend/graph/graph_service.py",
         "            case ChannelAdded() | ChannelUpdated() | NodeAnnounced():\n                self._journal",
         "            case ChannelAdded() | NodeAnnounced():\n                self._journal",
     ),
     Bug(
         "a frontend that reads slowly misses a record",
-        "backend/graph/graph_keeper.py",
+        "backend/graph/graph_service.py",
         "            feed.position += len(batch)\n            behind -= len(batch)",
         "            feed.position += len(batch)\n            behind -= len(batch) + 1",
     ),
@@ -309,13 +309,13 @@ BUGS = (
     Bug(
         "after a reorganisation an output is still taken for spent",
         "channel/onchain/spends.py",
-        "    return replace(ch, spent=spent), (Store(),)\n\n\ndef revoked_unread",
-        "    return ch, (Store(),)\n\n\ndef revoked_unread",
+        "    return replace(ch, spent=spent), (StoreChannel(),)\n\n\ndef breach_awaiting_log",
+        "    return ch, (StoreChannel(),)\n\n\ndef breach_awaiting_log",
     ),
     Bug(
         "a preimage that is shown on the chain is not looked at",
         "channel/onchain/spends.py",
-        "    ch, effects = learn(ch, preimages(transaction.parse(event.tx)).values())\n    if ch.spent is None:",
+        "    ch, effects = learn_preimages(ch, preimages(transaction.parse(event.tx)).values())\n    if ch.spent is None:",
         "    effects: Effects = ()\n    if ch.spent is None:",
     ),
     # the books
@@ -343,8 +343,8 @@ BUGS = (
     Bug(
         "a commitment is revoked without the next one being stored",
         "channel/signing.py",
-        "return after, (Store(), Send(revocation(after, keys)), *effects)",
-        "return after, (Send(revocation(after, keys)), *effects)",
+        "return after, (StoreChannel(), SendMessage(revocation(after, keys)), *effects)",
+        "return after, (SendMessage(revocation(after, keys)), *effects)",
     ),
     Bug(
         "an invoice is handed out before it is durable",
@@ -366,7 +366,7 @@ BUGS = (
     ),
     Bug(
         "the fee that a forward has to pay is rounded to the nearest",
-        "payment/terms.py",
+        "payment/routing_policy.py",
         "return self.base_msat + amount_msat * self.ppm // 1_000_000",
         "return self.base_msat + round(amount_msat * self.ppm / 1_000_000)",
     ),
@@ -390,13 +390,13 @@ BUGS = (
     ),
     Bug(
         "a stranger that leaves keeps its place on the way to the backend",
-        "frontend/queue.py",
+        "frontend/stranger_queue.py",
         "        self._under_way.pop(stranger, None)\n        self._turns.pop(stranger, None)\n",
         "        self._turns.pop(stranger, None)\n",
     ),
     Bug(
         "the updates of both directions of a channel are stored under one key",
-        "backend/graph/graph_keeper.py",
+        "backend/graph/graph_service.py",
         "key = gossip.update_channel(raw) + bytes((gossip.update_direction(raw),))",
         "key = gossip.update_channel(raw)",
     ),
@@ -414,21 +414,21 @@ BUGS = (
     ),
     Bug(
         "the graph is still fed to frontends that are gone",
-        "backend/graph/graph_keeper.py",
+        "backend/graph/graph_service.py",
         "        self._feeds.pop(link, None)\n",
         "",
     ),
     Bug(
         "a handshake that is broken off still counts as under way",
         "frontend/admission.py",
-        "        if shaking:\n            self.shaken(address)\n",
+        "        if shaking:\n            self.handshake_completed(address)\n",
         "",
     ),
     Bug(
         "a payment is reported as failed while parts of it are still out",
         "payment/send.py",
-        "if payment.phase is not Phase.RUNNING or payment.parts:",
-        "if payment.phase is not Phase.RUNNING:",
+        "if payment.phase is not OutgoingPhase.RUNNING or payment.parts:",
+        "if payment.phase is not OutgoingPhase.RUNNING:",
     ),
     Bug(
         "the negotiation of a close does not begin anew after a reconnection",
@@ -440,19 +440,19 @@ BUGS = (
     Bug(
         "a transaction is published before its channel is durable",
         "backend/channels/channels.py",
-        "journal.publish(partial(around.publish, tx, why))",
-        "around.publish(tx, why)",
+        "journal.publish(partial(handler.publish, tx, why))",
+        "handler.publish(tx, why)",
     ),
     Bug(
         "a commitment is signed for the peer without being stored",
         "channel/signing.py",
-        "return after, (Store(), Send(message), *effects)",
-        "return after, (Send(message), *effects)",
+        "return after, (StoreChannel(), SendMessage(message), *effects)",
+        "return after, (SendMessage(message), *effects)",
     ),
     Bug(
         "a preimage is forgotten with the removal that was never signed",
         "channel/updates.py",
-        "learned = htlc.resolution if isinstance(htlc.resolution, Fulfilled) else None",
+        "learned = htlc.resolution if isinstance(htlc.resolution, FulfillResolution) else None",
         "learned = None",
     ),
     Bug(
@@ -484,18 +484,18 @@ BUGS = (
         "frontend/uplink.py",
         "        connection.send_window.acked(sequence)\n"
         "        if not connection.send_window.unacked_bytes:\n"
-        "            self._handler.queue.dealt_with(connection)\n"
+        "            self._handler.queue.on_acknowledged(connection)\n"
         "        if not connection.send_window.exhausted:\n"
-        "            connection.release(Hold.CREDIT)\n",
+        "            connection.release(PauseReason.CREDIT)\n",
         "        if not connection.send_window.exhausted:\n"
-        "            connection.release(Hold.CREDIT)\n"
+        "            connection.release(PauseReason.CREDIT)\n"
         "        connection.send_window.acked(sequence)\n"
         "        if not connection.send_window.unacked_bytes:\n"
-        "            self._handler.queue.dealt_with(connection)\n",
+        "            self._handler.queue.on_acknowledged(connection)\n",
     ),
     Bug(
         "channels of the graph that are loaded are not watched on the chain",
-        "backend/graph/graph_keeper.py",
+        "backend/graph/graph_service.py",
         "                self._outputs.watch_public(gossip.channel_fields(raw))\n",
         "",
     ),
@@ -513,7 +513,7 @@ BUGS = (
     ),
     Bug(
         "sessions that are over are still known to those who take turns",
-        "backend/link/turns.py",
+        "backend/link/scheduler.py",
         "        self._known.discard(session)\n",
         "",
     ),

@@ -9,16 +9,16 @@ import time
 
 import msgspec
 
-from lnsim.commands.explore.draw import scenario_of, with_faults
+from lnsim.commands.explore.generate import scenario_of, with_faults
 from lnsim.commands.explore.search import try_seed
-from lnsim.commands.explore.world import what_breaks
+from lnsim.commands.explore.world import find_violations
 from lnsim.scenario import workloads as wl
 
 
 def hunt(seeds):
     began_s = time.perf_counter()
     for tried, seed in enumerate(seeds, 1):
-        found = try_seed(None, seed, what_breaks)
+        found = try_seed(None, seed, find_violations)
         if found.complaints:
             faults = [each for each in found.scenario.workloads if _disturbs(each)]
             return {

@@ -17,7 +17,7 @@ REVERTS = (
     Bug(
         "one UTXO pays for one HTLC per block",
         "wallet/planner/jobs.py",
-        "len(batch) >= MAX_TOGETHER",
+        "len(batch) >= MAX_BATCH_SIZE",
         "len(batch) >= 1",
         also=(
             Edit("wallet/planner/pool.py", "MAX_UNCONFIRMED_SCANNED = 64", "MAX_UNCONFIRMED_SCANNED = 0"),
@@ -27,7 +27,7 @@ REVERTS = (
     ),
     Bug(
         "a wallet that cannot afford the target feerate bids nothing",
-        "wallet/planner/bidding.py",
+        "wallet/planner/bump_builder.py",
         "        if found is not None and not self._is_gain(job, known, found[0].feerate_per_kw):",
         "        if found is not None and found[0].feerate_per_kw < wanted:",
         needs="stuck_htlcs:deadline,fee_spike",
@@ -56,14 +56,14 @@ REVERTS = (
     # fees
     Bug(
         "the sweeper takes its own bid for a rival's",
-        "backend/chain/sweep/bids.py",
+        "backend/chain/sweep/sweep_txs.py",
         "is_rival = not self.is_ours(outpoint, due.spender)",
         "is_rival = True",
         also=(
-            Edit("backend/chain/sweep/bids.py", "needed = max(least, ", "needed = max(least * 2, "),
+            Edit("backend/chain/sweep/sweep_txs.py", "needed = max(least, ", "needed = max(least * 2, "),
             Edit(
-                "backend/chain/sweep/situation.py",
-                "if name is not None and self._bids.is_ours(outpoint, name):",
+                "backend/chain/sweep/planner_input.py",
+                "if name is not None and self._sweeps.is_ours(outpoint, name):",
                 "if False:",
             ),
         ),
@@ -72,12 +72,12 @@ REVERTS = (
     Bug(
         "the timeout of our own payment is bid as urgent",
         "backend/chain/sweep/sweeper.py",
-        "return self._tied_to(HtlcKey(channel.channel_id, True, htlc_id)) is not None",
+        "return self._paired_htlc(HtlcKey(channel.channel_id, True, htlc_id)) is not None",
         "return True",
         also=(
             Edit(
                 "channel/onchain/claim_fees.py",
-                "return min(wanted, max(FIRST_BID_FACTOR * next_block_per_kw, grown))",
+                "return min(wanted, max(FIRST_FEERATE_FACTOR * next_block_per_kw, grown))",
                 "return wanted",
             ),
         ),
@@ -116,7 +116,7 @@ REVERTS = (
         "a close that confirmed while the node was down is missed",
         "channel/static_backup.py",
         "return min(known, default=max(1, backup_height - MAX_UNCONFIRMED_BLOCKS))",
-        "return kept.closed_height or backup_height",
+        "return backup.closed_height or backup_height",
         test="tests/node/backend/recovery/test_disk_loss.py::test_a_close_that_confirmed_while_we_were_down_is_found",
         needs="data_loss:static_backup,force_close",
     ),
@@ -186,7 +186,7 @@ REVERTS = (
     Bug(
         "a newer commitment on chain does not stop a revoked broadcast on another channel",
         "channel/chain.py",
-        "or not _is_of_our_future(ch, kind, number):",
+        "or not _proves_data_loss(ch, kind, number):",
         "or True:",
         test="tests/node/backend/recovery/test_stale_database.py::test_a_newer_commitment_of_one_peer_stops_broadcasts_on_all_channels",
         needs="data_loss:snapshot,force_close,peer_offline",

@@ -11,11 +11,11 @@ NODE = Path(__file__).parents[2] / "node"
 
 
 @pytest.mark.parametrize("bug", [*BUGS, *REVERTS, *UNSEEN], ids=lambda bug: bug.what)
-def test_a_bug_can_be_planted(bug):
+def test_every_mutant_applies(bug):
     for path, planted in bug.planted(NODE).items():
         assert planted != path.read_text()
         compile(planted, path, "exec")
 
 
-def test_there_are_enough_of_them_and_each_is_another():
+def test_the_mutants_are_enough_and_distinct():
     assert len({bug.what for bug in BUGS}) == len(BUGS) >= 40

@@ -4,15 +4,15 @@ from contextlib import AsyncExitStack
 
 from ports import HOST, free_port
 
-from lnsim.chain.server import ChainServer, ServerOptions
+from lnsim.chain.server import ChainServer, ChainServerOptions
 from lnsim.process.waiting import wait_until
 from node.backend import metrics
 from node.operations.doctor import backend as doctor
-from node.operations.doctor.finding import Level
-from node.runtime.config.bitcoind import BitcoindConfig, FallbackConfig
+from node.operations.doctor.finding import Severity
+from node.runtime.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
 from node.runtime.config.model import BackendConfig, StandaloneConfig
 from node.runtime.runtime import SystemRuntime
-from node.standalone import Standalone
+from node.standalone import StandaloneNode
 
 NOW_S = 1_760_000_000.0
 
@@ -30,20 +30,22 @@ async def test_the_operator_sees_a_failover(tmp_path):
     failures = []
     async with (
         AsyncExitStack() as first_runs,
-        ChainServer(lambda: NOW_S, ServerOptions(blocks=0, disablewallet=True)) as second,
+        ChainServer(lambda: NOW_S, ChainServerOptions(blocks=0, disablewallet=True)) as second,
     ):
-        first = await first_runs.enter_async_context(ChainServer(lambda: NOW_S, ServerOptions(blocks=5)))
+        first = await first_runs.enter_async_context(ChainServer(lambda: NOW_S, ChainServerOptions(blocks=5)))
         one, two = first.endpoint, second.endpoint
-        fallback = FallbackConfig(two.rpc_url, two.user, two.password, zmq=two.zmq)
+        fallback = BitcoindFallbackConfig(two.rpc_url, two.user, two.password, zmq=two.zmq)
         bitcoind = BitcoindConfig(one.rpc_url, one.user, one.password, zmq=one.zmq, fallbacks=(fallback,))
         config = BackendConfig(data_dir=str(tmp_path), bitcoind=bitcoind)
         name = f"chain: the fallback {two.rpc_url}"
-        assert (Level.WARNING, f"{name} is at block 0, and the first bitcoind at 5") in await findings(config)
+        assert (Severity.WARNING, f"{name} is at block 0, and the first bitcoind at 5") in await findings(
+            config
+        )
         follow(second, first)
-        assert (Level.GOOD, f"{name} is at block 5") in await findings(config)
+        assert (Severity.GOOD, f"{name} is at block 5") in await findings(config)
 
         runtime = SystemRuntime(lambda _, error: failures.append(error))
-        node = Standalone(StandaloneConfig(listen=f"{HOST}:{free_port()}", backend=config), runtime)
+        node = StandaloneNode(StandaloneConfig(listen=f"{HOST}:{free_port()}", backend=config), runtime)
         await node.start()
         try:
             await first_runs.aclose()
@@ -68,7 +70,7 @@ async def test_the_operator_sees_a_failover(tmp_path):
             assert samples["lnnode_bitcoind_standing", one.rpc_url, "away"] == 1
             assert samples["lnnode_bitcoind_height", two.rpc_url] == 6
             assert samples["lnnode_bitcoind_switches_total",] == samples["lnnode_chain_up",] == 1
-            assert Level.BAD not in dict(await findings(config))
+            assert Severity.BAD not in dict(await findings(config))
         finally:
             await node.stop()
     assert not failures

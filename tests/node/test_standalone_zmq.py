@@ -6,7 +6,7 @@ from lnsim.chain.server import ChainServer
 from lnsim.process.waiting import wait_until
 from node.runtime.config.model import BackendConfig, BitcoindConfig, StandaloneConfig
 from node.runtime.runtime import SystemRuntime
-from node.standalone import Standalone
+from node.standalone import StandaloneNode
 
 NEVER_S = 3_600.0
 
@@ -20,7 +20,7 @@ async def test_blocks_arrive_without_polling(tmp_path):
         )
         backend = BackendConfig(data_dir=str(tmp_path), bitcoind=bitcoind)
         config = StandaloneConfig(listen=f"{HOST}:{free_port()}", backend=backend)
-        node = Standalone(config, SystemRuntime(lambda _, error: failures.append(error)))
+        node = StandaloneNode(config, SystemRuntime(lambda _, error: failures.append(error)))
         await node.start()
         chain = node.backend.chain
 

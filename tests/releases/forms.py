@@ -8,46 +8,46 @@ from typing import get_args, get_origin, get_type_hints
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import fields
 
-from node.backend.books.allowance import Spent
+from node.backend.books.allowance import DailySpend
 from node.backend.chain.wallet.bump_inputs import BumpInput
-from node.backend.chain.wallet.fundings import Notes
-from node.backend.chain.wallet.health import KnownAddress
-from node.backend.chain.wallet.leases import Lease
-from node.backend.graph.announcer import PeerTerms
+from node.backend.chain.wallet.fundings import UtxoLockRecord
+from node.backend.chain.wallet.health import LastWalletAddress
+from node.backend.chain.wallet.leases import UtxoLease
+from node.backend.graph.announcer import PeerRoutingPolicy
 from node.backend.offers.issuing import OwnOffer
 from node.backend.offers.refunding import OwnRefund
 from node.backend.payments.learned import Stored
-from node.backend.payments.receiving import Received
+from node.backend.payments.receiving import InvoiceRecord
 from node.backend.store.store import SCHEMA
 from node.channel.model import STORED_FORM
-from node.channel.onchain.revoked import CommitmentOf010, GoneHtlc
-from node.payment.forward import Forward
-from node.payment.lsps.order import Order
-from node.payment.send import Payment
-from node.payment.terms import History, Setting
-from node.runtime.config.stored import Record
+from node.channel.onchain.revoked import LegacyRevokedCommitment, RevocationLogEntry
+from node.payment.forward import ForwardCircuit
+from node.payment.lsps.order import ChannelOrder
+from node.payment.routing_policy import PolicyHistory, PolicyOverride
+from node.payment.send import OutgoingPayment
+from node.runtime.config.stored import SettingsRecord
 
 # By table: what its column `data` holds (`value` of meta, for one of its keys).
 STORED = {
     "channels": STORED_FORM,
-    "revoked": CommitmentOf010,
-    "gone_htlcs": tuple[GoneHtlc, ...],
-    "forwards": Forward,
-    "invoices": Received,
+    "revoked": LegacyRevokedCommitment,
+    "gone_htlcs": tuple[RevocationLogEntry, ...],
+    "forwards": ForwardCircuit,
+    "invoices": InvoiceRecord,
     "offers": OwnOffer,
     "refunds": OwnRefund,
-    "payments": Payment,
-    "peer_terms": PeerTerms,
-    "fees": Setting,
-    "own_terms": History,
+    "payments": OutgoingPayment,
+    "peer_terms": PeerRoutingPolicy,
+    "fees": PolicyOverride,
+    "own_terms": PolicyHistory,
     "learned": Stored,
-    "lsp_orders": Order,
-    "meta": Notes,
-    "meta wallet_address": KnownAddress,
-    "meta leases": Lease,
+    "lsp_orders": ChannelOrder,
+    "meta": UtxoLockRecord,
+    "meta wallet_address": LastWalletAddress,
+    "meta leases": UtxoLease,
     "meta fee_bump_inputs": BumpInput,
-    "meta allowance": Spent,
-    "meta settings": Record,
+    "meta allowance": DailySpend,
+    "meta settings": SettingsRecord,
 }
 
 

@@ -6,19 +6,19 @@ from node.backend.api.formats import format_scid
 from node.backend.chain.wallet.stored import stored_state, stored_transactions
 from node.backend.offers.issuing import OwnOffer
 from node.backend.offers.refunding import OwnRefund
-from node.backend.payments.receiving import Received
+from node.backend.payments.receiving import InvoiceRecord
 from node.backend.store.identity import channel_seed
 from node.backend.store.store import Store
 from node.backend.store.tables import LIVE_CHANNELS
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import Channel, Htlc, decode
-from node.channel.parameters import Policy
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.step import step
 from node.crypto.derivation import channel_keys, node_secret
-from node.payment.forward import Forward
-from node.payment.lsps.order import Order
-from node.payment.send import Payment
+from node.payment.forward import ForwardCircuit
+from node.payment.lsps.order import ChannelOrder
+from node.payment.send import OutgoingPayment
 from node.wire.bolt2 import ChannelReestablish
 from node.wire.codec import encode
 
@@ -34,9 +34,9 @@ def inventory(store: Store, names: dict[bytes, str]) -> dict[str, list]:
     places = {channel.channel_id: names[channel.remote_node_id] for channel in channels}
     return {
         "channels": [_channel(channel, names) for channel in channels],
-        "forwards": sorted(_forward(each, places) for each in blobs("forwards", Forward)),
-        "invoices": sorted(_invoice(each) for each in blobs("invoices", Received)),
-        "payments": sorted(_payment(each, names) for each in blobs("payments", Payment)),
+        "forwards": sorted(_forward(each, places) for each in blobs("forwards", ForwardCircuit)),
+        "invoices": sorted(_invoice(each) for each in blobs("invoices", InvoiceRecord)),
+        "payments": sorted(_payment(each, names) for each in blobs("payments", OutgoingPayment)),
         "publishes": sorted(str(why) for (why,) in store.rows("SELECT why FROM publishes")),
         "peers": sorted(names[node_id] for (node_id,) in store.rows("SELECT node_id FROM peers")),
         "sessions": sorted(names[node_id] for (node_id,) in store.rows("SELECT node_id FROM sessions")),
@@ -44,7 +44,7 @@ def inventory(store: Store, names: dict[bytes, str]) -> dict[str, list]:
         "revoked": [f"{n} commitments" for (n,) in store.rows("SELECT count(*) FROM revoked")],
         "offers": sorted(_offer(each) for each in blobs("offers", OwnOffer)),
         "refunds": sorted(_refund(each) for each in blobs("refunds", OwnRefund)),
-        "orders": sorted(_order(each, names) for each in blobs("lsp_orders", Order)),
+        "orders": sorted(_order(each, names) for each in blobs("lsp_orders", ChannelOrder)),
         "wallet": _wallet(store),
     }
 
@@ -87,20 +87,20 @@ def _htlc(htlc: Htlc) -> str:
     return f"{htlc.id}: {htlc.amount_msat} msat until {htlc.cltv_expiry}, {htlc.state.name}{end}"
 
 
-def _forward(forward: Forward, places: dict[bytes, str]) -> str:
+def _forward(forward: ForwardCircuit, places: dict[bytes, str]) -> str:
     ends = [
         f"{places[key.channel_id]} {key.htlc_id}" for key in (forward.upstream, forward.downstream) if key
     ]
     return f"{' to '.join(ends)}: {forward.amount_in_msat} for {forward.amount_out_msat} msat"
 
 
-def _invoice(row: Received) -> str:
+def _invoice(row: InvoiceRecord) -> str:
     asked = row.state.promise.amount_msat if row.state.promise else None
     what = "keysend" if row.keysend else row.description
     return f"{row.payment_hash.hex()}: {what}: {row.state.status}, {row.received_msat} of {asked} msat"
 
 
-def _payment(payment: Payment, names: dict[bytes, str]) -> str:
+def _payment(payment: OutgoingPayment, names: dict[bytes, str]) -> str:
     parts = f"{len(payment.parts)} of {payment.sent_parts} parts pending"
     to = names.get(payment.destination, "a blinded path")
     return f"{payment.payment_hash.hex()}: {payment.phase.value}, {payment.amount_msat} msat to {to}, {parts}"
@@ -114,7 +114,7 @@ def _refund(refund: OwnRefund) -> str:
     return f"{refund.id.hex()}: claimed by {refund.payment_hash.hex() if refund.payment_hash else 'nobody'}"
 
 
-def _order(order: Order, names: dict[bytes, str]) -> str:
+def _order(order: ChannelOrder, names: dict[bytes, str]) -> str:
     what = f"{order.protocol} of {names[order.node_id]}"
     return (
         f"{order.order_id}: {what}, {order.state.value}, {order.capacity_sat} sat for {order.paid_msat} msat"
@@ -136,9 +136,9 @@ def greetings(store: Store, seed: str) -> dict[str, str]:
     found = {}
     for row in LIVE_CHANNELS.read(store):
         keys = channel_keys(channel_seed(secret), row.key_index, node_secret(secret))
-        channel, _ = step(decode(row.data), ev.Disconnected(), keys, Policy())
-        _, effects = step(channel, ev.Connected(channel.features), keys, Policy())
+        channel, _ = step(decode(row.data), ev.PeerDisconnected(), keys, ChannelAcceptanceLimits())
+        _, effects = step(channel, ev.PeerConnected(channel.features), keys, ChannelAcceptanceLimits())
         for effect in effects:
-            if isinstance(effect, fx.Send) and isinstance(effect.message, ChannelReestablish):
+            if isinstance(effect, fx.SendMessage) and isinstance(effect.message, ChannelReestablish):
                 found[row.channel_id.hex()] = encode(effect.message).hex()
     return found

@@ -15,7 +15,7 @@ NODES = [(release, name) for release in RELEASES for name in kept(release).manif
 ON_POSTGRES = [(release, name) for release, name in NODES if f"{name}/{POSTGRES}" in kept(release).files]
 
 
-def test_there_are_some():
+def test_release_databases_exist():
     assert {"0.1.0", "0.2.0", "0.3.0"} <= set(RELEASES)
 
 

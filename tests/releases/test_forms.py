@@ -55,7 +55,7 @@ def test_rows_of_the_release_before_keep_their_meaning():
     )
 
 
-def test_what_is_noticed():
+def test_changes_of_a_stored_form_are_detected():
     local, remote, old, new = then = [
         "t.view!.0:local!: int",
         "t.view!.1:remote: int",

@@ -7,7 +7,7 @@ from pathlib import Path
 import postgres_server
 import pytest
 
-from lnsim.peers.foreign.neighbourhood import Neighbourhood
+from lnsim.peers.foreign.external_nodes import ExternalNodes
 from lnsim.scenario.load import load
 from node.errors import Refused
 
@@ -53,7 +53,7 @@ def test_a_scenario_keeps_what_it_claims(path, mode, monkeypatch):
     if ELECTRUM.exists():
         monkeypatch.setenv("ELECTRUM", str(ELECTRUM))
     try:
-        Neighbourhood(load(path).topology)
+        ExternalNodes(load(path).topology)
     except Refused as missing:
         pytest.skip(str(missing))
     if mode == "cluster" and load(path).topology.cluster.standby:

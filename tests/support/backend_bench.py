@@ -9,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from node.backend.backend import Backend
 from node.backend.features import FEATURES
 from node.backend.link.links import FrontendLink
@@ -17,16 +17,16 @@ from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import Store
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import Channel, Phase, decode, encode
+from node.channel.model import Channel, ChannelLifecycle, decode, encode
 from node.channel.opening import open_incoming, open_outgoing, output_script
-from node.channel.parameters import LocalParams, OpenRequest, Policy, Terms, negotiated
+from node.channel.parameters import ChannelAcceptanceLimits, LocalParams, OpenContext, OpenRequest, negotiated
 from node.channel.step import step
 from node.crypto.derivation import channel_keys
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.link import frames
 from node.link import messages as lm
-from node.peer.handshake import Initiator
+from node.peer.handshake import HandshakeInitiator
 from node.runtime.config.model import BackendConfig, ChannelConfig
 from node.wire import bolt1, bolt2, codec
 from node.wire.bolt7 import AnnouncementSignatures
@@ -139,7 +139,7 @@ class Frontend:
         if hello:
             self.tell(lm.Hello(1, protocol, name, "test"))
 
-    def tell(self, message: lm.Control) -> None:
+    def tell(self, message: lm.ControlMessage) -> None:
         self.raw(frames.control(message))
 
     def raw(self, data: bytes) -> None:
@@ -199,7 +199,7 @@ class Half:
 class Peer:
     """Another node: answers everything with its own `step`; `on_htlc` decides about what it receives."""
 
-    def __init__(self, name: str, chain: EmbeddedNode) -> None:
+    def __init__(self, name: str, chain: EmbeddedBitcoind) -> None:
         self.name, self.chain = name, chain
         self.secret = sha256(name.encode())
         self.node_id = public_key(self.secret)
@@ -209,8 +209,8 @@ class Peer:
         self.log: list[fx.Effect] = []
         self.heard: list[codec.Message] = []
         self.goodbyes: list[codec.Message] = []
-        self.answers: dict[bytes, Callable[[int], ev.Event]] = {}  # by payment hash
-        self.policy = Policy()
+        self.answers: dict[bytes, Callable[[int], ev.ChannelInput]] = {}  # by payment hash
+        self.policy = ChannelAcceptanceLimits()
         self.receives: list[tuple[int, bytes]] = []
         self.accepts = True
 
@@ -222,11 +222,11 @@ class Peer:
     def channel(self) -> Channel:
         return self.halves[-1].channel
 
-    def terms(self, node_id: bytes) -> Terms:
+    def terms(self, node_id: bytes) -> OpenContext:
         params = LocalParams(
             chain_hash=self.chain_hash, shutdown_script=b"\0\x14" + bytes(20), minimum_depth=1
         )
-        return Terms(
+        return OpenContext(
             remote_node_id=node_id,
             params=params,
             features=NEGOTIATED,
@@ -257,7 +257,7 @@ class Peer:
         self.halves.append(Half(channel, keys))
         self.take(self.half, effects)
 
-    def do(self, half: Half, event: ev.Event) -> fx.Effects:
+    def do(self, half: Half, event: ev.ChannelInput) -> fx.Effects:
         half.channel, effects = step(half.channel, event, half.keys, self.policy)
         self.take(half, effects)
         return effects
@@ -266,20 +266,20 @@ class Peer:
         self.log += effects
         for effect in effects:
             match effect:
-                case fx.Send(message):
+                case fx.SendMessage(message):
                     self.outbox.append(codec.encode(message))
-                case fx.HtlcReady(htlc):
+                case fx.HtlcLockedIn(htlc):
                     self.receives.append((htlc.id, htlc.payment_hash))
                     if answer := self.answers.get(htlc.payment_hash):
                         self.do(half, answer(htlc.id))
-                case fx.Fund(script, amount_sat):
+                case fx.BuildFundingTx(script, amount_sat):
                     self.funding = (half, script, amount_sat)
 
     async def fund(self) -> None:
         """The wallet's part of our own channel."""
         half, script, amount_sat = self.funding
         made = await self.chain.client("").fund(script, amount_sat, 2_500)
-        self.do(half, ev.Funded(made.tx, made.output_index))
+        self.do(half, ev.FundingTxBuilt(made.tx, made.output_index))
         self.funding_tx = made.tx
 
     def receive(self, raw: bytes) -> None:
@@ -298,7 +298,7 @@ class Peer:
         for half in self.halves:
             known = half.channel.channel_id in ids or ids[0] == bolt1.ALL_CHANNELS
             if known and not isinstance(message, AnnouncementSignatures):
-                self.do(half, ev.Received(message))
+                self.do(half, ev.MessageReceived(message))
 
     @property
     def place_node_id(self) -> bytes:
@@ -308,20 +308,20 @@ class Peer:
     def connect_to(self, place: tuple[Frontend, int]) -> None:
         self.place = place
         for half in self.halves:
-            if half.channel.phase is not Phase.FORGOTTEN:
-                self.do(half, ev.Connected(NEGOTIATED))
+            if half.channel.phase is not ChannelLifecycle.FORGOTTEN:
+                self.do(half, ev.PeerConnected(NEGOTIATED))
 
     def disconnect(self) -> None:
         self.place = None
         self.outbox.clear()
         for half in self.halves:
-            self.do(half, ev.Disconnected())
+            self.do(half, ev.PeerDisconnected())
 
     def pump(self) -> bool:
         """Send what there is to send; whether there was anything."""
         for half in self.halves:
             if half.channel.wants_to_sign and self.place is not None:
-                self.do(half, ev.Sign())
+                self.do(half, ev.SignCommitment())
         sent = bool(self.outbox)
         while self.outbox and self.place is not None:
             raw = self.outbox.popleft()
@@ -354,7 +354,7 @@ class FastStore(SqliteStore):
 class Bench:
     """One backend, its frontends and its peers."""
 
-    def __init__(self, directory, chain: EmbeddedNode, config: ChannelConfig = CONFIG, **changes) -> None:
+    def __init__(self, directory, chain: EmbeddedBitcoind, config: ChannelConfig = CONFIG, **changes) -> None:
         self.directory, self.chain, self.config = directory, chain, config
         self.changes = {"reconnect": False} | changes
         self.frontends: list[Frontend] = []
@@ -400,13 +400,13 @@ class Bench:
         """BOLT 8 through the frontend; the session's number. The peer is not ready yet."""
         self._numbers += 1
         number = self._numbers
-        initiator = Initiator(peer.secret, self.runtime.entropy(32), self.backend.node_id)
+        initiator = HandshakeInitiator(peer.secret, self.runtime.entropy(32), self.backend.node_id)
         frontend.tell(lm.HandshakeStarted(number, "203.0.113.1:9735", initiator.act_one()))
         await self.settle()
-        act_three = initiator.receive(frontend.last(lm.Act).act)
-        frontend.tell(lm.Act(number, act_three))
+        act_three = initiator.receive(frontend.last(lm.HandshakeAct).act)
+        frontend.tell(lm.HandshakeAct(number, act_three))
         await self.settle()
-        assert frontend.last(lm.Established).session == number
+        assert frontend.last(lm.HandshakeEstablished).session == number
         return number
 
     async def connect(self, peer: Peer, frontend: Frontend) -> int:
@@ -476,9 +476,9 @@ class Bench:
         peer.do(
             half, ev.FundingConfirmed(scid >> 40, scid >> 16 & 0xFFFFFF, script, half.channel.funding_sat)
         )
-        peer.do(half, ev.Block(self.chain.chain.height))
+        peer.do(half, ev.NewBlock(self.chain.chain.height))
         await self.settle()
-        assert record.channel.phase is Phase.NORMAL, record.channel.phase
+        assert record.channel.phase is ChannelLifecycle.NORMAL, record.channel.phase
 
     def record(self, peer: Peer):
         return self.backend.channels.of_peer(peer.node_id)[-1]

@@ -11,7 +11,7 @@ from ports import free_port
 
 from node.client import Client
 from node.rpc.errors import InvalidArgument, Unreachable
-from node.runtime.membership.joining import Ports, join, parse_token
+from node.runtime.membership.joining import MemberPorts, join, parse_token
 
 PATIENCE_S = 60
 TODAYS = (BIN / "lnnode",)
@@ -110,7 +110,7 @@ def started(tmp_path_factory, postgres, first=TODAYS):
             edit(one, data_dir=str(one.directory), **first_settings(one, postgres.database(), port))
             made.start(one, "leader", first)
             token = made.client(one).call("token", role="standby", confirm_seed=True)["token"]
-            ports = Ports(link=free_port(), join=free_port(), admin=free_port())
+            ports = MemberPorts(link=free_port(), join=free_port(), admin=free_port())
             joined = join(parse_token(token), two.directory / "cluster", "two", "", ports)
             two.seed.touch(0o600)
             two.seed.write_text(joined.seed)

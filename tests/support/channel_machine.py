@@ -10,17 +10,17 @@ from node.channel import effects as fx
 from node.channel import views
 from node.channel.events import (
     Add,
-    Block,
-    Disconnected,
     Fail,
     FailMalformed,
     Fulfill,
-    Shutdown,
-    Sign,
-    Taken,
-    UpdateFee,
+    HtlcsProcessed,
+    NewBlock,
+    PeerDisconnected,
+    ProposeFeerate,
+    SignCommitment,
+    StartMutualClose,
 )
-from node.channel.model import Link, Phase, State
+from node.channel.model import ChannelLifecycle, PeerConnectivity, UpdateState
 from node.channel.updates import needs_signature
 from node.crypto.hashes import sha256
 
@@ -28,7 +28,12 @@ FUNDING_MSAT = 1_000_000_000
 SIDES = st.sampled_from(["alice", "bob"])
 AMOUNTS = st.sampled_from([1, 300_000, 400_000, 2_000_000, 5_000_000, 90_000_000, 300_000_000])
 RARELY = st.sampled_from([False, False, False, False, True])
-LIVELY = {Phase.NORMAL, Phase.SHUTTING_DOWN, Phase.NEGOTIATING, Phase.CLOSING}
+LIVELY = {
+    ChannelLifecycle.NORMAL,
+    ChannelLifecycle.SHUTTING_DOWN,
+    ChannelLifecycle.NEGOTIATING,
+    ChannelLifecycle.CLOSING,
+}
 
 
 class Channels(RuleBasedStateMachine):
@@ -83,17 +88,17 @@ class Channels(RuleBasedStateMachine):
     @rule(name=SIDES, pick=st.integers(0, 20))
     def take(self, name, pick):
         if self.ready[name]:
-            self.end(name).do(Taken((sorted(self.ready[name])[pick % len(self.ready[name])],)))
+            self.end(name).do(HtlcsProcessed((sorted(self.ready[name])[pick % len(self.ready[name])],)))
 
     @rule(rate=st.sampled_from([253, 1_000, 2_500, 5_000, 9_000]))
     def update_fee(self, rate):
-        self.pair.alice.do(UpdateFee(rate))
+        self.pair.alice.do(ProposeFeerate(rate))
 
     @rule(name=SIDES)
     def sign(self, name):
         end = self.end(name)
         wanted = end.channel.wants_to_sign
-        assert bool(end.do(Sign())) is wanted
+        assert bool(end.do(SignCommitment())) is wanted
 
     @rule(name=SIDES, count=st.integers(1, 4))
     def deliver(self, name, count):
@@ -107,7 +112,7 @@ class Channels(RuleBasedStateMachine):
         ends = [self.end(name), self.pair.other(self.end(name))]
         for at in range(count):
             end = ends[at % 2]
-            end.do(Sign())
+            end.do(SignCommitment())
             if end.outbox:
                 self.pair.deliver(end)
 
@@ -122,10 +127,10 @@ class Channels(RuleBasedStateMachine):
             return
         end = self.end(name)
         self.pair.other(end).outbox.clear()
-        self.pair.other(end).do(Disconnected())
+        self.pair.other(end).do(PeerDisconnected())
         end.restart()
 
-    @precondition(lambda self: self.pair.alice.channel.link is Link.OFFLINE)
+    @precondition(lambda self: self.pair.alice.channel.link is PeerConnectivity.OFFLINE)
     @rule(count=st.integers(0, 8))
     def reconnect(self, count):
         self.pair.reconnect()
@@ -134,12 +139,12 @@ class Channels(RuleBasedStateMachine):
     @rule(name=SIDES, rarely=st.integers(0, 40))
     def shut_down(self, name, rarely):
         if rarely == 40:  # nothing can be added after it
-            self.end(name).do(Shutdown(5, b"", FEERATES))
+            self.end(name).do(StartMutualClose(5, b"", FEERATES))
 
     @rule()
     def block(self):
         for end in self.pair.ends:
-            end.do(Block(HEIGHT + 10))
+            end.do(NewBlock(HEIGHT + 10))
 
     @invariant()
     def both_live_and_hear(self):
@@ -154,7 +159,7 @@ class Channels(RuleBasedStateMachine):
         new, self.read[name] = end.log[self.read[name] :], len(end.log)
         for effect in new:
             match effect:
-                case fx.HtlcReady(htlc):
+                case fx.HtlcLockedIn(htlc):
                     assert (htlc.amount_msat, htlc.id) == (self.offered[other][htlc.id][0], htlc.id)
                     self.ready[name].add(htlc.id)
                 case fx.HtlcFulfilled(htlc_id, secret):
@@ -166,7 +171,7 @@ class Channels(RuleBasedStateMachine):
                 case fx.HtlcDropped(htlc_id):
                     assert htlc_id not in self.ready[other]
                     del self.offered[name][htlc_id]
-                case fx.HtlcSettled(htlc_id, fulfilled):
+                case fx.ReceivedHtlcRemoved(htlc_id, fulfilled):
                     assert htlc_id not in self.decided[name], "settled twice"
                     self.decided[name][htlc_id] = "fulfilled" if fulfilled else "failed"
                     self.ready[name].remove(htlc_id)
@@ -227,5 +232,7 @@ class Channels(RuleBasedStateMachine):
         assert alice.channel.local_msat == FUNDING_MSAT - self.push_msat + gained
         assert bob.channel.local_msat == FUNDING_MSAT - alice.channel.local_msat
         closing = alice.channel.closing is not None
-        assert {end.channel.phase for end in self.pair.ends} == {Phase.CLOSING if closing else Phase.NORMAL}
-        assert alice.channel.feerates.keys() == {State.COMMITTED}
+        assert {end.channel.phase for end in self.pair.ends} == {
+            ChannelLifecycle.CLOSING if closing else ChannelLifecycle.NORMAL
+        }
+        assert alice.channel.feerates.keys() == {UpdateState.COMMITTED}

@@ -11,12 +11,27 @@ import msgspec
 from node.bitcoin import transaction
 from node.channel import effects as fx
 from node.channel import events
-from node.channel.closing.model import Feerates
-from node.channel.events import Add, Connected, Disconnected, Fail, Fulfill, FundingConfirmed, Received, Sign
-from node.channel.model import Channel, Phase, decode, encode
+from node.channel.closing.model import ClosingFeerates
+from node.channel.events import (
+    Add,
+    Fail,
+    Fulfill,
+    FundingConfirmed,
+    MessageReceived,
+    PeerConnected,
+    PeerDisconnected,
+    SignCommitment,
+)
+from node.channel.model import Channel, ChannelLifecycle, decode, encode
 from node.channel.opening import open_incoming, open_outgoing, output_script
-from node.channel.parameters import LocalParams, Negotiated, OpenRequest, Policy, Terms
-from node.channel.step import pending_ready, step
+from node.channel.parameters import (
+    ChannelAcceptanceLimits,
+    LocalParams,
+    NegotiatedFeatures,
+    OpenContext,
+    OpenRequest,
+)
+from node.channel.step import step, unprocessed_htlcs
 from node.crypto.derivation import channel_keys
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
@@ -26,11 +41,11 @@ from node.wire.features import ChannelType
 
 CHAIN = bytes.fromhex("06226e46111a0b59caaf126043eb5bbf28c34f3a5e332a1fc7b2b73cf188910f")
 ANCHORS, STATIC = ChannelType(anchors=True), ChannelType(anchors=False)
-FEATURES = Negotiated(scid_alias=True, large_channel=True, shutdown_anysegwit=True)
+FEATURES = NegotiatedFeatures(scid_alias=True, large_channel=True, shutdown_anysegwit=True)
 SIMPLE_CLOSE = msgspec.structs.replace(FEATURES, simple_close=True)
 HEIGHT = 800_000
 ONION = bytes(1366)
-FEERATES = Feerates(1_000, 253, 10_000)
+FEERATES = ClosingFeerates(1_000, 253, 10_000)
 MAX_ROUNDS = 10_000
 
 
@@ -41,18 +56,18 @@ def params(name: str, **changes: object) -> LocalParams:
 class End:
     """One side: its channel, what it stored, what it would have put on the wire, what it was told."""
 
-    def __init__(self, name: str, policy: Policy | None = None) -> None:
+    def __init__(self, name: str, policy: ChannelAcceptanceLimits | None = None) -> None:
         self.name = name
         self.node_secret = sha256(name.encode())
         self.node_id = public_key(self.node_secret)
         self.keys = channel_keys(sha256(b"seed of " + name.encode()), 0, self.node_secret)
-        self.policy = policy or Policy()
+        self.policy = policy or ChannelAcceptanceLimits()
         self.channel: Channel | None = None
         self.stored: bytes | None = None
         self.outbox: deque[bytes] = deque()
         self.log: list[fx.Effect] = []
 
-    def do(self, event: events.Event) -> fx.Effects:
+    def do(self, event: events.ChannelInput) -> fx.Effects:
         assert self.channel is not None
         before = self.channel
         after, effects = step(before, event, self.keys, self.policy)
@@ -64,41 +79,41 @@ class End:
         self.log += effects
         for effect in effects:
             match effect:
-                case fx.Store():
+                case fx.StoreChannel():
                     self.stored = encode(self.channel)
                     assert decode(self.stored) == self.channel
-                case fx.Forget():
+                case fx.ForgetChannel():
                     self.stored = None
-                case fx.Send(message):
+                case fx.SendMessage(message):
                     self.outbox.append(codec.encode(message))
-                case fx.Fund(script, amount_sat):
-                    self.do(events.Funded(funding_tx(script, amount_sat), 0))
+                case fx.BuildFundingTx(script, amount_sat):
+                    self.do(events.FundingTxBuilt(funding_tx(script, amount_sat), 0))
 
     def told(self, kind: type) -> list:
         return [effect for effect in self.log if isinstance(effect, kind)]
 
     def sent(self, kind: type[Message]) -> list[Message]:
-        return [e.message for e in self.log if isinstance(e, fx.Send) and isinstance(e.message, kind)]
+        return [e.message for e in self.log if isinstance(e, fx.SendMessage) and isinstance(e.message, kind)]
 
     def restart(self) -> None:
         """Come back with what is on disk; what was not sent before the crash never will be."""
         self.outbox.clear()
         self.channel = decode(self.stored) if self.stored is not None else None
         if self.channel is not None:
-            self.do(Disconnected())
-            self.take(pending_ready(self.channel))
+            self.do(PeerDisconnected())
+            self.take(unprocessed_htlcs(self.channel))
 
 
 def funding_tx(script: bytes, amount_sat: int) -> bytes:
-    spent = transaction.Input(sha256(script), 0, witness=(b"w",))
-    return transaction.Transaction(2, (spent,), (transaction.Output(amount_sat, script),), 0).serialize()
+    spent = transaction.TxIn(sha256(script), 0, witness=(b"w",))
+    return transaction.Transaction(2, (spent,), (transaction.TxOut(amount_sat, script),), 0).serialize()
 
 
 class Pair:
     """Alice, who opens, and Bob."""
 
     def __init__(
-        self, alice: End | None = None, bob: End | None = None, features: Negotiated = FEATURES
+        self, alice: End | None = None, bob: End | None = None, features: NegotiatedFeatures = FEATURES
     ) -> None:
         self.alice, self.bob = alice or End("alice"), bob or End("bob")
         self.features = features
@@ -139,10 +154,10 @@ class Pair:
         self.alice.take(effects)
         return self
 
-    def terms(self, end: End, local: LocalParams) -> Terms:
+    def terms(self, end: End, local: LocalParams) -> OpenContext:
         other = self.other(end)
         alias = int.from_bytes(end.node_id[1:9], "big")
-        return Terms(
+        return OpenContext(
             remote_node_id=other.node_id, params=local, features=self.features, alias=alias, height=HEIGHT
         )
 
@@ -157,7 +172,7 @@ class Pair:
             )
             receiver.take(effects)
         elif receiver.channel is not None:
-            receiver.do(Received(message))
+            receiver.do(MessageReceived(message))
         return message
 
     def settle(self, until: Callable[[], bool] = lambda: False) -> None:
@@ -168,7 +183,7 @@ class Pair:
             if self.auto_sign:
                 for end in self.ends:
                     if end.channel is not None and end.channel.wants_to_sign:
-                        end.do(Sign())
+                        end.do(SignCommitment())
             senders = [end for end in self.ends if end.outbox]
             if not senders:
                 return
@@ -179,7 +194,7 @@ class Pair:
         for end in self.ends:
             channel = end.channel
             end.do(FundingConfirmed(HEIGHT + 1, 7, output_script(channel), channel.funding_sat))
-            end.do(events.Block(HEIGHT + depth))
+            end.do(events.NewBlock(HEIGHT + depth))
 
     def ready(self, *args: object, **kwargs: object) -> "Pair":
         """A channel in which both can add HTLCs."""
@@ -187,26 +202,26 @@ class Pair:
         self.settle()
         self.confirm()
         self.settle()
-        assert [end.channel.phase for end in self.ends] == [Phase.NORMAL] * 2, self.transcript
+        assert [end.channel.phase for end in self.ends] == [ChannelLifecycle.NORMAL] * 2, self.transcript
         return self
 
     def disconnect(self) -> None:
         for end in self.ends:
             end.outbox.clear()
             if end.channel is not None:
-                end.do(Disconnected())
+                end.do(PeerDisconnected())
 
     def reconnect(self) -> None:
         for end in self.ends:
-            if end.channel is not None and end.channel.phase is not Phase.FORGOTTEN:
-                end.do(Connected(self.features))
+            if end.channel is not None and end.channel.phase is not ChannelLifecycle.FORGOTTEN:
+                end.do(PeerConnected(self.features))
 
     def add(
         self, sender: End, amount_msat: int = 10_000_000, seed: int = 1, expiry: int = HEIGHT + 200
     ) -> int:
         """Offer an HTLC whose preimage is preimage(seed); its id."""
         effects = sender.do(Add(99, amount_msat, sha256(preimage(seed)), expiry, ONION))
-        reply = next(effect for effect in effects if isinstance(effect, fx.Reply))
+        reply = next(effect for effect in effects if isinstance(effect, fx.CommandReply))
         assert reply.error is None, reply.error
         return reply.value
 

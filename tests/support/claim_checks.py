@@ -2,16 +2,16 @@
 
 from channel_pair import HEIGHT, Pair
 
-from lnsim.chain.engine import Engine
-from lnsim.chain.model import Coin
-from node.bitcoin.transaction import Input, Output, Transaction
+from lnsim.chain.engine import ValidationEngine
+from lnsim.chain.model import ChainUtxo
+from node.bitcoin.transaction import Transaction, TxIn, TxOut
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.commitments import published
 from node.channel.model import decode, encode
 from node.channel.onchain.claim_witness import signed
 from node.channel.onchain.claims import claims
-from node.channel.onchain.spends import revoked_unread
+from node.channel.onchain.spends import breach_awaiting_log
 from node.channel.step import step
 
 CLOSED_AT = HEIGHT + 10
@@ -61,10 +61,10 @@ class Seen:
         self.channel = decode(encode(end.channel))
         self.told: list[fx.Effect] = []
         self.do(ev.FundingSpent(tx, CLOSED_AT))
-        if (number := revoked_unread(self.channel)) is not None:
-            rows = [e for e in self.log if isinstance(e, fx.StoreGone)]
+        if (number := breach_awaiting_log(self.channel)) is not None:
+            rows = [e for e in self.log if isinstance(e, fx.StoreRevocationLog)]
             since = [e.data for e in rows if e.first_number <= number <= e.last_number]
-            self.do(ev.RevokedFound(tuple(since)))
+            self.do(ev.RevocationLogLoaded(tuple(since)))
 
     def do(self, event) -> None:
         self.channel, effects = step(self.channel, event, self.keys, self.policy)
@@ -79,11 +79,11 @@ class Seen:
         return claims(self.channel, self.keys)
 
 
-def accepted(engine: Engine, seen: Seen, claim, outputs) -> bool:
+def accepted(engine: ValidationEngine, seen: Seen, claim, outputs) -> bool:
     """Whether the engine takes what our witness opens."""
-    paid = claim.pays or Output(claim.sat, WALLET)
-    spent = Input(claim.txid, claim.output_index, claim.sequence)
+    paid = claim.pays or TxOut(claim.sat, WALLET)
+    spent = TxIn(claim.txid, claim.output_index, claim.sequence)
     bare = Transaction(2, (spent,), (paid,), claim.locktime).serialize()
     tx = signed(seen.channel, seen.keys, claim, bare, 0)
     output = outputs[claim.output_index]
-    return not engine.refused_inputs(tx, [Coin(output.sat, output.script, CLOSED_AT, False)])
+    return not engine.refused_inputs(tx, [ChainUtxo(output.sat, output.script, CLOSED_AT, False)])

@@ -7,7 +7,7 @@ from claim_checks import CLOSED_AT
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.onchain.claims import claims
-from node.channel.onchain.spends import revoked_unread
+from node.channel.onchain.spends import breach_awaiting_log
 
 TYPES = pytest.mark.parametrize("kind", [ANCHORS, STATIC], ids=["anchors", "static_remotekey"])
 
@@ -18,15 +18,15 @@ def whats(end) -> list[str]:
 
 def confirm(end, tx: bytes, height: int = CLOSED_AT) -> None:
     end.do(ev.FundingSpent(tx, height))
-    if (number := revoked_unread(end.channel)) is not None:
-        gone = [e.data for e in end.told(fx.StoreGone) if e.first_number <= number <= e.last_number]
-        end.do(ev.RevokedFound(tuple(gone)))
+    if (number := breach_awaiting_log(end.channel)) is not None:
+        gone = [e.data for e in end.told(fx.StoreRevocationLog) if e.first_number <= number <= e.last_number]
+        end.do(ev.RevocationLogLoaded(tuple(gone)))
 
 
 def later(end, blocks: int) -> None:
     start = end.channel.height
     for height in range(start + 1, start + blocks + 1):
-        end.do(ev.Block(height))
+        end.do(ev.NewBlock(height))
 
 
 def pending(pair: Pair, *amounts_msat: int, seed: int = 1) -> list[int]:

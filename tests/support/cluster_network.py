@@ -4,11 +4,11 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 from lnsim.commands.demo.options import star
-from lnsim.run.builder import Builder
-from lnsim.run.checks import books
-from lnsim.run.checks.ledger import Ledger
+from lnsim.run.builder import NetworkBuilder
+from lnsim.run.checks import balances
+from lnsim.run.checks.ledger import ExpectedBalances
 from lnsim.scenario.model import Scenario
-from lnsim.scenario.stage import Group
+from lnsim.scenario.stage import PeerGroup
 
 
 async def build_network(cluster):
@@ -16,14 +16,14 @@ async def build_network(cluster):
     topology = star([peer.name for peer in cluster.peers])
     stage = SimpleNamespace(
         scenario=Scenario(duration_s=1, topology=topology),
-        groups={peer.name: Group(peer.name, topology.peers[peer.name], [peer]) for peer in cluster.peers},
+        groups={peer.name: PeerGroup(peer.name, topology.peers[peer.name], [peer]) for peer in cluster.peers},
         hub=cluster.api,
         hub_id=cluster.node_id,
         hub_address=cluster.address,
         frontends=cluster.frontends,
         chain=cluster,
     )
-    await Builder(stage, lambda *_: None).build(spread=True)
+    await NetworkBuilder(stage, lambda *_: None).build(spread=True)
 
 
 async def sessions(cluster):
@@ -36,15 +36,15 @@ async def sessions(cluster):
 @asynccontextmanager
 async def balanced_books(nodes, node_ids):
     """Gives a ledger. Afterwards every msat is where that says, no HTLC is left, and every channel is open."""
-    ledger = Ledger(nodes, node_ids)
-    before = await books.read(nodes, None, ledger)
+    ledger = ExpectedBalances(nodes, node_ids)
+    before = await balances.read(nodes, None, ledger)
     assert not before.complaints
     yield ledger
-    after = await books.read(nodes, None, ledger)
+    after = await balances.read(nodes, None, ledger)
     assert not [
         *after.complaints,
-        *books.disagreements(after.channels),
-        *books.unexplained(before, after, ledger),
+        *balances.disagreements(after.channels),
+        *balances.unexplained(before, after, ledger),
     ]
-    assert not books.htlcs_left(after)
-    assert not books.lost_channels(before, after, ledger)
+    assert not balances.htlcs_left(after)
+    assert not balances.lost_channels(before, after, ledger)

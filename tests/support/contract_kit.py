@@ -10,7 +10,7 @@ from ledgers import ChainError, sat
 
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.scripts import p2wsh
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxIn, TxOut
 
 OP_TRUE = b"\x51"
 ANYONES = p2wsh(OP_TRUE)
@@ -62,8 +62,8 @@ def btc(amount_sat):
 
 def spend(*coins, fee=1_000, to=ANYONES, first=(), version=2, locktime=0, sequence=REPLACEABLE_SEQUENCE):
     """Outputs `first`, then the rest to `to`. Inputs of a wallet are left unsigned."""
-    inputs = [Input(*c.outpoint, sequence, witness=(OP_TRUE,) * (c.script == ANYONES)) for c in coins]
-    rest = Output(sum(c.sat for c in coins) - sum(o.sat for o in first) - fee, to)
+    inputs = [TxIn(*c.outpoint, sequence, witness=(OP_TRUE,) * (c.script == ANYONES)) for c in coins]
+    rest = TxOut(sum(c.sat for c in coins) - sum(o.sat for o in first) - fee, to)
     return Tx(serialize_transaction(version, inputs, [*first, rest], locktime).hex())
 
 
@@ -78,7 +78,7 @@ def mempool(ledger):
 
 def pay(ledger, script, *amounts_sat):
     """From the miner's wallet, in the mempool."""
-    bare = serialize_transaction(2, [], [Output(amount, script) for amount in amounts_sat], 0)
+    bare = serialize_transaction(2, [], [TxOut(amount, script) for amount in amounts_sat], 0)
     funded = ledger.rpc("fundrawtransaction", bare.hex(), {"fee_rate": 20, "minconf": 1}, False)
     return send(ledger, Tx(ledger.rpc("signrawtransactionwithwallet", funded["hex"])["hex"])).paying(script)
 
@@ -121,8 +121,8 @@ class Wallet:
 
     def fund(self, amount_sat, *coins, **options):
         """An unsigned transaction that pays so much elsewhere, and its fee."""
-        inputs = [Input(*coin.outpoint, REPLACEABLE_SEQUENCE) for coin in coins]
-        bare = serialize_transaction(2, inputs, [Output(amount_sat, ELSEWHERE)], 0)
+        inputs = [TxIn(*coin.outpoint, REPLACEABLE_SEQUENCE) for coin in coins]
+        bare = serialize_transaction(2, inputs, [TxOut(amount_sat, ELSEWHERE)], 0)
         options = {"feeRate": btc(10_000), "change_type": "bech32"} | options
         funded = self("fundrawtransaction", bare.hex(), options, False)
         return Tx(funded["hex"]), sat(funded["fee"])

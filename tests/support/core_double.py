@@ -7,8 +7,8 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from lnsim.chain.embedded import EmbeddedNode
-from node.backend.chain.bitcoind.client import Bitcoind
+from lnsim.chain.embedded import EmbeddedBitcoind
+from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 
 LOADING = (-28, "Verifying blocks…")
@@ -21,9 +21,9 @@ NO_KEYS = (-4, "Error: This wallet has no available keys")
 
 
 class CoreDouble:
-    """Has what a bench asks of an `EmbeddedNode`; `client` gives the production client."""
+    """Has what a bench asks of an `EmbeddedBitcoind`; `client` gives the production client."""
 
-    def __init__(self, node: EmbeddedNode) -> None:
+    def __init__(self, node: EmbeddedBitcoind) -> None:
         self._node = node
         self.is_there = True
         self.status = 0  # an HTTP status for everything
@@ -36,8 +36,8 @@ class CoreDouble:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._node, name)
 
-    def client(self, wallet: str | None = None) -> Bitcoind:
-        return Bitcoind(BitcoindRpc(self, lambda: ("", ""), wallet=wallet, patience_s=0))
+    def client(self, wallet: str | None = None) -> BitcoindClient:
+        return BitcoindClient(BitcoindRpc(self, lambda: ("", ""), wallet=wallet, patience_s=0))
 
     async def post(
         self, path: str, body: bytes, headers: dict[str, str], timeout_s: float

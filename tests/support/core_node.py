@@ -1,4 +1,4 @@
-"""A real bitcoind in the shape of `EmbeddedNode`, so that a story written for the `chain` fixture runs on both.
+"""A real bitcoind in the shape of `EmbeddedBitcoind`, so that a story written for the `chain` fixture runs on both.
 
 Two things are not Core's: fee estimates, which regtest has none of, and notifications, which are derived from its
 mempool and tip after each call instead of coming over ZMQ, so that a story need not wait for them.
@@ -11,10 +11,10 @@ from typing import NamedTuple
 import pytest
 from ledgers import sat
 
-from lnsim.chain.chain import Chain
+from lnsim.chain.chain import RegtestChain
 from lnsim.chain.keys import address_of
-from lnsim.chain.model import Coin
-from node.backend.chain.bitcoind.client import Bitcoind
+from lnsim.chain.model import ChainUtxo
+from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.bitcoin.block import ChainTransaction, parse_transaction
 
@@ -77,7 +77,7 @@ class CoreMempool:
 
 
 class CoreChain:
-    fee_estimate = Chain.fee_estimate
+    fee_estimate = RegtestChain.fee_estimate
 
     def __init__(self, ledger):
         self._ledger = ledger
@@ -95,7 +95,7 @@ class CoreChain:
 
     def coin(self, outpoint):
         found = self._ledger.rpc("gettxout", outpoint[0][::-1].hex(), outpoint[1])
-        return found and Coin(sat(found["value"]), bytes.fromhex(found["scriptPubKey"]["hex"]), None)
+        return found and ChainUtxo(sat(found["value"]), bytes.fromhex(found["scriptPubKey"]["hex"]), None)
 
     def tell(self, hints):
         for hint in hints:
@@ -123,7 +123,7 @@ class CoreNode:
         return self.chain.listeners[-1]
 
     def client(self, wallet=None):
-        return Bitcoind(BitcoindRpc(self, lambda: ("", ""), wallet=wallet))
+        return BitcoindClient(BitcoindRpc(self, lambda: ("", ""), wallet=wallet))
 
     async def post(self, path, body, headers, timeout_s):
         return self.exchange(path.partition("/wallet/")[2], body)

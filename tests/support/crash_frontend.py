@@ -12,7 +12,7 @@ from node.backend.link.session import SessionState
 from node.link import frames
 from node.link import messages as lm
 from node.link.flow import ReceiveWindow, SendWindow
-from node.link.presenting import presented
+from node.link.held_sessions import held_session_batches
 from node.wire.bolt1 import Init
 from node.wire.codec import encode
 
@@ -152,19 +152,21 @@ class Frontend:
             number, sequence, raw = frames.split_peer(body)
             if connection := self.connections.get(number):
                 connection.take_over(sequence, raw)
-                self.up(frames.control(lm.Acks(((number, sequence),))))
+                self.up(frames.control(lm.SessionAcks(((number, sequence),))))
             return
         message = frames.decode_to_frontend(body) if kind == frames.CONTROL else None
         match message:
-            case lm.Leaving(returns):
+            case lm.BackendStopping(returns):
                 assert returns
             case lm.Welcome():
-                for part in presented([c.held() for c in self.connections.values() if c.suspended]):
+                for part in held_session_batches(
+                    [c.held() for c in self.connections.values() if c.suspended]
+                ):
                     self.up(frames.control(part))
-            case lm.Adopted(sessions):
+            case lm.SessionsAdopted(sessions):
                 for number, sequence in sessions:
                     self._adopted(number, sequence)
-            case lm.Acks(acks):
+            case lm.SessionAcks(acks):
                 for number, sequence in acks:
                     if connection := self.connections.get(number):
                         connection.window.acked(sequence)

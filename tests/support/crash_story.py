@@ -5,14 +5,14 @@ import asyncio
 import msgspec
 from backend_bench import Crash, FastStore, Wire, assert_agree
 
-from node.backend.payments.receiving import Received
+from node.backend.payments.receiving import InvoiceRecord
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.crypto import sphinx
 from node.crypto.hashes import sha256
 from node.link import frames
-from node.payment import order, send
+from node.payment import builders, send
 from node.wire.bolt4 import BADONION, HopPayload
 from node.wire.codec import encode_tlvs
 
@@ -110,7 +110,7 @@ class Story:
 
     async def pay(self):
         node = self.bench.backend
-        payment = order.pay_keysend(
+        payment = builders.pay_keysend(
             self.bob.node_id,
             source=node.node_id,
             amount_msat=OURS_MSAT,
@@ -125,7 +125,7 @@ class Story:
     def add(self, preimage, amount_msat, expiry, packet) -> None:
         add = ev.Add(99, amount_msat, sha256(preimage), expiry, packet)
         self.adds.append(add)
-        reply = next(e for e in self.alice.do(self.alice.half, add) if isinstance(e, fx.Reply))
+        reply = next(e for e in self.alice.do(self.alice.half, add) if isinstance(e, fx.CommandReply))
         assert reply.error is None, reply.error
         self.ids[preimage] = reply.value
 
@@ -147,7 +147,7 @@ class Story:
         gained = FEE_MSAT * (self.ids[SETTLED] in fulfilled) + FOR_US_MSAT * paid_us - OURS_MSAT * paid_bob
         assert self.ours_msat() - before_msat == gained, "no msat is lost or made"
         for peer in (self.alice, self.bob):
-            assert self.bench.record(peer).channel.phase is Phase.NORMAL
+            assert self.bench.record(peer).channel.phase is ChannelLifecycle.NORMAL
             assert_agree(self.bench.record(peer), peer.half)
         self.check_store(paid_bob=paid_bob, paid_us=paid_us)
 
@@ -156,14 +156,15 @@ class Story:
         assert rows("SELECT count(*) FROM forwards") == [(0,)]
         assert rows("SELECT count(*) FROM payment_parts") == [(0,)]
         payments = [
-            msgspec.msgpack.decode(data, type=send.Payment) for (data,) in rows("SELECT data FROM payments")
+            msgspec.msgpack.decode(data, type=send.OutgoingPayment)
+            for (data,) in rows("SELECT data FROM payments")
         ]
-        assert [p.phase is send.Phase.SETTLED for p in payments] in (
+        assert [p.phase is send.OutgoingPhase.SETTLED for p in payments] in (
             [paid_bob],
             [] if not paid_bob else [True],
         )
         invoices = [
-            msgspec.msgpack.decode(data, type=Received) for (data,) in rows("SELECT data FROM invoices")
+            msgspec.msgpack.decode(data, type=InvoiceRecord) for (data,) in rows("SELECT data FROM invoices")
         ]
         assert [row.received_msat for row in invoices] == [FOR_US_MSAT] * paid_us
 

@@ -12,12 +12,12 @@ from crash_frontend import Connection, Frontend
 from ledgers import sat
 from wallets import GAP_LIMIT, rpc, scanned, setting
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.stages.world.database import UnsyncedStore
 from node.backend.backend import Backend
-from node.backend.payments.receiving import Received
-from node.channel.model import Link
-from node.payment.send import Payment
+from node.backend.payments.receiving import InvoiceRecord
+from node.channel.model import PeerConnectivity
+from node.payment.send import OutgoingPayment
 from node.runtime.config.model import BackendConfig, BitcoindConfig, ChannelConfig
 from node.runtime.runtime import SystemRuntime
 
@@ -228,11 +228,11 @@ class Node:
 
     def payment(self, payment_hash):
         rows = self.store.rows("SELECT data FROM payments WHERE payment_hash = ?", (payment_hash,))
-        return msgspec.msgpack.decode(rows[0][0], type=Payment) if rows else None
+        return msgspec.msgpack.decode(rows[0][0], type=OutgoingPayment) if rows else None
 
     def received_msat(self, payment_hash):
         rows = self.store.rows("SELECT data FROM invoices WHERE payment_hash = ?", (payment_hash,))
-        row = msgspec.msgpack.decode(rows[0][0], type=Received) if rows else None
+        row = msgspec.msgpack.decode(rows[0][0], type=InvoiceRecord) if rows else None
         return row.received_msat if row is not None and row.is_paid else 0
 
 
@@ -260,7 +260,7 @@ class World:
         self.directory = directory
         self.holding, self.drops = holding, drops
         self.random = random.Random(seed)
-        self.chain = chain or EmbeddedNode(lambda: NOW_S)
+        self.chain = chain or EmbeddedBitcoind(lambda: NOW_S)
         self.faults = []
         self.refused = []  # why sessions were not adopted
         self.in_flight = 0
@@ -393,7 +393,7 @@ class World:
                 for channel_id in ours.keys() & theirs.keys():
                     mine, other = ours[channel_id], theirs[channel_id]
                     assert mine.is_usable, (one, mine.phase, mine.link)
-                    assert mine.link is Link.ONLINE
+                    assert mine.link is PeerConnectivity.ONLINE
                     assert not mine.offered, (one, mine.offered)
                     assert not mine.received, (one, mine.received)
                     assert mine.local_msat == other.remote_msat

@@ -20,11 +20,11 @@ class PostgresPlace:
         self.url, self.lease_s = url, lease_s
 
     def open(self):
-        from node.backend.store.lease import Lease
+        from node.backend.store.lease import LeaderLease
         from node.backend.store.postgres_store import PostgresStore, prepare
 
         prepare(self.url)
-        lease = Lease(self.url, self.lease_s)
+        lease = LeaderLease(self.url, self.lease_s)
         left_s = lease.attempt()
         assert left_s is None, f"led by {lease.holder} for {left_s} s"
         try:

@@ -9,12 +9,12 @@ from contextlib import aclosing, asynccontextmanager
 
 import msgspec
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.peers.worker.worker import typed
 from lnsim.stages.world.loop import run
 from lnsim.stages.world.world import World
 from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
-from node.standalone import Standalone
+from node.standalone import StandaloneNode
 
 elapse = asyncio.sleep  # virtual time: nobody waits
 
@@ -29,7 +29,7 @@ POLICIES = {
 class Member:
     """Call it as its API: arguments and answers are plain data."""
 
-    def __init__(self, node: Standalone) -> None:
+    def __init__(self, node: StandaloneNode) -> None:
         self.node, self.id = node, node.node_id.hex()
 
     async def __call__(self, name, **arguments):
@@ -81,7 +81,7 @@ async def until(look):
 class Diamond:
     def __init__(self) -> None:
         self.world = World(1)
-        self.chain = EmbeddedNode(self.world.now, datadir=self.world.directory)
+        self.chain = EmbeddedBitcoind(self.world.now, datadir=self.world.directory)
         self.members = []
 
     async def start(self) -> None:
@@ -105,7 +105,7 @@ class Diamond:
         await member.node.stop()
         member.node = await self._started(member.node.backend.config.alias)
 
-    async def _started(self, name) -> Standalone:
+    async def _started(self, name) -> StandaloneNode:
         backend = BackendConfig(
             data_dir=str(self.world.directory / name),
             alias=name,
@@ -113,7 +113,7 @@ class Diamond:
             channels=ChannelConfig(minimum_depth=1),
         )
         config = StandaloneConfig(listen="127.0.0.1:0", backend=backend)
-        node = Standalone(config, self.world.process(name), self.chain.client(""), self.chain.hints())
+        node = StandaloneNode(config, self.world.process(name), self.chain.client(""), self.chain.hints())
         await node.start()
         return node
 

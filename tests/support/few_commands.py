@@ -1,7 +1,7 @@
 """An API's commands without a node behind them."""
 
 from node.backend.api.commands import Commands
-from node.errors import Already, Missing, Refused
+from node.errors import AlreadyDone, DoesNotExist, Refused
 
 
 class FewCommands(Commands):
@@ -25,10 +25,10 @@ class FewCommands(Commands):
         raise Refused("this peer is not connected")
 
     async def received(self, *, payment_hash: str):
-        raise Missing("no such payment")
+        raise DoesNotExist("no such payment")
 
     async def cancel(self, *, payment_hash: str):
-        raise Already("it is cancelled")
+        raise AlreadyDone("it is cancelled")
 
     async def events(self, *, kinds: list[str] | None = None):
         async def told():

@@ -3,12 +3,12 @@
 from backend_bench import Bench
 from forwards import PREIMAGE, forward
 
-from node.bitcoin.transaction import Input, Output, Transaction
+from node.bitcoin.transaction import Transaction, TxIn, TxOut
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.onchain.claim_witness import signed
 from node.channel.onchain.claims import claims
-from node.channel.parameters import Policy
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.step import step
 from node.crypto.hashes import sha256
 
@@ -51,13 +51,15 @@ async def paid(bench: Bench, payer, payee) -> None:
 
 def spending(half, claim) -> bytes:
     """A peer takes an output, as we would."""
-    paid = claim.pays or Output(claim.sat - 1_000, b"\0\x14" + bytes(20))
-    spent = Input(claim.txid, claim.output_index, claim.sequence)
+    paid = claim.pays or TxOut(claim.sat - 1_000, b"\0\x14" + bytes(20))
+    spent = TxIn(claim.txid, claim.output_index, claim.sequence)
     bare = Transaction(2, (spent,), (paid,), claim.locktime).serialize()
     return signed(half.channel, half.keys, claim, bare, 0)
 
 
 def seen(half, commitment: bytes, height: int) -> dict:
     """What of a commitment a peer can take, by what it is."""
-    half.channel, _ = step(half.channel, ev.FundingSpent(commitment, height), half.keys, Policy())
+    half.channel, _ = step(
+        half.channel, ev.FundingSpent(commitment, height), half.keys, ChannelAcceptanceLimits()
+    )
     return {claim.what: claim for claim in claims(half.channel, half.keys)}

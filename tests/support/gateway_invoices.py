@@ -12,7 +12,7 @@ from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.payment import invoice as bolt11
-from node.payment.invoice_fields import HintHop
+from node.payment.invoice_fields import Bolt11RouteHintHop
 
 GATEWAY = 7 << 40  # no channel, but what its users' invoices name
 AMOUNT_MSAT, FEE_MSAT = 5_000_000, 1_500
@@ -22,8 +22,8 @@ ANSWER_S = 20.0
 def sold(stage, preimage: bytes) -> str:
     """An invoice of a user behind the gateway."""
     secret = secrets.token_bytes(32)
-    hint = HintHop(bytes.fromhex(stage.cluster.node_id), GATEWAY, 1_000, 100, 80)
-    made = bolt11.Invoice(
+    hint = Bolt11RouteHintHop(bytes.fromhex(stage.cluster.node_id), GATEWAY, 1_000, 100, 80)
+    made = bolt11.Bolt11Invoice(
         network="regtest",
         amount_msat=AMOUNT_MSAT,
         timestamp_s=int(now_s()),

@@ -8,7 +8,7 @@ import pytest
 from lnsim.scenario.graph_generator import REGTEST, generate
 from node.crypto.hashes import hash256, sha256
 from node.crypto.keys import public_key, sign
-from node.gossip.graph import Delta, Graph
+from node.gossip.graph import Delta, NetworkGraph
 
 NOW_S = 1_770_076_800
 
@@ -94,8 +94,8 @@ def deltas() -> list[Delta]:
 
 
 @pytest.fixture
-def graph(deltas: list[Delta]) -> Graph:
-    filled = Graph(REGTEST)
+def graph(deltas: list[Delta]) -> NetworkGraph:
+    filled = NetworkGraph(REGTEST)
     for delta in deltas:
         filled.apply(delta)
     return filled

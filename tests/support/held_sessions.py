@@ -42,7 +42,7 @@ async def present(held: Held, name: str = "f1", session: lm.HeldSession | None =
     frontend = held.bench.frontend(name, protocol=2)
     frontend.sessions[held.session.number] = held.peer
     frontend.sequences[held.session.number] = held.session.sent
-    frontend.tell(lm.Present((session or held.session,), last=True))
+    frontend.tell(lm.HeldSessions((session or held.session,), last=True))
     await held.bench.settle()
     frontend.take()
     return frontend

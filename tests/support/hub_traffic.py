@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from cluster_network import balanced_books
 
 from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 
 PAYERS = 6  # payments under way at once
 AMOUNT_MSAT = 50_000
@@ -16,7 +16,7 @@ AMOUNT_MSAT = 50_000
 class Traffic:
     """Payments from payer to payee through the hub, back to back."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ManualCluster) -> None:
         self.payer, self.payee = cluster.peers
         self.settled, self.failed = 0, 0
         self.moved_msat: Counter[str] = Counter()
@@ -49,7 +49,7 @@ class Traffic:
 
 
 @asynccontextmanager
-async def paying(cluster: Cluster):
+async def paying(cluster: ManualCluster):
     """Payments meanwhile; at the end every millisatoshi is where the payments say."""
     nodes = {"hub": cluster.api} | {peer.name: peer for peer in cluster.peers}
     node_ids = {"hub": cluster.node_id} | {peer.name: peer.node_id for peer in cluster.peers}

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 
 from cluster_network import sessions
 
-from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
+from lnsim.peers.swarm.swarm import LocalSwarm, SwarmConfig
 from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 from node.runtime.runtime import SystemRuntime
 
 IDLE = int(os.environ.get("LNSIM_IDLE_PEERS", "300"))
@@ -30,7 +30,7 @@ class Figures:
 
 
 @asynccontextmanager
-async def idle_peers(cluster: Cluster):
+async def idle_peers(cluster: ManualCluster):
     """Connected over both frontends, and pinged: a session that is dead unnoticed shows."""
     failures, figures = [], Figures()
     runtime = SystemRuntime(lambda name, error: failures.append((name, error)))
@@ -41,7 +41,7 @@ async def idle_peers(cluster: Cluster):
         chain_hash=REGTEST,
         ping_interval_s=2.0,
     )
-    swarm = Swarm(runtime, "idle", config, figures)
+    swarm = LocalSwarm(runtime, "idle", config, figures)
     await swarm.connect(DIALS_PER_S)
     assert (await swarm.stats())["ready"] == IDLE
     await still_pinged(swarm)  # meanwhile what is merely due is written
@@ -53,11 +53,11 @@ async def idle_peers(cluster: Cluster):
     assert failures == []
 
 
-async def adopted(cluster: Cluster) -> int:
+async def adopted(cluster: ManualCluster) -> int:
     return len(await sessions(cluster))
 
 
-async def still_pinged(swarm: Swarm) -> None:
+async def still_pinged(swarm: LocalSwarm) -> None:
     """Every peer gets an answer to a ping that was sent after now."""
     before = (await swarm.stats())["pongs"]
 

@@ -10,8 +10,8 @@ from decimal import Decimal
 
 import msgspec
 
-from node.operations.asking import Node
 from node.operations.history import history
+from node.operations.node_options import CommandClient
 
 EPOCH = datetime.fromisoformat("1970-01-01")
 STYLE = re.compile(r"\x1b\[[\d;]*m")
@@ -41,7 +41,7 @@ async def lnnode(ask, command, *arguments, out=io.StringIO, **options) -> str:
 
         try:
             with redirect_stdout(out()) as printed:
-                command(Node(node), *arguments, **options)
+                command(CommandClient(node), *arguments, **options)
         except UnansweredError as call:
             name, given = call.args
             answers.append(json.dumps(await ask(name, **given)))

@@ -12,7 +12,7 @@ from node.errors import Refused
 from node.frontend.frontend import Frontend
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.membership.joining import Ports, join, parse_token
+from node.runtime.membership.joining import MemberPorts, join, parse_token
 from node.runtime.runtime import SystemRuntime
 from node.standalone import lead, open_store
 
@@ -94,10 +94,10 @@ class JoinedCluster:
 
     async def join(self, token, name: str, directory: str = ""):
         ports = {
-            "frontend": lambda: Ports(listen=free_port(), proxy_listen=free_port()),
-            "standby": lambda: Ports(link=free_port(), join=free_port()),
-            "tor": Ports,
-            "balancer": lambda: Ports(listen=free_port(), admin=free_port()),
+            "frontend": lambda: MemberPorts(listen=free_port(), proxy_listen=free_port()),
+            "standby": lambda: MemberPorts(link=free_port(), join=free_port()),
+            "tor": MemberPorts,
+            "balancer": lambda: MemberPorts(listen=free_port(), admin=free_port()),
         }[token.role]()
         return await asyncio.to_thread(join, token, self.directory / (directory or name), name, "", ports)
 

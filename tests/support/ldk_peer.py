@@ -3,15 +3,15 @@
 import asyncio
 
 from chain_rpc import JsonRpc
-from peers import PAYMENT_S, START_S, Payment, Peer
+from peers import PAYMENT_S, START_S, Peer, SettledPayment
 from processes import until
 
-from lnsim.peers.foreign.ldk import EVENT_S, Ldk, LdkFailed
+from lnsim.peers.foreign.ldk import EVENT_S, LdkDriver, LdkFailed
 
 __all__ = ["LdkFailed", "LdkPeer", "hop"]
 
 
-class LdkPeer(Ldk, Peer):
+class LdkPeer(LdkDriver, Peer):
     """One LDK node. Options (fees, anchors, announced, port, ...) are those of its peer.mjs, by their names there."""
 
     def __init__(
@@ -20,7 +20,7 @@ class LdkPeer(Ldk, Peer):
         Peer.__init__(self, chain, name)
         if seed:
             options["seed"] = seed.hex()
-        Ldk.__init__(self, "node", name, self.child.directory, self.chain_at, **options)
+        LdkDriver.__init__(self, "node", name, self.child.directory, self.chain_at, **options)
         self._reading: asyncio.Task | None = None
 
     @property
@@ -56,7 +56,9 @@ class LdkPeer(Ldk, Peer):
 
         await until(there, EVENT_S, f"{self.name}: block {height}")
 
-    async def pay_route(self, bolt11: str, *paths: list[dict], timeout_s: float = PAYMENT_S) -> Payment:
+    async def pay_route(
+        self, bolt11: str, *paths: list[dict], timeout_s: float = PAYMENT_S
+    ) -> SettledPayment:
         """Pay along exactly these paths, whatever they are worth; hops as `hop` makes them."""
         return await self.outcome(await self.do("pay_route", bolt11=bolt11, paths=list(paths)), timeout_s)
 

@@ -2,16 +2,16 @@
 
 import threading
 
-from node.backend.store.lease import Lease
+from node.backend.store.lease import LeaderLease
 from node.backend.store.postgres_store import PostgresStore
 from node.backend.store.tables import META
-from node.runtime.pulse import since_boot_s
+from node.runtime.periodic_thread import since_boot_s
 
 LONG_S = 30.0
 
 
 def led(url, lease_s=LONG_S):
-    lease = Lease(url, lease_s)
+    lease = LeaderLease(url, lease_s)
     assert lease.attempt() is None
     return PostgresStore(url, lease)
 

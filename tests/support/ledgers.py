@@ -13,11 +13,11 @@ import time
 
 from ports import HOST, free_port
 
-from lnsim.chain.embedded import EmbeddedNode
-from node.backend.chain.bitcoind.client import Bitcoind
+from lnsim.chain.embedded import EmbeddedBitcoind
+from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.bitcoin.block import parse_transaction, serialize_transaction
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 
 BLOCKS = 110
 START_S = 120.0
@@ -84,7 +84,7 @@ class Ledger:
         return self.client_of(self.wallet)
 
     def client_of(self, wallet):
-        return Bitcoind(BitcoindRpc(self, lambda: ("", ""), wallet=wallet))
+        return BitcoindClient(BitcoindRpc(self, lambda: ("", ""), wallet=wallet))
 
     def create_wallet(self, name, *, load_on_startup=True):
         self.rpc("createwallet", name, False, False, "", False, True, load_on_startup)
@@ -129,7 +129,7 @@ class EmbeddedLedger(Ledger):
 
     def __init__(self):
         super().__init__()
-        self.node = EmbeddedNode(lambda: 1_760_000_000.0, blocks=BLOCKS)
+        self.node = EmbeddedBitcoind(lambda: 1_760_000_000.0, blocks=BLOCKS)
         self.node.txindex = False
         self.hints, self.end = self.node.hints, self.node.close
         self.create_wallet(self.wallet)
@@ -218,14 +218,14 @@ class CoreLedger(Ledger):
 
     def fund_fillers(self):
         """Takes a block."""
-        outputs = [Output(FILLER_SAT, PAY_TO_ANCHOR)] * FILLERS
+        outputs = [TxOut(FILLER_SAT, PAY_TO_ANCHOR)] * FILLERS
         options = {"changePosition": FILLERS, "minconf": 1}
         funded = self.rpc(
             "fundrawtransaction", serialize_transaction(2, [], outputs, 0).hex(), options, False
         )
         raw = bytes.fromhex(self.rpc("signrawtransactionwithwallet", funded["hex"])["hex"])
         self.mine_only(raw)
-        self._filler_coins = [Input(parse_transaction(raw).txid, vout) for vout in range(FILLERS)]
+        self._filler_coins = [TxIn(parse_transaction(raw).txid, vout) for vout in range(FILLERS)]
 
     def fill_mempool(self, sat_per_vbyte):
         if not sat_per_vbyte:
@@ -233,10 +233,10 @@ class CoreLedger(Ledger):
             return
         if not self._filler_coins:
             self.fund_fillers()
-        outputs = [Output(ANCHOR_SAT, PAY_TO_ANCHOR)] * FILLER_OUTPUTS
+        outputs = [TxOut(ANCHOR_SAT, PAY_TO_ANCHOR)] * FILLER_OUTPUTS
         for coin in self._filler_coins:
             vsize = len(serialize_transaction(2, [coin], [*outputs, outputs[0]], 0))
-            rest = Output(FILLER_SAT - FILLER_OUTPUTS * ANCHOR_SAT - vsize * sat_per_vbyte, PAY_TO_ANCHOR)
+            rest = TxOut(FILLER_SAT - FILLER_OUTPUTS * ANCHOR_SAT - vsize * sat_per_vbyte, PAY_TO_ANCHOR)
             try:
                 self.rpc("sendrawtransaction", serialize_transaction(2, [coin], [*outputs, rest], 0).hex())
             except ChainError as error:

@@ -8,8 +8,8 @@ from node.backend.link.links import FrontendLink
 from node.crypto.keys import public_key
 from node.link import frames
 from node.link import messages as m
-from node.peer.handshake import Initiator
-from node.runtime.handshakes import Handshakes
+from node.peer.handshake import HandshakeInitiator
+from node.runtime.handshakes import HandshakeWorker
 
 NODE_SECRET, PEER_SECRET = b"\x11" * 32, b"\x22" * 32
 NODE_ID, PEER_ID = public_key(NODE_SECRET), public_key(PEER_SECRET)
@@ -93,8 +93,8 @@ class Identity:
         bytes(32),
         b"\x80",
         9,
-        m.Limits(),
-        m.Dialling(socks="127.0.0.1:9050"),
+        m.SessionSettings(),
+        m.DialPolicy(socks="127.0.0.1:9050"),
     )
     leads = True
 
@@ -115,13 +115,13 @@ class Bench:
     ) -> None:
         self.runtime, self.handler, self.transport = FakeRuntime(), LinkHandler(), FakeTransport(certificate)
         self.identity = Identity()
-        self.handshakes = Handshakes(self.runtime, NODE_SECRET, per_s, elsewhere=elsewhere)
+        self.handshakes = HandshakeWorker(self.runtime, NODE_SECRET, per_s, elsewhere=elsewhere)
         self.link = FrontendLink(self.runtime, self.handler, self.identity, self.handshakes)
         self.link.connection_made(self.transport)
         if hello is not None:
             self.tell(hello)
 
-    def tell(self, *messages: m.Control) -> None:
+    def tell(self, *messages: m.ControlMessage) -> None:
         self.link.data_received(b"".join(map(frames.control, messages)))
 
     def told(self, kind: type) -> list:
@@ -132,11 +132,11 @@ class Bench:
         ]
         return [message for message in found if isinstance(message, kind)]
 
-    async def peer_in(self, number: int = 1) -> Initiator:
+    async def peer_in(self, number: int = 1) -> HandshakeInitiator:
         """A peer through its whole handshake."""
-        peer = Initiator(PEER_SECRET, b"\x33" * 32, NODE_ID)
+        peer = HandshakeInitiator(PEER_SECRET, b"\x33" * 32, NODE_ID)
         self.tell(m.HandshakeStarted(number, "1.2.3.4:5", peer.act_one()))
         await self.runtime.quiet()
-        self.tell(m.Act(number, peer.act_two(self.told(m.Act)[-1].act)))
+        self.tell(m.HandshakeAct(number, peer.act_two(self.told(m.HandshakeAct)[-1].act)))
         await self.runtime.quiet()
         return peer

@@ -12,12 +12,12 @@ OURS, ANOTHER = 20, 10  # indexes
 
 def view(status, index=OURS, number=100, **changes):
     limits = {"max_fee_msat": 0, "max_parts": 1, "deadline_s": 9.0, "final_expiry_delta": 40}
-    payment = send.Payment(
+    payment = send.OutgoingPayment(
         payment_hash=HASH,
         source=b"\3" * 33,
         destination=b"\2" * 33,
         amount_msat=5_000,
-        phase=send.Phase(status),
+        phase=send.OutgoingPhase(status),
         preimage=PREIMAGE if status == "settled" else None,
         index=index,
         **limits,

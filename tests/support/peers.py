@@ -6,9 +6,9 @@ from urllib.parse import urlsplit
 from chain_rpc import JsonRpc
 from processes import Child, until
 
-from lnsim.peers.foreign.driver import BitcoindAt, Payment, PaymentFailed, PeerChannel
+from lnsim.peers.foreign.driver import BitcoindAccess, PaymentFailed, PeerChannel, SettledPayment
 
-__all__ = ["CHANNEL_S", "PAYMENT_S", "START_S", "Payment", "PaymentFailed", "Peer", "PeerChannel"]
+__all__ = ["CHANNEL_S", "PAYMENT_S", "START_S", "PaymentFailed", "Peer", "PeerChannel", "SettledPayment"]
 
 START_S = 30
 CHANNEL_S = 30
@@ -38,10 +38,10 @@ class Peer(ABC):
         await self.stop()
 
     @property
-    def chain_at(self) -> BitcoindAt:
+    def chain_at(self) -> BitcoindAccess:
         """As the simulator's drivers are told of it."""
         at = urlsplit(self.chain.url)
-        return BitcoindAt(
+        return BitcoindAccess(
             host=at.hostname,
             port=at.port,
             user=self.chain.user,
@@ -100,7 +100,7 @@ class Peer(ABC):
     async def invoice(self, amount_msat: int | None, description: str = "") -> str: ...
 
     @abstractmethod
-    async def pay(self, bolt11: str) -> Payment:
+    async def pay(self, bolt11: str) -> SettledPayment:
         """Pay and wait for the end of it; raises PaymentFailed."""
 
     @abstractmethod

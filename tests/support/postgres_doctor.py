@@ -3,11 +3,13 @@
 import time
 
 from node.operations.doctor import database as doctor_database
-from node.operations.doctor.finding import Level
+from node.operations.doctor.finding import Severity
 from node.runtime.config.model import BackendConfig
 
 
 def complaints(url):
     """The levels of what the doctor has against the database."""
     found = doctor_database.database(BackendConfig(database=url), time.time())
-    return [each.level for each in found if each.level is not Level.GOOD and each.text.startswith("database")]
+    return [
+        each.level for each in found if each.level is not Severity.GOOD and each.text.startswith("database")
+    ]

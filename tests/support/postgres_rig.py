@@ -12,7 +12,7 @@ from lease_steps import put, wait_until
 
 from node.backend.store import leadership
 from node.backend.store import lease as leases
-from node.backend.store.store import StoreAway
+from node.backend.store.store import StoreUnavailable
 from node.runtime import postgres as connections
 from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import SystemRuntime
@@ -49,7 +49,7 @@ def put_until_durable(store, value=b"x"):
     """As the journal does."""
 
     def is_durable():
-        with contextlib.suppress(StoreAway):
+        with contextlib.suppress(StoreUnavailable):
             put(store, value)
             return True
         return False

@@ -55,7 +55,7 @@ class Road:
 
     async def add(self, peer, amount_msat: int, payment_hash: bytes, expiry: int, packet: bytes) -> int:
         effects = peer.do(peer.half, ev.Add(99, amount_msat, payment_hash, expiry, packet))
-        reply = next(effect for effect in effects if isinstance(effect, fx.Reply))
+        reply = next(effect for effect in effects if isinstance(effect, fx.CommandReply))
         assert reply.error is None, reply.error
         await self.bench.settle()
         return reply.value

@@ -2,16 +2,16 @@
 
 import asyncio
 
-from node.backend.books.books import Books
-from node.backend.payments.searches import Searches
-from node.backend.payments.sending import Sending
+from node.backend.books.books import Accounting
+from node.backend.payments.searches import RouteSearchQueue
+from node.backend.payments.sending import PaymentSender
 from node.backend.relay.htlcs import HtlcKey
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.errors import ErrorCode
-from node.payment.order import pay_keysend
-from node.payment.route import Hop
-from node.payment.send import Payment
+from node.payment.builders import pay_keysend
+from node.payment.route import PathHop
+from node.payment.send import OutgoingPayment
 
 US, PEER = public_key(bytes(31) + b"\1"), public_key(bytes(31) + b"\2")
 AMOUNT_MSAT = 5_000
@@ -75,7 +75,7 @@ class FakeChannel:
         yield self.search_us
         if not slots or not self.has_route:
             return "no route"
-        return ((Hop(PEER, 1, request.amount_msat, 18),),)
+        return ((PathHop(PEER, 1, request.amount_msat, 18),),)
 
     def failure_code(self, request):
         yield 1
@@ -100,15 +100,15 @@ class Node:
     def __init__(self, slots):
         self.runtime, self.journal, self.channel = FakeRuntime(), FakeJournal(), FakeChannel(slots)
         channel = self.channel
-        books = Books(self.runtime.now, self.journal)
-        self.sending = Sending(
+        books = Accounting(self.runtime.now, self.journal)
+        self.sending = PaymentSender(
             self.runtime,
             self.journal,
             books,
             channel,
             channel,
             channel,
-            Searches(self.runtime),
+            RouteSearchQueue(self.runtime),
             lambda _: bytes(32),
         )
 
@@ -131,8 +131,8 @@ class Node:
 PREIMAGE = bytes(range(32))
 
 
-def invoice() -> Payment:
-    return Payment(
+def invoice() -> OutgoingPayment:
+    return OutgoingPayment(
         payment_hash=sha256(PREIMAGE),
         source=US,
         destination=PEER,

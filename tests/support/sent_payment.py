@@ -5,10 +5,10 @@ from msgspec import msgpack
 from node.crypto import keys
 from node.crypto.failures import build_failure, wrap_failure
 from node.crypto.hashes import sha256
-from node.payment.route import Hop
+from node.payment.route import PathHop
 from node.payment.send import (
+    OutgoingPayment,
     PartFailed,
-    Payment,
     ReturnPacket,
     RoutesFound,
     step,
@@ -17,7 +17,7 @@ from node.wire import bolt4
 
 US, BOB, CAROL, DAVE = (keys.public_key(bytes((n,)) * 32) for n in range(1, 5))
 PREIMAGE = b"\x07" * 32
-PAYMENT = Payment(
+PAYMENT = OutgoingPayment(
     payment_hash=sha256(PREIMAGE),
     source=US,
     destination=DAVE,
@@ -33,9 +33,9 @@ PAYMENT = Payment(
 def path(amount=1_000, first=1):
     """us -first- bob -2- carol -3- dave"""
     return (
-        Hop(BOB, first, amount + 20, 120),
-        Hop(CAROL, 2, amount + 10, 80),
-        Hop(DAVE, 3, amount, 40),
+        PathHop(BOB, first, amount + 20, 120),
+        PathHop(CAROL, 2, amount + 10, 80),
+        PathHop(DAVE, 3, amount, 40),
     )
 
 
@@ -46,7 +46,7 @@ def found(*routes, now_s=1.0, entropy=b"\x55" * 32):
 def run(payment, *events):
     effects = []
     for event in events:
-        payment, effects = step(msgpack.decode(msgpack.encode(payment), type=Payment), event)
+        payment, effects = step(msgpack.decode(msgpack.encode(payment), type=OutgoingPayment), event)
     return payment, effects
 
 

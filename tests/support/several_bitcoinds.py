@@ -11,15 +11,15 @@ from backend_bench import BenchRuntime
 from ledgers import CoreLedger
 from ports import HOST, free_port
 
-from lnsim.chain.embedded import EmbeddedNode
-from lnsim.chain.model import Rejected
+from lnsim.chain.embedded import EmbeddedBitcoind
+from lnsim.chain.model import ValidationRejected
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
-from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import Server
-from node.runtime.config.bitcoind import BitcoindConfig, FallbackConfig
+from node.runtime.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
 from node.runtime.config.model import BackendConfig
-from node.standalone import ChainConnections
+from node.standalone import BitcoindConnections
 
 NOW_S = 1_760_000_000.0
 POLL_S = 0.2
@@ -35,7 +35,7 @@ class FaultyServer:
     """`lies` maps an RPC method to a function of its true result and its parameters."""
 
     def __init__(self, name, node=None, *, disablewallet=True):
-        self.name, self.node = name, node or EmbeddedNode(lambda: NOW_S, blocks=0)
+        self.name, self.node = name, node or EmbeddedBitcoind(lambda: NOW_S, blocks=0)
         self.disablewallet = disablewallet
         self.is_dead = False
         self.hangs = set()  # methods; "*" for all
@@ -49,7 +49,7 @@ class FaultyServer:
         return self.node.chain
 
     def server(self, wallet=None):
-        return Server(self.name, Bitcoind(BitcoindRpc(self, lambda: ("", ""), wallet=wallet)), self)
+        return Server(self.name, BitcoindClient(BitcoindRpc(self, lambda: ("", ""), wallet=wallet)), self)
 
     def follow(self, chain, *, but=0):
         """Take the other's blocks except for the last `but`, and then its transactions."""
@@ -57,7 +57,7 @@ class FaultyServer:
             if self.chain.block(block_hash) is None:
                 self.chain.submit_block(chain.block(block_hash).raw)
         for entry in list(chain.mempool):
-            with suppress(Rejected):
+            with suppress(ValidationRejected):
                 self.chain.submit(entry.tx.raw)
 
     async def next(self):
@@ -149,7 +149,7 @@ class EmbeddedNetwork(Network):
         for server in (each for each in (self.first, self.second) if not each.is_dead):
             server.follow(miner)
             for entry in list(server.chain.mempool):
-                with suppress(Rejected):
+                with suppress(ValidationRejected):
                     miner.submit(entry.tx.raw)
 
     def fail_first(self, _how="killed"):
@@ -198,9 +198,9 @@ class CoreNetwork(Network):
         self.relay()
 
     def connect(self):
-        fallback = FallbackConfig(self.second.url, "u", "p", zmq=self.second.zmq)
+        fallback = BitcoindFallbackConfig(self.second.url, "u", "p", zmq=self.second.zmq)
         both = BitcoindConfig(self.first.url, "u", "p", zmq=self.first.zmq, fallbacks=(fallback,))
-        self._connections.append(ChainConnections(self.runtime, BackendConfig(bitcoind=both)))
+        self._connections.append(BitcoindConnections(self.runtime, BackendConfig(bitcoind=both)))
         return self._connections[-1].client
 
     def relay(self):

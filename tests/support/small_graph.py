@@ -1,10 +1,10 @@
 """A small public graph to find routes in."""
 
 from lnsim.scenario.graph_generator import REGTEST
-from node.gossip.graph import Graph
-from node.pathfinding.liquidity import Liquidity
-from node.pathfinding.routes import LocalChannel, Request, find_routes
-from node.pathfinding.topology import Topology
+from node.gossip.graph import NetworkGraph
+from node.pathfinding.liquidity import LiquidityScorer
+from node.pathfinding.routes import LocalChannel, RouteRequest, find_routes
+from node.pathfinding.topology import RoutingGraph
 
 BLOCK = 600_000 << 40
 CAPACITY_SAT = 10_000_000
@@ -16,7 +16,7 @@ class Net:
 
     def __init__(self, pen):
         self.pen = pen
-        self.graph = Graph(REGTEST)
+        self.graph = NetworkGraph(REGTEST)
         self.scids = {}
 
     def join(self, a, b, capacity_sat=CAPACITY_SAT, features=b""):
@@ -39,7 +39,7 @@ class Net:
             for index, peer in enumerate(peers)
         )
         defaults = {"max_fee_msat": amount_msat, "final_expiry_delta": 18, "channels": channels}
-        return Request(
+        return RouteRequest(
             source=self.pen.node("A"),
             destination=self.pen.node(target),
             amount_msat=amount_msat,
@@ -47,4 +47,4 @@ class Net:
         )
 
     def find(self, request, liquidity=None):
-        return find_routes(Topology(self.graph), liquidity or Liquidity(), request, NOW_S)
+        return find_routes(RoutingGraph(self.graph), liquidity or LiquidityScorer(), request, NOW_S)

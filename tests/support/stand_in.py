@@ -5,16 +5,16 @@ import itertools
 import random
 from types import SimpleNamespace
 
-from lnsim.metrics.recorder import Recorder
+from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.report.result import RunResult
 from lnsim.run.caveats import caveats
-from lnsim.run.checks.ledger import Ledger
-from lnsim.run.context import Context, Tasks
-from lnsim.run.figures import Rates
-from lnsim.run.judge import Judge
-from lnsim.run.script import Scripted
-from lnsim.run.timing import Clock
-from lnsim.run.workloads.payments import Workload
+from lnsim.run.checks.ledger import ExpectedBalances
+from lnsim.run.context import RunContext, WorkloadTasks
+from lnsim.run.derived_metrics import PaymentRateSampler
+from lnsim.run.expectations import ExpectationChecker
+from lnsim.run.script import ScriptRunner
+from lnsim.run.timing import ScenarioClock
+from lnsim.run.workloads.payments import PaymentsWorkloadRunner
 from lnsim.scenario.check import check
 from lnsim.scenario.model import ChannelsSpec, PeersSpec, Scenario, Topology
 from lnsim.scenario.workloads import Payments
@@ -68,19 +68,19 @@ def measure(server, scenario, drain_s=90, log=None):
 
 
 async def _measure(server, scenario, drain_s, log):
-    clock = server.clock = Clock()
-    recorder = Recorder(clock.now_s)
+    clock = server.clock = ScenarioClock()
+    recorder = MetricsRecorder(clock.now_s)
     shops = SimpleNamespace(nodes=[SimpleNamespace(name=name) for name in NAMES])
     stage = SimpleNamespace(
         scenario=scenario, recorder=recorder, groups={"shops": shops}, random=random.Random
     )
-    ledger = Ledger(dict.fromkeys(NAMES, server), {name: name for name in NAMES})
-    context = Context(stage, ledger, clock, Rates(recorder, clock), Tasks(), log)
-    judge = Judge(scenario, recorder)
+    ledger = ExpectedBalances(dict.fromkeys(NAMES, server), {name: name for name in NAMES})
+    context = RunContext(stage, ledger, clock, PaymentRateSampler(recorder, clock), WorkloadTasks(), log)
+    judge = ExpectationChecker(scenario, recorder)
     judge.begin()
     sampling = asyncio.create_task(context.rates.run())
     workloads = (
-        (Workload if isinstance(spec, Payments) else Scripted)(context, spec, number).run()
+        (PaymentsWorkloadRunner if isinstance(spec, Payments) else ScriptRunner)(context, spec, number).run()
         for number, spec in enumerate(scenario.workloads)
     )
     await asyncio.gather(clock.until(scenario.duration_s), *workloads)

@@ -3,9 +3,9 @@
 from lnsim.scenario.graph_generator import REGTEST
 from node.bitcoin.scripts import funding_script, p2wsh
 from node.bitcoin.transaction import (
-    Input,
-    Output,
     Transaction,
+    TxIn,
+    TxOut,
     script_signature,
     sighash,
     txid,
@@ -13,7 +13,7 @@ from node.bitcoin.transaction import (
 )
 from node.crypto.hashes import hash256, sha256
 from node.crypto.keys import public_key, sign
-from node.gossip.validation import Verdict
+from node.gossip.validation import GossipVerdict
 from node.link import frames
 from node.link import messages as lm
 from node.wire.bolt7 import ChannelAnnouncement
@@ -49,15 +49,15 @@ class Strangers:
 
     def close(self, sat: int) -> bytes:
         script = funding_script(*map(public_key, self.funders))
-        bare = Transaction(2, (Input(self.txid, self.output_index),), (Output(sat - 1_000, ANYONE),), 0)
+        bare = Transaction(2, (TxIn(self.txid, self.output_index),), (TxOut(sat - 1_000, ANYONE),), 0)
         digest = sighash(bare.serialize(), 0, script, sat)
         signed = [script_signature(sign(secret, digest)) for secret in sorted(self.funders, key=public_key)]
         return with_witness(bare.serialize(), 0, (b"", *signed, script))
 
 
-async def offer(bench, raw) -> Verdict:
+async def offer(bench, raw) -> GossipVerdict:
     frontend = bench.frontend()
     frontend.raw(frames.offer(1, 1, raw))
     await bench.settle()
-    ((_, verdict),) = frontend.last(lm.Verdicts).verdicts
-    return Verdict(verdict)
+    ((_, verdict),) = frontend.last(lm.GossipVerdicts).verdicts
+    return GossipVerdict(verdict)

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 from program import program
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.chain.rpc import answer
 from lnsim.stages.world.chain import WorldChain
 from lnsim.stages.world.loop import VirtualLoop
@@ -105,7 +105,7 @@ class Citizen:
 class _Line:
     """To the chain, for a client that is not today's."""
 
-    def __init__(self, node: EmbeddedNode, wallet: str) -> None:
+    def __init__(self, node: EmbeddedBitcoind, wallet: str) -> None:
         self._session = node.session(wallet)
 
     async def post(

@@ -3,8 +3,8 @@
 import asyncio
 
 from node.backend.chain.bitcoind.chain_client import BlockId
-from node.backend.chain.watch.chain_watcher import ChainWatcher, Searching
-from node.backend.chain.watch.trail import Trail
+from node.backend.chain.watch.chain_watcher import ChainWatcher, RescanInProgress
+from node.backend.chain.watch.trail import ProcessedBlocks
 from node.backend.chain.watch.watches import NewTip
 
 START_S = 1_700_000_000.0
@@ -32,7 +32,11 @@ class Watch:
         async with asyncio.timeout(DEADLINE_S):
             while True:
                 news = await anext(self.stream)
-                if isinstance(news, kind) if kind else not isinstance(news, NewTip | Trail | Searching):
+                if (
+                    isinstance(news, kind)
+                    if kind
+                    else not isinstance(news, NewTip | ProcessedBlocks | RescanInProgress)
+                ):
                     return news
 
     async def tip(self, height):

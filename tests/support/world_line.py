@@ -4,13 +4,13 @@ import asyncio
 
 from msgspec.structs import replace
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.stages.world.loop import run
 from lnsim.stages.world.world import World
 from node.backend.api.formats import format_scid
 from node.gossip import raw as gossip
 from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
-from node.standalone import Standalone, open_store
+from node.standalone import StandaloneNode, open_store
 
 elapse = asyncio.sleep  # virtual time: nobody waits
 NAMES = ("alice", "bob", "carol")  # in a line, with an announced channel between neighbours
@@ -19,7 +19,7 @@ NAMES = ("alice", "bob", "carol")  # in a line, with an announced channel betwee
 class Line:
     def __init__(self, seed=7):
         self.world = World(seed)
-        self.chain = EmbeddedNode(self.world.now, datadir=self.world.directory)
+        self.chain = EmbeddedBitcoind(self.world.now, datadir=self.world.directory)
         self.nodes = {}
 
     async def start(self, name, *, accept_older=False, opened=open_store, **changes):
@@ -30,7 +30,7 @@ class Line:
             channels=ChannelConfig(minimum_depth=1),
         )
         config = StandaloneConfig(listen="127.0.0.1:0", backend=replace(backend, **changes))
-        node = Standalone(
+        node = StandaloneNode(
             config,
             self.world.process(name),
             self.chain.client(""),

@@ -14,10 +14,10 @@ from missing import missing
 from onion import DIAL_S, ROOT, Refusal, dial
 
 from lnsim.chain.model import DEPTH
-from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Purse, peer_config
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, InitialUtxos, peer_config
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import all_of, wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 from node.backend.store.identity import SEED_FILE
 from node.crypto.derivation import node_secret
 
@@ -80,7 +80,7 @@ async def _pump(reader, writer):
     writer.close()
 
 
-class OnionCluster(Cluster):
+class OnionCluster(ManualCluster):
     """Every frontend on a port of its own; `entrance`, once it is known, is the only address that peers are given."""
 
     def __init__(self, network, directory):
@@ -94,7 +94,7 @@ class OnionCluster(Cluster):
 
     async def start(self):
         """Chain, backend and frontends; the peers follow, with `begin` and `open_channels`."""
-        await self.start_chain(dict.fromkeys((HUB, *(peer.name for peer in self.peers)), Purse()))
+        await self.start_chain(dict.fromkeys((HUB, *(peer.name for peer in self.peers)), InitialUtxos()))
         await self.start_backend({"announce_addresses": []})
         await all_of(*(self.start_frontend(name, {}) for name in self.frontends))
 

@@ -12,12 +12,12 @@ from onion import Lntor, dial, until
 from watch import Watch, require_watch
 
 from lnsim.chain.model import DEPTH
-from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Purse, peer_config
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, InitialUtxos, peer_config
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import all_of
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.stages.cluster.cluster import ManualCluster
 from node.crypto.keys import public_key
-from tor.control import CLOSED, Connection
+from tor.control import CLOSED, ControlConnection
 
 pytestmark = [pytest.mark.tor, pytest.mark.asyncio(loop_scope="module")]
 
@@ -32,7 +32,7 @@ STRANGER = public_key(b"\x22" * 32).hex()
 NOWHERE = "duckduckgogg42xjoc72x3sjasowoarfbgcmvfimaftt6twagswzczad.onion:9735"  # not of this network
 
 
-class TorOnly(Cluster):
+class TorOnly(ManualCluster):
     """The hub dials through Tor alone, by frontend `f2`; its peers have the same proxy, and nothing else is forbidden them."""
 
     def __init__(self, network, directory, address_file):
@@ -43,7 +43,7 @@ class TorOnly(Cluster):
         self.address_file = address_file
 
     async def start(self):
-        await self.start_chain(dict.fromkeys((HUB, *PORTS), Purse()))
+        await self.start_chain(dict.fromkeys((HUB, *PORTS), InitialUtxos()))
         tor = {"only": True, "socks": self.socks, "address_file": str(self.address_file)}
         await self.start_backend({"announce_addresses": [], "tor": tor})
         reaches = {"f1": ["ipv4", "ipv6"], "f2": ["onion", "ipv4", "ipv6", "dns"]}
@@ -73,7 +73,7 @@ class Streams:
 
     def __init__(self, network):
         self.circuits = {}  # of each target
-        self._control = Connection(f"unix:{network.client.control_socket}", on_event=self._heard)
+        self._control = ControlConnection(f"unix:{network.client.control_socket}", on_event=self._heard)
         self._control.ask("SETEVENTS STREAM")
 
     def _heard(self, event):
@@ -144,7 +144,7 @@ async def onion(network, cluster):
             uploads.append(event)
 
     targets = {peer.name: peer.address for peer in cluster.peers}
-    with Connection(f"unix:{network.service.control_socket}", on_event=heard) as control:
+    with ControlConnection(f"unix:{network.service.control_socket}", on_event=heard) as control:
         control.ask("SETEVENTS HS_DESC")
         ports = " ".join(f"Port={PORTS[name]},{targets[name]}" for name in PORTS)
         (service, *_) = control.ask(f"ADD_ONION NEW:ED25519-V3 Flags=DiscardPK {ports}")
@@ -224,7 +224,7 @@ async def test_the_onion_address_is_announced_and_found_by_gossip(network, conne
         await lntor.stop()
 
 
-async def test_what_is_not_there_says_so(connected):
+async def test_an_unreachable_onion_address_is_reported(connected):
     said = await connected.refusal(NOWHERE)
     assert "onion service not found" in said
 

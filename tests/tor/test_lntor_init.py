@@ -15,9 +15,9 @@ import pytest_asyncio
 from missing import installed
 from onion import ROOT, SOON_S, until
 
-from lnsim.peers.hub import HUB, Hub, Purse
+from lnsim.peers.hub import HUB, InitialUtxos, NodeUnderTest
 from lnsim.process.process import command
-from node.runtime.membership.join_protocol import Ports, parse_token
+from node.runtime.membership.join_protocol import MemberPorts, parse_token
 from node.runtime.membership.joining import join
 from tor import admin, keyfile
 
@@ -41,7 +41,7 @@ echo $! > pid
 class Site:
     def __init__(self, network, directory):
         self.network, self.directory = network, directory
-        self.hub = Hub(directory, 0, lambda *_: None)
+        self.hub = NodeUnderTest(directory, 0, lambda *_: None)
         self.root = Path(tempfile.mkdtemp(dir=network.directory))
         for folder in ("var/lib/tor", "run/systemd/system", "bin"):
             (self.root / folder).mkdir(parents=True)
@@ -52,7 +52,7 @@ class Site:
         return f"127.0.0.1:{self.network.free_port()}"
 
     async def start(self):
-        await self.hub.start_chain({HUB: Purse()})
+        await self.hub.start_chain({HUB: InitialUtxos()})
         cluster = {"directory": str(self.directory / "main"), "listen": self.address(), "host": "127.0.0.1"}
         await self.hub.start_backend({"announce_addresses": [], "link": self.address(), "cluster": cluster})
 
@@ -61,7 +61,9 @@ class Site:
 
     async def add_frontend(self, name):
         """Its PROXY address."""
-        ports = Ports(**{each: self.network.free_port() for each in ("listen", "proxy_listen", "admin")})
+        ports = MemberPorts(
+            **{each: self.network.free_port() for each in ("listen", "proxy_listen", "admin")}
+        )
         token = parse_token(await self.token("frontend"))
         joined = await asyncio.to_thread(join, token, self.directory / name, name, "", ports)
         argv = [*command("lnnode"), "frontend", self.hub.write(name, joined.settings)]

@@ -5,12 +5,12 @@ import socket
 import pytest
 from coincurve import PrivateKey
 
-from node.runtime.membership.join_protocol import Token
+from node.runtime.membership.join_protocol import JoinToken
 from tor import handshake, key_backup, keyfile
-from tor.config import Service, load
-from tor.errors import Refused
+from tor.config import OnionServiceConfig, load
+from tor.errors import PermanentError
 from tor.following import targets_of
-from tor.joining import Frontend, Roster, parse_token
+from tor.joining import LntorRoster, RosterFrontend, parse_token
 from tor.service import check_version
 
 # BOLT 8, "transport-initiator successful handshake"
@@ -30,34 +30,37 @@ def test_only_the_node_passes_the_handshake(answer, wanted):
 
 
 def test_a_wrapped_token_is_read_and_a_wrong_one_is_refused_unseen():
-    text = Token("tor", "5ec2e7", ("ab",), ("10.0.0.21:9737",)).text
+    text = JoinToken("tor", "5ec2e7", ("ab",), ("10.0.0.21:9737",)).text
     assert parse_token(f" '{text[:30]}\n{text[30:]}'\n").secret == "5ec2e7"
-    for wrong in (text[:-9], text[8:], Token("frontend", "5ec2e7", ("ab",), ("10.0.0.21:9737",)).text):
-        with pytest.raises(Refused, match="lnnode token --role tor") as refusal:
+    for wrong in (text[:-9], text[8:], JoinToken("frontend", "5ec2e7", ("ab",), ("10.0.0.21:9737",)).text):
+        with pytest.raises(PermanentError, match="lnnode token --role tor") as refusal:
             parse_token(wrong)
         assert text[10:30] not in str(refusal.value)
 
 
 def test_a_frontend_that_tor_cannot_use_is_skipped_with_the_reason():
     frontends = (
-        Frontend("both", "10.0.0.11:9735", "10.0.0.11:9738", "10.0.0.11:9740"),
-        Frontend("plain", "10.0.0.12:9735"),
-        Frontend("named", "edge.example:9735", "edge.example:9738"),
+        RosterFrontend("both", "10.0.0.11:9735", "10.0.0.11:9738", "10.0.0.11:9740"),
+        RosterFrontend("plain", "10.0.0.12:9735"),
+        RosterFrontend("named", "edge.example:9735", "edge.example:9738"),
     )
-    roster = Roster("tor", NODE_ID.hex(), "", (), frontends)
-    targets, skipped = targets_of(roster, Service(export_circuit_id=True))
+    roster = LntorRoster("tor", NODE_ID.hex(), "", (), frontends)
+    targets, skipped = targets_of(roster, OnionServiceConfig(export_circuit_id=True))
     assert [(each.address, each.health) for each in targets] == [
         ("10.0.0.11:9738", "http://10.0.0.11:9740/readyz")
     ]
     assert set(skipped) == {"plain", "named"}
-    assert [each.address for each in targets_of(roster, Service())[0]] == ["10.0.0.11:9735", "10.0.0.12:9735"]
+    assert [each.address for each in targets_of(roster, OnionServiceConfig())[0]] == [
+        "10.0.0.11:9735",
+        "10.0.0.12:9735",
+    ]
 
 
 def test_targets_beside_a_cluster_are_refused(tmp_path):
     (tmp_path / "tor.yaml").write_text(
         "cluster: {directory: /var/lib/lntor}\ntargets: [{address: '10.0.0.1:1'}]"
     )
-    with pytest.raises(Refused, match="targets: comes from the cluster"):
+    with pytest.raises(PermanentError, match="targets: comes from the cluster"):
         load(tmp_path / "tor.yaml")
 
 
@@ -68,14 +71,14 @@ def test_a_backup_is_restored_but_never_over_another_key(tmp_path):
     copy = key_backup.back_up(tmp_path / "ours", tmp_path / "backups", "x.onion")
     key_backup.restore(copy, tmp_path / "new")
     assert len({(tmp_path / name / keyfile.SECRET_FILE).read_bytes() for name in ("ours", "new")}) == 1
-    with pytest.raises(Refused, match="another address"):
+    with pytest.raises(PermanentError, match="another address"):
         key_backup.restore(copy, tmp_path / "other")
 
 
 def test_proof_of_work_needs_a_newer_tor_in_ephemeral_mode():
-    ephemeral = Service(mode="ephemeral", key_file="key", pow_defenses_enabled=True)
-    check_version("0.4.8.16", Service(pow_defenses_enabled=True))
+    ephemeral = OnionServiceConfig(mode="ephemeral", key_file="key", pow_defenses_enabled=True)
+    check_version("0.4.8.16", OnionServiceConfig(pow_defenses_enabled=True))
     check_version("0.4.9.2-alpha", ephemeral)
     for version in ("0.4.8.16", "0.4.9.1-alpha (git-5)"):
-        with pytest.raises(Refused, match=r"0\.4\.9\.2"):
+        with pytest.raises(PermanentError, match=r"0\.4\.9\.2"):
             check_version(version, ephemeral)

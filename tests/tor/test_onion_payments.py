@@ -10,8 +10,8 @@ from cluster_network import sessions
 from onion import Lntor, published, until
 from onion_cluster import PATIENCE_S, Forwarder, OnionCluster, paying, pyln, pyln_transport, require_pyln
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.swarm.swarm import LocalSwarm, SwarmConfig
 from node.backend.store.identity import CHAIN_HASHES
 from node.runtime.runtime import SystemRuntime
 from node.wire.bolt2 import OpenChannel, UpdateAddHtlc, UpdateFulfillHtlc
@@ -140,7 +140,7 @@ async def test_two_hundred_peers_at_once(cluster, lntor, entrance):
         count=AT_ONCE,
         chain_hash=CHAIN_HASHES["regtest"].hex(),
     )
-    swarm = Swarm(runtime, "crowd", config, Recorder(runtime.monotonic))
+    swarm = LocalSwarm(runtime, "crowd", config, MetricsRecorder(runtime.monotonic))
     began_s = runtime.monotonic()
     assert await swarm.connect(per_s=10_000) == {"connected": AT_ONCE, "failed": 0}
     print(f"{AT_ONCE} peers past init on {CIRCUITS} circuits: {runtime.monotonic() - began_s:.1f} s")

@@ -11,10 +11,10 @@ import pytest_asyncio
 from onion import SOON_S, Lntor, until
 from typer.testing import CliRunner
 
-from lnsim.peers.hub import HUB, Hub, Purse
+from lnsim.peers.hub import HUB, InitialUtxos, NodeUnderTest
 from node import certs
 from node.errors import Refused
-from node.runtime.http.api_client import Api, call
+from node.runtime.http.api_client import ApiAccess, call
 
 pytestmark = [pytest.mark.tor, pytest.mark.asyncio(loop_scope="module")]
 
@@ -37,11 +37,13 @@ class Site:
         for words in (["init"], ["issue", "main", "--role", "backend"]):
             assert runner.invoke(certs.app, [*words, "--dir", str(self.certs)]).exit_code == 0
         self.said = []
-        self.hub = Hub(directory, 0, lambda *what: self.said.append(what))
-        self.api = Api(f"127.0.0.1:{network.free_port()}", "all of it", str(self.certs / "authority.pem"))
+        self.hub = NodeUnderTest(directory, 0, lambda *what: self.said.append(what))
+        self.api = ApiAccess(
+            f"127.0.0.1:{network.free_port()}", "all of it", str(self.certs / "authority.pem")
+        )
 
     async def start(self):
-        await self.hub.start_chain({HUB: Purse()})
+        await self.hub.start_chain({HUB: InitialUtxos()})
         files = {"certificate": "main.pem", "key": "main.key", "authority": "authority.pem"}
         api = {"api": self.api.address, "api_password": self.api.password, "api_tls": True}
         passwords = {"api_read_password": "eyes only", "api_onion_password": "onion alone"}

@@ -66,7 +66,7 @@ def test_clients_are_back_after_every_fault(tmp_path):
     assert metrics["onion.reachable.max_s"] < REACHABLE_S
 
 
-def test_the_world_has_no_tor(tmp_path):
+def test_world_mode_refuses_tor(tmp_path):
     done = run(SCENARIO, tmp_path, "--world")
     assert done.returncode == 2
     assert "makes sense in cluster mode only" in done.stderr

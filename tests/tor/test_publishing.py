@@ -18,25 +18,25 @@ from node.errors import Refused as Refusal
 from node.runtime.http.server import HttpServer
 from tor import backend
 from tor.check import BAD, GOOD, WARNING, findings
-from tor.config import Admin, Config, Service, Target
-from tor.config import Backend as Settings
-from tor.config import Control as ControlSettings
-from tor.errors import Refused, Unavailable
-from tor.keeper import Note, Rules, new_state
+from tor.config import AdminConfig, LntorConfig, OnionServiceConfig, TargetConfig
+from tor.config import BackendApiConfig as Settings
+from tor.config import ControlPortConfig as ControlSettings
+from tor.errors import PermanentError, TransientError
 from tor.publishing import (
     LAST_RETRY_S,
     SAY_AGAIN_S,
     STAYS,
-    Failed,
-    Known,
-    State,
-    Tell,
-    Tick,
-    Told,
+    AddressKnown,
+    AnnounceFailed,
+    AnnounceState,
+    AnnounceSucceeded,
+    AnnounceTick,
+    SendAnnounceRequest,
     is_announced,
     step,
 )
-from tor.status import Metrics, status, text
+from tor.service_state import LogEffect, ServiceRules, new_state
+from tor.status import LntorMetrics, status, text
 
 ONION, OTHER = f"{'o' * 56}.onion:9735", f"{'p' * 56}.onion:9735"
 ONE, TWO = "10.0.0.2:9741", "10.0.0.3:9741"
@@ -48,90 +48,94 @@ class Play:
     """The state fed with events, on a clock of its own."""
 
     def __init__(self, *, announce=True):
-        self.state, self.now_s, self.notes = State(announce), 100.0, []
+        self.state, self.now_s, self.notes = AnnounceState(announce), 100.0, []
 
     def __call__(self, *events):
         """The effects of these events; log lines are kept apart."""
         effects = []
         for event in events:
             self.state, more = step(self.state, event, self.now_s)
-            effects += [each for each in more if not isinstance(each, Note)]
-            self.notes += [each for each in more if isinstance(each, Note)]
+            effects += [each for each in more if not isinstance(each, LogEffect)]
+            self.notes += [each for each in more if isinstance(each, LogEffect)]
         return effects
 
     def until_told(self):
         """Seconds until the backend is told again, and what."""
         began_s = self.now_s
-        while not (effects := self(Tick())):
+        while not (effects := self(AnnounceTick())):
             self.now_s += 0.25
         return self.now_s - began_s, effects
 
 
-def test_the_backend_is_told_once_the_address_is_known_and_again_every_minute():
+def test_the_address_is_announced_once_known_and_again_every_minute():
     play = Play()
-    assert play(Tick()) == []
-    assert play(Known(ONION)) == [Tell(ONION, announce=True, api="")]
-    assert play(Known(ONION), Tick()) == []  # one at a time
-    assert play(Told(ONION, ONE, announced=True)) == []
+    assert play(AnnounceTick()) == []
+    assert play(AddressKnown(ONION)) == [SendAnnounceRequest(ONION, announce=True, api="")]
+    assert play(AddressKnown(ONION), AnnounceTick()) == []  # one at a time
+    assert play(AnnounceSucceeded(ONION, ONE, announced=True)) == []
     assert is_announced(play.state)
     for _ in range(3):
-        assert play.until_told() == (SAY_AGAIN_S, [Tell(ONION, announce=True, api=ONE)])
-        play(Told(ONION, ONE, announced=True))
+        assert play.until_told() == (SAY_AGAIN_S, [SendAnnounceRequest(ONION, announce=True, api=ONE)])
+        play(AnnounceSucceeded(ONION, ONE, announced=True))
     assert [note.event for note in play.notes] == ["announced"]
 
 
-def test_what_is_not_to_be_announced_is_taken_back_again_and_again():
+def test_an_address_that_is_not_to_be_announced_is_withdrawn_repeatedly():
     play = Play(announce=False)
-    assert play(Known(ONION)) == [Tell(ONION, announce=False, api="")]
-    play(Told(ONION, ONE, announced=False))
+    assert play(AddressKnown(ONION)) == [SendAnnounceRequest(ONION, announce=False, api="")]
+    play(AnnounceSucceeded(ONION, ONE, announced=False))
     assert not play.state.problem
-    assert play.until_told() == (SAY_AGAIN_S, [Tell(ONION, announce=False, api=ONE)])
-    play(Told(ONION, ONE, announced=True))
+    assert play.until_told() == (SAY_AGAIN_S, [SendAnnounceRequest(ONION, announce=False, api=ONE)])
+    play(AnnounceSucceeded(ONION, ONE, announced=True))
     assert play.state.problem == STAYS
     assert [note.level for note in play.notes] == ["info", "warning"]
 
 
-def test_a_backend_that_is_away_is_tried_ever_more_slowly_and_complained_of_once():
+def test_an_unreachable_backend_is_retried_with_backoff_and_logged_once():
     play = Play()
-    play(Known(ONION))
+    play(AddressKnown(ONION))
     pauses_s = []
     for _ in range(9):
-        play(Failed(ONION, "nobody answers"))
+        play(AnnounceFailed(ONION, "nobody answers"))
         pauses_s.append(play.until_told()[0])
     assert pauses_s == [1, 2, 4, 8, 16, 32, 60, 60, LAST_RETRY_S]
     assert len(play.notes) == 1
-    play(Failed(ONION, "wrong password"))
+    play(AnnounceFailed(ONION, "wrong password"))
     assert len(play.notes) == 2
     play.until_told()
-    play(Told(ONION, ONE, announced=True))
+    play(AnnounceSucceeded(ONION, ONE, announced=True))
     assert (is_announced(play.state), play.state.problem, play.state.retries) == (True, "", 0)
 
 
 def test_while_it_is_away_it_is_not_announced_and_another_may_take_over():
     play = Play()
-    play(Known(ONION), Told(ONION, ONE, announced=True))
+    play(AddressKnown(ONION), AnnounceSucceeded(ONION, ONE, announced=True))
     play.until_told()
-    play(Failed(ONION, "nobody answers"))
+    play(AnnounceFailed(ONION, "nobody answers"))
     assert not is_announced(play.state)
-    assert play.until_told() == (1, [Tell(ONION, announce=True, api=ONE)])
-    play(Told(ONION, TWO, announced=True))
+    assert play.until_told() == (1, [SendAnnounceRequest(ONION, announce=True, api=ONE)])
+    play(AnnounceSucceeded(ONION, TWO, announced=True))
     assert (is_announced(play.state), play.state.api) == (True, TWO)
     assert [note.event for note in play.notes] == ["announced", "backend_not_told", "announced"]
 
 
 def test_answers_about_an_address_that_was_ours_do_not_count():
     play = Play()
-    play(Known(ONION))
-    assert play(Known(OTHER)) == []
-    assert play(Told(ONION, ONE, announced=True)) == [Tell(OTHER, announce=True, api="")]
+    play(AddressKnown(ONION))
+    assert play(AddressKnown(OTHER)) == []
+    assert play(AnnounceSucceeded(ONION, ONE, announced=True)) == [
+        SendAnnounceRequest(OTHER, announce=True, api="")
+    ]
     assert play.state.announced is None
-    assert play(Known(ONION), Failed(OTHER, "no")) == [Tell(ONION, announce=True, api="")]
+    assert play(AddressKnown(ONION), AnnounceFailed(OTHER, "no")) == [
+        SendAnnounceRequest(ONION, announce=True, api="")
+    ]
     assert not play.state.problem
 
 
 def picture(told, announce=True):
-    config = Config(backend=Settings(api=(ONE, TWO)), service=Service(announce=announce))
-    keeper = new_state(Rules(9735, 2, 2, 0.0), config.targets)
+    config = LntorConfig(backend=Settings(api=(ONE, TWO)), service=OnionServiceConfig(announce=announce))
+    keeper = new_state(ServiceRules(9735, 2, 2, 0.0), config.targets)
     return status(keeper, config, 110.0, told)
 
 
@@ -141,38 +145,40 @@ def test_status_says_what_became_of_it():
         "announce": True, "announced": False, "api": None, "told_ago_s": None, "problem": None
     }  # fmt: skip
     assert "announced   not yet: the backend is told once tor" in text(picture(play.state))
-    play(Known(ONION), Told(ONION, ONE, announced=True))
+    play(AddressKnown(ONION), AnnounceSucceeded(ONION, ONE, announced=True))
     assert picture(play.state)["backend"]["announced"] is True
     assert f"announced   yes; taken 10 s ago by {ONE}" in text(picture(play.state))
     play.now_s += SAY_AGAIN_S
-    play(Tick(), Failed(ONION, "nobody answers"))
+    play(AnnounceTick(), AnnounceFailed(ONION, "nobody answers"))
     assert picture(play.state)["backend"]["announced"] is False
     assert f"announced   PROBLEM: nobody answers (last taken: 10 s ago by {ONE})" in text(picture(play.state))
     play = Play(announce=False)
-    play(Known(ONION), Told(ONION, ONE, announced=False))
+    play(AddressKnown(ONION), AnnounceSucceeded(ONION, ONE, announced=False))
     assert f"announced   no, by service.announce; taken 10 s ago by {ONE}" in text(picture(play.state))
-    assert "announced" not in text(status(new_state(Rules(9735, 2, 2, 0.0), ()), Config(), 1.0, play.state))
+    assert "announced" not in text(
+        status(new_state(ServiceRules(9735, 2, 2, 0.0), ()), LntorConfig(), 1.0, play.state)
+    )
 
 
 @pytest.mark.parametrize("api", [(ONE,), ()])
 def test_there_is_a_figure_for_it_where_a_backend_is_named(api):
     play = Play()
-    config = Config(backend=Settings(api=api))
+    config = LntorConfig(backend=Settings(api=api))
     shown = SimpleNamespace(
         follower=None,
-        state=new_state(Rules(9735, 2, 2, 0.0), ()),
+        state=new_state(ServiceRules(9735, 2, 2, 0.0), ()),
         config=config,
         publisher=SimpleNamespace(state=play.state),
     )
     figures = [_figure(shown)]
-    play(Known(ONION), Told(ONION, ONE, announced=True))
+    play(AddressKnown(ONION), AnnounceSucceeded(ONION, ONE, announced=True))
     shown.publisher.state = play.state
     figures.append(_figure(shown))
     assert figures == ([0.0, 1.0] if api else [None, None])
 
 
 def _figure(shown):
-    found = {each.name: each.samples for each in Metrics(shown).collect()}
+    found = {each.name: each.samples for each in LntorMetrics(shown).collect()}
     return found["lntor_announced"][0].value if "lntor_announced" in found else None
 
 
@@ -229,15 +235,17 @@ def settings_for(place, *apis, authority="authority.pem", password="password"):
 
 
 async def told(settings, address=ONION, *, announce=True, first=""):
-    return await asyncio.to_thread(backend.tell, settings, address, announce=announce, first=first)
+    return await asyncio.to_thread(
+        backend.announce_to_leader, settings, address, announce=announce, first=first
+    )
 
 
 async def test_over_tls_with_the_password_it_is_taken(place):
     node = Node()
     async with serving(api_of(node), place, "main") as api:
         settings = settings_for(place, api)
-        assert await told(settings) == backend.Answer(api, announced=True)
-        assert await told(settings, announce=False) == backend.Answer(api, announced=False)
+        assert await told(settings) == backend.AnnounceResponse(api, announced=True)
+        assert await told(settings, announce=False) == backend.AnnounceResponse(api, announced=False)
     assert node.told == [(ONION, True), (ONION, False)]
 
 
@@ -275,7 +283,7 @@ async def test_on_this_host_it_may_be_in_clear_or_a_socket(place, tmp_path):
 async def test_what_is_wrong_is_said_with_its_remedy(place, certificate, more, says):
     node = Node()
     async with serving(api_of(node), place, certificate) as api:
-        with pytest.raises(Unavailable, match=says):
+        with pytest.raises(TransientError, match=says):
             await told(settings_for(place, api, **more))
     assert node.told == []
 
@@ -284,7 +292,7 @@ async def test_what_the_backend_says_comes_through(place):
     node = Node()
     node.refuses = "onion_address: tor.announce is false"
     async with serving(api_of(node), place, "main") as api:
-        with pytest.raises(Unavailable, match=f"{api}: onion_address: tor.announce is false"):
+        with pytest.raises(TransientError, match=f"{api}: onion_address: tor.announce is false"):
             await told(settings_for(place, api))
 
 
@@ -311,11 +319,11 @@ async def test_whatever_answers_only_a_backend_is_taken_for_one(place, response,
 
     application = Starlette(routes=[Route("/{name}", answer, methods=["POST"])])
     async with serving(application, place, None) as api:
-        with pytest.raises(Unavailable, match=says):
+        with pytest.raises(TransientError, match=says):
             await told(settings_for(place, api, authority=""))
 
 
-async def test_a_standby_is_passed_over_and_whoever_took_it_is_asked_first(place):
+async def test_a_standby_is_skipped_and_the_last_leader_is_tried_first(place):
     node, other = Node(), Node()
     other.refuses = "onion_address: this backend does not lead; ask the one that does"
     async with (
@@ -327,7 +335,7 @@ async def test_a_standby_is_passed_over_and_whoever_took_it_is_asked_first(place
         assert (await told(settings)).api == leads
         assert (await told(settings, first=leads)).api == leads
         node.refuses = other.refuses
-        with pytest.raises(Unavailable) as failed:
+        with pytest.raises(TransientError) as failed:
             await told(settings)
     said = str(failed.value)
     assert said.startswith(f"{dead}: nobody answers (Connection refused); {stands_by}: ")
@@ -346,19 +354,19 @@ def speaker(raw):
     return serve
 
 
-async def test_who_says_nothing_or_nonsense_is_left_in_time(place, monkeypatch):
+async def test_a_silent_or_invalid_server_is_given_up_in_time(place, monkeypatch):
     monkeypatch.setattr(backend, "TIMEOUT_S", 0.2)
     for raw, says in ((b"", "nobody answers within 0.2 s"), (b"220 mail\r\n", "no HTTP there")):
         server = await asyncio.start_server(speaker(raw), "127.0.0.1", 0)
         api = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
         async with asyncio.timeout(SOON_S):
-            with pytest.raises(Unavailable, match=says):
+            with pytest.raises(TransientError, match=says):
                 await told(settings_for(place, api, authority=""))
         server.close()
 
 
 def test_a_host_name_that_is_none_is_no_crash(place):
-    with pytest.raises((Unavailable, Refused)):
+    with pytest.raises((TransientError, PermanentError)):
         backend.ask(settings_for(place, "a..b:1"), "a..b:1", announce=True)
 
 
@@ -386,12 +394,12 @@ async def test_check_asks_each_of_them_and_changes_nothing(place, tmp_path):
 
 
 async def checked(settings, tmp_path):
-    config = Config(
+    config = LntorConfig(
         control=ControlSettings(address=f"unix:{tmp_path}/none"),
-        service=Service(directory=str(tmp_path / "onion")),
-        targets=(Target(address="127.0.0.1:1"),),
+        service=OnionServiceConfig(directory=str(tmp_path / "onion")),
+        targets=(TargetConfig(address="127.0.0.1:1"),),
         backend=settings,
-        admin=Admin(socket=str(tmp_path / "admin")),
+        admin=AdminConfig(socket=str(tmp_path / "admin")),
     )
     found = await findings(config)
     return [(each.level, each.about, each.text) for each in found if each.about.startswith("backend ")]

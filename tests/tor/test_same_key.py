@@ -11,13 +11,13 @@ import pytest
 from msgspec.structs import replace
 from onion import published, until, visit
 
-from tor import elsewhere, keyfile, publishing
-from tor.config import Config, Control
-from tor.descriptor import Answer, Descriptor, answer, parse
-from tor.elsewhere import PUBLISHED_AGAIN_S
-from tor.errors import Unavailable
-from tor.keeper import Elsewhere, Note, Rules, new_state, step
-from tor.status import Metrics, status, text
+from tor import duplicate_check, keyfile, publishing
+from tor.config import ControlPortConfig, LntorConfig
+from tor.descriptor import HsDirResponse, OnionDescriptor, answer, parse
+from tor.duplicate_check import PUBLISHED_AGAIN_S
+from tor.errors import TransientError
+from tor.service_state import DuplicateDetected, LogEffect, ServiceRules, new_state, step
+from tor.status import LntorMetrics, status, text
 
 ONION, OTHER = "o" * 56, "p" * 56
 PERIOD = b"b" * 32  # the blinded key of a period
@@ -38,20 +38,20 @@ def descriptor(blinded_key=PERIOD, signing_key=b"s" * 32, revision=7):
     )
 
 
-def test_what_a_descriptor_tells():
-    assert parse(descriptor()) == Descriptor(PERIOD, b"s" * 32, 7)
+def test_a_descriptor_is_parsed():
+    assert parse(descriptor()) == OnionDescriptor(PERIOD, b"s" * 32, 7)
     assert parse(descriptor(revision=0)) is None  # made, and not published yet
     assert parse("") is None
     assert parse(descriptor().replace("ED25519 CERT", "SOMETHING")) is None
     assert parse(descriptor()[:200] + "-----END ED25519 CERT-----\nrevision-counter 3\n") is None
 
 
-def test_what_a_directory_answers():
+def test_an_hsdir_response_is_parsed():
     key, relay = bytes(32), "F" * 40
     words = f"{ONION} {'A' * 43} ${relay}~name"
     there = descriptor(blinded_key=key).replace("address id directory", words)
-    assert answer(there) == Answer(relay, key, Descriptor(key, b"s" * 32, 7))
-    assert answer(f"HS_DESC_CONTENT {words}\n") == Answer(relay, key, None)
+    assert answer(there) == HsDirResponse(relay, key, OnionDescriptor(key, b"s" * 32, 7))
+    assert answer(f"HS_DESC_CONTENT {words}\n") == HsDirResponse(relay, key, None)
     assert answer(f"HS_DESC_CONTENT {ONION} {'A' * 43} UNKNOWN\n") is None  # none was asked
     assert answer(f"HS_DESC_CONTENT {ONION} no-base64 ${'F' * 40}~relay") is None
     assert answer("HS_DESC_CONTENT") is None
@@ -75,8 +75,10 @@ def test_a_tor_that_refuses_to_look_is_no_crash(tmp_path):
     path = f"{tmp_path}/control"
     with socketserver.UnixStreamServer(path, Filter) as server:
         threading.Thread(target=server.handle_request).start()
-        with pytest.raises(Unavailable, match=f"tor does not look for {ONION}.onion: Command filtered"):
-            elsewhere.ask(Config(control=Control(address=f"unix:{path}")), ONION)
+        with pytest.raises(TransientError, match=f"tor does not look for {ONION}.onion: Command filtered"):
+            duplicate_check.fetch_descriptor(
+                LntorConfig(control=ControlPortConfig(address=f"unix:{path}")), ONION
+            )
 
 
 def test_a_host_remembers_what_it_published(tmp_path, monkeypatch):
@@ -94,20 +96,20 @@ def test_a_host_remembers_what_it_published(tmp_path, monkeypatch):
 def figure(state):
     figures = {
         each.name: each
-        for each in Metrics(SimpleNamespace(state=state, config=Config(), follower=None)).collect()
+        for each in LntorMetrics(SimpleNamespace(state=state, config=LntorConfig(), follower=None)).collect()
     }
     return figures["lntor_served_elsewhere"].samples[0].value
 
 
-def test_another_tor_is_told_of_until_what_it_published_is_forgotten():
-    before = new_state(Rules(port=9735, rise=2, fall=2, replace_s=0), ())
+def test_a_duplicate_tor_is_reported_until_its_descriptor_expires():
+    before = new_state(ServiceRules(port=9735, rise=2, fall=2, replace_s=0), ())
     assert figure(before) == 0
     now_s = time.monotonic()
-    after, notes = step(before, Elsewhere(), now_s)
-    assert [each.event for each in notes if isinstance(each, Note)] == ["served_elsewhere"]
+    after, notes = step(before, DuplicateDetected(), now_s)
+    assert [each.event for each in notes if isinstance(each, LogEffect)] == ["served_elsewhere"]
     assert figure(after) == 1
     assert "another tor serves this key" in text(
-        status(after, Config(), now_s + 7, publishing.State(announce=True))
+        status(after, LntorConfig(), now_s + 7, publishing.AnnounceState(announce=True))
     )
     assert figure(replace(after, elsewhere_s=now_s - PUBLISHED_AGAIN_S - 1)) == 0
 
@@ -142,7 +144,7 @@ async def test_a_key_that_another_tor_serves_is_not_published_until_that_one_end
 
 
 @pytest.mark.tor
-async def test_a_restart_is_not_questioned_and_the_other_tor_hears_of_it(network, lntor, second):
+async def test_a_restart_skips_the_check_and_the_other_tor_detects_it(network, lntor, second):
     first = lntor(tor=second).start()
     address = await first.serving()
     await published(first)

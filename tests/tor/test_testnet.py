@@ -10,7 +10,7 @@ import pytest
 from missing import missing
 from onion import require_tor
 
-from tor.errors import Unavailable
+from tor.errors import TransientError
 from tor.testnet import VOTING_INTERVAL_S, TorNetwork
 
 pytestmark = pytest.mark.tor
@@ -47,7 +47,7 @@ def test_a_port_that_is_taken_meanwhile_is_no_reason_to_wait():
     with socket.create_server(("127.0.0.1", 0)) as somebody:
         network = Unlucky(namespace=False)
         network.taken = somebody.getsockname()[1]
-        with pytest.raises(Unavailable, match="tor relay0: publish: it has ended"), network:
+        with pytest.raises(TransientError, match="tor relay0: publish: it has ended"), network:
             pass
     assert time.monotonic() - began < UP_S
     assert not network.directory.exists()

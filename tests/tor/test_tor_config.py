@@ -9,9 +9,9 @@ import yaml
 from onion import require_tor
 
 from node.inputs.settings import documented_defaults
-from tor import keyfile, plan
-from tor.config import Config, Service, load
-from tor.errors import Refused
+from tor import keyfile, service_options
+from tor.config import LntorConfig, OnionServiceConfig, load
+from tor.errors import PermanentError
 from tor.torrc import hashed_password, torrc
 
 
@@ -65,14 +65,14 @@ def loaded(tmp_path, text):
     ],
 )
 def test_what_is_wrong_is_named_with_its_file_and_field(tmp_path, text, says):
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(PermanentError) as refused:
         loaded(tmp_path, text)
     assert str(tmp_path / "tor.yaml") in str(refused.value)
     assert says in str(refused.value)
 
 
 def test_a_file_that_is_not_there(tmp_path):
-    with pytest.raises(Refused, match="No such file"):
+    with pytest.raises(PermanentError, match="No such file"):
         load(tmp_path / "none.yaml")
 
 
@@ -94,18 +94,20 @@ def test_where_the_backend_is(tmp_path, section, apis):
 
 
 def test_every_default_is_documented_and_valid():
-    text = documented_defaults(Config)
-    assert msgspec.convert(yaml.safe_load(text), Config) == Config()
+    text = documented_defaults(LntorConfig)
+    assert msgspec.convert(yaml.safe_load(text), LntorConfig) == LntorConfig()
     assert "# \n" not in text
 
 
-def test_what_a_directory_of_ours_is_told_leaves_the_others_in_place():
-    service = Service(directory="/var/lib/tor/ours", max_streams=5, export_circuit_id=True)
-    ours = plan.service_block(service, plan.port_lines(9735, [("10.0.0.1:1", 2), ("unix:/run/x", 1)]))
+def test_configuring_our_service_keeps_the_other_services():
+    service = OnionServiceConfig(directory="/var/lib/tor/ours", max_streams=5, export_circuit_id=True)
+    ours = service_options.service_block(
+        service, service_options.port_lines(9735, [("10.0.0.1:1", 2), ("unix:/run/x", 1)])
+    )
     first = [("HiddenServiceDir", "/a"), ("HiddenServicePort", "80")]
     stale = [("HiddenServiceDir", "/var/lib/tor/ours/"), ("HiddenServicePort", "9735 gone:1")]
     last = [("HiddenServiceDir", "/b"), ("HiddenServicePort", "81"), ("HiddenServiceMaxStreams", "3")]
-    assert plan.merged([*first, *stale, *last], service.directory, ours) == [*first, *last, *ours]
+    assert service_options.merged([*first, *stale, *last], service.directory, ours) == [*first, *last, *ours]
     assert ours == [
         ("HiddenServiceDir", "/var/lib/tor/ours"),
         ("HiddenServicePort", "9735 10.0.0.1:1"),
@@ -114,23 +116,23 @@ def test_what_a_directory_of_ours_is_told_leaves_the_others_in_place():
         ("HiddenServiceMaxStreams", "5"),
         ("HiddenServiceExportCircuitID", "haproxy"),
     ]
-    assert plan.ports_of(ours, "/var/lib/tor/ours/") == (
+    assert service_options.ports_of(ours, "/var/lib/tor/ours/") == (
         "9735 10.0.0.1:1",
         "9735 10.0.0.1:1",
         "9735 unix:/run/x",
     )
-    assert plan.ports_of(first, service.directory) is None
+    assert service_options.ports_of(first, service.directory) is None
 
 
-def test_add_onion_says_it_all():
-    service = Service(
+def test_add_onion_has_all_options():
+    service = OnionServiceConfig(
         mode="ephemeral",
         key_file="/k",
         max_streams=4,
         pow_defenses_enabled=True,
         authorized_clients={"a": "b" * 52},
     )
-    assert plan.add_onion(service, "KEY", ["9735 10.0.0.1:1", "9735 unix:/x"]) == (
+    assert service_options.add_onion(service, "KEY", ["9735 10.0.0.1:1", "9735 unix:/x"]) == (
         "ADD_ONION ED25519-V3:KEY Flags=V3Auth MaxStreams=4 PoWDefensesEnabled=1 "
         f"Port=9735,10.0.0.1:1 Port=9735,unix:/x ClientAuthV3={'B' * 52}"
     )
@@ -145,13 +147,13 @@ def test_a_key_is_kept_for_its_owner_alone(tmp_path):
     assert keyfile.read_key(path) == key
     assert [each.name for each in tmp_path.iterdir()] == ["key"]
     path.chmod(0o640)
-    with pytest.raises(Refused, match="chmod 600"):
+    with pytest.raises(PermanentError, match="chmod 600"):
         keyfile.read_key(path)
 
 
 def test_a_public_key_without_its_secret_one(tmp_path):
     (tmp_path / keyfile.PUBLIC_FILE).write_bytes(bytes(64))
-    with pytest.raises(Refused, match="no secret one"):
+    with pytest.raises(PermanentError, match="no secret one"):
         keyfile.check_directory(tmp_path)
 
 

@@ -8,8 +8,8 @@ import socket
 import pytest
 from onion import until, visit
 
-from tor.control import Connection
-from tor.errors import Unavailable
+from tor.control import ControlConnection
+from tor.errors import TransientError
 from tor.torrc import hashed_password
 
 pytestmark = pytest.mark.tor
@@ -138,8 +138,8 @@ async def test_something_else_at_the_control_address(tmp_path):
         silent.bind(str(tmp_path / "s"))
         silent.listen()
         began_s = asyncio.get_running_loop().time()
-        with pytest.raises(Unavailable, match=r"within 0\.5 s"):
-            await asyncio.to_thread(Connection, f"unix:{tmp_path / 's'}", timeout_s=0.5)
+        with pytest.raises(TransientError, match=r"within 0\.5 s"):
+            await asyncio.to_thread(ControlConnection, f"unix:{tmp_path / 's'}", timeout_s=0.5)
         assert asyncio.get_running_loop().time() - began_s < 10
 
 

@@ -12,10 +12,10 @@ from lnsim.chain.rpc import (
     wallet_spend,
 )
 from lnsim.chain.rpc.protocol import answer
-from lnsim.chain.rpc.session import Session
+from lnsim.chain.rpc.session import RpcContext
 
 __all__ = [
-    "Session",
+    "RpcContext",
     "answer",
     "blocks",
     "mempool",

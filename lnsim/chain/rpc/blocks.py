@@ -3,10 +3,10 @@
 from typing import Any
 
 from lnsim.chain.keys import HRP, script_of
-from lnsim.chain.rpc.errors import MISC, PARAMETER, RpcError
+from lnsim.chain.rpc.errors import MISC, PARAMETER, RpcMethodError
 from lnsim.chain.rpc.protocol import method
 from lnsim.chain.rpc.render import REGTEST_DIFFICULTY, block_json, coin_json, header_json
-from lnsim.chain.rpc.session import Session
+from lnsim.chain.rpc.session import RpcContext
 from lnsim.chain.rpc.values import block_of, hash_of, outpoint_of, show
 from lnsim.chain.template import REGTEST_BITS, REGTEST_TARGET
 from lnsim.chain.zmq_publisher import HIGH_WATER_MARK
@@ -26,7 +26,7 @@ BURIED = {  # deployment: the height from which regtest has it, and the flag tha
 
 
 @method
-def getblockchaininfo(session: Session) -> Any:
+def getblockchaininfo(session: RpcContext) -> Any:
     tip = session.chain.tip
     return {
         "chain": "regtest",
@@ -48,36 +48,36 @@ def getblockchaininfo(session: Session) -> Any:
 
 
 @method
-def getblockcount(session: Session) -> Any:
+def getblockcount(session: RpcContext) -> Any:
     return session.chain.height
 
 
 @method
-def getbestblockhash(session: Session) -> Any:
+def getbestblockhash(session: RpcContext) -> Any:
     return show(session.chain.tip.hash)
 
 
 @method
-def getblockhash(session: Session, height: int) -> Any:
+def getblockhash(session: RpcContext, height: int) -> Any:
     if not 0 <= height <= session.chain.height:
-        raise RpcError(PARAMETER, "Block height out of range")
+        raise RpcMethodError(PARAMETER, "Block height out of range")
     return show(session.chain.ledger.active[height])
 
 
 @method
-def getblockheader(session: Session, blockhash: str, verbose: bool = True) -> Any:
+def getblockheader(session: RpcContext, blockhash: str, verbose: bool = True) -> Any:
     block = block_of(session, blockhash, "hash")
     return header_json(session, block) if verbose else block.header.hex()
 
 
 @method
-def getblock(session: Session, blockhash: str, verbosity: int | bool = 1) -> Any:
+def getblock(session: RpcContext, blockhash: str, verbosity: int | bool = 1) -> Any:
     block = block_of(session, blockhash)
     return block_json(session, block, int(verbosity)) if int(verbosity) else block.raw.hex()
 
 
 @method
-def getchaintips(session: Session) -> Any:
+def getchaintips(session: RpcContext) -> Any:
     ledger = session.chain.ledger
     parents = {block.previous for block in ledger.blocks.values()}
     tips = [block for block in ledger.blocks.values() if block.hash not in parents]
@@ -93,15 +93,15 @@ def getchaintips(session: Session) -> Any:
 
 
 @method
-def gettxout(session: Session, txid: str, n: int, include_mempool: bool = True) -> Any:
+def gettxout(session: RpcContext, txid: str, n: int, include_mempool: bool = True) -> Any:
     coin = session.chain.coin((hash_of(txid, "txid"), n), with_mempool=include_mempool)
     return None if coin is None else coin_json(session, coin)
 
 
 @method
-def gettxspendingprevout(session: Session, outputs: list[Any]) -> Any:
+def gettxspendingprevout(session: RpcContext, outputs: list[Any]) -> Any:
     if not outputs:
-        raise RpcError(PARAMETER, "Invalid parameter, outputs are missing")
+        raise RpcMethodError(PARAMETER, "Invalid parameter, outputs are missing")
     shown = []
     for output in outputs:
         txid, vout = outpoint_of(output)
@@ -113,20 +113,20 @@ def gettxspendingprevout(session: Session, outputs: list[Any]) -> Any:
 
 
 @method
-def invalidateblock(session: Session, blockhash: str) -> Any:
+def invalidateblock(session: RpcContext, blockhash: str) -> Any:
     block = block_of(session, blockhash)
     if block.height == 0:
-        raise RpcError(MISC, "the genesis block stays")
+        raise RpcMethodError(MISC, "the genesis block stays")
     session.chain.invalidate(block.hash)
 
 
 @method
-def reconsiderblock(session: Session, blockhash: str) -> Any:
+def reconsiderblock(session: RpcContext, blockhash: str) -> Any:
     session.chain.reconsider(block_of(session, blockhash).hash)
 
 
 @method
-def getnetworkinfo(session: Session) -> Any:
+def getnetworkinfo(session: RpcContext) -> Any:
     return {
         "version": VERSION,
         "subversion": SUBVERSION,
@@ -143,20 +143,20 @@ def getnetworkinfo(session: Session) -> Any:
 
 
 @method
-def getindexinfo(session: Session, index_name: str = "") -> Any:
+def getindexinfo(session: RpcContext, index_name: str = "") -> Any:
     indexes = {"txindex": session.txindex, "basic block filter index": session.blockfilterindex}
     info = {"synced": True, "best_block_height": session.chain.height}
     return {name: info for name, is_on in indexes.items() if is_on and index_name in ("", name)}
 
 
 @method
-def getpeerinfo(session: Session) -> Any:
+def getpeerinfo(session: RpcContext) -> Any:
     """Nobody: this chain is its own network."""
     return []
 
 
 @method
-def getdeploymentinfo(session: Session, blockhash: str | None = None) -> Any:
+def getdeploymentinfo(session: RpcContext, blockhash: str | None = None) -> Any:
     block = session.chain.tip if blockhash is None else block_of(session, blockhash)
     after = block.height + 1  # Core says what holds for the block that follows
     active = {name: after >= height for name, (height, _) in BURIED.items()}
@@ -173,7 +173,7 @@ def getdeploymentinfo(session: Session, blockhash: str | None = None) -> Any:
 
 
 @method
-def getzmqnotifications(session: Session) -> Any:
+def getzmqnotifications(session: RpcContext) -> Any:
     topics = ("pubhashblock", "pubhashtx", "pubrawblock", "pubrawtx", "pubsequence")
     return [
         {"type": topic, "address": address, "hwm": HIGH_WATER_MARK}
@@ -183,12 +183,12 @@ def getzmqnotifications(session: Session) -> Any:
 
 
 @method
-def uptime(session: Session) -> Any:
+def uptime(session: RpcContext) -> Any:
     return int(session.chain.now() - session.started_s)
 
 
 @method
-def validateaddress(session: Session, address: str) -> Any:
+def validateaddress(session: RpcContext, address: str) -> Any:
     script = script_of(address)
     if script is None:
         return {"isvalid": False, "error_locations": [], "error": f"Not an address of {HRP}"}
@@ -201,7 +201,7 @@ def validateaddress(session: Session, address: str) -> Any:
     }
 
 
-def _branch_length(session: Session, block_hash: bytes) -> int:
+def _branch_length(session: RpcContext, block_hash: bytes) -> int:
     ledger, length = session.chain.ledger, 0
     block = ledger.blocks[block_hash]
     while not ledger.is_active(block):

@@ -23,7 +23,7 @@ METHOD_NOT_FOUND = -32601
 PARSE = -32700
 
 
-class RpcError(Refused):
+class RpcMethodError(Refused):
     """An error that is returned to the client with this code."""
 
     def __init__(self, code: int, message: str) -> None:

@@ -5,16 +5,23 @@ from typing import Any
 
 import msgspec
 
-from lnsim.chain.accept import INPUTS_MISSING, MIN_RELAY_SAT_PER_KVB, Candidate
-from lnsim.chain.fee_market import MAX_BLOCKS, Fees
-from lnsim.chain.mempool import MAX_MEMPOOL_VSIZE, Entry
-from lnsim.chain.model import Rejected
+from lnsim.chain.accept import INPUTS_MISSING, MIN_RELAY_SAT_PER_KVB, MempoolCandidate
+from lnsim.chain.fee_market import MAX_BLOCKS, MarketFeerates
+from lnsim.chain.mempool import MAX_MEMPOOL_VSIZE, PoolEntry
+from lnsim.chain.model import ValidationRejected
 from lnsim.chain.package import PackageResult
 from lnsim.chain.replacement import INCREMENTAL_RELAY_SAT_PER_KVB
-from lnsim.chain.rpc.errors import ALREADY_IN_CHAIN, NO_KEY, PARAMETER, VERIFY, VERIFY_REJECTED, RpcError
+from lnsim.chain.rpc.errors import (
+    ALREADY_IN_CHAIN,
+    NO_KEY,
+    PARAMETER,
+    VERIFY,
+    VERIFY_REJECTED,
+    RpcMethodError,
+)
 from lnsim.chain.rpc.protocol import method
 from lnsim.chain.rpc.render import transaction_json
-from lnsim.chain.rpc.session import Session
+from lnsim.chain.rpc.session import RpcContext
 from lnsim.chain.rpc.values import amount, block_of, hash_of, sat_of, show, transaction_of
 from node.bitcoin.block import ChainTransaction
 
@@ -24,7 +31,7 @@ MAX_ESTIMATE_TARGET = 1008
 
 @method
 def sendrawtransaction(
-    session: Session,
+    session: RpcContext,
     hexstring: str,
     maxfeerate: Decimal | str = DEFAULT_MAX_FEERATE,
     maxburnamount: Decimal | str = Decimal(0),
@@ -37,27 +44,27 @@ def sendrawtransaction(
         found = chain.test(tx.raw)
         _check_max_fee(found, sat_of(maxfeerate))
         return show(chain.enter(found))
-    except Rejected as why:
+    except ValidationRejected as why:
         known = tx.txid in chain.ledger.index
         if known and any((tx.txid, n) in chain.ledger.coins for n in range(len(tx.outputs))):
-            raise RpcError(ALREADY_IN_CHAIN, "Transaction outputs already in utxo set") from None
+            raise RpcMethodError(ALREADY_IN_CHAIN, "Transaction outputs already in utxo set") from None
         code = VERIFY if why.reason == INPUTS_MISSING else VERIFY_REJECTED
-        raise RpcError(code, str(why)) from None
+        raise RpcMethodError(code, str(why)) from None
 
 
 @method
 def testmempoolaccept(
-    session: Session,
+    session: RpcContext,
     rawtxs: list[Any],
     maxfeerate: Decimal | str = DEFAULT_MAX_FEERATE,  # noqa: PT028 - an RPC's name, no test
 ) -> Any:
     if not 1 <= len(rawtxs) <= 25:
-        raise RpcError(PARAMETER, "Array must contain between 1 and 25 transactions.")
+        raise RpcMethodError(PARAMETER, "Array must contain between 1 and 25 transactions.")
     txs = [transaction_of(raw) for raw in rawtxs]
     shown = []
     for tx, verdict in zip(txs, session.chain.test_package([tx.raw for tx in txs]), strict=True):
         entry: dict[str, Any] = {"txid": show(tx.txid), "wtxid": show(tx.wtxid)}
-        if isinstance(verdict, Rejected):
+        if isinstance(verdict, ValidationRejected):
             reason = "missing-inputs" if verdict.reason == INPUTS_MISSING else verdict.reason
             entry |= {"allowed": False, "reject-reason": reason, "reject-details": str(verdict)}
         elif verdict.fee_sat * 1000 > sat_of(maxfeerate) * verdict.vsize:
@@ -70,17 +77,17 @@ def testmempoolaccept(
 
 @method
 def submitpackage(
-    session: Session, package: list[Any], maxfeerate: Decimal | str = DEFAULT_MAX_FEERATE
+    session: RpcContext, package: list[Any], maxfeerate: Decimal | str = DEFAULT_MAX_FEERATE
 ) -> Any:
     if not 1 <= len(package) <= 25:
-        raise RpcError(PARAMETER, "Array must contain between 1 and 25 transactions.")
+        raise RpcMethodError(PARAMETER, "Array must contain between 1 and 25 transactions.")
     txs = [transaction_of(raw) for raw in package]
     try:
         result = session.chain.submit_package([tx.raw for tx in txs], sat_of(maxfeerate))
-    except Rejected as why:
+    except ValidationRejected as why:
         if why.reason == "package-not-child-with-parents":
             text = "package topology disallowed. not child-with-parents or parents depend on each other."
-            raise RpcError(VERIFY, text) from None
+            raise RpcMethodError(VERIFY, text) from None
         result = PackageResult(why.reason, (), (), {tx.wtxid: "package-not-validated" for tx in txs})
     return {
         "package_msg": result.message,
@@ -91,25 +98,25 @@ def submitpackage(
 
 @method
 def getrawtransaction(
-    session: Session, txid: str, verbosity: int | bool = 0, blockhash: str | None = None
+    session: RpcContext, txid: str, verbosity: int | bool = 0, blockhash: str | None = None
 ) -> Any:
     chain, wanted = session.chain, hash_of(txid, "parameter 1")
     if blockhash is None:
         if not session.txindex and wanted not in chain.mempool:
             text = "No such mempool transaction. Use -txindex or provide a block hash to enable blockchain transaction queries."
-            raise RpcError(NO_KEY, f"{text} Use gettransaction for wallet transactions.")
+            raise RpcMethodError(NO_KEY, f"{text} Use gettransaction for wallet transactions.")
         found = chain.transaction(wanted)
     else:
         block = block_of(session, blockhash)
         transactions = chain.ledger.transactions(block) if wanted in block.txids else ()
         found = next(((tx, block) for tx in transactions if tx.txid == wanted), None)
         if found is None:
-            raise RpcError(
+            raise RpcMethodError(
                 NO_KEY,
                 "No such transaction found in the provided block. Use gettransaction for wallet transactions.",
             )
     if found is None:
-        raise RpcError(
+        raise RpcMethodError(
             NO_KEY, "No such mempool or blockchain transaction. Use gettransaction for wallet transactions."
         )
     tx, in_block = found
@@ -125,12 +132,12 @@ def getrawtransaction(
 
 
 @method
-def decoderawtransaction(session: Session, hexstring: str, iswitness: bool = True) -> Any:
+def decoderawtransaction(session: RpcContext, hexstring: str, iswitness: bool = True) -> Any:
     return transaction_json(transaction_of(hexstring))
 
 
 @method
-def getmempoolinfo(session: Session) -> Any:
+def getmempoolinfo(session: RpcContext) -> Any:
     mempool = session.chain.mempool
     return {
         "loaded": True,
@@ -148,7 +155,7 @@ def getmempoolinfo(session: Session) -> Any:
 
 
 @method
-def getrawmempool(session: Session, verbose: bool = False, mempool_sequence: bool = False) -> Any:
+def getrawmempool(session: RpcContext, verbose: bool = False, mempool_sequence: bool = False) -> Any:
     mempool = session.chain.mempool
     if verbose:
         return {show(entry.tx.txid): _entry_json(session, entry) for entry in mempool}
@@ -157,62 +164,62 @@ def getrawmempool(session: Session, verbose: bool = False, mempool_sequence: boo
 
 
 @method
-def getmempoolentry(session: Session, txid: str) -> Any:
+def getmempoolentry(session: RpcContext, txid: str) -> Any:
     entry = session.chain.mempool.entries.get(hash_of(txid, "txid"))
     if entry is None:
-        raise RpcError(NO_KEY, "Transaction not in mempool")
+        raise RpcMethodError(NO_KEY, "Transaction not in mempool")
     return _entry_json(session, entry)
 
 
 @method
-def estimatesmartfee(session: Session, conf_target: int, estimate_mode: str = "economical") -> Any:
+def estimatesmartfee(session: RpcContext, conf_target: int, estimate_mode: str = "economical") -> Any:
     if not 1 <= conf_target <= MAX_ESTIMATE_TARGET:
-        raise RpcError(PARAMETER, f"Invalid conf_target, must be between 1 and {MAX_ESTIMATE_TARGET}")
+        raise RpcMethodError(PARAMETER, f"Invalid conf_target, must be between 1 and {MAX_ESTIMATE_TARGET}")
     return {"feerate": amount(session.chain.fee_estimate(conf_target)), "blocks": conf_target}
 
 
 @method
-def setfeeestimate(session: Session, conf_target: int, feerate: Decimal | str) -> Any:
+def setfeeestimate(session: RpcContext, conf_target: int, feerate: Decimal | str) -> Any:
     """Ours, not Core's: set what `estimatesmartfee` answers for a target, in BTC/kvB."""
     session.chain.fee_estimates[conf_target] = sat_of(feerate)
 
 
 @method
-def setblockmintxfee(session: Session, feerate: Decimal | str) -> Any:
+def setblockmintxfee(session: RpcContext, feerate: Decimal | str) -> Any:
     """Ours, not Core's, where it is an option: what blocks made here take at least, in BTC/kvB."""
     session.chain.block_min_sat_per_kvb = sat_of(feerate)
 
 
 @method
-def setmempoolminfee(session: Session, feerate: Decimal | str) -> Any:
+def setmempoolminfee(session: RpcContext, feerate: Decimal | str) -> Any:
     """Ours, not Core's, where a full mempool raises it: what a transaction must pay to enter, in BTC/kvB."""
     session.chain.mempool.min_sat_per_kvb = sat_of(feerate)
 
 
 @method
-def setfeemarket(session: Session, schedule: list[Any]) -> Any:
-    """Ours, not Core's: the `Fees` of each block to come. When they are over, wallets rebroadcast what was evicted."""
+def setfeemarket(session: RpcContext, schedule: list[Any]) -> Any:
+    """Ours, not Core's: the `MarketFeerates` of each block to come. When they are over, wallets rebroadcast what was evicted."""
     try:
-        fees = msgspec.convert(schedule, list[Fees], str_keys=True)
+        fees = msgspec.convert(schedule, list[MarketFeerates], str_keys=True)
     except msgspec.ValidationError as error:
-        raise RpcError(PARAMETER, f"schedule: {error}") from None
+        raise RpcMethodError(PARAMETER, f"schedule: {error}") from None
     if len(fees) > MAX_BLOCKS + 1:
-        raise RpcError(PARAMETER, f"schedule: has {len(fees)} blocks; use at most {MAX_BLOCKS + 1}")
+        raise RpcMethodError(PARAMETER, f"schedule: has {len(fees)} blocks; use at most {MAX_BLOCKS + 1}")
     session.chain.follow_fees(fees, session.wallets.rebroadcast)
 
 
 def _check_burn(tx: ChainTransaction, most_sat: int) -> None:
     if any(output.sat > most_sat for output in tx.outputs if output.script.startswith(b"\x6a")):
-        raise RpcError(VERIFY, "Unspendable output exceeds maximum configured by user (maxburnamount)")
+        raise RpcMethodError(VERIFY, "Unspendable output exceeds maximum configured by user (maxburnamount)")
 
 
-def _check_max_fee(found: Candidate, most_sat_per_kvb: int) -> None:
+def _check_max_fee(found: MempoolCandidate, most_sat_per_kvb: int) -> None:
     if most_sat_per_kvb and found.fee_sat * 1000 > most_sat_per_kvb * found.vsize:
         text = "Fee exceeds maximum configured by user (e.g. -maxtxfee, maxfeerate)"
-        raise RpcError(VERIFY, text)
+        raise RpcMethodError(VERIFY, text)
 
 
-def _package_entry(session: Session, tx: ChainTransaction, result: PackageResult) -> dict[str, Any]:
+def _package_entry(session: RpcContext, tx: ChainTransaction, result: PackageResult) -> dict[str, Any]:
     shown: dict[str, Any] = {"txid": show(tx.txid)}
     if tx.wtxid in result.refused:
         return shown | {"error": result.refused[tx.wtxid]}
@@ -230,7 +237,7 @@ def _package_entry(session: Session, tx: ChainTransaction, result: PackageResult
     return shown
 
 
-def _entry_json(session: Session, entry: Entry) -> dict[str, Any]:
+def _entry_json(session: RpcContext, entry: PoolEntry) -> dict[str, Any]:
     mempool, txid = session.chain.mempool, entry.tx.txid
     ancestors = mempool.ancestors(entry.tx) | {txid}
     descendants = mempool.descendants(txid) | {txid}

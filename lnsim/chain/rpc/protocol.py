@@ -9,7 +9,7 @@ from typing import Any, get_args, get_origin
 
 import msgspec
 
-from lnsim.chain.model import Rejected
+from lnsim.chain.model import ValidationRejected
 from lnsim.chain.rpc.errors import (
     DESERIALIZATION,
     INVALID_REQUEST,
@@ -20,9 +20,9 @@ from lnsim.chain.rpc.errors import (
     TYPE,
     VERIFY_REJECTED,
     WALLET,
-    RpcError,
+    RpcMethodError,
 )
-from lnsim.chain.rpc.session import Session
+from lnsim.chain.rpc.session import RpcContext
 from node.errors import MalformedMessage, Refused
 
 MAX_BATCH = 10_000
@@ -50,26 +50,26 @@ def method(function: Method) -> Method:
     return function
 
 
-def answer(body: bytes, session: Session) -> tuple[int, bytes]:
+def answer(body: bytes, session: RpcContext) -> tuple[int, bytes]:
     """Answer one HTTP body; the status and the body. Never raises for what a client can send."""
     try:
         request = _decoder.decode(body)
     except msgspec.DecodeError:
-        return 500, _encoder.encode(_failure({}, RpcError(PARSE, "Parse error")))
+        return 500, _encoder.encode(_failure({}, RpcMethodError(PARSE, "Parse error")))
     if isinstance(request, list):
         if len(request) > MAX_BATCH:
-            return 400, _encoder.encode(_failure({}, RpcError(INVALID_REQUEST, "Batch too large")))
+            return 400, _encoder.encode(_failure({}, RpcMethodError(INVALID_REQUEST, "Batch too large")))
         return 200, _encoder.encode([_answer_one(entry, session)[1] for entry in request])
     status, response = _answer_one(request, session)
     return status, _encoder.encode(response)
 
 
-def _answer_one(request: Json, session: Session) -> tuple[int, Json]:
+def _answer_one(request: Json, session: RpcContext) -> tuple[int, Json]:
     if not isinstance(request, dict):
-        return 400, _failure({}, RpcError(INVALID_REQUEST, "Invalid Request object"))
+        return 400, _failure({}, RpcMethodError(INVALID_REQUEST, "Invalid Request object"))
     try:
         result = call(session, request.get("method"), request.get("params"))
-    except RpcError as error:
+    except RpcMethodError as error:
         status = {METHOD_NOT_FOUND: 404, INVALID_REQUEST: 400}.get(error.code, 500)
         return 200 if request.get("jsonrpc") == "2.0" else status, _failure(request, error)
     if request.get("jsonrpc") == "2.0":
@@ -77,27 +77,27 @@ def _answer_one(request: Json, session: Session) -> tuple[int, Json]:
     return 200, {"result": result, "error": None, "id": request.get("id")}
 
 
-def call(session: Session, name: Json, params: Json) -> Json:
-    """Run a method with positional or named parameters; raises RpcError alone."""
+def call(session: RpcContext, name: Json, params: Json) -> Json:
+    """Run a method with positional or named parameters; raises RpcMethodError alone."""
     if not isinstance(name, str):
-        raise RpcError(INVALID_REQUEST, "Method must be a string")
+        raise RpcMethodError(INVALID_REQUEST, "Method must be a string")
     function = METHODS.get(name)
     if function is None or (session.disablewallet and ".wallet_" in function.__module__):
-        raise RpcError(METHOD_NOT_FOUND, "Method not found")
+        raise RpcMethodError(METHOD_NOT_FOUND, "Method not found")
     try:
         return function(session, **_bind(name, function, params))
-    except Rejected as why:
-        raise RpcError(VERIFY_REJECTED, str(why)) from None
-    except RpcError:
+    except ValidationRejected as why:
+        raise RpcMethodError(VERIFY_REJECTED, str(why)) from None
+    except RpcMethodError:
         raise
     except Refused as why:
-        raise RpcError(WALLET, str(why)) from None
+        raise RpcMethodError(WALLET, str(why)) from None
     except MalformedMessage:
         text = "TX decode failed. Make sure the tx has at least one input."
-        raise RpcError(DESERIALIZATION, text) from None
+        raise RpcMethodError(DESERIALIZATION, text) from None
 
 
-class _Parameter(msgspec.Struct, frozen=True):
+class _RpcParameter(msgspec.Struct, frozen=True):
     name: str
     kinds: tuple[Any, ...]  # the types that it takes
     is_required: bool
@@ -109,29 +109,29 @@ def _bind(name: str, function: Method, params: Json) -> dict[str, Json]:
         params = []
     if isinstance(params, list):
         if len(params) > len(known):
-            raise RpcError(MISC, f"{name} takes at most {len(known)} parameters")
+            raise RpcMethodError(MISC, f"{name} takes at most {len(known)} parameters")
         given = {p.name: value for p, value in zip(known, params, strict=False) if value is not None}
     elif isinstance(params, dict):
         unknown = params.keys() - {p.name for p in known} - {"args"}
         if unknown:
-            raise RpcError(PARAMETER, f"Unknown named parameter {min(unknown)}")
+            raise RpcMethodError(PARAMETER, f"Unknown named parameter {min(unknown)}")
         given = {p.name: v for p, v in zip(known, params.get("args", []), strict=False)}
         given |= {key: value for key, value in params.items() if key != "args" and value is not None}
     else:
-        raise RpcError(INVALID_REQUEST, "Params must be an array or object")
+        raise RpcMethodError(INVALID_REQUEST, "Params must be an array or object")
     for p in known:
         if p.name in given:
             _check_type(p.name, given[p.name], p.kinds)
         elif p.is_required:
-            raise RpcError(MISC, f"{name} needs the parameter {p.name}")
+            raise RpcMethodError(MISC, f"{name} needs the parameter {p.name}")
     return given
 
 
 @cache
-def _parameters(function: Method) -> tuple[_Parameter, ...]:
+def _parameters(function: Method) -> tuple[_RpcParameter, ...]:
     """Of one of the methods, without the session."""
     declared = list(inspect.signature(function).parameters.values())[1:]
-    return tuple(_Parameter(p.name, _kinds(p.annotation), p.default is p.empty) for p in declared)
+    return tuple(_RpcParameter(p.name, _kinds(p.annotation), p.default is p.empty) for p in declared)
 
 
 def _kinds(wanted: Any) -> tuple[Any, ...]:
@@ -148,10 +148,10 @@ def _check_type(name: str, value: Json, kinds: tuple[Any, ...]) -> None:
         if kind is Decimal and isinstance(value, int) and not isinstance(value, bool):
             return
     got, expected = JSON_TYPES.get(type(value), "unknown"), JSON_TYPES.get(kinds[0], "unknown")
-    raise RpcError(TYPE, f"JSON value of type {got} is not of expected type {expected} ({name})")
+    raise RpcMethodError(TYPE, f"JSON value of type {got} is not of expected type {expected} ({name})")
 
 
-def _failure(request: dict[str, Json], error: RpcError) -> Json:
+def _failure(request: dict[str, Json], error: RpcMethodError) -> Json:
     body = {"code": error.code, "message": error.message}
     if request.get("jsonrpc") == "2.0":
         return {"jsonrpc": "2.0", "error": body, "id": request.get("id")}

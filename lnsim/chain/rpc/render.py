@@ -4,8 +4,8 @@ from typing import Any
 
 from lnsim.chain.consensus import is_coinbase
 from lnsim.chain.keys import address_of
-from lnsim.chain.model import Coin, StoredBlock
-from lnsim.chain.rpc.session import Session
+from lnsim.chain.model import ChainUtxo, StoredBlock
+from lnsim.chain.rpc.session import RpcContext
 from lnsim.chain.rpc.values import amount, show
 from lnsim.chain.standard import script_type
 from lnsim.chain.template import REGTEST_BITS, REGTEST_TARGET
@@ -15,7 +15,7 @@ REGTEST_DIFFICULTY = 4.656542373906925e-10
 GENESIS_PREVIOUS = bytes(32)
 
 
-def header_json(session: Session, block: StoredBlock) -> dict[str, Any]:
+def header_json(session: RpcContext, block: StoredBlock) -> dict[str, Any]:
     chain = session.chain
     active = chain.ledger.is_active(block)
     shown: dict[str, Any] = {
@@ -41,7 +41,7 @@ def header_json(session: Session, block: StoredBlock) -> dict[str, Any]:
     return shown
 
 
-def block_json(session: Session, block: StoredBlock, verbosity: int) -> dict[str, Any]:
+def block_json(session: RpcContext, block: StoredBlock, verbosity: int) -> dict[str, Any]:
     shown = header_json(session, block)
     transactions = session.chain.ledger.transactions(block)
     stripped = sum((tx.weight - len(tx.raw)) // 3 for tx in transactions)
@@ -83,7 +83,7 @@ def script_json(script: bytes) -> dict[str, Any]:
     return shown
 
 
-def coin_json(session: Session, coin: Coin) -> dict[str, Any]:
+def coin_json(session: RpcContext, coin: ChainUtxo) -> dict[str, Any]:
     height = session.chain.height
     return {
         "bestblock": show(session.chain.tip.hash),

@@ -5,9 +5,9 @@ from typing import Any
 
 import wallycore as wally
 
-from lnsim.chain.rpc.errors import MISC, NO_KEY, PARAMETER, RpcError
+from lnsim.chain.rpc.errors import MISC, NO_KEY, PARAMETER, RpcMethodError
 from lnsim.chain.rpc.protocol import method
-from lnsim.chain.rpc.session import Session
+from lnsim.chain.rpc.session import RpcContext
 from lnsim.chain.rpc.values import amount, block_of, show
 
 DEFAULT_RANGE = 1_000
@@ -15,14 +15,14 @@ MAX_RANGE = 1_000_000
 
 
 @method
-def scantxoutset(session: Session, action: str, scanobjects: list[Any] | None = None) -> Any:
+def scantxoutset(session: RpcContext, action: str, scanobjects: list[Any] | None = None) -> Any:
     """Without the `desc` of each output."""
     if action in ("status", "abort"):  # a scan is over before the next call
         return None if action == "status" else False
     if action != "start":
-        raise RpcError(PARAMETER, f"Invalid action '{action}'")
+        raise RpcMethodError(PARAMETER, f"Invalid action '{action}'")
     if scanobjects is None:
-        raise RpcError(MISC, "scanobjects argument is required for the start action")
+        raise RpcMethodError(MISC, "scanobjects argument is required for the start action")
     scripts = {script for each in scanobjects for script in _scripts(*_scan_object(each))}
     ledger = session.chain.ledger
     found = sorted((outpoint, coin) for outpoint, coin in ledger.coins.items() if coin.script in scripts)
@@ -45,26 +45,26 @@ def scantxoutset(session: Session, action: str, scanobjects: list[Any] | None = 
 
 
 @method
-def getblockfilter(session: Session, blockhash: str, filtertype: str = "basic") -> Any:
+def getblockfilter(session: RpcContext, blockhash: str, filtertype: str = "basic") -> Any:
     if filtertype != "basic":
-        raise RpcError(NO_KEY, "Unknown filtertype")
+        raise RpcMethodError(NO_KEY, "Unknown filtertype")
     if not session.blockfilterindex:
-        raise RpcError(MISC, "Index is not enabled for filtertype basic")
+        raise RpcMethodError(MISC, "Index is not enabled for filtertype basic")
     found = session.chain.ledger.block_filter(block_of(session, blockhash))
     if found is None:
-        raise RpcError(NO_KEY, "Filter not found. Block was not connected to active chain.")
+        raise RpcMethodError(NO_KEY, "Filter not found. Block was not connected to active chain.")
     return {"filter": found[0].hex(), "header": show(found[1])}
 
 
 def _scan_object(given: Any) -> tuple[str, range]:
     given = {"desc": given} if isinstance(given, str) else given
     if not isinstance(given, dict) or not isinstance(given.get("desc"), str):
-        raise RpcError(PARAMETER, "Descriptor needs to be provided in scan object")
+        raise RpcMethodError(PARAMETER, "Descriptor needs to be provided in scan object")
     span = given.get("range", DEFAULT_RANGE)
     match [0, span] if isinstance(span, int) else span:
         case [int(first), int(last)] if 0 <= first <= last < min(first + MAX_RANGE, 1 << 31):
             return given["desc"], range(first, last + 1)
-    raise RpcError(PARAMETER, "Range must be specified as end or as [begin,end]")
+    raise RpcMethodError(PARAMETER, "Range must be specified as end or as [begin,end]")
 
 
 @lru_cache(maxsize=32)  # a thousand derivations take 0.2 s
@@ -78,4 +78,4 @@ def _scripts(text: str, indexes: range) -> list[bytes]:
             for index in (indexes if is_ranged else [0])
         ]
     except ValueError:
-        raise RpcError(NO_KEY, "Invalid descriptor") from None
+        raise RpcMethodError(NO_KEY, "Invalid descriptor") from None

@@ -2,17 +2,22 @@
 
 from msgspec import Struct
 
-from lnsim.chain.chain import Chain
-from lnsim.chain.rpc.errors import WALLET_NOT_FOUND, WALLET_NOT_SPECIFIED, WALLET_UNLOCK_NEEDED, RpcError
-from lnsim.chain.wallet import Wallet
-from lnsim.chain.wallets import WalletBook
+from lnsim.chain.chain import RegtestChain
+from lnsim.chain.rpc.errors import (
+    WALLET_NOT_FOUND,
+    WALLET_NOT_SPECIFIED,
+    WALLET_UNLOCK_NEEDED,
+    RpcMethodError,
+)
+from lnsim.chain.wallet import EmbeddedWallet
+from lnsim.chain.wallets import WalletRegistry
 
 
-class Session(Struct, frozen=True):
+class RpcContext(Struct, frozen=True):
     """`wallet_name` comes from the path `/wallet/NAME`; None means the only wallet loaded."""
 
-    chain: Chain
-    wallets: WalletBook
+    chain: RegtestChain
+    wallets: WalletRegistry
     started_s: float
     zmq_addresses: tuple[str, ...] = ()
     wallet_name: str | None = None
@@ -21,25 +26,25 @@ class Session(Struct, frozen=True):
     disablewallet: bool = False
 
     @property
-    def wallet(self) -> Wallet:
+    def wallet(self) -> EmbeddedWallet:
         loaded = self.wallets.loaded
         if self.wallet_name is not None:
             if self.wallet_name not in loaded:
-                raise RpcError(WALLET_NOT_FOUND, "Requested wallet does not exist or is not loaded")
+                raise RpcMethodError(WALLET_NOT_FOUND, "Requested wallet does not exist or is not loaded")
             return loaded[self.wallet_name]
         if not loaded:
             text = (
                 "No wallet is loaded. Load a wallet using loadwallet or create a new one with createwallet."
             )
-            raise RpcError(WALLET_NOT_FOUND, text)
+            raise RpcMethodError(WALLET_NOT_FOUND, text)
         if len(loaded) > 1:
             text = "Multiple wallets are loaded. Please select which wallet to use by requesting the RPC through the /wallet/<walletname> URI path."
-            raise RpcError(WALLET_NOT_SPECIFIED, text)
+            raise RpcMethodError(WALLET_NOT_SPECIFIED, text)
         return next(iter(loaded.values()))
 
     @property
-    def signing_wallet(self) -> Wallet:
+    def signing_wallet(self) -> EmbeddedWallet:
         if self.wallet.needs_passphrase:
             text = "Error: Please enter the wallet passphrase with walletpassphrase first."
-            raise RpcError(WALLET_UNLOCK_NEEDED, text)
+            raise RpcMethodError(WALLET_UNLOCK_NEEDED, text)
         return self.wallet

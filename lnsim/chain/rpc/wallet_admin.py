@@ -9,19 +9,19 @@ from lnsim.chain.rpc.errors import (
     WALLET_NOT_FOUND,
     WRONG_ENCRYPTION_STATE,
     WRONG_PASSPHRASE,
-    RpcError,
+    RpcMethodError,
 )
 from lnsim.chain.rpc.protocol import method
-from lnsim.chain.rpc.session import Session
+from lnsim.chain.rpc.session import RpcContext
 from lnsim.chain.rpc.wallet_history import last_block_json
-from lnsim.chain.wallet import Wallet
+from lnsim.chain.wallet import EmbeddedWallet
 
 MAX_UNLOCKED_S = 100_000_000
 
 
 @method
 def createwallet(
-    session: Session,
+    session: RpcContext,
     wallet_name: str,
     disable_private_keys: bool = False,
     blank: bool = False,
@@ -31,7 +31,7 @@ def createwallet(
     load_on_startup: bool | None = None,
 ) -> Any:
     if session.wallets.exists(wallet_name):
-        raise RpcError(
+        raise RpcMethodError(
             WALLET,
             "Wallet file verification failed. Failed to create database path. Database already exists.",
         )
@@ -44,11 +44,11 @@ def createwallet(
 
 
 @method
-def loadwallet(session: Session, filename: str, load_on_startup: bool | None = None) -> Any:
+def loadwallet(session: RpcContext, filename: str, load_on_startup: bool | None = None) -> Any:
     if filename in session.wallets.loaded:
-        raise RpcError(WALLET_ALREADY_LOADED, f'Wallet "{filename}" is already loaded.')
+        raise RpcMethodError(WALLET_ALREADY_LOADED, f'Wallet "{filename}" is already loaded.')
     if not session.wallets.exists(filename):
-        raise RpcError(WALLET_NOT_FOUND, "Wallet file verification failed. Path does not exist.")
+        raise RpcMethodError(WALLET_NOT_FOUND, "Wallet file verification failed. Path does not exist.")
     session.wallets.load(filename)
     _set_startup(session, filename, load=load_on_startup)
     return {"name": filename}
@@ -56,34 +56,34 @@ def loadwallet(session: Session, filename: str, load_on_startup: bool | None = N
 
 @method
 def unloadwallet(
-    session: Session, wallet_name: str | None = None, load_on_startup: bool | None = None
+    session: RpcContext, wallet_name: str | None = None, load_on_startup: bool | None = None
 ) -> Any:
     name = session.wallet.name if wallet_name is None else wallet_name
     if name not in session.wallets.loaded:
-        raise RpcError(WALLET_NOT_FOUND, "Requested wallet does not exist or is not loaded")
+        raise RpcMethodError(WALLET_NOT_FOUND, "Requested wallet does not exist or is not loaded")
     session.wallets.unload(name)
     _set_startup(session, name, load=load_on_startup)
     return {}
 
 
 @method
-def restart(session: Session) -> Any:
+def restart(session: RpcContext) -> Any:
     """Ours, not Core's: the wallets as after a restart of bitcoind."""
     session.wallets.restart()
 
 
 @method
-def listwallets(session: Session) -> Any:
+def listwallets(session: RpcContext) -> Any:
     return list(session.wallets.loaded)
 
 
 @method
-def listwalletdir(session: Session) -> Any:
+def listwalletdir(session: RpcContext) -> Any:
     return {"wallets": [{"name": name} for name in session.wallets.names()]}
 
 
 @method
-def getwalletinfo(session: Session) -> Any:
+def getwalletinfo(session: RpcContext) -> Any:
     wallet = session.wallet
     shown = {
         "walletname": wallet.name,
@@ -100,42 +100,42 @@ def getwalletinfo(session: Session) -> Any:
 
 
 @method
-def encryptwallet(session: Session, passphrase: str) -> Any:
+def encryptwallet(session: RpcContext, passphrase: str) -> Any:
     wallet = session.wallet
     if wallet.passphrase is not None:
         text = "Error: running with an encrypted wallet, but encryptwallet was called."
-        raise RpcError(WRONG_ENCRYPTION_STATE, text)
+        raise RpcMethodError(WRONG_ENCRYPTION_STATE, text)
     if not passphrase:
-        raise RpcError(PARAMETER, "passphrase cannot be empty")
+        raise RpcMethodError(PARAMETER, "passphrase cannot be empty")
     wallet.passphrase = passphrase
     return "wallet encrypted"
 
 
 @method
-def walletpassphrase(session: Session, passphrase: str, timeout: int) -> Any:
+def walletpassphrase(session: RpcContext, passphrase: str, timeout: int) -> Any:
     wallet = _encrypted(session, "walletpassphrase")
     if timeout < 0:
-        raise RpcError(PARAMETER, "Timeout cannot be negative.")
+        raise RpcMethodError(PARAMETER, "Timeout cannot be negative.")
     if not passphrase:
-        raise RpcError(PARAMETER, "passphrase cannot be empty")
+        raise RpcMethodError(PARAMETER, "passphrase cannot be empty")
     if passphrase != wallet.passphrase:
-        raise RpcError(WRONG_PASSPHRASE, "Error: The wallet passphrase entered was incorrect.")
+        raise RpcMethodError(WRONG_PASSPHRASE, "Error: The wallet passphrase entered was incorrect.")
     wallet.unlocked_until_s = int(session.chain.now()) + min(timeout, MAX_UNLOCKED_S)
 
 
 @method
-def walletlock(session: Session) -> Any:
+def walletlock(session: RpcContext) -> Any:
     _encrypted(session, "walletlock").unlocked_until_s = 0
 
 
-def _encrypted(session: Session, called: str) -> Wallet:
+def _encrypted(session: RpcContext, called: str) -> EmbeddedWallet:
     if session.wallet.passphrase is None:
         text = f"Error: running with an unencrypted wallet, but {called} was called."
-        raise RpcError(WRONG_ENCRYPTION_STATE, text)
+        raise RpcMethodError(WRONG_ENCRYPTION_STATE, text)
     return session.wallet
 
 
-def _set_startup(session: Session, name: str, *, load: bool | None) -> None:
+def _set_startup(session: RpcContext, name: str, *, load: bool | None) -> None:
     if load:
         session.wallets.load_on_startup.add(name)
     elif load is not None:

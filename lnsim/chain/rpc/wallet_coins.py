@@ -6,13 +6,13 @@ from typing import Any
 from lnsim.chain.consensus import is_coinbase
 from lnsim.chain.keys import BECH32, BECH32M, P2SH_SEGWIT, PURPOSES, address_of
 from lnsim.chain.model import MAX_MONEY_SAT, Outpoint
-from lnsim.chain.rpc.errors import MISC, NO_KEY, PARAMETER, TYPE, WALLET, WALLET_UNLOCK_NEEDED, RpcError
+from lnsim.chain.rpc.errors import MISC, NO_KEY, PARAMETER, TYPE, WALLET, WALLET_UNLOCK_NEEDED, RpcMethodError
 from lnsim.chain.rpc.protocol import method
-from lnsim.chain.rpc.session import Session
+from lnsim.chain.rpc.session import RpcContext
 from lnsim.chain.rpc.values import address_script, amount, outpoint_of, sat_of, show
 from lnsim.chain.rpc.wallet_history import last_block_json
 from lnsim.chain.standard import script_type
-from lnsim.chain.wallet import Wallet, WalletCoin
+from lnsim.chain.wallet import EmbeddedWallet, EmbeddedWalletUtxo
 
 QUERY_OPTIONS = {
     "minimumAmount",
@@ -26,17 +26,17 @@ DESCRIPTORS = {BECH32: "wpkh({})", BECH32M: "tr({})", P2SH_SEGWIT: "sh(wpkh({}))
 
 
 @method
-def getnewaddress(session: Session, label: str = "", address_type: str = "") -> Any:
+def getnewaddress(session: RpcContext, label: str = "", address_type: str = "") -> Any:
     return _new_address(session.wallet, address_type, change=False)
 
 
 @method
-def getrawchangeaddress(session: Session, address_type: str = "") -> Any:
+def getrawchangeaddress(session: RpcContext, address_type: str = "") -> Any:
     return _new_address(session.wallet, address_type, change=True)
 
 
 @method
-def getaddressinfo(session: Session, address: str) -> Any:
+def getaddressinfo(session: RpcContext, address: str) -> Any:
     wallet, script = session.wallet, address_script(address)
     place = wallet.keys.places.get(script)
     shown: dict[str, Any] = {
@@ -62,7 +62,7 @@ def getaddressinfo(session: Session, address: str) -> Any:
 
 
 @method
-def listreceivedbyaddress(session: Session, minconf: int = 1, include_empty: bool = False) -> Any:
+def listreceivedbyaddress(session: RpcContext, minconf: int = 1, include_empty: bool = False) -> Any:
     wallet = session.wallet
     paid: dict[bytes, list[tuple[bytes, int]]] = {
         s: [] for s, place in wallet.keys.places.items() if not place.branch
@@ -85,11 +85,11 @@ def listreceivedbyaddress(session: Session, minconf: int = 1, include_empty: boo
 
 
 @method
-def listdescriptors(session: Session, private: bool = False) -> Any:
+def listdescriptors(session: RpcContext, private: bool = False) -> Any:
     """Without checksums."""
     wallet, keys = session.wallet, session.wallet.keys
     if private and wallet.needs_passphrase:
-        raise RpcError(
+        raise RpcMethodError(
             WALLET_UNLOCK_NEEDED, "Error: Please enter the wallet passphrase with walletpassphrase first."
         )
     descriptors = [
@@ -110,7 +110,7 @@ def listdescriptors(session: Session, private: bool = False) -> Any:
 
 
 @method
-def getbalances(session: Session) -> Any:
+def getbalances(session: RpcContext) -> Any:
     coins = session.wallet.coins()
     mature = [c for c in coins if c.mature]
     return {
@@ -125,21 +125,21 @@ def getbalances(session: Session) -> Any:
 
 @method
 def getbalance(
-    session: Session,
+    session: RpcContext,
     dummy: str = "*",
     minconf: int = 0,
     include_watchonly: bool = False,
     avoid_reuse: bool = False,
 ) -> Any:
     if dummy != "*":
-        raise RpcError(-32, 'dummy first argument must be excluded or set to "*".')
+        raise RpcMethodError(-32, 'dummy first argument must be excluded or set to "*".')
     coins = session.wallet.coins()
     return _sum(c for c in coins if c.trusted and c.mature and c.confirmations >= minconf)
 
 
 @method
 def listunspent(
-    session: Session,
+    session: RpcContext,
     minconf: int = 1,
     maxconf: int = MAX_CONFIRMATIONS,
     addresses: list[Any] = [],  # noqa: B006 - read only, and the parameter's type is its annotation
@@ -148,12 +148,12 @@ def listunspent(
 ) -> Any:
     wallet, wanted = session.wallet, {address_script(address) for address in addresses}
     if unknown := query_options.keys() - QUERY_OPTIONS:
-        raise RpcError(TYPE, f"Unexpected key {min(unknown)}")
+        raise RpcMethodError(TYPE, f"Unexpected key {min(unknown)}")
     least_sat = sat_of(query_options.get("minimumAmount", 0))
     most_sat, enough_sat = (
         sat_of(query_options.get(key, amount(MAX_MONEY_SAT))) for key in ("maximumAmount", "minimumSumAmount")
     )
-    found, total_sat = list[WalletCoin](), 0
+    found, total_sat = list[EmbeddedWalletUtxo](), 0
     for c in wallet.coins():
         if (
             (c.mature or query_options.get("include_immature_coinbase"))
@@ -171,7 +171,7 @@ def listunspent(
 
 @method
 def lockunspent(
-    session: Session, unlock: bool, transactions: list[Any] | None = None, persistent: bool = False
+    session: RpcContext, unlock: bool, transactions: list[Any] | None = None, persistent: bool = False
 ) -> Any:
     wallet = session.wallet
     if transactions is None:
@@ -190,33 +190,33 @@ def lockunspent(
 
 
 @method
-def listlockunspent(session: Session) -> Any:
+def listlockunspent(session: RpcContext) -> Any:
     return [{"txid": show(txid), "vout": vout} for txid, vout in sorted(session.wallet.locked)]
 
 
-def _check_lock(wallet: Wallet, outpoint: Outpoint, *, unlock: bool, persistent: bool) -> None:
+def _check_lock(wallet: EmbeddedWallet, outpoint: Outpoint, *, unlock: bool, persistent: bool) -> None:
     """Also to unlock: an input that `fundrawtransaction` locked may be refused here."""
     known = wallet.transactions.get(outpoint[0])
     if known is None:
-        raise RpcError(PARAMETER, "Invalid parameter, unknown transaction")
+        raise RpcMethodError(PARAMETER, "Invalid parameter, unknown transaction")
     if outpoint[1] >= len(known.tx.outputs):
-        raise RpcError(PARAMETER, "Invalid parameter, vout index out of bounds")
+        raise RpcMethodError(PARAMETER, "Invalid parameter, vout index out of bounds")
     if wallet.history.is_spent(outpoint):
-        raise RpcError(PARAMETER, "Invalid parameter, expected unspent output")
+        raise RpcMethodError(PARAMETER, "Invalid parameter, expected unspent output")
     if unlock and outpoint not in wallet.locked:
-        raise RpcError(PARAMETER, "Invalid parameter, expected locked output")
+        raise RpcMethodError(PARAMETER, "Invalid parameter, expected locked output")
     if not unlock and outpoint in wallet.locked and not persistent:
-        raise RpcError(PARAMETER, "Invalid parameter, output already locked")
+        raise RpcMethodError(PARAMETER, "Invalid parameter, output already locked")
 
 
-def _new_address(wallet: Wallet, address_type: str, *, change: bool) -> str:
+def _new_address(wallet: EmbeddedWallet, address_type: str, *, change: bool) -> str:
     if not wallet.has_keys:
-        raise RpcError(WALLET, "Error: This wallet has no available keys")
+        raise RpcMethodError(WALLET, "Error: This wallet has no available keys")
     if address_type and address_type not in PURPOSES:
-        raise RpcError(NO_KEY, f"Unknown address type '{address_type}'")
+        raise RpcMethodError(NO_KEY, f"Unknown address type '{address_type}'")
     address = address_of(wallet.keys.new_script(change=change, kind=address_type or BECH32))
     if address is None:
-        raise RpcError(MISC, "a wallet's script always has an address")
+        raise RpcMethodError(MISC, "a wallet's script always has an address")
     return address
 
 
@@ -224,7 +224,7 @@ def _sum(coins: Any) -> Decimal:
     return amount(sum(c.coin.sat for c in coins))
 
 
-def _coin_entry(wallet: Wallet, c: WalletCoin) -> dict[str, Any]:
+def _coin_entry(wallet: EmbeddedWallet, c: EmbeddedWalletUtxo) -> dict[str, Any]:
     shown = {
         "txid": show(c.outpoint[0]),
         "vout": c.outpoint[1],

@@ -3,21 +3,21 @@
 from typing import Any
 
 from lnsim.chain.consensus import is_coinbase
-from lnsim.chain.history import WalletTransaction
+from lnsim.chain.history import EmbeddedWalletTransaction
 from lnsim.chain.keys import address_of
 from lnsim.chain.model import COINBASE_MATURITY
-from lnsim.chain.rpc.errors import NO_KEY, PARAMETER, RpcError
+from lnsim.chain.rpc.errors import NO_KEY, PARAMETER, RpcMethodError
 from lnsim.chain.rpc.protocol import method
 from lnsim.chain.rpc.render import transaction_json
-from lnsim.chain.rpc.session import Session
+from lnsim.chain.rpc.session import RpcContext
 from lnsim.chain.rpc.values import amount, block_of, hash_of, show
-from lnsim.chain.wallet import Wallet
+from lnsim.chain.wallet import EmbeddedWallet
 from node.errors import Refused
 
 
 @method
 def gettransaction(
-    session: Session, txid: str, include_watchonly: bool = False, verbose: bool = False
+    session: RpcContext, txid: str, include_watchonly: bool = False, verbose: bool = False
 ) -> Any:
     wallet = session.wallet
     known = _known(wallet, txid)
@@ -38,10 +38,10 @@ def gettransaction(
 
 @method
 def listtransactions(
-    session: Session, label: str = "*", count: int = 10, skip: int = 0, include_watchonly: bool = False
+    session: RpcContext, label: str = "*", count: int = 10, skip: int = 0, include_watchonly: bool = False
 ) -> Any:
     if count < 0 or skip < 0:
-        raise RpcError(PARAMETER, "Negative count" if count < 0 else "Negative from")
+        raise RpcMethodError(PARAMETER, "Negative count" if count < 0 else "Negative from")
     wallet, newest_first = session.wallet, list[dict[str, Any]]()
     for known in reversed(wallet.transactions.values()):
         if len(newest_first) >= count + skip:
@@ -52,7 +52,7 @@ def listtransactions(
 
 @method
 def listsinceblock(
-    session: Session,
+    session: RpcContext,
     blockhash: str = "",
     target_confirmations: int = 1,
     include_watchonly: bool = False,
@@ -62,7 +62,7 @@ def listsinceblock(
     wallet, ledger = session.wallet, session.chain.ledger
     fork = block_of(session, blockhash) if blockhash else ledger.at(0)
     if target_confirmations < 1:
-        raise RpcError(PARAMETER, "Invalid parameter")
+        raise RpcMethodError(PARAMETER, "Invalid parameter")
     removed: list[dict[str, Any]] = []
     while not ledger.is_active(fork):
         for known in filter(None, map(wallet.transactions.get, fork.txids)):
@@ -81,39 +81,43 @@ def listsinceblock(
 
 
 @method
-def abandontransaction(session: Session, txid: str) -> Any:
+def abandontransaction(session: RpcContext, txid: str) -> Any:
     known = _known(session.wallet, txid)
     try:
         session.wallet.history.abandon(known.tx.txid)
     except Refused as why:
-        raise RpcError(NO_KEY, str(why)) from None
+        raise RpcMethodError(NO_KEY, str(why)) from None
 
 
-def last_block_json(session: Session) -> dict[str, Any]:
+def last_block_json(session: RpcContext) -> dict[str, Any]:
     return {"hash": show(session.chain.tip.hash), "height": session.chain.height}
 
 
-def _known(wallet: Wallet, txid: str) -> WalletTransaction:
+def _known(wallet: EmbeddedWallet, txid: str) -> EmbeddedWalletTransaction:
     known = wallet.transactions.get(hash_of(txid, "txid"))
     if known is None:
-        raise RpcError(NO_KEY, "Invalid or non-wallet transaction id")
+        raise RpcMethodError(NO_KEY, "Invalid or non-wallet transaction id")
     return known
 
 
-def _fee_sat(known: WalletTransaction) -> int:
+def _fee_sat(known: EmbeddedWalletTransaction) -> int:
     """As Core counts it, our inputs less all outputs: too low, even negative, where others bring inputs too."""
     return sum(coin.sat for coin in known.spent.values()) - sum(output.sat for output in known.tx.outputs)
 
 
 def _entries(
-    wallet: Wallet, known: WalletTransaction, *, with_change: bool = False, with_conflicted: bool = False
+    wallet: EmbeddedWallet,
+    known: EmbeddedWalletTransaction,
+    *,
+    with_change: bool = False,
+    with_conflicted: bool = False,
 ) -> list[dict[str, Any]]:
     state = _state(wallet, known)
     details = _details(wallet, known, with_change=with_change, with_conflicted=with_conflicted)
     return [state | detail for detail in details]
 
 
-def _state(wallet: Wallet, known: WalletTransaction) -> dict[str, Any]:
+def _state(wallet: EmbeddedWallet, known: EmbeddedWalletTransaction) -> dict[str, Any]:
     tx, history, ledger = known.tx, wallet.history, wallet.chain.ledger
     shown: dict[str, Any] = {
         "confirmations": history.depth(tx.txid),
@@ -139,7 +143,11 @@ def _state(wallet: Wallet, known: WalletTransaction) -> dict[str, Any]:
 
 
 def _details(
-    wallet: Wallet, known: WalletTransaction, *, with_change: bool = False, with_conflicted: bool = False
+    wallet: EmbeddedWallet,
+    known: EmbeddedWalletTransaction,
+    *,
+    with_change: bool = False,
+    with_conflicted: bool = False,
 ) -> list[dict[str, Any]]:
     """What it sends, then what it receives."""
     tx, depth = known.tx, wallet.history.depth(known.tx.txid)

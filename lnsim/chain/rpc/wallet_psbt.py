@@ -6,13 +6,13 @@ import wallycore as wally
 
 from lnsim.chain.funding import fund
 from lnsim.chain.keys import BECH32
-from lnsim.chain.model import Coin, Outpoint
-from lnsim.chain.rpc.errors import DESERIALIZATION, PARAMETER, WALLET, RpcError
+from lnsim.chain.model import ChainUtxo, Outpoint
+from lnsim.chain.rpc.errors import DESERIALIZATION, PARAMETER, WALLET, RpcMethodError
 from lnsim.chain.rpc.protocol import method
-from lnsim.chain.rpc.session import Session
+from lnsim.chain.rpc.session import RpcContext
 from lnsim.chain.rpc.values import amount
 from lnsim.chain.rpc.wallet_spend import SIGHASHES, inputs_of, options_of, outputs_of
-from lnsim.chain.wallet import Wallet
+from lnsim.chain.wallet import EmbeddedWallet
 from node.bitcoin.block import ChainTransaction, parse_transaction
 from node.errors import Refused
 
@@ -21,7 +21,7 @@ VERSION = 2
 
 @method
 def walletcreatefundedpsbt(
-    session: Session,
+    session: RpcContext,
     inputs: list[Any],
     outputs: list[Any] | dict[str, Any],
     locktime: int = 0,
@@ -33,7 +33,7 @@ def walletcreatefundedpsbt(
     try:
         funded = fund(wallet, VERSION, sources, paid, locktime, options_of(session, options, paid))
     except Refused as why:
-        raise RpcError(WALLET, str(why)) from None
+        raise RpcMethodError(WALLET, str(why)) from None
     parsed = wally.tx_from_bytes(funded.raw, wally.WALLY_TX_FLAG_USE_WITNESS)
     psbt = wally.psbt_from_tx(parsed, wally.WALLY_PSBT_VERSION_0, 0)
     _update(session, psbt, parse_transaction(funded.raw))
@@ -43,7 +43,7 @@ def walletcreatefundedpsbt(
 
 @method
 def walletprocesspsbt(
-    session: Session,
+    session: RpcContext,
     psbt: str,
     sign: bool = True,
     sighashtype: str = "DEFAULT",
@@ -51,7 +51,7 @@ def walletprocesspsbt(
     finalize: bool = True,
 ) -> Any:
     if sighashtype not in SIGHASHES:
-        raise RpcError(PARAMETER, f"'{sighashtype}' is not a valid sighash parameter.")
+        raise RpcMethodError(PARAMETER, f"'{sighashtype}' is not a valid sighash parameter.")
     parsed = _parsed(psbt)
     tx = _transaction(parsed)
     _update(session, parsed, tx)
@@ -63,35 +63,35 @@ def walletprocesspsbt(
 
 
 @method
-def utxoupdatepsbt(session: Session, psbt: str, descriptors: list[Any] | None = None) -> Any:
+def utxoupdatepsbt(session: RpcContext, psbt: str, descriptors: list[Any] | None = None) -> Any:
     if descriptors:
-        raise RpcError(PARAMETER, "descriptors are not offered by the embedded chain")
+        raise RpcMethodError(PARAMETER, "descriptors are not offered by the embedded chain")
     parsed = _parsed(psbt)
     _update(session, parsed, _transaction(parsed))
     return _text(parsed)
 
 
 @method
-def finalizepsbt(session: Session, psbt: str, extract: bool = True) -> Any:
+def finalizepsbt(session: RpcContext, psbt: str, extract: bool = True) -> Any:
     parsed = _parsed(psbt)
     wally.psbt_finalize(parsed, 0)
     return _state(parsed, extract=extract)
 
 
 @method
-def combinepsbt(session: Session, txs: list[Any]) -> Any:
+def combinepsbt(session: RpcContext, txs: list[Any]) -> Any:
     if not txs:
-        raise RpcError(PARAMETER, "Parameter 'txs' cannot be empty")
+        raise RpcMethodError(PARAMETER, "Parameter 'txs' cannot be empty")
     first, *others = [_parsed(text) for text in txs]
     for other in others:
         try:
             wally.psbt_combine(first, other)
         except ValueError:
-            raise RpcError(PARAMETER, "PSBTs not compatible (different transactions)") from None
+            raise RpcMethodError(PARAMETER, "PSBTs not compatible (different transactions)") from None
     return _text(first)
 
 
-def _update(session: Session, psbt: object, tx: ChainTransaction) -> None:
+def _update(session: RpcContext, psbt: object, tx: ChainTransaction) -> None:
     """Add the outputs spent, where the chain knows them."""
     for index, i in enumerate(tx.inputs):
         coin = session.chain.gate.coin(i.outpoint)
@@ -99,8 +99,8 @@ def _update(session: Session, psbt: object, tx: ChainTransaction) -> None:
             wally.psbt_set_input_witness_utxo(psbt, index, wally.tx_output_init(coin.sat, coin.script))
 
 
-def _sign(wallet: Wallet, psbt: object, tx: ChainTransaction, sighash: int) -> None:
-    known: dict[Outpoint, Coin] = {}
+def _sign(wallet: EmbeddedWallet, psbt: object, tx: ChainTransaction, sighash: int) -> None:
+    known: dict[Outpoint, ChainUtxo] = {}
     for index, i in enumerate(tx.inputs):
         if coin := _witness_coin(psbt, index):
             known[i.outpoint] = coin
@@ -113,12 +113,12 @@ def _sign(wallet: Wallet, psbt: object, tx: ChainTransaction, sighash: int) -> N
             wally.psbt_add_input_signature(psbt, index, public_key, signature)
 
 
-def _witness_coin(psbt: object, index: int) -> Coin | None:
+def _witness_coin(psbt: object, index: int) -> ChainUtxo | None:
     output = wally.psbt_get_input_witness_utxo_alloc(psbt, index)
     if output is None:
         return None
     script = bytes(wally.tx_output_get_script(output))
-    return Coin(wally.tx_output_get_satoshi(output), script, None)
+    return ChainUtxo(wally.tx_output_get_satoshi(output), script, None)
 
 
 def _transaction(psbt: object) -> ChainTransaction:
@@ -139,7 +139,7 @@ def _parsed(text: Any) -> object:
     try:
         parsed: object = wally.psbt_from_base64(text, 0)
     except (TypeError, ValueError):
-        raise RpcError(DESERIALIZATION, "TX decode failed invalid base64 or PSBT") from None
+        raise RpcMethodError(DESERIALIZATION, "TX decode failed invalid base64 or PSBT") from None
     return parsed
 
 

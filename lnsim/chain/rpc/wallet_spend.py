@@ -6,11 +6,11 @@ from typing import Any
 
 import wallycore as wally
 
-from lnsim.chain.funding import SEQUENCE_REPLACEABLE, Funded, FundingOptions, fund
-from lnsim.chain.model import COIN, Coin, Outpoint, Rejected
-from lnsim.chain.rpc.errors import FUNDS, PARAMETER, TYPE, WALLET, RpcError
+from lnsim.chain.funding import SEQUENCE_REPLACEABLE, FundRawOptions, FundRawResult, fund
+from lnsim.chain.model import COIN, ChainUtxo, Outpoint, ValidationRejected
+from lnsim.chain.rpc.errors import FUNDS, PARAMETER, TYPE, WALLET, RpcMethodError
 from lnsim.chain.rpc.protocol import method
-from lnsim.chain.rpc.session import Session
+from lnsim.chain.rpc.session import RpcContext
 from lnsim.chain.rpc.values import (
     address_script,
     amount,
@@ -22,15 +22,15 @@ from lnsim.chain.rpc.values import (
     transaction_of,
 )
 from lnsim.chain.standard import MAX_STANDARD_WEIGHT
-from lnsim.chain.wallet import Wallet
+from lnsim.chain.wallet import EmbeddedWallet
 from node.bitcoin.block import parse_transaction, serialize_transaction
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 from node.errors import MalformedMessage, Refused
 
 VERSION = 2
 MIN_INPUT_WEIGHT = 165  # with an empty script and an empty witness
 MIN_WALLET_SAT_PER_KVB = 1_000  # -mintxfee
-UNSPENDABLE = Coin(0, b"\x6a", None)  # stands in for a coin that is not found
+UNSPENDABLE = ChainUtxo(0, b"\x6a", None)  # stands in for a coin that is not found
 SIGHASHES = {
     "DEFAULT": wally.WALLY_SIGHASH_ALL,
     "ALL": wally.WALLY_SIGHASH_ALL,
@@ -50,7 +50,7 @@ FUNDING_KEYS = {
 
 @method
 def createrawtransaction(
-    session: Session,
+    session: RpcContext,
     inputs: list[Any],
     outputs: list[Any] | dict[str, Any],
     locktime: int = 0,
@@ -62,7 +62,7 @@ def createrawtransaction(
 
 @method
 def fundrawtransaction(
-    session: Session,
+    session: RpcContext,
     hexstring: str,
     options: dict[str, Any] = {},  # noqa: B006 - read only, and the parameter's type is its annotation
     iswitness: bool | None = None,
@@ -75,10 +75,10 @@ def fundrawtransaction(
 
 @method
 def signrawtransactionwithwallet(
-    session: Session, hexstring: str, prevtxs: list[Any] | None = None, sighashtype: str = "DEFAULT"
+    session: RpcContext, hexstring: str, prevtxs: list[Any] | None = None, sighashtype: str = "DEFAULT"
 ) -> Any:
     if sighashtype not in SIGHASHES:
-        raise RpcError(PARAMETER, f"'{sighashtype}' is not a valid sighash parameter.")
+        raise RpcMethodError(PARAMETER, f"'{sighashtype}' is not a valid sighash parameter.")
     wallet, tx = session.signing_wallet, transaction_of(hexstring)
     known = {outpoint_of(p): _previous(p) for p in prevtxs or []}
     raw = wallet.sign(tx.raw, known, SIGHASHES[sighashtype])
@@ -89,7 +89,7 @@ def signrawtransactionwithwallet(
 
 @method
 def sendtoaddress(
-    session: Session,
+    session: RpcContext,
     address: str,
     amount: Decimal | str,
     comment: str = "",
@@ -102,14 +102,14 @@ def sendtoaddress(
     fee_rate: Decimal | str | None = None,
     verbose: bool = False,
 ) -> Any:
-    output = Output(sat_of(amount), address_script(address))
+    output = TxOut(sat_of(amount), address_script(address))
     feerate = session.chain.fee_estimate(conf_target) if fee_rate is None else sat_per_kvb(fee_rate)
     return _send(session, [output], feerate, subtract_from=(0,) if subtractfeefromamount else ())
 
 
 @method
 def sendmany(
-    session: Session,
+    session: RpcContext,
     dummy: str,
     amounts: dict[str, Any],
     minconf: int = 0,
@@ -121,64 +121,64 @@ def sendmany(
     fee_rate: Decimal | str | None = None,
 ) -> Any:
     if subtractfeefrom:
-        raise RpcError(PARAMETER, "subtractfeefrom is not offered by the embedded chain")
+        raise RpcMethodError(PARAMETER, "subtractfeefrom is not offered by the embedded chain")
     feerate = session.chain.fee_estimate(conf_target) if fee_rate is None else sat_per_kvb(fee_rate)
     return _send(session, list(outputs_of(amounts)), feerate)
 
 
-def inputs_of(values: list[Any], locktime: int, *, replaceable: bool) -> list[Input]:
+def inputs_of(values: list[Any], locktime: int, *, replaceable: bool) -> list[TxIn]:
     inputs = []
     for value in values:
         default = SEQUENCE_REPLACEABLE if replaceable else 0xFFFFFFFE if locktime else 0xFFFFFFFF
         outpoint = outpoint_of(value)
         sequence = value.get("sequence", default)
         if not isinstance(sequence, int) or not 0 <= sequence <= 0xFFFFFFFF:
-            raise RpcError(PARAMETER, "Invalid parameter, sequence number is out of range")
-        inputs.append(Input(*outpoint, sequence))
+            raise RpcMethodError(PARAMETER, "Invalid parameter, sequence number is out of range")
+        inputs.append(TxIn(*outpoint, sequence))
     return inputs
 
 
-def outputs_of(values: Any) -> tuple[Output, ...]:
+def outputs_of(values: Any) -> tuple[TxOut, ...]:
     """Outputs of `{address: amount}` or a list of such objects; `data` makes an OP_RETURN."""
     pairs = list(values.items()) if isinstance(values, dict) else []
     for value in values if isinstance(values, list) else []:
         if not isinstance(value, dict) or len(value) != 1:
-            raise RpcError(PARAMETER, "Invalid parameter, key-value pair must contain exactly one key")
+            raise RpcMethodError(PARAMETER, "Invalid parameter, key-value pair must contain exactly one key")
         pairs += value.items()
     outputs, seen = [], set()
     for key, value in pairs:
         if key == "data":
-            outputs.append(Output(0, _data_script(value)))
+            outputs.append(TxOut(0, _data_script(value)))
             continue
         script = address_script(key)
         if script in seen:
-            raise RpcError(PARAMETER, f"Invalid parameter, duplicated address: {key}")
+            raise RpcMethodError(PARAMETER, f"Invalid parameter, duplicated address: {key}")
         seen.add(script)
-        outputs.append(Output(sat_of(value), script))
+        outputs.append(TxOut(sat_of(value), script))
     return tuple(outputs)
 
 
-def options_of(session: Session, options: dict[str, Any], outputs: tuple[Output, ...]) -> FundingOptions:
+def options_of(session: RpcContext, options: dict[str, Any], outputs: tuple[TxOut, ...]) -> FundRawOptions:
     unknown = options.keys() - FUNDING_KEYS
     if unknown:
-        raise RpcError(TYPE, f"Unexpected key {min(unknown)}")
+        raise RpcMethodError(TYPE, f"Unexpected key {min(unknown)}")
 
     def option(kind: type, *names: str, default: Any = None) -> Any:
         found = next((options[name] for name in names if options.get(name) is not None), default)
         if found is not default and (
             not isinstance(found, kind) or isinstance(found, bool) != (kind is bool)
         ):
-            raise RpcError(TYPE, f"JSON value of {names[0]} is not of the expected type")
+            raise RpcMethodError(TYPE, f"JSON value of {names[0]} is not of the expected type")
         return found
 
     position = option(int, "changePosition", "change_position")
     if position is not None and not 0 <= position <= len(outputs):
-        raise RpcError(PARAMETER, "changePosition out of bounds")
+        raise RpcMethodError(PARAMETER, "changePosition out of bounds")
     change = option(str, "changeAddress", "change_address")
     subtract = tuple(option(list, "subtractFeeFromOutputs", "subtract_fee_from_outputs", default=[]))
     if any(not isinstance(n, int) or not 0 <= n < len(outputs) for n in subtract):
-        raise RpcError(PARAMETER, "Invalid parameter, position too large")
-    return FundingOptions(
+        raise RpcMethodError(PARAMETER, "Invalid parameter, position too large")
+    return FundRawOptions(
         feerate_sat_per_kvb=_feerate(session, options, option(int, "conf_target", default=6)),
         change_script=address_script(change) if change else None,
         change_position=position,
@@ -195,14 +195,14 @@ def options_of(session: Session, options: dict[str, Any], outputs: tuple[Output,
 def _weight(value: Any) -> int:
     weight = value.get("weight")
     if not isinstance(weight, int) or not MIN_INPUT_WEIGHT <= weight <= MAX_STANDARD_WEIGHT:
-        raise RpcError(PARAMETER, "Invalid parameter, weight is missing, too small or too large")
+        raise RpcMethodError(PARAMETER, "Invalid parameter, weight is missing, too small or too large")
     return weight
 
 
-def _feerate(session: Session, options: dict[str, Any], target: int) -> int:
+def _feerate(session: RpcContext, options: dict[str, Any], target: int) -> int:
     """Sat per kvB of `feeRate` (BTC/kvB), `fee_rate` (sat/vB) or the estimate."""
     if options.get("feeRate") is not None and options.get("fee_rate") is not None:
-        raise RpcError(PARAMETER, "Cannot specify both fee_rate (sat/vB) and feeRate (BTC/kvB)")
+        raise RpcMethodError(PARAMETER, "Cannot specify both fee_rate (sat/vB) and feeRate (BTC/kvB)")
     if options.get("feeRate") is not None:
         return sat_of(options["feeRate"])
     if options.get("fee_rate") is not None:
@@ -215,12 +215,10 @@ def sat_per_kvb(sat_per_vb: Any) -> int:
     try:
         return sat_of(Decimal(str(sat_per_vb)) * 1000 / COIN)
     except ArithmeticError:
-        raise RpcError(TYPE, "Invalid amount") from None
+        raise RpcMethodError(TYPE, "Invalid amount") from None
 
 
-def _bare(
-    hexstring: str, *, is_witness: bool | None
-) -> tuple[int, tuple[Input, ...], tuple[Output, ...], int]:
+def _bare(hexstring: str, *, is_witness: bool | None) -> tuple[int, tuple[TxIn, ...], tuple[TxOut, ...], int]:
     """A transaction that may still lack inputs, whose bytes then can also look like the witness form."""
     raw = raw_of(hexstring)
     if raw[4:5] == b"\x00" and not is_witness:
@@ -235,40 +233,42 @@ def _bare(
 
 
 def _fund(
-    wallet: Wallet,
+    wallet: EmbeddedWallet,
     version: int,
-    inputs: tuple[Input, ...],
-    outputs: tuple[Output, ...],
+    inputs: tuple[TxIn, ...],
+    outputs: tuple[TxOut, ...],
     locktime: int,
-    options: FundingOptions,
-) -> Funded:
+    options: FundRawOptions,
+) -> FundRawResult:
     try:
         return fund(wallet, version, inputs, outputs, locktime, options)
     except Refused as why:
-        raise RpcError(WALLET, str(why)) from None
+        raise RpcMethodError(WALLET, str(why)) from None
 
 
-def _send(session: Session, outputs: list[Output], feerate: int, subtract_from: tuple[int, ...] = ()) -> str:
+def _send(
+    session: RpcContext, outputs: list[TxOut], feerate: int, subtract_from: tuple[int, ...] = ()
+) -> str:
     if not outputs:
-        raise RpcError(PARAMETER, "Transaction must have at least one recipient")
+        raise RpcMethodError(PARAMETER, "Transaction must have at least one recipient")
     wallet = session.signing_wallet
     if feerate < MIN_WALLET_SAT_PER_KVB:
         text = f"Fee rate ({feerate / 1000:.3f} sat/vB) is lower than the minimum fee rate setting (1.000 sat/vB)"
-        raise RpcError(FUNDS, text)
-    options = FundingOptions(feerate_sat_per_kvb=feerate, subtract_from=subtract_from)
+        raise RpcMethodError(FUNDS, text)
+    options = FundRawOptions(feerate_sat_per_kvb=feerate, subtract_from=subtract_from)
     try:
         funded = fund(wallet, VERSION, (), outputs, 0, options)
     except Refused as why:
-        raise RpcError(FUNDS, str(why)) from None
+        raise RpcMethodError(FUNDS, str(why)) from None
     tx = parse_transaction(wallet.sign(funded.raw, {}))
     wallet.see(tx)
     if session.wallets.broadcasts:
-        with suppress(Rejected):  # Core reports success, and keeps the inputs spent
+        with suppress(ValidationRejected):  # Core reports success, and keeps the inputs spent
             session.chain.submit(tx.raw)
     return show(tx.txid)
 
 
-def _sign_errors(session: Session, raw: bytes, known: dict[Outpoint, Coin]) -> list[dict[str, Any]]:
+def _sign_errors(session: RpcContext, raw: bytes, known: dict[Outpoint, ChainUtxo]) -> list[dict[str, Any]]:
     """The inputs that the engine would not take as they are."""
     tx, chain = parse_transaction(raw), session.chain
     coins = [known.get(i.outpoint) or chain.gate.coin(i.outpoint) for i in tx.inputs]
@@ -289,24 +289,24 @@ def _sign_errors(session: Session, raw: bytes, known: dict[Outpoint, Coin]) -> l
     return errors
 
 
-def _previous(value: dict[str, Any]) -> Coin:
+def _previous(value: dict[str, Any]) -> ChainUtxo:
     if "scriptPubKey" not in value or "amount" not in value:
-        raise RpcError(TYPE, "Missing amount or scriptPubKey")
-    return Coin(sat_of(value["amount"]), script_bytes(value["scriptPubKey"], "scriptPubKey"), None)
+        raise RpcMethodError(TYPE, "Missing amount or scriptPubKey")
+    return ChainUtxo(sat_of(value["amount"]), script_bytes(value["scriptPubKey"], "scriptPubKey"), None)
 
 
 def _data_script(value: Any) -> bytes:
     try:
         return bytes(wally.scriptpubkey_op_return_from_bytes(script_bytes(value, "Data"), 0))
     except ValueError:
-        raise RpcError(PARAMETER, "Data is longer than an OP_RETURN takes") from None
+        raise RpcMethodError(PARAMETER, "Data is longer than an OP_RETURN takes") from None
 
 
 def _locktime(locktime: int) -> int:
     if not 0 <= locktime <= 0xFFFFFFFF:
-        raise RpcError(PARAMETER, "Invalid parameter, locktime out of range")
+        raise RpcMethodError(PARAMETER, "Invalid parameter, locktime out of range")
     return locktime
 
 
-def _position(funded: Funded) -> int:
+def _position(funded: FundRawResult) -> int:
     return -1 if funded.change_position is None else funded.change_position

@@ -7,8 +7,8 @@ from statistics import median
 from lnsim.commands.bench.fixtures.busy_cluster import busy_cluster
 from lnsim.commands.bench.floor import forward_cpu_ms
 from lnsim.commands.bench.forwards import WARM_UP_S
-from lnsim.commands.bench.plan import Figures, Plan
-from lnsim.stages.cluster.postgres import Postgres, binaries
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
+from lnsim.stages.cluster.postgres import PostgresServer, binaries
 from node.errors import Refused
 
 FEW = 4  # channels
@@ -17,7 +17,7 @@ DEPTH = 10  # payments in flight for each payer, where the many channels have mo
 TURNS = 3  # of each database
 
 
-async def channels(plan: Plan) -> Figures:
+async def channels(plan: BenchmarkPlan) -> Figures:
     """One cluster with 1,000 channels: half of their peers pay the other half, each payment to any of them.
 
     `few` is four of the channels with 400 payments in flight. In `many` each payer has one in flight, so that nearly every
@@ -43,7 +43,7 @@ def lacks_postgres() -> str:
     return "the extra `postgres`" if find_spec("psycopg") is None else ""
 
 
-def databases(plan: Plan) -> Figures:
+def databases(plan: BenchmarkPlan) -> Figures:
     """Two clusters with four channels each, loaded in turns: SQLite and Unix sockets, PostgreSQL and TLS on loopback.
 
     The server is started for the run, on this machine and with its defaults; its CPU is not in `relay_cpu_ms`. Each
@@ -54,8 +54,8 @@ def databases(plan: Plan) -> Figures:
     return asyncio.run(_in_turns(plan))  # uvloop cannot start the server as another user
 
 
-async def _in_turns(plan: Plan) -> Figures:
-    postgres, in_flight = Postgres("postgres"), min(IN_FLIGHT, DEPTH * plan.active_channels)
+async def _in_turns(plan: BenchmarkPlan) -> Figures:
+    postgres, in_flight = PostgresServer("postgres"), min(IN_FLIGHT, DEPTH * plan.active_channels)
     async with (
         busy_cluster(plan.scratch("pg"), FEW, postgres) as shared,
         busy_cluster(plan.scratch("sqlite"), FEW) as plain,

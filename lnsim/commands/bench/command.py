@@ -14,11 +14,11 @@ from rich.text import Text
 
 from lnsim.commands.bench import plan as plans
 from lnsim.commands.bench.plan import Figures
-from lnsim.commands.bench.registry import BENCHMARKS, Benchmark, Goal
+from lnsim.commands.bench.registry import BENCHMARKS, Benchmark, BenchmarkGoal
 from lnsim.commands.bench.rivals import RIVALS, choose
-from lnsim.report.time_left import TimeLeft
+from lnsim.report.time_left import TimeLeftEstimator
 from lnsim.scenario.graph_generator import CHANNELS
-from lnsim.stages.target.target import ChainEndpoint, Target
+from lnsim.stages.target.target import ChainEndpoint, TargetNode
 from node.errors import Refused
 
 BAD_USAGE = 2
@@ -114,12 +114,12 @@ def bench(
         _refuse("--graph, --seed, --seeds, --count and --remember are for `payments`; name that benchmark")
     # a short path: Unix sockets live in it
     with tempfile.TemporaryDirectory(prefix="lnsim-bench-") as directory:
-        plan = plans.quick(Path(directory)) if quick else plans.Plan(directory=Path(directory))
+        plan = plans.quick(Path(directory)) if quick else plans.BenchmarkPlan(directory=Path(directory))
         plan = replace(plan, seconds=seconds or plan.seconds, database=database)
         plan = replace(plan, graph_file=graph, first_seed=seed, remembers=remember)
         plan = replace(plan, seeds=seeds or plan.seeds, payments=count or plan.payments)
         try:
-            loads = tuple(dict.fromkeys(map(plans.Load.parse, load or ())))
+            loads = tuple(dict.fromkeys(map(plans.RelayLoad.parse, load or ())))
             plan = replace(plan, rivals=choose(against or (), tune or ()), loads=loads)
             figures = measure(chosen, _aimed(plan, target or (), chain, chain_cookie, pid or ()))
         except Refused as error:
@@ -140,15 +140,15 @@ def _possible() -> Iterator[str]:
 
 
 def _aimed(
-    plan: plans.Plan, targets: Sequence[str], chain: str, cookie: Path | None, pids: Sequence[int]
-) -> plans.Plan:
+    plan: plans.BenchmarkPlan, targets: Sequence[str], chain: str, cookie: Path | None, pids: Sequence[int]
+) -> plans.BenchmarkPlan:
     """Raises Refused for what makes no sense together."""
     if bool(targets) != bool(chain):
         raise Refused("--target and --chain go together: channels with another node need its regtest chain")
     if pids and len(targets) != 1:
         raise Refused("--pid needs exactly one --target; several targets are found by their ports")
     endpoint = ChainEndpoint.parse(chain, cookie) if chain else None
-    return replace(plan, targets=tuple(map(Target.parse, targets)), chain=endpoint, pids=tuple(pids))
+    return replace(plan, targets=tuple(map(TargetNode.parse, targets)), chain=endpoint, pids=tuple(pids))
 
 
 def _refuse(text: str) -> NoReturn:
@@ -156,9 +156,9 @@ def _refuse(text: str) -> NoReturn:
     raise typer.Exit(BAD_USAGE)
 
 
-def measure(names: list[str], plan: plans.Plan) -> dict[str, Figures]:
+def measure(names: list[str], plan: plans.BenchmarkPlan) -> dict[str, Figures]:
     """Run them one after the other; who watches sees on stderr which one is running."""
-    console, time = Console(stderr=True), TimeLeft()
+    console, time = Console(stderr=True), TimeLeftEstimator()
     figures: dict[str, Figures] = {}
     for done, name in enumerate(names):
         text = f"{name}: {BENCHMARKS[name].about} ({done + 1} of {len(names)}{time.told(done / len(names))})"
@@ -169,7 +169,7 @@ def measure(names: list[str], plan: plans.Plan) -> dict[str, Figures]:
     return figures
 
 
-def _show(figures: dict[str, Figures], plan: plans.Plan) -> None:
+def _show(figures: dict[str, Figures], plan: plans.BenchmarkPlan) -> None:
     result = Table("benchmark", "figure", title="lnsim bench", title_justify="left", pad_edge=False)
     result.add_column("measured", justify="right")
     result.add_column("goal", justify="right")
@@ -228,7 +228,7 @@ def _number(value: float) -> str:
     return f"{value:.3g}" if abs(value) < 100 else f"{value:.1f}"
 
 
-def _wanted(goal: Goal | None) -> str:
+def _wanted(goal: BenchmarkGoal | None) -> str:
     if goal is None:
         return ""
     if goal.at_least is not None:

@@ -2,10 +2,10 @@
 
 from statistics import fmean
 
-from lnsim.commands.bench.plan import Figures, Plan
-from lnsim.commands.run.execute import Where, execute
-from lnsim.commands.run.show import Quiet
-from lnsim.metrics.recorder import Series
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
+from lnsim.commands.run.execute import RunModeOptions, execute
+from lnsim.commands.run.show import QuietDisplay
+from lnsim.metrics.recorder import TimeSeries
 from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario, Topology
 from node.errors import Refused
 from node.runtime.files import raise_file_limit
@@ -17,7 +17,7 @@ COMING = 4  # times as long as they should take to connect; what is left of it i
 WINDOWS = 4
 
 
-def run(plan: Plan) -> Figures:
+def run(plan: BenchmarkPlan) -> Figures:
     """Peers without channels at four frontends, each with a ping now and then, once all are there.
 
     `late` counts pings that were not answered in time.
@@ -36,7 +36,7 @@ def run(plan: Plan) -> Figures:
     )
     idle = PeersSpec(count=plan.crowd, ping_interval_s=duration_s, connect_per_s=CONNECTED_PER_S)
     scenario = Scenario(duration_s=duration_s, topology=Topology(cluster=cluster, peers={"idle": idle}))
-    result = execute(scenario, 1, Where(), "lnsim bench crowd", Quiet())
+    result = execute(scenario, 1, RunModeOptions(), "lnsim bench crowd", QuietDisplay())
     if result.complaints:
         raise Refused(f"crowd: {result.complaints[0]}")
     ready = result.series["swarm.idle.ready"]
@@ -58,5 +58,5 @@ def run(plan: Plan) -> Figures:
     return {**found, "late": result.metrics["ping.late"]}
 
 
-def _mean_after(since_s: float, series: Series) -> float:
+def _mean_after(since_s: float, series: TimeSeries) -> float:
     return fmean(value for at, value in zip(series.times, series.values, strict=True) if at > since_s)

@@ -13,17 +13,17 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lnsim.commands.bench.measure import percentile
-from lnsim.commands.bench.plan import Figures, Plan
-from lnsim.commands.run.show import Quiet
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.hub import Hub
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
+from lnsim.commands.run.show import QuietDisplay
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.hub import NodeUnderTest
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import all_of
-from lnsim.run.context import Context
-from lnsim.run.payment_log import Line
-from lnsim.run.runner import Origin, Run
-from lnsim.run.timing import Clock
-from lnsim.run.workloads.payments import Workload
+from lnsim.run.context import RunContext
+from lnsim.run.payment_log import PaymentLogLine
+from lnsim.run.runner import RunInvocation, ScenarioRun
+from lnsim.run.timing import ScenarioClock
+from lnsim.run.workloads.payments import PaymentsWorkloadRunner
 from lnsim.scenario.model import MAX_DURATION_S, BetweenSpec, ClusterSpec, PeersSpec, Scenario, Topology
 from lnsim.scenario.network import whole
 from lnsim.scenario.stage import Stage
@@ -55,10 +55,10 @@ SCENARIO = Scenario(
     workloads=(PAYMENTS,),
 )
 
-Measure = Callable[[Context], Awaitable[Figures]]
+Measure = Callable[[RunContext], Awaitable[Figures]]
 
 
-class Paid(Struct, frozen=True):
+class LoadResult(Struct, frozen=True):
     """The latencies and failures of one payment load."""
 
     latencies_s: list[float]  # of those that settled
@@ -73,26 +73,28 @@ class Paid(Struct, frozen=True):
         return percentile(self.latencies_s, share) * 1_000
 
 
-async def perform(stage_of: Callable[[Recorder], Awaitable[Stage]], measure: Measure) -> Figures:
+async def perform(stage_of: Callable[[MetricsRecorder], Awaitable[Stage]], measure: Measure) -> Figures:
     """A run as `lnsim run` has it, with `measure` as its timeline. Raises Refused where it fails or breaks an invariant."""
-    clock, figures = Clock(), Figures()
+    clock, figures = ScenarioClock(), Figures()
 
-    async def timeline(context: Context) -> None:
+    async def timeline(context: RunContext) -> None:
         context.logs_routes = False
         figures.update(await measure(context))
 
-    origin = Origin("cluster", "lnsim bench", dt.datetime.now(dt.UTC).isoformat(timespec="seconds"))
-    result = await Run(await stage_of(Recorder(clock.now_s)), clock, origin, Quiet().say).run(timeline)
+    origin = RunInvocation("cluster", "lnsim bench", dt.datetime.now(dt.UTC).isoformat(timespec="seconds"))
+    result = await ScenarioRun(
+        await stage_of(MetricsRecorder(clock.now_s)), clock, origin, QuietDisplay().say
+    ).run(timeline)
     if result.complaints:
         raise Refused(result.complaints[0])
     return figures
 
 
 async def pay(
-    context: Context, users: Sequence[int], seconds: float, invoices: dict[str, str] | None = None
-) -> Paid:
+    context: RunContext, users: Sequence[int], seconds: float, invoices: dict[str, str] | None = None
+) -> LoadResult:
     """So many payments in flight for each workload of the scenario, in order. Raises CallFailed where none settled."""
-    lines = list[Line]()
+    lines = list[PaymentLogLine]()
     context.payment_log, began_s = lines.append, context.clock.now_s()
     workloads = []
     for number, count in enumerate(users):
@@ -101,7 +103,7 @@ async def pay(
         spec = context.stage.scenario.workloads[number]
         assert isinstance(spec, Payments), "a benchmark has no other"
         spec = replace(spec, users=count, start_s=began_s, duration_s=seconds)
-        workloads.append(Workload(context, spec, number).run(invoices))
+        workloads.append(PaymentsWorkloadRunner(context, spec, number).run(invoices))
     await all_of(*workloads)
     if await context.background.drain(PAYMENT_TIMEOUT_S):
         raise CallFailed("some payments have no end")
@@ -109,10 +111,10 @@ async def pay(
     failures = Counter(line.reason for line in lines if line.outcome != "settled")
     if not latencies_s:
         raise CallFailed(f"no payment settled: {dict(failures)}")
-    return Paid(latencies_s, failures, context.clock.now_s() - began_s)
+    return LoadResult(latencies_s, failures, context.clock.now_s() - began_s)
 
 
-async def run(plan: Plan) -> Figures:
+async def run(plan: BenchmarkPlan) -> Figures:
     """For each number of payments in flight: what a payer gets, and what a forward costs our backend.
 
     Payer and payee are standalone nodes in processes of their own; between them a backend and two frontends. All three
@@ -122,19 +124,19 @@ async def run(plan: Plan) -> Figures:
     write-ahead log each.
     """
 
-    async def loads(context: Context) -> Figures:
+    async def loads(context: RunContext) -> Figures:
         return {str(count): await load(context, count, plan.seconds) for count in plan.in_flight}
 
     return await on_a_cluster(plan, "forwards", loads)
 
 
-async def run_tls(plan: Plan) -> Figures:
+async def run_tls(plan: BenchmarkPlan) -> Figures:
     """What TLS on the link costs: the backend's CPU for a forward over TLS on loopback and over Unix sockets.
 
     Two clusters as `forwards` has them, at the same time, loaded in turns: what slows the machine down slows down both.
     """
 
-    async def in_turns(unix: Context, tls: Context) -> Figures:
+    async def in_turns(unix: RunContext, tls: RunContext) -> Figures:
         loads = [await load(each, TLS_IN_FLIGHT, plan.seconds / TURNS) for each in (unix, tls) * TURNS]
         unix_ms, tls_ms = (median(each["backend_cpu_ms"] for each in loads[first::2]) for first in (0, 1))
         return {"unix_cpu_ms": unix_ms, "tls_cpu_ms": tls_ms, "ratio": tls_ms / unix_ms}
@@ -144,29 +146,29 @@ async def run_tls(plan: Plan) -> Figures:
     )
 
 
-async def on_a_cluster(plan: Plan, name: str, measure: Measure, *, tls: bool = False) -> Figures:
+async def on_a_cluster(plan: BenchmarkPlan, name: str, measure: Measure, *, tls: bool = False) -> Figures:
     """`measure` begins once payments have gone through for a while. Raises Refused."""
 
-    async def stage_of(recorder: Recorder) -> Stage:
-        stage = ClusterStage(SCENARIO, SEED, recorder, Quiet().say, directory=plan.scratch(name))
+    async def stage_of(recorder: MetricsRecorder) -> Stage:
+        stage = ClusterStage(SCENARIO, SEED, recorder, QuietDisplay().say, directory=plan.scratch(name))
         stage.workers_host.is_durable = True
         if tls:
             stage.cluster.use_tls()
         return stage
 
-    async def warm(context: Context) -> Figures:
+    async def warm(context: RunContext) -> Figures:
         await pay(context, [1], min(WARM_UP_S, plan.seconds))
         return await measure(context)
 
     return await perform(stage_of, warm)
 
 
-def cluster_of(context: Context) -> Hub:
+def cluster_of(context: RunContext) -> NodeUnderTest:
     assert isinstance(context.stage, ClusterStage), "`on_a_cluster` made it"
     return context.stage.cluster
 
 
-async def load(context: Context, in_flight: int, seconds: float) -> Figures:
+async def load(context: RunContext, in_flight: int, seconds: float) -> Figures:
     """The figures of `forwards` for one number in flight. Raises CallFailed where a payment fails."""
     cluster = cluster_of(context)
     backend = cluster.supervisor.children[BACKEND]

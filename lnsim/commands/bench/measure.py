@@ -12,7 +12,7 @@ MIN_ROUNDS = 5  # below that a median says little
 cpu_s = time.thread_time
 
 
-class Timed(Struct, frozen=True):
+class TimedRound(Struct, frozen=True):
     """One round: how many operations in how many seconds."""
 
     operations: int
@@ -23,7 +23,7 @@ class Timed(Struct, frozen=True):
         return self.operations / self.seconds
 
 
-class Comparison(Struct, frozen=True):
+class RateComparison(Struct, frozen=True):
     """Operations per second of our code and of the baseline (`limit`), and the median ratio of the rounds."""
 
     per_s: float
@@ -31,20 +31,20 @@ class Comparison(Struct, frozen=True):
     ratio: float
 
 
-Round = Callable[[], Timed]
+Round = Callable[[], TimedRound]
 
 
-def timed(operations: int, work: Callable[[], object]) -> Timed:
+def timed(operations: int, work: Callable[[], object]) -> TimedRound:
     """Run `work`, which does that many operations, on the clock of this thread's CPU time."""
     began_s = cpu_s()
     work()
-    return Timed(operations, cpu_s() - began_s)
+    return TimedRound(operations, cpu_s() - began_s)
 
 
-def compare(ours: Round, limit: Round, seconds: float) -> Comparison:
+def compare(ours: Round, limit: Round, seconds: float) -> RateComparison:
     """Alternate rounds of our code and the baseline for `seconds`. A round should take 10 to 50 ms."""
     ours(), limit()  # caches filled, code specialised
-    pairs: list[tuple[Timed, Timed]] = []
+    pairs: list[tuple[TimedRound, TimedRound]] = []
     end_s = time.monotonic() + seconds
     while time.monotonic() < end_s or len(pairs) < MIN_ROUNDS:
         if len(pairs) % 2:
@@ -52,7 +52,7 @@ def compare(ours: Round, limit: Round, seconds: float) -> Comparison:
         else:
             first, second = ours(), limit()
         pairs.append((first, second))
-    return Comparison(
+    return RateComparison(
         per_s=median(mine.per_s for mine, _ in pairs),
         limit_per_s=median(other.per_s for _, other in pairs),
         ratio=median(mine.per_s / other.per_s for mine, other in pairs),

@@ -7,9 +7,9 @@ from typing import Any
 
 from msgspec import Struct
 
-from lnsim.commands.bench.rivals import Rival
+from lnsim.commands.bench.rivals import RivalConfig
 from lnsim.scenario.graph_generator import CHANNELS, NODES
-from lnsim.stages.target.target import ChainEndpoint, Target
+from lnsim.stages.target.target import ChainEndpoint, TargetNode
 from node.errors import Refused
 
 Figures = dict[str, Any]
@@ -17,7 +17,7 @@ MAX_PEERS = 50
 MAX_IN_FLIGHT = 20_000
 
 
-class Load(Struct, frozen=True):
+class RelayLoad(Struct, frozen=True):
     """A load of `relay`: the number of payers, with as many payees, and the total of payments in flight."""
 
     peers: int
@@ -27,10 +27,10 @@ class Load(Struct, frozen=True):
         return f"{self.peers}:{self.in_flight}"
 
     @staticmethod
-    def parse(text: str) -> "Load":
+    def parse(text: str) -> "RelayLoad":
         """Raises Refused."""
         found = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,9})", text.strip())
-        load = Load(int(found[1]), int(found[2])) if found else Load(0, 0)
+        load = RelayLoad(int(found[1]), int(found[2])) if found else RelayLoad(0, 0)
         if not (0 < load.peers <= MAX_PEERS and load.peers <= load.in_flight <= MAX_IN_FLIGHT):
             raise Refused(
                 f"--load {text}: write PEERS:PAYMENTS, such as 2:100, with 1 to {MAX_PEERS} peers "
@@ -39,7 +39,7 @@ class Load(Struct, frozen=True):
         return load
 
 
-class Plan(Struct, frozen=True, kw_only=True):
+class BenchmarkPlan(Struct, frozen=True, kw_only=True):
     """The defaults are the sizes that the project's figures are given for."""
 
     directory: Path  # for sockets and databases; its owner removes it
@@ -58,11 +58,11 @@ class Plan(Struct, frozen=True, kw_only=True):
     past_forwards: int = 1_000_000
     in_flight: tuple[int, ...] = (1, 10, 50, 100, 300)
     database: str = ""  # an empty PostgreSQL database, for `store`
-    targets: tuple[Target, ...] = ()  # for `relay`: nodes that are there already,
+    targets: tuple[TargetNode, ...] = ()  # for `relay`: nodes that are there already,
     chain: ChainEndpoint | None = None  # all on this chain
     pids: tuple[int, ...] = ()  # of a target that is not found by its port
-    rivals: Mapping[str, Rival] = {}  # for `relay`: nodes that it starts itself
-    loads: tuple[Load, ...] = ()  # of `relay`, in place of its own
+    rivals: Mapping[str, RivalConfig] = {}  # for `relay`: nodes that it starts itself
+    loads: tuple[RelayLoad, ...] = ()  # of `relay`, in place of its own
     active_channels: int = 1_000  # for `active`
     graph_file: Path | None = None  # for `payments`, in place of a generated graph
     first_seed: int = 1
@@ -77,9 +77,9 @@ class Plan(Struct, frozen=True, kw_only=True):
         return path
 
 
-def quick(directory: Path) -> Plan:
+def quick(directory: Path) -> BenchmarkPlan:
     """Seconds instead of minutes; the figures are rougher, and the graph a tenth."""
-    return Plan(
+    return BenchmarkPlan(
         directory=directory,
         seconds=1.0,
         channels=CHANNELS // 10,

@@ -23,12 +23,12 @@ from lnsim.commands.bench.internal import (
     wallet,
 )
 from lnsim.commands.bench.payments import comparison
-from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.commands.bench.relay import relays
 from lnsim.process.loop import run as run_loop
 
 
-class Goal(Struct, frozen=True):
+class BenchmarkGoal(Struct, frozen=True):
     """A lower or upper bound (on two cores) for the result at this path."""
 
     path: tuple[str, ...]
@@ -44,13 +44,13 @@ class Goal(Struct, frozen=True):
 class Benchmark(Struct, frozen=True):
     name: str
     about: str  # what is measured, in a few words
-    measure: Callable[[Plan], Figures | Coroutine[Any, Any, Figures]]
-    goals: tuple[Goal, ...] = ()
+    measure: Callable[[BenchmarkPlan], Figures | Coroutine[Any, Any, Figures]]
+    goals: tuple[BenchmarkGoal, ...] = ()
     graph: bool = False  # whether it runs on a graph of the plan's size
     show: Callable[[Figures], RenderableType] | None = None  # None: a line for each figure
     lacks: Callable[[], str] = lambda: ""  # what this machine would need for it
 
-    def run(self, plan: Plan) -> Figures:
+    def run(self, plan: BenchmarkPlan) -> Figures:
         """Raises Refused."""
         found = self.measure(plan)
         return found if isinstance(found, dict) else run_loop(found)
@@ -60,32 +60,35 @@ BENCHMARKS = {
     benchmark.name: benchmark
     for benchmark in (
         Benchmark(
-            "handshakes", "BOLT 8, responder", primitives.handshakes, (Goal(("ratio",), at_least=0.7),)
+            "handshakes",
+            "BOLT 8, responder",
+            primitives.handshakes,
+            (BenchmarkGoal(("ratio",), at_least=0.7),),
         ),
         Benchmark(
             "transport",
             "138-byte messages encrypted",
             primitives.transport,
-            (Goal(("messages_per_s",), at_least=250_000),),
+            (BenchmarkGoal(("messages_per_s",), at_least=250_000),),
         ),
         Benchmark(
             "gossip_verify",
             "announcements checked by a frontend",
             primitives.gossip_verify,
-            (Goal(("ratio",), at_least=0.85),),
+            (BenchmarkGoal(("ratio",), at_least=0.85),),
         ),
         Benchmark(
             "graph_load",
             "a frontend loads the graph",
             frontend.graph_load,
-            (Goal(("s",), at_most=3.0), Goal(("rss_mb",), at_most=250.0)),
+            (BenchmarkGoal(("s",), at_most=3.0), BenchmarkGoal(("rss_mb",), at_most=250.0)),
             graph=True,
         ),
         Benchmark(
             "graph_dump",
             "a frontend sends the graph to a peer",
             frontend.graph_dump,
-            (Goal(("messages_per_s",), at_least=150_000),),
+            (BenchmarkGoal(("messages_per_s",), at_least=150_000),),
             graph=True,
         ),
         Benchmark("link", "200-byte messages between processes", link.run),
@@ -93,7 +96,7 @@ BENCHMARKS = {
             "idle_peer",
             "memory of a frontend for each idle peer",
             frontend.idle_peer,
-            (Goal(("kib",), at_most=20.0),),
+            (BenchmarkGoal(("kib",), at_most=20.0),),
         ),
         Benchmark("store", "database commits of 1 and of 100 updates", store.run),
         Benchmark("route", "routes found on the graph", route.run, graph=True),
@@ -107,63 +110,69 @@ BENCHMARKS = {
             "forwards",
             "payments through the cluster, by number in flight",
             forwards.run,
-            (Goal(("1", "p50_ms"), at_most=15.0), Goal(("100", "backend_cpu_ms"), at_most=1.5)),
+            (
+                BenchmarkGoal(("1", "p50_ms"), at_most=15.0),
+                BenchmarkGoal(("100", "backend_cpu_ms"), at_most=1.5),
+            ),
         ),
         Benchmark(
             "onion_flood",
             "forwards during a flood of onion messages, against none",
             onion_flood.run,
-            (Goal(("slowdown",), at_most=0.1),),
+            (BenchmarkGoal(("slowdown",), at_most=0.1),),
         ),
         Benchmark(
             "onion_replay",
             "a forward with onion replay protection, over one without",
             onion_replay.run,
-            (Goal(("1", "ratio"), at_most=1.03), Goal(("100", "ratio"), at_most=1.03)),
+            (BenchmarkGoal(("1", "ratio"), at_most=1.03), BenchmarkGoal(("100", "ratio"), at_most=1.03)),
         ),
         Benchmark(
             "attribution",
             "what route blinding and attribution data add to a forward that is not blinded",
             attribution.run,
-            (Goal(("plain",), at_most=1.03),),
+            (BenchmarkGoal(("plain",), at_most=1.03),),
         ),
         Benchmark(
             "relay",
             "payments through this node, and through others by --against or --target",
             relay.run,
-            (Goal(("lnsim", "settled_per_s"), at_least=300.0),),
+            (BenchmarkGoal(("lnsim", "settled_per_s"), at_least=300.0),),
             show=relays,
         ),
         Benchmark(
             "active",
             "throughput with 1,000 channels at work, against four",
             busy.channels,
-            (Goal(("many", "ratio"), at_least=0.5), Goal(("many_deep", "ratio"), at_least=0.5)),
+            (
+                BenchmarkGoal(("many", "ratio"), at_least=0.5),
+                BenchmarkGoal(("many_deep", "ratio"), at_least=0.5),
+            ),
         ),
         Benchmark(
             "postgres",
             "throughput on PostgreSQL over TLS links, against SQLite over Unix sockets",
             busy.databases,
-            (Goal(("ratio",), at_least=0.8),),
+            (BenchmarkGoal(("ratio",), at_least=0.8),),
             lacks=busy.lacks_postgres,
         ),
         Benchmark(
             "tls",
             "a forward over TLS between frontends and backend",
             forwards.run_tls,
-            (Goal(("ratio",), at_most=1.34),),
+            (BenchmarkGoal(("ratio",), at_most=1.34),),
         ),
         Benchmark(
             "closes",
             "1,000 channels closed in one block",
             closes.run,
-            (Goal(("urgent_s",), at_most=600.0), Goal(("blocked_ms",), at_most=50.0)),
+            (BenchmarkGoal(("urgent_s",), at_most=600.0), BenchmarkGoal(("blocked_ms",), at_most=50.0)),
         ),
         Benchmark(
             "planner",
             "fees planned for 200 force closes with 2,000 HTLCs",
             planner.run,
-            (Goal(("cpu_ms",), at_most=50.0),),
+            (BenchmarkGoal(("cpu_ms",), at_most=50.0),),
         ),
         Benchmark(
             "fee_market", "fees paid and HTLCs lost in three fee markets, beside an oracle's", fee_market.run
@@ -173,9 +182,9 @@ BENCHMARKS = {
             "a backend with a growing number of channels",
             scale.channels,
             (
-                Goal(("50000", "start_s"), at_most=30.0),
-                Goal(("50000", "rss_mb"), at_most=2_000.0),
-                Goal(("50000", "blocked_ms"), at_most=50.0),
+                BenchmarkGoal(("50000", "start_s"), at_most=30.0),
+                BenchmarkGoal(("50000", "rss_mb"), at_most=2_000.0),
+                BenchmarkGoal(("50000", "blocked_ms"), at_most=50.0),
             ),
         ),
         Benchmark(
@@ -183,23 +192,28 @@ BENCHMARKS = {
             "a full block and coin selection with 10,000 UTXOs",
             wallet.run,
             (
-                Goal(("block_cpu_ms",), at_most=50.0),
-                Goal(("blocked_ms",), at_most=20.0),
-                Goal(("selection_ms",), at_most=100.0),
+                BenchmarkGoal(("block_cpu_ms",), at_most=50.0),
+                BenchmarkGoal(("blocked_ms",), at_most=20.0),
+                BenchmarkGoal(("selection_ms",), at_most=100.0),
             ),
         ),
-        Benchmark("crowd", "20,000 idle peers at four frontends", crowd.run, (Goal(("late",), at_most=0.0),)),
+        Benchmark(
+            "crowd",
+            "20,000 idle peers at four frontends",
+            crowd.run,
+            (BenchmarkGoal(("late",), at_most=0.0),),
+        ),
         Benchmark(
             "history",
             "a backend after ten million HTLCs and a million forwards",
             scale.history,
-            (Goal(("full", "day_ms"), at_most=100.0),),
+            (BenchmarkGoal(("full", "day_ms"), at_most=100.0),),
         ),
         Benchmark(
             "lists",
             "filtered pages of 100 among a million invoices, payments and forwards",
             lists.run,
-            (Goal(("slowest_ms",), at_most=100.0),),
+            (BenchmarkGoal(("slowest_ms",), at_most=100.0),),
         ),
     )
 }

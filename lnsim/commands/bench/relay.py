@@ -24,28 +24,28 @@ from lnsim.commands.bench.forwards import (
     pay,
     perform,
 )
-from lnsim.commands.bench.plan import Figures, Load, Plan
-from lnsim.commands.bench.rivals import Rival, running
-from lnsim.commands.run.show import Quiet
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.gauges import GeneratorGauge, limit
-from lnsim.peers.hub import Hub
-from lnsim.peers.worker.courier import MAX_PREPARED
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures, RelayLoad
+from lnsim.commands.bench.rivals import RivalConfig, running
+from lnsim.commands.run.show import QuietDisplay
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.gauges import LoadGeneratorSampler, generator_bottleneck
+from lnsim.peers.hub import NodeUnderTest
+from lnsim.peers.worker.prepared_payments import MAX_PREPARED
 from lnsim.process.api_client import calls
 from lnsim.process.waiting import all_of, wait_until
-from lnsim.run.context import Context
+from lnsim.run.context import RunContext
 from lnsim.scenario.model import MAX_DURATION_S, ChainSpec, ChannelsSpec, PeersSpec, Scenario, Topology
 from lnsim.scenario.stage import PeerNode, Stage
 from lnsim.scenario.workloads import BACKEND, Payments
 from lnsim.stages.cluster.stage import CHAIN, ClusterStage
-from lnsim.stages.real import RealStage
-from lnsim.stages.target.stage import aim
+from lnsim.stages.real import ProcessStage
+from lnsim.stages.target.stage import prepare_target
 from lnsim.stages.target.target import RelayProcess
 from node.runtime.release import release
 
-ONE_LOAD = (Load(2, 100),)
+ONE_LOAD = (RelayLoad(2, 100),)
 # Some nodes are bound by a delay, some by the HTLCs that a channel takes, some by the size of a commitment.
-SWEEP = (Load(2, 40), *ONE_LOAD, Load(2, 400), Load(8, 200), Load(8, 600))
+SWEEP = (RelayLoad(2, 40), *ONE_LOAD, RelayLoad(2, 400), RelayLoad(8, 200), RelayLoad(8, 600))
 PUSHED = 0.9  # of a payee's channel: what can be forwarded to it
 SPARE = 2.5  # times the payments that the best rate so far would need: none is made while others are measured
 CATCH_UP_S = 0.2  # of single payments after a load: they wait for what the relay has put off, and the next load does not
@@ -54,11 +54,11 @@ HINTS_TIMEOUT_S = 60.0  # until a node has told its peers what it asks for a for
 OURS = "lnsim"
 
 
-async def run(plan: Plan) -> Figures:
+async def run(plan: BenchmarkPlan) -> Figures:
     """For our node, and for each other: what payers get, and what a payment costs the relay, at the node's best load.
 
     Payers and payees of ours with a channel each, 1,000 sat a payment: one at a time, then each load. Routes
-    and onions are made beforehand, and the channels are driven by `lnsim.peers.worker.express`: the relay gets every message and
+    and onions are made beforehand, and the channels are driven by `lnsim.peers.worker.fast_path`: the relay gets every message and
     every signature that nodes would send it, while payers and payees store nothing, verify one of 16 of its commitments,
     and sign once for several payments. Afterwards their nodes go on with the channels. CPU is user and system of all the
     relay's processes: of ours a backend and two frontends. The generator's is that of the payers, the payees and what
@@ -71,19 +71,21 @@ async def run(plan: Plan) -> Figures:
     for target in plan.targets:
         process = RelayProcess.of(target.address, plan.pids)
         scenario = _scenario(loads, CAPACITY_SAT)
-        around = partial(aim, scenario, SEED, say=Quiet().say, target=target, endpoint=plan.chain)
+        around = partial(
+            prepare_target, scenario, SEED, say=QuietDisplay().say, target=target, endpoint=plan.chain
+        )
         # two nodes of one kind are told apart by a number
         name = f"{process.name} {len(figures) + 1}" if process.name in figures else process.name
         figures[name] = await perform(around, partial(_through, process.cpu_s, loads, plan.seconds, 0.0))
     return figures
 
 
-async def _ours(loads: Sequence[Load], seconds: float, *, on_bitcoind: bool) -> Figures:
-    async def stage_of(recorder: Recorder) -> Stage:
+async def _ours(loads: Sequence[RelayLoad], seconds: float, *, on_bitcoind: bool) -> Figures:
+    async def stage_of(recorder: MetricsRecorder) -> Stage:
         scenario = _scenario(loads, OUR_CAPACITY_SAT, on_bitcoind=on_bitcoind)
-        return ClusterStage(scenario, SEED, recorder, Quiet().say)
+        return ClusterStage(scenario, SEED, recorder, QuietDisplay().say)
 
-    async def measure(context: Context) -> Figures:
+    async def measure(context: RunContext) -> Figures:
         found = await _through(partial(_node_cpu_s, cluster_of(context)), loads, seconds, 0.0, context)
         settings = [f"frontends={CLUSTER.frontends}"]
         settings += [f"channels.{name}={value}" for name, value in CLUSTER.channels.items()]
@@ -93,12 +95,12 @@ async def _ours(loads: Sequence[Load], seconds: float, *, on_bitcoind: bool) -> 
     return await perform(stage_of, measure)
 
 
-async def _rival(name: str, rival: Rival, loads: Sequence[Load], seconds: float) -> Figures:
+async def _rival(name: str, rival: RivalConfig, loads: Sequence[RelayLoad], seconds: float) -> Figures:
     async with running(name, rival) as node:
 
-        async def stage_of(recorder: Recorder) -> Stage:
-            stage = await aim(
-                _scenario(loads, CAPACITY_SAT), SEED, recorder, Quiet().say, node.target, node.chain
+        async def stage_of(recorder: MetricsRecorder) -> Stage:
+            stage = await prepare_target(
+                _scenario(loads, CAPACITY_SAT), SEED, recorder, QuietDisplay().say, node.target, node.chain
             )
             stage.spare(node.pid)
             return stage
@@ -112,7 +114,7 @@ async def _rival(name: str, rival: Rival, loads: Sequence[Load], seconds: float)
     }
 
 
-def _scenario(loads: Sequence[Load], capacity_sat: int, *, on_bitcoind: bool = False) -> Scenario:
+def _scenario(loads: Sequence[RelayLoad], capacity_sat: int, *, on_bitcoind: bool = False) -> Scenario:
     """Each peer is a group. Each load has a workload for each of its payers, which so has its own payments in flight."""
     channel = ChannelsSpec(capacity_sat=capacity_sat, balance=0.0, announce=False)
     pairs = range(max(load.peers for load in loads))
@@ -129,7 +131,11 @@ def _scenario(loads: Sequence[Load], capacity_sat: int, *, on_bitcoind: bool = F
 
 
 async def _through(
-    cpu_s: Callable[[], float], loads: Sequence[Load], seconds: float, warm_up_s: float, context: Context
+    cpu_s: Callable[[], float],
+    loads: Sequence[RelayLoad],
+    seconds: float,
+    warm_up_s: float,
+    context: RunContext,
 ) -> Figures:
     """The figures of the load that settles most, with those of all loads. Raises CallFailed."""
     stage = context.stage
@@ -162,14 +168,16 @@ async def _through(
     }
 
 
-def _users(loads: Sequence[Load], number: int) -> list[int]:
+def _users(loads: Sequence[RelayLoad], number: int) -> list[int]:
     """Payments in flight for each workload of the scenario, during that load."""
     load = loads[number]
     each, more = divmod(load.in_flight, load.peers)
     return [0] * sum(other.peers for other in loads[:number]) + [each + (n < more) for n in range(load.peers)]
 
 
-async def _prepare(context: Context, users: Sequence[int], invoices: Mapping[str, str], count: int) -> None:
+async def _prepare(
+    context: RunContext, users: Sequence[int], invoices: Mapping[str, str], count: int
+) -> None:
     """So many payments in all are ready at the payers of a load."""
     ways = [
         (payer, invoices[payee])
@@ -196,16 +204,16 @@ async def _hinted(payee: PeerNode) -> str:
 
 
 async def _measure(
-    context: Context,
+    context: RunContext,
     cpu_s: Callable[[], float],
     users: Sequence[int],
     seconds: float,
     invoices: dict[str, str],
 ) -> Figures:
     """One load, and what it took of the relay, the generator and the machine."""
-    assert isinstance(context.stage, RealStage), "benchmarks run in real processes"
-    workers, recorder = context.stage.workers_host.measured(), Recorder(time.monotonic)
-    gauge = GeneratorGauge(recorder, time.monotonic)
+    assert isinstance(context.stage, ProcessStage), "benchmarks run in real processes"
+    workers, recorder = context.stage.workers_host.measured(), MetricsRecorder(time.monotonic)
+    gauge = LoadGeneratorSampler(recorder, time.monotonic)
     gauge.sample(workers)
     before_s = cpu_s()
     paid = await pay(context, users, seconds, invoices)
@@ -221,11 +229,11 @@ async def _measure(
         "relay_cpu_ms": relay_s / paid.settled * 1_000,
         "generator_cpu_ms": share * (os.cpu_count() or 1) * paid.duration_s / paid.settled * 1_000,
         "generator_share": share,
-        "generator_limits": float(bool(limit(shares))),
+        "generator_limits": float(bool(generator_bottleneck(shares))),
     }
 
 
-def _node_cpu_s(cluster: Hub) -> float:
+def _node_cpu_s(cluster: NodeUnderTest) -> float:
     return sum(cluster.supervisor.children[name].usage().cpu_s for name in (BACKEND, *cluster.frontends))
 
 
@@ -246,7 +254,7 @@ def relays(figures: Mapping[str, Mapping[str, Any]]) -> RenderableType:
     for name, found in figures.items():
         table.add_row(
             Text(name, "bold"),
-            str(Load(found["peers"], found["in_flight"])) if "peers" in found else "",
+            str(RelayLoad(found["peers"], found["in_flight"])) if "peers" in found else "",
             f"{found['settled_per_s']:.0f}",
             f"{found['failed']}",
             _time(found["p50_ms"]),

@@ -9,7 +9,7 @@ from statistics import median
 from typing import Any
 
 from lnsim.commands.bench.measure import MIN_ROUNDS
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import BenchmarkPlan
 from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import Store
 from node.backend.store.tables import CHANNELS as TABLE
@@ -25,7 +25,7 @@ LEASE_S = 30.0
 Figures = dict[str, dict[str, float]]
 
 
-def run(plan: Plan) -> dict[str, Any]:
+def run(plan: BenchmarkPlan) -> dict[str, Any]:
     """Wall clock, each database and the bare disk in turns; PostgreSQL where a URL is given."""
     directory = plan.scratch("store")
     stores: dict[str, Store] = {"sqlite": SqliteStore(directory / "x.sqlite")}
@@ -40,12 +40,12 @@ def run(plan: Plan) -> dict[str, Any]:
 
 def _postgresql(url: str) -> Store:
     """Raises Refused for a node's own database."""
-    from node.backend.store.lease import Lease
+    from node.backend.store.lease import LeaderLease
     from node.backend.store.postgres_store import PostgresStore, prepare
 
     if prepare(url) is not None:
         raise Refused("--database: is a node's; make an empty one")
-    lease = Lease(url, LEASE_S)
+    lease = LeaderLease(url, LEASE_S)
     if lease.attempt() is not None:
         raise Refused("--database: is in use")
     return PostgresStore(url, lease)

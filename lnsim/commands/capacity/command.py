@@ -9,7 +9,7 @@ import msgspec
 import typer
 from msgspec.structs import replace
 
-from lnsim.commands.capacity.search import Capacity, Trial, rate_of, rate_settings, search
+from lnsim.commands.capacity.search import CapacityResult, RateTrial, rate_of, rate_settings, search
 from lnsim.commands.options import (
     FALLS_SHORT,
     ChainCookie,
@@ -21,9 +21,9 @@ from lnsim.commands.options import (
     chosen_seed,
     refusing,
 )
-from lnsim.commands.run.execute import Where, execute
-from lnsim.commands.run.invocation import Source, live_metrics, reproduce, shown
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.execute import RunModeOptions, execute
+from lnsim.commands.run.invocation import ScenarioSource, live_metrics, reproduce, shown
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.report import directory as reports
 from lnsim.report.html import cells, missing_plotly, note, page, table
 from lnsim.report.outputs import writable
@@ -75,7 +75,7 @@ def capacity(
 
     Exits with 0 if it finds one, 1 if not, 2 if the file is invalid.
     """
-    scenario = Source.read(file, tell=True).load(set_ or ())
+    scenario = ScenarioSource.read(file, tell=True).load(set_ or ())
     rate_of(scenario)
     if report is not None:
         writable(report, "--report")
@@ -87,7 +87,7 @@ def capacity(
         return _run(trial, chosen, where, again, report)
 
     with live_metrics(prometheus) as live:
-        where = Where.of(world, target, chain, chain_cookie, live=live)
+        where = RunModeOptions.of(world, target, chain, chain_cookie, live=live)
         subject = f"{scenario.name}, {where.mode_of(scenario)} mode, seed {chosen}"
         typer.echo(f"{subject}, {scenario.duration_s:g} s for each rate\n{ROW.format(*COLUMNS)}")
         found = search(scenario, run, _tell, max_rate or math.inf)
@@ -101,8 +101,10 @@ def capacity(
         raise typer.Exit(FALLS_SHORT)
 
 
-def _run(scenario: Scenario, seed: int, where: Where, command: str, report: Path | None) -> RunResult:
-    result = execute(scenario, seed, where, command, Quiet())
+def _run(
+    scenario: Scenario, seed: int, where: RunModeOptions, command: str, report: Path | None
+) -> RunResult:
+    result = execute(scenario, seed, where, command, QuietDisplay())
     if report is not None:
         directory, text = report / f"{rate_of(scenario):g}", shown(scenario)
         reports.write_file(text.encode(), directory / f"{scenario.name}.yaml")
@@ -110,11 +112,11 @@ def _run(scenario: Scenario, seed: int, where: Where, command: str, report: Path
     return result
 
 
-def _tell(trial: Trial) -> None:
+def _tell(trial: RateTrial) -> None:
     typer.echo(ROW.format(*_row(trial)))
 
 
-def answer(capacity: Capacity) -> list[str]:
+def answer(capacity: CapacityResult) -> list[str]:
     """The headline, and what to know about it."""
     low, high = capacity.sustained, capacity.exceeded
     if low is None:
@@ -137,14 +139,14 @@ def answer(capacity: Capacity) -> list[str]:
     return [*lines, *warnings]
 
 
-def _row(trial: Trial) -> tuple[str, ...]:
+def _row(trial: RateTrial) -> tuple[str, ...]:
     """One for each of COLUMNS."""
     latencies = ("-" if value is None else seconds(value) for value in (trial.p50_s, trial.p99_s))
     rates = (f"{number(value)}/s" for value in (trial.rate_per_s, trial.settled_per_s))
     return (*rates, *latencies, trial.shortfall or "sustained")
 
 
-def _page(capacity: Capacity, subject: str, command: str) -> str:
+def _page(capacity: CapacityResult, subject: str, command: str) -> str:
     trials = sorted(capacity.trials, key=lambda each: each.rate_per_s)
     points = [(each.settled_per_s, each.p50_s, each.p99_s, not each.shortfall) for each in trials]
     headline, *notes = answer(capacity)

@@ -26,7 +26,7 @@ SIGMAS = 3  # of the number in flight at the end, by which a run may be short be
 NOTABLE_FAILURES = 0.01  # of the payments that started
 
 
-class Trial(Struct, frozen=True):
+class RateTrial(Struct, frozen=True):
     rate_per_s: float
     settled_per_s: float
     p50_s: float | None
@@ -36,10 +36,10 @@ class Trial(Struct, frozen=True):
     warnings: list[str]
 
 
-class Capacity(Struct, frozen=True):
-    trials: list[Trial]  # in the order in which they ran
-    sustained: Trial | None  # the highest
-    exceeded: Trial | None  # the lowest that was not sustained
+class CapacityResult(Struct, frozen=True):
+    trials: list[RateTrial]  # in the order in which they ran
+    sustained: RateTrial | None  # the highest
+    exceeded: RateTrial | None  # the lowest that was not sustained
     stopped: str  # why the search ended before it had an answer
 
 
@@ -74,19 +74,19 @@ def rate_settings(scenario: Scenario) -> list[str]:
 def search(
     scenario: Scenario,
     run: Callable[[Scenario], RunResult],
-    tell: Callable[[Trial], None],
+    tell: Callable[[RateTrial], None],
     max_per_s: float = math.inf,
-) -> Capacity:
+) -> CapacityResult:
     """Raises Refused."""
-    trials: list[Trial] = []
-    low: Trial | None = None
-    high: Trial | None = None
+    trials: list[RateTrial] = []
+    low: RateTrial | None = None
+    high: RateTrial | None = None
     rate_per_s = min(rate_of(scenario), max_per_s)
     unloaded_s = math.inf  # the lowest median latency so far
     while len(trials) < MAX_TRIALS:
         result = run(at_rate(scenario, rate_per_s))
         if result.complaints:
-            return Capacity(trials, low, high, f"at {rate_per_s:g}/s: {result.complaints[0]}")
+            return CapacityResult(trials, low, high, f"at {rate_per_s:g}/s: {result.complaints[0]}")
         unloaded_s = min(unloaded_s, result.metrics.get("payments.p50_s", math.inf))
         trials.append(trial := _trial(scenario, rate_per_s, result, unloaded_s))
         tell(trial)
@@ -100,17 +100,19 @@ def search(
             is_done = high.rate_per_s <= low.rate_per_s * (1 + PRECISION)
             rate_per_s = float(f"{math.sqrt(low.rate_per_s * high.rate_per_s):.3g}")
         if is_done:
-            return Capacity(trials, low, high, "")
-    return Capacity(trials, low, high, f"no answer after {MAX_TRIALS} runs; start from a closer rate_per_s")
+            return CapacityResult(trials, low, high, "")
+    return CapacityResult(
+        trials, low, high, f"no answer after {MAX_TRIALS} runs; start from a closer rate_per_s"
+    )
 
 
 def _has_rate(workload: wl.Workload) -> TypeGuard[wl.Payments]:
     return isinstance(workload, wl.Payments) and workload.rate_per_s is not None
 
 
-def _trial(scenario: Scenario, rate_per_s: float, result: RunResult, unloaded_s: float) -> Trial:
+def _trial(scenario: Scenario, rate_per_s: float, result: RunResult, unloaded_s: float) -> RateTrial:
     metrics, shortfall = result.metrics, _shortfall(result, rate_per_s * unloaded_s)
-    return Trial(
+    return RateTrial(
         rate_per_s,
         metrics.get("payments.settled_per_s", 0.0),
         metrics.get("payments.p50_s"),

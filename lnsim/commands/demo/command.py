@@ -12,7 +12,7 @@ import typer
 from lnsim.commands.demo.options import (
     MAX_FRONTENDS,
     NAMES,
-    Options,
+    DemoOptions,
     check_faults,
     duration,
     fault,
@@ -21,9 +21,9 @@ from lnsim.commands.demo.options import (
 from lnsim.commands.options import FALLS_SHORT, INTERRUPTED, Bitcoind, chosen_seed, fail, refusing
 from lnsim.commands.view import live
 from lnsim.commands.view.panels import clock
-from lnsim.commands.view.scene import Health
+from lnsim.commands.view.scene import ProcessHealth
 from lnsim.process.api_client import CallFailed
-from lnsim.process.place import NoDemo, tell
+from lnsim.process.run_directory import NoDemoRunning, send_command
 from node.inputs.amounts import parse_sat
 from node.payment.request import onchain_address
 
@@ -74,9 +74,9 @@ def demo(
     """Start chain, backend, frontends and peers, and pay through them until told to stop."""
     if context.invoked_subcommand:
         return
-    from lnsim.commands.demo.demo import Stopped, perform  # noqa: PLC0415 - the other commands start no node
+    from lnsim.commands.demo.demo import DemoStopped, perform  # noqa: PLC0415 - the other commands start no node
 
-    options = Options(
+    options = DemoOptions(
         for_s=duration(for_) if for_ else None,
         seed=chosen_seed(seed),
         peers=peers,
@@ -93,7 +93,7 @@ def demo(
     show = _silence if json else live.live if has_terminal else _lines
     try:
         summary = asyncio.run(perform(options, partial(live.picture, picture) if picture else show))
-    except Stopped:
+    except DemoStopped:
         fail("stopped before the first payment", INTERRUPTED)
     except CallFailed as error:
         fail(str(error), FALLS_SHORT)
@@ -158,8 +158,8 @@ def fund_command(
 
 def _command(command: dict[str, Any]) -> dict[str, Any]:
     try:
-        answer = asyncio.run(tell(command))
-    except NoDemo as error:
+        answer = asyncio.run(send_command(command))
+    except NoDemoRunning as error:
         fail(str(error))
     if "error" in answer:
         fail(answer["error"])
@@ -183,7 +183,7 @@ def _tell(summary: dict[str, Any]) -> None:
     )
 
 
-def _again(options: Options) -> str:
+def _again(options: DemoOptions) -> str:
     beside = [f"--with {','.join(options.neighbours)}"] if options.neighbours else []
     flags = [flag for flag, given in (("--tor", options.tor), ("--bitcoind", options.bitcoind)) if given]
     more = " ".join([*flags, *beside, *map(str, options.faults)])
@@ -201,7 +201,8 @@ async def _lines(scene: live.GetScene, press: live.Press) -> None:
                 told_s = note.at_s
         if (state := now.payments).attempted:
             sessions = (
-                f"{f.name} {f.sessions if f.health is Health.UP else f.health.value}" for f in now.frontends
+                f"{f.name} {f.sessions if f.health is ProcessHealth.UP else f.health.value}"
+                for f in now.frontends
             )
             typer.echo(
                 f"{clock(now.now_s)}  {now.phase}: {state.latest_per_s:.0f}/s, {state.settled} settled, "

@@ -11,24 +11,24 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from lnsim.chain.model import COIN, in_coins
-from lnsim.commands.demo.options import TOR, Options, scenario_of
-from lnsim.commands.demo.theft import Thieves
-from lnsim.commands.demo.watch import Tor, Watch
-from lnsim.commands.view.scene import Scene, Theft, scene_of
-from lnsim.metrics.recorder import Recorder, failures
+from lnsim.commands.demo.breach import BreachDemo
+from lnsim.commands.demo.options import TOR, DemoOptions, scenario_of
+from lnsim.commands.demo.watch import DemoMonitor, DemoTor
+from lnsim.commands.view.scene import BreachState, ViewSnapshot, scene_of
+from lnsim.metrics.recorder import MetricsRecorder, failures
 from lnsim.peers.foreign.bitcoind import version
 from lnsim.peers.foreign.driver import require
 from lnsim.process.api_client import CallFailed
-from lnsim.process.place import Command, listen, make_place, remove_place
+from lnsim.process.run_directory import Command, listen, make_run_directory, remove_run_directory
 from lnsim.report.result import RunResult
-from lnsim.run.builder import Builder
-from lnsim.run.checks.books import Books, htlcs_left, lost_channels
+from lnsim.run.builder import NetworkBuilder
+from lnsim.run.checks.balances import BalanceSnapshot, htlcs_left, lost_channels
 from lnsim.run.checks.invariants import CONSERVED, ENDS_AGREE, Found
-from lnsim.run.checks.ledger import Ledger
-from lnsim.run.context import Context, Tasks
-from lnsim.run.runner import Origin, Run
-from lnsim.run.timing import Clock
-from lnsim.scenario.policies import End
+from lnsim.run.checks.ledger import ExpectedBalances
+from lnsim.run.context import RunContext, WorkloadTasks
+from lnsim.run.runner import RunInvocation, ScenarioRun
+from lnsim.run.timing import ScenarioClock
+from lnsim.scenario.policies import ChannelEnd
 from lnsim.scenario.workloads import ANY_FRONTEND, BACKEND, HUB
 from lnsim.stages.cluster.stage import ClusterStage
 from lnsim.stages.onion.needed import require_tor
@@ -43,42 +43,42 @@ PHASES = {"building": "opening channels", "checking": "reconciling balances"}
 KILLABLE = "use frontend, f1, f2 ..., backend, or tor (with --tor)"
 
 T = TypeVar("T")
-Show = Callable[[Callable[[], Scene], Callable[[str], None]], Coroutine[Any, Any, None]]
+Show = Callable[[Callable[[], ViewSnapshot], Callable[[str], None]], Coroutine[Any, Any, None]]
 
 
-class Stopped(Exception):  # noqa: N818 - somebody wanted it so
+class DemoStopped(Exception):  # noqa: N818 - somebody wanted it so
     """The demo was stopped before it had anything to summarize."""
 
 
-class Demo(Run):
+class DemoRun(ScenarioRun):
     """`perform` returns the summary; everything that was started is gone by then."""
 
     stage: ClusterStage
 
-    def __init__(self, options: Options, place: Path) -> None:
+    def __init__(self, options: DemoOptions, place: Path) -> None:
         """Raises Refused where a program is missing."""
         if options.bitcoind:
             require("bitcoind", "--bitcoind")
         if options.tor:
             require_tor("--tor")
-        scenario, clock = scenario_of(options), Clock()
-        recorder = Recorder(clock.now_s)
+        scenario, clock = scenario_of(options), ScenarioClock()
+        recorder = MetricsRecorder(clock.now_s)
         stage = ClusterStage(scenario, options.seed, recorder, self._tell, web=options.web, directory=place)
         stage.probes_onion = False  # its connections would be drawn as guests
-        super().__init__(stage, clock, Origin("cluster", "", ""), self._tell)
+        super().__init__(stage, clock, RunInvocation("cluster", "", ""), self._tell)
         self._options = options
-        self._watch = Watch(stage)
-        self._tor = None if stage.onion is None else Tor(stage.onion, stage.frontends, self._tell)
-        self._thieves = Thieves(stage, self._watch.now_s, self._tell)
+        self._watch = DemoMonitor(stage)
+        self._tor = None if stage.onion is None else DemoTor(stage.onion, stage.frontends, self._tell)
+        self._thieves = BreachDemo(stage, self._watch.now_s, self._tell)
         self._stop = asyncio.Event()
-        self._pressed = Tasks()  # what keys have begun
+        self._pressed = WorkloadTasks()  # what keys have begun
         self._chain_version = ""
         self._gift_fees_sat = 0  # which the miner paid, and no node
         self._lost: dict[str, int] | None = None  # set once the final balances are read
         self._missed = dict.fromkeys(range(len(options.faults)), "the demo ended before")  # kills, and why
 
     async def perform(self, show: Show) -> dict[str, Any]:
-        """Raises Stopped, or CallFailed where it broke off."""
+        """Raises DemoStopped, or CallFailed where it broke off."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, self._stop.set)
@@ -92,21 +92,21 @@ class Demo(Run):
     async def _stopped_early(self) -> None:
         await self._stop.wait()
         if self.phase in STARTING:
-            raise Stopped
+            raise DemoStopped
         await asyncio.Event().wait()
 
     # where it differs from other runs
 
-    async def _build(self) -> Builder:
+    async def _build(self) -> NetworkBuilder:
         self._chain_version = await version(self.stage.cluster.chain)
         if self._options.bitcoind:
             self._tell("info", f"on {self._chain_version}")
-        self._builder = Builder(self.stage, self._tell)
+        self._builder = NetworkBuilder(self.stage, self._tell)
         await self._builder.build(spread=True)
         self._first_block = await self.stage.chain.height()
         return self._builder
 
-    async def _play(self, context: Context) -> None:
+    async def _play(self, context: RunContext) -> None:
         context.payment_log, context.logs_routes = self._watch.paid, False
         kills = [asyncio.create_task(self._kill_later(number)) for number in self._missed]
         try:
@@ -122,19 +122,30 @@ class Demo(Run):
         if self._tor is not None:
             await self._tor.finish()
 
-    async def _bury(self, context: Context) -> None:
+    async def _bury(self, context: RunContext) -> None:
         """A theft was followed to its penalty: only payments that it stranded need the hundred blocks more."""
         if not await context.background.wait(CALM_S):
             await super()._bury(context)
 
     async def _afterwards(
-        self, ledger: Ledger, opened: Mapping[tuple[str, str], End], before: Books, after: Books
-    ) -> tuple[Books, list[Found]]:
+        self,
+        ledger: ExpectedBalances,
+        opened: Mapping[tuple[str, str], ChannelEnd],
+        before: BalanceSnapshot,
+        after: BalanceSnapshot,
+    ) -> tuple[BalanceSnapshot, list[Found]]:
         """Whoever quits does not wait for further payments."""
         ledger.has_guests = bool(self._watch.guests)
         return after, []
 
-    async def _check(self, ledger: Ledger, before: Books, after: Books, given_up: int, *more: Found) -> None:
+    async def _check(
+        self,
+        ledger: ExpectedBalances,
+        before: BalanceSnapshot,
+        after: BalanceSnapshot,
+        given_up: int,
+        *more: Found,
+    ) -> None:
         after = replace(after, fees_sat=after.fees_sat - self._gift_fees_sat)
         if not ledger.forced:  # anybody may use the chain: without a close, channels alone tell, to the msat
             before, after = (replace(each, wallets_msat={}, fees_sat=0) for each in (before, after))
@@ -169,7 +180,7 @@ class Demo(Run):
             await self._watch.look(LOOK_S, tells_blocks=self.phase == "running" and not is_theft)
         await asyncio.Event().wait()
 
-    def scene(self) -> Scene:
+    def scene(self) -> ViewSnapshot:
         stage, tor = self.stage, None if self._tor is None else self._tor.state()
         scene = self._watch.drawn_on(scene_of(self, stage.recorder.metrics(), self._watch.rows))
         if tor is not None:
@@ -209,7 +220,7 @@ class Demo(Run):
         except (Refused, CallFailed) as error:
             self._tell("info", str(error))
 
-    async def _cheat(self) -> Theft:
+    async def _cheat(self) -> BreachState:
         """Payments wait until nothing is on its way. Raises Refused, CallFailed."""
         if (context := self.context) is None or self.phase != "running":
             raise Refused("no payments are running")
@@ -339,13 +350,13 @@ class Demo(Run):
         return {"restarts": child.restarts, "cpu_s": round(usage.cpu_s, 3), "rss_mb": round(usage.rss_mb, 1)}
 
 
-async def perform(options: Options, show: Show) -> dict[str, Any]:
+async def perform(options: DemoOptions, show: Show) -> dict[str, Any]:
     """A demo from start to end, in a directory of its own; SIGINT and SIGTERM end it in order."""
-    place = make_place()
+    place = make_run_directory()
     try:
-        return await Demo(options, place).perform(show)
+        return await DemoRun(options, place).perform(show)
     finally:
-        remove_place(place)
+        remove_run_directory(place)
 
 
 async def _first_of(first: Coroutine[Any, Any, T], *others: Coroutine[Any, Any, Any]) -> T | None:

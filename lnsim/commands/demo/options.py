@@ -21,7 +21,7 @@ from lnsim.scenario.model import (
     Topology,
     TorSpec,
 )
-from lnsim.scenario.network import Named
+from lnsim.scenario.network import SinglePeerSpec
 from lnsim.scenario.workloads import HUB, Payments
 from node.errors import Refused
 
@@ -51,7 +51,7 @@ OFFER_EVERY_S, OFFER_MSAT = 4.0, (100_000, 20_000_000)  # seldom enough to be re
 BLOCK_S = 10.0  # so that the channels of guests are confirmed too
 
 
-class Fault(Struct, frozen=True):
+class ScheduledKill(Struct, frozen=True):
     """The process to kill, and the time after the first payment."""
 
     what: str
@@ -61,20 +61,20 @@ class Fault(Struct, frozen=True):
         return f"--kill {self.what}@{self.at_s:g}s"
 
 
-class Options(Struct, frozen=True, kw_only=True):
+class DemoOptions(Struct, frozen=True, kw_only=True):
     for_s: float | None = None  # None: until told to stop
     seed: int = 0
     peers: int = 5
     frontends: int = 2
     rate_per_s: float = 30.0
-    faults: tuple[Fault, ...] = ()
+    faults: tuple[ScheduledKill, ...] = ()
     tor: bool = False
     web: bool = False
     neighbours: tuple[str, ...] = ()  # a node of each of these implementations beside the peers
     bitcoind: bool = False  # a real one, in place of the embedded chain
 
 
-def scenario_of(options: Options) -> Scenario:
+def scenario_of(options: DemoOptions) -> Scenario:
     """Everybody pays everybody. Its kills are not workloads: they are those that a key or a command makes."""
     topology = star(NAMES[: options.peers], ONION if options.tor else DIRECT)
     channels = ChannelsSpec(capacity_sat=CAPACITY_SAT)
@@ -116,9 +116,12 @@ def scenario_of(options: Options) -> Scenario:
 def star(names: Sequence[str], through: str = DIRECT) -> Topology:
     """Each peer has one channel with the hub, opened by whoever dials."""
     dialled = names[1::2][:MAX_DIALLED]
-    dialling = Named(channels=ChannelsSpec(capacity_sat=CAPACITY_SAT), through=through)
+    dialling = SinglePeerSpec(channels=ChannelsSpec(capacity_sat=CAPACITY_SAT), through=through)
     return Topology(
-        peers={name: Named(channels=ChannelsSpec(each=0)) if name in dialled else dialling for name in names},
+        peers={
+            name: SinglePeerSpec(channels=ChannelsSpec(each=0)) if name in dialled else dialling
+            for name in names
+        },
         channels=tuple(BetweenSpec(of=(HUB, name), capacity_sat=CAPACITY_SAT) for name in dialled),
     )
 
@@ -131,12 +134,12 @@ def duration(text: str) -> float:
     return float(match[1]) * UNIT_S[match[2]]
 
 
-def fault(text: str) -> Fault:
+def fault(text: str) -> ScheduledKill:
     """What "frontend@8s" says. Raises Refused."""
     what, at, when = text.partition("@")
     if not at or not (what in ("frontend", "backend", TOR) or re.fullmatch(r"f[1-9]", what)):
         raise Refused(f'"{text}" is not a valid --kill; use frontend@8s, f1@8s, backend@8s or tor@8s')
-    return Fault(what, duration(when))
+    return ScheduledKill(what, duration(when))
 
 
 def implementations(text: str) -> tuple[str, ...]:
@@ -149,7 +152,7 @@ def implementations(text: str) -> tuple[str, ...]:
     return names
 
 
-def check_faults(options: Options) -> None:
+def check_faults(options: DemoOptions) -> None:
     """Raises Refused for the first that these options leave no room for."""
     for each in options.faults:
         if each.what == TOR and not options.tor:

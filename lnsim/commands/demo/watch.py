@@ -10,12 +10,20 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from lnsim.commands.demo.options import TOR
-from lnsim.commands.view.scene import PULSE_S, Health, Note, PeerState, Pulse, Scene, TorState
+from lnsim.commands.view.scene import (
+    PULSE_S,
+    EventLine,
+    PaymentAnimation,
+    PeerState,
+    ProcessHealth,
+    TorState,
+    ViewSnapshot,
+)
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.process import ProcessFailed
-from lnsim.run.cashier import BLINDED_OFFER, OFFERS
-from lnsim.run.checks.books import PHASE_FORCED
-from lnsim.run.payment_log import Line
+from lnsim.run.checks.balances import PHASE_FORCED
+from lnsim.run.payment_log import PaymentLogLine
+from lnsim.run.payment_runner import BLINDED_OFFER, OFFERS
 from lnsim.scenario.foreign import leaves
 from lnsim.scenario.model import ONION, OURS
 from lnsim.scenario.network import node_names
@@ -24,7 +32,7 @@ from lnsim.scenario.workloads import BACKEND
 from node.schema.channels import ChannelInfo
 
 if TYPE_CHECKING:
-    from lnsim.stages.onion.site import OnionSite
+    from lnsim.stages.onion.site import RunOnionService
 
 QUICK_LOOKS = 5  # within a look, while somebody is away: how long that takes is worth knowing
 MAX_NOTES = 200
@@ -33,7 +41,7 @@ PULSES_PER_S = 7  # more would clutter the diagram
 TOR_DOWN_S = 1.5  # from a kill to the new start, as a service manager does it
 
 
-class Watch:
+class DemoMonitor:
     """The demo's current state, which `look` updates."""
 
     def __init__(self, stage: Stage) -> None:
@@ -41,7 +49,7 @@ class Watch:
         self.guests: dict[str, str] = {}  # names of peers that somebody else connected, by node id
         self._stage = stage
         self._began_s = time.monotonic()
-        self._notes: deque[Note] = deque(maxlen=MAX_NOTES)
+        self._notes: deque[EventLine] = deque(maxlen=MAX_NOTES)
         topology = stage.scenario.topology
         specs = {name: spec for group, spec in topology.peers.items() for name in node_names(group, spec)}
         self._peers = {name: PeerState(name=name, by_onion=it.through == ONION) for name, it in specs.items()}
@@ -54,19 +62,19 @@ class Watch:
         self._channels: dict[str, ChannelInfo] = {}  # by node id of the peer
         self._away: dict[str, float] = {}  # peers that lost their session, and when
         self._failures: Counter[str] = Counter()  # since the last look, by reason
-        self._pulses: deque[Pulse] = deque()
+        self._pulses: deque[PaymentAnimation] = deque()
         self._height = 0
 
     def now_s(self) -> float:
         return time.monotonic() - self._began_s
 
     def say(self, kind: str, text: str) -> None:
-        self._notes.append(Note(self.now_s(), kind, text))
+        self._notes.append(EventLine(self.now_s(), kind, text))
 
     def sessions(self, frontend: str) -> int:
         return sum(name == frontend for name in self._held.values())
 
-    def drawn_on(self, scene: Scene) -> Scene:
+    def drawn_on(self, scene: ViewSnapshot) -> ViewSnapshot:
         return replace(
             scene,
             now_s=self.now_s(),
@@ -77,7 +85,7 @@ class Watch:
             notes=tuple(self._notes),
         )
 
-    def paid(self, line: Line) -> None:
+    def paid(self, line: PaymentLogLine) -> None:
         """Count it for the frontends that carried it; a few of the payments are drawn."""
         if line.outcome in ("dropped", "pending"):
             return
@@ -94,7 +102,7 @@ class Watch:
         while pulses and now_s - pulses[0].began_s > PULSE_S:
             pulses.popleft()
         if not (is_settled and pulses) or now_s - pulses[-1].began_s > 1 / PULSES_PER_S:
-            pulses.append(Pulse(line.payer, line.payee, now_s, is_settled))
+            pulses.append(PaymentAnimation(line.payer, line.payee, now_s, is_settled))
 
     def cut(self, frontend: str) -> int:
         """Mark the peers of a killed frontend as disconnected. Returns their number."""
@@ -106,7 +114,7 @@ class Watch:
         """Poll once, and keep polling for so long for the peers that are disconnected."""
         failures, self._failures = self._failures, Counter()
         for reason, count in failures.most_common():  # in one line: a killed frontend causes many
-            self._notes.append(Note(self.now_s(), "bad", reason, failed=count))
+            self._notes.append(EventLine(self.now_s(), "bad", reason, failed=count))
         for turn in range(QUICK_LOOKS):
             if self._stage.groups and (self._away or not turn):
                 with contextlib.suppress(CallFailed):  # the backend is down; processes and notes say so
@@ -157,10 +165,12 @@ class Watch:
                 self.say("good", f"{name} back via {frontend}, {self.now_s() - self._away.pop(name):.1f} s")
 
 
-class Tor:
+class DemoTor:
     """Monitors, restarts and kills the tor of the demo's onion service."""
 
-    def __init__(self, site: "OnionSite", frontends: Sequence[str], say: Callable[[str, str], None]) -> None:
+    def __init__(
+        self, site: "RunOnionService", frontends: Sequence[str], say: Callable[[str, str], None]
+    ) -> None:
         self._site = site
         self._say = say
         self._names = {site.frontend_config(name)["proxy_listen"]: name for name in frontends}
@@ -176,7 +186,11 @@ class Tor:
     def state(self) -> TorState:
         picture, address = self._site.picture, self._site.address
         return TorState(
-            health=Health.DOWN if self._is_away else Health.UP if address else Health.STARTING,
+            health=ProcessHealth.DOWN
+            if self._is_away
+            else ProcessHealth.UP
+            if address
+            else ProcessHealth.STARTING,
             address=address,
             bootstrapped=self._bootstrapped,
             published_ago_s=picture.get("published_ago_s"),

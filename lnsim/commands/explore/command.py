@@ -11,8 +11,8 @@ from typing import Annotated, NoReturn
 
 import typer
 
-from lnsim.commands.explore.search import MAX_RUNS, Found, Runs, Tried, search, smallest
-from lnsim.report.time_left import TimeLeft, spoken
+from lnsim.commands.explore.search import MAX_RUNS, Runs, SeedResult, ShrunkFailure, search, smallest
+from lnsim.report.time_left import TimeLeftEstimator, format_duration
 from lnsim.scenario.library import find
 from lnsim.scenario.load import dump, load
 from lnsim.scenario.model import Scenario
@@ -48,7 +48,7 @@ def explore(
     json: Annotated[bool, typer.Option("--json", help="Print only a JSON summary.")] = False,
 ) -> None:
     """Run deterministic simulations with random faults over many seeds, and shrink the first failure."""
-    from lnsim.commands.explore.world import what_breaks  # noqa: PLC0415 - a whole node, which no other command waits for
+    from lnsim.commands.explore.world import find_violations  # noqa: PLC0415 - a whole node, which no other command waits for
 
     try:
         scenario = None if file is None else load(find(file))
@@ -60,10 +60,10 @@ def explore(
     if seeds is None and until_s is None:
         seeds = 100
     numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
-    time, done, broken = TimeLeft(), 0, list[Tried]()
+    time, done, broken = TimeLeftEstimator(), 0, list[SeedResult]()
     if not json:
         typer.echo("the first seeds run", nl=False)
-    searching = search(scenario, numbers, jobs, until_s, what_breaks, wallet.value if wallet else None)
+    searching = search(scenario, numbers, jobs, until_s, find_violations, wallet.value if wallet else None)
     for tried in searching:
         done += 1
         if tried.complaints:
@@ -74,13 +74,13 @@ def explore(
                 break
         elif not json:
             share = max(done / seeds if seeds else 0.0, time.passed_s / until_s if until_s else 0.0)
-            told = f"{done} seeds in {spoken(time.passed_s)}, {len(broken)} broken{time.told(share)}"
+            told = f"{done} seeds in {format_duration(time.passed_s)}, {len(broken)} broken{time.told(share)}"
             typer.echo(f"\r{told:60}", nl=False)
     searching.close()
     if not json:
         typer.echo()
     elapsed_s = time.passed_s
-    runs = what_breaks if json else _told(what_breaks)
+    runs = find_violations if json else _told(find_violations)
     lines = [] if keep_going else [_tell(smallest(tried, runs), quiet=json) for tried in broken]
     if json:
         summary = {
@@ -107,7 +107,7 @@ def _told(run: Runs) -> Runs:
     return telling
 
 
-def _tell(found: Found, *, quiet: bool) -> str:
+def _tell(found: ShrunkFailure, *, quiet: bool) -> str:
     """Write the small scenario where we are, and say how to run it."""
     line = _write(found.scenario, found.seed)
     if not quiet:

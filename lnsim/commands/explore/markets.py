@@ -35,7 +35,7 @@ SMALL, BARE = WalletSpec(utxos=4, utxo_sat=25_000), WalletSpec(utxo_sat=30_000)
 Draw = random.Random
 
 
-class Conditions(Struct, frozen=True):
+class MarketChoices(Struct, frozen=True):
     """The values from which a scenario picks one of each."""
 
     wallets: tuple[WalletSpec, ...] = (RICH, ONE, TWO, *FRAGMENTED, SMALL, BARE)
@@ -47,7 +47,7 @@ class Conditions(Struct, frozen=True):
     first_per_kw: tuple[int, ...] = (MIN_PER_KW, 2_500)  # before the burst: it is what commitments pay
 
 
-class Plan(Struct):
+class MarketDraft(Struct):
     """The settings of the scenario, which change while its wallet workloads are generated."""
 
     wallet: WalletSpec
@@ -57,15 +57,15 @@ class Plan(Struct):
     bitcoinds: int = 1
 
 
-User = Callable[[Draw, Plan], Iterator[wl.Workload]]
+User = Callable[[Draw, MarketDraft], Iterator[wl.Workload]]
 
 
 def market(draw: Draw) -> tuple[Topology, tuple[wl.Workload, ...]]:
     """One or two urgent closes, and up to three other users of the wallet."""
     users = draw.sample(USERS, draw.choice((1, 2, 2, 3)))
-    conditions = users[0][1] if draw.random() < TYPICAL_SHARE else Conditions()
+    conditions = users[0][1] if draw.random() < TYPICAL_SHARE else MarketChoices()
     fees, urgent = _fees(draw, conditions), draw.choice((1, 1, 2))
-    plan = Plan(draw.choice(conditions.wallets), MIN_PER_KW + int(CALM_PER_KW * fees.mempool_share))
+    plan = MarketDraft(draw.choice(conditions.wallets), MIN_PER_KW + int(CALM_PER_KW * fees.mempool_share))
     workloads: list[wl.Workload] = [fees, wl.Mine(blocks=BURST_BLOCKS, start_s=BURST_S)]
     workloads += [_urgent(draw, OFFER_S + BLOCK_S * n) for n in range(urgent)]
     others = [each for user in dict(users) for each in user(draw, plan)]
@@ -85,7 +85,7 @@ def market(draw: Draw) -> tuple[Topology, tuple[wl.Workload, ...]]:
     return topology, (*workloads, *others)
 
 
-def _fees(draw: Draw, conditions: Conditions) -> wl.FeeMarket:
+def _fees(draw: Draw, conditions: MarketChoices) -> wl.FeeMarket:
     """A rise that stays, one that ebbs, or two waves."""
     first, peak = draw.choice(conditions.first_per_kw), draw.choice(conditions.peaks_per_kw)
     rise = CLOSE_BLOCK + draw.choice(conditions.rises)
@@ -127,23 +127,23 @@ def _around_the_close(draw: Draw, before_s: float, after_s: float) -> float:
 # The other users of the wallet
 
 
-def _idle_closes(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+def _idle_closes(draw: Draw, plan: MarketDraft) -> Iterator[wl.Workload]:
     plan.idle_channels = draw.choice((3, 8, MAX_IDLE, MAX_IDLE, MAX_IDLE))
     by, start_s = draw.choice(("peer", "peer", "hub")), _around_the_close(draw, 1.0, 0.2)
     yield wl.ForceClose(group=OTHERS, by=by, channels=plan.idle_channels, start_s=start_s)
 
 
-def _withdraw_all(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+def _withdraw_all(draw: Draw, plan: MarketDraft) -> Iterator[wl.Workload]:
     yield wl.Withdraw(group=OTHERS, start_s=_while_calm(draw), feerate_per_kw=plan.cheap_per_kw)
 
 
-def _withdraw_all_and_deposit(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+def _withdraw_all_and_deposit(draw: Draw, plan: MarketDraft) -> Iterator[wl.Workload]:
     """As an operator does who sees the alarm."""
     yield from _withdraw_all(draw, plan)
     yield wl.Deposit(group=OTHERS, start_s=_around_the_close(draw, -1.0, 5.0))
 
 
-def _withdraw_all_and_bump(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+def _withdraw_all_and_bump(draw: Draw, plan: MarketDraft) -> Iterator[wl.Workload]:
     yield wl.Withdraw(
         group=OTHERS,
         start_s=_while_calm(draw),
@@ -153,7 +153,7 @@ def _withdraw_all_and_bump(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
     )
 
 
-def _withdraw_part(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+def _withdraw_part(draw: Draw, plan: MarketDraft) -> Iterator[wl.Workload]:
     """With a second bitcoind, which keeps it when the first one evicts it."""
     plan.bitcoinds, amount_sat = draw.choice((1, 2, 2, 2)), plan.wallet.utxo_sat // 10
     yield wl.Withdraw(
@@ -161,7 +161,7 @@ def _withdraw_part(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
     )
 
 
-def _withdraw_a_utxo(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+def _withdraw_a_utxo(draw: Draw, plan: MarketDraft) -> Iterator[wl.Workload]:
     """It has no change, so its replacement needs another UTXO."""
     yield wl.Deposit(group=OTHERS, start_s=0.1, amount_sat=200_000)
     yield wl.Withdraw(
@@ -174,11 +174,11 @@ def _withdraw_a_utxo(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
     )
 
 
-def _consolidate(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+def _consolidate(draw: Draw, plan: MarketDraft) -> Iterator[wl.Workload]:
     yield wl.Withdraw(group=OTHERS, start_s=_while_calm(draw), feerate_per_kw=plan.cheap_per_kw, to_self=True)
 
 
-def _open(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+def _open(draw: Draw, plan: MarketDraft) -> Iterator[wl.Workload]:
     yield wl.Open(
         group=OTHERS,
         start_s=draw.choice((_while_calm(draw), _around_the_close(draw, 1.0, 4.0))),
@@ -187,7 +187,7 @@ def _open(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
     )
 
 
-def _open_on_a_deposit(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+def _open_on_a_deposit(draw: Draw, plan: MarketDraft) -> Iterator[wl.Workload]:
     """Whose sender replaces it."""
     start_s = _while_calm(draw)
     yield wl.Deposit(group=OTHERS, start_s=start_s, replaced_after_s=draw.choice((1.0, 3.0)))
@@ -196,11 +196,11 @@ def _open_on_a_deposit(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
     )
 
 
-def _open_by_psbt(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+def _open_by_psbt(draw: Draw, plan: MarketDraft) -> Iterator[wl.Workload]:
     yield wl.Open(group=OTHERS, start_s=_while_calm(draw), funds="psbt")
 
 
-def _migrate(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+def _migrate(draw: Draw, plan: MarketDraft) -> Iterator[wl.Workload]:
     """After a deposit, so that the UTXO that goes ahead may be most of the wallet."""
     plan.wallet_kind, feerate_per_kw = "bitcoind", draw.choice((None, plan.cheap_per_kw, 30_000, 30_000))
     yield wl.Deposit(group=OTHERS, start_s=0.1, amount_sat=5_000_000)
@@ -208,20 +208,20 @@ def _migrate(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
 
 
 HIGH, EARLY, NOTHING_EVICTED, EVICTING = (10_000, 20_000), (-3, -2), (0.0,), (0.5,)
-CROWDED = Conditions((RICH, SMALL), (10_000, 12_500), (-3,), NOTHING_EVICTED, (0,), (1.0,))
-USERS: tuple[tuple[User, Conditions], ...] = (
+CROWDED = MarketChoices((RICH, SMALL), (10_000, 12_500), (-3,), NOTHING_EVICTED, (0,), (1.0,))
+USERS: tuple[tuple[User, MarketChoices], ...] = (
     *((_idle_closes, CROWDED),) * 3,
-    (_withdraw_all, Conditions(FRAGMENTED, (2_500, 3_000), EARLY, NOTHING_EVICTED)),
-    (_withdraw_all_and_deposit, Conditions(FRAGMENTED, HIGH, EARLY, NOTHING_EVICTED)),
-    (_withdraw_all_and_bump, Conditions((RICH, ONE))),
-    (_withdraw_part, Conditions((RICH, ONE), HIGH, EARLY, EVICTING)),
-    (_withdraw_a_utxo, Conditions((ONE,), HIGH, EARLY, EVICTING)),
+    (_withdraw_all, MarketChoices(FRAGMENTED, (2_500, 3_000), EARLY, NOTHING_EVICTED)),
+    (_withdraw_all_and_deposit, MarketChoices(FRAGMENTED, HIGH, EARLY, NOTHING_EVICTED)),
+    (_withdraw_all_and_bump, MarketChoices((RICH, ONE))),
+    (_withdraw_part, MarketChoices((RICH, ONE), HIGH, EARLY, EVICTING)),
+    (_withdraw_a_utxo, MarketChoices((ONE,), HIGH, EARLY, EVICTING)),
     (
         _consolidate,
-        Conditions(FRAGMENTED, (5_000, 6_250), (1, 2), NOTHING_EVICTED, (0,), first_per_kw=(2_500,)),
+        MarketChoices(FRAGMENTED, (5_000, 6_250), (1, 2), NOTHING_EVICTED, (0,), first_per_kw=(2_500,)),
     ),
-    (_migrate, Conditions((BARE,), (20_000,), EARLY)),
-    (_open, Conditions()),
-    (_open_on_a_deposit, Conditions((RICH, ONE, TWO))),
-    (_open_by_psbt, Conditions()),
+    (_migrate, MarketChoices((BARE,), (20_000,), EARLY)),
+    (_open, MarketChoices()),
+    (_open_on_a_deposit, MarketChoices((RICH, ONE, TWO))),
+    (_open_by_psbt, MarketChoices()),
 )

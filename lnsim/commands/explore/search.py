@@ -9,7 +9,7 @@ from itertools import chain, islice, takewhile
 import msgspec
 from msgspec import Struct
 
-from lnsim.commands.explore.draw import scenario_of, with_faults
+from lnsim.commands.explore.generate import scenario_of, with_faults
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.model import Scenario, Topology
@@ -18,7 +18,7 @@ from node.errors import Refused
 Runs = Callable[[Scenario, int], tuple[str, ...]]  # one simulation: its violations, if any
 
 
-class Tried(Struct, frozen=True):
+class SeedResult(Struct, frozen=True):
     """One seed's scenario, and the invariants that it violated."""
 
     seed: int
@@ -27,7 +27,7 @@ class Tried(Struct, frozen=True):
     wall_s: float = 0.0
 
 
-class Found(Struct, frozen=True):
+class ShrunkFailure(Struct, frozen=True):
     """The smallest scenario found that still fails."""
 
     seed: int
@@ -36,12 +36,12 @@ class Found(Struct, frozen=True):
     runs: int
 
 
-def try_seed(base: Scenario | None, seed: int, run: Runs, wallet: str | None = None) -> Tried:
+def try_seed(base: Scenario | None, seed: int, run: Runs, wallet: str | None = None) -> SeedResult:
     """Faults of this seed on top of the scenario, or of a network of this seed; run once."""
     scenario = _drawn(base, seed, wallet)
     began_s = time.perf_counter()
     complaints = run(scenario, seed)
-    return Tried(seed, scenario, complaints, time.perf_counter() - began_s)
+    return SeedResult(seed, scenario, complaints, time.perf_counter() - began_s)
 
 
 def _drawn(base: Scenario | None, seed: int, wallet: str | None) -> Scenario:
@@ -55,7 +55,7 @@ def search(
     until_s: float | None,
     run: Runs,
     wallet: str | None = None,
-) -> Generator[Tried, None, None]:
+) -> Generator[SeedResult, None, None]:
     """Yield each seed's result as it ends. Closing the generator stops the seeds that still run."""
     began_s = time.perf_counter()
     first = islice(seeds, jobs)  # however little time there is
@@ -63,21 +63,21 @@ def search(
     if jobs == 1:
         yield from (try_seed(base, seed, run, wallet) for seed in chain(first, in_time))
         return
-    from lnsim.process.spawn import Died, in_pool  # noqa: PLC0415 - every command imports this module
+    from lnsim.process.spawn import WorkerDied, in_pool  # noqa: PLC0415 - every command imports this module
 
     with closing(
         in_pool(partial(try_seed, base, run=run, wallet=wallet), chain(first, in_time), jobs)
     ) as results:
         for seed, tried in results:
-            if isinstance(tried, Died):
-                yield Tried(
+            if isinstance(tried, WorkerDied):
+                yield SeedResult(
                     seed, _drawn(base, seed, wallet), (f"its process ended with status {tried.status}",)
                 )
             else:
                 yield tried
 
 
-def smallest(tried: Tried, run: Runs) -> Found:
+def smallest(tried: SeedResult, run: Runs) -> ShrunkFailure:
     """The smallest scenario found that has the same failure."""
     last = tried.complaints
 
@@ -91,7 +91,7 @@ def smallest(tried: Tried, run: Runs) -> Found:
         return False
 
     scenario, runs = shrink(tried.scenario, fails)
-    return Found(tried.seed, msgspec.structs.replace(scenario, seed=tried.seed), last, runs)
+    return ShrunkFailure(tried.seed, msgspec.structs.replace(scenario, seed=tried.seed), last, runs)
 
 
 # Shrinking a failing scenario.

@@ -5,10 +5,10 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import MAX_SETTLING_S, run_world
 from lnsim.report.result import RunResult
-from lnsim.run.runner import Origin
+from lnsim.run.runner import RunInvocation
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import Scenario
 
@@ -18,11 +18,13 @@ MAX_CALMING_S = 900.0
 WORLD_START = dt.datetime(2026, 1, 1, tzinfo=dt.UTC)
 
 
-def what_breaks(scenario: Scenario, seed: int) -> tuple[str, ...]:
+def find_violations(scenario: Scenario, seed: int) -> tuple[str, ...]:
     """The violated invariants, in words. Expectations are not checked: they belong to planned runs."""
-    origin = Origin("world", "", WORLD_START.isoformat())
+    origin = RunInvocation("world", "", WORLD_START.isoformat())
     return told(
-        lambda: run_world(scenario, seed, origin, Quiet(), most_s=MAX_RUN_S, settling_s=_settling_s(scenario))
+        lambda: run_world(
+            scenario, seed, origin, QuietDisplay(), most_s=MAX_RUN_S, settling_s=_settling_s(scenario)
+        )
     )
 
 

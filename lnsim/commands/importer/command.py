@@ -11,7 +11,7 @@ import typer
 from lnsim.commands.importer.convert import convert, find_node
 from lnsim.commands.importer.direct import read_foreign, text_of
 from lnsim.commands.importer.formats import read
-from lnsim.commands.importer.running import Running, scenario_of
+from lnsim.commands.importer.running import ImportedRunningNodes, scenario_of
 from lnsim.commands.options import fail, refusing
 from lnsim.scenario.check import MAX_BETWEEN, check
 from lnsim.scenario.model import MAX_PEERS_WITH_CHANNELS
@@ -39,7 +39,7 @@ def import_network(
 ) -> None:
     """Turn one node's neighbourhood, a sim-ln file or a Polar network into a scenario."""
     found = read_foreign(graph) or read(graph)
-    if isinstance(found, Running):
+    if isinstance(found, ImportedRunningNodes):
         if node:
             fail(f"--node: {graph} names running nodes, of which none becomes the hub; leave it out")
         scenario, notes = scenario_of(found)

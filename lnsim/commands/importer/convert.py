@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from lnsim.commands.importer import sim_ln
-from lnsim.commands.importer.formats import Channel, Network
+from lnsim.commands.importer.formats import ImportedChannel, ImportedNetwork
 from lnsim.commands.importer.limits import orient
 from lnsim.commands.importer.names import unused
 from lnsim.scenario import workloads as wl
@@ -28,7 +28,7 @@ from lnsim.scenario.model import (
 from lnsim.scenario.network import whole
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_DELTA_BLOCKS
 from node.errors import Refused
-from node.payment.terms import MAX_FEE
+from node.payment.routing_policy import MAX_FEE
 
 MIN_CAPACITY_SAT = 20_000
 FEE_LIMIT = "a fee of at most 1% or 10 sat"
@@ -41,19 +41,19 @@ RIVAL_SHARE = 3  # one in so many nodes is kept for routes that pass the hub by
 MIN_PREFIX = 6  # hex digits of a node id
 
 
-class Imported(Struct, frozen=True):
+class ImportResult(Struct, frozen=True):
     scenario: Scenario
     notes: list[str]
     node_ids: dict[str, str]  # by group
 
 
 def convert(
-    network: Network, hub: str, max_nodes: int, max_channels: int, duration_s: float = DURATION_S
-) -> Imported:
+    network: ImportedNetwork, hub: str, max_nodes: int, max_channels: int, duration_s: float = DURATION_S
+) -> ImportResult:
     """Raises Refused where the hub has no channel that can be simulated."""
     usable = list({each.name: each for each in network.channels if _is_usable(each)}.values())
 
-    def fits(channels: list[Channel]) -> bool:
+    def fits(channels: list[ImportedChannel]) -> bool:
         topology = _topology(channels, _groups(channels, hub, {}))
         return len(channels) <= max_channels and not any(supply_complaints(topology))
 
@@ -81,15 +81,15 @@ def convert(
             f"Changed: {oriented.stricter} directions have a lower max_htlc_count or max_in_flight_msat, "
             "because a node has the same limits on all channels that it accepts."
         )
-    return Imported(scenario, notes, {group: node for node, group in groups.items()})
+    return ImportResult(scenario, notes, {group: node for node, group in groups.items()})
 
 
-def _is_usable(channel: Channel) -> bool:
+def _is_usable(channel: ImportedChannel) -> bool:
     enabled = any(policy is not None and not policy.disabled for policy in channel.policies)
     return channel.is_public and enabled and channel.nodes[0] != channel.nodes[1]
 
 
-def _groups(channels: Sequence[Channel], hub: str, aliases: Mapping[str, str]) -> dict[str, str]:
+def _groups(channels: Sequence[ImportedChannel], hub: str, aliases: Mapping[str, str]) -> dict[str, str]:
     """A group of one for each node, by node id."""
     groups = {hub: wl.HUB}
     for node in chain.from_iterable(each.nodes for each in channels):
@@ -99,7 +99,9 @@ def _groups(channels: Sequence[Channel], hub: str, aliases: Mapping[str, str]) -
 
 
 def _topology(
-    channels: Sequence[Channel], groups: Mapping[str, str], accepted: Mapping[str, Limits] | None = None
+    channels: Sequence[ImportedChannel],
+    groups: Mapping[str, str],
+    accepted: Mapping[str, Limits] | None = None,
 ) -> Topology:
     """`accepted`: the limits of each node for the channels that it accepts."""
     between = tuple(
@@ -124,7 +126,7 @@ def _topology(
     )
 
 
-def _capacity_sat(channel: Channel) -> int:
+def _capacity_sat(channel: ImportedChannel) -> int:
     return min(max(channel.capacity_sat, MIN_CAPACITY_SAT), MAX_CAPACITY_SAT)
 
 
@@ -143,7 +145,7 @@ def _policy(policy: Policy | None) -> Policy:
 
 
 def _random_traffic(
-    channels: Sequence[Channel], groups: Mapping[str, str]
+    channels: Sequence[ImportedChannel], groups: Mapping[str, str]
 ) -> tuple[list[wl.Payments], list[str]]:
     others = tuple(name for name in groups.values() if name != wl.HUB)
     most_sat = min(MAX_AMOUNT_SAT, int(median(map(_capacity_sat, channels))) // CAPACITY_SHARE)
@@ -155,7 +157,9 @@ def _random_traffic(
     return [wl.Payments(payers=others, payees=others, rate_per_s=RATE_PER_S, amount_msat=amounts)], [note]
 
 
-def _sim_ln_traffic(network: Network, groups: Mapping[str, str]) -> tuple[list[wl.Payments], list[str]]:
+def _sim_ln_traffic(
+    network: ImportedNetwork, groups: Mapping[str, str]
+) -> tuple[list[wl.Payments], list[str]]:
     """Raises Refused where nobody would pay."""
     fees = f"Assumed: payers accept {FEE_LIMIT}."
     if network.activity:
@@ -174,7 +178,9 @@ def _sim_ln_traffic(network: Network, groups: Mapping[str, str]) -> tuple[list[w
     return [sim_ln.random_activity(active)], [sim_ln.RANDOM_TRAFFIC, *notes, fees]
 
 
-def _cut_notes(network: Network, hub: str, kept: Sequence[Channel], nodes: int) -> Iterator[str]:
+def _cut_notes(
+    network: ImportedNetwork, hub: str, kept: Sequence[ImportedChannel], nodes: int
+) -> Iterator[str]:
     own, own_kept = ([each for each in some if hub in each.nodes] for some in (network.channels, kept))
     share = sum(each.capacity_sat for each in own_kept) / max(1, sum(each.capacity_sat for each in own))
     yield (
@@ -189,7 +195,7 @@ def _cut_notes(network: Network, hub: str, kept: Sequence[Channel], nodes: int) 
     yield "Assumed: all nodes are online and run this implementation, with its pathfinding and HTLC slots."
 
 
-def _changes(kept: Sequence[Channel]) -> Iterator[str]:
+def _changes(kept: Sequence[ImportedChannel]) -> Iterator[str]:
     counts = Counter[str]()
     for each in kept:
         limits = f"{MIN_CAPACITY_SAT:,} to {MAX_CAPACITY_SAT:,} sat"
@@ -205,7 +211,7 @@ def _changes(kept: Sequence[Channel]) -> Iterator[str]:
     return (text.format(number) for text, number in counts.items() if number)
 
 
-def find_node(network: Network, wanted: str) -> str:
+def find_node(network: ImportedNetwork, wanted: str) -> str:
     """By id, the beginning of one, or alias. Raises Refused."""
     wanted = wanted.strip()
     nodes = {node for channel in network.channels for node in channel.nodes}
@@ -224,17 +230,20 @@ def find_node(network: Network, wanted: str) -> str:
 
 
 def cut(
-    channels: Sequence[Channel], hub: str, max_nodes: int, fits: Callable[[list[Channel]], bool]
-) -> list[Channel]:
+    channels: Sequence[ImportedChannel],
+    hub: str,
+    max_nodes: int,
+    fits: Callable[[list[ImportedChannel]], bool],
+) -> list[ImportedChannel]:
     """The hub's largest peers, then the nodes that link most of them, as long as the result `fits`.
 
     All channels among the chosen nodes are kept: without its competition the hub would earn too much.
     """
-    of_node: defaultdict[str, list[Channel]] = defaultdict(list)
+    of_node: defaultdict[str, list[ImportedChannel]] = defaultdict(list)
     for channel in channels:
         for node in channel.nodes:
             of_node[node].append(channel)
-    nodes, kept = {hub}, list[Channel]()
+    nodes, kept = {hub}, list[ImportedChannel]()
 
     def add(candidates: Iterable[str], most: int) -> None:
         for node in candidates:
@@ -261,5 +270,5 @@ def cut(
     return kept
 
 
-def _other(channel: Channel, node: str) -> str:
+def _other(channel: ImportedChannel, node: str) -> str:
     return channel.nodes[channel.nodes[0] == node]

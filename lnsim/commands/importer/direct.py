@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from lnsim.commands.importer import polar, running, sim_ln
 from lnsim.commands.importer.convert import convert
-from lnsim.commands.importer.formats import Network, from_sim_ln, read_json
+from lnsim.commands.importer.formats import ImportedNetwork, from_sim_ln, read_json
 from lnsim.scenario.check import MAX_BETWEEN
 from lnsim.scenario.load import dump
 from lnsim.scenario.model import MAX_PEERS_WITH_CHANNELS, Scenario
@@ -23,7 +23,7 @@ def as_scenario_text(path: Path) -> tuple[str, list[str]] | None:
     if found is None:
         return None
     try:
-        if isinstance(found, running.Running):
+        if isinstance(found, running.ImportedRunningNodes):
             scenario, notes = running.scenario_of(found)
             return text_of(scenario, notes), notes
         capacities = Counter[str]()
@@ -37,7 +37,7 @@ def as_scenario_text(path: Path) -> tuple[str, list[str]] | None:
     return text_of(imported.scenario, notes, imported.node_ids), notes
 
 
-def read_foreign(path: Path) -> running.Running | Network | None:
+def read_foreign(path: Path) -> running.ImportedRunningNodes | ImportedNetwork | None:
     """None for JSON that is neither sim-ln's nor Polar's. Raises Refused."""
     raw = {} if polar.is_network(path) else read_json(path)
     try:

@@ -9,7 +9,7 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
-from lnsim.commands.importer.sim_ln import Activity, SimEnd, SimFile, Whole, decode
+from lnsim.commands.importer.sim_ln import SimLnActivity, SimLnChannelEnd, SimLnFile, Whole, decode
 from lnsim.scenario.model import MAX_CAPACITY_SAT, Limits, Policy
 from node.errors import Refused
 
@@ -22,7 +22,7 @@ MIN_IN_FLIGHT_MSAT = 1_000_000  # our nodes refuse a channel with less
 NO_LIMIT_MSAT = 1_000 * MAX_CAPACITY_SAT
 
 
-class Channel(Struct, frozen=True):
+class ImportedChannel(Struct, frozen=True):
     """`policies[i]` is that of `nodes[i]`; None where it has announced none."""
 
     name: str
@@ -34,15 +34,15 @@ class Channel(Struct, frozen=True):
     limits: tuple[Limits, Limits] | None = None  # on what each of `nodes` sends
 
 
-class Network(Struct, frozen=True):
-    channels: list[Channel]
+class ImportedNetwork(Struct, frozen=True):
+    channels: list[ImportedChannel]
     aliases: dict[str, str] = {}  # by node id
-    activity: list[Activity] = []
+    activity: list[SimLnActivity] = []
     excluded: frozenset[str] | None = None  # from sim-ln's random activity; None: it is not sim-ln's network
     notes: list[str] = []
 
 
-def read(path: Path) -> Network:
+def read(path: Path) -> ImportedNetwork:
     """The format is told by the content. Raises Refused."""
     text = _text(path)
     with _explained(path):
@@ -134,12 +134,12 @@ class _LndGraph(Struct):
     nodes: list[_LndNode] = []
 
 
-def _from_lnd(graph: _LndGraph) -> Network:
+def _from_lnd(graph: _LndGraph) -> ImportedNetwork:
     channels = []
     for edge in graph.edges:
         one, other = sides = edge.node1_policy, edge.node2_policy
         channels.append(
-            Channel(
+            ImportedChannel(
                 _name(edge.channel_id),
                 (edge.node1_pub, edge.node2_pub),
                 edge.capacity,
@@ -147,7 +147,7 @@ def _from_lnd(graph: _LndGraph) -> Network:
                 any(each.inbound_fee_base_msat or each.inbound_fee_rate_milli_msat for each in sides if each),
             )
         )
-    return Network(channels, {node.pub_key: node.alias for node in graph.nodes})
+    return ImportedNetwork(channels, {node.pub_key: node.alias for node in graph.nodes})
 
 
 class _ClnDirection(Struct):
@@ -184,7 +184,7 @@ def _msat(value: int | str) -> int:
     return value if isinstance(value, int) else int(value.removesuffix("msat"))
 
 
-def _from_core_lightning(listed: _ClnChannels) -> Network:
+def _from_core_lightning(listed: _ClnChannels) -> ImportedNetwork:
     directions: dict[str, dict[str, _ClnDirection]] = {}
     for each in listed.channels:
         directions.setdefault(each.short_channel_id, {})[each.source] = each
@@ -193,7 +193,7 @@ def _from_core_lightning(listed: _ClnChannels) -> Network:
         there = next(iter(by_source.values()))
         back = by_source.get(there.destination)
         channels.append(
-            Channel(
+            ImportedChannel(
                 name,
                 (there.source, there.destination),
                 _msat(there.amount_msat) // 1_000,
@@ -201,12 +201,12 @@ def _from_core_lightning(listed: _ClnChannels) -> Network:
                 is_public=there.public,
             )
         )
-    return Network(channels)
+    return ImportedNetwork(channels)
 
 
-def from_sim_ln(file: SimFile, notes: list[str]) -> Network:
+def from_sim_ln(file: SimLnFile, notes: list[str]) -> ImportedNetwork:
     channels = [
-        Channel(
+        ImportedChannel(
             _name(each.scid),
             (each.node_1.pubkey.lower(), each.node_2.pubkey.lower()),
             each.capacity_msat // 1_000,
@@ -227,10 +227,10 @@ def from_sim_ln(file: SimFile, notes: list[str]) -> Network:
     if high := sum((end.max_htlc_count or 0) > MAX_HTLCS for end in sides):
         notes = [*notes, f"Changed: {high} values of max_htlc_count, to BOLT 2's limit of {MAX_HTLCS}."]
     aliases = {end.pubkey.lower(): end.alias for end in sides if end.alias}
-    return Network(channels, aliases, file.activity, frozenset(map(str.lower, file.exclude)), notes)
+    return ImportedNetwork(channels, aliases, file.activity, frozenset(map(str.lower, file.exclude)), notes)
 
 
-def _sim_policy(end: SimEnd) -> Policy:
+def _sim_policy(end: SimLnChannelEnd) -> Policy:
     """A limit of 0 lets nothing through."""
     return Policy(
         base_msat=end.base_fee,
@@ -242,7 +242,7 @@ def _sim_policy(end: SimEnd) -> Policy:
     )
 
 
-def _sim_limits(end: SimEnd, capacity_msat: int) -> Limits:
+def _sim_limits(end: SimLnChannelEnd, capacity_msat: int) -> Limits:
     in_flight_msat = max(end.max_in_flight_msat or capacity_msat, MIN_IN_FLIGHT_MSAT)
     return Limits(
         max_accepted_htlcs=min(end.max_htlc_count or MAX_HTLCS, MAX_HTLCS),

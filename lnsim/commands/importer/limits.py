@@ -9,17 +9,17 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.commands.importer.formats import Channel
+from lnsim.commands.importer.formats import ImportedChannel
 from lnsim.scenario.model import Limits
 
 
-class Oriented(Struct, frozen=True):
-    channels: list[Channel]  # the opener first
+class OrientedChannels(Struct, frozen=True):
+    channels: list[ImportedChannel]  # the opener first
     accepted: Mapping[str, Limits]  # by node id, for all channels that it accepts
     stricter: int  # directions that end up with a lower limit than they had
 
 
-def orient(channels: Sequence[Channel]) -> Oriented:
+def orient(channels: Sequence[ImportedChannel]) -> OrientedChannels:
     accepted: dict[str, Limits] = {}
     turned = []
     for each in channels:
@@ -34,10 +34,10 @@ def orient(channels: Sequence[Channel]) -> Oriented:
         accepted[acceptor] = _stricter(wanted, accepted.get(acceptor, wanted))
         turned.append(chosen)
     stricter = sum(each.limits is not None and accepted[each.nodes[1]] != each.limits[0] for each in turned)
-    return Oriented(turned, accepted, stricter)
+    return OrientedChannels(turned, accepted, stricter)
 
 
-def _conflict(channel: Channel, accepted: Mapping[str, Limits]) -> int:
+def _conflict(channel: ImportedChannel, accepted: Mapping[str, Limits]) -> int:
     assert channel.limits is not None
     has = accepted.get(channel.nodes[1])
     return 1 if has is None else 0 if has == channel.limits[0] else 2

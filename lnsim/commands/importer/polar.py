@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from lnsim.commands.importer.running import Running
-from lnsim.commands.importer.sim_ln import Activity, Whole
+from lnsim.commands.importer.running import ImportedRunningNodes
+from lnsim.commands.importer.sim_ln import SimLnActivity, Whole
 from lnsim.scenario.model import NodeSpec
 from node.errors import Refused
 from node.inputs.text import quoted
@@ -30,31 +30,31 @@ KINDS = {
 }
 
 
-class _Node(Struct):
+class _PolarNode(Struct):
     name: str
     implementation: str
     ports: dict[str, int | None] = {}
     paths: dict[str, str | None] = {}
 
 
-class _Nodes(Struct):
-    lightning: list[_Node]
+class _PolarNodes(Struct):
+    lightning: list[_PolarNode]
 
 
-class _Activity(Struct, rename="camel"):
+class _PolarActivity(Struct, rename="camel"):
     source: str
     destination: str
     interval_secs: Whole
     amount_msat: Whole
 
 
-class _Simulation(Struct):
-    activity: list[_Activity] = []
+class _PolarSimulation(Struct):
+    activity: list[_PolarActivity] = []
 
 
-class _Network(Struct):
-    nodes: _Nodes
-    simulation: _Simulation | None = None
+class _PolarNetwork(Struct):
+    nodes: _PolarNodes
+    simulation: _PolarSimulation | None = None
 
 
 def is_network(path: Path) -> bool:
@@ -63,7 +63,7 @@ def is_network(path: Path) -> bool:
     return (path.suffix == ".zip" and path.is_file()) or is_listed or (path / EXPORT).is_file()
 
 
-def read(path: Path) -> Running:
+def read(path: Path) -> ImportedRunningNodes:
     """Of a path that `is_network`. Raises Refused."""
     path = path.resolve()
     try:
@@ -79,10 +79,10 @@ def read(path: Path) -> Running:
         raise Refused(f"is not a Polar network ({quoted(str(error))}); export the network again") from error
 
 
-def of_export(raw: Any, root: Path) -> Running:
+def of_export(raw: Any, root: Path) -> ImportedRunningNodes:
     """`root` holds the network's `volumes`. Raises Refused."""
     try:
-        network = msgspec.convert(raw["network"], _Network)
+        network = msgspec.convert(raw["network"], _PolarNetwork)
     except msgspec.ValidationError as error:
         raise Refused(f"network: {error}; export the network again") from error
     specs = [(node, _spec(node, root)) for node in network.nodes.lightning]
@@ -93,12 +93,13 @@ def of_export(raw: Any, root: Path) -> Running:
     ]
     declared = network.simulation.activity if network.simulation else []
     activity = [
-        Activity(each.source, each.destination, each.interval_secs, each.amount_msat) for each in declared
+        SimLnActivity(each.source, each.destination, each.interval_secs, each.amount_msat)
+        for each in declared
     ]
-    return Running([(node.name, spec) for node, spec in specs if spec], activity, notes)
+    return ImportedRunningNodes([(node.name, spec) for node, spec in specs if spec], activity, notes)
 
 
-def _spec(node: _Node, root: Path) -> NodeSpec | None:
+def _spec(node: _PolarNode, root: Path) -> NodeSpec | None:
     if node.implementation == "eclair" and node.ports.get("rest"):
         return NodeSpec(
             implementation="eclair", address=f"http://{HOST}:{node.ports['rest']}", password=ECLAIR_PASSWORD

@@ -25,13 +25,13 @@ KEYS = {
 IN_POLAR = re.compile(r"(https?://)?polar-n\d+-")
 
 
-class Running(Struct, frozen=True):
+class ImportedRunningNodes(Struct, frozen=True):
     nodes: list[tuple[str, NodeSpec]]  # each with what activities call it: an alias or a pubkey
-    activity: Sequence[sim_ln.Activity]
+    activity: Sequence[sim_ln.SimLnActivity]
     notes: list[str]
 
 
-def of_sim_ln(file: sim_ln.SimFile, notes: list[str], directory: Path) -> Running:
+def of_sim_ln(file: sim_ln.SimLnFile, notes: list[str], directory: Path) -> ImportedRunningNodes:
     """`directory` is the file's. Raises Refused."""
     nodes = []
     for number, node in enumerate(file.nodes):
@@ -42,10 +42,10 @@ def of_sim_ln(file: sim_ln.SimFile, notes: list[str], directory: Path) -> Runnin
                 f"Ignored: {', '.join(extra)} of nodes[{number}], which its other keys make {implementation}."
             )
         nodes.append((node.id, _spec(node, implementation, directory)))
-    return Running(nodes, file.activity, notes)
+    return ImportedRunningNodes(nodes, file.activity, notes)
 
 
-def _implementation(node: sim_ln.SimNode, where: str) -> str:
+def _implementation(node: sim_ln.SimLnNode, where: str) -> str:
     if IN_POLAR.match(node.address or node.base_url or ""):
         raise Refused(
             f"{where}: has an address inside Polar's containers; name the network's directory or export instead"
@@ -63,7 +63,7 @@ def _implementation(node: sim_ln.SimNode, where: str) -> str:
     )
 
 
-def _spec(node: sim_ln.SimNode, implementation: str, directory: Path) -> NodeSpec:
+def _spec(node: sim_ln.SimLnNode, implementation: str, directory: Path) -> NodeSpec:
     node_id = node.id.lower() if NODE_ID.fullmatch(node.id) else ""
     if implementation == "eclair":
         url = node.base_url or ""
@@ -84,7 +84,7 @@ def _found(name: str, key: str, directory: Path) -> str:
     return str((path if path.exists() else directory / path).absolute())
 
 
-def scenario_of(running: Running) -> tuple[Scenario, list[str]]:
+def scenario_of(running: ImportedRunningNodes) -> tuple[Scenario, list[str]]:
     """With its notes. Raises Refused."""
     nodes: dict[str, NodeSpec] = {}
     names: dict[str, str] = {}
@@ -117,7 +117,7 @@ def scenario_of(running: Running) -> tuple[Scenario, list[str]]:
     ]
 
 
-def _others(running: Running) -> Iterator[tuple[str, NodeSpec]]:
+def _others(running: ImportedRunningNodes) -> Iterator[tuple[str, NodeSpec]]:
     """What activities name besides the nodes' ids: their pubkeys or aliases, or destinations in the graph."""
     known = {label.lower() if NODE_ID.fullmatch(label) else label for label, _ in running.nodes}
     named = (label for each in running.activity for label in (each.source, each.destination))

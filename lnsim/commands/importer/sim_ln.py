@@ -25,7 +25,7 @@ RANDOM_TRAFFIC = (
 )
 
 
-class Activity(Struct, frozen=True):
+class SimLnActivity(Struct, frozen=True):
     """Regular payments, as sim-ln declares them."""
 
     source: str
@@ -36,7 +36,7 @@ class Activity(Struct, frozen=True):
     count: Whole | None = None
 
 
-class SimEnd(Struct):
+class SimLnChannelEnd(Struct):
     """One node's side of a channel. Its limits are on the HTLCs that it sends."""
 
     pubkey: str
@@ -50,14 +50,14 @@ class SimEnd(Struct):
     alias: str = ""
 
 
-class SimChannel(Struct):
+class SimLnChannel(Struct):
     scid: Whole
     capacity_msat: Whole
-    node_1: SimEnd
-    node_2: SimEnd
+    node_1: SimLnChannelEnd
+    node_2: SimLnChannelEnd
 
 
-class SimNode(Struct):
+class SimLnNode(Struct):
     """A running node. Its keys show which implementation it is."""
 
     id: str = ""
@@ -73,28 +73,28 @@ class SimNode(Struct):
     api_key: str | None = None
 
 
-class SimFile(Struct):
-    nodes: list[SimNode] = []
-    sim_network: list[SimChannel] = []
-    activity: list[Activity] = []
+class SimLnFile(Struct):
+    nodes: list[SimLnNode] = []
+    sim_network: list[SimLnChannel] = []
+    activity: list[SimLnActivity] = []
     exclude: list[str] = []
 
 
-def decode(raw: Any) -> tuple[SimFile, list[str]]:
+def decode(raw: Any) -> tuple[SimLnFile, list[str]]:
     """With notes on its unknown keys. Raises Refused for what sim-ln refuses too."""
     try:
-        file = msgspec.convert(raw, SimFile, strict=False)
+        file = msgspec.convert(raw, SimLnFile, strict=False)
     except msgspec.ValidationError as error:
         raise Refused(f"{error}; correct the sim-ln file") from error
     for complaint in _complaints(file):
         raise Refused(complaint)
-    unknown = list(dict.fromkeys(_unknown_keys(raw, inspect.type_info(SimFile), "")))
+    unknown = list(dict.fromkeys(_unknown_keys(raw, inspect.type_info(SimLnFile), "")))
     named = ", ".join(quoted(key, 60) for key in unknown[:MAX_NAMED])
     more = f" and {len(unknown) - MAX_NAMED} more" if len(unknown) > MAX_NAMED else ""
     return file, [f"Ignored: unknown keys, which sim-ln ignores too: {named}{more}."] if unknown else []
 
 
-def _complaints(file: SimFile) -> Iterator[str]:
+def _complaints(file: SimLnFile) -> Iterator[str]:
     if bool(file.nodes) == bool(file.sim_network):
         yield "a sim-ln file has either `nodes` (running ones) or `sim_network` (simulated ones); fill in one of them"
     if file.exclude and (file.nodes or file.activity):
@@ -134,7 +134,7 @@ def _ends(value: Range) -> tuple[int, int]:
     return (value, value) if isinstance(value, int) else (value[0], max(value[0], value[1] - 1))
 
 
-def paying(activity: Activity, payer: str, payee: str) -> wl.Payments:
+def paying(activity: SimLnActivity, payer: str, payee: str) -> wl.Payments:
     """Keysends, the first at `start_secs` or else after one interval."""
     (least_s, most_s), (least_msat, most_msat) = _ends(activity.interval_secs), _ends(activity.amount_msat)
     mean_s = (least_s + most_s) / 2
@@ -154,7 +154,9 @@ def paying(activity: Activity, payer: str, payee: str) -> wl.Payments:
     )
 
 
-def declared(activities: Sequence[Activity], names: Mapping[str, str]) -> tuple[list[wl.Payments], list[str]]:
+def declared(
+    activities: Sequence[SimLnActivity], names: Mapping[str, str]
+) -> tuple[list[wl.Payments], list[str]]:
     """The workloads of those that can run, and notes. `names` is by pubkey and by alias."""
     workloads, notes = [], []
     for number, each in enumerate(activities):

@@ -8,19 +8,19 @@ import typer
 from rich.console import Console
 
 from lnsim.commands.options import fail, refusing
-from lnsim.commands.record.history import Lnd, from_lnd, from_node
+from lnsim.commands.record.history import LndRestAccess, from_lnd, from_node
 from lnsim.commands.record.replay import scenario_of
 from lnsim.scenario.load import dump
-from node.operations.asking import Node, asks
 from node.operations.durations import seconds
+from node.operations.node_options import CommandClient, with_node_options
 
 LND = Path("~/.lnd")
 
 
-@asks
+@with_node_options
 @refusing()
 def record(
-    node: Node,
+    node: CommandClient,
     file: Annotated[Path, typer.Argument(help="The scenario file to write.")],
     last: Annotated[str, typer.Option(help="How much history to read: 90m, 24h.")] = "24h",
     lasts: Annotated[
@@ -43,7 +43,7 @@ def record(
 
     with console.status("reading the forwarding history"):
         if lnd:
-            forwards = from_lnd(Lnd(lnd, macaroon, tls_cert), since_s, progress)
+            forwards = from_lnd(LndRestAccess(lnd, macaroon, tls_cert), since_s, progress)
         else:
             forwards = from_node(node, since_s, progress)
     scenario = scenario_of(forwards, lasts_s)

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec import Struct
 
 from node.errors import Refused
-from node.operations.asking import Node
+from node.operations.node_options import CommandClient
 
 US, NS = 1_000_000, 1_000_000_000
 PAGE = 10_000  # forwards of one answer
@@ -20,14 +20,14 @@ ANSWER_S = 60.0
 Progress = Callable[[int], None]
 
 
-class Forward(Struct, frozen=True):
+class RecordedForward(Struct, frozen=True):
     at_s: float
     in_channel: str
     out_channel: str
     msat: int
 
 
-class Lnd(Struct, frozen=True):
+class LndRestAccess(Struct, frozen=True):
     """The URL, macaroon and certificate of an LND."""
 
     url: str
@@ -35,14 +35,14 @@ class Lnd(Struct, frozen=True):
     certificate: Path
 
 
-def from_node(node: Node, since_s: float, progress: Progress) -> list[Forward]:
+def from_node(node: CommandClient, since_s: float, progress: Progress) -> list[RecordedForward]:
     """The oldest first. Raises Refused."""
 
-    def pages() -> Iterator[list[Forward]]:
+    def pages() -> Iterator[list[RecordedForward]]:
         after = int(since_s * US)  # forwards are numbered by when they ended
         while page := node.forwards(after=after, count=PAGE):
             yield [
-                Forward(
+                RecordedForward(
                     each["ended_s"], each["in_channel"] or "", each["out_channel"] or "", each["out_msat"]
                 )
                 for each in page
@@ -52,10 +52,10 @@ def from_node(node: Node, since_s: float, progress: Progress) -> list[Forward]:
     return _gathered(pages(), progress)
 
 
-def from_lnd(lnd: Lnd, since_s: float, progress: Progress) -> list[Forward]:
+def from_lnd(lnd: LndRestAccess, since_s: float, progress: Progress) -> list[RecordedForward]:
     """The oldest first. Raises Refused."""
 
-    def pages() -> Iterator[list[Forward]]:
+    def pages() -> Iterator[list[RecordedForward]]:
         offset = 0
         while True:
             wanted = {"start_time": str(int(since_s)), "index_offset": offset, "num_max_events": PAGE}
@@ -69,13 +69,13 @@ def from_lnd(lnd: Lnd, since_s: float, progress: Progress) -> list[Forward]:
     return _gathered(pages(), progress)
 
 
-def _forward(event: dict[str, Any]) -> Forward:
+def _forward(event: dict[str, Any]) -> RecordedForward:
     at_s = int(event["timestamp_ns"]) / NS
-    return Forward(at_s, event["chan_id_in"], event["chan_id_out"], int(event["amt_out_msat"]))
+    return RecordedForward(at_s, event["chan_id_in"], event["chan_id_out"], int(event["amt_out_msat"]))
 
 
-def _gathered(pages: Iterator[list[Forward]], progress: Progress) -> list[Forward]:
-    found: list[Forward] = []
+def _gathered(pages: Iterator[list[RecordedForward]], progress: Progress) -> list[RecordedForward]:
+    found: list[RecordedForward] = []
     for page in pages:
         found += page
         progress(len(found))
@@ -84,7 +84,7 @@ def _gathered(pages: Iterator[list[Forward]], progress: Progress) -> list[Forwar
     return found
 
 
-def _asked(lnd: Lnd, path: str, wanted: dict[str, Any]) -> dict[str, Any]:
+def _asked(lnd: LndRestAccess, path: str, wanted: dict[str, Any]) -> dict[str, Any]:
     if not lnd.url.startswith("https://"):
         raise Refused(f"--lnd {lnd.url}: write https://HOST:8080, where LND's REST API listens")
     try:

@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 from itertools import pairwise
 
-from lnsim.commands.record.history import Forward
+from lnsim.commands.record.history import RecordedForward
 from lnsim.scenario.model import ChannelsSpec, PeersSpec, Scenario, Topology
 from lnsim.scenario.workloads import Payments, RateStage
 from node.errors import Refused
@@ -25,7 +25,7 @@ USUAL_RATE_PER_S = 50.0  # of all pairs together: most machines can
 Pair = tuple[str, str]
 
 
-def scenario_of(forwards: Sequence[Forward], lasts_s: float | None = None) -> Scenario:
+def scenario_of(forwards: Sequence[RecordedForward], lasts_s: float | None = None) -> Scenario:
     """`lasts_s`: of the replay; without it a minute, or more where that would be too much at once. Raises Refused."""
     if len(forwards) < MIN_FORWARDS:
         raise Refused(
@@ -62,14 +62,14 @@ def scenario_of(forwards: Sequence[Forward], lasts_s: float | None = None) -> Sc
     )
 
 
-def _pairs(forwards: Sequence[Forward]) -> dict[Pair, list[Forward]]:
+def _pairs(forwards: Sequence[RecordedForward]) -> dict[Pair, list[RecordedForward]]:
     """The busiest first, with names that say nothing."""
-    by_channels: defaultdict[Pair, list[Forward]] = defaultdict(list)
+    by_channels: defaultdict[Pair, list[RecordedForward]] = defaultdict(list)
     for each in forwards:
         by_channels[each.in_channel, each.out_channel].append(each)
     busiest = sorted(by_channels.values(), key=len, reverse=True)
     names: dict[str, str] = {}
-    pairs: defaultdict[Pair, list[Forward]] = defaultdict(list)
+    pairs: defaultdict[Pair, list[RecordedForward]] = defaultdict(list)
     for place, found in enumerate(busiest):
         first = found[0]
         if place >= MAX_PAIRS or first.in_channel == first.out_channel:
@@ -83,7 +83,7 @@ def _pairs(forwards: Sequence[Forward]) -> dict[Pair, list[Forward]]:
     return dict(pairs)
 
 
-def _moved_sat(pairs: dict[Pair, list[Forward]]) -> dict[str, tuple[float, float]]:
+def _moved_sat(pairs: dict[Pair, list[RecordedForward]]) -> dict[str, tuple[float, float]]:
     """What each peer pays, and what it is paid."""
     pays, is_paid = Counter[str](), Counter[str]()
     for (payer, payee), found in pairs.items():
@@ -101,7 +101,7 @@ def _peers(name: str, pays_sat: float, is_paid_sat: float, smaller: float) -> Pe
     return PeersSpec(count=OTHERS_COUNT if name in OTHERS else 1, channels=channels)
 
 
-def _amounts_msat(found: Sequence[Forward], smaller: float) -> tuple[int, int]:
+def _amounts_msat(found: Sequence[RecordedForward], smaller: float) -> tuple[int, int]:
     amounts = sorted(each.msat for each in found)
     low, high = (amounts[int(share * (len(amounts) - 1))] * smaller for share in USUAL)
     return int(_rounded(max(low, MIN_AMOUNT_MSAT))), int(_rounded(max(high, MIN_AMOUNT_MSAT)))

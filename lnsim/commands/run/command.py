@@ -22,13 +22,13 @@ from lnsim.commands.options import (
     chosen_seed,
     refusing,
 )
-from lnsim.commands.run.execute import Where, execute
-from lnsim.commands.run.invocation import Source, live_metrics, reproduce, shown
-from lnsim.commands.run.show import Lines, Quiet, Screen
+from lnsim.commands.run.execute import RunModeOptions, execute
+from lnsim.commands.run.invocation import ScenarioSource, live_metrics, reproduce, shown
+from lnsim.commands.run.show import LineDisplay, QuietDisplay, ScreenDisplay
 from lnsim.report import directory as reports
 from lnsim.report import verdict
-from lnsim.report.outputs import Output, writable
-from lnsim.report.quantity import told
+from lnsim.report.outputs import OutputFile, writable
+from lnsim.report.quantity import format_metric
 from lnsim.report.result import RunResult
 from lnsim.report.sample_log import sample_log
 from lnsim.run.payment_log import payment_log
@@ -102,19 +102,21 @@ def run(
     """Run a scenario. Exits with 0 if it passes, 1 if it fails, 2 if the file is invalid."""
     overrides = [*(set_ or ()), *(["fail_fast=true"] if fail_fast else [])]
     overrides += ON_BITCOIND if bitcoind else ()
-    source = Source.read(file, tell=True)
+    source = ScenarioSource.read(file, tell=True)
     scenario = source.load(overrides)
     _check_metrics(scenario, metric or ())
-    outputs = [Output.parse(each) for each in out or ()]
+    outputs = [OutputFile.parse(each) for each in out or ()]
     if report is not None:
         writable(report, "--report")
     chosen = chosen_seed(seed, scenario.seed)
     place = {"target": target, "chain": chain, "chain_cookie": chain_cookie, "ray": ray, "listen": listen}
     flags = {"world": world, "fail_fast": fail_fast, "bitcoind": bitcoind}
     again = reproduce("run", file, **flags, **place, set=set_, metric=metric, seed=chosen)
-    show = Quiet() if json else Screen() if sys.stdout.isatty() else Lines()
+    show = QuietDisplay() if json else ScreenDisplay() if sys.stdout.isatty() else LineDisplay()
     with live_metrics(prometheus) as live, payment_log(payments) as log, sample_log(samples) as on_sample:
-        where = Where.of(world, target, chain, chain_cookie, ray=ray, listen=listen, web=web, live=live)
+        where = RunModeOptions.of(
+            world, target, chain, chain_cookie, ray=ray, listen=listen, web=web, live=live
+        )
         result = execute(scenario, chosen, where, again, show, log, on_sample)
     is_as_written = not overrides and not scenario.topology.nodes
     result = replace(
@@ -135,7 +137,7 @@ def run(
 def _print(result: RunResult, asked: Sequence[str], report: Path | None) -> None:
     Console().print(verdict.render(result), crop=False)
     for name in (each for each in asked if each in result.metrics):
-        typer.echo(f"{name}: {told(name, result.metrics[name])}")
+        typer.echo(f"{name}: {format_metric(name, result.metrics[name])}")
     if report is not None:
         typer.echo(f"report: {report / reports.PAGE}")
 

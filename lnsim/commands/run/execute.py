@@ -6,28 +6,28 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from lnsim.commands.run.show import Show
-from lnsim.metrics.recorder import OnSample, Recorder
-from lnsim.peers.worker.fleet import Host
+from lnsim.commands.run.show import ProgressDisplay
+from lnsim.metrics.recorder import MetricsRecorder, OnSample
+from lnsim.peers.worker.fleet import WorkerHost
 from lnsim.report.live import LiveMetrics
 from lnsim.report.result import RUNNING_NODES, RunResult
 from lnsim.run.payment_log import PaymentLog
-from lnsim.run.runner import STOPPED, Origin, Run
-from lnsim.run.timing import Clock
+from lnsim.run.runner import STOPPED, RunInvocation, ScenarioRun
+from lnsim.run.timing import ScenarioClock
 from lnsim.scenario.model import OURS, GraphSpec, Scenario
 from lnsim.scenario.stage import Stage
-from lnsim.stages.target.target import ChainEndpoint, Target, check
+from lnsim.stages.target.target import ChainEndpoint, TargetNode, check
 from node.errors import Refused
 from node.runtime.extras import pip_install
 
 LOOPBACK = "127.0.0.1"
 
 
-class Where(Struct, frozen=True, kw_only=True):
+class RunModeOptions(Struct, frozen=True, kw_only=True):
     """The options that select a run's mode. Without any, it is a cluster on this machine."""
 
     world: bool = False
-    target: Target | None = None
+    target: TargetNode | None = None
     chain: ChainEndpoint | None = None
     ray: str = ""  # address of a Ray cluster that the peers live on
     listen: str = ""  # an address of this machine that those peers reach
@@ -45,7 +45,7 @@ class Where(Struct, frozen=True, kw_only=True):
         listen: str = "",
         web: bool = False,
         live: LiveMetrics | None = None,
-    ) -> "Where":
+    ) -> "RunModeOptions":
         """Raises Refused for what makes no sense, or not together."""
         if world and ray:
             raise Refused("--world: runs in one process; leave --ray out")
@@ -59,9 +59,9 @@ class Where(Struct, frozen=True, kw_only=True):
             raise Refused("--chain: needs --target; otherwise lnsim starts its own chain")
         if chain_cookie and not chain:
             raise Refused("--chain-cookie: needs --chain http://HOST:PORT")
-        return Where(
+        return RunModeOptions(
             world=world,
-            target=Target.parse(target) if target else None,
+            target=TargetNode.parse(target) if target else None,
             chain=ChainEndpoint.parse(chain, chain_cookie) if chain else None,
             ray=ray,
             listen=listen,
@@ -88,15 +88,15 @@ class Where(Struct, frozen=True, kw_only=True):
 def execute(
     scenario: Scenario,
     seed: int,
-    where: Where,
+    where: RunModeOptions,
     command: str,
-    show: Show,
+    show: ProgressDisplay,
     payment_log: PaymentLog | None = None,
     on_sample: OnSample | None = None,
 ) -> RunResult:
     """One run in this process, with its children where it has any. Raises Refused for what can't be run there."""
     started = dt.datetime.now(dt.UTC).isoformat(timespec="seconds")
-    origin = Origin(where.mode_of(scenario), command, started, payment_log, where.live, on_sample)
+    origin = RunInvocation(where.mode_of(scenario), command, started, payment_log, where.live, on_sample)
     if where.target is not None:
         check(scenario, has_chain=where.chain is not None)
     elif where.mode not in scenario.modes:
@@ -126,19 +126,23 @@ def _check_graph(graph: GraphSpec, seed: int) -> None:
         raise Refused(f"topology.graph: {error}") from error
 
 
-async def _in_processes(scenario: Scenario, seed: int, where: Where, origin: Origin, show: Show) -> RunResult:
-    clock = Clock()
-    recorder = Recorder(clock.now_s)
+async def _in_processes(
+    scenario: Scenario, seed: int, where: RunModeOptions, origin: RunInvocation, show: ProgressDisplay
+) -> RunResult:
+    clock = ScenarioClock()
+    recorder = MetricsRecorder(clock.now_s)
     stage: Stage
-    kind = Run
+    kind = ScenarioRun
     if scenario.topology.nodes:
-        from lnsim.stages.target.nodes import NodesRun, connect  # noqa: PLC0415 - each mode imports what it needs
+        from lnsim.stages.target.nodes import RunningNodesRun, connect  # noqa: PLC0415 - each mode imports what it needs
 
-        stage, kind = await connect(scenario, seed, recorder, show.say), NodesRun
+        stage, kind = await connect(scenario, seed, recorder, show.say), RunningNodesRun
     elif where.target is not None:
-        from lnsim.stages.target.stage import aim  # noqa: PLC0415 - each mode imports what it needs
+        from lnsim.stages.target.stage import prepare_target  # noqa: PLC0415 - each mode imports what it needs
 
-        stage = await aim(scenario, seed, recorder, show.say, where.target, where.chain, _host(where, show))
+        stage = await prepare_target(
+            scenario, seed, recorder, show.say, where.target, where.chain, _host(where, show)
+        )
     else:
         from lnsim.stages.cluster.stage import ClusterStage  # noqa: PLC0415 - each mode imports what it needs
 
@@ -149,13 +153,13 @@ async def _in_processes(scenario: Scenario, seed: int, where: Where, origin: Ori
     try:
         return await run.run()
     except asyncio.CancelledError:  # Ctrl-C: stop everything, and report what was measured
-        return run.broken_off(STOPPED)
+        return run.aborted_result(STOPPED)
     finally:
         showing.cancel()
         await asyncio.gather(showing, return_exceptions=True)
 
 
-def _host(where: Where, show: Show) -> Host | None:
+def _host(where: RunModeOptions, show: ProgressDisplay) -> WorkerHost | None:
     """Where the peers live, if not in processes of this machine. Raises Refused."""
     if not where.ray:
         return None

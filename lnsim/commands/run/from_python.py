@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from lnsim.commands.options import (
     chosen_seed,
 )
-from lnsim.commands.run.execute import Where, execute
-from lnsim.commands.run.invocation import Source, redacted, shown
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.execute import RunModeOptions, execute
+from lnsim.commands.run.invocation import ScenarioSource, redacted, shown
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.report import directory as reports
 from lnsim.report.outputs import writable
 from lnsim.report.result import RunResult
@@ -32,9 +32,9 @@ def run(
 ) -> RunResult:
     """Raises Refused, and KeyboardInterrupt once everything is stopped."""
     source = (
-        Source(Path("scenario.yaml"), as_text(given))
+        ScenarioSource(Path("scenario.yaml"), as_text(given))
         if isinstance(given, Mapping)
-        else Source.read(Path(given))
+        else ScenarioSource.read(Path(given))
     )
     settings = [f"{field}={as_text(value)}" for field, value in overrides.items()]
     scenario = source.load(settings)
@@ -46,7 +46,7 @@ def run(
     else:
         options = [*(["--world"] if world else []), *(f"--set={redacted(each)}" for each in settings)]
         again = shlex.join(["lnsim", "run", str(Path(given)), *options, "--seed", str(seed)])
-    arguments = scenario, seed, Where(world=world), again, Quiet()
+    arguments = scenario, seed, RunModeOptions(world=world), again, QuietDisplay()
     if _is_in_event_loop():  # as in a notebook, and the run needs a loop of its own
         with ThreadPoolExecutor(1) as thread:
             result = thread.submit(execute, *arguments).result()

@@ -23,22 +23,22 @@ SET_PASSWORD = re.compile(
 )
 
 
-class Source(Struct, frozen=True):
+class ScenarioSource(Struct, frozen=True):
     """A scenario's text, which for a sim-ln file or a Polar network is not that of `path`."""
 
     path: Path
     text: str
 
     @staticmethod
-    def read(file: Path, *, tell: bool = False) -> "Source":
+    def read(file: Path, *, tell: bool = False) -> "ScenarioSource":
         """`tell`: print what a conversion assumed or left out. Raises Refused."""
         if (converted := as_scenario_text(file)) is None:
             path = find(file)
-            return Source(path, read_text(path, "name a scenario file"))
+            return ScenarioSource(path, read_text(path, "name a scenario file"))
         text, notes = converted
         if tell and notes:
             typer.echo("\n".join(notes), err=True)
-        return Source(file.resolve(), text)
+        return ScenarioSource(file.resolve(), text)
 
     def load(self, overrides: Sequence[str] = (), varied: str = "") -> Scenario:
         """Raises Refused."""

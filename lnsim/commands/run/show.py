@@ -5,9 +5,9 @@ import asyncio
 from msgspec.structs import replace
 
 from lnsim.commands.view.live import live
-from lnsim.commands.view.scene import Note, Progress, Scene, scene_of
-from lnsim.report.time_left import TimeLeft, spoken
-from lnsim.run.runner import Run
+from lnsim.commands.view.scene import EventLine, ScenarioProgress, ViewSnapshot, scene_of
+from lnsim.report.time_left import TimeLeftEstimator, format_duration
+from lnsim.run.runner import ScenarioRun
 
 PHASES = {
     "starting": "starting processes",
@@ -22,28 +22,28 @@ LINE_S = 2.0
 LONG_S = 2.0  # the longest time without a progress line, at first
 
 
-class Show:
+class ProgressDisplay:
     """The base class, which shows nothing."""
 
     def say(self, kind: str, text: str) -> None:
         """Show a progress message. `kind` is good, bad or info."""
 
-    async def run(self, run: Run) -> None:
+    async def run(self, run: ScenarioRun) -> None:
         """Until cancelled."""
 
 
-class Quiet(Show):
+class QuietDisplay(ProgressDisplay):
     """For programs. It also suppresses the nodes' log in a deterministic simulation."""
 
 
-class Lines(Show):
+class LineDisplay(ProgressDisplay):
     """For logs and pipes: a line for each event, and a periodic one with the metrics."""
 
     def say(self, kind: str, text: str) -> None:
         print(f"{kind:4}  {text}", flush=True)  # noqa: T201 - this is the output
 
-    async def run(self, run: Run) -> None:
-        told, phase, running = 0, "", TimeLeft()
+    async def run(self, run: ScenarioRun) -> None:
+        told, phase, running = 0, "", TimeLeftEstimator()
         while True:
             await asyncio.sleep(LINE_S)
             marks = run.stage.recorder.marks
@@ -52,7 +52,7 @@ class Lines(Show):
             told = len(marks)
             share = run.now_s / run.stage.scenario.duration_s
             if run.phase != phase:
-                phase, running, again_s = run.phase, TimeLeft(share), LONG_S
+                phase, running, again_s = run.phase, TimeLeftEstimator(share), LONG_S
             if phase == "running":
                 value = run.stage.recorder.counter
                 _line(
@@ -62,31 +62,35 @@ class Lines(Show):
                 )
             elif running.passed_s > again_s:  # less and less often
                 again_s *= 2
-                self.say("info", f"{PHASES[phase]}, for {spoken(running.passed_s)} so far")
+                self.say("info", f"{PHASES[phase]}, for {format_duration(running.passed_s)} so far")
 
 
 def _line(at_s: float, text: str) -> None:
     print(f"{at_s:6.1f} s  {text}", flush=True)  # noqa: T201 - this is the output
 
 
-class Screen(Show):
+class ScreenDisplay(ProgressDisplay):
     """The live view, for a terminal."""
 
     def __init__(self) -> None:
-        self._words: list[Note] = []
-        self._phase, self._since = "", TimeLeft()
+        self._words: list[EventLine] = []
+        self._phase, self._since = "", TimeLeftEstimator()
 
     def say(self, kind: str, text: str) -> None:
-        self._words.append(Note(None, kind, text))
+        self._words.append(EventLine(None, kind, text))
 
-    async def run(self, run: Run) -> None:
+    async def run(self, run: ScenarioRun) -> None:
         await live(lambda: self.scene(run))
 
-    def scene(self, run: Run) -> Scene:
+    def scene(self, run: ScenarioRun) -> ViewSnapshot:
         stage, share = run.stage, run.now_s / run.stage.scenario.duration_s
         if run.phase != self._phase:
-            self._phase, self._since = run.phase, TimeLeft(share)
-        time = self._since.told(share) if run.phase == "running" else f", {spoken(self._since.passed_s)}"
+            self._phase, self._since = run.phase, TimeLeftEstimator(share)
+        time = (
+            self._since.told(share)
+            if run.phase == "running"
+            else f", {format_duration(self._since.passed_s)}"
+        )
         metrics, marks = stage.recorder.metrics(), stage.recorder.marks
         own = ("backend", *stage.frontends) if stage.hub is not None else ()
         measured = [
@@ -98,8 +102,8 @@ class Screen(Show):
         return replace(
             scene_of(run, metrics, {name: name for name in (*own, *measured)}),
             phase=PHASES[run.phase] + time,
-            notes=(*self._words, *(Note(mark.at_s, mark.kind, mark.text) for mark in marks)),
-            progress=Progress(
+            notes=(*self._words, *(EventLine(mark.at_s, mark.kind, mark.text) for mark in marks)),
+            progress=ScenarioProgress(
                 name=stage.scenario.name,
                 claim=stage.scenario.claim,
                 duration_s=stage.scenario.duration_s,

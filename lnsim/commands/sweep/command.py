@@ -21,15 +21,15 @@ from lnsim.commands.options import (
     fail,
     refusing,
 )
-from lnsim.commands.run.execute import Where, execute
+from lnsim.commands.run.execute import RunModeOptions, execute
 from lnsim.commands.run.invocation import live_metrics, reproduce, shown
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.sweep import store, summary
-from lnsim.commands.sweep.plan import Plan, Variant, plan
+from lnsim.commands.sweep.plan import ParameterSweepPlan, ScenarioVariant, plan
 from lnsim.report.directory import write_file
 from lnsim.report.outputs import writable
 from lnsim.report.result import RunResult
-from lnsim.report.time_left import spoken
+from lnsim.report.time_left import format_duration
 from lnsim.run.runner import STOPPED
 from lnsim.scenario.library import ScenarioFile
 from lnsim.stages.target.target import check as check_target
@@ -39,10 +39,10 @@ PAGE = "sweep.html"
 SHARED = "topology.cluster.channels"  # simulated peers have these settings too
 
 
-class _Sweep(Struct, frozen=True):
-    plan: Plan
+class _ParameterSweep(Struct, frozen=True):
+    plan: ParameterSweepPlan
     directory: Path
-    where: Where
+    where: RunModeOptions
     seed: int
     run_again: Callable[[str, int], str]  # the command for one setting and seed
 
@@ -86,7 +86,7 @@ def sweep(
 
     try:
         with live_metrics(prometheus) as live:
-            where = Where.of(world, target, chain, chain_cookie, live=live)
+            where = RunModeOptions.of(world, target, chain, chain_cookie, live=live)
             planned = plan(file, vary[0], overrides)
             first = planned.variants[0].scenario
             _check_mode(planned, where)
@@ -94,7 +94,9 @@ def sweep(
             writable(directory, "--report")
             mode = where.mode_of(first) if where.target is None else f"target {where.target.node_id}"
             seed = store.begin(directory, planned, mode, first.seed if seed is None else seed, chosen_seed())
-            results = _run_all(_Sweep(planned, directory, where, seed, run_again), repeat, metric or ())
+            results = _run_all(
+                _ParameterSweep(planned, directory, where, seed, run_again), repeat, metric or ()
+            )
         found = summary.summarise(planned.path, results, metric or ())
         again = reproduce(
             "sweep", file, **options, set=set_, vary=vary, metric=metric, repeat=repeat, seed=seed
@@ -108,7 +110,7 @@ def sweep(
         raise typer.Exit(FALLS_SHORT)
 
 
-def _check_mode(planned: Plan, where: Where) -> None:
+def _check_mode(planned: ParameterSweepPlan, where: RunModeOptions) -> None:
     """Raises Refused."""
     first = planned.variants[0].scenario
     if where.target is not None:
@@ -120,7 +122,7 @@ def _check_mode(planned: Plan, where: Where) -> None:
         fail(f"{first.name}: runs in {' and '.join(first.modes)} mode only (modes)")
 
 
-def _run_all(job: _Sweep, repeat: int, metrics: Sequence[str]) -> dict[str, list[RunResult]]:
+def _run_all(job: _ParameterSweep, repeat: int, metrics: Sequence[str]) -> dict[str, list[RunResult]]:
     order = job.plan.order(repeat)
     kept = [store.finished(job.directory, variant, turn) for turn, variant in order]
     left = kept.count(None)
@@ -132,7 +134,7 @@ def _run_all(job: _Sweep, repeat: int, metrics: Sequence[str]) -> dict[str, list
     for (turn, variant), before in zip(order, kept, strict=True):
         result = before
         if result is None:
-            wait = f", about {spoken(left * fmean(run.wall_s for run in done))} left" if done else ""
+            wait = f", about {format_duration(left * fmean(run.wall_s for run in done))} left" if done else ""
             typer.echo(
                 f"run {len(done) + 1}/{len(order)}: {job.plan.path}={variant.value}, round {turn}{wait}",
                 err=True,
@@ -146,11 +148,11 @@ def _run_all(job: _Sweep, repeat: int, metrics: Sequence[str]) -> dict[str, list
     return results
 
 
-def _run_one(job: _Sweep, variant: Variant, turn: int) -> RunResult:
+def _run_one(job: _ParameterSweep, variant: ScenarioVariant, turn: int) -> RunResult:
     """All values of a round share a seed, so that they see the same traffic as far as they can."""
     seed = job.seed + turn - 1
     setting = f"{job.plan.path}={variant.value}"
-    result = execute(variant.scenario, seed, job.where, job.run_again(setting, seed), Quiet())
+    result = execute(variant.scenario, seed, job.where, job.run_again(setting, seed), QuietDisplay())
     if STOPPED in result.complaints:  # the run took the Ctrl-C, and is no sample
         raise KeyboardInterrupt
     result = replace(result, scenario=shown(variant.scenario))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from lnsim.commands.run.invocation import Source
+from lnsim.commands.run.invocation import ScenarioSource
 from lnsim.scenario.model import Scenario
 from node.errors import Refused
 from node.inputs.yaml_files import split_list
@@ -17,7 +17,7 @@ EXAMPLE = "topology.cluster.frontends=1,2,4"
 PLAIN = re.compile(r"\w[\w.-]*", re.ASCII)
 
 
-class Variant(Struct, frozen=True):
+class ScenarioVariant(Struct, frozen=True):
     """The scenario with one of the values. `folder` holds its runs."""
 
     value: str
@@ -25,11 +25,11 @@ class Variant(Struct, frozen=True):
     scenario: Scenario
 
 
-class Plan(Struct, frozen=True):
+class ParameterSweepPlan(Struct, frozen=True):
     path: str
-    variants: list[Variant]
+    variants: list[ScenarioVariant]
 
-    def order(self, repeat: int) -> list[tuple[int, Variant]]:
+    def order(self, repeat: int) -> list[tuple[int, ScenarioVariant]]:
         """Rounds, counted from 1. Each begins with another value, so that a drifting machine favours none."""
         count = len(self.variants)
         return [
@@ -39,7 +39,7 @@ class Plan(Struct, frozen=True):
         ]
 
 
-def plan(file: Path, vary: str, overrides: Sequence[str]) -> Plan:
+def plan(file: Path, vary: str, overrides: Sequence[str]) -> ParameterSweepPlan:
     """Raises Refused."""
     path, _, listed = vary.partition("=")
     values = _values(listed, vary)
@@ -49,16 +49,16 @@ def plan(file: Path, vary: str, overrides: Sequence[str]) -> Plan:
         raise Refused(f"--vary {vary}: each round has its own seed already; use --repeat and --seed")
     if any(each.partition("=")[0] == path for each in overrides):
         raise Refused(f"--vary {vary}: {path} is also given to --set; leave one out")
-    source = Source.read(file, tell=True)
+    source = ScenarioSource.read(file, tell=True)
     _check_group(path, source.load(overrides))
     are_plain = all(PLAIN.fullmatch(value) and len(value) <= MAX_LABEL_LENGTH for value in values)
-    variants: list[Variant] = []
+    variants: list[ScenarioVariant] = []
     for number, value in enumerate(values, 1):
         scenario = _varied(source, overrides, f"{path}={value}")
         if twin := next((each for each in variants if each.scenario == scenario), None):
             raise Refused(f"--vary {vary}: {twin.value} and {value} give the same scenario; leave one out")
-        variants.append(Variant(value, value if are_plain else f"value-{number}", scenario))
-    return Plan(path, variants)
+        variants.append(ScenarioVariant(value, value if are_plain else f"value-{number}", scenario))
+    return ParameterSweepPlan(path, variants)
 
 
 def _values(listed: str, vary: str) -> list[str]:
@@ -77,7 +77,7 @@ def _check_group(path: str, scenario: Scenario) -> None:
         raise Refused(f"--vary {path}: there is no group {found[1]}; known groups: {known}")
 
 
-def _varied(source: Source, overrides: Sequence[str], setting: str) -> Scenario:
+def _varied(source: ScenarioSource, overrides: Sequence[str], setting: str) -> Scenario:
     try:
         return source.load(overrides, setting)
     except Refused as error:

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.commands.sweep.plan import Plan, Variant
+from lnsim.commands.sweep.plan import ParameterSweepPlan, ScenarioVariant
 from lnsim.report import directory as reports
 from lnsim.report.result import RunResult
 from lnsim.scenario.model import Scenario
@@ -19,7 +19,7 @@ MANIFEST = "sweep.json"
 REMEDY = "name another --report directory, or delete this one to start again"
 
 
-class Manifest(Struct, frozen=True):
+class ParameterSweepManifest(Struct, frozen=True):
     """All that must be the same for runs to share a table."""
 
     vary: str
@@ -29,14 +29,14 @@ class Manifest(Struct, frozen=True):
     scenario: str  # a digest of all variants, and of the files that they name
 
 
-def begin(directory: Path, plan: Plan, mode: str, seed: int | None, fallback_seed: int) -> int:
+def begin(directory: Path, plan: ParameterSweepPlan, mode: str, seed: int | None, fallback_seed: int) -> int:
     """Start a sweep or resume it, and return its first seed. Raises Refused if the directory holds anything else."""
     file = directory / MANIFEST
     before = _read(file) if file.exists() else None
     if seed is None:
         seed = fallback_seed if before is None else before.seed
     vary = f"{plan.path}={','.join(each.value for each in plan.variants)}"
-    manifest = Manifest(vary, mode, seed, version("lnsim"), _digest(plan))
+    manifest = ParameterSweepManifest(vary, mode, seed, version("lnsim"), _digest(plan))
     if before is None:
         if taken := next((each.folder for each in plan.variants if (directory / each.folder).exists()), None):
             raise Refused(
@@ -54,18 +54,18 @@ def begin(directory: Path, plan: Plan, mode: str, seed: int | None, fallback_see
     return seed
 
 
-def finished(directory: Path, variant: Variant, turn: int) -> RunResult | None:
+def finished(directory: Path, variant: ScenarioVariant, turn: int) -> RunResult | None:
     """Raises Refused."""
     file = _place(directory, variant, turn)
     return reports.read(file) if file.exists() else None
 
 
-def keep(directory: Path, variant: Variant, turn: int, result: RunResult) -> None:
+def keep(directory: Path, variant: ScenarioVariant, turn: int, result: RunResult) -> None:
     """Raises Refused."""
     _write(reports.to_json(result), _place(directory, variant, turn))
 
 
-def _place(directory: Path, variant: Variant, turn: int) -> Path:
+def _place(directory: Path, variant: ScenarioVariant, turn: int) -> Path:
     return directory / variant.folder / str(turn) / reports.RESULT
 
 
@@ -76,14 +76,14 @@ def _write(data: bytes, file: Path) -> None:
     partial.replace(file)
 
 
-def _read(file: Path) -> Manifest:
+def _read(file: Path) -> ParameterSweepManifest:
     try:
-        return msgspec.json.decode(file.read_bytes(), type=Manifest)
+        return msgspec.json.decode(file.read_bytes(), type=ParameterSweepManifest)
     except (OSError, msgspec.DecodeError) as error:
         raise Refused(f"{file}: {error}; {REMEDY}") from error
 
 
-def _digest(plan: Plan) -> str:
+def _digest(plan: ParameterSweepPlan) -> str:
     scenarios = [_by_content(each.scenario) for each in plan.variants]
     return hashlib.sha256(msgspec.json.encode(scenarios)).hexdigest()
 

@@ -13,9 +13,9 @@ from rich.text import Text
 from lnsim.report.compare import SIGNIFICANT, check_metrics, compare
 from lnsim.report.compare_table import sign
 from lnsim.report.html import metric_name, missing_plotly, note, page
-from lnsim.report.noise import MAX_OTHERS_SHARE, MIN_RUNS, Estimate, estimate, others_share
-from lnsim.report.quantity import told, unit_of
+from lnsim.report.quantity import format_metric, unit_of
 from lnsim.report.result import RunResult
+from lnsim.report.statistics import MAX_OTHERS_SHARE, MIN_RUNS, MeanEstimate, estimate, others_share
 from lnsim.report.verdict import DIM
 from lnsim.scenario.expectation import parse
 from node.errors import Refused
@@ -33,29 +33,33 @@ LEGEND = (
 )
 
 
-class Row(Struct, frozen=True):
+class VariantRow(Struct, frozen=True):
     value: str
     runs: int
     passed: int
-    estimates: list[Estimate | None]  # by metric; None if no run has it
+    estimates: list[MeanEstimate | None]  # by metric; None if no run has it
 
 
-class Summary(Struct, frozen=True):
+class ParameterSweepSummary(Struct, frozen=True):
     name: str
     mode: str
     path: str
     metrics: list[str]
-    rows: list[Row]
+    rows: list[VariantRow]
     notes: list[str]  # caveats about the figures
     changes: list[str] = []  # of each value against the first
 
 
-def summarise(path: str, results: Mapping[str, Sequence[RunResult]], asked: Sequence[str]) -> Summary:
+def summarise(
+    path: str, results: Mapping[str, Sequence[RunResult]], asked: Sequence[str]
+) -> ParameterSweepSummary:
     """`results` are by value. Raises Refused for a metric that no run has."""
     every = [run for runs in results.values() for run in runs]
     metrics = chosen_metrics(every, asked)
     rows = [
-        Row(value, len(runs), sum(run.holds for run in runs), [_estimate(metric, runs) for metric in metrics])
+        VariantRow(
+            value, len(runs), sum(run.holds for run in runs), [_estimate(metric, runs) for metric in metrics]
+        )
         for value, runs in results.items()
     ]
     notes = [f"{value}: {note}" for value, runs in results.items() for note in _notes(runs, metrics)]
@@ -65,7 +69,9 @@ def summarise(path: str, results: Mapping[str, Sequence[RunResult]], asked: Sequ
         notes.append(
             f"Other programs used more than {MAX_OTHERS_SHARE:.0%} of the CPU: timings are unreliable."
         )
-    return Summary(every[0].name, every[0].mode, path, metrics, rows, notes, list(_changes(results, metrics)))
+    return ParameterSweepSummary(
+        every[0].name, every[0].mode, path, metrics, rows, notes, list(_changes(results, metrics))
+    )
 
 
 def _changes(results: Mapping[str, Sequence[RunResult]], metrics: Sequence[str]) -> Iterator[str]:
@@ -98,15 +104,17 @@ def chosen_metrics(runs: Sequence[RunResult], asked: Sequence[str]) -> list[str]
     return [name for name in dict.fromkeys([*USUAL, *expected]) if name in known][:MAX_METRICS]
 
 
-def cell(metric: str, found: Estimate | None) -> tuple[str, str]:
+def cell(metric: str, found: MeanEstimate | None) -> tuple[str, str]:
     """The mean, and its interval."""
     if found is None:
         return "-", ""
-    interval = "" if found.interval is None else " to ".join(told(metric, end) for end in found.interval)
-    return told(metric, found.mean), interval
+    interval = (
+        "" if found.interval is None else " to ".join(format_metric(metric, end) for end in found.interval)
+    )
+    return format_metric(metric, found.mean), interval
 
 
-def render(summary: Summary) -> RenderableType:
+def render(summary: ParameterSweepSummary) -> RenderableType:
     table = Table(box=None, pad_edge=False, header_style=DIM, collapse_padding=True)
     table.add_column(summary.path.rpartition(".")[2], overflow="fold")
     for name in ("passed", *summary.metrics):
@@ -127,7 +135,7 @@ def _stacked(interval: str) -> str:
     return "\n[" + interval.replace(" to ", ",\n") + "]" if interval else ""
 
 
-def _estimate(metric: str, runs: Sequence[RunResult]) -> Estimate | None:
+def _estimate(metric: str, runs: Sequence[RunResult]) -> MeanEstimate | None:
     values = [value for run in runs if (value := run.figure(metric)) is not None]
     return estimate(metric, values) if values else None
 
@@ -144,7 +152,7 @@ def _notes(runs: Sequence[RunResult], metrics: Sequence[str]) -> Iterator[str]:
             yield f"only {having} of {len(runs)} runs have {metric}"
 
 
-def render_page(summary: Summary, command: str) -> str:
+def render_page(summary: ParameterSweepSummary, command: str) -> str:
     """The table, and each metric plotted against the values with error bars."""
     head = "".join(f"<th>{metric_name(name)}</th>" for name in summary.metrics)
     rows = "".join(_row(summary, row) for row in summary.rows)
@@ -162,7 +170,7 @@ def render_page(summary: Summary, command: str) -> str:
     return page(f"{summary.name}: {summary.path}", body)
 
 
-def _row(summary: Summary, row: Row) -> str:
+def _row(summary: ParameterSweepSummary, row: VariantRow) -> str:
     cells = "".join(
         f'<td>{escape(mean)}<div class="eyebrow">{escape(interval)}</div></td>'
         for mean, interval in map(cell, summary.metrics, row.estimates)
@@ -171,7 +179,7 @@ def _row(summary: Summary, row: Row) -> str:
     return f'<tr><td>{escape(row.value)}</td><td class="{kind}">{row.passed}/{row.runs}</td>{cells}</tr>'
 
 
-def _plot(summary: Summary, number: int) -> str:
+def _plot(summary: ParameterSweepSummary, number: int) -> str:
     metric = summary.metrics[number]
     points = [
         {

@@ -15,7 +15,7 @@ from rich.console import Console
 from rich.live import Live
 from rich.terminal_theme import TerminalTheme
 
-from lnsim.commands.view.scene import Scene
+from lnsim.commands.view.scene import ViewSnapshot
 from lnsim.commands.view.view import render
 
 FRAME_S = 0.2
@@ -25,7 +25,7 @@ PICTURE_THEME = TerminalTheme(
     (38, 43, 53), (184, 192, 204), [(59, 66, 82)] * 8, [(76, 86, 106)] * 8
 )  # only the background matters: every cell has a colour of its own
 
-GetScene = Callable[[], Scene]
+GetScene = Callable[[], ViewSnapshot]
 Press = Callable[[str], None]
 
 

@@ -8,15 +8,15 @@ from rich.text import Text
 
 from lnsim.commands.view import style
 from lnsim.commands.view.scene import (
+    BreachState,
+    EventLine,
     FrontendState,
-    Health,
-    Note,
     PeerState,
+    ProcessHealth,
     ProcessState,
-    Progress,
-    Scene,
-    Theft,
+    ScenarioProgress,
     TorState,
+    ViewSnapshot,
 )
 
 BLOCKS = " ▁▂▃▄▅▆▇█"
@@ -73,7 +73,7 @@ def sparkline(values: Sequence[float], width: int, height: int) -> list[Text]:
     return rows
 
 
-def processes(scene: Scene, width: int) -> list[Text]:
+def processes(scene: ViewSnapshot, width: int) -> list[Text]:
     """CPU and memory of each; messages a second where it is a frontend."""
     frontends = {frontend.name: frontend for frontend in scene.frontends}
     lines = [_process(row, frontends.get(row.name), scene.commits_per_s, width) for row in scene.processes]
@@ -89,8 +89,8 @@ def processes(scene: Scene, width: int) -> list[Text]:
 
 def _process(row: ProcessState, frontend: FrontendState | None, commits_per_s: float, width: int) -> Text:
     name = Text(f"{row.name:<8}", style.HEALTH[row.health])
-    if row.health is not Health.UP:
-        words = "starting …" if row.health is Health.STARTING else "killed, restarting …"
+    if row.health is not ProcessHealth.UP:
+        words = "starting …" if row.health is ProcessHealth.STARTING else "killed, restarting …"
         return Text.assemble(name, (words, style.HEALTH[row.health]))
     size = max(4, width - 34)
     share = bar(row.cpu_share, size, style.WARM if row.cpu_share > 0.8 else style.HUB, style.FRAME)
@@ -105,7 +105,7 @@ def _process(row: ProcessState, frontend: FrontendState | None, commits_per_s: f
     return Text.assemble(name, *usage, traffic)
 
 
-def payments(scene: Scene, width: int, height: int) -> list[Text]:
+def payments(scene: ViewSnapshot, width: int, height: int) -> list[Text]:
     """The sparkline between what a person asks first and the counts."""
     state = scene.payments
     first = Text.assemble(
@@ -124,7 +124,7 @@ def payments(scene: Scene, width: int, height: int) -> list[Text]:
     return [first, *sparkline(state.per_s, width, max(1, height - 1 - len(counts))), *counts]
 
 
-def expected(progress: Progress, width: int) -> list[Text]:
+def expected(progress: ScenarioProgress, width: int) -> list[Text]:
     """Each expectation with where it stands now; many can only be told at the end."""
     lines = []
     for each in progress.standings:
@@ -135,7 +135,7 @@ def expected(progress: Progress, width: int) -> list[Text]:
     return lines or [Text("only the invariants", style.DIM)]
 
 
-def channels(scene: Scene, width: int, height: int) -> list[Text]:
+def channels(scene: ViewSnapshot, width: int, height: int) -> list[Text]:
     """Who holds how much of each channel: the hub from the left, the peer from the right."""
     rows = [
         _stolen(scene.theft, scene.now_s, width)
@@ -166,7 +166,7 @@ def _channel(peer: PeerState, index: int, width: int) -> Text:
     return line.append(f" {_sat(peer.peer_msat):<6}", style.peer(index) if peer.usable else style.DIM)
 
 
-def _stolen(theft: Theft, now_s: float, width: int) -> Text:
+def _stolen(theft: BreachState, now_s: float, width: int) -> Text:
     """What the old state would give the thief; then the penalty runs over all of it."""
     name = Text(f"{theft.thief:<8}", style.BAD)
     size = max(6, width - 26)
@@ -184,7 +184,7 @@ def _sat(amount_msat: int) -> str:
     return f"{sat / 1e6:.2f}M" if sat >= 1e6 else f"{sat / 1e3:.0f}k"
 
 
-def notes(scene: Scene, width: int, height: int) -> list[Text]:
+def notes(scene: ViewSnapshot, width: int, height: int) -> list[Text]:
     """The newest at the bottom; failures for the same reason, close to each other, are one."""
     marks = {"good": "✓", "bad": "✗", "info": "·", "fault": "▼"}
     return [
@@ -200,13 +200,13 @@ def notes(scene: Scene, width: int, height: int) -> list[Text]:
     ]
 
 
-def _words(note: Note, width: int) -> str:
+def _words(note: EventLine, width: int) -> str:
     words = note.words()
     return words if len(words) <= width else note.short_words()
 
 
-def _folded(notes: Sequence[Note]) -> list[Note]:
-    lines: list[Note] = []
+def _folded(notes: Sequence[EventLine]) -> list[EventLine]:
+    lines: list[EventLine] = []
     places: dict[str, int] = {}  # of the line that failures are added to, by their reason
     for note in notes:
         place = places.get(note.text) if note.failed else None
@@ -221,7 +221,7 @@ def _folded(notes: Sequence[Note]) -> list[Note]:
 
 def onion(tor: TorState, *, short: bool) -> Text:
     """One line: its tor, its descriptor, its targets, its clients; the figures alone where it is to be short."""
-    if tor.health is Health.STARTING:
+    if tor.health is ProcessHealth.STARTING:
         return Text("building a private Tor network …", style.DIM)
     line = Text(f"{tor.bootstrapped}%", style.GOOD if tor.bootstrapped == FULL else style.BAD)
     line.append("" if short else " bootstrapped", style.DIM)
@@ -234,7 +234,7 @@ def onion(tor: TorState, *, short: bool) -> Text:
 
 
 def _descriptor(tor: TorState) -> Text:
-    if tor.health is Health.DOWN:
+    if tor.health is ProcessHealth.DOWN:
         return Text("  restarting …", style.BAD)
     if tor.published_ago_s is None:
         return Text("  not published", style.WARM)

@@ -5,15 +5,15 @@ from enum import Enum
 
 from msgspec import Struct
 
-from lnsim.metrics.recorder import Mark
-from lnsim.run.judge import Standing
-from lnsim.run.runner import Run
+from lnsim.metrics.recorder import TimelineMark
+from lnsim.run.expectations import ExpectationStatus
+from lnsim.run.runner import ScenarioRun
 from lnsim.scenario.workloads import BACKEND
 
 PULSE_S = 1.6  # how long a payment is drawn, much longer than it takes
 
 
-class Health(Enum):
+class ProcessHealth(Enum):
     STARTING = "starting"
     UP = "up"
     DOWN = "down"
@@ -21,7 +21,7 @@ class Health(Enum):
 
 class FrontendState(Struct, frozen=True, kw_only=True):
     name: str
-    health: Health = Health.UP
+    health: ProcessHealth = ProcessHealth.UP
     sessions: int = 0
     in_per_s: float = 0.0
     out_per_s: float = 0.0
@@ -31,7 +31,7 @@ class ProcessState(Struct, frozen=True, kw_only=True):
     """One process, or several drawn as one."""
 
     name: str
-    health: Health = Health.UP
+    health: ProcessHealth = ProcessHealth.UP
     cpu_share: float = 0.0  # of one core
     rss_mb: float | None = None  # None: it is not measured, as in a world
 
@@ -39,7 +39,7 @@ class ProcessState(Struct, frozen=True, kw_only=True):
 class TorState(Struct, frozen=True, kw_only=True):
     """The onion service in front of the frontends, and the tor that serves it."""
 
-    health: Health = Health.STARTING
+    health: ProcessHealth = ProcessHealth.STARTING
     address: str = ""  # ADDRESS.onion:PORT
     bootstrapped: int = 0  # percent
     published_ago_s: float | None = None  # None: not since tor was started
@@ -59,7 +59,7 @@ class PeerState(Struct, frozen=True, kw_only=True):
     by_onion: bool = False
 
 
-class Pulse(Struct, frozen=True):
+class PaymentAnimation(Struct, frozen=True):
     """A payment that moves across the diagram, between two named nodes."""
 
     payer: str
@@ -68,7 +68,7 @@ class Pulse(Struct, frozen=True):
     settled: bool
 
 
-class Theft(Struct, frozen=True, kw_only=True):
+class BreachState(Struct, frozen=True, kw_only=True):
     """A peer that published a revoked commitment, and the penalty that the node took."""
 
     thief: str
@@ -95,7 +95,7 @@ class PaymentsState(Struct, frozen=True, kw_only=True):
         return self.per_s[-1] if self.per_s else 0.0
 
 
-class Note(Struct, frozen=True):
+class EventLine(Struct, frozen=True):
     """A line of the event log. `kind` is a MarkKind. For failed payments, the text is their common reason."""
 
     at_s: float | None  # None: before or after the scenario's own time
@@ -112,18 +112,18 @@ class Note(Struct, frozen=True):
         return f"{self.failed} failed: {self.text}" if self.failed else self.text
 
 
-class Progress(Struct, frozen=True, kw_only=True):
+class ScenarioProgress(Struct, frozen=True, kw_only=True):
     """A scenario's progress, shown in place of the demo's diagram and channels."""
 
     name: str
     claim: str
     duration_s: float
-    marks: tuple[Mark, ...] = ()
-    standings: tuple[Standing, ...] = ()
+    marks: tuple[TimelineMark, ...] = ()
+    standings: tuple[ExpectationStatus, ...] = ()
     crowds: dict[str, float] = {}  # light peers that are connected, by group
 
 
-class Scene(Struct, frozen=True, kw_only=True):
+class ViewSnapshot(Struct, frozen=True, kw_only=True):
     seed: int
     now_s: float = 0.0  # since the start
     phase: str = "starting"
@@ -133,18 +133,18 @@ class Scene(Struct, frozen=True, kw_only=True):
     frontends: tuple[FrontendState, ...] = ()
     processes: tuple[ProcessState, ...] = ()
     peers: tuple[PeerState, ...] = ()
-    pulses: tuple[Pulse, ...] = ()
+    pulses: tuple[PaymentAnimation, ...] = ()
     payments: PaymentsState = PaymentsState()
-    notes: tuple[Note, ...] = ()
+    notes: tuple[EventLine, ...] = ()
     peer_address: str = ""  # NODE_ID@HOST:PORT for a peer of one's own
     chain_url: str = ""
     tor: TorState | None = None
-    theft: Theft | None = None
-    progress: Progress | None = None  # None: a demo
+    theft: BreachState | None = None
+    progress: ScenarioProgress | None = None  # None: a demo
     page_url: str = ""  # of the node's web page
 
 
-def scene_of(run: Run, metrics: Mapping[str, float], rows: Mapping[str, str]) -> Scene:
+def scene_of(run: ScenarioRun, metrics: Mapping[str, float], rows: Mapping[str, str]) -> ViewSnapshot:
     """What the stage has sampled so far. `rows`: labels of the processes that are shown, by their names."""
 
     def last(name: str) -> float:
@@ -153,14 +153,14 @@ def scene_of(run: Run, metrics: Mapping[str, float], rows: Mapping[str, str]) ->
     def count(figure: str) -> int:
         return int(metrics.get(f"payments.{figure}", 0))
 
-    def health(name: str) -> Health:
+    def health(name: str) -> ProcessHealth:
         if run.phase == "starting":
-            return Health.UP if last(f"{name}.rss_mb") else Health.STARTING
+            return ProcessHealth.UP if last(f"{name}.rss_mb") else ProcessHealth.STARTING
         may_be_killed = name in (BACKEND, *run.stage.frontends) and run.phase not in ("stopping", "done")
-        return Health.DOWN if may_be_killed and not run.stage.is_up(name) else Health.UP
+        return ProcessHealth.DOWN if may_be_killed and not run.stage.is_up(name) else ProcessHealth.UP
 
     rates = run.context and run.context.rates
-    return Scene(
+    return ViewSnapshot(
         seed=run.stage.seed,
         now_s=run.now_s,
         phase=run.phase,

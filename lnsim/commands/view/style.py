@@ -2,7 +2,7 @@
 
 from rich.style import Style
 
-from lnsim.commands.view.scene import Health
+from lnsim.commands.view.scene import ProcessHealth
 
 TEXT = Style.parse("#b8c0cc")
 STRONG = Style.parse("bold #d8dee9")
@@ -17,7 +17,7 @@ HUB_STRONG = Style.parse("bold #88c0d0")
 ONION = Style.parse("#b48ead")
 ONION_STRONG = Style.parse("bold #b48ead")
 CHAIN = Style.parse("#d08770")
-HEALTH = {Health.UP: TEXT, Health.STARTING: DIM, Health.DOWN: BAD}
+HEALTH = {ProcessHealth.UP: TEXT, ProcessHealth.STARTING: DIM, ProcessHealth.DOWN: BAD}
 NOTES = {"good": GOOD, "bad": BAD, "info": DIM, "fault": BAD}
 
 _PEERS = ("#81a1c1", "#b48ead", "#8fbcbb", "#d9b779", "#a3be8c", "#c99a8d")

@@ -7,7 +7,14 @@ from rich.style import Style
 from rich.text import Text
 
 from lnsim.commands.view import style
-from lnsim.commands.view.scene import PULSE_S, FrontendState, Health, Pulse, Scene, Theft
+from lnsim.commands.view.scene import (
+    PULSE_S,
+    BreachState,
+    FrontendState,
+    PaymentAnimation,
+    ProcessHealth,
+    ViewSnapshot,
+)
 from lnsim.scenario.workloads import HUB
 
 TAIL = 7  # points of a curve that glow behind a payment
@@ -24,7 +31,7 @@ DOTS = ((0x01, 0x08), (0x02, 0x10), (0x04, 0x20), (0x40, 0x80))
 Point = tuple[float, float]  # in cells, from the upper left corner
 
 
-class Canvas:
+class TerminalCanvas:
     """Terminal cells with text, or with curves in braille dots. Later drawing covers earlier; text covers dots."""
 
     def __init__(self, width: int, height: int) -> None:
@@ -82,7 +89,7 @@ def s_curve(begin: Point, end: Point) -> list[Point]:
     return points
 
 
-class Places(Struct, frozen=True):
+class DiagramLayout(Struct, frozen=True):
     """The positions of all elements, for one size of the diagram."""
 
     peers: dict[str, int]  # rows
@@ -95,8 +102,8 @@ class Places(Struct, frozen=True):
     onion: tuple[int, int] | None  # left edge and middle row of tor, where there is one
 
 
-def topology(scene: Scene, width: int, height: int) -> Iterator[Text]:
-    canvas = Canvas(width, height)
+def topology(scene: ViewSnapshot, width: int, height: int) -> Iterator[Text]:
+    canvas = TerminalCanvas(width, height)
     places = _places(scene, width, height)
     lines = _lines(scene, places)
     for index, peer in enumerate(scene.peers):
@@ -118,14 +125,14 @@ def topology(scene: Scene, width: int, height: int) -> Iterator[Text]:
     return canvas.lines()
 
 
-def _places(scene: Scene, width: int, height: int) -> Places:
+def _places(scene: ViewSnapshot, width: int, height: int) -> DiagramLayout:
     names = [peer.name for peer in scene.peers]
     peer_edge = max((len(name) for name in names), default=4) + 4
     chain_x = width - CHAIN_WIDTH - 1
     free = chain_x - peer_edge - FRONTEND_WIDTH - BACKEND_WIDTH  # for three gaps, the first the widest
     frontend_x = peer_edge + free * 48 // 100
     backend_x = frontend_x + FRONTEND_WIDTH + free * 30 // 100
-    return Places(
+    return DiagramLayout(
         peers=_spread(names, height),
         frontends=_spread([frontend.name for frontend in scene.frontends], height),
         peer_edge=peer_edge,
@@ -137,7 +144,7 @@ def _places(scene: Scene, width: int, height: int) -> Places:
     )
 
 
-def _onion(scene: Scene, height: int, left: int, right: int) -> tuple[int, int] | None:
+def _onion(scene: ViewSnapshot, height: int, left: int, right: int) -> tuple[int, int] | None:
     """Half-way between peers and frontends."""
     if scene.tor is None:
         return None
@@ -149,16 +156,16 @@ def _spread(names: list[str], height: int) -> dict[str, int]:
     return {name: int((number + 0.5) * height / len(names)) for number, name in enumerate(names)}
 
 
-def _lines(scene: Scene, places: Places) -> dict[str, list[Point]]:
+def _lines(scene: ViewSnapshot, places: DiagramLayout) -> dict[str, list[Point]]:
     """A curve for every session and every link that is up, from left to right."""
     lines = {}
-    up = {frontend.name for frontend in scene.frontends if frontend.health is Health.UP}
+    up = {frontend.name for frontend in scene.frontends if frontend.health is ProcessHealth.UP}
     for peer in scene.peers:
         if peer.frontend in up:
             begin = (places.peer_edge - 0.5, places.peers[peer.name] + 0.4)
             end = (places.frontend_x - 0.5, places.frontends[peer.frontend] + 0.4)
             lines[peer.name] = _session(begin, end, places.onion if peer.by_onion else None)
-    for name in up if _backend(scene) is Health.UP else ():
+    for name in up if _backend(scene) is ProcessHealth.UP else ():
         begin = (places.frontend_x + FRONTEND_WIDTH, places.frontends[name] + 0.4)
         lines[name] = s_curve(begin, (places.backend_x - 0.5, places.middle + 0.4))
     return lines
@@ -172,12 +179,12 @@ def _session(begin: Point, end: Point, onion: tuple[int, int] | None) -> list[Po
     return inward + s_curve((x + ONION_WIDTH, y + 0.4), end)
 
 
-def _draw_onion(canvas: Canvas, scene: Scene, places: Places) -> None:
+def _draw_onion(canvas: TerminalCanvas, scene: ViewSnapshot, places: DiagramLayout) -> None:
     tor = scene.tor
     if tor is None or places.onion is None:
         return
     x, y = places.onion
-    up = tor.health is Health.UP
+    up = tor.health is ProcessHealth.UP
     colour = style.ONION if up else style.HEALTH[tor.health]
     if canvas.height > BOX_ROWS + 1:
         words = f"{tor.circuits} circ" if up else "down" if tor.address else "…"
@@ -188,7 +195,9 @@ def _draw_onion(canvas: Canvas, scene: Scene, places: Places) -> None:
         canvas.text(x, y, f"[{'tor':^{ONION_WIDTH - 2}}]", colour)
 
 
-def _draw_pulse(canvas: Canvas, scene: Scene, lines: dict[str, list[Point]], pulse: Pulse) -> None:
+def _draw_pulse(
+    canvas: TerminalCanvas, scene: ViewSnapshot, lines: dict[str, list[Point]], pulse: PaymentAnimation
+) -> None:
     """A comet from payer to payee; one that failed never gets further than the backend."""
     frontend_of = {peer.name: peer.frontend for peer in scene.peers}
     road = _half(lines, frontend_of, pulse.payer)
@@ -202,7 +211,7 @@ def _draw_pulse(canvas: Canvas, scene: Scene, lines: dict[str, list[Point]], pul
     _comet(canvas, road, head, colour, style.STRONG if pulse.settled else style.BAD)
 
 
-def _comet(canvas: Canvas, road: list[Point], head: int, tail: Style, strong: Style) -> None:
+def _comet(canvas: TerminalCanvas, road: list[Point], head: int, tail: Style, strong: Style) -> None:
     for place in range(max(0, head - TAIL), min(head + 1, len(road))):
         canvas.dot(road[place], tail)
     if 0 <= head < len(road):
@@ -210,7 +219,9 @@ def _comet(canvas: Canvas, road: list[Point], head: int, tail: Style, strong: St
         canvas.text(int(x), int(y), "●", strong)
 
 
-def _draw_theft(canvas: Canvas, scene: Scene, theft: Theft, places: Places) -> None:
+def _draw_theft(
+    canvas: TerminalCanvas, scene: ViewSnapshot, theft: BreachState, places: DiagramLayout
+) -> None:
     """The thief goes straight to the chain, past everybody; the penalty brings all of it to the backend."""
     chain = (places.chain_x + CHAIN_WIDTH / 2, places.middle + 0.4)
     thief = (places.peer_edge - 0.5, places.peers[theft.thief] + 0.4)
@@ -231,7 +242,7 @@ def _half(lines: dict[str, list[Point]], frontend_of: dict[str, str | None], nam
     return lines.get(name, []) + lines.get(frontend_of.get(name) or "", [])
 
 
-def _draw_nodes(canvas: Canvas, scene: Scene, places: Places) -> None:
+def _draw_nodes(canvas: TerminalCanvas, scene: ViewSnapshot, places: DiagramLayout) -> None:
     for index, peer in enumerate(scene.peers):
         connected = peer.frontend is not None
         colour = style.peer(index) if connected else style.DIM
@@ -243,7 +254,7 @@ def _draw_nodes(canvas: Canvas, scene: Scene, places: Places) -> None:
         _draw_frontend(canvas, frontend, places, canvas.height)
     x, y = places.backend_x, places.middle
     health = _backend(scene)
-    up = health is Health.UP
+    up = health is ProcessHealth.UP
     colour, strong = (style.HUB, style.HUB_STRONG) if up else (style.HEALTH[health],) * 2
     if canvas.height > BOX_ROWS + 1:
         state = (f"↯ {scene.payments.latest_per_s:.0f}/s", style.TEXT) if up else (health.value, colour)
@@ -256,13 +267,15 @@ def _draw_nodes(canvas: Canvas, scene: Scene, places: Places) -> None:
         canvas.text(places.chain_x, y, f"[▣ {scene.height}]".center(CHAIN_WIDTH), style.CHAIN)
 
 
-def _backend(scene: Scene) -> Health:
-    return next((row.health for row in scene.processes if row.name == "backend"), Health.STARTING)
+def _backend(scene: ViewSnapshot) -> ProcessHealth:
+    return next((row.health for row in scene.processes if row.name == "backend"), ProcessHealth.STARTING)
 
 
-def _draw_frontend(canvas: Canvas, frontend: FrontendState, places: Places, height: int) -> None:
+def _draw_frontend(
+    canvas: TerminalCanvas, frontend: FrontendState, places: DiagramLayout, height: int
+) -> None:
     x, y = places.frontend_x, places.frontends[frontend.name]
-    up = frontend.health is Health.UP
+    up = frontend.health is ProcessHealth.UP
     label = (
         f"{frontend.name} {'•' * min(frontend.sessions, MAX_DOTS) or 'idle' if up else frontend.health.value}"
     )

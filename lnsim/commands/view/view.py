@@ -3,7 +3,7 @@
 from rich.text import Text
 
 from lnsim.commands.view import panels, style
-from lnsim.commands.view.scene import Progress, Scene
+from lnsim.commands.view.scene import ScenarioProgress, ViewSnapshot
 from lnsim.commands.view.topology import topology
 
 MIN_DEMO_SIZE, MIN_RUN_SIZE = (80, 24), (70, 20)
@@ -19,7 +19,7 @@ ROOMY = 28  # rows from which the onion address has a line to itself
 SPINNER = "◐◓◑◒"
 
 
-def render(scene: Scene, width: int, height: int) -> Text:
+def render(scene: ViewSnapshot, width: int, height: int) -> Text:
     """A whole screen. On a terminal that is too small it says so instead."""
     progress = scene.progress
     min_width, min_height = MIN_DEMO_SIZE if progress is None else MIN_RUN_SIZE
@@ -48,7 +48,7 @@ def render(scene: Scene, width: int, height: int) -> Text:
     return Text("\n").join([*head, *middle, *bottom, *footer])
 
 
-def _progress(scene: Scene, progress: Progress, width: int) -> list[Text]:
+def _progress(scene: ViewSnapshot, progress: ScenarioProgress, width: int) -> list[Text]:
     """What a scenario claims, how far it is, and above that where what happened."""
     duration_s, room = progress.duration_s, width - 2
     header = Text.assemble(
@@ -70,11 +70,11 @@ def _progress(scene: Scene, progress: Progress, width: int) -> list[Text]:
     ]
 
 
-def _spinner(scene: Scene) -> str:
+def _spinner(scene: ViewSnapshot) -> str:
     return "‖" if scene.paused else SPINNER[int(scene.now_s * 4) % len(SPINNER)]
 
 
-def _rows(scene: Scene, free: int) -> tuple[int, int, int]:
+def _rows(scene: ViewSnapshot, free: int) -> tuple[int, int, int]:
     """Heights of the upper panels, the lower panels and the picture above them."""
     upper = max(MIN_PANEL_ROWS, len(scene.processes) + 2)
     lower = max(MIN_PANEL_ROWS, len(scene.peers) + 2)
@@ -86,7 +86,7 @@ def _rows(scene: Scene, free: int) -> tuple[int, int, int]:
     return upper, lower, free - upper - lower
 
 
-def _header(scene: Scene, width: int) -> Text:
+def _header(scene: ViewSnapshot, width: int) -> Text:
     phase = "paused" if scene.paused else scene.phase
     left = Text.assemble(
         (" ↯ lnsim demo ", style.HUB_STRONG),
@@ -102,7 +102,7 @@ def _header(scene: Scene, width: int) -> Text:
     return panels.fit(left, width - right.cell_len).append_text(right)
 
 
-def _keys(scene: Scene, keys: tuple[tuple[str, str], ...], gap: str) -> Text:
+def _keys(scene: ViewSnapshot, keys: tuple[tuple[str, str], ...], gap: str) -> Text:
     text = Text()
     for key, meaning in keys:
         does = "resume" if scene.paused and meaning == "pause" else meaning
@@ -110,7 +110,7 @@ def _keys(scene: Scene, keys: tuple[tuple[str, str], ...], gap: str) -> Text:
     return text
 
 
-def _onion(scene: Scene, width: int, height: int) -> list[Text]:
+def _onion(scene: ViewSnapshot, width: int, height: int) -> list[Text]:
     """How the onion service is, and its address."""
     tor = scene.tor
     if tor is None:
@@ -122,11 +122,11 @@ def _onion(scene: Scene, width: int, height: int) -> list[Text]:
     return [panels.fit(line, width), panels.fit(address, width)]
 
 
-def _page(scene: Scene) -> list[Text]:
+def _page(scene: ViewSnapshot) -> list[Text]:
     return [Text.assemble((" web page ", style.DIM), (scene.page_url, style.TEXT))] if scene.page_url else []
 
 
-def _footer(scene: Scene, width: int) -> list[Text]:
+def _footer(scene: ViewSnapshot, width: int) -> list[Text]:
     """How to connect a peer of one's own."""
     if not scene.peer_address:
         return [Text(), Text(" starting chain, backend, frontends and peers …", style.DIM)]

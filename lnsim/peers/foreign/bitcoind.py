@@ -6,17 +6,17 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from lnsim.peers.foreign.driver import BitcoindAt
-from lnsim.process.api_client import CallFailed, ChainRpc
+from lnsim.peers.foreign.driver import BitcoindAccess
+from lnsim.process.api_client import CallFailed, ChainRpcClient
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import Program, Supervisor
+from lnsim.process.process import ExternalProgram, Supervisor
 
 START_S = 60.0
 WORK_QUEUE = 1_024  # each block makes every node of a run call at once, and not all implementations retry
 MINER = "miner"  # the wallet that blocks pay
 
 
-class Bitcoind:
+class BitcoindProcess:
     """`start` it; `close` it once its process is stopped."""
 
     def __init__(self, path: str, *, txindex: bool = True) -> None:
@@ -28,7 +28,7 @@ class Bitcoind:
     async def start(self, supervisor: Supervisor, directory: Path, blocks: int) -> dict[str, Any]:
         """So many blocks that pay the miner; the ready line that `lnsim chain` would have. Raises ProcessFailed, CallFailed."""
         rpc, zmq_blocks, zmq_transactions = (port.number for port in self._ports)
-        at = BitcoindAt(
+        at = BitcoindAccess(
             port=rpc,
             user="lnsim",
             password=secrets.token_hex(16),
@@ -45,8 +45,8 @@ class Bitcoind:
             return True
 
         argv = command(self._path, directory, at, txindex=self._txindex)
-        child = Program("chain", argv, directory.parent, answers, START_S)
-        await supervisor.look_after(child)
+        child = ExternalProgram("chain", argv, directory.parent, answers, START_S)
+        await supervisor.supervise(child)
         await at.wallet(None).call("createwallet", MINER)
         address = await at.wallet(MINER).call("getnewaddress")
         await at.wallet(None).call("generatetoaddress", blocks, address)
@@ -73,12 +73,12 @@ def cli_for(bitcoind: str | None) -> str:
     return str(Path(sysconfig.get_path("scripts")) / "lnsim-bitcoin-cli")
 
 
-async def version(chain: ChainRpc) -> str:
+async def version(chain: ChainRpcClient) -> str:
     """As it tells its peers."""
     return str((await chain.call("getnetworkinfo"))["subversion"]).strip("/")
 
 
-def command(path: str, directory: Path, at: BitcoindAt, *, txindex: bool = True) -> Sequence[str]:
+def command(path: str, directory: Path, at: BitcoindAccess, *, txindex: bool = True) -> Sequence[str]:
     """Wallets make addresses that channels can be funded from: Bitcoin Knots would make others by itself."""
     return [
         path,

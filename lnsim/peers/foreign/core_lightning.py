@@ -11,17 +11,17 @@ from lnsim.peers.foreign.driver import (
     CALL_S,
     MAX_FEE_MSAT,
     PAYMENT_S,
-    BitcoindAt,
-    Driver,
+    BitcoindAccess,
+    GraphEdge,
     Json,
-    KnownEdge,
-    Payment,
+    NodeDriver,
     PaymentFailed,
     PeerChannel,
-    Sent,
+    SentPayment,
+    SettledPayment,
     parse_scid,
 )
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.ports import LOOPBACK
 
 MAX_ANSWER_BYTES = 1 << 24  # a graph in one JSON text
@@ -30,11 +30,11 @@ STATUS = {"complete": "settled", "failed": "failed"}
 NORMAL = "CHANNELD_NORMAL"
 
 
-class CoreLightning(Driver):
+class CoreLightningDriver(NodeDriver):
     program = "lightningd"
     start_s = 270.0  # it starts two processes for a block
 
-    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAt) -> None:
+    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess) -> None:
         super().__init__(path, name, directory, bitcoind)
         self._labels = count(1)
 
@@ -76,7 +76,7 @@ class CoreLightning(Driver):
             finally:
                 writer.close()
         except (OSError, EOFError, TimeoutError) as error:
-            raise Unreachable(f"{self.name}: {method}: {error or type(error).__name__}") from error
+            raise CallUnanswered(f"{self.name}: {method}: {error or type(error).__name__}") from error
         if "error" in answer:
             raise CallFailed(f"{self.name}: {method}: {answer['error'].get('message', answer['error'])}")
         result: Json = answer["result"]
@@ -135,7 +135,7 @@ class CoreLightning(Driver):
         )
         return str(made["bolt11"])
 
-    async def pay(self, bolt11: str) -> Payment:
+    async def pay(self, bolt11: str) -> SettledPayment:
         return await self._paid("pay", bolt11=bolt11, retry_for=PAYMENT_S, maxfee=MAX_FEE_MSAT)
 
     async def offer(self, amount_msat: int, description: str, first_node_id: str = "") -> str:
@@ -144,27 +144,27 @@ class CoreLightning(Driver):
         made = await self.call("offer", amount=f"{amount_msat}msat", description=description, **hidden)
         return str(made["bolt12"])
 
-    async def pay_offer(self, offer: str, amount_msat: int) -> Payment:
+    async def pay_offer(self, offer: str, amount_msat: int) -> SettledPayment:
         terms = {"retry_for": PAYMENT_S, "maxfee": MAX_FEE_MSAT}
         return await self._paid("xpay", invstring=offer, amount_msat=amount_msat, **terms)
 
-    async def keysend(self, node_id: str, amount_msat: int) -> Payment:
+    async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
         return await self._paid("xkeysend", destination=node_id, amount_msat=amount_msat, retry_for=PAYMENT_S)
 
-    async def _paid(self, method: str, **params: object) -> Payment:
+    async def _paid(self, method: str, **params: object) -> SettledPayment:
         try:
             paid = await self.call(method, **params)
-        except Unreachable:
+        except CallUnanswered:
             raise
         except CallFailed as failed:
             raise PaymentFailed(str(failed), []) from failed
         preimage = paid["payment_preimage"]
         payment_hash = sha256(bytes.fromhex(preimage)).hexdigest()
-        return Payment(payment_hash, preimage, paid["amount_sent_msat"] - paid["amount_msat"])
+        return SettledPayment(payment_hash, preimage, paid["amount_sent_msat"] - paid["amount_msat"])
 
-    async def sent(self) -> list[Sent]:
+    async def sent(self) -> list[SentPayment]:
         return [
-            Sent(
+            SentPayment(
                 payment_hash=found["payment_hash"],
                 destination=found.get("destination", ""),
                 amount_msat=found.get("amount_msat", 0),
@@ -181,14 +181,14 @@ class CoreLightning(Driver):
         """Whose node_announcement it has."""
         return [node["nodeid"] for node in (await self.call("listnodes"))["nodes"] if "alias" in node]
 
-    async def edges(self) -> list[KnownEdge]:
+    async def edges(self) -> list[GraphEdge]:
         """It tells each direction by itself."""
-        known: dict[str, KnownEdge] = {}
+        known: dict[str, GraphEdge] = {}
         for found in (await self.call("listchannels"))["channels"]:
             ends = min(found["source"], found["destination"]), max(found["source"], found["destination"])
             from_first = found["source"] == ends[0]
-            before = known.get(found["short_channel_id"], KnownEdge(ends, (False, False))).updates
-            known[found["short_channel_id"]] = KnownEdge(
+            before = known.get(found["short_channel_id"], GraphEdge(ends, (False, False))).updates
+            known[found["short_channel_id"]] = GraphEdge(
                 ends, (before[0] or from_first, before[1] or not from_first)
             )
         return list(known.values())

@@ -11,9 +11,9 @@ import aiohttp
 from msgspec import Struct
 
 from lnsim.chain.model import COIN
-from lnsim.process.api_client import CallFailed, ChainRpc
+from lnsim.process.api_client import CallFailed, ChainRpcClient
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import Child
+from lnsim.process.process import ChildProcess
 from node.errors import Refused
 
 COINS = 10  # of a wallet, so that several channels can be funded from confirmed ones
@@ -27,7 +27,7 @@ MAX_FEE_MSAT = 1_000_000
 Json = dict[str, Any]
 
 
-class BitcoindAt(Struct, frozen=True, kw_only=True):
+class BitcoindAccess(Struct, frozen=True, kw_only=True):
     """The addresses and credentials of the run's bitcoind, real or embedded."""
 
     host: str = LOOPBACK
@@ -38,8 +38,8 @@ class BitcoindAt(Struct, frozen=True, kw_only=True):
     zmq_transactions: str
     cli: str  # a program that takes bitcoin-cli's arguments
 
-    def wallet(self, name: str | None) -> ChainRpc:
-        return ChainRpc(f"http://{self.host}:{self.port}", self.user, self.password, name)
+    def wallet(self, name: str | None) -> ChainRpcClient:
+        return ChainRpcClient(f"http://{self.host}:{self.port}", self.user, self.password, name)
 
 
 class PeerChannel(Struct, frozen=True, kw_only=True):
@@ -69,21 +69,21 @@ def parse_scid(text: str | None) -> int | None:
     return (block << 40 | tx << 16 | output) or None
 
 
-class KnownEdge(Struct, frozen=True):
+class GraphEdge(Struct, frozen=True):
     """A public channel, and which of its ends (the smaller node id first) have sent a channel_update."""
 
     node_ids: tuple[str, str]
     updates: tuple[bool, bool]
 
 
-class Payment(Struct, frozen=True):
+class SettledPayment(Struct, frozen=True):
     payment_hash: str
     preimage: str
     fee_msat: int | None  # None where the implementation does not tell
     parts: int = 1
 
 
-class Sent(Struct, frozen=True):
+class SentPayment(Struct, frozen=True):
     """A payment as its payer lists it."""
 
     payment_hash: str
@@ -106,7 +106,7 @@ class PaymentFailed(Exception):  # noqa: N818 - how a payment ended
         return [a["failure"]["code"] for a in self.attempts if a.get("failure")]
 
 
-class Driver(ABC):
+class NodeDriver(ABC):
     """`command` starts the node. Once `is_ready`, all other methods work. Every call raises CallFailed."""
 
     program: ClassVar[str]  # that is looked for in PATH
@@ -116,7 +116,7 @@ class Driver(ABC):
     start_s: ClassVar[float] = 90.0  # most that it takes to be ready
     within_msat: ClassVar[int] = 0  # how exactly it tells its balances
 
-    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAt) -> None:
+    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess) -> None:
         """`path`: of its program; it keeps what it has in `directory`."""
         self.path = path
         self.name = name
@@ -160,7 +160,7 @@ class Driver(ABC):
         """What its process needs there, beside ours."""
         return {}
 
-    def adapt(self, child: Child) -> None:
+    def adapt(self, child: ChildProcess) -> None:
         """Adjust its process before that starts."""
         child.environment = self.environment
 
@@ -219,24 +219,24 @@ class Driver(ABC):
     async def invoice(self, amount_msat: int | None, description: str = "") -> str: ...
 
     @abstractmethod
-    async def pay(self, bolt11: str) -> Payment:
+    async def pay(self, bolt11: str) -> SettledPayment:
         """Pay and wait for the end of it; raises PaymentFailed."""
 
     @abstractmethod
-    async def keysend(self, node_id: str, amount_msat: int) -> Payment:
+    async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
         """The same without an invoice."""
 
     @abstractmethod
-    async def sent(self) -> list[Sent]:
+    async def sent(self) -> list[SentPayment]:
         """Its outgoing payments, for a caller that was cut off before the result."""
 
     @abstractmethod
-    async def edges(self) -> list[KnownEdge]:
+    async def edges(self) -> list[GraphEdge]:
         """The public channels that it would use."""
 
 
 @runtime_checkable
-class Holding(Protocol):
+class HoldInvoiceDriver(Protocol):
     """A driver whose node supports hold invoices."""
 
     async def hold_invoice(self, amount_msat: int, description: str, payment_hash: str) -> str:
@@ -255,7 +255,7 @@ class Holding(Protocol):
 BALANCES = ("trusted", "untrusted_pending", "immature")  # of getbalances: together, all that is not spent
 
 
-class ChainWallet(Driver):
+class BitcoindWalletDriver(NodeDriver):
     """A driver whose node keeps its on-chain funds in a wallet of bitcoind."""
 
     @property

@@ -6,8 +6,16 @@ from typing import Any
 
 import aiohttp
 
-from lnsim.peers.foreign.driver import ChainWallet, Json, KnownEdge, Payment, PaymentFailed, PeerChannel, Sent
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.peers.foreign.driver import (
+    BitcoindWalletDriver,
+    GraphEdge,
+    Json,
+    PaymentFailed,
+    PeerChannel,
+    SentPayment,
+    SettledPayment,
+)
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.ports import LOOPBACK
 from lnsim.process.waiting import wait_until
 
@@ -22,7 +30,7 @@ WARNINGS_ONLY = """<configuration>
 </configuration>"""
 
 
-class Eclair(ChainWallet):
+class EclairDriver(BitcoindWalletDriver):
     program = "eclair-node.sh"
     kinds = ("anchors",)  # it offers static_remotekey no more
     bitcoind = 30
@@ -90,7 +98,7 @@ class Eclair(ChainWallet):
                     raise CallFailed(f"{self.name}: {method}: {await response.text()}")
                 return await response.json(content_type=None)
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise Unreachable(f"{self.name}: {method}: {error or type(error).__name__}") from error
+            raise CallUnanswered(f"{self.name}: {method}: {error or type(error).__name__}") from error
 
     async def version(self) -> str:
         return f"Eclair {(await self.call('getinfo'))['version']}"
@@ -136,7 +144,7 @@ class Eclair(ChainWallet):
         amount = {} if amount_msat is None else {"amountMsat": amount_msat}
         return str((await self.call("createinvoice", description=description, **amount))["serialized"])
 
-    async def pay(self, bolt11: str) -> Payment:
+    async def pay(self, bolt11: str) -> SettledPayment:
         return await self._paid("payinvoice", invoice=bolt11)
 
     async def offer(self, amount_msat: int, description: str, first_node_id: str = "") -> str:
@@ -145,16 +153,18 @@ class Eclair(ChainWallet):
         made = await self.call("createoffer", amountMsat=amount_msat, description=description, **hidden)
         return str(made["encoded"])
 
-    async def pay_offer(self, offer: str, amount_msat: int) -> Payment:
+    async def pay_offer(self, offer: str, amount_msat: int) -> SettledPayment:
         return await self._paid("payoffer", offer=offer, amountMsat=amount_msat)
 
-    async def _paid(self, method: str, **fields: object) -> Payment:
+    async def _paid(self, method: str, **fields: object) -> SettledPayment:
         ended = await self.call(method, blocking=True, **fields)
         if ended["type"] != "payment-sent":
             raise PaymentFailed(ended["type"], ended.get("failures", []))
-        return Payment(ended["paymentHash"], ended["paymentPreimage"], ended["fees"], len(ended["parts"]))
+        return SettledPayment(
+            ended["paymentHash"], ended["paymentPreimage"], ended["fees"], len(ended["parts"])
+        )
 
-    async def keysend(self, node_id: str, amount_msat: int) -> Payment:
+    async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
         number = await self.call("sendtonode", nodeId=node_id, amountMsat=amount_msat)
         last: Json = {}
 
@@ -166,12 +176,12 @@ class Eclair(ChainWallet):
         status = last["status"]
         if status["type"] != "sent":
             raise PaymentFailed(status["type"], status.get("failures", []))
-        return Payment(last["paymentHash"], status["paymentPreimage"], status.get("feesPaid"))
+        return SettledPayment(last["paymentHash"], status["paymentPreimage"], status.get("feesPaid"))
 
-    async def sent(self) -> list[Sent]:
+    async def sent(self) -> list[SentPayment]:
         """It lists those that settled."""
         return [
-            Sent(
+            SentPayment(
                 found["paymentHash"],
                 found["recipientNodeId"],
                 found["recipientAmount"],
@@ -190,12 +200,12 @@ class Eclair(ChainWallet):
         """Whose node_announcement it has."""
         return [node["nodeId"] for node in await self.call("nodes")]
 
-    async def edges(self) -> list[KnownEdge]:
+    async def edges(self) -> list[GraphEdge]:
         """Its updates name no nodes, and its channels no updates."""
         updates = await self.call("allupdates")
         told = {(update["shortChannelId"], update["channelFlags"]["isNode1"]) for update in updates}
         return [
-            KnownEdge((c["a"], c["b"]), ((scid := c["shortChannelId"], True) in told, (scid, False) in told))
+            GraphEdge((c["a"], c["b"]), ((scid := c["shortChannelId"], True) in told, (scid, False) in told))
             for c in await self.call("allchannels")
         ]
 

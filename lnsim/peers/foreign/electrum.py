@@ -16,25 +16,25 @@ from msgspec import Struct
 from lnsim.chain.model import COIN
 from lnsim.peers.foreign.driver import (
     SAT,
-    BitcoindAt,
-    Driver,
+    BitcoindAccess,
+    GraphEdge,
     Json,
-    KnownEdge,
-    Payment,
+    NodeDriver,
     PaymentFailed,
     PeerChannel,
-    Sent,
+    SentPayment,
+    SettledPayment,
     parse_scid,
 )
 from lnsim.peers.foreign.electrum_server import ElectrumServer
-from lnsim.peers.swarm.connection import Connection, Owner, Traffic
-from lnsim.peers.swarm.crowd import FEATURES, SECRET_SIZE
+from lnsim.peers.swarm.connection import ConnectionHandler, LightConnection, SwarmTraffic
+from lnsim.peers.swarm.light_peers import FEATURES, SECRET_SIZE
 from lnsim.peers.swarm.sync import EVER
-from lnsim.process.api_client import CallFailed, ChainRpc, Unreachable
+from lnsim.process.api_client import CallFailed, CallUnanswered, ChainRpcClient
 from lnsim.process.ports import LOOPBACK
 from lnsim.process.waiting import wait_until
 from node.errors import ErrorCode
-from node.peer.handshake import Initiator
+from node.peer.handshake import HandshakeInitiator
 from node.wire import bolt1, bolt7
 from node.wire.codec import encode, message_type
 
@@ -46,7 +46,7 @@ GRANTED = b"\x00\x5a" + bytes(6)
 MAX_READ_BYTES = 1 << 16  # at once: the largest message of BOLT 8
 
 
-class Proxy:
+class LoopbackProxy:
     """A SOCKS proxy that connects only to this machine, whatever addresses the gossip names."""
 
     def __init__(self) -> None:
@@ -103,14 +103,14 @@ GOSSIP = frozenset(
 )
 
 
-class NodeAt(Struct, frozen=True):
+class PeerAddress(Struct, frozen=True):
     node_id: str
     host: str
     port: int
 
 
-class End(Owner):
-    def __init__(self, over: asyncio.Event, onward: Connection | None = None) -> None:
+class GossipFeedHandler(ConnectionHandler):
+    def __init__(self, over: asyncio.Event, onward: LightConnection | None = None) -> None:
         self.over = over
         self.onward = onward
 
@@ -126,25 +126,30 @@ class End(Owner):
         self.over.set()
 
 
-async def feed(source: NodeAt, fed: NodeAt, chain_hash: bytes) -> NoReturn:
+async def feed(source: PeerAddress, fed: PeerAddress, chain_hash: bytes) -> NoReturn:
     """Until cancelled; from the beginning whenever either of them was lost."""
     while True:
         over = asyncio.Event()
         with contextlib.suppress(OSError):  # it is offline just now
-            async with _dialled(fed, End(over)) as onward, _dialled(source, End(over, onward)) as asking:
+            async with (
+                _dialled(fed, GossipFeedHandler(over)) as onward,
+                _dialled(source, GossipFeedHandler(over, onward)) as asking,
+            ):
                 asking.send((encode(bolt7.GossipTimestampFilter(chain_hash, 0, EVER)),))
                 await over.wait()
         await asyncio.sleep(AGAIN_S)
 
 
 @contextlib.asynccontextmanager
-async def _dialled(node: NodeAt, end: End) -> AsyncIterator[Connection]:
+async def _dialled(node: PeerAddress, end: GossipFeedHandler) -> AsyncIterator[LightConnection]:
     """Past its init, or lost already. Raises OSError."""
     loop = asyncio.get_running_loop()
     secret, ephemeral = secrets.token_bytes(SECRET_SIZE), secrets.token_bytes(SECRET_SIZE)
-    handshake = Initiator(secret, ephemeral, bytes.fromhex(node.node_id))
+    handshake = HandshakeInitiator(secret, ephemeral, bytes.fromhex(node.node_id))
     settled = loop.create_future()
-    connection = Connection(end, Traffic(), handshake, encode(bolt1.Init(b"", FEATURES.to_bytes())), settled)
+    connection = LightConnection(
+        end, SwarmTraffic(), handshake, encode(bolt1.Init(b"", FEATURES.to_bytes())), settled
+    )
     try:
         async with asyncio.timeout(HANDSHAKE_S):
             await loop.create_connection(lambda: connection, node.host, node.port)
@@ -163,19 +168,19 @@ CLOSED = frozenset({"CLOSED", "REDEEMED"})
 IN_FLIGHT = 4  # the status of an invoice
 
 
-class Electrum(Driver):
+class ElectrumDriver(NodeDriver):
     """One wallet with Lightning. `lnsim.scenario.foreign` rejects scenarios that it cannot run."""
 
     program = "electrum"
     kinds = ("static_remotekey",)
     within_msat = SAT - 1
 
-    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAt) -> None:
+    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess) -> None:
         super().__init__(path, name, directory, bitcoind)
         self._password = secrets.token_hex(16)
-        self._rpc = ChainRpc(f"http://{self.host}:{self._commanded.number}", USER, self._password)
+        self._rpc = ChainRpcClient(f"http://{self.host}:{self._commanded.number}", USER, self._password)
         self._server = ElectrumServer(bitcoind.wallet(None))
-        self._proxy = Proxy()
+        self._proxy = LoopbackProxy()
         self._dialled: dict[str, int] = {}  # ports, by node id
         self._feed: asyncio.Task[None] | None = None
         self._opening = asyncio.Lock()  # two opens at once would take the same coin
@@ -243,7 +248,7 @@ class Electrum(Driver):
         """Its gossip is that of the first node that it dials."""
         self._dialled[node_id] = port
         if self._feed is None:
-            source, fed = NodeAt(node_id, host, port), NodeAt(self.node_id, self.host, self.port)
+            source, fed = PeerAddress(node_id, host, port), PeerAddress(self.node_id, self.host, self.port)
             chain_hash = self._server.index.blocks[0].hash
             self._feed = asyncio.create_task(feed(source, fed, chain_hash), name=f"gossip for {self.name}")
 
@@ -300,10 +305,12 @@ class Electrum(Driver):
         )
         return str(made["lightning_invoice"])
 
-    async def pay(self, bolt11: str) -> Payment:
+    async def pay(self, bolt11: str) -> SettledPayment:
         paid = await self._call("lnpay", invoice=bolt11)
         if paid["success"]:
-            return Payment(paid["payment_hash"], paid["preimage"], await self._fee_msat(paid["payment_hash"]))
+            return SettledPayment(
+                paid["payment_hash"], paid["preimage"], await self._fee_msat(paid["payment_hash"])
+            )
         # It would avoid a channel that failed once for an hour, which is longer than a run.
         await self._call("clear_ln_blacklist")
         await self._call("reset_liquidity_hints")
@@ -311,7 +318,7 @@ class Electrum(Driver):
         raise PaymentFailed(reason, [{"log": line} for line in paid["log"]])
 
     async def _fee_msat(self, payment_hash: str) -> int:
-        """Of a payment that has settled. Raises Unreachable, so that nobody takes it for failed."""
+        """Of a payment that has settled. Raises CallUnanswered, so that nobody takes it for failed."""
         fees_msat: dict[str, int] = {}
 
         async def is_told() -> bool:
@@ -321,7 +328,7 @@ class Electrum(Driver):
         try:
             await wait_until(is_told, PARTS_S, f"{self.name}: the fee of a payment")
         except CallFailed as error:
-            raise Unreachable(str(error)) from error
+            raise CallUnanswered(str(error)) from error
         return fees_msat[payment_hash]
 
     async def _fees_msat(self) -> dict[str, int]:
@@ -332,16 +339,16 @@ class Electrum(Driver):
             if each["type"] == "payment" and each["fee_msat"] is not None and each["fee_msat"] >= 0
         }
 
-    async def keysend(self, node_id: str, amount_msat: int) -> Payment:
+    async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
         raise CallFailed("Electrum has no keysend; pay an invoice")
 
-    async def sent(self) -> list[Sent]:
+    async def sent(self) -> list[SentPayment]:
         invoices, fees_msat = await self._call("list_invoices"), await self._fees_msat()
         return [_sent(each, fees_msat.get(each["invoice_id"])) for each in invoices]
 
-    async def edges(self) -> list[KnownEdge]:
+    async def edges(self) -> list[GraphEdge]:
         return [
-            KnownEdge((edge["node1_id"], edge["node2_id"]), (bool(edge["policy1"]), bool(edge["policy2"])))
+            GraphEdge((edge["node1_id"], edge["node2_id"]), (bool(edge["policy1"]), bool(edge["policy2"])))
             for edge in (await self._call("dumpgraph"))["channels"]
         ]
 
@@ -353,10 +360,10 @@ def _in_coins(msat: int) -> str:
     return f"{Decimal(msat // SAT) / COIN:f}"
 
 
-def _sent(invoice: Json, fee_msat: int | None) -> Sent:
+def _sent(invoice: Json, fee_msat: int | None) -> SentPayment:
     unsettled = "pending" if invoice["status"] == IN_FLIGHT else "failed"
     status = unsettled if fee_msat is None else "settled"
-    return Sent(invoice["invoice_id"], "", invoice["amount_msat"], status, fee_msat or 0)
+    return SentPayment(invoice["invoice_id"], "", invoice["amount_msat"], status, fee_msat or 0)
 
 
 def _channel(found: Json, funding_sat: int | None) -> PeerChannel:

@@ -7,7 +7,7 @@ from collections import defaultdict
 from hashlib import sha256
 from typing import Any
 
-from lnsim.process.api_client import CallFailed, ChainRpc
+from lnsim.process.api_client import CallFailed, ChainRpcClient
 from lnsim.process.ports import LOOPBACK
 from node.bitcoin.block import Block, ChainTransaction, parse_block, parse_transaction
 
@@ -28,7 +28,7 @@ def text(hash_: bytes) -> str:
     return hash_[::-1].hex()
 
 
-class Index:
+class ScriptIndex:
     """The chain's transactions and UTXOs, indexed by script hash."""
 
     def __init__(self) -> None:
@@ -103,7 +103,7 @@ class Index:
         return scripts
 
 
-class Client:
+class ElectrumSession:
     """One client's connection and subscriptions."""
 
     def __init__(self, server: "ElectrumServer", writer: asyncio.StreamWriter) -> None:
@@ -223,9 +223,9 @@ class Client:
 class ElectrumServer:
     """Follows the chain by calls that any bitcoind has, and keeps all of it in memory."""
 
-    def __init__(self, rpc: ChainRpc) -> None:
-        self.rpc, self.index = rpc, Index()
-        self._clients: set[Client] = set()
+    def __init__(self, rpc: ChainRpcClient) -> None:
+        self.rpc, self.index = rpc, ScriptIndex()
+        self._clients: set[ElectrumSession] = set()
         self._refreshing = asyncio.Lock()
         self._running: tuple[asyncio.Server, asyncio.Task[None]] | None = None
 
@@ -293,7 +293,7 @@ class ElectrumServer:
                 await self.refresh()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        client = Client(self, writer)
+        client = ElectrumSession(self, writer)
         self._clients.add(client)
         try:
             while line := await reader.readline():

@@ -10,17 +10,17 @@ from typing import Any
 
 from lnsim.peers.foreign.driver import (
     PAYMENT_S,
-    BitcoindAt,
-    ChainWallet,
+    BitcoindAccess,
+    BitcoindWalletDriver,
+    GraphEdge,
     Json,
-    KnownEdge,
-    Payment,
     PaymentFailed,
     PeerChannel,
-    Sent,
+    SentPayment,
+    SettledPayment,
 )
-from lnsim.process.api_client import CallFailed, Unreachable
-from lnsim.process.process import Child
+from lnsim.process.api_client import CallFailed, CallUnanswered
+from lnsim.process.process import ChildProcess
 from lnsim.process.waiting import wait_until
 from node.crypto.hashes import sha256
 
@@ -38,14 +38,14 @@ class LdkFailed(CallFailed):
     """It answered a command with an error."""
 
 
-class Ldk(ChainWallet):
+class LdkDriver(BitcoindWalletDriver):
     """Options (fees, anchors, announced, port, ...) are those of peer.mjs, by their names there."""
 
     program = "node"
     say: Callable[[bytes], None]  # a line to its stdin
 
     def __init__(
-        self, path: str, name: str, directory: Path, bitcoind: BitcoindAt, **options: object
+        self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess, **options: object
     ) -> None:
         super().__init__(path, name, directory, bitcoind)
         self.options: Json = {"alias": name, "seed": os.urandom(32).hex(), "port": super().port, **options}
@@ -75,7 +75,7 @@ class Ldk(ChainWallet):
 
     # what goes over its stdin and stdout
 
-    def adapt(self, child: Child) -> None:
+    def adapt(self, child: ChildProcess) -> None:
         child.speaks, child.on_line, self.say = True, self.heard, child.write
         child.on_exit.append(lambda *_: self.ended())
 
@@ -99,14 +99,14 @@ class Ldk(ChainWallet):
     async def do(self, command: str, timeout_s: float = COMMAND_S, **arguments: object) -> Json:
         """Any command of peer.mjs, by its name there. Raises LdkFailed."""
         if self._is_over:
-            raise Unreachable(f"{self.name} has ended")
+            raise CallUnanswered(f"{self.name} has ended")
         number = next(self._numbers)
         answer = self._answers[number] = asyncio.get_running_loop().create_future()
         self.say(json.dumps({"id": number, "do": command, **arguments}).encode())
         try:
             return await asyncio.wait_for(answer, timeout_s)
         except TimeoutError as error:
-            raise Unreachable(f"{self.name}: {command}: no answer within {timeout_s:g} s") from error
+            raise CallUnanswered(f"{self.name}: {command}: no answer within {timeout_s:g} s") from error
 
     async def event(self, name: str, timeout_s: float = EVENT_S, **fields: object) -> Json:
         """The oldest event of that name with those fields that nobody has taken yet; waits for it."""
@@ -123,9 +123,9 @@ class Ldk(ChainWallet):
         return found[0]
 
     async def _news(self) -> None:
-        """Until something has come. Raises Unreachable where nothing will."""
+        """Until something has come. Raises CallUnanswered where nothing will."""
         if self._is_over:
-            raise Unreachable(f"{self.name} has ended")
+            raise CallUnanswered(f"{self.name} has ended")
         await self._changed.wait()
 
     def _wake(self) -> None:
@@ -215,7 +215,7 @@ class Ldk(ChainWallet):
     async def cancel(self, payment_hash: str) -> None:
         await self.do("fail", payment_hash=payment_hash)
 
-    async def pay(self, bolt11: str, timeout_s: float = PAYMENT_S, **options: Any) -> Payment:
+    async def pay(self, bolt11: str, timeout_s: float = PAYMENT_S, **options: Any) -> SettledPayment:
         """Options: amount_msat (of an invoice without one), max_fee_msat, max_paths, retries."""
         return await self.outcome(await self._sent(bolt11=bolt11, **options), timeout_s)
 
@@ -240,10 +240,10 @@ class Ldk(ChainWallet):
             raise PaymentFailed("RouteNotFound", []) from late
         return sent
 
-    async def keysend(self, node_id: str, amount_msat: int, timeout_s: float = PAYMENT_S) -> Payment:
+    async def keysend(self, node_id: str, amount_msat: int, timeout_s: float = PAYMENT_S) -> SettledPayment:
         return await self.outcome(await self.do("keysend", peer=node_id, amount_msat=amount_msat), timeout_s)
 
-    async def outcome(self, sent: Mapping[str, Any], timeout_s: float = PAYMENT_S) -> Payment:
+    async def outcome(self, sent: Mapping[str, Any], timeout_s: float = PAYMENT_S) -> SettledPayment:
         """How a payment ends that `do("pay", ...)` and its like began."""
         payment_id = sent["payment_id"]
 
@@ -255,21 +255,21 @@ class Ldk(ChainWallet):
                 while not (ends := [e for e in self.events if over(e)]):
                     await self._news()
         except TimeoutError as error:
-            raise Unreachable(f"{self.name}: a payment has no end after {timeout_s:g} s") from error
+            raise CallUnanswered(f"{self.name}: a payment has no end after {timeout_s:g} s") from error
         end, ours = ends[0], [e for e in self.events if e.get("payment_id") == payment_id]
         self.events = [e for e in self.events if e not in ours]
         if end["event"] == "payment_failed":
             raise PaymentFailed(end["reason"], [e for e in ours if e["event"] == "payment_path_failed"])
         parts = sum(e["event"] == "payment_path_successful" for e in ours)
-        return Payment(end["payment_hash"], end["preimage"], end["fee_msat"], max(1, parts))
+        return SettledPayment(end["payment_hash"], end["preimage"], end["fee_msat"], max(1, parts))
 
-    async def sent(self) -> list[Sent]:
+    async def sent(self) -> list[SentPayment]:
         """Nobody is cut off from it who could ask again."""
         return []
 
-    async def edges(self) -> list[KnownEdge]:
+    async def edges(self) -> list[GraphEdge]:
         return [
-            KnownEdge(tuple(edge["nodes"]), (bool(edge["one_to_two"]), bool(edge["two_to_one"])))
+            GraphEdge(tuple(edge["nodes"]), (bool(edge["one_to_two"]), bool(edge["two_to_one"])))
             for edge in (await self.do("graph"))["channels"]
         ]
 

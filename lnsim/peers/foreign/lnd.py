@@ -14,16 +14,16 @@ from lnsim.peers.foreign.driver import (
     MAX_FEE_MSAT,
     PAYMENT_S,
     SAT,
-    BitcoindAt,
-    Driver,
+    BitcoindAccess,
+    GraphEdge,
     Json,
-    KnownEdge,
-    Payment,
+    NodeDriver,
     PaymentFailed,
     PeerChannel,
-    Sent,
+    SentPayment,
+    SettledPayment,
 )
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.waiting import wait_until
 
@@ -34,11 +34,11 @@ STATUS = {"SUCCEEDED": "settled", "FAILED": "failed"}
 MAX_PENDING_CHANNELS = 20  # that one peer may open at once; by itself it takes one
 
 
-class Lnd(Driver):
+class Lnd(NodeDriver):
     program = "lnd"
     within_msat = SAT
 
-    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAt) -> None:
+    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess) -> None:
         super().__init__(path, name, directory, bitcoind)
         self._grpc = ReservedPort(LOOPBACK)
         self._rest = f"http://{LOOPBACK}:{self._commanded.number}"
@@ -92,7 +92,7 @@ class Lnd(Driver):
             async with self._session().request(method, self._rest + path, **options) as response:
                 lines = [json.loads(line) for line in (await response.text()).splitlines() if line]
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise Unreachable(f"{self.name}: {error or type(error).__name__}") from error
+            raise CallUnanswered(f"{self.name}: {error or type(error).__name__}") from error
         if response.status != 200 or "error" in lines[-1]:
             raise CallFailed(f"{self.name}: {path}: {_words(lines[-1])}")
         return lines
@@ -154,10 +154,10 @@ class Lnd(Driver):
         terms = {"is_blinded": True, "blinded_path_config": paths}
         return str((await self.post("/v1/invoices", value_msat=str(amount_msat), **terms))["payment_request"])
 
-    async def pay(self, bolt11: str, max_parts: int = 16) -> Payment:
+    async def pay(self, bolt11: str, max_parts: int = 16) -> SettledPayment:
         return await self._send(payment_request=bolt11, max_parts=max_parts)
 
-    async def keysend(self, node_id: str, amount_msat: int) -> Payment:
+    async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
         preimage = os.urandom(32)
         return await self._send(
             dest=_text(bytes.fromhex(node_id)),
@@ -166,7 +166,7 @@ class Lnd(Driver):
             dest_custom_records={str(KEYSEND_RECORD): _text(preimage)},
         )
 
-    async def _send(self, **order: object) -> Payment:
+    async def _send(self, **order: object) -> SettledPayment:
         """Ask again while nothing is sent: a channel counts as active before LND finds routes through it."""
         terms = {
             "timeout_seconds": PAYMENT_S,
@@ -188,9 +188,9 @@ class Lnd(Driver):
         if end["status"] != "SUCCEEDED":
             raise PaymentFailed(end["failure_reason"], end["htlcs"])
         parts = sum(htlc["status"] == "SUCCEEDED" for htlc in end["htlcs"])
-        return Payment(end["payment_hash"], end["payment_preimage"], int(end["fee_msat"]), parts)
+        return SettledPayment(end["payment_hash"], end["payment_preimage"], int(end["fee_msat"]), parts)
 
-    async def sent(self) -> list[Sent]:
+    async def sent(self) -> list[SentPayment]:
         payments = (await self.get("/v1/payments?include_incomplete=true")).get("payments", [])
         return [_sent(found) for found in payments]
 
@@ -204,9 +204,9 @@ class Lnd(Driver):
         """Whose node_announcement it has."""
         return [node["pub_key"] for node in (await self.get("/v1/graph"))["nodes"] if node["last_update"]]
 
-    async def edges(self) -> list[KnownEdge]:
+    async def edges(self) -> list[GraphEdge]:
         return [
-            KnownEdge(
+            GraphEdge(
                 (edge["node1_pub"], edge["node2_pub"]),
                 (bool(edge["node1_policy"]), bool(edge["node2_policy"])),
             )
@@ -214,9 +214,9 @@ class Lnd(Driver):
         ]
 
 
-def _sent(found: Json) -> Sent:
+def _sent(found: Json) -> SentPayment:
     hops = [htlc["route"]["hops"] for htlc in found["htlcs"] if htlc.get("route")]
-    return Sent(
+    return SentPayment(
         payment_hash=found["payment_hash"],
         destination=hops[0][-1]["pub_key"] if hops else "",
         amount_msat=int(found["value_msat"]),

@@ -10,22 +10,22 @@ from lnsim.peers.foreign.driver import (
     MAX_FEE_MSAT,
     PAYMENT_S,
     SAT,
-    Driver,
+    GraphEdge,
     Json,
-    KnownEdge,
-    Payment,
+    NodeDriver,
     PaymentFailed,
     PeerChannel,
-    Sent,
+    SentPayment,
+    SettledPayment,
 )
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.waiting import wait_until
 
 MAX_ANSWER_BYTES = 1 << 24
 ANCHORS_SAT = 660  # the opener pays them, and LDK leaves them out of its balance
 
 
-class LdkNode(Driver):
+class LdkNodeDriver(NodeDriver):
     """Its `settings` are options of the program, each with a JSON value."""
 
     program = "ldk-node-peer"
@@ -64,7 +64,7 @@ class LdkNode(Driver):
             finally:
                 writer.close()
         except (OSError, EOFError, TimeoutError) as error:
-            raise Unreachable(f"{self.name}: {command}: {error or type(error).__name__}") from error
+            raise CallUnanswered(f"{self.name}: {command}: {error or type(error).__name__}") from error
         if "error" in answer:
             raise CallFailed(f"{self.name}: {command}: {answer['error']}")
         return answer["result"]
@@ -108,19 +108,19 @@ class LdkNode(Driver):
     async def offer(self, amount_msat: int, description: str) -> str:
         return str(await self.call("offer", amount_msat=amount_msat, description=description))
 
-    async def pay(self, bolt11: str) -> Payment:
+    async def pay(self, bolt11: str) -> SettledPayment:
         return await self._paid("pay", bolt11=bolt11)
 
-    async def pay_offer(self, offer: str, amount_msat: int) -> Payment:
+    async def pay_offer(self, offer: str, amount_msat: int) -> SettledPayment:
         return await self._paid("pay_offer", offer=offer, amount_msat=amount_msat)
 
-    async def keysend(self, node_id: str, amount_msat: int) -> Payment:
+    async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
         return await self._paid("keysend", node_id=node_id, amount_msat=amount_msat)
 
-    async def _paid(self, command: str, **order: object) -> Payment:
+    async def _paid(self, command: str, **order: object) -> SettledPayment:
         try:
             number = await self.call(command, max_fee_msat=MAX_FEE_MSAT, **order)
-        except Unreachable:
+        except CallUnanswered:
             raise
         except CallFailed as failed:
             raise PaymentFailed(str(failed), []) from failed
@@ -133,11 +133,13 @@ class LdkNode(Driver):
         await wait_until(ended, PAYMENT_S, f"{self.name}: {command}")
         if end["status"] != "settled":
             raise PaymentFailed(end["reason"] or "failed", [])
-        return Payment(end["payment_hash"], end["preimage"], end["fee_msat"])
+        return SettledPayment(end["payment_hash"], end["preimage"], end["fee_msat"])
 
-    async def sent(self) -> list[Sent]:
+    async def sent(self) -> list[SentPayment]:
         return [
-            Sent(each["payment_hash"] or "", "", each["amount_msat"], each["status"], each["fee_msat"] or 0)
+            SentPayment(
+                each["payment_hash"] or "", "", each["amount_msat"], each["status"], each["fee_msat"] or 0
+            )
             for each in await self.call("payments")
             if each["outbound"]
         ]
@@ -146,9 +148,9 @@ class LdkNode(Driver):
         """Whose node_announcement it has."""
         return list((await self.call("graph"))["nodes"])
 
-    async def edges(self) -> list[KnownEdge]:
+    async def edges(self) -> list[GraphEdge]:
         edges = (await self.call("graph"))["edges"]
-        return [KnownEdge(tuple(edge["node_ids"]), tuple(edge["updates"])) for edge in edges]
+        return [GraphEdge(tuple(edge["node_ids"]), tuple(edge["updates"])) for edge in edges]
 
 
 def _channel(found: Json) -> PeerChannel:

@@ -6,8 +6,15 @@ from collections.abc import Awaitable, Sequence
 from itertools import count
 from typing import Any
 
-from lnsim.peers.foreign.driver import Driver, Holding, Payment, PaymentFailed, PeerChannel, Sent
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.peers.foreign.driver import (
+    HoldInvoiceDriver,
+    NodeDriver,
+    PaymentFailed,
+    PeerChannel,
+    SentPayment,
+    SettledPayment,
+)
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.waiting import wait_until
 from node.errors import ErrorCode, MalformedMessage
 from node.payment import invoice as bolt11s
@@ -30,27 +37,27 @@ LOST = "lost"  # it was cut off: what became of it is not known here
 MAX_PAYMENTS = 100_000  # remembered of a node: more than any makes in a run
 
 
-class NeighbourNode:
+class ExternalNodeAdapter:
     """Implements `lnsim.scenario.stage.PeerNode`. It records its payments, in case a reply is lost."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.node_id = ""
         self.address = ""  # where it listens
-        self._begun: Driver | None = None
+        self._begun: NodeDriver | None = None
         self._payments: dict[int, View] = {}
         self._numbers = count(1)
 
-    def begin(self, driver: Driver) -> None:
+    def begin(self, driver: NodeDriver) -> None:
         """It is ready."""
         self._begun = driver
         self.node_id = driver.node_id
         self.address = join_address(driver.host, driver.port)
 
     @property
-    def _driver(self) -> Driver:
+    def _driver(self) -> NodeDriver:
         if self._begun is None:
-            raise Unreachable(f"{self.name} is not up yet")
+            raise CallUnanswered(f"{self.name} is not up yet")
         return self._begun
 
     async def call(self, name: str, **arguments: Any) -> Any:
@@ -128,9 +135,9 @@ class NeighbourNode:
         return {"bolt11": bolt11, "payment_hash": _read(bolt11).payment_hash.hex()}
 
     @property
-    def _holding(self) -> Holding:
+    def _holding(self) -> HoldInvoiceDriver:
         driver = self._driver
-        assert isinstance(driver, Holding), "the file's check lets only such ones hold"
+        assert isinstance(driver, HoldInvoiceDriver), "the file's check lets only such ones hold"
         return driver
 
     async def settle(self, *, preimage: str) -> None:
@@ -160,7 +167,7 @@ class NeighbourNode:
         newest = list(self._payments.values())[: -count - 1 : -1]
         return [{**view, "status": "pending"} if view["status"] == LOST else view for view in newest]
 
-    def _find(self, told: Sequence[Sent], *, is_out: bool) -> None:
+    def _find(self, told: Sequence[SentPayment], *, is_out: bool) -> None:
         """What is not there was never sent. Core Lightning may call pending what died with it: no HTLC `is_out` then."""
         left = {each.payment_hash: each for each in told}
         for view in self._payments.values():
@@ -188,18 +195,18 @@ class NeighbourNode:
         edges, height = await self._driver.edges(), await self._driver.height()
         return {"alias": self.name, "block_height": height, "graph": {"channels": len(edges)}}
 
-    async def _run(self, order: View, paying: Awaitable[Payment]) -> View:
+    async def _run(self, order: View, paying: Awaitable[SettledPayment]) -> View:
         """To its end, whether or not somebody still waits for the answer."""
         return await asyncio.shield(asyncio.ensure_future(self._book(order, paying)))
 
-    async def _book(self, order: View, paying: Awaitable[Payment]) -> View:
+    async def _book(self, order: View, paying: Awaitable[SettledPayment]) -> View:
         number = next(self._numbers)
         view = self._payments[number] = {**order, "status": "pending", "fee_msat": 0, "parts": 1}
         if len(self._payments) > MAX_PAYMENTS:
             self._payments.pop(next(iter(self._payments)))
         try:
             paid = await paying
-        except Unreachable:
+        except CallUnanswered:
             view["status"] = LOST
             raise
         except PaymentFailed as failed:
@@ -217,7 +224,7 @@ class NeighbourNode:
         return view
 
 
-def _alike(view: View, left: dict[str, Sent]) -> Sent | None:
+def _alike(view: View, left: dict[str, SentPayment]) -> SentPayment | None:
     """A payment without an invoice: its hash was chosen by a node that could not tell it any more."""
     wanted = view["destination"], view["amount_msat"]
     found = [each for each in left.values() if (each.destination, each.amount_msat) == wanted]
@@ -260,7 +267,7 @@ def _channel_id(funding: str) -> str:
     return f"{as_hashed ^ int(index):064x}"
 
 
-def _read(bolt11: str) -> bolt11s.Invoice:
+def _read(bolt11: str) -> bolt11s.Bolt11Invoice:
     try:
         return bolt11s.decode(bolt11)
     except MalformedMessage as error:

@@ -11,9 +11,9 @@ from typing import cast
 
 from node.errors import MalformedMessage
 from node.peer.connection import ActBuffer
-from node.peer.handshake import ACT_TWO_SIZE, Initiator
+from node.peer.handshake import ACT_TWO_SIZE, HandshakeInitiator
 from node.peer.session import NO_PONG
-from node.peer.transport import Transport
+from node.peer.transport import NoiseTransport
 from node.wire import bolt1
 from node.wire.codec import decode_as, encode
 
@@ -26,7 +26,7 @@ _PING = bolt1.Ping.number.to_bytes(2, "big")
 _PONG = bolt1.Pong.number.to_bytes(2, "big")
 
 
-class Traffic:
+class SwarmTraffic:
     """The traffic counters of a swarm, and the queue of connections that wait to read more.
 
     An event loop reads from a socket for as long as it has data. With many peers downloading a graph, that
@@ -37,9 +37,9 @@ class Traffic:
 
     def __init__(self) -> None:
         self.messages_in = self.messages_out = self.bytes_in = self.bytes_out = 0
-        self._waiting: deque[Connection] = deque()
+        self._waiting: deque[LightConnection] = deque()
 
-    def wait(self, connection: "Connection") -> None:
+    def wait(self, connection: "LightConnection") -> None:
         """Queue a connection to resume reading after those that waited before it."""
         if not self._waiting:
             asyncio.get_running_loop().call_soon(self._next)
@@ -52,7 +52,7 @@ class Traffic:
             asyncio.get_running_loop().call_soon(self._next)
 
 
-class Owner:
+class ConnectionHandler:
     """A connection's callbacks, which do nothing by default. `lost` is called once, and last."""
 
     __slots__ = ()
@@ -68,7 +68,7 @@ class Owner:
     def lost(self) -> None: ...
 
 
-class Connection(asyncio.Protocol):
+class LightConnection(asyncio.Protocol):
     __slots__ = (
         "_acts",
         "_handshake",
@@ -86,15 +86,20 @@ class Connection(asyncio.Protocol):
     )
 
     def __init__(
-        self, owner: Owner, traffic: Traffic, handshake: Initiator, init: bytes, settled: asyncio.Future[None]
+        self,
+        owner: ConnectionHandler,
+        traffic: SwarmTraffic,
+        handshake: HandshakeInitiator,
+        init: bytes,
+        settled: asyncio.Future[None],
     ) -> None:
         """`settled` is done once the connection is ready or lost."""
         self._owner = owner
         self._traffic = traffic
-        self._handshake: Initiator | None = handshake
+        self._handshake: HandshakeInitiator | None = handshake
         self._acts: ActBuffer | None = ActBuffer()
         self._init = init
-        self._transport: Transport | None = None
+        self._transport: NoiseTransport | None = None
         self._socket: asyncio.Transport | None = None
         self.settled: asyncio.Future[None] | None = settled
         self.ready = False
@@ -155,7 +160,7 @@ class Connection(asyncio.Protocol):
             return
         act_three = handshake.act_two(act)
         assert handshake.result is not None
-        self._transport = Transport(handshake.result)
+        self._transport = NoiseTransport(handshake.result)
         # BOLT 1, init: ours does not wait for theirs
         self._socket.write(act_three + self._transport.encrypt((self._init,)))
         rest = acts.rest()

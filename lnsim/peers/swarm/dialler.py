@@ -8,10 +8,10 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from lnsim.peers.swarm.connection import Connection
+from lnsim.peers.swarm.connection import LightConnection
 from node.runtime.addresses import split_address
 from node.runtime.runtime import ProtocolFactory, Runtime
-from node.runtime.socks import Proxy
+from node.runtime.socks import SocksProxy
 
 # Handshakes in flight from one process: no more than a backend queues, so that a storm is not about being refused.
 MAX_DIALLING = 200
@@ -23,18 +23,18 @@ MAX_BACK_OFF_S = 2.0
 MAX_DOUBLINGS = 8  # further ones would not lengthen the pause
 
 
-class Way(Struct, frozen=True):
+class DialTarget(Struct, frozen=True):
     """The node's address, to dial directly or through a tor."""
 
     address: str
-    proxy: Proxy | None = None
+    proxy: SocksProxy | None = None
 
     async def connect(self, runtime: Runtime, factory: ProtocolFactory) -> None:
         """Raises OSError or TimeoutError where nobody answers."""
         await runtime.connect(self.address, factory, proxy=self.proxy)
 
 
-class Caller(Protocol):
+class DialRequester(Protocol):
     """A peer that wants a connection. The outcome goes to the connection's handler."""
 
     wanted: bool  # False: not any more
@@ -45,12 +45,12 @@ class Caller(Protocol):
         """The name of its own circuit, where it comes through a tor."""
         ...
 
-    def dial(self, settled: asyncio.Future[None]) -> Connection:
+    def dial(self, settled: asyncio.Future[None]) -> LightConnection:
         """A connection for one attempt."""
         ...
 
 
-class Dialler:
+class SwarmDialler:
     """The dial queue of one swarm."""
 
     def __init__(self, runtime: Runtime, addresses: Sequence[str], socks: str = "") -> None:
@@ -60,25 +60,25 @@ class Dialler:
         self._runtime = runtime
         self._addresses = list(addresses)
         self._socks = socks
-        self._queue: deque[Caller] = deque()
+        self._queue: deque[DialRequester] = deque()
         # a dict, since a set's order is not deterministic
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._stopped = False
 
-    def dial(self, caller: Caller) -> None:
+    def dial(self, caller: DialRequester) -> None:
         """Dial as soon as a slot is free."""
         self._queue.append(caller)
         self._pump()
 
-    def dial_again(self, caller: Caller) -> None:
+    def dial_again(self, caller: DialRequester) -> None:
         """After a pause that grows with its failures."""
         pause_s = back_off_s(caller.failures, self._runtime.random)
         asyncio.get_running_loop().call_later(pause_s, self.dial, caller)
 
-    def way(self, circuit: str) -> Way:
+    def way(self, circuit: str) -> DialTarget:
         """One of the node's addresses, chosen at random."""
         address = self._runtime.random.choice(self._addresses)
-        return Way(address, Proxy(self._socks, circuit, PASSWORD) if self._socks else None)
+        return DialTarget(address, SocksProxy(self._socks, circuit, PASSWORD) if self._socks else None)
 
     def stop(self) -> None:
         """Begin nothing any more, and give up what is under way."""
@@ -97,14 +97,16 @@ class Dialler:
         self._tasks.pop(task, None)
         self._pump()
 
-    async def _dial(self, caller: Caller) -> None:
+    async def _dial(self, caller: DialRequester) -> None:
         if not caller.wanted:
             return
         settled = asyncio.get_running_loop().create_future()
         await attempt(self._runtime, self.way(caller.circuit), caller.dial(settled), settled)
 
 
-async def attempt(runtime: Runtime, way: Way, connection: Connection, settled: asyncio.Future[None]) -> None:
+async def attempt(
+    runtime: Runtime, way: DialTarget, connection: LightConnection, settled: asyncio.Future[None]
+) -> None:
     """Dial; returns once the connection is ready or lost, in bounded time."""
     try:
         async with asyncio.timeout(ONION_TIMEOUT_S if way.proxy else DIAL_TIMEOUT_S):

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.swarm.crowd import LightCrowd, LightPeer
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.swarm.light_peers import LightPeer, LightPeerPool
 from lnsim.peers.swarm.pace import pace
 from node.crypto.keys import public_key
 from node.payment.onion_messages import build_message, path_over
@@ -16,10 +16,12 @@ LARGE_BYTES = 30_000  # of content: it takes the larger of BOLT 4's two packet s
 OWN_HOPS = 10  # of a loop: a packet of the usual size holds them
 
 
-class Flood:
+class OnionMessageSender:
     """Sends the messages of one `onion_flood` workload."""
 
-    def __init__(self, runtime: Runtime, recorder: Recorder, crowd: LightCrowd, hub_id: bytes) -> None:
+    def __init__(
+        self, runtime: Runtime, recorder: MetricsRecorder, crowd: LightPeerPool, hub_id: bytes
+    ) -> None:
         self._runtime = runtime
         self._recorder = recorder
         self._crowd = crowd

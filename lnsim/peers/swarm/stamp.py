@@ -23,7 +23,7 @@ def stamp(now_s: float) -> bytes:
     return _RECORD + _VALUE.pack(round(now_s * 1e6))
 
 
-def spoilt(raw: bytes) -> bytes:
+def with_bad_signature(raw: bytes) -> bytes:
     """The update with another timestamp record, which invalidates its signature and marks it as invalid."""
     return raw[:_VALUE_AT] + bytes(_VALUE.size)
 

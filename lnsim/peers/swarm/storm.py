@@ -5,8 +5,8 @@ from random import Random
 
 from msgspec import Struct
 
-from lnsim.peers.swarm.stamp import spoilt, stamp
-from lnsim.scenario.graph_generator import REGTEST, Shape, node_secret
+from lnsim.peers.swarm.stamp import stamp, with_bad_signature
+from lnsim.scenario.graph_generator import REGTEST, GraphShape, node_secret
 from node.crypto.hashes import hash256
 from node.crypto.keys import public_key, sign
 from node.gossip.raw import SIGNATURE_END
@@ -21,13 +21,15 @@ MAX_AGE_S = 86_400  # of a timestamp in a long storm: after two weeks its channe
 UNKNOWN, IN_ORDER, REVERSED = range(3)
 
 
-class Updates:
+class UpdateGenerator:
     """Deterministic: the n-th update of a graph is always for the same channel direction.
 
     Several processes share a graph by `part` of `parts`, since of two updates of one second only one counts.
     """
 
-    def __init__(self, drawn: Shape, seed: int, first_timestamp: int, part: int = 0, parts: int = 1) -> None:
+    def __init__(
+        self, drawn: GraphShape, seed: int, first_timestamp: int, part: int = 0, parts: int = 1
+    ) -> None:
         """`drawn` and `seed` are the graph's (`lnsim.scenario.background_graph.shape_of`)."""
         self._shape = drawn
         self._seed = seed
@@ -90,17 +92,17 @@ class Updates:
 MAX_RECENT = 256  # of which repeated ones are drawn: recent enough for a node to be still busy with them
 
 
-class Mixture(Struct, frozen=True):
+class StormMix(Struct, frozen=True):
     """The shares of duplicate and invalid updates. The rest are fresh."""
 
     duplicate: float = 0.2
     invalid: float = 0.1
 
 
-class Storm:
+class StormGenerator:
     """Generates one message after another."""
 
-    def __init__(self, updates: Updates, mixture: Mixture, chance: Random) -> None:
+    def __init__(self, updates: UpdateGenerator, mixture: StormMix, chance: Random) -> None:
         self._updates = updates
         self._mixture = mixture
         self._chance = chance
@@ -119,7 +121,7 @@ class Storm:
         raw = self._updates.fresh(now_s)
         if drawn >= 1 - self._mixture.invalid:
             self.invalid += 1
-            return spoilt(raw)
+            return with_bad_signature(raw)
         self.fresh += 1
         self._recent.append(raw)
         return raw

@@ -9,14 +9,14 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta, Struct
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.swarm.crowd import LightCrowd, LightPeer, Place
-from lnsim.peers.swarm.dialler import DIAL_TIMEOUT_S, MAX_BACK_OFF_S, ONION_TIMEOUT_S, Dialler
-from lnsim.peers.swarm.onion_flood import Flood
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.swarm.dialler import DIAL_TIMEOUT_S, MAX_BACK_OFF_S, ONION_TIMEOUT_S, SwarmDialler
+from lnsim.peers.swarm.light_peers import LightPeer, LightPeerPool, SwarmTarget
+from lnsim.peers.swarm.misbehaving_peers import ALL_WAYS, MisbehavingPeers
+from lnsim.peers.swarm.onion_flood import OnionMessageSender
 from lnsim.peers.swarm.pace import pace
-from lnsim.peers.swarm.rude import ALL_WAYS, RudePeers
-from lnsim.peers.swarm.storm import Mixture, Storm, Updates
-from lnsim.peers.swarm.sync import Ids, Sync
+from lnsim.peers.swarm.storm import StormGenerator, StormMix, UpdateGenerator
+from lnsim.peers.swarm.sync import GraphDownload, SharedShortIds
 from lnsim.scenario.background_graph import shape_of
 from lnsim.scenario.model import GraphSpec
 from node.errors import Refused
@@ -45,18 +45,18 @@ class SwarmConfig(Struct, frozen=True, kw_only=True):
     http: tuple[str, ...] = ()  # where the node answers HTTP, for half requests
 
 
-class Swarm:
+class LocalSwarm:
     """It uses only a `Runtime`, so it runs on real sockets and in a deterministic simulation."""
 
-    def __init__(self, runtime: Runtime, group: str, config: SwarmConfig, recorder: Recorder) -> None:
+    def __init__(self, runtime: Runtime, group: str, config: SwarmConfig, recorder: MetricsRecorder) -> None:
         """Raises Refused for what is no address."""
         self.group = group
         self._runtime = runtime
         self._config = config
         self._recorder = recorder
-        self._place = Place(bytes.fromhex(config.hub_id), bytes.fromhex(config.chain_hash))
-        self._dialler = Dialler(runtime, config.addresses, config.socks)
-        self._crowd = LightCrowd(
+        self._place = SwarmTarget(bytes.fromhex(config.hub_id), bytes.fromhex(config.chain_hash))
+        self._dialler = SwarmDialler(runtime, config.addresses, config.socks)
+        self._crowd = LightPeerPool(
             runtime,
             recorder,
             self._place,
@@ -64,7 +64,7 @@ class Swarm:
             ping_interval_s=config.ping_interval_s,
             listens=config.listens,
         )
-        self._rude = RudePeers(
+        self._rude = MisbehavingPeers(
             runtime, recorder, self._place, self._dialler, self._crowd.traffic, config.http
         )
         self._storm_timestamp = 0  # of two updates about one direction, the one with the later second counts
@@ -135,7 +135,7 @@ class Swarm:
         crowd, recorder = self._crowd, self._recorder
         ready = crowd.ready()
         self._runtime.random.shuffle(ready)
-        ids, asking = Ids(), round(queries * len(ready))
+        ids, asking = SharedShortIds(), round(queries * len(ready))
         syncs = {}
         for place, peer in enumerate(ready):
             if sync := crowd.begin_sync(peer, ids if place < asking else None, messages):
@@ -173,9 +173,9 @@ class Swarm:
             raise Refused(f"{self.group}: no storm without a background graph")
         drawn = await self._runtime.run_blocking("storm", lambda: shape_of(spec, seed))
         first = max(int(self._runtime.now()), self._storm_timestamp)
-        updates = Updates(drawn, seed, first, config.part, config.parts)
-        storm = Storm(
-            updates, Mixture(duplicate, invalid), Random(f"{seed} {self.group} {config.part} storm")
+        updates = UpdateGenerator(drawn, seed, first, config.part, config.parts)
+        storm = StormGenerator(
+            updates, StormMix(duplicate, invalid), Random(f"{seed} {self.group} {config.part} storm")
         )
         self._recorder.count("gossip.invalid_received", 0)  # reported even if it stays 0
         held = 0
@@ -187,7 +187,7 @@ class Swarm:
             self._recorder.count(f"storm.{name}", count)
         return result
 
-    def _blow(self, storm: Storm, due: int) -> int:
+    def _blow(self, storm: StormGenerator, due: int) -> int:
         """Send what is due, through all peers in turn; returns how many found nobody to take them."""
         sessions = [peer.session for peer in self._crowd.ready()]
         takers = [session for session in sessions if session is not None and session.writable]
@@ -201,7 +201,7 @@ class Swarm:
 
     async def flood(self, per_s: float, duration_s: float, ways: list[str], ramp_s: float = 0.0) -> Result:
         """Send onion messages, in the ways of `lnsim.scenario.workloads.OnionFlood`."""
-        flood = Flood(self._runtime, self._recorder, self._crowd, self._place.hub_id)
+        flood = OnionMessageSender(self._runtime, self._recorder, self._crowd, self._place.hub_id)
         await flood.run(per_s, duration_s, ramp_s, ways)
         return {}
 
@@ -247,8 +247,8 @@ POLL_S = 0.1
 
 
 async def finished(
-    syncs: dict[LightPeer, Sync], now: Callable[[], float], timeout_s: float
-) -> AsyncIterator[tuple[LightPeer, Sync]]:
+    syncs: dict[LightPeer, GraphDownload], now: Callable[[], float], timeout_s: float
+) -> AsyncIterator[tuple[LightPeer, GraphDownload]]:
     """Yield each sync once it is complete, has lost its connection, or is out of time. Empties `syncs`."""
     deadline_s = now() + timeout_s
     while syncs:

@@ -25,7 +25,7 @@ _RANGE = bolt7.ReplyChannelRange.number.to_bytes(2, "big")
 _END = bolt7.ReplyShortChannelIdsEnd.number.to_bytes(2, "big")
 
 
-class Ids:
+class SharedShortIds:
     """The encoded_short_ids of all syncs of a storm, deduplicated."""
 
     def __init__(self) -> None:
@@ -37,7 +37,7 @@ class Ids:
         return self._known.setdefault(encoded, encoded)
 
 
-class Sync:
+class GraphDownload:
     """Feed it the received messages and send what it returns, until `complete`."""
 
     __slots__ = (
@@ -53,7 +53,9 @@ class Sync:
         "messages",
     )
 
-    def __init__(self, chain_hash: bytes, now_s: float, wanted: int | None, ids: Ids | None) -> None:
+    def __init__(
+        self, chain_hash: bytes, now_s: float, wanted: int | None, ids: SharedShortIds | None
+    ) -> None:
         """`ids`: by queries; None: by a filter. `wanted`: messages in a filter's backlog, if known."""
         self._chain_hash = chain_hash
         self._ids = ids
@@ -98,7 +100,7 @@ class Sync:
         if self._ids is None and self._wanted is None and self._listed:
             self.complete = self.complete or now_s - self.last_s >= QUIET_S
 
-    def _range(self, reply: bolt7.ReplyChannelRange, ids: Ids) -> bytes | None:
+    def _range(self, reply: bolt7.ReplyChannelRange, ids: SharedShortIds) -> bytes | None:
         if self._waiting is None:
             self._waiting = deque(maxlen=MAX_WAITING_REPLIES)
         if len(reply.encoded_short_ids) > 1:

@@ -3,16 +3,16 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
-from lnsim.peers.gauges import Measured
+from lnsim.peers.gauges import MeasuredProcess
 
 
-class Commanded(Protocol):
+class WorkerHandle(Protocol):
     """A worker, or a proxy for a remote one. Raises CallFailed."""
 
     async def call(self, target: str, name: str, arguments: Mapping[str, Any]) -> Any: ...
 
 
-class Host(Protocol):
+class WorkerHost(Protocol):
     """Starts and stops workers."""
 
     is_here: bool  # this machine
@@ -22,11 +22,11 @@ class Host(Protocol):
         """Get at it; how many workers it has room for. Raises CallFailed."""
         ...
 
-    async def start(self, count: int) -> Sequence[Commanded]:
+    async def start(self, count: int) -> Sequence[WorkerHandle]:
         """That many workers, ready. Raises ProcessFailed, CallFailed."""
         ...
 
-    def measured(self) -> Sequence[Measured]:
+    def measured(self) -> Sequence[MeasuredProcess]:
         """What the workers use of it."""
         ...
 

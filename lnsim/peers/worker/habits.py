@@ -6,12 +6,12 @@ from functools import partial
 from typing import Any, TypeVar
 
 from node.backend.backend import Backend
-from node.backend.channels.batch import Batch, Purse, Wants
-from node.backend.channels.channels import Record
+from node.backend.channels.batch import FundingBatch, FundingRequests, FundingTxOptions
+from node.backend.channels.channels import ChannelRecord
 from node.backend.link.session import Session
-from node.channel.effects import Effect, Effects, Send
-from node.channel.events import Event
-from node.channel.model import Channel, Phase
+from node.channel.effects import Effect, Effects, SendMessage
+from node.channel.events import ChannelInput
+from node.channel.model import Channel, ChannelLifecycle
 from node.errors import Refused
 from node.wire import bolt2, bolt7
 from node.wire.bolt12 import INVOICE_REQUEST
@@ -33,7 +33,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 Rule = Callable[[Session, Channel, Message], bool]  # whether the message goes out now
 
 
-class Habits:
+class PeerQuirks:
     """The quirks of one peer, until it restarts. The public methods are commands of the worker."""
 
     def __init__(self, backend: Backend) -> None:
@@ -105,16 +105,16 @@ class Habits:
 
         Returns its `channel_id`, or why it was `dropped` on a connection that lasted. Raises Refused.
         """
-        backend, peer, accepted = self._backend, NodeId(bytes.fromhex(node_id)), list[Wants]()
+        backend, peer, accepted = self._backend, NodeId(bytes.fromhex(node_id)), list[FundingRequests]()
         if (session := self._session_of(peer)) is None:
             raise Refused("not connected")
 
-        async def sign(wants: Wants) -> None:
+        async def sign(wants: FundingRequests) -> None:
             await asyncio.sleep(signing_s)
-            if all(record.channel.phase is Phase.FUNDING_TX for record, _ in wants):
-                backend.chain.fund(wants, Purse())
+            if all(record.channel.phase is ChannelLifecycle.FUNDING_TX for record, _ in wants):
+                backend.chain.fund(wants, FundingTxOptions())
 
-        def fund(wants: Wants) -> None:
+        def fund(wants: FundingRequests) -> None:
             accepted.append(wants)
             backend.runtime.spawn(sign(wants), "hardware wallet")
 
@@ -126,7 +126,7 @@ class Habits:
                 feerate_per_kw=backend.chain.commitment_feerate(anchors=True),
                 announce=False,
                 kind=None,
-                batch=Batch(backend.channels, 1, fund, timeout_s=signing_s + SIGNING_MARGIN_S),
+                batch=FundingBatch(backend.channels, 1, fund, timeout_s=signing_s + SIGNING_MARGIN_S),
             )
         except Refused as error:
             if accepted and self._session_of(peer) is session:
@@ -144,7 +144,7 @@ class Habits:
         self._withheld[channel.channel_id][1].append(message)
         return False
 
-    def _applied(self, record: Record, event: Event) -> Effects:
+    def _applied(self, record: ChannelRecord, event: ChannelInput) -> Effects:
         effects, channel = self._apply(record, event), record.channel
         if channel.channel_id in self._withheld and channel.ready.sent and channel.ready.received:
             session, messages = self._withheld.pop(channel.channel_id)
@@ -175,11 +175,11 @@ class Habits:
             stalled.add(channel.channel_id)
         return False
 
-    def _run_unless_withheld(self, record: Record, effect: Effect) -> None:
+    def _run_unless_withheld(self, record: ChannelRecord, effect: Effect) -> None:
         session = self._session_of(record.node_id)
         if (
             session is None
-            or not isinstance(effect, Send)
+            or not isinstance(effect, SendMessage)
             or all(rule(session, record.channel, effect.message) for rule in self._rules)
         ):
             self._run(record, effect)

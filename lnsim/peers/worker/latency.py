@@ -7,15 +7,15 @@ from functools import partial
 from typing import Any, cast
 
 from node.runtime.addresses import split_address
-from node.runtime.runtime import Listener, ProtocolFactory, Runtime
+from node.runtime.runtime import BoundListener, ProtocolFactory, Runtime
 
 
 def with_latency(runtime: Runtime, latency_s: float) -> Runtime:
     """`latency_s` is added in each direction."""
-    return cast(Runtime, _Distant(runtime, latency_s)) if latency_s else runtime
+    return cast(Runtime, _LatencyRuntime(runtime, latency_s)) if latency_s else runtime
 
 
-class _Distant:
+class _LatencyRuntime:
     """Wraps a runtime, and delays its TCP connections."""
 
     def __init__(self, runtime: Runtime, latency_s: float) -> None:
@@ -25,17 +25,17 @@ class _Distant:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._runtime, name)
 
-    async def listen(self, address: str, factory: ProtocolFactory, **options: Any) -> Listener:
+    async def listen(self, address: str, factory: ProtocolFactory, **options: Any) -> BoundListener:
         return await self._runtime.listen(address, self._slowed(address, factory), **options)
 
     async def connect(self, address: str, factory: ProtocolFactory, **options: Any) -> asyncio.Protocol:
         made = await self._runtime.connect(address, self._slowed(address, factory), **options)
-        return made.inner if isinstance(made, _Connection) else made
+        return made.inner if isinstance(made, _DelayedProtocol) else made
 
     def _slowed(self, address: str, factory: ProtocolFactory) -> ProtocolFactory:
         if split_address(address)[0] == "unix":  # the link between its own frontend and backend
             return factory
-        return lambda: _Connection(factory(), self._latency_s)
+        return lambda: _DelayedProtocol(factory(), self._latency_s)
 
 
 class _DelayLine:
@@ -72,17 +72,19 @@ class _DelayLine:
         self._arm()
 
 
-class _Connection(asyncio.Protocol):
+class _DelayedProtocol(asyncio.Protocol):
     """Between a socket and the peer's own protocol."""
 
     def __init__(self, inner: asyncio.Protocol, latency_s: float) -> None:
         self.inner = inner
         self._incoming = _DelayLine(latency_s)
         self._outgoing = _DelayLine(latency_s)
-        self._transport: _Transport
+        self._transport: _DelayedTransport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = _Transport(cast(asyncio.Transport, transport), self._incoming, self._outgoing)
+        self._transport = _DelayedTransport(
+            cast(asyncio.Transport, transport), self._incoming, self._outgoing
+        )
         self.inner.connection_made(self._transport)
 
     def data_received(self, data: bytes) -> None:
@@ -108,7 +110,7 @@ class _Connection(asyncio.Protocol):
             self._incoming.pause(is_paused=False)
 
 
-class _Transport(asyncio.Transport):
+class _DelayedTransport(asyncio.Transport):
     def __init__(self, socket: asyncio.Transport, incoming: _DelayLine, outgoing: _DelayLine) -> None:
         super().__init__()
         self._socket = socket

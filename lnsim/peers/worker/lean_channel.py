@@ -11,10 +11,18 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from node.bitcoin.commitment import Commitment, HtlcOutput, build_commitment
+from node.bitcoin.commitment import CommitmentTransaction, HtlcOutput, build_commitment
 from node.channel import commitments, signing, views
 from node.channel.events import Add
-from node.channel.model import SAT, Channel, Link, LocalCommit, RemoteCommit, Revocations, View
+from node.channel.model import (
+    SAT,
+    Channel,
+    CommitmentTotals,
+    LocalCommit,
+    PeerConnectivity,
+    RemoteCommit,
+    Revocations,
+)
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys, per_commitment_point, per_commitment_secret
 from node.crypto.shachain import FIRST_INDEX
@@ -26,7 +34,7 @@ CHECKED_EVERY = 16  # commitments
 FEE_RESERVE = 2  # times the fee rate: what BOLT 2 has an opener keep
 
 
-class Htlc:
+class LeanHtlc:
     """Its state is given by the lists and commitments that hold it."""
 
     __slots__ = ("amount_msat", "id", "is_offered", "is_paid", "payment_hash", "terms")
@@ -41,18 +49,18 @@ class Htlc:
         self.is_paid = False
 
 
-class Side:
+class NextCommitment:
     """The contents of one side's next commitment. `local` means ours on both sides."""
 
     __slots__ = ("htlcs", "is_signed", "local_msat", "remote_msat")
 
-    def __init__(self, view: View) -> None:
-        self.htlcs: dict[Htlc, None] = {}
+    def __init__(self, view: CommitmentTotals) -> None:
+        self.htlcs: dict[LeanHtlc, None] = {}
         self.local_msat = view.local_msat
         self.remote_msat = view.remote_msat
         self.is_signed = True  # the newest signature covers all of it
 
-    def enter(self, htlc: Htlc) -> None:
+    def enter(self, htlc: LeanHtlc) -> None:
         self.htlcs[htlc] = None
         self.is_signed = False
         if htlc.is_offered:
@@ -60,7 +68,7 @@ class Side:
         else:
             self.remote_msat -= htlc.amount_msat
 
-    def leave(self, htlc: Htlc) -> None:
+    def leave(self, htlc: LeanHtlc) -> None:
         del self.htlcs[htlc]
         self.is_signed = False
         if htlc.is_offered is htlc.is_paid:
@@ -69,38 +77,38 @@ class Side:
             self.local_msat += htlc.amount_msat
 
 
-class Said:
+class UpdateBatch:
     """Updates that wait for our signature, or for the peer's revocation after it."""
 
     __slots__ = ("acknowledged", "offered", "removed")
 
     def __init__(self) -> None:
-        self.offered: list[Htlc] = []
-        self.acknowledged: list[Htlc] = []  # the peer's, in its own commitment now
-        self.removed: list[Htlc] = []  # the peer's, by us
+        self.offered: list[LeanHtlc] = []
+        self.acknowledged: list[LeanHtlc] = []  # the peer's, in its own commitment now
+        self.removed: list[LeanHtlc] = []  # the peer's, by us
 
 
-class Holder(Protocol):
+class HtlcListener(Protocol):
     """The callbacks for a lean channel's HTLCs."""
 
-    def arrived(self, htlc: Htlc, message: bolt2.UpdateAddHtlc) -> None:
+    def arrived(self, htlc: LeanHtlc, message: bolt2.UpdateAddHtlc) -> None:
         """An HTLC is irrevocably committed: `remove` it, now or later."""
         ...
 
-    def fulfilled(self, htlc: Htlc, preimage: bytes) -> None: ...
-    def failed(self, htlc: Htlc, reason: bytes) -> None: ...
+    def fulfilled(self, htlc: LeanHtlc, preimage: bytes) -> None: ...
+    def failed(self, htlc: LeanHtlc, reason: bytes) -> None: ...
 
 
 class LeanChannel:
     """Takes over an idle, online channel, and returns it with `to_channel` once idle again. Raises PeerFault."""
 
     def __init__(
-        self, channel: Channel, keys: ChannelKeys, holder: Holder, send: Callable[[bytes], None]
+        self, channel: Channel, keys: ChannelKeys, holder: HtlcListener, send: Callable[[bytes], None]
     ) -> None:
-        assert self.is_fit(channel), "an HTLC on its way has a past that nobody here knows"
+        assert self.can_take_over(channel), "an HTLC on its way has a past that nobody here knows"
         self._channel, self._keys = channel, keys
         self._holder, self._send = holder, send
-        self._ours, self._theirs = Side(channel.local_view), Side(channel.remote_view)
+        self._ours, self._theirs = NextCommitment(channel.local_view), NextCommitment(channel.remote_view)
         self._sides = commitments.side(channel, local=True), commitments.side(channel, local=False)
         self._feerate = views.next_feerate(channel, local=False)
         self._number = channel.funded.local_commit.number
@@ -110,11 +118,11 @@ class LeanChannel:
         self._point, self._next_point = channel.revocations.point, channel.revocations.next_point
         self._shachain = channel.revocations.shachain
         self._next_id, self._next_received_id = channel.next_offered_id, channel.next_received_id
-        self._offered: dict[int, Htlc] = {}
-        self._arrived: dict[Htlc, bolt2.UpdateAddHtlc] = {}  # until they are ready
-        self._said, self._covered = Said(), Said()
-        self._heard: list[Htlc] = []  # what the peer added or removed since it signed
-        self._waiting: deque[tuple[Htlc, Add]] = deque()  # for a slot
+        self._offered: dict[int, LeanHtlc] = {}
+        self._arrived: dict[LeanHtlc, bolt2.UpdateAddHtlc] = {}  # until they are ready
+        self._said, self._covered = UpdateBatch(), UpdateBatch()
+        self._heard: list[LeanHtlc] = []  # what the peer added or removed since it signed
+        self._waiting: deque[tuple[LeanHtlc, Add]] = deque()  # for a slot
         self._waiting_msat = 0
         slots = self._slots = channel.remote.max_accepted_htlcs
         self._least_msat = channel.remote.channel_reserve_sat * SAT + (
@@ -122,9 +130,13 @@ class LeanChannel:
         )
 
     @staticmethod
-    def is_fit(channel: Channel) -> bool:
+    def can_take_over(channel: Channel) -> bool:
         """Whether the channel is online and has no pending updates."""
-        return channel.link is Link.ONLINE and channel.is_quiet and not (channel.offered or channel.received)
+        return (
+            channel.link is PeerConnectivity.ONLINE
+            and channel.is_quiet
+            and not (channel.offered or channel.received)
+        )
 
     @property
     def in_flight(self) -> int:
@@ -146,16 +158,16 @@ class LeanChannel:
         sides = self._ours, self._theirs
         return self._remote_next is None and all(side.is_signed and not side.htlcs for side in sides)
 
-    def abandoned(self) -> list[Htlc]:
+    def abandoned(self) -> list[LeanHtlc]:
         """The connection is over, and with it all that was offered."""
         return list(self._offered.values())
 
-    def offer(self, event: Add) -> Htlc | str:
+    def offer(self, event: Add) -> LeanHtlc | str:
         """Add an HTLC as soon as the peer has a slot for it, or say why that can't be."""
         if self._theirs.local_msat - self._waiting_msat - event.amount_msat < self._least_msat:
             return "not enough balance above reserve and fees"
         terms = HtlcOutput(True, event.amount_msat, event.payment_hash, event.cltv_expiry)
-        htlc = self._offered[self._next_id] = Htlc(self._next_id, terms)
+        htlc = self._offered[self._next_id] = LeanHtlc(self._next_id, terms)
         self._next_id += 1
         self._waiting.append((htlc, event))
         self._waiting_msat += event.amount_msat
@@ -180,7 +192,7 @@ class LeanChannel:
             )
 
     def remove(
-        self, htlc: Htlc, preimage: bytes | None, reason: bytes = b"", attribution: bytes | None = None
+        self, htlc: LeanHtlc, preimage: bytes | None, reason: bytes = b"", attribution: bytes | None = None
     ) -> None:
         """Settle an HTLC that is ready, or fail it."""
         htlc.is_paid = preimage is not None
@@ -201,7 +213,7 @@ class LeanChannel:
             number, commitment.txid, self._feerate, side.local_msat, side.remote_msat
         )
         side.is_signed = True
-        self._said, self._covered = Said(), self._said
+        self._said, self._covered = UpdateBatch(), self._said
 
     def receive(self, message: Message | Unknown) -> None:
         """Process a message. Those that load does not need are ignored."""
@@ -226,13 +238,13 @@ class LeanChannel:
 
     def _receive_add(self, message: bolt2.UpdateAddHtlc) -> None:
         terms = HtlcOutput(False, message.amount_msat, message.payment_hash, message.cltv_expiry)
-        htlc = Htlc(message.id, terms)
+        htlc = LeanHtlc(message.id, terms)
         self._next_received_id = message.id + 1
         self._arrived[htlc] = message
         self._ours.enter(htlc)
         self._heard.append(htlc)
 
-    def _receive_removal(self, number: int, *, is_paid: bool) -> Htlc:
+    def _receive_removal(self, number: int, *, is_paid: bool) -> LeanHtlc:
         htlc = self._offered.pop(number, None)
         if htlc is None:
             raise PeerFault(f"no HTLC {number} to remove")
@@ -271,7 +283,7 @@ class LeanChannel:
         )
         self._remote, self._remote_next = self._remote_next, None
         self._point, self._next_point = self._next_point, message.next_per_commitment_point
-        covered, self._covered = self._covered, Said()
+        covered, self._covered = self._covered, UpdateBatch()
         for htlc in covered.offered:
             self._ours.enter(htlc)
         for htlc in covered.removed:
@@ -279,7 +291,7 @@ class LeanChannel:
         for htlc in covered.acknowledged:
             self._holder.arrived(htlc, self._arrived.pop(htlc))
 
-    def _check(self, message: bolt2.CommitmentSigned) -> Commitment:
+    def _check(self, message: bolt2.CommitmentSigned) -> CommitmentTransaction:
         """Our newest commitment, and whether the peer's signatures are good for it."""
         point = per_commitment_point(self._keys.commitment_seed, self._number)
         commitment = self._build(self._number, point, local=True)
@@ -288,7 +300,7 @@ class LeanChannel:
         )
         return commitment
 
-    def _build(self, number: int, point: bytes, *, local: bool) -> Commitment:
+    def _build(self, number: int, point: bytes, *, local: bool) -> CommitmentTransaction:
         side = self._ours if local else self._theirs
         own = [htlc.terms for htlc in side.htlcs]
         return build_commitment(
@@ -304,7 +316,7 @@ class LeanChannel:
     def _say(self, message: Message) -> None:
         self._send(encode(message))
 
-    def given_back(self, channel: Channel) -> Channel:
+    def to_channel(self, channel: Channel) -> Channel:
         """The state as the node's own `Channel`. It must be idle, with a valid last signature."""
         assert self.is_quiet, "an HTLC on its way has a past that nobody else knows"
         local_commit = channel.local_commit
@@ -324,7 +336,7 @@ class LeanChannel:
             received={},
             next_offered_id=self._next_id,
             next_received_id=self._next_received_id,
-            local_view=View(self._ours.local_msat, self._ours.remote_msat),
-            remote_view=View(self._theirs.local_msat, self._theirs.remote_msat),
+            local_view=CommitmentTotals(self._ours.local_msat, self._ours.remote_msat),
+            remote_view=CommitmentTotals(self._theirs.local_msat, self._theirs.remote_msat),
             unsigned_changes=False,
         )

@@ -3,16 +3,16 @@
 import asyncio
 from collections.abc import Callable
 
-from lnsim.peers.swarm.connection import Connection, Owner, Traffic
-from lnsim.peers.worker.lean_channel import Holder, Htlc, LeanChannel
+from lnsim.peers.swarm.connection import ConnectionHandler, LightConnection, SwarmTraffic
+from lnsim.peers.worker.lean_channel import HtlcListener, LeanChannel, LeanHtlc
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import Channel
-from node.channel.parameters import Policy
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.step import step
 from node.crypto.derivation import ChannelKeys
 from node.errors import PeerFault, Refused
-from node.peer.handshake import Initiator
+from node.peer.handshake import HandshakeInitiator
 from node.peer.notice import notice
 from node.runtime.runtime import Runtime
 from node.wire import bolt1
@@ -29,14 +29,19 @@ MAX_HOLD_S = 0.1
 _OF_CHANNELS = range(128, 137)  # updates, signatures, revocations and channel_reestablish
 
 
-class LeanPeer(Owner, Holder):
+class LeanPeer(ConnectionHandler, HtlcListener):
     """A subclass decides what happens to HTLCs."""
 
     # A lean channel neither makes nor verifies attribution data.
     unannounced_bits = 3 << Feature.OPTION_ATTRIBUTION_DATA
 
     def __init__(
-        self, runtime: Runtime, channel: Channel, keys: ChannelKeys, policy: Policy, features: bytes
+        self,
+        runtime: Runtime,
+        channel: Channel,
+        keys: ChannelKeys,
+        policy: ChannelAcceptanceLimits,
+        features: bytes,
     ) -> None:
         self._runtime, self._channel, self._keys, self._policy = runtime, channel, keys, policy
         self._lean: LeanChannel | None = None  # once the channel is reestablished
@@ -49,9 +54,9 @@ class LeanPeer(Owner, Holder):
         self._warned = ""  # the last warning of the node under test, which may explain a close
         bits = Features.from_bytes(features).bits & ~self.unannounced_bits
         init = encode(bolt1.Init(b"", Features(bits).to_bytes(), networks=channel.chain_hash))
-        handshake = Initiator(keys.node_secret, runtime.entropy(32), channel.remote_node_id)
+        handshake = HandshakeInitiator(keys.node_secret, runtime.entropy(32), channel.remote_node_id)
         settled = asyncio.get_running_loop().create_future()
-        self._connection = Connection(self, Traffic(), handshake, init, settled)
+        self._connection = LightConnection(self, SwarmTraffic(), handshake, init, settled)
 
     async def connect(self, address: str) -> None:
         """Raises Refused where the node under test does not go on with the channel."""
@@ -68,7 +73,7 @@ class LeanPeer(Owner, Holder):
         self._connection.abort()
         return self._lean
 
-    def add(self, event: ev.Add) -> Htlc | str:
+    def add(self, event: ev.Add) -> LeanHtlc | str:
         """Offer an HTLC, or say why that can't be."""
         assert self._lean is not None, "nobody pays before it has begun"
         self._awaited = max(0, self._awaited - 1)
@@ -91,7 +96,7 @@ class LeanPeer(Owner, Holder):
 
     def ready(self) -> None:
         """Send channel_reestablish, as the node would."""
-        self._step(ev.Connected(self._channel.features))
+        self._step(ev.PeerConnected(self._channel.features))
 
     def received(self, raw: bytes) -> None:
         kind = message_type(raw)
@@ -119,16 +124,16 @@ class LeanPeer(Owner, Holder):
             self._lean.receive(message)
             return
         if not isinstance(message, Unknown):
-            self._step(ev.Received(message))
+            self._step(ev.MessageReceived(message))
         if self._channel.wants_to_sign:  # of what was on its way when the node's connection was closed
-            self._step(ev.Sign())
-        if LeanChannel.is_fit(self._channel):
+            self._step(ev.SignCommitment())
+        if LeanChannel.can_take_over(self._channel):
             self._lean = LeanChannel(self._channel, self._keys, self, self._out.append)
 
-    def _step(self, event: ev.Event) -> None:
+    def _step(self, event: ev.ChannelInput) -> None:
         """On a value that the node never sees."""
         self._channel, effects = step(self._channel, event, self._keys, self._policy)
-        self._out += [encode(effect.message) for effect in effects if isinstance(effect, fx.Send)]
+        self._out += [encode(effect.message) for effect in effects if isinstance(effect, fx.SendMessage)]
         self._wake()
 
     # messages

@@ -15,9 +15,9 @@ from node.backend.store.store import Statements, Store
 from node.backend.store.tables import META
 from node.runtime.addresses import split_address
 from node.runtime.config.model import BackendConfig
-from node.runtime.runtime import Listener, ProtocolFactory, SystemRuntime
-from node.runtime.socks import Proxy
-from node.runtime.tls.mutual import Tls
+from node.runtime.runtime import BoundListener, ProtocolFactory, SystemRuntime
+from node.runtime.socks import SocksProxy
+from node.runtime.tls.mutual import MutualTls
 
 T = TypeVar("T")
 
@@ -28,10 +28,10 @@ COMMIT_INTERVAL_S = 0.002  # of a busy peer: what comes together meanwhile is si
 def light_store(config: BackendConfig) -> Store:
     """The node's SQLite store, whose file is complete only once the node has stopped."""
     config.directory.mkdir(parents=True, exist_ok=True)
-    return _Unsynced(config.directory / DATABASE)
+    return _SingleTransactionStore(config.directory / DATABASE)
 
 
-class _Unsynced(SqliteStore):
+class _SingleTransactionStore(SqliteStore):
     """Keeps one transaction open for the node's whole life, so a row that changes often is written once."""
 
     def _prepare(self) -> None:
@@ -69,21 +69,31 @@ class LightRuntime(SystemRuntime):
         return work()
 
     async def listen(
-        self, address: str, factory: ProtocolFactory, *, share_port: bool = False, tls: Tls | None = None
-    ) -> Listener:
+        self,
+        address: str,
+        factory: ProtocolFactory,
+        *,
+        share_port: bool = False,
+        tls: MutualTls | None = None,
+    ) -> BoundListener:
         if split_address(address)[0] != "unix":
             return await super().listen(address, factory, share_port=share_port, tls=tls)
         self._places[address] = factory
-        return _Place(self._places, address)
+        return _InMemoryListener(self._places, address)
 
     async def connect(
-        self, address: str, factory: ProtocolFactory, *, tls: Tls | None = None, proxy: Proxy | None = None
+        self,
+        address: str,
+        factory: ProtocolFactory,
+        *,
+        tls: MutualTls | None = None,
+        proxy: SocksProxy | None = None,
     ) -> asyncio.Protocol:
         if split_address(address)[0] != "unix":
             return await super().connect(address, factory, tls=tls, proxy=proxy)
         if address not in self._places:
             raise ConnectionRefusedError(f"{address}: nobody listens")
-        near, far = _End(), _End()
+        near, far = _InMemoryTransport(), _InMemoryTransport()
         near.other, far.other = far, near
         far.begin(self._places[address]())
         protocol = factory()
@@ -91,8 +101,8 @@ class LightRuntime(SystemRuntime):
         return protocol
 
 
-class _Place:
-    """Implements `node.runtime.runtime.Listener`."""
+class _InMemoryListener:
+    """Implements `node.runtime.runtime.BoundListener`."""
 
     def __init__(self, places: dict[str, ProtocolFactory], address: str) -> None:
         self.address = address
@@ -102,10 +112,10 @@ class _Place:
         self._places.pop(self.address, None)
 
 
-class _End(asyncio.Transport):
+class _InMemoryTransport(asyncio.Transport):
     """One side of a connection within this process. What is written in one turn of the loop arrives together, in the next."""
 
-    other: "_End"
+    other: "_InMemoryTransport"
 
     def __init__(self) -> None:
         super().__init__()
@@ -174,7 +184,7 @@ HOSTS = 140  # each in a network of its own, and none that honest peers come fro
 LOOPBACK = "127."
 
 
-class ManyHosts(SystemRuntime):
+class MultiAddressRuntime(SystemRuntime):
     """Connects from many different source addresses. Only Linux has more than one on loopback."""
 
     def __init__(self, on_failure: Callable[[str, BaseException], None]) -> None:
@@ -182,7 +192,12 @@ class ManyHosts(SystemRuntime):
         self._turns = count()
 
     async def connect(
-        self, address: str, factory: ProtocolFactory, *, tls: Tls | None = None, proxy: Proxy | None = None
+        self,
+        address: str,
+        factory: ProtocolFactory,
+        *,
+        tls: MutualTls | None = None,
+        proxy: SocksProxy | None = None,
     ) -> asyncio.Protocol:
         kind, host, port = split_address(address)
         if kind == "unix" or proxy or tls or not host.startswith(LOOPBACK) or sys.platform != "linux":

@@ -7,12 +7,12 @@ from typing import Any
 
 from msgspec import Struct
 
-from lnsim.peers.worker.fleet import Commanded
-from lnsim.process.api_client import Node, Unreachable
+from lnsim.peers.worker.fleet import WorkerHandle
+from lnsim.process.api_client import CallableNode, CallUnanswered
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.model import OURS, PeersSpec, Scenario, Topology
 from lnsim.scenario.network import node_names
-from lnsim.scenario.stage import RUDE, Group
+from lnsim.scenario.stage import RUDE, PeerGroup
 from lnsim.scenario.workloads import Rude
 from node.schema.api import is_read_only
 
@@ -25,7 +25,7 @@ SHARED_COUNTS = frozenset({"count", "max_open"})
 class HostedNode:
     """A simulated peer with channels: a whole node in a worker (`lnsim.scenario.stage.PeerNode`)."""
 
-    def __init__(self, worker: Commanded, name: str) -> None:
+    def __init__(self, worker: WorkerHandle, name: str) -> None:
         self.name = name
         self.node_id = ""
         self.address = ""  # where it listens
@@ -52,17 +52,17 @@ class HostedNode:
         return str(await self._worker.call("", "serve_api", {"name": self.name}))
 
 
-class Part(Struct, frozen=True):
+class SwarmShard(Struct, frozen=True):
     """The number of a group's light peers in one worker."""
 
-    worker: Commanded
+    worker: WorkerHandle
     count: int
 
 
 class SwarmHandle:
     """The light peers of a group, spread over workers (`lnsim.scenario.stage.Swarm`)."""
 
-    def __init__(self, group: str, parts: Sequence[Part]) -> None:
+    def __init__(self, group: str, parts: Sequence[SwarmShard]) -> None:
         self._group = group
         self._parts = tuple(parts)
 
@@ -117,7 +117,7 @@ SwarmConfig = Callable[[PeersSpec], Mapping[str, Any]]  # but for what the group
 Peers = Mapping[str, PeersSpec]
 
 
-class Crew(Struct, frozen=True):
+class WorkerAssignment(Struct, frozen=True):
     """The peers of one worker: nodes as (group, name), and a number of light peers per group."""
 
     nodes: tuple[tuple[str, str], ...] = ()
@@ -136,7 +136,7 @@ def hosted(scenario: Scenario) -> dict[str, PeersSpec]:
     return peers
 
 
-def crews(peers: Peers, most: int, fewest_nodes: int = FEWEST_NODES_EACH) -> list[Crew]:
+def assign_workers(peers: Peers, most: int, fewest_nodes: int = FEWEST_NODES_EACH) -> list[WorkerAssignment]:
     """At most this many. Nodes and light peers never share a worker, so payments do not wait for pings."""
     whole = [
         (group, name) for group, spec in peers.items() if spec.channels for name in node_names(group, spec)
@@ -144,8 +144,8 @@ def crews(peers: Peers, most: int, fewest_nodes: int = FEWEST_NODES_EACH) -> lis
     light = {group: spec.count for group, spec in peers.items() if spec.channels is None}
     for_nodes, for_light = _numbers(len(whole), sum(light.values()), most, fewest_nodes)
     return [
-        *(Crew(nodes=tuple(whole[turn::for_nodes])) for turn in range(for_nodes)),
-        *(Crew(light=_share(light, turn, for_light)) for turn in range(for_light)),
+        *(WorkerAssignment(nodes=tuple(whole[turn::for_nodes])) for turn in range(for_nodes)),
+        *(WorkerAssignment(light=_share(light, turn, for_light)) for turn in range(for_light)),
     ]
 
 
@@ -170,13 +170,13 @@ def _share(light: Mapping[str, int], turn: int, of: int) -> dict[str, int]:
 
 
 async def populate(
-    workers: Sequence[Commanded],
-    crew: Sequence[Crew],
+    workers: Sequence[WorkerHandle],
+    crew: Sequence[WorkerAssignment],
     peers: Peers,
     seed: int,
     node_config: NodeConfig,
     swarm_config: SwarmConfig,
-) -> dict[str, Group]:
+) -> dict[str, PeerGroup]:
     """Start the peers of each assignment in its worker. Raises CallFailed."""
     homes = list(zip(workers, crew, strict=True))
     nodes = {name: HostedNode(worker, name) for worker, each in homes for _, name in each.nodes}
@@ -190,17 +190,17 @@ async def populate(
     groups = {}
     for group, spec in peers.items():
         if spec.channels is not None:
-            groups[group] = Group(group, spec, tuple(nodes[name] for name in node_names(group, spec)))
+            groups[group] = PeerGroup(group, spec, tuple(nodes[name] for name in node_names(group, spec)))
         else:
-            parts = [Part(worker, each.light[group]) for worker, each in homes if group in each.light]
+            parts = [SwarmShard(worker, each.light[group]) for worker, each in homes if group in each.light]
             config = {"ping_interval_s": spec.ping_interval_s, "listens": spec.listens, **swarm_config(spec)}
             await _swarm(group, parts, seed, config, spec.latency_s)
-            groups[group] = Group(group, spec, swarm=SwarmHandle(group, parts))
+            groups[group] = PeerGroup(group, spec, swarm=SwarmHandle(group, parts))
     return groups
 
 
 async def _swarm(
-    group: str, parts: Sequence[Part], seed: int, config: Mapping[str, Any], latency_s: float
+    group: str, parts: Sequence[SwarmShard], seed: int, config: Mapping[str, Any], latency_s: float
 ) -> None:
     for number, part in enumerate(parts):
         own = {**config, "count": part.count, "part": number, "parts": len(parts)}
@@ -217,7 +217,7 @@ MAX_RETRIES = 240  # a minute: a backend that was killed is back long before
 class ClusteredPeer:
     """Implements `lnsim.scenario.stage.PeerNode`."""
 
-    def __init__(self, name: str, node_id: str, address: str, api: Node) -> None:
+    def __init__(self, name: str, node_id: str, address: str, api: CallableNode) -> None:
         self.name = name
         self.node_id = node_id
         self.address = address
@@ -228,14 +228,14 @@ class ClusteredPeer:
         for _ in range(MAX_RETRIES if is_read_only(name) else 0):
             try:
                 return await self._api.call(name, **arguments)
-            except Unreachable:
+            except CallUnanswered:
                 await asyncio.sleep(RETRY_S)
         return await self._api.call(name, **arguments)
 
 
-def groups_of(topology: Topology, peers: Mapping[str, ClusteredPeer]) -> dict[str, Group]:
+def groups_of(topology: Topology, peers: Mapping[str, ClusteredPeer]) -> dict[str, PeerGroup]:
     """`peers`: all that are clusters, by name."""
     return {
-        group: Group(group, spec, tuple(peers[name] for name in node_names(group, spec)))
+        group: PeerGroup(group, spec, tuple(peers[name] for name in node_names(group, spec)))
         for group, spec in clustered(topology).items()
     }

@@ -12,8 +12,8 @@ import msgspec
 import psutil
 from multiprocess.connection import Connection
 
-from lnsim.peers.worker.light_runtime import LightRuntime, ManyHosts, light_store
-from lnsim.peers.worker.worker import WORKER, Worker
+from lnsim.peers.worker.light_runtime import LightRuntime, MultiAddressRuntime, light_store
+from lnsim.peers.worker.worker import WORKER, PeerWorker
 from lnsim.process.api_client import CallFailed
 from lnsim.process.clock import follow
 from lnsim.process.json_lines import crash, serve
@@ -36,9 +36,9 @@ def main(connection: Connection, is_durable: bool, clock: Path | None = None) ->
 
 async def _serve(connection: Connection, is_durable: bool) -> None:
     def runtime(name: str) -> SystemRuntime:
-        return (ManyHosts if name == RUDE else SystemRuntime if is_durable else LightRuntime)(crash)
+        return (MultiAddressRuntime if name == RUDE else SystemRuntime if is_durable else LightRuntime)(crash)
 
-    worker = Worker(runtime) if is_durable else Worker(runtime, store=light_store)
+    worker = PeerWorker(runtime) if is_durable else PeerWorker(runtime, store=light_store)
     try:
         await serve(connection, worker.call)
     finally:
@@ -56,13 +56,13 @@ class RayWorker:
     def __init__(self) -> None:
         raise_file_limit()
         logs.configure(LogConfig(level=LOG_LEVEL), process="worker")
-        self._worker: Worker | None = None
+        self._worker: PeerWorker | None = None
         self._place: Path | None = None
 
     async def begin(self) -> int:
         """Its process's id."""
         self._place = Path(await asyncio.to_thread(tempfile.mkdtemp, prefix="lnsim-ray-"))
-        self._worker = Worker(lambda _name: LightRuntime(crash), store=light_store)
+        self._worker = PeerWorker(lambda _name: LightRuntime(crash), store=light_store)
         return os.getpid()
 
     async def call(self, target: str, name: str, arguments: bytes) -> tuple[bool, Any]:

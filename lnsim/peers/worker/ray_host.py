@@ -10,10 +10,10 @@ import ray
 from ray.exceptions import RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from lnsim.peers.gauges import Measured
+from lnsim.peers.gauges import MeasuredProcess
 from lnsim.peers.worker.process import RayWorker
 from lnsim.process.api_client import CallFailed
-from lnsim.process.process import ProcessFailed, Usage
+from lnsim.process.process import ProcessFailed, ResourceUsage
 from node.errors import Refused
 from node.runtime.addresses import split_address
 
@@ -25,14 +25,14 @@ REACH_TIMEOUT_S = 5.0
 AUTO = "auto"  # the cluster that this machine is a node of
 
 
-class RayHandle:
+class RayWorkerHandle:
     """A proxy for one actor. Implements `fleet.WorkerHandle` and `gauges.MeasuredProcess`."""
 
     def __init__(self, name: str, actor: Any) -> None:
         self.name = name
         self.pid: int | None = None
         self._actor = actor
-        self._usage = Usage()
+        self._usage = ResourceUsage()
 
     async def begin(self) -> None:
         """Raises ProcessFailed."""
@@ -60,9 +60,9 @@ class RayHandle:
         except RayError:
             self.pid = None
         else:
-            self._usage = Usage(cpu_s, rss_mb)
+            self._usage = ResourceUsage(cpu_s, rss_mb)
 
-    def usage(self) -> Usage:
+    def usage(self) -> ResourceUsage:
         return self._usage
 
     async def stop(self) -> None:
@@ -75,7 +75,7 @@ class RayHandle:
 
 
 class RayHost:
-    """Implements `lnsim.peers.worker.fleet.Host`."""
+    """Implements `lnsim.peers.worker.fleet.WorkerHost`."""
 
     is_here = is_durable = False
 
@@ -83,7 +83,7 @@ class RayHost:
         self._address = address
         self._say = say
         self._nodes: list[str] = []
-        self._handles: list[RayHandle] = []
+        self._handles: list[RayWorkerHandle] = []
         self._looking: asyncio.Task[None] | None = None
 
     async def open(self) -> int:
@@ -108,12 +108,12 @@ class RayHost:
                 _, writer = await asyncio.open_connection(host, port)
             writer.close()
 
-    async def start(self, count: int) -> Sequence[RayHandle]:
+    async def start(self, count: int) -> Sequence[RayWorkerHandle]:
         """Raises ProcessFailed."""
         actor = ray.remote(num_cpus=0, max_concurrency=MAX_CALLS)(RayWorker)
         for number, node in zip(range(1, count + 1), cycle(self._nodes), strict=False):
             there = actor.options(scheduling_strategy=NodeAffinitySchedulingStrategy(node, soft=False))
-            self._handles.append(RayHandle(f"worker{number}", there.remote()))
+            self._handles.append(RayWorkerHandle(f"worker{number}", there.remote()))
         await asyncio.gather(*(handle.begin() for handle in self._handles))
         used = self._nodes[:count]
         self._say("info", f"{count} workers on {len(used)} of {len(self._nodes)} nodes of the Ray cluster")
@@ -121,7 +121,7 @@ class RayHost:
         self._looking = asyncio.create_task(self._keep_looking(), name="look at workers")
         return self._handles
 
-    def measured(self) -> Sequence[Measured]:
+    def measured(self) -> Sequence[MeasuredProcess]:
         return self._handles
 
     async def stop(self) -> None:

@@ -6,10 +6,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from node.backend.backend import Backend
-from node.backend.offers.exchanges import Exchange, Reply
+from node.backend.offers.exchanges import OnionExchange, OnionReply
 from node.crypto.keys import public_key
 from node.payment.bolt12 import pasted, records, request, text
-from node.wire.bolt12 import INVOICE, INVOICE_REQUEST, RequestFields
+from node.wire.bolt12 import INVOICE, INVOICE_REQUEST, InvoiceRequestFields
 from node.wire.codec import encode_tlvs
 from node.wire.ids import NodeId
 
@@ -33,7 +33,7 @@ class UncheckedRequests:
         """Whether an invoice comes for this invoice request. Unless it `is_signed`, another key signs it."""
         wanted, entropy = pasted.parse_offer(offer), self._parts.runtime.entropy
         secret = entropy(32)
-        ours = RequestFields(
+        ours = InvoiceRequestFields(
             invreq_metadata=entropy(16),
             invreq_chain=self._parts.chain_hash,
             invreq_amount=amount_msat,
@@ -43,9 +43,9 @@ class UncheckedRequests:
         unsigned = records.merged(wanted.raw, encode_tlvs(ours))
         raw = records.signed(request.NAME, unsigned, secret if is_signed else entropy(32))
         destinations = wanted.fields.offer_paths or (NodeId(wanted.fields.offer_issuer_id or b""),)
-        answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+        answer: asyncio.Future[OnionReply] = asyncio.get_running_loop().create_future()
         await self._parts.exchanges.run(
-            Exchange(destinations, INVOICE_REQUEST, raw, answer.set_result, answer), timeout_s
+            OnionExchange(destinations, INVOICE_REQUEST, raw, answer.set_result, answer), timeout_s
         )
         return answer.done() and answer.result().message.number == INVOICE
 
@@ -65,9 +65,9 @@ class UncheckedRequests:
         )
         if timeout_s:
             destinations = fields.invreq_paths or (NodeId(fields.invreq_payer_id or b""),)
-            refusal: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+            refusal: asyncio.Future[OnionReply] = asyncio.get_running_loop().create_future()
             await parts.exchanges.run(
-                Exchange(destinations, INVOICE, made, refusal.set_result, refusal), timeout_s
+                OnionExchange(destinations, INVOICE, made, refusal.set_result, refusal), timeout_s
             )
         return text.encode(text.INVOICE, made)
 

@@ -14,24 +14,24 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
-from lnsim.peers.worker.cheater import Cheater
-from lnsim.peers.worker.courier import Courier
-from lnsim.peers.worker.express import Express
-from lnsim.peers.worker.habits import Habits
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.swarm.swarm import LocalSwarm, SwarmConfig
+from lnsim.peers.worker.breaching_peer import BreachingPeer
+from lnsim.peers.worker.fast_path import FastPathPeer
+from lnsim.peers.worker.habits import PeerQuirks
+from lnsim.peers.worker.htlc_attacker import HtlcAttack, HtlcAttacker
 from lnsim.peers.worker.latency import with_latency
-from lnsim.peers.worker.rival import Contest, Rival
+from lnsim.peers.worker.prepared_payments import PreparedPayer
 from lnsim.peers.worker.unchecked import UncheckedRequests
 from lnsim.process.api_client import CallFailed
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.watch.chain_watcher import Hints
+from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.backend.link.session import Session
 from node.backend.store.store import Store
 from node.errors import Refused
 from node.runtime.config.model import BackendConfig, StandaloneConfig
 from node.runtime.runtime import Runtime
-from node.standalone import Standalone, open_store
+from node.standalone import StandaloneNode, open_store
 from node.wire.ids import NodeId
 
 if TYPE_CHECKING:
@@ -44,13 +44,13 @@ PAYING = frozenset({"pay", "payoffer", "keysend", "send"})
 BY_COURIER = frozenset({"prepare", "send", "offer"})
 CHEATING = frozenset({"remember", "cheat"})
 SILENCE = frozenset({"fall_silent", "speak_again"})
-HABITS = frozenset(name for name in vars(Habits) if not name.startswith("_"))
+HABITS = frozenset(name for name in vars(PeerQuirks) if not name.startswith("_"))
 UNCHECKED = frozenset(name for name in vars(UncheckedRequests) if not name.startswith("_"))
 EXPRESS = frozenset({"begin_express", "end_express"})
 
 Arguments = Mapping[str, Any]
 RuntimeFactory = Callable[[str], Runtime]
-ChainFactory = Callable[[str], tuple[ChainClient, Hints | None]]
+ChainFactory = Callable[[str], tuple[ChainClient, ChainNotifications | None]]
 
 
 class StartNode(Struct, frozen=True, forbid_unknown_fields=True):
@@ -66,17 +66,17 @@ class StartSwarm(Struct, frozen=True, forbid_unknown_fields=True):
     latency_s: float = 0.0
 
 
-class Worker:
+class PeerWorker:
     """Its interface is `call`. The target is the worker (""), a node's name or a group's name.
 
     The worker's own commands: `start_node {name, config}` -> {node_id, listen}; `start_swarm {group, seed, config}`;
     `stop_node {name}`; `restart_node {name}`; `serve_api {name}` -> its address;
     `watch {hub_id}`; `stats` -> {nodes, swarms: {group: its stats}, snapshot: what was measured so far}.
-    A node takes the commands of its API, `prepare`/`send`/`offer` (`lnsim.peers.worker.courier`),
-    `remember`/`cheat` (`lnsim.peers.worker.cheater`), `contest` (`lnsim.peers.worker.rival`), `fall_silent`/`speak_again`,
+    A node takes the commands of its API, `prepare`/`send`/`offer` (`lnsim.peers.worker.prepared_payments`),
+    `remember`/`cheat` (`lnsim.peers.worker.breaching_peer`), `contest` (`lnsim.peers.worker.htlc_attacker`), `fall_silent`/`speak_again`,
     those of `lnsim.peers.worker.habits` and `lnsim.peers.worker.unchecked`, and
-    `begin_express {node_id, address}`/`end_express` (`lnsim.peers.worker.express`); payments come back with `latency_ms`. A group
-    takes the commands of `lnsim.peers.swarm.swarm.Swarm`.
+    `begin_express {node_id, address}`/`end_express` (`lnsim.peers.worker.fast_path`); payments come back with `latency_ms`. A group
+    takes the commands of `lnsim.peers.swarm.swarm.LocalSwarm`.
     """
 
     def __init__(
@@ -90,15 +90,15 @@ class Worker:
         self._runtime = runtime
         self._chain = chain
         self._store = store
-        self._recorder = Recorder(lambda: asyncio.get_running_loop().time() - began_s)
-        self._nodes: dict[str, Standalone] = {}
+        self._recorder = MetricsRecorder(lambda: asyncio.get_running_loop().time() - began_s)
+        self._nodes: dict[str, StandaloneNode] = {}
         self._started: dict[str, StartNode] = {}
-        self._couriers: dict[str, Courier] = {}
-        self._expresses: dict[str, Express] = {}
-        self._cheaters: dict[str, Cheater] = {}
-        self._habits: dict[str, Habits] = {}
+        self._couriers: dict[str, PreparedPayer] = {}
+        self._expresses: dict[str, FastPathPeer] = {}
+        self._cheaters: dict[str, BreachingPeer] = {}
+        self._habits: dict[str, PeerQuirks] = {}
         self._silences = Counter[str]()
-        self._swarms: dict[str, Swarm] = {}
+        self._swarms: dict[str, LocalSwarm] = {}
         self._apis: dict[str, HttpServer] = {}
         self._watch: asyncio.Task[None] | None = None
 
@@ -112,7 +112,7 @@ class Worker:
             raise CallFailed(f"{who}{name}: {error or type(error).__name__}", error_code=code) from error
 
     @property
-    def nodes(self) -> Mapping[str, Standalone]:
+    def nodes(self) -> Mapping[str, StandaloneNode]:
         """By name; for whoever shares their process."""
         return self._nodes
 
@@ -185,12 +185,12 @@ class Worker:
         self._silences.pop(name, None)
         await self._begin(self._started[name])
 
-    async def _begin(self, start: StartNode) -> Standalone:
+    async def _begin(self, start: StartNode) -> StandaloneNode:
         client, hints = self._chain(start.name) if self._chain else (None, None)
         runtime = with_latency(self._runtime(start.name), start.latency_s)
-        node = Standalone(start.config, runtime, client, hints, opened=self._store)
+        node = StandaloneNode(start.config, runtime, client, hints, opened=self._store)
         self._nodes[start.name] = node
-        self._couriers[start.name] = Courier(node.backend)
+        self._couriers[start.name] = PreparedPayer(node.backend)
         await node.start()
         return node
 
@@ -198,7 +198,7 @@ class Worker:
         self._check_name(start.group)
         runtime = with_latency(self._runtime(start.group), start.latency_s)
         runtime.random.seed(start.seed)
-        self._swarms[start.group] = Swarm(runtime, start.group, start.config, self._recorder)
+        self._swarms[start.group] = LocalSwarm(runtime, start.group, start.config, self._recorder)
 
     def _check_name(self, name: str) -> None:
         if name == WORKER or name in self._nodes or name in self._swarms:
@@ -207,13 +207,15 @@ class Worker:
     async def _node_call(self, target: str, name: str, arguments: Arguments) -> Any:
         commands, loop = self._nodes[target].commands, asyncio.get_running_loop()
         if name in CHEATING:
-            cheater = self._cheaters.setdefault(target, Cheater(self._nodes[target].backend))
+            cheater = self._cheaters.setdefault(target, BreachingPeer(self._nodes[target].backend))
             return cheater.remember() if name == "remember" else await cheater.cheat()
         if name == "contest":
-            return await Rival(self._nodes[target].backend, msgspec.convert(arguments, Contest)).run()
+            return await HtlcAttacker(
+                self._nodes[target].backend, msgspec.convert(arguments, HtlcAttack)
+            ).run()
         if name in HABITS:
             if target not in self._habits:
-                self._habits[target] = Habits(self._nodes[target].backend)
+                self._habits[target] = PeerQuirks(self._nodes[target].backend)
             return await getattr(self._habits[target], name)(**arguments)
         if name in UNCHECKED:
             return await getattr(UncheckedRequests(self._nodes[target].backend), name)(**arguments)
@@ -246,7 +248,7 @@ class Worker:
         if address:
             await node.frontend.stop()
             await node.backend.journal.settled()
-            express = Express(node.backend, self._couriers[target], NodeId(bytes.fromhex(node_id)))
+            express = FastPathPeer(node.backend, self._couriers[target], NodeId(bytes.fromhex(node_id)))
             await express.begin(address)
             self._expresses[target] = express
         else:

@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import pairwise, permutations
 
 from lnsim.process.api_client import CallFailed, calls
-from lnsim.run.checks.ledger import Ledger
-from lnsim.scenario.policies import End
+from lnsim.run.checks.ledger import ExpectedBalances
+from lnsim.scenario.policies import ChannelEnd
 from lnsim.scenario.stage import Stage
 from lnsim.scenario.workloads import HUB
 from node.schema.channels import ChannelInfo
@@ -36,16 +36,16 @@ HISTORY = frozenset(
         "table forwarded",
         "table not_forwarded",
         "table gone_htlcs",
-        "Sending._ended",  # the newest thousand
-        "GraphAges._samples",  # the newest 600, one for each second in which the graph changed
+        "PaymentSender._ended",  # the newest thousand
+        "GraphLagTracker._samples",  # the newest 600, one for each second in which the graph changed
         "table seen_onions",
         "ReplayLog._entries",  # until the blocks at which their HTLCs expire
-        "Depot._blobs",  # one of each peer with channels, which has it kept when it comes to that
+        "PeerStorageServer._blobs",  # one of each peer with channels, which has it kept when it comes to that
     }
 )
 
 
-def within_policies(channels: Channels, opened: Mapping[tuple[str, str], End]) -> Channels:
+def within_policies(channels: Channels, opened: Mapping[tuple[str, str], ChannelEnd]) -> Channels:
     """The liquidity, without the directions whose policy rejects these payments."""
     barred = {key for key, end in opened.items() if _turns_away(end.policy)}
     return {
@@ -65,7 +65,7 @@ def _turns_away(policy: Mapping[str, int]) -> bool:
     )
 
 
-async def pay_all(ledger: Ledger, channels: Channels, draw: random.Random) -> list[str]:
+async def pay_all(ledger: ExpectedBalances, channels: Channels, draw: random.Random) -> list[str]:
     """Pay between all pairs that have the balance, one after another. Returns the failures with reasons."""
     rooms = _rooms(channels)
     reached = {name: _reached(name, rooms) for name in channels}
@@ -80,7 +80,7 @@ async def pay_all(ledger: Ledger, channels: Channels, draw: random.Random) -> li
     return complaints
 
 
-async def _until_paid(ledger: Ledger, payer: str, payee: str) -> str:
+async def _until_paid(ledger: ExpectedBalances, payer: str, payee: str) -> str:
     """Why it never settled, or nothing; also where those who paid before have used up the room."""
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + PATIENCE_S
@@ -93,7 +93,7 @@ async def _until_paid(ledger: Ledger, payer: str, payee: str) -> str:
     return ""
 
 
-async def _has_room(ledger: Ledger, payer: str, payee: str) -> bool:
+async def _has_room(ledger: ExpectedBalances, payer: str, payee: str) -> bool:
     """As it is now; so it is said to be where a node doesn't answer."""
     try:
         channels = await asyncio.gather(*(calls(node).channels() for node in ledger.nodes.values()))
@@ -102,7 +102,7 @@ async def _has_room(ledger: Ledger, payer: str, payee: str) -> bool:
     return can_pay(payer, payee, dict(zip(ledger.nodes, channels, strict=True)))
 
 
-async def pay(ledger: Ledger, payer: str, payee: str) -> str:
+async def pay(ledger: ExpectedBalances, payer: str, payee: str) -> str:
     """One payment, booked; why it did not settle, or nothing. Raises CallFailed if it never ends."""
     try:
         made = await calls(ledger.nodes[payee]).invoice(
@@ -148,7 +148,7 @@ def _rooms(channels: Channels) -> dict[str, set[str]]:
     return rooms
 
 
-async def leaks(stage: Stage, ledger: Ledger, channels: Channels) -> list[str]:
+async def leaks(stage: Stage, ledger: ExpectedBalances, channels: Channels) -> list[str]:
     """The same few payments are made again and again, and whatever grows with each round is a leak.
 
     Returns them in words, or nothing if the stage cannot look into its processes.

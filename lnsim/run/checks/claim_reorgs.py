@@ -2,9 +2,9 @@
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 
-from lnsim.metrics.recorder import Recorder
+from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.process.waiting import wait_until
-from lnsim.scenario.stage import Chain
+from lnsim.scenario.stage import StageChain
 from node.schema.closing import ForceCloseInfo, SweepInfo
 
 ROOM_BLOCKS = 16  # before any deadline: nodes reckon with 12 to confirm, and a reorg takes 4 more
@@ -14,10 +14,10 @@ POLL_S = 0.05
 Views = Sequence[ForceCloseInfo]
 
 
-class ClaimReorgs:
+class ClaimReorger:
     """Undoes each claim at most once."""
 
-    def __init__(self, chain: Chain, count: int, recorder: Recorder) -> None:
+    def __init__(self, chain: StageChain, count: int, recorder: MetricsRecorder) -> None:
         self._chain = chain
         self._count = count
         self._recorder = recorder

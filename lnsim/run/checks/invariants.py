@@ -6,19 +6,19 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping
 from typing import Any, TypeVar
 
-from lnsim.process.api_client import CallFailed, Node, calls
+from lnsim.process.api_client import CallableNode, CallFailed, calls
 from lnsim.process.waiting import wait_until
 from lnsim.report.result import Check
-from lnsim.run.checks.books import (
+from lnsim.run.checks.balances import (
     MAX_LEFT_SAT,
     MAX_ROUNDING_MSAT,
-    Books,
+    BalanceSnapshot,
     disagreements,
     htlcs_left,
     lost_channels,
     unexplained,
 )
-from lnsim.run.checks.ledger import Ledger
+from lnsim.run.checks.ledger import ExpectedBalances
 from lnsim.scenario.model import OURS, Scenario
 from lnsim.scenario.stage import Stage
 from lnsim.scenario.workloads import HUB, FeeSpike
@@ -42,9 +42,9 @@ MAX_CLUES = 5
 
 async def check(
     stage: Stage,
-    ledger: Ledger,
-    before: Books,
-    after: Books,
+    ledger: ExpectedBalances,
+    before: BalanceSnapshot,
+    after: BalanceSnapshot,
     given_up: int,
     *more: Found,
 ) -> tuple[list[Check], list[str]]:
@@ -60,13 +60,16 @@ async def check(
     else:
         lost = list(_money(before, after, ledger))
         found = [
-            (CONSERVED, [*lost, *(await clues(ledger) if lost and not after.complaints else ())]),
+            (
+                CONSERVED,
+                [*lost, *(await mismatched_payments(ledger) if lost and not after.complaints else ())],
+            ),
             *at_rest,
             ("no forward paid without its claim", list(_unclaimed(stage.scenario, ledger))),
             ("no channel closed that nobody asked to close", list(_closed(before, after, ledger))),
             ("graphs agree", await _graphs(stage, len(ledger.closed))),
             (AGREEMENT, await _inside(stage)),
-            ("no invoice forgotten", [complaint async for complaint in forgotten(ledger)]),
+            ("no invoice forgotten", [complaint async for complaint in lost_invoices(ledger)]),
             *more,
         ]
     complaints = [complaint for _, complaints in found for complaint in complaints]
@@ -74,7 +77,7 @@ async def check(
     return [Check(text, not complaints) for text, complaints in found], complaints[:MAX_COMPLAINTS]
 
 
-def _unrecovered(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
+def _unrecovered(before: BalanceSnapshot, after: BalanceSnapshot, ledger: ExpectedBalances) -> Iterator[str]:
     floor_msat, has_msat = ledger.recovery_floor_msat() or 0, after.wealth_msat(HUB)
     dust_sat = sum(sat for sat in after.remains.left_sat if sat <= MAX_LEFT_SAT)
     fees_sat = after.fees_sat - before.fees_sat + dust_sat
@@ -85,14 +88,14 @@ def _unrecovered(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
         )
 
 
-def _money(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
+def _money(before: BalanceSnapshot, after: BalanceSnapshot, ledger: ExpectedBalances) -> Iterator[str]:
     if after.complaints:
         yield NOT_AT_REST
     elif not ledger.has_guests:
         yield from unexplained(before, after, ledger)
 
 
-def _pending(after: Books, given_up: int) -> Iterator[str]:
+def _pending(after: BalanceSnapshot, given_up: int) -> Iterator[str]:
     yield from after.complaints
     for channel_id, count in htlcs_left(after).items():
         yield f"channel {channel_id[:8]}: {count} HTLCs left"
@@ -100,7 +103,7 @@ def _pending(after: Books, given_up: int) -> Iterator[str]:
         yield f"{given_up} calls never ended"
 
 
-def _closed(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
+def _closed(before: BalanceSnapshot, after: BalanceSnapshot, ledger: ExpectedBalances) -> Iterator[str]:
     for name, channel_id in lost_channels(before, after, ledger):
         yield f"{name}: channel {channel_id[:8]} is no longer open"
 
@@ -111,7 +114,7 @@ def claim_cost_msat(scenario: Scenario) -> int:
     return max([*(each.feerate_per_kw for each in spikes), USUAL_FEERATE_PER_KW]) * CLAIM_WEIGHT
 
 
-def _unclaimed(scenario: Scenario, ledger: Ledger) -> Iterator[str]:
+def _unclaimed(scenario: Scenario, ledger: ExpectedBalances) -> Iterator[str]:
     """Of a cheater the whole channel is taken; else only what is worth less than the fee of a claim may be lost."""
     worth_msat = claim_cost_msat(scenario)
     for payer, msat in ledger.unclaimed:
@@ -121,7 +124,7 @@ def _unclaimed(scenario: Scenario, ledger: Ledger) -> Iterator[str]:
             yield f"{payer}: {msat:,} msat went downstream and were not claimed upstream"
 
 
-async def forgotten(ledger: Ledger) -> AsyncIterator[str]:
+async def lost_invoices(ledger: ExpectedBalances) -> AsyncIterator[str]:
     """The invoices that the node under test issued and no longer knows. A kill must lose none."""
     for payment_hash in ledger.promised[-MAX_PROMISES:]:
         try:
@@ -181,7 +184,7 @@ async def _graphs(stage: Stage, closed: int) -> list[str]:
     return []
 
 
-async def clues(ledger: Ledger) -> list[str]:
+async def mismatched_payments(ledger: ExpectedBalances) -> list[str]:
     """The first few payments on which payer, payee and hub disagree, to explain missing msat."""
     found = []
     async for clue in _contradictions(ledger):
@@ -191,7 +194,7 @@ async def clues(ledger: Ledger) -> list[str]:
     return found
 
 
-async def _contradictions(ledger: Ledger) -> AsyncIterator[str]:
+async def _contradictions(ledger: ExpectedBalances) -> AsyncIterator[str]:
     passed: Counter[tuple[int, int]] = Counter()
     for payer, node in ledger.nodes.items():
         for payment in await _listed(calls(node).payments(count=MAX_SEARCHED)):
@@ -212,7 +215,9 @@ async def _contradictions(ledger: Ledger) -> AsyncIterator[str]:
         yield clue
 
 
-async def _forwards(nodes: Mapping[str, Node], passed: Counter[tuple[int, int]]) -> AsyncIterator[str]:
+async def _forwards(
+    nodes: Mapping[str, CallableNode], passed: Counter[tuple[int, int]]
+) -> AsyncIterator[str]:
     """What the node between them earned with, and no payer knows of; or the other way round."""
     told = await _listed(calls(nodes[HUB]).forwards(count=MAX_SEARCHED)) if HUB in nodes else []
     for forward in told:
@@ -226,7 +231,7 @@ async def _forwards(nodes: Mapping[str, Node], passed: Counter[tuple[int, int]])
             yield f"{HUB}: a forward of {forward['in_msat']:,} msat {ways}, and no payment of one part that large"
 
 
-async def _is_paid(nodes: Mapping[str, Node], payee: str, payment_hash: str) -> bool:
+async def _is_paid(nodes: Mapping[str, CallableNode], payee: str, payment_hash: str) -> bool:
     try:
         return bool((await calls(nodes[payee]).received(payment_hash=payment_hash))["paid"])
     except (CallFailed, KeyError):  # nothing arrived, or the node cannot be queried

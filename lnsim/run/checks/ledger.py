@@ -4,8 +4,8 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet
 
-from lnsim.chain.left_on_chain import Taken
-from lnsim.process.api_client import CallFailed, Node, calls
+from lnsim.chain.close_outputs import SpentHtlcOutput
+from lnsim.process.api_client import CallableNode, CallFailed, calls
 from lnsim.scenario.workloads import HUB
 from node.crypto.hashes import ripemd160
 from node.schema.payments import PaymentInfo, PaymentOutcome
@@ -14,11 +14,11 @@ PAID_ONCE = "no payee of a withdrawal is paid twice"
 TOTALS = ("sent_msat", "sent_fees_msat", "received_msat", "forward_fees_msat")
 
 
-class Ledger:
+class ExpectedBalances:
     """Shared by all workloads that move funds. Nodes, including the hub, are keyed by name."""
 
     def __init__(
-        self, nodes: Mapping[str, Node], node_ids: Mapping[str, str], *, hub_alone: bool = True
+        self, nodes: Mapping[str, CallableNode], node_ids: Mapping[str, str], *, hub_alone: bool = True
     ) -> None:
         """`hub_alone`: nobody else forwards; otherwise nobody here knows whose the fees of a payment are."""
         self.nodes = nodes
@@ -120,17 +120,17 @@ class Ledger:
         self.moved_msat[opener] -= msat
         self.moved_msat[HUB] += msat
 
-    def ended_by_force(self, peer: str, channel_id: str) -> None:
+    def force_closed(self, peer: str, channel_id: str) -> None:
         self.closed.add(channel_id)
         self.forced[channel_id] = peer
 
     def cheated(self, cheater: str, channel_id: str, stake_msat: int, txid: str) -> None:
         """Record a breach with this commitment."""
-        self.ended_by_force(cheater, channel_id)
+        self.force_closed(cheater, channel_id)
         self.stakes_msat[cheater] += stake_msat
         self._thefts[txid] = cheater, stake_msat
 
-    def forgive(self, mined: AbstractSet[str]) -> None:
+    def drop_unconfirmed_breaches(self, mined: AbstractSet[str]) -> None:
         """Forget the breaches whose revoked commitment never confirmed, because a newer one did."""
         for txid in sorted(self._thefts.keys() - mined):
             cheater, stake_msat = self._thefts.pop(txid)
@@ -168,7 +168,7 @@ class Ledger:
                     "confirmed: whoever pays again pays twice"
                 )
 
-    async def learn_unclaimed(self, taken: Collection[Taken] = ()) -> None:
+    async def learn_unclaimed(self, taken: Collection[SpentHtlcOutput] = ()) -> None:
         """After a force close, a payer may report a failure for a payment that arrived. Ask payee and chain."""
         for payment_hash, (payer, payee) in self._failed.items() if self.forced else ():
             # what arrived for a hash that was paid at another try is that payment's
@@ -191,7 +191,7 @@ class Ledger:
         for name in sorted(self.nodes.keys() - {HUB}) if self.forced else ():
             await self._learn_returnable(name)
 
-    async def _arrived_msat(self, payment_hash: str, payee: str, taken: Collection[Taken]) -> int:
+    async def _arrived_msat(self, payment_hash: str, payee: str, taken: Collection[SpentHtlcOutput]) -> int:
         """What a payee has of a payment. Of what was stranded in a closed channel the chain has the last word."""
         on_chain_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=True)
         try:
@@ -203,7 +203,7 @@ class Ledger:
         return int(received["received_msat"]) + min(int(received["stranded_msat"]), on_chain_msat)
 
     def _on_chain_msat(
-        self, payment_hash: str, payee: str, taken: Collection[Taken], *, with_preimage: bool
+        self, payment_hash: str, payee: str, taken: Collection[SpentHtlcOutput], *, with_preimage: bool
     ) -> int:
         """Of HTLCs in the payee's channels. Of a cheater's the whole channel has changed hands."""
         wanted = ripemd160(bytes.fromhex(payment_hash))

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.checks.afterwards import AMOUNT_MSAT, can_pay
-from lnsim.run.checks.ledger import MAX_ASKED, Ledger
+from lnsim.run.checks.ledger import MAX_ASKED, ExpectedBalances
 from lnsim.scenario.model import OURS
 from lnsim.scenario.stage import Stage, chain_of
 from lnsim.scenario.workloads import HUB
@@ -25,12 +25,14 @@ NAMED_BY = 16  # hex digits of an id
 CLOSED_PHASES = ("closing", "force_closed", "closed")  # what is left needs only blocks
 
 
-class Unfinished(NamedTuple):
+class UnfinishedOperation(NamedTuple):
     id: str
     text: str
 
 
-async def unfinished(stage: Stage, ledger: Ledger, patience_s: float, *, mines: bool = False) -> list[str]:
+async def unfinished(
+    stage: Stage, ledger: ExpectedBalances, patience_s: float, *, mines: bool = False
+) -> list[str]:
     """What is neither finished nor named by an alarm after so long. `mines`: blocks, while a funding needs them."""
     if stage.hub is None:
         return []
@@ -47,7 +49,7 @@ async def unfinished(stage: Stage, ledger: Ledger, patience_s: float, *, mines: 
         pause_s = min(MAX_PAUSE_S, 1.5 * pause_s)
 
 
-async def _without_alarm(stage: Stage, ledger: Ledger, *, mines: bool) -> list[str]:
+async def _without_alarm(stage: Stage, ledger: ExpectedBalances, *, mines: bool) -> list[str]:
     hub = ledger.nodes[HUB]
     known = (each for each in await calls(hub).channels() if each["node_id"] in ledger.names)
     # a funding that was double-spent is waited for in blocks, of which a run has too few
@@ -78,35 +80,37 @@ def _needs_blocks(channel: ChannelInfo) -> bool:
     )
 
 
-def _channel(channel: ChannelInfo) -> Unfinished:
+def _channel(channel: ChannelInfo) -> UnfinishedOperation:
     state = f"{channel['phase']}, link {channel['link']}, depth {channel['depth']}"
-    return Unfinished(
+    return UnfinishedOperation(
         channel["channel_id"], f"channel {channel['channel_id'][:8]} is neither usable nor closed: {state}"
     )
 
 
-async def _payments(ledger: Ledger) -> AsyncIterator[Unfinished]:
+async def _payments(ledger: ExpectedBalances) -> AsyncIterator[UnfinishedOperation]:
     hub = ledger.nodes[HUB]
     # one that a restored database has in flight may stay so for good, and its alarm takes longer than a run
     if ledger.recoverable_msat is None and (await calls(hub).getinfo())["sent"]["pending"]:
         for payment in await calls(hub).payments(count=MAX_ASKED):
             if payment["status"] not in ("settled", "failed"):
-                yield Unfinished(
+                yield UnfinishedOperation(
                     payment["payment_hash"], f"payment {payment['payment_hash'][:8]} is not final"
                 )
 
 
-async def _orders(ledger: Ledger) -> AsyncIterator[Unfinished]:
+async def _orders(ledger: ExpectedBalances) -> AsyncIterator[UnfinishedOperation]:
     """An order that waits for its payment is like an open invoice. So is an unpaid JIT channel, while it is usable."""
     hub = ledger.nodes[HUB]
     if orders := await calls(hub).lsp_orders(state="opened"):
         usable = {each["channel_id"] for each in await calls(hub).channels() if each["usable"]}
         for order in orders:
             if order["protocol"] == "lsps1" or order["channel_id"] not in usable:
-                yield Unfinished(order["order_id"], f"order {order['order_id']} is not final")
+                yield UnfinishedOperation(order["order_id"], f"order {order['order_id']} is not final")
 
 
-async def _public(stage: Stage, ledger: Ledger, channels: list[ChannelInfo]) -> AsyncIterator[Unfinished]:
+async def _public(
+    stage: Stage, ledger: ExpectedBalances, channels: list[ChannelInfo]
+) -> AsyncIterator[UnfinishedOperation]:
     """Payers can route over the node's public channels only if they have both directions in their graphs."""
     ours = _simulated(stage)
     usable = [each for each in channels if each["usable"] and ledger.names[each["node_id"]] in ours]
@@ -124,14 +128,14 @@ async def _public(stage: Stage, ledger: Ledger, channels: list[ChannelInfo]) -> 
                 )
                 terms = known["terms"]
             if None in terms:
-                yield Unfinished(
+                yield UnfinishedOperation(
                     channel["channel_id"],
                     f"{name} cannot route over public channel {channel['channel_id'][:8]}",
                 )
                 break
 
 
-async def _offers(stage: Stage, ledger: Ledger) -> AsyncIterator[Unfinished]:
+async def _offers(stage: Stage, ledger: ExpectedBalances) -> AsyncIterator[UnfinishedOperation]:
     """By the peer that tries least, of those that have the balance."""
     if HUB not in ledger.offers.values():
         return
@@ -146,7 +150,7 @@ async def _offers(stage: Stage, ledger: Ledger) -> AsyncIterator[Unfinished]:
                     offer=offer["bolt12"], amount_msat=AMOUNT_MSAT, timeout_s=FETCH_TIMEOUT_S
                 )
             except CallFailed as failure:
-                yield Unfinished(
+                yield UnfinishedOperation(
                     offer["offer_id"], f"offer {offer['offer_id'][:8]} cannot be paid: {failure}"
                 )
 

@@ -4,14 +4,14 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from lnsim.process.api_client import calls
-from lnsim.run.checks.ledger import MAX_ASKED, Ledger
+from lnsim.run.checks.ledger import MAX_ASKED, ExpectedBalances
 from node.schema.invoices import InvoiceInfo
 from node.schema.offers import OfferInfo
 
 OFFERS = "each offer was paid what its payers report, and stored nothing unpaid"
 
 
-async def reconcile_offers(ledger: Ledger) -> list[str]:
+async def reconcile_offers(ledger: ExpectedBalances) -> list[str]:
     """Book what payees got of the fees of their blinded paths, and return what does not fit."""
     found: list[str] = []
     for payee in sorted(set(ledger.offers.values())):

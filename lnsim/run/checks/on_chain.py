@@ -1,12 +1,12 @@
 """The final checks of on-chain workloads: double-spent fundings, frozen UTXOs, deposits and claim fees."""
 
-from lnsim.metrics.recorder import Recorder
+from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
-from lnsim.run.checks.ledger import Ledger
-from lnsim.run.host import Host
+from lnsim.run.checks.ledger import ExpectedBalances
+from lnsim.run.host import HubHost
 from lnsim.scenario.metrics import COUNTS
-from lnsim.scenario.stage import Chain
+from lnsim.scenario.stage import StageChain
 from lnsim.scenario.workloads import HUB
 
 AFFORDABLE = "no HTLC is lost that the wallet could have paid for"
@@ -17,7 +17,7 @@ ANSWER_TIMEOUT_S = 60.0  # for a backend to be back
 POLL_S = 0.5
 
 
-async def learn_dead_fundings(ledger: Ledger, host: Host, recorder: Recorder) -> None:
+async def learn_dead_fundings(ledger: ExpectedBalances, host: HubHost, recorder: MetricsRecorder) -> None:
     """Channels that can never open, because a block has spent an input of their funding. Raises CallFailed."""
     violations = ledger.violations.setdefault(OWN_FUNDINGS, [])
     fundings: dict[str, str | None] = {}
@@ -39,7 +39,7 @@ async def learn_dead_fundings(ledger: Ledger, host: Host, recorder: Recorder) ->
                 violations.append(f"{HUB}: its transaction {spender[:8]} replaced its funding {txid[:8]}")
 
 
-async def find_frozen_utxos(ledger: Ledger) -> None:
+async def find_frozen_utxos(ledger: ExpectedBalances) -> None:
     """At the end every funding has confirmed, or is long dead, so none may hold on to a UTXO. A lease shows that."""
     if not ledger.unfunded:
         return
@@ -51,7 +51,7 @@ async def find_frozen_utxos(ledger: Ledger) -> None:
             violations.append(f"{HUB}: a UTXO of {coin['sat']:,} sat is frozen after a funding died: {error}")
 
 
-async def finish_migration(ledger: Ledger, host: Host, chain: Chain) -> None:
+async def finish_migration(ledger: ExpectedBalances, host: HubHost, chain: StageChain) -> None:
     """Blocks until the coins have moved. Raises CallFailed."""
 
     async def is_over() -> bool:
@@ -67,13 +67,13 @@ async def finish_migration(ledger: Ledger, host: Host, chain: Chain) -> None:
     await wait_until(is_over, MIGRATION_TIMEOUT_S, "the wallet migration is over", POLL_S)
 
 
-def learn_deposits(ledger: Ledger, host: Host) -> None:
+def learn_deposits(ledger: ExpectedBalances, host: HubHost) -> None:
     for txid, (payer, sat) in ledger.deposits.items():
         if host.is_confirmed(txid):
             ledger.pushed(payer, 1_000 * sat)
 
 
-def ask_oracle(ledger: Ledger, host: Host, recorder: Recorder) -> None:
+def ask_oracle(ledger: ExpectedBalances, host: HubHost, recorder: MetricsRecorder) -> None:
     """In a fee market an HTLC may cost more than the wallet has, so the oracle alone judges those that were late."""
     verdict = host.judge_claims()
     ledger.violations[AFFORDABLE] = [f"{HUB}: {each}" for each in verdict.complaints]

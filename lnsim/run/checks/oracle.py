@@ -25,7 +25,7 @@ BUMP_SEQUENCE = 0xFFFFFFB1  # marks a payment of the wallet to itself that frees
 P2WSH = b"\0\x20"
 
 
-class Htlc(Struct, frozen=True, kw_only=True):
+class HtlcAtRisk(Struct, frozen=True, kw_only=True):
     """An HTLC that the hub loses unless it spends the output in time."""
 
     payment_hash: bytes
@@ -36,7 +36,7 @@ class Htlc(Struct, frozen=True, kw_only=True):
     deadline_height: int  # the last block that is in time
 
 
-class History(Struct, frozen=True, kw_only=True):
+class ChainHistory(Struct, frozen=True, kw_only=True):
     """A run's blocks, feerates, broadcasts and HTLCs. Lists are indexed by height."""
 
     blocks: Sequence[Sequence[ChainTransaction]]
@@ -44,12 +44,12 @@ class History(Struct, frozen=True, kw_only=True):
     estimates_per_kw: Mapping[int, int]  # the highest before each block
     sent: Sequence[tuple[int, ChainTransaction]]  # by the hub, with the height then; oldest first
     closed_heights: Mapping[Outpoint, int]  # when a commitment was first broadcast, by its funding
-    htlcs: Sequence[Htlc]
+    htlcs: Sequence[HtlcAtRisk]
     owns: Callable[[bytes], bool]  # whether a script is of one of the hub's wallets
 
 
-class Verdict(Struct, frozen=True):
-    late: tuple[Htlc, ...] = ()  # not claimed by their deadlines
+class OracleVerdict(Struct, frozen=True):
+    late: tuple[HtlcAtRisk, ...] = ()  # not claimed by their deadlines
     complaints: tuple[str, ...] = ()
     at_stake_sat: int = 0
     fees_sat: int = 0  # of the hub's CPFP children and HTLC claims
@@ -58,9 +58,9 @@ class Verdict(Struct, frozen=True):
     oracle_lost_sat: int = 0
 
 
-class _Close(Struct, frozen=True):
+class _ObservedClose(Struct, frozen=True):
     commitment: ChainTransaction
-    htlcs: tuple[Htlc, ...]  # those that have an output in it
+    htlcs: tuple[HtlcAtRisk, ...]  # those that have an output in it
 
     def cpfp_sat(self, feerate_per_kw: float) -> float:
         paid_sat = self.htlcs[0].funding_sat - sum(output.sat for output in self.commitment.outputs)
@@ -71,7 +71,7 @@ class _Close(Struct, frozen=True):
         return feerate_per_kw * (self.commitment.weight + CHILD_WEIGHT) / 1_000 - paid_sat
 
 
-class _Price(Struct, frozen=True):
+class _ClaimCosts(Struct, frozen=True):
     """The fees that one force close needs, in sat."""
 
     cpfp: float
@@ -79,14 +79,14 @@ class _Price(Struct, frozen=True):
     next_claim: float
 
 
-def judge(history: History) -> Verdict:
+def judge(history: ChainHistory) -> OracleVerdict:
     """It is a complaint if the hub claims less in time than its wallet could have paid for at the highest feerate."""
     spends = {i.outpoint: (h, tx) for h, txs in enumerate(history.blocks) for tx in txs for i in tx.inputs}
     closes = list(_closes(history.htlcs, spends))
     htlcs = [htlc for close in closes for htlc in close.htlcs]
     fees_sat = _fees_sat(history, spends)
     if not htlcs:
-        return Verdict(fees_sat=fees_sat)
+        return OracleVerdict(fees_sat=fees_sat)
     late = tuple(htlc for close in closes for htlc in _late(close, spends))
     at_stake_sat, lost_sat = (sum(htlc.sat for htlc in each) for each in (htlcs, late))
     first, last = min(h.deadline_height for h in htlcs), max(h.deadline_height for h in htlcs)
@@ -105,7 +105,7 @@ def judge(history: History) -> Verdict:
             f"deadlines; the wallet had {funds_sat:,.0f} sat to spend, and {cost_sat / MARGIN:,.0f} sat claim "
             f"{sure_sat:,} sat at the peak of {peak_per_kw:,} sat/kw"
         )
-    return Verdict(
+    return OracleVerdict(
         late, tuple(complaints), at_stake_sat, fees_sat, lost_sat, round(least_sat), at_stake_sat - best_sat
     )
 
@@ -115,15 +115,15 @@ def judge(history: History) -> Verdict:
 Spends = Mapping[Outpoint, tuple[int, ChainTransaction]]  # in blocks, with their heights
 
 
-def _closes(htlcs: Iterable[Htlc], spends: Spends) -> Iterable[_Close]:
-    by_funding = defaultdict[Outpoint, list[Htlc]](list)
+def _closes(htlcs: Iterable[HtlcAtRisk], spends: Spends) -> Iterable[_ObservedClose]:
+    by_funding = defaultdict[Outpoint, list[HtlcAtRisk]](list)
     for htlc in htlcs:
         if htlc.funding in spends and htlc.sat in (o.sat for o in spends[htlc.funding][1].outputs):
             by_funding[htlc.funding].append(htlc)
-    return (_Close(spends[funding][1], tuple(own)) for funding, own in by_funding.items())
+    return (_ObservedClose(spends[funding][1], tuple(own)) for funding, own in by_funding.items())
 
 
-def _late(close: _Close, spends: Spends) -> Iterable[Htlc]:
+def _late(close: _ObservedClose, spends: Spends) -> Iterable[HtlcAtRisk]:
     """Outputs of equal value are matched with their HTLCs in the order of their spends and deadlines."""
     tx, heights = close.commitment, defaultdict[int, list[int]](list)
     for index, output in enumerate(tx.outputs):
@@ -136,7 +136,7 @@ def _late(close: _Close, spends: Spends) -> Iterable[Htlc]:
             heights[htlc.sat].remove(height)
 
 
-def _fees_sat(history: History, spends: Spends) -> int:
+def _fees_sat(history: ChainHistory, spends: Spends) -> int:
     """Of the hub's confirmed transactions that spend an anchor or an HTLC, or prepare for that."""
     outputs = {(tx.txid, n): o for txs in history.blocks for tx in txs for n, o in enumerate(tx.outputs)}
     of_htlcs = {(spends[h.funding][1].txid, h.sat) for h in history.htlcs if h.funding in spends}
@@ -158,7 +158,7 @@ def _fees_sat(history: History, spends: Spends) -> int:
 Wallet = list[tuple[int, int]]  # UTXOs: the sat of each, and the weight of its unconfirmed parent
 
 
-def _wallets(history: History, heights: range, since_height: int) -> list[Wallet]:
+def _wallets(history: ChainHistory, heights: range, since_height: int) -> list[Wallet]:
     """After each of these blocks, if no close had taken a fee from it since `since_height`."""
     utxos: dict[Outpoint, int] = {}
     spent: set[Outpoint] = set()
@@ -184,7 +184,7 @@ def _after(
     sent: Sequence[ChainTransaction],
     confirmed: Mapping[Outpoint, int],
     spent: set[Outpoint],
-    history: History,
+    history: ChainHistory,
 ) -> Wallet:
     """Once the last versions of the operator's transactions have confirmed."""
     utxos = {outpoint: (sat, 0) for outpoint, sat in confirmed.items()}
@@ -202,7 +202,7 @@ def _after(
     return list(utxos.values())
 
 
-def _own(tx: ChainTransaction, history: History) -> dict[Outpoint, int]:
+def _own(tx: ChainTransaction, history: ChainHistory) -> dict[Outpoint, int]:
     return {(tx.txid, n): output.sat for n, output in enumerate(tx.outputs) if history.owns(output.script)}
 
 
@@ -221,38 +221,38 @@ def _spendable_sat(wallet: Wallet, feerate_per_kw: int) -> float:
 # What it could have bought
 
 
-def _known_in_time(closes: Iterable[_Close]) -> list[_Close]:
+def _known_in_time(closes: Iterable[_ObservedClose]) -> list[_ObservedClose]:
     kept = (
         (close, tuple(h for h in close.htlcs if h.from_height <= h.deadline_height - NOTICE_BLOCKS))
         for close in closes
     )
-    return [_Close(close.commitment, htlcs) for close, htlcs in kept if htlcs]
+    return [_ObservedClose(close.commitment, htlcs) for close, htlcs in kept if htlcs]
 
 
-def _at_peak(close: _Close, feerate_per_kw: int) -> _Price:
+def _at_peak(close: _ObservedClose, feerate_per_kw: int) -> _ClaimCosts:
     """Each HTLC with a transaction of its own, and with a child even if the commitment needs none."""
     claim_sat = MARGIN * feerate_per_kw * (HTLC_WEIGHT + FEE_INPUT_WEIGHT) / 1_000
     cpfp_sat = max(close.cpfp_sat(feerate_per_kw), feerate_per_kw * CHILD_WEIGHT / 1_000)
-    return _Price(MARGIN * cpfp_sat, claim_sat, claim_sat)
+    return _ClaimCosts(MARGIN * cpfp_sat, claim_sat, claim_sat)
 
 
-def _cheapest(close: _Close, history: History) -> _Price:
+def _cheapest(close: _ObservedClose, history: ChainHistory) -> _ClaimCosts:
     """The best block for the commitment, and the best one after it for one transaction with all HTLCs."""
     first = history.closed_heights.get(close.htlcs[0].funding, close.htlcs[0].from_height) + 1
     last = min(htlc.deadline_height for htlc in close.htlcs)
     rates = [history.taken_per_kw[h] for h in range(first, last + 1) if h in history.taken_per_kw]
     prices = [
-        _Price(close.cpfp_sat(rate), later * (HTLC_WEIGHT + FEE_INPUT_WEIGHT), later * HTLC_WEIGHT)
+        _ClaimCosts(close.cpfp_sat(rate), later * (HTLC_WEIGHT + FEE_INPUT_WEIGHT), later * HTLC_WEIGHT)
         for n, rate in enumerate(rates[:-1])
         for later in (min(rates[n + 1 :]) / 1_000,)
     ]
     others = len(close.htlcs) - 1
-    never = _Price(float("inf"), 0.0, 0.0)
+    never = _ClaimCosts(float("inf"), 0.0, 0.0)
     return min(prices, key=lambda p: p.cpfp + p.first_claim + others * p.next_claim, default=never)
 
 
 def _claimable(
-    closes: Sequence[_Close], funds_sat: float, price_of: Callable[[_Close], _Price]
+    closes: Sequence[_ObservedClose], funds_sat: float, price_of: Callable[[_ObservedClose], _ClaimCosts]
 ) -> tuple[int, float]:
     """The value that these funds claim, the largest HTLCs first, and what that costs."""
     prices = [price_of(close) for close in closes]

@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec import Struct
 
-from lnsim.chain.left_on_chain import Taken
-from lnsim.process.api_client import CallFailed, Node, calls
-from lnsim.run.checks.ledger import MAX_ASKED, Ledger
+from lnsim.chain.close_outputs import SpentHtlcOutput
+from lnsim.process.api_client import CallableNode, CallFailed, calls
+from lnsim.run.checks.ledger import MAX_ASKED, ExpectedBalances
 from lnsim.scenario.workloads import HUB
 from node.crypto.hashes import ripemd160
 from node.schema.events import InvoiceLine, PaymentLine
@@ -26,7 +26,10 @@ SETTLED, FAILED, CANCELLED = "settled", "failed", "cancelled"
 
 
 async def false_reports(
-    ledger: Ledger, events: Sequence[PaymentLine | InvoiceLine], taken: Collection[Taken], dust_msat: int
+    ledger: ExpectedBalances,
+    events: Sequence[PaymentLine | InvoiceLine],
+    taken: Collection[SpentHtlcOutput],
+    dust_msat: int,
 ) -> list[str]:
     """`events`: what the hub published during the run. `dust_msat`: an HTLC up to this is not worth an on-chain claim."""
     payments: Payments = [(HUB, each) for each in events if each["kind"] == "payment"]
@@ -71,7 +74,11 @@ def _changed_invoices(invoices: Invoices, excused: Collection[str]) -> Iterator[
 
 
 def _disagreements(
-    ledger: Ledger, payments: Payments, invoices: Invoices, taken: Collection[Taken], dust_msat: int
+    ledger: ExpectedBalances,
+    payments: Payments,
+    invoices: Invoices,
+    taken: Collection[SpentHtlcOutput],
+    dust_msat: int,
 ) -> Iterator[str]:
     received = {(name, invoice["payment_hash"]): invoice for name, invoice in invoices}
     last = {(name, payment["payment_hash"]): payment for name, payment in payments}
@@ -102,7 +109,9 @@ def _disagreements(
             yield f"{told}; {payee} reports it as settled, and lost its HTLC to a timeout on-chain"
 
 
-def _timed_out_msat(ledger: Ledger, payment_hash: str, payee: str, taken: Collection[Taken]) -> int:
+def _timed_out_msat(
+    ledger: ExpectedBalances, payment_hash: str, payee: str, taken: Collection[SpentHtlcOutput]
+) -> int:
     """The largest HTLC of this hash that went back to its sender from a channel of the payee."""
     wanted = ripemd160(bytes.fromhex(payment_hash))
     lost = (
@@ -115,7 +124,7 @@ def _timed_out_msat(ledger: Ledger, payment_hash: str, payee: str, taken: Collec
     return 1_000 * max(lost, default=0)
 
 
-class Totals(Struct, frozen=True):
+class PaymentTotals(Struct, frozen=True):
     """One node's lifetime totals of payments and fees."""
 
     sent_msat: int = 0
@@ -123,11 +132,13 @@ class Totals(Struct, frozen=True):
     received_msat: int = 0
     forward_fees_msat: int = 0
 
-    def since(self, before: "Totals") -> "Totals":
-        return Totals(*(getattr(self, name) - getattr(before, name) for name in self.__struct_fields__))
+    def since(self, before: "PaymentTotals") -> "PaymentTotals":
+        return PaymentTotals(
+            *(getattr(self, name) - getattr(before, name) for name in self.__struct_fields__)
+        )
 
 
-async def read_totals(nodes: Mapping[str, Node]) -> dict[str, Totals]:
+async def read_totals(nodes: Mapping[str, CallableNode]) -> dict[str, PaymentTotals]:
     """By name; without those that keep no such books."""
     found = {}
     for name, node in nodes.items():
@@ -135,7 +146,7 @@ async def read_totals(nodes: Mapping[str, Node]) -> dict[str, Totals]:
             days = await calls(node).days()
         except CallFailed:
             continue
-        found[name] = Totals(
+        found[name] = PaymentTotals(
             sum(day["sent_msat"] for day in days),
             sum(day["sent_fees_msat"] for day in days),
             sum(day["received_msat"] for day in days),
@@ -144,13 +155,17 @@ async def read_totals(nodes: Mapping[str, Node]) -> dict[str, Totals]:
     return found
 
 
-def attribute_fees(before: Mapping[str, Totals], after: Mapping[str, Totals], ledger: Ledger) -> None:
+def attribute_fees(
+    before: Mapping[str, PaymentTotals], after: Mapping[str, PaymentTotals], ledger: ExpectedBalances
+) -> None:
     """A payer does not know which node took which part of its fee, so use the forwarders' own records."""
     for name in sorted(before.keys() & after.keys()) if not (ledger.hub_alone or ledger.forced) else ():
         ledger.earned(name, after[name].since(before[name]).forward_fees_msat)
 
 
-def false_totals(before: Mapping[str, Totals], after: Mapping[str, Totals], ledger: Ledger) -> Iterator[str]:
+def false_totals(
+    before: Mapping[str, PaymentTotals], after: Mapping[str, PaymentTotals], ledger: ExpectedBalances
+) -> Iterator[str]:
     """Nothing is known of payments that were decided on the chain, or made by guests."""
     for name in sorted(before.keys() & after.keys()) if not (ledger.forced or ledger.has_guests) else ():
         told = after[name].since(before[name])

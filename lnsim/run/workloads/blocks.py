@@ -3,8 +3,8 @@
 import asyncio
 from typing import assert_never
 
-from lnsim.chain.fee_market import Estimator, schedule
-from lnsim.run.context import Context, Entry, Repeated
+from lnsim.chain.fee_market import EstimatorModel, schedule
+from lnsim.run.context import RepeatingRunner, RunContext, WorkloadRunner
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.stage import chain_of
 
@@ -13,7 +13,7 @@ EMPTY_BLOCKS_PER_KW = 250  # 1 sat/vB: what blocks take where nobody fills them
 OnChain = wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
 
 
-async def mine_every(context: Context, interval_s: float) -> None:
+async def mine_every(context: RunContext, interval_s: float) -> None:
     """Until cancelled."""
     while True:
         await asyncio.sleep(interval_s)
@@ -21,7 +21,7 @@ async def mine_every(context: Context, interval_s: float) -> None:
             await chain_of(context.stage).mine(1)
 
 
-class Market(Entry[wl.FeeMarket]):
+class FeeMarketRunner(WorkloadRunner[wl.FeeMarket]):
     """Runs one `fee_market` entry; the chain follows it from then on."""
 
     chance = "estimates"
@@ -30,13 +30,13 @@ class Market(Entry[wl.FeeMarket]):
         spec = self._spec
         await self._context.clock.until(spec.start_s)
         self._mark(f"fee market, up to {max(feerate for _, feerate in spec.trace):,} sat/kw")
-        estimator = Estimator(spec.estimate_lag_blocks, spec.estimate_error, spec.long_estimate_share)
+        estimator = EstimatorModel(spec.estimate_lag_blocks, spec.estimate_error, spec.long_estimate_share)
         await chain_of(self._stage).follow_fees(
             schedule(spec.trace, spec.mempool_share, estimator, self._draw)
         )
 
 
-class ChainEvent(Repeated[OnChain]):
+class ChainEventRunner(RepeatingRunner[OnChain]):
     """Runs one entry that mines, reorganises, raises fees or stalls."""
 
     async def _act(self) -> None:

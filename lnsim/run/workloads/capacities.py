@@ -5,11 +5,11 @@ import random
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import all_of
-from lnsim.run.context import Context
+from lnsim.run.context import RunContext
 from lnsim.scenario.workloads import Payments
 
 
-async def capacities_msat(context: Context, spec: Payments) -> dict[str, int]:
+async def capacities_msat(context: RunContext, spec: Payments) -> dict[str, int]:
     """Half the capacity of each payer's and payee's channels; without the nodes that have too little.
 
     Channels with nodes of the run that only forward do not count, unless no pair would be left. Raises CallFailed.

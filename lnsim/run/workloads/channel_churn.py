@@ -5,8 +5,8 @@ import contextlib
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
-from lnsim.run.context import Entry
-from lnsim.run.timing import ramped, sloping
+from lnsim.run.context import WorkloadRunner
+from lnsim.run.timing import ramped, ramped_arrivals
 from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import ChannelChurn
@@ -19,7 +19,7 @@ POLL_S = 0.5
 MAX_EXCHANGE_S = 0.1  # in which the few messages of a close go to and fro
 
 
-class Churn(Entry[ChannelChurn]):
+class ChannelChurnRunner(WorkloadRunner[ChannelChurn]):
     """Runs one `channel_churn` entry: open, wait until usable, leave it open for a while, close."""
 
     chance = "who opens"
@@ -30,7 +30,9 @@ class Churn(Entry[ChannelChurn]):
         await context.clock.until(spec.start_s)
         nodes = list(context.whole(spec.group))
         slopes = ramped(spec.rate_per_s, 0.0, max(0.0, context.end_s(spec) - context.clock.now_s()))
-        async for _ in sloping(context.clock, slopes, self._draw if spec.arrivals == "poisson" else None):
+        async for _ in ramped_arrivals(
+            context.clock, slopes, self._draw if spec.arrivals == "poisson" else None
+        ):
             context.background.begin(self._one(self._draw.choice(nodes)), "channel churn")
 
     async def _one(self, node: PeerNode) -> None:

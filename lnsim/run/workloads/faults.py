@@ -3,10 +3,10 @@
 import asyncio
 from typing import assert_never
 
-from lnsim.peers.gauges import answered
+from lnsim.peers.gauges import answer_or_none
 from lnsim.process.api_client import calls
 from lnsim.process.waiting import wait_until
-from lnsim.run.context import Entry, Repeated
+from lnsim.run.context import RepeatingRunner, WorkloadRunner
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.stage import LinkState, onion_of
 
@@ -15,7 +15,7 @@ LINK_STATES = {"cut": LinkState.CUT, "clog": LinkState.CLOGGED, "delay": LinkSta
 BACK_TIMEOUT_S = 60.0  # for a process to come back before the next one goes
 
 
-class Fault(Repeated[Simple]):
+class FaultRunner(RepeatingRunner[Simple]):
     """Runs one entry that disturbs a process, a link or the disk, once or again and again."""
 
     chance = "what is hit"
@@ -67,11 +67,11 @@ class Fault(Repeated[Simple]):
 
     async def _busy(self) -> set[str]:
         """Frontends with sessions; none where the backend does not answer."""
-        info = None if self._stage.hub is None else await answered(calls(self._stage.hub).getinfo())
+        info = None if self._stage.hub is None else await answer_or_none(calls(self._stage.hub).getinfo())
         return {status["id"] for status in info["frontends"] if status["sessions"]} if info else set()
 
 
-class Offline(Repeated[wl.PeerOffline]):
+class PeerOfflineRunner(RepeatingRunner[wl.PeerOffline]):
     """Runs one `peer_offline` entry."""
 
     chance = "who is offline"
@@ -85,7 +85,7 @@ class Offline(Repeated[wl.PeerOffline]):
         await node.call("speak_again")
 
 
-class Rolling(Entry[wl.RollingRestart]):
+class RollingRestartRunner(WorkloadRunner[wl.RollingRestart]):
     """Restarts one process after another, each once the last is back, as an upgrade does."""
 
     async def run(self) -> None:
@@ -104,7 +104,7 @@ class Rolling(Entry[wl.RollingRestart]):
         await wait_until(is_up, BACK_TIMEOUT_S, f"{what} back")
 
 
-class OnionFault(Repeated[wl.TorFault]):
+class TorFaultRunner(RepeatingRunner[wl.TorFault]):
     """Runs one entry that disturbs tor or lntor's control connection, once or repeatedly."""
 
     async def _act(self) -> None:

@@ -8,10 +8,10 @@ from typing import Any, assert_never
 
 from msgspec import Struct
 
-from lnsim.process.api_client import CallFailed, Node, Unreachable, calls
+from lnsim.process.api_client import CallableNode, CallFailed, CallUnanswered, calls
 from lnsim.process.waiting import wait_until
-from lnsim.run.checks.books import PHASE_OPEN
-from lnsim.run.context import Repeated
+from lnsim.run.checks.balances import PHASE_OPEN
+from lnsim.run.context import RepeatingRunner
 from lnsim.run.host import host_of
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import MAX_DURATION_S
@@ -37,7 +37,7 @@ FIGURES = ("forced", "cheated", "withheld", "contested", "given_way", "nothing_t
 OVER = (ErrorCode.CHANNEL_NOT_FOUND, ErrorCode.CHANNEL_CLOSED)  # somebody else has closed it
 
 
-class Held(Struct, frozen=True):
+class HeldPayment(Struct, frozen=True):
     """A payment that has reached its payee, who has neither settled nor failed it."""
 
     preimage: bytes
@@ -45,7 +45,7 @@ class Held(Struct, frozen=True):
     channels: tuple[str, ...]
 
 
-class ByForce(Repeated[wl.ByForce]):
+class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
     """Runs one entry that force-closes channels."""
 
     chance = "whose channel"
@@ -113,7 +113,7 @@ class ByForce(Repeated[wl.ByForce]):
                 return error.error_code in OVER
             return True
 
-        self._ledger.ended_by_force(node.name, channel_id)
+        self._ledger.force_closed(node.name, channel_id)
         self._mark(f"{HUB if by_hub else node.name} closes a channel by force")
         await wait_until(asked, ASK_TIMEOUT_S, "closed by force", POLL_S)
         self._recorder.count("closes.forced")
@@ -165,7 +165,7 @@ class ByForce(Repeated[wl.ByForce]):
             await calls(node).settle(preimage=held.preimage.hex())
         self._recorder.count("closes.withheld")
 
-    async def _entrust(self, node: PeerNode, spec: wl.Withhold | wl.Contest) -> Held | None:
+    async def _entrust(self, node: PeerNode, spec: wl.Withhold | wl.Contest) -> HeldPayment | None:
         """A payment that the peer holds. It is a task of its own: it ends with blocks."""
         payer = self._draw.choice([n for n in self._context.names(spec.payers) if n != node.name])
         preimage, amount_msat = self._draw.randbytes(32), self._draw.randint(*spec.amount_msat)
@@ -186,7 +186,7 @@ class ByForce(Repeated[wl.ByForce]):
             await calls(node).cancel(payment_hash=payment_hash)
             return None
         htlcs = (await calls(node).htlcs(payment_hash=payment_hash))["htlcs"]
-        return Held(preimage, payment_hash, tuple(dict.fromkeys(htlc["channel_id"] for htlc in htlcs)))
+        return HeldPayment(preimage, payment_hash, tuple(dict.fromkeys(htlc["channel_id"] for htlc in htlcs)))
 
     async def _contest(self, spec: wl.Contest) -> None:
         """The peer's node is told nothing: somebody beside it has the preimages, and the wallet."""
@@ -306,7 +306,7 @@ class ByForce(Repeated[wl.ByForce]):
             try:
                 await self._context.node(name).call(call, **arguments)
             except CallFailed as error:
-                return not isinstance(error, Unreachable)
+                return not isinstance(error, CallUnanswered)
             return True
 
         await wait_until(is_answered, ASK_TIMEOUT_S, f"{name} answers {call}", POLL_S)
@@ -317,7 +317,7 @@ class ByForce(Repeated[wl.ByForce]):
         """Gone until its channels are history. Those without the HTLC would wait for ever: the operator closes them."""
         channels = {c["channel_id"]: None for c in await calls(node).channels()}
         for channel_id in holding:
-            self._ledger.ended_by_force(node.name, channel_id)
+            self._ledger.force_closed(node.name, channel_id)
         await node.call("fall_silent")
         self._mark(f"{node.name} is gone with a payment")
         for channel_id in channels:
@@ -367,5 +367,5 @@ class ByForce(Repeated[wl.ByForce]):
             self._ledger.unknown(payer)
 
 
-async def _holds(node: Node, payment_hash: str) -> bool:
+async def _holds(node: CallableNode, payment_hash: str) -> bool:
     return bool((await calls(node).received(payment_hash=payment_hash))["held_msat"])

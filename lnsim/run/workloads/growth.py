@@ -5,12 +5,12 @@ from functools import partial
 from statistics import median
 from typing import Any
 
-from lnsim.metrics.recorder import Series
+from lnsim.metrics.recorder import TimeSeries
 from lnsim.metrics.trend import line, second_half
 from lnsim.process.api_client import CallFailed
-from lnsim.report.quantity import told
+from lnsim.report.quantity import format_metric
 from lnsim.run.checks.afterwards import pay
-from lnsim.run.context import Context, Entry
+from lnsim.run.context import RunContext, WorkloadRunner
 from lnsim.run.timing import repeat
 from lnsim.scenario.metrics import (
     CALL_COST,
@@ -33,12 +33,12 @@ EXPIRY_S = 60  # of the invoices that nobody pays
 Call = Callable[[], Awaitable[Any]]
 
 
-class GrowthRunner(Entry[Growth]):
+class GrowthRunner(WorkloadRunner[Growth]):
     """Runs one `growth` entry."""
 
     counters = (f"{SOAK}failed",)
 
-    def __init__(self, context: Context, spec: Growth, number: int) -> None:
+    def __init__(self, context: RunContext, spec: Growth, number: int) -> None:
         super().__init__(context, spec, number)
         self._hub = context.node(HUB)
         self._settled = 0  # of its own payments
@@ -52,7 +52,7 @@ class GrowthRunner(Entry[Growth]):
         for prefix in (CALL_COST, CONTAINER):
             grown = {name: value for name, value in figures.items() if name.startswith(GROWTH + prefix)}
             if (worst := max(grown, key=grown.__getitem__, default="")) and grown[worst] > 0:
-                self._mark(f"grew most: {worst}, by {told(worst, grown[worst])}", kind="info")
+                self._mark(f"grew most: {worst}, by {format_metric(worst, grown[worst])}", kind="info")
 
     async def _sample(self) -> None:
         try:
@@ -97,7 +97,7 @@ class GrowthRunner(Entry[Growth]):
             self._settled += 1
 
 
-def growth(series: Mapping[str, Series]) -> dict[str, float]:
+def growth(series: Mapping[str, TimeSeries]) -> dict[str, float]:
     """The growth.* metrics of a run's soak.* series. One that has too few samples is left out."""
     own = {name.removeprefix(SOAK): each for name, each in series.items() if name.startswith(SOAK)}
     found = dict(_figures(own))
@@ -109,7 +109,7 @@ def growth(series: Mapping[str, Series]) -> dict[str, float]:
     }
 
 
-def _figures(series: Mapping[str, Series]) -> Iterator[tuple[str, float]]:
+def _figures(series: Mapping[str, TimeSeries]) -> Iterator[tuple[str, float]]:
     for name, each in series.items():
         if name.startswith(CALL_COST):
             if ends := line(each):  # no cache makes a call dearer, so all samples count

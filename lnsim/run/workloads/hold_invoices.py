@@ -3,8 +3,8 @@
 import asyncio
 import hashlib
 
-from lnsim.process.api_client import CallFailed, Unreachable, calls
-from lnsim.run.context import Entry
+from lnsim.process.api_client import CallFailed, CallUnanswered, calls
+from lnsim.run.context import WorkloadRunner
 from lnsim.scenario.workloads import Hodl
 from node.errors import ErrorCode
 
@@ -13,7 +13,7 @@ RETRY_S = 0.5
 TIMEOUT_MARGIN_S = 60.0  # added to the hold time, for the payer's timeout
 
 
-class Holding(Entry[Hodl]):
+class HoldInvoiceRunner(WorkloadRunner[Hodl]):
     """Keeps `in_flight` held payments going, each with its own holder."""
 
     chance = "who holds"
@@ -95,7 +95,7 @@ class Holding(Entry[Hodl]):
                     if self._ledger.recoverable_msat is not None:
                         self._ledger.cancelled_blindly.add(payment_hash)
                     continue
-                if self._ledger.recoverable_msat is not None and not isinstance(error, Unreachable):
+                if self._ledger.recoverable_msat is not None and not isinstance(error, CallUnanswered):
                     return  # the invoice was lost with the database
                 await asyncio.sleep(RETRY_S)  # offline: retry
             else:

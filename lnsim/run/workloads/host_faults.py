@@ -5,12 +5,12 @@ from typing import assert_never
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
-from lnsim.run.checks.books import PHASE_FORCED, PHASE_OPEN
-from lnsim.run.context import Entry, Repeated
+from lnsim.run.checks.balances import PHASE_FORCED, PHASE_OPEN
+from lnsim.run.context import RepeatingRunner, WorkloadRunner
 from lnsim.run.host import host_of
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.workloads import HUB, DataLoss
-from node.channel.model import State
+from node.channel.model import UpdateState
 from node.schema.channels import ChannelInfo
 
 ALARMED = "an unusable wallet raises an alarm"
@@ -21,10 +21,10 @@ FAILOVER_S = 6.0  # it takes 3 s to give up on one that hangs
 DISCONNECT_S = 0.5  # for peers to notice, and to drop the updates that no signature covers
 DECIDED_TIMEOUT_S = 300.0  # for each channel to go on or be closed: peers dial with growing pauses
 DECIDED_POLL_S = 0.5
-REMOVING = frozenset(state.name.lower() for state in State if state > State.COMMITTED)
+REMOVING = frozenset(state.name.lower() for state in UpdateState if state > UpdateState.COMMITTED)
 
 
-class BitcoindFault(Repeated[wl.BitcoindFault]):
+class BitcoindFaultRunner(RepeatingRunner[wl.BitcoindFault]):
     """Runs one `rpc_errors`, `bitcoind_restart` or `wallet_fault` entry."""
 
     counters = ("bitcoind.failed_calls", "bitcoind.failovers")
@@ -87,7 +87,7 @@ class BitcoindFault(Repeated[wl.BitcoindFault]):
         violations.append(f"{wl.HUB}: {fault} for {ALARM_S:g} s, and no urgent alarm")
 
 
-class Recovering(Entry[DataLoss]):
+class DataLossRunner(WorkloadRunner[DataLoss]):
     """Runs the `data_loss` entry."""
 
     async def run(self) -> None:
@@ -142,6 +142,6 @@ class Recovering(Entry[DataLoss]):
             return False
         for name, channel in channels:
             if channel["phase"] == PHASE_FORCED:
-                ledger.ended_by_force(name, channel["channel_id"])
+                ledger.force_closed(name, channel["channel_id"])
         undecided = (channel for _, channel in channels if channel["channel_id"] not in ledger.closed)
         return all(c["usable"] and c["channel_id"] in usable for c in undecided)

@@ -6,9 +6,9 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from lnsim.peers.worker.offer import Offer, OnionHop
+from lnsim.peers.worker.raw_htlc import RawHtlc, RawHtlcHop
 from lnsim.process.api_client import CallFailed, calls
-from lnsim.run.context import Context, Entry
+from lnsim.run.context import RunContext, WorkloadRunner
 from lnsim.run.timing import ticks
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import HUB, InvalidHtlcs
@@ -33,13 +33,13 @@ FINAL_CODES = {"final_cltv": 18, "final_amount": 19}
 BUSY, UNAVAILABLE = 0x2002, (0x1007, 0x1014, 0x400A)
 
 
-class InvalidOffers(Entry[InvalidHtlcs]):
+class InvalidHtlcsRunner(WorkloadRunner[InvalidHtlcs]):
     """Runs one `invalid_htlcs` entry."""
 
     chance = "which rule"
     counters = ("invalid_htlcs.rejected", "invalid_htlcs.inconclusive")
 
-    def __init__(self, context: Context, spec: InvalidHtlcs, number: int) -> None:
+    def __init__(self, context: RunContext, spec: InvalidHtlcs, number: int) -> None:
         super().__init__(context, spec, number)
         self._hub = context.node(HUB)
         self._fees = msgspec.convert(
@@ -82,7 +82,7 @@ class InvalidOffers(Entry[InvalidHtlcs]):
         self._recorder.count("invalid_htlcs.inconclusive")
         self._recorder.fail(f"{way}: {reason}")
 
-    async def _forward(self, peer: PeerNode, way: str) -> Offer:
+    async def _forward(self, peer: PeerNode, way: str) -> RawHtlc:
         """A keysend through the hub, wrong in this way. Raises CallFailed."""
         ledger, fees = self._ledger, self._fees
         onward = [
@@ -92,7 +92,7 @@ class InvalidOffers(Entry[InvalidHtlcs]):
         ]
         channel, height = self._usable(onward), await self._height()
         blocks = -REORG_BLOCKS if way == "expiry_too_soon" else FINAL_BLOCKS
-        last = OnionHop(channel["node_id"], channel["short_channel_id"] or "", AMOUNT_MSAT, height + blocks)
+        last = RawHtlcHop(channel["node_id"], channel["short_channel_id"] or "", AMOUNT_MSAT, height + blocks)
         fee_msat = fees.base_msat + AMOUNT_MSAT * fees.ppm // 1_000_000
         fee_msat += -1 if way == "low_fee" else SPARE_FEE_MSAT
         expiry = height + FINAL_BLOCKS + fees.cltv_delta - (way == "low_cltv_delta")
@@ -103,7 +103,7 @@ class InvalidOffers(Entry[InvalidHtlcs]):
             await self._pay(peer, ledger.names[last.node_id], offer)
         return offer
 
-    async def _final(self, peer: PeerNode, way: str) -> Offer:
+    async def _final(self, peer: PeerNode, way: str) -> RawHtlc:
         """For an invoice of the hub, wrong in this way. Raises CallFailed."""
         preimage = self._draw.randbytes(32).hex()
         made = await calls(self._hub).invoice(amount_msat=AMOUNT_MSAT, preimage=preimage)
@@ -126,20 +126,20 @@ class InvalidOffers(Entry[InvalidHtlcs]):
             cltv_expiry=offer.cltv_expiry - (way == "final_cltv"),
         )
 
-    async def _to_hub(self, peer: PeerNode, payment_hash: str, amount_msat: int, cltv_expiry: int) -> Offer:
+    async def _to_hub(self, peer: PeerNode, payment_hash: str, amount_msat: int, cltv_expiry: int) -> RawHtlc:
         """An HTLC whose onion ends at the hub. Raises CallFailed."""
         hub_id = self._stage.hub_id
         channel = self._usable(await calls(peer).channels(node_id=hub_id))
-        return Offer(
+        return RawHtlc(
             channel_id=channel["channel_id"],
             amount_msat=amount_msat,
             cltv_expiry=cltv_expiry,
             payment_hash=payment_hash,
-            hops=(OnionHop(hub_id, channel["short_channel_id"] or "", amount_msat, cltv_expiry),),
+            hops=(RawHtlcHop(hub_id, channel["short_channel_id"] or "", amount_msat, cltv_expiry),),
             session_key=self._draw.randbytes(32).hex(),
         )
 
-    async def _pay(self, peer: PeerNode, payee: str, offer: Offer) -> None:
+    async def _pay(self, peer: PeerNode, payee: str, offer: RawHtlc) -> None:
         """The valid payment that comes first. Raises CallFailed unless it settles."""
         answer, ledger = await _offer(peer, offer), self._ledger
         if answer["status"] != "settled":
@@ -157,6 +157,6 @@ class InvalidOffers(Entry[InvalidHtlcs]):
         return self._draw.choice(usable)
 
 
-async def _offer(peer: PeerNode, offer: Offer) -> dict[str, Any]:
+async def _offer(peer: PeerNode, offer: RawHtlc) -> dict[str, Any]:
     answer: dict[str, Any] = await peer.call("offer", **msgspec.to_builtins(offer))
     return answer

@@ -6,7 +6,7 @@ from typing import Any, assert_never
 import msgspec
 
 from lnsim.process.api_client import CallFailed, calls
-from lnsim.run.context import Entry
+from lnsim.run.context import WorkloadRunner
 from lnsim.run.timing import repeat
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.stage import RUDE
@@ -17,7 +17,7 @@ AtARate = wl.ConnectionChurn | wl.GossipStorm | wl.OnionFlood | wl.Rude
 Light = AtARate | wl.ReconnectStorm | wl.SyncStorm
 
 
-class Crowd(Entry[Light]):
+class LightPeerRunner(WorkloadRunner[Light]):
     """Runs one entry that is about connections and gossip."""
 
     chance = "who"

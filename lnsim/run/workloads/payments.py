@@ -6,9 +6,9 @@ import random
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping
 
-from lnsim.run.cashier import BLINDED_OFFER, OFFER, Cashier, Payment
-from lnsim.run.context import Context, Entry
-from lnsim.run.timing import Slope, at_intervals, ramped, sloping
+from lnsim.run.context import RunContext, WorkloadRunner
+from lnsim.run.payment_runner import BLINDED_OFFER, OFFER, PaymentRunner, PlannedPayment
+from lnsim.run.timing import RateRamp, at_intervals, ramped, ramped_arrivals
 from lnsim.run.workloads.capacities import capacities_msat, lognormal_msat
 from lnsim.scenario.foreign import SAT, leaves, rounded_msat
 from lnsim.scenario.scopes import timed
@@ -18,7 +18,7 @@ EVENING_SHARE = 0.5  # of payments that go from the richer to the poorer: balanc
 RETRY_S = 0.5  # for a user whose node is down
 
 
-class Plan:
+class PaymentGenerator:
     """An endless sequence of payments, the same for the same seed and nodes."""
 
     def __init__(
@@ -38,7 +38,7 @@ class Plan:
         self._balance: Counter[str] = Counter()
         self.capacities_msat: Mapping[str, int] = {}  # with `pairs: capacity`, of the nodes that take part
 
-    def next(self) -> Payment:
+    def next(self) -> PlannedPayment:
         payer, payee = self._weighted_pair() if self.capacities_msat else self._pair()
         amount_msat = self._amount_msat(payer, payee)
         if payee in self._leaves:
@@ -48,7 +48,7 @@ class Plan:
         kind = self._kind()
         if kind == "keysend" and self._leaves & {payer, payee}:
             kind = "invoice"
-        return Payment(payer, payee, amount_msat, kind)
+        return PlannedPayment(payer, payee, amount_msat, kind)
 
     def _pair(self) -> tuple[str, str]:
         draw = self._draw
@@ -89,21 +89,23 @@ class Plan:
         return 0 if name == HUB else self._balance[name]
 
 
-class Workload(Entry[Payments]):
+class PaymentsWorkloadRunner(WorkloadRunner[Payments]):
     """Runs one `payments` entry of a scenario."""
 
     chance = "who pays whom"
 
-    def __init__(self, context: Context, spec: Payments, number: int) -> None:
+    def __init__(self, context: RunContext, spec: Payments, number: int) -> None:
         super().__init__(context, spec, number)
         payers, payees = context.names(spec.payers), context.names(spec.payees)
-        self._plan = Plan(spec, payers, payees, self._draw, leaves(context.stage.scenario.topology))
+        self._plan = PaymentGenerator(
+            spec, payers, payees, self._draw, leaves(context.stage.scenario.topology)
+        )
         self._when = context.draw(number, "when")
         self._offered = 0
         stages = {f"{stage.name}.": window for stage, window in timed(spec) if stage.name}
-        self._cashier = Cashier(context, spec.name, spec.timeout_s, stages)
+        self._cashier = PaymentRunner(context, spec.name, spec.timeout_s, stages)
         if spec.offers:
-            self._cashier.tell_offers()
+            self._cashier.report_offer_count()
 
     async def run(self, invoices: dict[str, str] | None = None) -> None:
         """`invoices`: by payee, where payments were prepared for these already."""
@@ -134,7 +136,9 @@ class Workload(Entry[Payments]):
                 wait_first=spec.wait_first,
             )
         slopes = self._slopes() if spec.stages else ramped(rate_per_s, spec.ramp_s, end_s - spec.start_s)
-        return sloping(clock, slopes, self._when if spec.arrivals == "poisson" else None, spec.start_s)
+        return ramped_arrivals(
+            clock, slopes, self._when if spec.arrivals == "poisson" else None, spec.start_s
+        )
 
     async def _at_a_rate(self, end_s: float) -> None:
         context, spec = self._context, self._spec
@@ -150,13 +154,13 @@ class Workload(Entry[Payments]):
             if self._offered == spec.count:
                 return
 
-    def _slopes(self) -> Iterator[Slope]:
+    def _slopes(self) -> Iterator[RateRamp]:
         """Each as its stage begins."""
         rate_per_s = self._spec.rate_per_s or 0.0
         for stage, window in timed(self._spec):
             text = f"{stage.name or 'payments'}: {rate_per_s:g} to {stage.rate_per_s:g}/s"
             self._recorder.mark("info", text, window.until_s)
-            yield Slope(rate_per_s, stage.rate_per_s, stage.duration_s)
+            yield RateRamp(rate_per_s, stage.rate_per_s, stage.duration_s)
             rate_per_s = stage.rate_per_s
 
     async def _users(self, users: int, end_s: float) -> None:

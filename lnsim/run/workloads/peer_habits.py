@@ -5,11 +5,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from lnsim.process.api_client import CallFailed, Node, calls
+from lnsim.process.api_client import CallableNode, CallFailed, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.afterwards import pay
 from lnsim.run.checks.liveness import HABIT_PATIENCE_S, LIVENESS, unfinished
-from lnsim.run.context import Entry
+from lnsim.run.context import WorkloadRunner
 from lnsim.scenario.stage import PeerNode, chain_of
 from lnsim.scenario.workloads import HUB, IN_USE, PeerHabit
 from node.schema.api import AsyncApi
@@ -21,7 +21,7 @@ DRAIN_TIMEOUT_S = 90.0
 REST_S = 3.0  # for a reconnection, and for the messages that it causes
 
 
-class Habit(Entry[PeerHabit]):
+class PeerHabitRunner(WorkloadRunner[PeerHabit]):
     """Runs one `peer_habit` entry. It lasts until everything has finished or has an alarm, also beyond the scenario."""
 
     chance = "who has the habit"
@@ -180,7 +180,7 @@ class Habit(Entry[PeerHabit]):
                 await _insist(node, "speak_again")
 
 
-async def _close(node: Node, channel_id: str) -> None:
+async def _close(node: CallableNode, channel_id: str) -> None:
     """An earlier try may have taken effect."""
     for _ in range(TRIES):
         with suppress(CallFailed):
@@ -194,11 +194,11 @@ async def _close(node: Node, channel_id: str) -> None:
     raise CallFailed(f"channel {channel_id[:8]} could not be closed")
 
 
-def _insisting(node: Node) -> AsyncApi:
+def _insisting(node: CallableNode) -> AsyncApi:
     return AsyncApi(partial(_insist, node))
 
 
-async def _insist(node: Node, name: str, **arguments: Any) -> Any:
+async def _insist(node: CallableNode, name: str, **arguments: Any) -> Any:
     """Raises CallFailed with the last reason."""
     for _ in range(TRIES - 1):
         with suppress(CallFailed):

@@ -3,18 +3,18 @@
 import asyncio
 
 from lnsim.process.waiting import wait_until
-from lnsim.run.context import Repeated
+from lnsim.run.context import RepeatingRunner
 from lnsim.run.host import host_of
 from lnsim.scenario.stage import chain_of
 from lnsim.scenario.workloads import SkipTime
-from node.backend.chain.outlook import BLOCK_INTERVAL_S
+from node.backend.chain.chain_health import BLOCK_INTERVAL_S
 
 TIMEOUT_S = 120.0
 POLL_S = 0.5
 REST_S = 1.0  # a payment is over for its payer before both ends of each channel are
 
 
-class SkipTimeRunner(Repeated[SkipTime]):
+class SkipTimeRunner(RepeatingRunner[SkipTime]):
     """Runs one `skip_time` entry."""
 
     async def _act(self) -> None:

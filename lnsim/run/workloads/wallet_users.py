@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from lnsim.chain.chain_control import FIRST_TIP, nobody
+from lnsim.chain.chain_control import FIRST_TIP, burn_address
 from lnsim.chain.model import COIN, in_coins
 from lnsim.process.api_client import CallFailed, calls
-from lnsim.run.context import Entry, Repeated
-from lnsim.run.host import Host, host_of
+from lnsim.run.context import RepeatingRunner, WorkloadRunner
+from lnsim.run.host import HubHost, host_of
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.stage import PeerNode
@@ -20,7 +20,7 @@ from node.schema.opening import ChannelRequest
 REPLACEMENT_FACTOR = 5  # times the feerate of what it replaces
 
 
-class Depositing(Repeated[wl.Deposit]):
+class DepositRunner(RepeatingRunner[wl.Deposit]):
     """Runs one `deposit` entry."""
 
     chance = "who pays"
@@ -51,11 +51,11 @@ class Depositing(Repeated[wl.Deposit]):
             )
             self._ledger.deposits[txid] = payer, spec.amount_sat
             self._recorder.count("deposits.replaced")
-        host.rpc(None, "generateblock", nobody(FIRST_TIP), [raw])
+        host.rpc(None, "generateblock", burn_address(FIRST_TIP), [raw])
         self._recorder.count("deposits.confirmed")
 
 
-class Opening(Repeated[wl.Open]):
+class ChannelOpenRunner(RepeatingRunner[wl.Open]):
     """Runs one `open` entry."""
 
     chance = "with whom"
@@ -106,7 +106,7 @@ class Opening(Repeated[wl.Open]):
                     await calls(hub).cancelpsbt(open_id=open_id)
 
 
-class Migrating(Entry[wl.MigrateWallet]):
+class WalletMigrationRunner(WorkloadRunner[wl.MigrateWallet]):
     """Runs one `migrate_wallet` entry."""
 
     async def run(self) -> None:
@@ -119,13 +119,13 @@ class Migrating(Entry[wl.MigrateWallet]):
             self._recorder.fail(f"migrate_wallet: {error}")
 
 
-def _lowest_sat_per_vbyte(host: Host) -> int:
+def _lowest_sat_per_vbyte(host: HubHost) -> int:
     """That the mempool takes."""
     return int(host.rpc(None, "getmempoolinfo")["mempoolminfee"] * COIN // 1_000) + 1
 
 
 def signed_payment(
-    host: Host, wallet: str, utxos: Sequence[dict[str, Any]], address: str, sat: int, sat_per_vbyte: int
+    host: HubHost, wallet: str, utxos: Sequence[dict[str, Any]], address: str, sat: int, sat_per_vbyte: int
 ) -> tuple[str, str]:
     """The txid and the hex of a payment from these UTXOs, or from any confirmed ones. Raises CallFailed."""
     inputs = [{"txid": each["txid"], "vout": each["vout"]} for each in utxos]

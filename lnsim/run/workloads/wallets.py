@@ -5,8 +5,8 @@ import contextlib
 from collections.abc import Callable
 
 from lnsim.process.api_client import CallFailed, calls
-from lnsim.run.cashier import INVOICE_EXPIRY_S, Cashier, Payment
-from lnsim.run.context import Context, Entry
+from lnsim.run.context import RunContext, WorkloadRunner
+from lnsim.run.payment_runner import INVOICE_EXPIRY_S, PaymentRunner, PlannedPayment
 from lnsim.run.timing import ticks
 from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.network import buyers
@@ -18,18 +18,18 @@ from node.schema.lsp import JitInvoiceInfo
 CONNECT_S = 1.0  # after which a wallet that is back asks for payments
 
 
-class Coming(Entry[Wallets]):
+class MobileWalletsRunner(WorkloadRunner[Wallets]):
     """Runs one `wallets` entry. All wallets are online again when it ends."""
 
     chance = "who is paid"
     counters = tuple(f"wallets.{figure}" for figure in COUNTS["wallets"])
 
-    def __init__(self, context: Context, spec: Wallets, number: int) -> None:
+    def __init__(self, context: RunContext, spec: Wallets, number: int) -> None:
         super().__init__(context, spec, number)
         self._spells = context.draw(number, "spells")
         self._online: dict[str, asyncio.Event] = {}  # set to make the wallet leave
         self._buying: set[str] = set()  # these are paid nothing else meanwhile
-        self._cashier = WalletCashier(context, spec.timeout_s, self._invoice_made)
+        self._cashier = WalletPaymentRunner(context, spec.timeout_s, self._invoice_made)
 
     async def run(self) -> None:
         context, spec = self._context, self._spec
@@ -75,11 +75,13 @@ class Coming(Entry[Wallets]):
                 self._buying.add(payee)
                 context.background.begin(self._buy(payer, payee), "first payment to a wallet")
             else:
-                payment = Payment(payer, payee, draw.randint(*spec.amount_msat), "invoice")
+                payment = PlannedPayment(payer, payee, draw.randint(*spec.amount_msat), "invoice")
                 context.background.begin(self._cashier.make(payment), "payment to a wallet")
 
     async def _buy(self, payer: str, payee: str) -> None:
-        outcome = await self._cashier.make(Payment(payer, payee, self._spec.first_payment_msat, "invoice"))
+        outcome = await self._cashier.make(
+            PlannedPayment(payer, payee, self._spec.first_payment_msat, "invoice")
+        )
         self._buying.remove(payee)
         if outcome.settled:
             self._cashier.buyers.remove(payee)
@@ -91,10 +93,10 @@ class Coming(Entry[Wallets]):
             self._recorder.count("wallets.paid_away")
 
 
-class WalletCashier(Cashier):
+class WalletPaymentRunner(PaymentRunner):
     """Signals when the payee has made its invoice, before it is paid."""
 
-    def __init__(self, context: Context, timeout_s: float, invoice_made: Callable[[str], None]) -> None:
+    def __init__(self, context: RunContext, timeout_s: float, invoice_made: Callable[[str], None]) -> None:
         super().__init__(context, "", timeout_s)
         self._invoice_made = invoice_made
         self.buyers = set(buyers(context.stage.scenario))

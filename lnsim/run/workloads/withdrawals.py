@@ -5,8 +5,8 @@ from collections.abc import Awaitable
 from contextlib import suppress
 
 from lnsim.process.api_client import CallFailed, calls
-from lnsim.run.context import Repeated
-from lnsim.run.host import Hosted
+from lnsim.run.context import RepeatingRunner
+from lnsim.run.host import StageWithHost
 from lnsim.scenario.check import needs
 from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.workloads import HUB, FeeMarket, Withdraw
@@ -17,7 +17,7 @@ RESERVE_KEPT = "withdrawals keep the anchor reserve"
 POLL_S = 1.0
 
 
-class Withdrawing(Repeated[Withdraw]):
+class WithdrawalRunner(RepeatingRunner[Withdraw]):
     """Runs one `withdraw` entry."""
 
     chance = "who is paid"
@@ -71,7 +71,7 @@ class Withdrawing(Repeated[Withdraw]):
     async def _watch(self, txid: str, address: str) -> None:
         """As an operator does, who pays again once a confirmed fee bump has replaced the last version."""
         stage, context = self._stage, self._context
-        while isinstance(stage, Hosted) and context.clock.now_s() < stage.scenario.duration_s:
+        while isinstance(stage, StageWithHost) and context.clock.now_s() < stage.scenario.duration_s:
             await asyncio.sleep(POLL_S)
             if stage.host.double_spender(txid) is None:
                 continue

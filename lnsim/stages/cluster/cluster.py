@@ -4,28 +4,28 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Hub, Purse, peer_config
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, InitialUtxos, NodeUnderTest, peer_config
 from lnsim.peers.worker.pool import HostedNode
 from lnsim.peers.worker.process import main
-from lnsim.process.json_lines import Remote
+from lnsim.process.json_lines import RemoteProcess
 from lnsim.process.process import Supervisor
 from lnsim.process.waiting import all_of
 
 
-class Peer(HostedNode):
+class DedicatedPeer(HostedNode):
     """One simulated peer that has a worker to itself, and syncs its database."""
 
-    _worker: Remote
+    _worker: RemoteProcess
 
     def __init__(self, name: str) -> None:
-        super().__init__(Remote(name, main, True), name)
+        super().__init__(RemoteProcess(name, main, True), name)
 
     async def spawn(self, supervisor: Supervisor) -> None:
         """Start the process; it loads its code and waits for `begin`."""
         await self._worker.spawn(supervisor)
 
 
-class Cluster(Hub):
+class ManualCluster(NodeUnderTest):
     """A node under test and simulated peers, each in a process of its own. `start`, use, `stop`."""
 
     def __init__(
@@ -43,7 +43,7 @@ class Cluster(Hub):
         if tls:
             self.use_tls()
         self._channels = dict(channels or {})
-        self.peers = [Peer(name) for name in peers]
+        self.peers = [DedicatedPeer(name) for name in peers]
 
     async def start(self) -> None:
         """Everything up: the chain first, all others at once. Raises ProcessFailed."""
@@ -54,13 +54,13 @@ class Cluster(Hub):
         await super().stop([*first, *(peer.name for peer in self.peers)])
 
     async def _start_hub(self) -> None:
-        await self.start_chain(dict.fromkeys((HUB, *(peer.name for peer in self.peers)), Purse()))
+        await self.start_chain(dict.fromkeys((HUB, *(peer.name for peer in self.peers)), InitialUtxos()))
         await all_of(
             self.start_backend({"channels": self._channels}),
             *(self.start_frontend(name, {}) for name in self.frontends),
         )
 
-    async def _begin(self, peer: Peer) -> None:
+    async def _begin(self, peer: DedicatedPeer) -> None:
         config = peer_config(self.directory, peer.name, self.endpoint, FLUSH_INTERVAL_S)
         config["backend"]["channels"] = self._channels
         await peer.begin(config)

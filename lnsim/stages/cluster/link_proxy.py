@@ -1,6 +1,6 @@
 """A proxy process between frontends and backend, which can cut, stall and delay each frontend's link.
 
-Frontends connect to an address each, the proxy to the backend. Commanded as a `lnsim.process.json_lines.Remote`: target a
+Frontends connect to an address each, the proxy to the backend. Commanded as a `lnsim.process.json_lines.RemoteProcess`: target a
 frontend, name `set`, `{state, delay_s}`. Bytes stay in order whatever happens, and nobody can send more than the other end takes.
 """
 
@@ -19,24 +19,24 @@ from lnsim.process.json_lines import crash, serve
 from lnsim.process.loop import run
 from lnsim.scenario.stage import LinkState
 from node.errors import Refused
-from node.runtime.runtime import Listener, Runtime, SystemRuntime
+from node.runtime.runtime import BoundListener, Runtime, SystemRuntime
 
 MAX_HELD_BYTES = 4 << 20  # of one direction on their way; then reading waits
 
 
-class Setting(Struct, frozen=True, forbid_unknown_fields=True):
+class LinkCondition(Struct, frozen=True, forbid_unknown_fields=True):
     """A link's state and delay. It applies to the bytes that arrive from now on."""
 
     state: LinkState = LinkState.OPEN
     delay_s: Annotated[float, Meta(ge=0)] = 0.0
 
 
-class End(asyncio.Protocol):
+class ProxySocket(asyncio.Protocol):
     """One of a connection's two sockets. What it receives is written to the other, perhaps later."""
 
     transport: asyncio.Transport
 
-    def __init__(self, link: "Link", other: "End | None" = None) -> None:
+    def __init__(self, link: "ProxiedLink", other: "ProxySocket | None" = None) -> None:
         """Without `other` it is a frontend's socket, for which the backend has yet to be dialled."""
         self._link = link
         self.other = other
@@ -76,7 +76,7 @@ class End(asyncio.Protocol):
         self.move()
         self.resume_writing()  # what waited for room here is dropped
 
-    def follow(self, setting: Setting) -> None:
+    def follow(self, setting: LinkCondition) -> None:
         """What is held goes by the new rule: at once where there is no delay any more."""
         latest_s = self._loop.time() + setting.delay_s
         self._held = deque((min(due_s, latest_s), data) for due_s, data in self._held)
@@ -107,23 +107,23 @@ class End(asyncio.Protocol):
             self.transport.resume_reading()
 
 
-class Link:
+class ProxiedLink:
     """All connections of one frontend."""
 
     def __init__(self, runtime: Runtime, address: str, backend: str) -> None:
-        self.setting = Setting()
-        self.ends: set[End] = set()
+        self.setting = LinkCondition()
+        self.ends: set[ProxySocket] = set()
         self._runtime = runtime
         self._address = address
         self._backends = cycle(backend.split(","))  # in turn, as a frontend tries them
-        self._listener: Listener | None = None
+        self._listener: BoundListener | None = None
 
-    async def set(self, setting: Setting) -> None:
+    async def set(self, setting: LinkCondition) -> None:
         self.setting = setting
         if setting.state is LinkState.CUT:
             self.close()
         elif self._listener is None:
-            self._listener = await self._runtime.listen(self._address, lambda: End(self))
+            self._listener = await self._runtime.listen(self._address, lambda: ProxySocket(self))
         for end in list(self.ends):
             end.follow(setting)
 
@@ -134,27 +134,27 @@ class Link:
         while self.ends:
             self.ends.pop().transport.abort()
 
-    def dial(self, near: End) -> None:
+    def dial(self, near: ProxySocket) -> None:
         self._runtime.spawn(self._dial(near), "link")
 
-    async def _dial(self, near: End) -> None:
+    async def _dial(self, near: ProxySocket) -> None:
         try:
-            await self._runtime.connect(next(self._backends), lambda: End(self, near))
+            await self._runtime.connect(next(self._backends), lambda: ProxySocket(self, near))
         except (OSError, TimeoutError):  # no backend: closing the connection tells the frontend
             self.ends.discard(near)
             near.transport.abort()
 
 
-class Proxy:
+class LinkProxy:
     """The links of all frontends, by name."""
 
     def __init__(self, runtime: Runtime, backend: str, addresses: Mapping[str, str]) -> None:
         """`backend`: its address, and after a comma that of its standby."""
-        self._links = {name: Link(runtime, address, backend) for name, address in addresses.items()}
+        self._links = {name: ProxiedLink(runtime, address, backend) for name, address in addresses.items()}
 
     async def start(self) -> None:
         for link in self._links.values():
-            await link.set(Setting())
+            await link.set(LinkCondition())
 
     def close(self) -> None:
         for link in self._links.values():
@@ -165,7 +165,7 @@ class Proxy:
         if target not in self._links or name != "set":
             raise CallFailed(f'"{target}": {name}: no such link or command')
         try:
-            await self._links[target].set(msgspec.convert(arguments, Setting))
+            await self._links[target].set(msgspec.convert(arguments, LinkCondition))
         except (msgspec.ValidationError, Refused, OSError) as error:
             raise CallFailed(f"{target}: {error}") from error
 
@@ -175,7 +175,7 @@ def main(connection: Connection, backend: str, addresses: Mapping[str, str]) -> 
 
 
 async def _serve(connection: Connection, backend: str, addresses: Mapping[str, str]) -> None:
-    proxy = Proxy(SystemRuntime(crash), backend, addresses)
+    proxy = LinkProxy(SystemRuntime(crash), backend, addresses)
     await proxy.start()
     await serve(connection, proxy.call)
     proxy.close()

@@ -10,7 +10,7 @@ import tempfile
 from importlib.util import find_spec
 from pathlib import Path
 
-from lnsim.process.process import ProcessFailed, Program, Supervisor
+from lnsim.process.process import ExternalProgram, ProcessFailed, Supervisor
 from node.backend.store.store import Store
 from node.errors import Refused
 
@@ -29,10 +29,10 @@ def binaries() -> Path | None:
     return Path(found).parent if found else versions[-1].parent if versions else None
 
 
-class Postgres:
+class PostgresServer:
     """`start` it; `close` it once its process is stopped."""
 
-    _server: Program  # from `start` on
+    _server: ExternalProgram  # from `start` on
 
     def __init__(self, asked_by: str) -> None:
         """Raises Refused with the remedy where this machine lacks something."""
@@ -71,11 +71,11 @@ class Postgres:
                 f"initdb ended with status {initdb.returncode}\n{said.decode(errors='replace')}"
             )
         argv = [str(self._bin / "postgres"), "-D", str(self._data), "-k", str(self._directory), "-h", ""]
-        self._server = Program(NAME, argv, logs, self._is_ready, START_S)
+        self._server = ExternalProgram(NAME, argv, logs, self._is_ready, START_S)
         self._server.user = self._user
         # as a crash: it waits for no client, and recovers from its log
         self._server.stop_signal = signal.SIGQUIT
-        await supervisor.look_after(self._server)
+        await supervisor.supervise(self._server)
 
     async def set_away(self, *, is_away: bool) -> None:
         """Raises ProcessFailed where it does not come back."""
@@ -91,7 +91,7 @@ class Postgres:
         from node.backend.store import lease, postgres_store  # noqa: PLC0415 - what they import is of an extra
 
         postgres_store.prepare(self.url)
-        ours = lease.Lease(self.url, LEASE_S)
+        ours = lease.LeaderLease(self.url, LEASE_S)
         ours.attempt()
         return postgres_store.PostgresStore(self.url, ours)
 

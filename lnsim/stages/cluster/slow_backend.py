@@ -7,7 +7,7 @@ import sys
 import time
 from pathlib import Path
 
-from lnsim.stages.outage import Outage
+from lnsim.stages.outage import DatabaseOutage
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Statements, Store
 from node.cli import run_backend
@@ -24,7 +24,7 @@ class SlowStore(SqliteStore):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory / DATABASE)
         self._delay_file, self._away_file = directory / DELAY_FILE, directory / AWAY_FILE
-        self._outage = Outage()
+        self._outage = DatabaseOutage()
 
     def commit(self, statements: Statements) -> None:
         if delay_s := read_delay(self._delay_file):

@@ -11,22 +11,22 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from lnsim.chain.chain_control import rpc_calls
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.foreign.bitcoind import Bitcoind, version
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.foreign.bitcoind import BitcoindProcess, version
 from lnsim.peers.foreign.driver import require
-from lnsim.peers.foreign.neighbourhood import Neighbourhood
-from lnsim.peers.gauges import Measured, answered
-from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, MINER, Hub, Purse, peer_config
-from lnsim.peers.worker.fleet import Host
+from lnsim.peers.foreign.external_nodes import ExternalNodes
+from lnsim.peers.gauges import MeasuredProcess, answer_or_none
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, MINER, InitialUtxos, NodeUnderTest, peer_config
+from lnsim.peers.worker.fleet import WorkerHost
 from lnsim.peers.worker.pool import ClusteredPeer, groups_of
-from lnsim.process.api_client import CallFailed, NodeApi, calls
+from lnsim.process.api_client import CallFailed, NodeApiClient, calls
 from lnsim.process.clock import SharedClock
 from lnsim.process.footprint import cpu_s, footprint
-from lnsim.process.json_lines import Remote
+from lnsim.process.json_lines import RemoteProcess
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import Child
+from lnsim.process.process import ChildProcess
 from lnsim.process.waiting import all_of
-from lnsim.scenario.background_graph import deltas, plant
+from lnsim.scenario.background_graph import deltas, preload_graph
 from lnsim.scenario.clusters import BACKENDS, clustered, other_processes, process_names
 from lnsim.scenario.metrics import DATABASE_BYTES
 from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario, Topology
@@ -38,15 +38,15 @@ from lnsim.scenario.network import (
     wallet_settings,
     wallets,
 )
-from lnsim.scenario.stage import Chain, Group, LinkState, fill_blocks
+from lnsim.scenario.stage import LinkState, PeerGroup, StageChain, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
 from lnsim.stages.cluster import link_proxy
-from lnsim.stages.cluster.postgres import Postgres
+from lnsim.stages.cluster.postgres import PostgresServer
 from lnsim.stages.cluster.slow_backend import ARGV as SLOW_ARGV
 from lnsim.stages.cluster.slow_backend import write_away, write_delay
-from lnsim.stages.cluster.standby import Pair, note_takeover
+from lnsim.stages.cluster.standby import BackendPair, note_takeover
 from lnsim.stages.onion.needed import require_tor
-from lnsim.stages.real import Processes, RealStage
+from lnsim.stages.real import LocalWorkerHost, ProcessStage
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.sqlite_store import DATABASE
 from node.errors import Refused
@@ -55,27 +55,27 @@ from node.runtime.config.model import BackendConfig
 from node.standalone import open_store
 
 if TYPE_CHECKING:
-    from lnsim.stages.onion.site import OnionSite
+    from lnsim.stages.onion.site import RunOnionService
 
 CHAIN = "chain"
 LINKS = "links"
 REGTEST_HASH = CHAIN_HASHES["regtest"].hex()
 
 
-class ClusterStage(RealStage):
+class ClusterStage(ProcessStage):
     """`start`, use, `stop`. `cluster` is the node under test and its chain."""
 
-    chain: Chain  # from `start` on
-    onion: "OnionSite | None"
+    chain: StageChain  # from `start` on
+    onion: "RunOnionService | None"
     probes_onion = True  # probe continuously whether the onion service is reachable
 
     def __init__(
         self,
         scenario: Scenario,
         seed: int,
-        recorder: Recorder,
+        recorder: MetricsRecorder,
         say: Callable[[str, str], None],
-        host: Host | None = None,
+        host: WorkerHost | None = None,
         listen: str = LOOPBACK,
         *,
         web: bool = False,
@@ -83,23 +83,25 @@ class ClusterStage(RealStage):
     ) -> None:
         """Peers reach us at `listen`. `web`: the node shows itself in a browser, and what is done to it."""
         topology = scenario.topology
-        self._neighbours = Neighbourhood(topology)
+        self._neighbours = ExternalNodes(topology)
         bitcoind = require("bitcoind", "topology.chain.bitcoind") if topology.chain.bitcoind else None
         if web and topology.cluster.standby:
             raise Refused("--web: the page is that of one backend; leave it out, or topology.cluster.standby")
-        self._postgres = Postgres("topology.cluster.standby") if topology.cluster.standby else None
-        self._others = OtherClusters(topology, listen)
+        self._postgres = PostgresServer("topology.cluster.standby") if topology.cluster.standby else None
+        self._others = PeerClusters(topology, listen)
         super().__init__(scenario, seed, recorder, say, host, directory)
         self._marks_told = 0
-        self.cluster = Hub(self._place, topology.cluster.frontends, self._say, listen, self._supervisor)
+        self.cluster = NodeUnderTest(
+            self._place, topology.cluster.frontends, self._say, listen, self._supervisor
+        )
         self.cluster.is_standalone = not topology.cluster.frontends
         self.cluster.api_address = topology.cluster.backend.get("api") or self.cluster.api_address
         self.cluster.api_password = topology.cluster.backend.get("api_password", "")
-        self._pair = Pair(self.cluster, partial(note_takeover, recorder)) if self._postgres else None
+        self._pair = BackendPair(self.cluster, partial(note_takeover, recorder)) if self._postgres else None
         self._direct = self.cluster.api
         self.hub = self._api = self._pair or self._direct
         if bitcoind is not None:
-            self.cluster.chain_program = Bitcoind(bitcoind, txindex=bool(self._neighbours.groups))
+            self.cluster.chain_program = BitcoindProcess(bitcoind, txindex=bool(self._neighbours.groups))
         if web:
             self.cluster.serve_page()
         self.hub_address = self.cluster.address
@@ -120,7 +122,7 @@ class ClusterStage(RealStage):
         self.groups = {**self.groups, **self._others.groups, **self._neighbours.groups}
         self.versions = {**self.versions, **self._neighbours.versions}
         if self.onion is not None and self.probes_onion:
-            self.onion.knock(self.hub_id, REGTEST_HASH)
+            self.onion.start_probe(self.hub_id, REGTEST_HASH)
         if self.cluster.page is not None:
             self._say("info", f"watch it at {self.cluster.page.url}")
         self._started(f"backend, {len(self.frontends)} frontends and {len(self._workers)} workers up")
@@ -147,14 +149,14 @@ class ClusterStage(RealStage):
     def share_clock(self) -> SharedClock:
         """A wall clock that can be moved, for all our nodes. Call it before `start`."""
         clock = self.cluster.clock = SharedClock(self._place / "clock")
-        self.workers_host = Processes(self._supervisor, clock.path)
+        self.workers_host = LocalWorkerHost(self._supervisor, clock.path)
         return clock
 
     async def _sample_node(self) -> None:
         self._tell_marks()
         if self.onion is not None:
             self.onion.sample()
-        if (info := await answered(calls(self._api).getinfo())) is not None:
+        if (info := await answer_or_none(calls(self._api).getinfo())) is not None:
             self.gauges.backend(info, self.frontends)
             self.gauges.memory({name: self._child(name) for name in self.frontends}, info)
 
@@ -217,7 +219,7 @@ class ClusterStage(RealStage):
         purses = self._purses()
         purse, is_builtin = purses[HUB], wallet_kind(self.scenario) == "builtin"
         later_sat = self._neighbours.total_sat + is_builtin * purse.coins * purse.coin_sat
-        await hub.start_chain(purses | {HUB: Purse(0)} if is_builtin else purses, later_sat)
+        await hub.start_chain(purses | {HUB: InitialUtxos(0)} if is_builtin else purses, later_sat)
         endpoint = hub.endpoint
         calls = rpc_calls(endpoint["rpc_url"], endpoint["user"], endpoint["password"])
         self.chain = chain = self._neighbours.chain(calls)
@@ -238,7 +240,7 @@ class ClusterStage(RealStage):
         )
         if is_builtin:
             payer, coins = endpoint.get("miner", MINER), (purse.coins, purse.coin_sat)
-            await chain.endow_builtin(HUB, self._api.call, coins, payer, partial(self._say, "bad"))
+            await chain.fund_builtin(HUB, self._api.call, coins, payer, partial(self._say, "bad"))
 
     async def _start_backends(self) -> None:
         if self._pair is not None and self._postgres is not None:
@@ -264,10 +266,10 @@ class ClusterStage(RealStage):
         config = BackendConfig(data_dir=str(self._place / "graph"))
         made = partial(deltas, graph, self.seed, now())
         with closing(open_store(config)) as store:
-            planted = plant(store, made())
+            planted = preload_graph(store, made())
         if self._postgres is not None:
             with closing(self._postgres.open()) as store:
-                plant(store, made())
+                preload_graph(store, made())
         for name in self._purses():
             (self._place / name).mkdir()
             shutil.copyfile(config.directory / DATABASE, self._place / name / DATABASE)
@@ -294,18 +296,18 @@ class ClusterStage(RealStage):
     def _backend_links(self) -> list[str]:
         return self._pair.links if self._pair else [self.cluster.link]
 
-    def _link_proxy(self) -> Remote:
+    def _link_proxy(self) -> RemoteProcess:
         addresses = {name: self._link_address(name) for name in self.frontends}
-        return Remote(LINKS, link_proxy.main, ",".join(self._backend_links), addresses)
+        return RemoteProcess(LINKS, link_proxy.main, ",".join(self._backend_links), addresses)
 
     def _link_address(self, name: str) -> str:
         return f"unix:{self._place / name}.link"
 
     # the peers
 
-    def _purses(self) -> dict[str, Purse]:
+    def _purses(self) -> dict[str, InitialUtxos]:
         coins = wallets(self.scenario.topology)
-        return {name: Purse(*coins[name]) for name in (HUB, *self._others.nodes)} | super()._purses()
+        return {name: InitialUtxos(*coins[name]) for name in (HUB, *self._others.nodes)} | super()._purses()
 
     def _node_config(self, name: str) -> dict[str, Any]:
         config = peer_config(self._place, name, self.cluster.endpoint, FLUSH_INTERVAL_S)
@@ -334,16 +336,16 @@ class ClusterStage(RealStage):
 
     # the onion service
 
-    def _onion_site(self) -> "OnionSite | None":
+    def _onion_site(self) -> "RunOnionService | None":
         """Raises Refused where the scenario has one and this machine has no tor."""
         settings = self.scenario.topology.cluster.tor
         if settings is None:
             return None
         require_tor("topology.cluster.tor")
-        from lnsim.stages.onion.site import OnionSite  # noqa: PLC0415 - what it imports is of an extra
+        from lnsim.stages.onion.site import RunOnionService  # noqa: PLC0415 - what it imports is of an extra
 
         supervisor = self._supervisor
-        return OnionSite(settings, self._place, self.frontends, supervisor, self.recorder, self._say)
+        return RunOnionService(settings, self._place, self.frontends, supervisor, self.recorder, self._say)
 
     def _target_down(self, what: str) -> None:
         if self.onion is not None and what in self.frontends:
@@ -367,9 +369,9 @@ class ClusterStage(RealStage):
         await call()
         return cpu_s(pid) - before_s
 
-    def rows(self) -> dict[str, Sequence[Measured]]:
+    def rows(self) -> dict[str, Sequence[MeasuredProcess]]:
         children = self._supervisor.children
-        rows: dict[str, Sequence[Measured]] = {
+        rows: dict[str, Sequence[MeasuredProcess]] = {
             BACKEND: [children[name] for name in BACKENDS if name in children]
         }
         single = (*self.frontends, *self._others.processes, CHAIN, LINKS)
@@ -377,7 +379,7 @@ class ClusterStage(RealStage):
         of_tor = {} if self.onion is None else self.onion.rows()
         return {**rows, **of_tor, **self._neighbours.rows(), **super().rows()}
 
-    def _child(self, what: str) -> Child:
+    def _child(self, what: str) -> ChildProcess:
         """Raises CallFailed for a name that no process has."""
         if self._pair is not None:
             what = {BACKEND: self._pair.leader, STANDBY: self._pair.standby}.get(what, what)
@@ -393,19 +395,19 @@ class ClusterStage(RealStage):
 # Peers that are clusters themselves, as real processes beside the node under test and on its chain.
 
 
-class OtherClusters:
+class PeerClusters:
     """`start` them once the chain is there; `close` once their processes are stopped."""
 
     def __init__(self, topology: Topology, listen: str) -> None:
         groups = clustered(topology).items()
         self.nodes = {name: spec for group, spec in groups for name in node_names(group, spec)}
         self.processes = other_processes(topology)
-        self.groups: Mapping[str, Group] = {}
+        self.groups: Mapping[str, PeerGroup] = {}
         self._topology = topology
         self._listen = listen
         self._ports = {name: ReservedPort(listen) for name in self.nodes}
 
-    async def start(self, hub: Hub) -> None:
+    async def start(self, hub: NodeUnderTest) -> None:
         """Raises ProcessFailed."""
         peers = await all_of(*(self._start(hub, name) for name in self.nodes))
         self.groups = groups_of(self._topology, {peer.name: peer for peer in peers})
@@ -414,7 +416,7 @@ class OtherClusters:
         for port in self._ports.values():
             port.close()
 
-    async def _start(self, hub: Hub, name: str) -> ClusteredPeer:
+    async def _start(self, hub: NodeUnderTest, name: str) -> ClusteredPeer:
         backend, *frontends = process_names(name, self.nodes[name].frontends)
         address = join_address(self._listen, self._ports[name].number)
         config = peer_config(hub.directory, name, hub.endpoint, FLUSH_INTERVAL_S)["backend"] | {
@@ -426,4 +428,4 @@ class OtherClusters:
         ready = (await hub.supervisor.start(backend, argv, restart=True)).ready
         own = {"listen": address, "backend": ready["link"], "limits_exempt": [self._listen]}
         await all_of(*(hub.start_frontend(frontend, own) for frontend in frontends))
-        return ClusteredPeer(name, ready["node_id"], address, NodeApi(ready["api"]))
+        return ClusteredPeer(name, ready["node_id"], address, NodeApiClient(ready["api"]))

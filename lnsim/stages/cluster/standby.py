@@ -8,20 +8,20 @@ from typing import Any
 
 import msgspec
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.hub import HUB, Hub
-from lnsim.process.api_client import NodeApi
-from lnsim.process.process import READY_TIMEOUT_S, Child, command
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.hub import HUB, NodeUnderTest
+from lnsim.process.api_client import NodeApiClient
+from lnsim.process.process import READY_TIMEOUT_S, ChildProcess, command
 from lnsim.process.waiting import wait_until
 from lnsim.scenario.clusters import BACKENDS, TAKEOVERS
 from node.backend.store.identity import SEED_SIZE, load_seed
 from node.backend.store.term import TAKEN_OVER
 
 
-class Pair:
+class BackendPair:
     """Also a `lnsim.process.api_client.CallableNode`, whose calls go to the leader."""
 
-    def __init__(self, hub: Hub, took_over: Callable[[str], None]) -> None:
+    def __init__(self, hub: NodeUnderTest, took_over: Callable[[str], None]) -> None:
         self.leader = BACKENDS[0]  # or was last
         self._hub = hub
         self._took_over = took_over
@@ -41,7 +41,7 @@ class Pair:
         return child.is_up and child.pid == self._leading_pid
 
     async def call(self, name: str, **arguments: Any) -> Any:
-        return await NodeApi(f"unix:{self._home(self.leader) / 'api.sock'}").call(name, **arguments)
+        return await NodeApiClient(f"unix:{self._home(self.leader) / 'api.sock'}").call(name, **arguments)
 
     async def start(self, database: str, more: Callable[[str], Mapping[str, Any]]) -> None:
         """`more`: for the configuration of each, by its name. Raises ProcessFailed, CallFailed."""
@@ -51,11 +51,11 @@ class Pair:
             config = hub.backend_config(
                 {**more(name), "data_dir": str(self._home(name)), "database": database}
             )
-            child = _Candidate(
+            child = _BackendProcess(
                 name, [*command("lnnode"), "backend", hub.write(name, config), "--standby"], hub.directory
             )
             child.on_line = partial(self._leads, name)
-            await hub.supervisor.look_after(child, restart=True)
+            await hub.supervisor.supervise(child, restart=True)
             await self.led()
 
     async def led(self) -> None:
@@ -77,10 +77,10 @@ class Pair:
         return self._hub.directory / HUB / name
 
 
-class _Candidate(Child):
-    def had_to_end(self, status: int) -> bool:
+class _BackendProcess(ChildProcess):
+    def exit_was_expected(self, status: int) -> bool:
         """A backend that has lost the lease exits, and is restarted."""
-        return super().had_to_end(status) or TAKEN_OVER in self.log_tail().strip().rpartition("\n")[2]
+        return super().exit_was_expected(status) or TAKEN_OVER in self.log_tail().strip().rpartition("\n")[2]
 
 
 def share_seed(directory: Path, seed: bytes) -> None:
@@ -90,6 +90,6 @@ def share_seed(directory: Path, seed: bytes) -> None:
         load_seed(directory / name, seed, first=True)
 
 
-def note_takeover(recorder: Recorder, process: str) -> None:
+def note_takeover(recorder: MetricsRecorder, process: str) -> None:
     recorder.count(TAKEOVERS)
     recorder.mark("good", f"{process} takes over")

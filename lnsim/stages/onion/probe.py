@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Callable
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.swarm.connection import Connection, Owner, Traffic
-from lnsim.peers.swarm.crowd import SECRET_SIZE, Place
-from lnsim.peers.swarm.dialler import Dialler, attempt
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.swarm.connection import ConnectionHandler, LightConnection, SwarmTraffic
+from lnsim.peers.swarm.dialler import SwarmDialler, attempt
+from lnsim.peers.swarm.light_peers import SECRET_SIZE, SwarmTarget
 from node.runtime.runtime import Runtime
 
 # The effect of faults on connections through the onion service: the last failure, and the first success after
@@ -17,7 +17,7 @@ from node.runtime.runtime import Runtime
 Observe = Callable[[str, float], None]
 
 
-class Outages:
+class OutageTracker:
     """Derives outage times from the faults and connection attempts, and passes them to `observe` in seconds.
 
     onion.failing, of each fault that leaves tor running: from the fault to the begin of the last connection that failed,
@@ -57,7 +57,7 @@ class Outages:
         self._away = None
 
 
-class Returns:
+class TargetReturnTracker:
     """Measures onion.put_back: the time from a frontend's return until tor has it as a target again."""
 
     def __init__(self, observe: Observe) -> None:
@@ -80,25 +80,31 @@ CIRCUITS = 4  # in turn
 MAX_OPEN = 100  # a tor that is away lets each of them wait
 
 
-class _Visitor(Owner):
+class _ProbeHandler(ConnectionHandler):
     was_ready = False
 
     def ready(self) -> None:
         self.was_ready = True
 
 
-class Probe:
+class OnionServiceProbe:
     """`run` until cancelled. Counts onion.streams and onion.streams_failed, and tells `outages` of each."""
 
     def __init__(
-        self, runtime: Runtime, place: Place, address: str, socks: str, recorder: Recorder, outages: Outages
+        self,
+        runtime: Runtime,
+        place: SwarmTarget,
+        address: str,
+        socks: str,
+        recorder: MetricsRecorder,
+        outages: OutageTracker,
     ) -> None:
         self._runtime = runtime
         self._place = place
-        self._dialler = Dialler(runtime, [address], socks)
+        self._dialler = SwarmDialler(runtime, [address], socks)
         self._recorder = recorder
         self._outages = outages
-        self._traffic = Traffic()
+        self._traffic = SwarmTraffic()
         self._open: set[asyncio.Task[None]] = set()
         for name in ("onion.streams", "onion.streams_failed"):
             recorder.count(name, 0)  # reported even if it stays 0
@@ -121,10 +127,10 @@ class Probe:
         task.add_done_callback(self._open.discard)
 
     async def _knock(self, circuit: str) -> None:
-        began_s, visitor = self._runtime.monotonic(), _Visitor()
+        began_s, visitor = self._runtime.monotonic(), _ProbeHandler()
         settled = asyncio.get_running_loop().create_future()
         handshake = self._place.handshake(self._runtime, self._runtime.entropy(SECRET_SIZE))
-        connection = Connection(visitor, self._traffic, handshake, self._place.init, settled)
+        connection = LightConnection(visitor, self._traffic, handshake, self._place.init, settled)
         try:
             await attempt(self._runtime, self._dialler.way(circuit), connection, settled)
         finally:

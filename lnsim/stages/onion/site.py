@@ -12,23 +12,23 @@ from typing import Any, TypeVar
 import msgspec
 import psutil
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.gauges import Measured
-from lnsim.peers.swarm.crowd import Place
-from lnsim.process.json_lines import Remote
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.gauges import MeasuredProcess
+from lnsim.peers.swarm.light_peers import SwarmTarget
+from lnsim.process.json_lines import RemoteProcess
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import ProcessFailed, Program, Supervisor, Usage, command
+from lnsim.process.process import ExternalProgram, ProcessFailed, ResourceUsage, Supervisor, command
 from lnsim.process.waiting import wait_until
 from lnsim.scenario.model import TorSpec
 from lnsim.scenario.stage import LinkState
 from lnsim.stages.cluster import link_proxy
-from lnsim.stages.onion.probe import Outages, Probe, Returns
+from lnsim.stages.onion.probe import OnionServiceProbe, OutageTracker, TargetReturnTracker
 from node.runtime.addresses import join_address
 from node.runtime.runtime import SystemRuntime
 from tor import admin
-from tor.control import Connection, TorRefused
-from tor.errors import Refused, Unavailable
-from tor.errors import Refused as NoTor
+from tor.control import ControlConnection, TorCommandError
+from tor.errors import PermanentError, TransientError
+from tor.errors import PermanentError as NoTor
 from tor.testnet import RELAYS, TorNetwork
 
 # The private Tor network of a run, for an event loop: what blocks runs in a thread of its own.
@@ -43,7 +43,7 @@ ESTABLISHED = " SUCCEEDED "  # of a stream that has come through
 BOOTSTRAP_S = 30.0
 
 
-class Tors:
+class RunTorNetwork:
     """The run's tor processes, on loopback only. `start` it, use it, then `stop` it."""
 
     def __init__(self) -> None:
@@ -150,7 +150,7 @@ class Tors:
     async def _do(self, work: Callable[[], T]) -> T:
         try:
             return await asyncio.get_running_loop().run_in_executor(self._lane, work)
-        except (NoTor, Unavailable) as error:
+        except (NoTor, TransientError) as error:
             raise ProcessFailed(str(error)) from error
 
     def processes(self) -> list["TorProcess"]:
@@ -158,7 +158,7 @@ class Tors:
 
 
 class TorProcess:
-    """Implements `Measured`."""
+    """Implements `MeasuredProcess`."""
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
@@ -167,20 +167,20 @@ class TorProcess:
     def pid(self) -> int | None:
         return self._pid if psutil.pid_exists(self._pid) else None
 
-    def usage(self) -> Usage:
+    def usage(self) -> ResourceUsage:
         with contextlib.suppress(psutil.Error):
             process = psutil.Process(self._pid)
             times = process.cpu_times()
-            return Usage(times.user + times.system, process.memory_info().rss / 1e6)
-        return Usage()
+            return ResourceUsage(times.user + times.system, process.memory_info().rss / 1e6)
+        return ResourceUsage()
 
 
-def _closed(control: Connection, circuit: str) -> bool:
+def _closed(control: ControlConnection, circuit: str) -> bool:
     """One that has ended meanwhile can't be closed."""
     assert re.fullmatch(r"\d+", circuit), "tor numbers its circuits"
     try:
         control.ask(f"CLOSECIRCUIT {circuit}")
-    except TorRefused:
+    except TorCommandError:
         return False
     return True
 
@@ -194,10 +194,10 @@ PUBLISHED_TIMEOUT_S = 60.0
 Say = Callable[[str, str], None]
 
 
-class OnionSite:
-    """Implements `lnsim.scenario.stage.Onion`. `open`, `watch`, use, `close`."""
+class RunOnionService:
+    """Implements `lnsim.scenario.stage.OnionServiceControl`. `open`, `watch`, use, `close`."""
 
-    _control: Remote  # from `open` on
+    _control: RemoteProcess  # from `open` on
 
     def __init__(
         self,
@@ -205,14 +205,14 @@ class OnionSite:
         directory: Path,
         frontends: Sequence[str],
         supervisor: Supervisor,
-        recorder: Recorder,
+        recorder: MetricsRecorder,
         say: Say,
     ) -> None:
         self.address = ""  # ADDRESS.onion:PORT, once `open`
         self.picture: dict[
             str, Any
         ] = {}  # lntor's status, as it was at the last look; empty where it did not answer
-        self.tors = Tors()
+        self.tors = RunTorNetwork()
         self._settings = settings
         self._directory = directory
         self._supervisor = supervisor
@@ -220,8 +220,8 @@ class OnionSite:
         self._say = say
         self._ports = {name: ReservedPort(LOOPBACK) for name in frontends}
         self._runtime = SystemRuntime(self._failed)
-        self._outages = Outages(recorder.observe)
-        self._returns = Returns(recorder.observe)
+        self._outages = OutageTracker(recorder.observe)
+        self._returns = TargetReturnTracker(recorder.observe)
         recorder.count("onion.address_changes", 0)  # reported even if it stays 0
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -244,21 +244,27 @@ class OnionSite:
     async def open(self) -> None:
         """Returns once clients can find the service. Raises ProcessFailed, CallFailed."""
         await self.tors.start()
-        self._control = Remote(CONTROL, link_proxy.main, self.tors.control, {CONTROL: self._control_address})
+        self._control = RemoteProcess(
+            CONTROL, link_proxy.main, self.tors.control, {CONTROL: self._control_address}
+        )
         await self._control.spawn(self._supervisor)
         path = self._directory / f"{NAME}.yaml"
         path.write_bytes(msgspec.yaml.encode(self._config()))
         argv = [*command(NAME), "run", "--config", str(path)]
-        await self._supervisor.look_after(Program(NAME, argv, self._directory, self._look), restart=True)
+        await self._supervisor.supervise(
+            ExternalProgram(NAME, argv, self._directory, self._look), restart=True
+        )
         self._tasks.append(asyncio.create_task(self._look_again(), name="look at lntor"))
         await self._published(DIRECTORIES)
         self.address = str(self.picture["address"])
         self._say("info", f"onion service at {self.address}")
 
-    def knock(self, hub_id: str, chain_hash: str) -> None:
+    def start_probe(self, hub_id: str, chain_hash: str) -> None:
         """From now on, probe continuously whether the service is reachable."""
-        place = Place(bytes.fromhex(hub_id), bytes.fromhex(chain_hash))
-        probe = Probe(self._runtime, place, self.address, self.socks, self._recorder, self._outages)
+        place = SwarmTarget(bytes.fromhex(hub_id), bytes.fromhex(chain_hash))
+        probe = OnionServiceProbe(
+            self._runtime, place, self.address, self.socks, self._recorder, self._outages
+        )
         self._tasks.append(asyncio.create_task(probe.run(), name="onion probe"))
 
     async def close(self) -> None:
@@ -271,7 +277,7 @@ class OnionSite:
         for port in self._ports.values():
             port.close()
 
-    def rows(self) -> Mapping[str, Sequence[Measured]]:
+    def rows(self) -> Mapping[str, Sequence[MeasuredProcess]]:
         """Processes by name, for figures."""
         children = self._supervisor.children
         return {TOR: self.tors.processes(), **({NAME: [children[NAME]]} if NAME in children else {})}
@@ -363,7 +369,7 @@ class OnionSite:
         """Whether lntor answered."""
         try:
             picture = await asyncio.to_thread(admin.call, self._admin, "GET", "/status")
-        except (Unavailable, Refused):
+        except (TransientError, PermanentError):
             return False  # it is starting, or was killed: keep its last status
         with contextlib.suppress(KeyError):
             if self.picture and self.picture["address"] not in (None, picture["address"]):

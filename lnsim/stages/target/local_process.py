@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import psutil
 
-from lnsim.process.process import Usage
+from lnsim.process.process import ResourceUsage
 from lnsim.scenario.model import NodeSpec
 
 LOCAL_PORT = re.compile(r"(?:https?://)?(?:localhost|127\.[0-9.]+|\[::1\]):([0-9]+)/?")
@@ -16,11 +16,11 @@ GONE = (psutil.NoSuchProcess, psutil.AccessDenied)
 
 
 class LocalProcess:
-    """Implements `lnsim.peers.gauges.Measured`, children included."""
+    """Implements `lnsim.peers.gauges.MeasuredProcess`, children included."""
 
     def __init__(self, process: psutil.Process) -> None:
         self._process = process
-        self._usage = Usage()
+        self._usage = ResourceUsage()
 
     @staticmethod
     def of(nodes: Mapping[str, NodeSpec]) -> "dict[str, LocalProcess]":
@@ -38,7 +38,7 @@ class LocalProcess:
     def pid(self) -> int | None:
         return self._process.pid if self._process.is_running() else None
 
-    def usage(self) -> Usage:
+    def usage(self) -> ResourceUsage:
         """As of the last `measure`."""
         return self._usage
 
@@ -51,7 +51,7 @@ class LocalProcess:
                 times = each.cpu_times()
                 cpu_s += times.user + times.system + times.children_user + times.children_system
                 rss += each.memory_info().rss
-        self._usage = Usage(cpu_s=cpu_s, rss_mb=rss / 1e6)
+        self._usage = ResourceUsage(cpu_s=cpu_s, rss_mb=rss / 1e6)
 
 
 def _listening(programs: str, place: int | str) -> psutil.Process | None:

@@ -5,37 +5,37 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.foreign.running.client import Client, Info, RunningNode
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.foreign.running.client import RunningNode, RunningNodeClient, RunningNodeInfo
 from lnsim.peers.foreign.running.core_lightning import CoreLightningClient
 from lnsim.peers.foreign.running.eclair import EclairClient
 from lnsim.peers.foreign.running.lnd import LndClient
-from lnsim.peers.foreign.running.ours import OurClient
-from lnsim.peers.gauges import Gauges, GeneratorGauge
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.peers.foreign.running.ours import LnnodeClient
+from lnsim.peers.gauges import LoadGeneratorSampler, ProcessSampler
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.report.result import Check
-from lnsim.run.builder import Builder, Say
-from lnsim.run.checks.ledger import Ledger
-from lnsim.run.context import Context, Tasks
-from lnsim.run.figures import Rates
-from lnsim.run.runner import Run, Timeline
+from lnsim.run.builder import NetworkBuilder, Say
+from lnsim.run.checks.ledger import ExpectedBalances
+from lnsim.run.context import RunContext, WorkloadTasks
+from lnsim.run.derived_metrics import PaymentRateSampler
+from lnsim.run.runner import ScenarioRun, Timeline
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import NodeSpec, Scenario
-from lnsim.scenario.network import Named
-from lnsim.scenario.policies import End
+from lnsim.scenario.network import SinglePeerSpec
+from lnsim.scenario.policies import ChannelEnd
 from lnsim.scenario.running import NODE_ID, is_driven
-from lnsim.scenario.stage import Group, Stage
+from lnsim.scenario.stage import PeerGroup, Stage
 from lnsim.stages.target.local_process import LocalProcess
 from node.errors import Refused
 from node.inputs.addresses import shown
 from node.inputs.text import printable, quoted
 
-CLIENTS: Mapping[str, Callable[[NodeSpec], Client]] = {
+CLIENTS: Mapping[str, Callable[[NodeSpec], RunningNodeClient]] = {
     "lnd": LndClient,
     "cln": CoreLightningClient,
     "eclair": EclairClient,
-    "lnsim": OurClient,
+    "lnsim": LnnodeClient,
 }
 # Any other name is refused, so that no spelling of mainnet gets through.
 TEST_NETWORKS = ("regtest", "signet", "testnet", "testnet3", "testnet4", "simnet")
@@ -52,17 +52,17 @@ LISTS_AGREE = (
 LISTING_S = 10.0  # a node may answer a payment before it lists it
 
 
-class NodesStage(Stage):
+class RunningNodesStage(Stage):
     """Without a hub, a chain or processes of its own."""
 
     def __init__(
-        self, scenario: Scenario, seed: int, recorder: Recorder, nodes: Mapping[str, RunningNode]
+        self, scenario: Scenario, seed: int, recorder: MetricsRecorder, nodes: Mapping[str, RunningNode]
     ) -> None:
         super().__init__(scenario, seed, recorder)
         self.nodes = nodes
-        self.groups = {name: Group(name, Named(), [node]) for name, node in nodes.items()}
-        self._gauges = Gauges(recorder, time.monotonic)
-        self._generator = GeneratorGauge(recorder, time.monotonic)
+        self.groups = {name: PeerGroup(name, SinglePeerSpec(), [node]) for name, node in nodes.items()}
+        self._gauges = ProcessSampler(recorder, time.monotonic)
+        self._generator = LoadGeneratorSampler(recorder, time.monotonic)
         self._processes: dict[str, list[LocalProcess]] = {}
 
     async def start(self) -> None:
@@ -84,27 +84,27 @@ class NodesStage(Stage):
         self._generator.sample(())
 
 
-class NodesRun(Run):
+class RunningNodesRun(ScenarioRun):
     """Nothing is built, and balances are not reconciled: others may use these nodes too."""
 
-    stage: NodesStage
+    stage: RunningNodesStage
 
-    async def _build(self) -> Builder:
-        return Builder(self.stage, self._say)
+    async def _build(self) -> NetworkBuilder:
+        return NetworkBuilder(self.stage, self._say)
 
-    async def _middle(self, opened: Mapping[tuple[str, str], End], timeline: Timeline | None) -> None:
+    async def _middle(self, opened: Mapping[tuple[str, str], ChannelEnd], timeline: Timeline | None) -> None:
         stage = self.stage
         workloads = (each for each in stage.scenario.workloads if isinstance(each, wl.Payments | wl.Script))
         payers = list(dict.fromkeys(stage.nodes[name] for each in workloads for name in each.payers))
         before = await all_of(*map(_settled, payers))
-        ledger = Ledger(
+        ledger = ExpectedBalances(
             stage.nodes, {node.name: node.node_id for node in stage.nodes.values()}, hub_alone=False
         )
         self._clock.restart()
         self.judge.begin()
-        rates = Rates(stage.recorder, self._clock)
-        self.context = Context(
-            stage, ledger, self._clock, rates, Tasks(), self._origin.payment_log, logs_routes=False
+        rates = PaymentRateSampler(stage.recorder, self._clock)
+        self.context = RunContext(
+            stage, ledger, self._clock, rates, WorkloadTasks(), self._origin.payment_log, logs_routes=False
         )
         self.phase = "running"
         await self._workloads(self.context, timeline)
@@ -146,9 +146,9 @@ async def _settled(node: RunningNode) -> set[str]:
         raise CallFailed(f"{node.name}: its payments cannot be listed: {printable(str(error))}") from error
 
 
-async def connect(scenario: Scenario, seed: int, recorder: Recorder, say: Say) -> NodesStage:
+async def connect(scenario: Scenario, seed: int, recorder: MetricsRecorder, say: Say) -> RunningNodesStage:
     """No payment is made before every node has answered, and all are on one test network. Raises Refused."""
-    specs, clients = scenario.topology.nodes, dict[str, Client]()
+    specs, clients = scenario.topology.nodes, dict[str, RunningNodeClient]()
     try:
         for name, spec in specs.items():
             if is_driven(spec):
@@ -163,26 +163,26 @@ async def connect(scenario: Scenario, seed: int, recorder: Recorder, say: Say) -
         raise
     own = {name: RunningNode(name, infos[name].node_id, client) for name, client in clients.items()}
     nodes = {name: own[driven[name]] if name in driven else RunningNode(name, others[name]) for name in specs}
-    stage = NodesStage(scenario, seed, recorder, nodes)
+    stage = RunningNodesStage(scenario, seed, recorder, nodes)
     stage.versions = {name: printable(info.version) for name, info in infos.items()}
     for name, info in infos.items():
         say("info", f"{name}: {stage.versions[name]} on {info.network}, {info.node_id[:16]}")
     return stage
 
 
-def _client(name: str, spec: NodeSpec) -> Client:
+def _client(name: str, spec: NodeSpec) -> RunningNodeClient:
     try:
         return CLIENTS[spec.implementation](spec)
     except Refused as error:
         raise Refused(f"topology.nodes.{name}.{error}") from error
 
 
-async def _info(name: str, spec: NodeSpec, client: Client) -> Info:
+async def _info(name: str, spec: NodeSpec, client: RunningNodeClient) -> RunningNodeInfo:
     where = f"topology.nodes.{name}"
     try:
         info = await client.info()
     except (CallFailed, KeyError, TypeError) as error:  # the last two: another program's JSON
-        what = "does not answer" if isinstance(error, Unreachable) else "refuses"
+        what = "does not answer" if isinstance(error, CallUnanswered) else "refuses"
         why = f"{shown(spec.address)} {what}: {printable(str(error)):.300}"
         raise Refused(f"{where}: {why}; {REMEDIES[spec.implementation]}") from error
     if info.network not in TEST_NETWORKS:
@@ -195,7 +195,7 @@ async def _info(name: str, spec: NodeSpec, client: Client) -> Info:
     return info
 
 
-def _driven_names(specs: Mapping[str, NodeSpec], infos: Mapping[str, Info]) -> dict[str, str]:
+def _driven_names(specs: Mapping[str, NodeSpec], infos: Mapping[str, RunningNodeInfo]) -> dict[str, str]:
     """For each name of a node that has an API, the name that it has the API under: an `id` may repeat one of them."""
     found = {name: name for name in infos}
     for name in specs.keys() - infos.keys():
@@ -205,7 +205,9 @@ def _driven_names(specs: Mapping[str, NodeSpec], infos: Mapping[str, Info]) -> d
     return found
 
 
-def _check_together(scenario: Scenario, infos: Mapping[str, Info], driven: Mapping[str, str]) -> None:
+def _check_together(
+    scenario: Scenario, infos: Mapping[str, RunningNodeInfo], driven: Mapping[str, str]
+) -> None:
     for number, workload in enumerate(scenario.workloads):
         assert isinstance(workload, wl.Payments | wl.Script), "the file's check lets no other through"
         for name in (each for each in workload.payers if each not in driven):
@@ -229,7 +231,7 @@ def _check_together(scenario: Scenario, infos: Mapping[str, Info], driven: Mappi
             )
 
 
-async def _others(named: Mapping[str, str], clients: Mapping[str, Client]) -> dict[str, str]:
+async def _others(named: Mapping[str, str], clients: Mapping[str, RunningNodeClient]) -> dict[str, str]:
     """The public keys of the nodes that can only be paid, from their `id`s. An alias is looked up in the first node's graph."""
     found = {name: text.lower() for name, text in named.items() if NODE_ID.fullmatch(text)}
     if found.keys() == named.keys():

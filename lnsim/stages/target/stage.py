@@ -10,18 +10,18 @@ import psutil
 from lnsim.chain.chain_control import Call, ChainControl, rpc_calls
 from lnsim.chain.model import COINBASE_MATURITY
 from lnsim.chain.template import subsidy_sat
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.gauges import answered
-from lnsim.peers.hub import FLUSH_INTERVAL_S, Purse, peer_config
-from lnsim.peers.worker.fleet import Host
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.gauges import answer_or_none
+from lnsim.peers.hub import FLUSH_INTERVAL_S, InitialUtxos, peer_config
+from lnsim.peers.worker.fleet import WorkerHost
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.scenario.check import needs
 from lnsim.scenario.model import PeersSpec, Scenario
 from lnsim.scenario.network import peer_settings
 from lnsim.scenario.workloads import FeeSpike
-from lnsim.stages.real import RealStage
-from lnsim.stages.target.target import ChainEndpoint, Target, greet
+from lnsim.stages.real import ProcessStage
+from lnsim.stages.target.target import ChainEndpoint, TargetNode, greet
 from node.backend.store.identity import CHAIN_HASHES
 from node.errors import Refused
 
@@ -32,7 +32,7 @@ REGTEST = "regtest"
 
 
 class TargetChain(ChainControl):
-    """Implements `lnsim.scenario.stage.Chain`. Each peer's wallet is of this run alone: a chain may have seen others."""
+    """Implements `lnsim.scenario.stage.StageChain`. Each peer's wallet is of this run alone: a chain may have seen others."""
 
     def __init__(self, endpoint: ChainEndpoint, run_id: str) -> None:
         self.endpoint = endpoint
@@ -61,7 +61,7 @@ class TargetChain(ChainControl):
     async def wallet_msat(self, wallet: str) -> int:
         return await super().wallet_msat(self.wallet(wallet))
 
-    async def endow(self, purses: Mapping[str, Purse]) -> None:
+    async def endow(self, purses: Mapping[str, InitialUtxos]) -> None:
         """Create a wallet for each name, with mature UTXOs. Raises CallFailed."""
         begin = height = await self.height()
         for name, purse in purses.items():
@@ -84,7 +84,7 @@ class TargetChain(ChainControl):
             await self._rpc(None, "unloadwallet", self._wallets.pop())
 
 
-def _blocks(purse: Purse, height: int) -> int:
+def _blocks(purse: InitialUtxos, height: int) -> int:
     """How many from this height on pay that much: a coin each, more where blocks pay less than a coin."""
     blocks = sat = 0
     while (blocks < purse.coins or sat < purse.coins * purse.coin_sat) and blocks <= MAX_BLOCKS:
@@ -99,20 +99,20 @@ CLOSE_TIMEOUT_S = 10.0
 LAST_GREETING_S = 15.0  # a node that was loaded may need a while to take somebody in again
 
 
-class TargetStage(RealStage):
+class TargetStage(ProcessStage):
     """Without a hub to ask and without processes to disturb."""
 
     def __init__(
         self,
         scenario: Scenario,
         seed: int,
-        recorder: Recorder,
+        recorder: MetricsRecorder,
         say: Callable[[str, str], None],
         *,
-        target: Target,
+        target: TargetNode,
         network: str,
         chain: TargetChain | None = None,
-        host: Host | None = None,
+        host: WorkerHost | None = None,
     ) -> None:
         """`network`: as its greeting said."""
         super().__init__(scenario, seed, recorder, say, host)
@@ -137,7 +137,7 @@ class TargetStage(RealStage):
         finally:
             await self._supervisor.stop()
             if self._chain is not None:
-                await answered(self._chain.leave())
+                await answer_or_none(self._chain.leave())
             self._leave_place()
 
     def spare(self, pid: int) -> None:
@@ -208,14 +208,14 @@ class TargetStage(RealStage):
             self._say("bad", f"the target takes in nobody any more: {why}")
 
 
-async def aim(
+async def prepare_target(
     scenario: Scenario,
     seed: int,
-    recorder: Recorder,
+    recorder: MetricsRecorder,
     say: Callable[[str, str], None],
-    target: Target,
+    target: TargetNode,
     endpoint: ChainEndpoint | None,
-    host: Host | None = None,
+    host: WorkerHost | None = None,
 ) -> TargetStage:
     """Check that the node and its chain answer, before anything starts. Raises Refused."""
     network = await greet(target)

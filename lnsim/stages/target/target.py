@@ -11,7 +11,7 @@ import psutil
 from msgspec import Struct
 
 from lnsim.peers.peer_socket import PeerSocket
-from lnsim.peers.swarm.crowd import FEATURES
+from lnsim.peers.swarm.light_peers import FEATURES
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.model import DIRECT, OURS, Scenario
@@ -51,12 +51,12 @@ FAULTS = (
 ON_CHAIN = wl.ChannelChurn | wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
 
 
-class Target(Struct, frozen=True):
+class TargetNode(Struct, frozen=True):
     node_id: str
     address: str
 
     @staticmethod
-    def parse(text: str) -> "Target":
+    def parse(text: str) -> "TargetNode":
         """From NODE_ID@HOST:PORT. Raises Refused."""
         found = ADDRESS.fullmatch(text.strip())
         if found is None:
@@ -70,7 +70,7 @@ class Target(Struct, frozen=True):
             raise Refused(f"--target {text}: {error}") from error
         if kind != "tcp":
             raise Refused(f"--target {text}: nodes listen at HOST:PORT")
-        return Target(node_id, address)
+        return TargetNode(node_id, address)
 
 
 class ChainEndpoint(Struct, frozen=True):
@@ -183,7 +183,7 @@ def _of_workload(workload: wl.Workload, path: str, *, has_chain: bool) -> Iterat
 # first contact
 
 
-async def greet(target: Target) -> str:
+async def greet(target: TargetNode) -> str:
     """Exchange init messages with it; the network to load it on. Raises Refused with one line of why not."""
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT_S):
@@ -195,7 +195,7 @@ async def greet(target: Target) -> str:
     return network_of(target, init.networks)
 
 
-async def _init(target: Target) -> bolt1.Init:
+async def _init(target: TargetNode) -> bolt1.Init:
     peer = await PeerSocket.open(target.address, bytes.fromhex(target.node_id))
     try:
         # BOLT 1, init: without networks nobody is refused for one
@@ -211,7 +211,7 @@ async def _init(target: Target) -> bolt1.Init:
     return init
 
 
-def network_of(target: Target, networks: bytes | None) -> str:
+def network_of(target: TargetNode, networks: bytes | None) -> str:
     """The first of the test networks that it names in its init; regtest where it names none. Raises Refused."""
     if not networks:
         return NETWORKS[0]

@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 
 from lnsim.peers.worker.worker import typed
-from lnsim.process.api_client import CALL_TIMEOUT_S, CallFailed, Unreachable
+from lnsim.process.api_client import CALL_TIMEOUT_S, CallFailed, CallUnanswered
 from lnsim.stages.world.database import LeasedStore
-from lnsim.stages.world.runtime import Moment, WorldRuntime
-from lnsim.stages.world.trace import Trace
+from lnsim.stages.world.runtime import KillPoint, WorldRuntime
+from lnsim.stages.world.trace import WorldTrace
 from node.backend.backend import Backend
 from node.errors import Refused
 from node.schema.api import CALLS, is_read_only
@@ -22,9 +22,9 @@ CALLER = "api"
 
 
 class WorldApi:
-    """A `lnsim.process.api_client.Node`; arguments and answers are plain data, as over HTTP."""
+    """A `lnsim.process.api_client.CallableNode`; arguments and answers are plain data, as over HTTP."""
 
-    def __init__(self, trace: Trace, chance: random.Random) -> None:
+    def __init__(self, trace: WorldTrace, chance: random.Random) -> None:
         self._trace = trace
         self._random = chance
         self.on_serve: Callable[[Backend, WorldRuntime], None] = lambda *_: None
@@ -54,7 +54,7 @@ class WorldApi:
         await asyncio.sleep(self._random.uniform(*LATENCY_S))
         runtime = self._leading()
         if runtime is None:
-            raise Unreachable(f"backend/{name}: connection refused")
+            raise CallUnanswered(f"backend/{name}: connection refused")
         body = msgspec.json.encode(arguments)
         self._trace.note(CALLER, runtime.process.name, name, body)
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
@@ -66,7 +66,7 @@ class WorldApi:
                 result = await answer
                 await asyncio.sleep(self._random.uniform(*LATENCY_S))
         except TimeoutError as error:
-            raise Unreachable(f"backend/{name}: no answer within {CALL_TIMEOUT_S:g} s") from error
+            raise CallUnanswered(f"backend/{name}: no answer within {CALL_TIMEOUT_S:g} s") from error
         finally:
             del self._waiting[answer]
         return result
@@ -75,13 +75,13 @@ class WorldApi:
         del self._serving[runtime]
         for answer, asked in self._waiting.items():
             if asked is runtime and not answer.done():
-                answer.set_exception(Unreachable("backend: connection reset"))
+                answer.set_exception(CallUnanswered("backend: connection reset"))
 
 
 async def _and_die(answering: Callable[[], Awaitable[None]], name: str, runtime: WorldRuntime) -> None:
     """Where that is the moment that a kill waits for: whoever has the answer relies on it."""
     await answering()
-    if not is_read_only(name) and runtime.is_due(Moment.AFTER_ANSWER):
+    if not is_read_only(name) and runtime.is_due(KillPoint.AFTER_ANSWER):
         runtime.process.kill()
 
 

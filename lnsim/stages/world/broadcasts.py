@@ -12,7 +12,7 @@ from lnsim.stages.world.chain import WorldChain
 from node.backend.backend import Backend
 from node.bitcoin.block import ChainTransaction
 from node.channel.deadlines import MIN_DELTA_BLOCKS
-from node.channel.model import Channel, Fulfilled, Phase
+from node.channel.model import Channel, ChannelLifecycle, FulfillResolution
 from node.payment.htlc import HtlcKey
 
 FALLBACK_PER_KW = 2_500  # what a node assumes where bitcoind gives no estimate
@@ -24,7 +24,7 @@ ANCHOR_SAT = 330
 HTLC_TX_ITEMS = 5  # of its witness
 
 
-class Broadcasts:
+class BroadcastChecker:
     """Sees every transaction that enters the mempool."""
 
     def __init__(self, chain: WorldChain, backends: Callable[[], Mapping[str, Backend]]) -> None:
@@ -61,7 +61,8 @@ class Broadcasts:
             return
         channels = [record.channel for record in hub.channels.by_id.values()]
         is_stale = self.knows_it_is_stale or any(
-            each.phase is Phase.DATA_LOSS or (each.spent is not None and each.spent.kind == "future")
+            each.phase is ChannelLifecycle.DATA_LOSS
+            or (each.spent is not None and each.spent.kind == "future")
             for each in channels
         )
         for channel in channels:
@@ -142,5 +143,5 @@ def deadlines(hub: Backend, channel: Channel) -> Iterator[int]:
             continue
         yield htlc.cltv_expiry + MIN_DELTA_BLOCKS
     for htlc in channel.received.values():
-        if isinstance(htlc.resolution, Fulfilled):
+        if isinstance(htlc.resolution, FulfillResolution):
             yield htlc.cltv_expiry

@@ -13,23 +13,23 @@ from urllib.parse import unquote
 import msgspec
 from msgspec.structs import replace
 
-from lnsim.chain.chain import Chain
-from lnsim.chain.embedded import EmbeddedNode, LocalHints
-from lnsim.chain.larger_mempool import LargerMempool
+from lnsim.chain.chain import RegtestChain
+from lnsim.chain.embedded import EmbeddedBitcoind, LocalNotifications
+from lnsim.chain.larger_mempool import UnlimitedMempoolChain
 from lnsim.chain.model import COIN
-from lnsim.chain.rpc import Session, answer
+from lnsim.chain.rpc import RpcContext, answer
 from lnsim.chain.rpc.errors import MISC, WALLET_NOT_FOUND
 from lnsim.chain.rpc.protocol import call
-from lnsim.chain.wallet import Wallet
+from lnsim.chain.wallet import EmbeddedWallet
 from lnsim.scenario.workloads import HUB
 from lnsim.stages.world.runtime import WorldRuntime
 from lnsim.stages.world.world import World
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import Server
-from node.backend.chain.watch.chain_watcher import Hints
+from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.runtime.config.model import BackendConfig
 
 # The hub's bitcoind, as its own connection to the shared chain. It can fail calls, restart and lose its
@@ -45,7 +45,7 @@ class FaultyBitcoind:
     """A bitcoind with injectable faults. They may overlap: each lasts until the last of its kind ends."""
 
     def __init__(
-        self, node: EmbeddedNode, wallet: str, chance: random.Random, chain: Chain | None = None
+        self, node: EmbeddedBitcoind, wallet: str, chance: random.Random, chain: RegtestChain | None = None
     ) -> None:
         """`chain`: where it has a mempool of its own."""
         self.chain = chain or node.chain
@@ -98,7 +98,7 @@ class FaultyBitcoind:
             if not self._active["locked"]:
                 wallet.passphrase = None
 
-    def load_wallet(self) -> Wallet:
+    def load_wallet(self) -> EmbeddedWallet:
         wallets = self._node.wallets
         return wallets.loaded.get(self._wallet) or wallets.load(self._wallet)
 
@@ -128,7 +128,7 @@ class FaultyBitcoind:
                 answer(body, self._session(wallet))
                 raise ConnectionResetError("connection reset")
 
-    def _session(self, wallet: str | None, *, disablewallet: bool = False) -> Session:
+    def _session(self, wallet: str | None, *, disablewallet: bool = False) -> RpcContext:
         return replace(self._node.session(wallet, disablewallet=disablewallet), chain=self.chain)
 
     def _unload(self) -> None:
@@ -168,10 +168,10 @@ class WorldChain:
 
         Where the network's mempool `evicts`, the hub's fallbacks have a larger one.
         """
-        self.node = EmbeddedNode(world.now, datadir=world.directory, blocks=blocks)
+        self.node = EmbeddedBitcoind(world.now, datadir=world.directory, blocks=blocks)
         self.on_publish: Callable[[str, bytes], None] = lambda *_: None  # whose wallet, and the transaction
         self.bitcoind = FaultyBitcoind(self.node, HUB, world.random("bitcoind faults"))  # of the hub
-        larger = LargerMempool(self.node.chain) if evicts and bitcoinds > 1 else None
+        larger = UnlimitedMempoolChain(self.node.chain) if evicts and bitcoinds > 1 else None
         fallbacks = (
             FaultyBitcoind(self.node, NO_WALLET, world.random(f"fallback {n}"), larger)
             for n in range(1, bitcoinds)
@@ -199,7 +199,7 @@ class WorldChain:
 
     def client(
         self, wallet: str, runtime: WorldRuntime, config: BackendConfig | None = None
-    ) -> tuple[ChainClient, Hints]:
+    ) -> tuple[ChainClient, ChainNotifications]:
         """The production client and its notices, both gone with the process."""
         if wallet == HUB and config is not None and len(self.bitcoinds) > 1:
             servers = [
@@ -210,20 +210,22 @@ class WorldChain:
             return several, several
         return self._connect(wallet, runtime, 0)
 
-    def _connect(self, wallet: str, runtime: WorldRuntime, index: int) -> tuple[Bitcoind, Hints]:
+    def _connect(
+        self, wallet: str, runtime: WorldRuntime, index: int
+    ) -> tuple[BitcoindClient, ChainNotifications]:
         bitcoind = self.bitcoinds[index] if wallet == HUB else None
         chance = self._world.random(f"chain {wallet} {runtime.process.life}{'+' * index}")
-        line = _Line(
+        line = _DelayedRpcTransport(
             partial(self._answer, wallet, bitcoind),
             runtime,
             chance,
             partial(self.on_publish, wallet),
             bitcoind,
         )
-        hints = self.node.hints() if bitcoind is None else LocalHints(bitcoind.chain)
+        hints = self.node.hints() if bitcoind is None else LocalNotifications(bitcoind.chain)
         runtime.process.detach.append(hints.close)
-        client = Bitcoind(BitcoindRpc(line, lambda: ("", ""), wallet=wallet))
-        return client, hints if bitcoind is None else _Notices(hints, bitcoind)
+        client = BitcoindClient(BitcoindRpc(line, lambda: ("", ""), wallet=wallet))
+        return client, hints if bitcoind is None else _LossyNotifications(hints, bitcoind)
 
     def _answer(
         self, caller: str, bitcoind: FaultyBitcoind | None, body: bytes, wallet: str | None
@@ -240,10 +242,10 @@ class WorldChain:
         self.node.close()
 
 
-class _Notices:
+class _LossyNotifications:
     """The ZMQ of a bitcoind that may be down. Notifications of that time are lost."""
 
-    def __init__(self, hints: LocalHints, bitcoind: FaultyBitcoind) -> None:
+    def __init__(self, hints: LocalNotifications, bitcoind: FaultyBitcoind) -> None:
         self._hints = hints
         self._bitcoind = bitcoind
 
@@ -260,7 +262,7 @@ class _Notices:
 Reply = asyncio.Future[tuple[int, bytes] | None]  # status and body; None from a bitcoind that is frozen
 
 
-class _Line:
+class _DelayedRpcTransport:
     """A connection to the chain's server, with latency in both directions."""
 
     def __init__(

@@ -7,7 +7,7 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.conformance.listener import Asked, Forwards, Neighbour, Tap
+from lnsim.conformance.listener import ConformanceChecker, ForwardChecker, ForwardingPolicy, LinkTap
 from lnsim.peers.hub import HUB
 from lnsim.process.waiting import wait_until
 from lnsim.scenario.clusters import BACKENDS, process_names
@@ -18,32 +18,32 @@ from lnsim.stages.world.api import WorldApi
 from lnsim.stages.world.chain import WorldChain
 from lnsim.stages.world.checks.sizes import place
 from lnsim.stages.world.database import LeasedStore, SharedDatabase, WorldStore
-from lnsim.stages.world.runtime import Moment, WorldRuntime
-from lnsim.stages.world.service import START_TIMEOUT_S, Program, Service
+from lnsim.stages.world.runtime import KillPoint, WorldRuntime
+from lnsim.stages.world.service import START_TIMEOUT_S, WorldProgram, WorldService
 from lnsim.stages.world.world import World
 from node.backend.backend import Backend
-from node.backend.graph.graph_keeper import CHUNK_BYTES
+from node.backend.graph.graph_service import CHUNK_BYTES
 from node.backend.store.identity import SEED_SIZE
 from node.backend.store.sqlite_store import DATABASE
-from node.backend.store.store import Store, StoreAway
+from node.backend.store.store import Store, StoreUnavailable
 from node.channel.model import ENDED
-from node.errors import Ended, Refused
+from node.errors import FatalError, Refused
 from node.frontend.frontend import Frontend
 from node.link import frames
-from node.link.messages import Limits, Rejected
+from node.link.messages import LinkRejected, SessionSettings
 from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.release import release
 from node.wire.ids import ChannelId
 
 RECONNECT_S = 0.1
 # A session's flow-control window, chosen per simulation: with a small one, leaked credit shows soon.
-WINDOWS_BYTES = (8_192, Limits().session_window_bytes)
+WINDOWS_BYTES = (8_192, SessionSettings().session_window_bytes)
 CHUNKS_BYTES = (200, CHUNK_BYTES)  # and so with the graph, of which these networks have little
 FIRST_COMMITS = 4  # and reads of a backend's life: a recovery stores its channels within them
 SHARED = "postgresql://world"  # nobody dials it; a backend that has one lets frontends wait for its standby
 
 
-class Ground(Struct, frozen=True):
+class WorldEnvironment(Struct, frozen=True):
     """What all clusters of one simulation share."""
 
     world: World
@@ -57,7 +57,7 @@ class WorldCluster:
 
     def __init__(
         self,
-        ground: Ground,
+        ground: WorldEnvironment,
         name: str,
         address: str,
         spec: ClusterSpec,
@@ -73,8 +73,8 @@ class WorldCluster:
         self.fronts: dict[str, Frontend] = {}  # the current or last instance of each
         self._leader, *self.frontends = process_names(name, spec.frontends)
         self.backends = BACKENDS if spec.standby else (self._leader,)
-        self.services = {each: Service(world, each, self._backend) for each in self.backends}
-        self.services |= {each: Service(world, each, self._frontend) for each in self.frontends}
+        self.services = {each: WorldService(world, each, self._backend) for each in self.backends}
+        self.services |= {each: WorldService(world, each, self._frontend) for each in self.frontends}
         self._ground = ground
         self._spec = spec
         self._config = config
@@ -90,10 +90,12 @@ class WorldCluster:
         self.has_policies = bool(policies)
         least = (
             min([getattr(fees, field), *(each[field] for each in policies if field in each)])
-            for field in Asked.__struct_fields__
+            for field in ForwardingPolicy.__struct_fields__
         )
-        forwards = Forwards(Asked(*least), self._is_over, lambda: ground.chain.node.chain.height)
-        self.neighbour = Neighbour(world.complain, forwards)
+        forwards = ForwardChecker(
+            ForwardingPolicy(*least), self._is_over, lambda: ground.chain.node.chain.height
+        )
+        self.neighbour = ConformanceChecker(world.complain, forwards)
 
     async def start(self) -> None:
         """Raises CallFailed."""
@@ -109,7 +111,7 @@ class WorldCluster:
 
     # faults
 
-    def service(self, what: str) -> Service:
+    def service(self, what: str) -> WorldService:
         """`backend` is the one that leads, or did last; `standby` the other."""
         if what == STANDBY:
             return next(self.services[name] for name in self.backends if name != self._leader)
@@ -158,14 +160,14 @@ class WorldCluster:
         self._ground.plant(tables)
         return SharedDatabase(tables)
 
-    def _backend(self, runtime: WorldRuntime) -> Program:
+    def _backend(self, runtime: WorldRuntime) -> WorldProgram:
         runtime.disk_delay_s = self._disk_delay_s
         if self._doomed_lives:
             self._doomed_lives -= 1
             passed = self._world.random(f"doom {runtime.process.life}").randrange(FIRST_COMMITS)
-            runtime.doom(Moment.AFTER_COMMIT, passed)
+            runtime.kill_at(KillPoint.AFTER_COMMIT, passed)
         if self._database is not None:
-            return _StandingBy(runtime, self._database, self._config.lease_s, self._take_over)
+            return _StandbyProgram(runtime, self._database, self._config.lease_s, self._take_over)
         store = self._store = self._world.store(runtime.process, self._config.directory / DATABASE)
         if not self._terms:
             self._ground.plant(store)
@@ -173,20 +175,20 @@ class WorldCluster:
         self._world.network.taps[_link(runtime.process.name), 0] = self.neighbour.link
         return self._lead(runtime, store, self._config)
 
-    def _take_over(self, runtime: WorldRuntime, store: LeasedStore) -> Program:
+    def _take_over(self, runtime: WorldRuntime, store: LeasedStore) -> WorldProgram:
         process = runtime.process
         if not store.is_deposed:  # it may have stood still since
             if process.name != self._leader:
                 self._ground.took_over(process.name)
             self._leader = process.name
-        process.may_end_with = lambda error: isinstance(error, Ended) and store.is_deposed
+        process.may_end_with = lambda error: isinstance(error, FatalError) and store.is_deposed
         self._world.network.taps[_link(process.name), 0] = partial(
-            FencedTap, self.neighbour, store, self._world.complain
+            FencedLinkTap, self.neighbour, store, self._world.complain
         )
         own = replace(self._config, data_dir=str(self._config.directory / process.name), database=SHARED)
         return self._lead(runtime, store, own)
 
-    def _lead(self, runtime: WorldRuntime, store: Store, config: BackendConfig) -> Program:
+    def _lead(self, runtime: WorldRuntime, store: Store, config: BackendConfig) -> WorldProgram:
         # Each epoch raises the base fee a little, so that every restart causes a channel_update that peers
         # must get.
         more_msat = 0 if "base_msat" in self._spec.backend.get("fees", ()) else self._terms
@@ -198,9 +200,9 @@ class WorldCluster:
         self._excuse_failed_start(runtime, backend)
         window_bytes = self._world.random("credit").choice(WINDOWS_BYTES)
         backend.limits = replace(backend.limits, session_window_bytes=window_bytes)
-        backend.keeper.chunk_bytes = self._world.random("chunks").choice(CHUNKS_BYTES)
+        backend.graph_service.chunk_bytes = self._world.random("chunks").choice(CHUNKS_BYTES)
         self.node_id = backend.node_id.hex()
-        return _Serving(backend, partial(self._serve, backend, runtime))
+        return _BackendProgram(backend, partial(self._serve, backend, runtime))
 
     def _serve(self, backend: Backend, runtime: WorldRuntime) -> None:
         self._accepts_older, self._started = False, backend
@@ -215,7 +217,7 @@ class WorldCluster:
             or (isinstance(error, Refused) and backend is not self._started and chain.failures > failures)
         )
 
-    def _frontend(self, runtime: WorldRuntime) -> Program:
+    def _frontend(self, runtime: WorldRuntime) -> WorldProgram:
         name = runtime.process.name
         config = FrontendConfig(
             id=name,
@@ -227,7 +229,7 @@ class WorldCluster:
         frontend = self.fronts[name] = Frontend(runtime, config, name, release())
         if self._world.random("stutter").random() < STUTTER_SHARE:
             runtime.spawn(_stutter(frontend), "stutter")
-        return _Listening(frontend)
+        return _FrontendProgram(frontend)
 
     def _is_over(self, channel_id: bytes) -> bool:
         """As the backend has it; while that is away it says nothing that could be wrong."""
@@ -240,7 +242,7 @@ def _link(backend: str) -> str:
     return f"/{backend}/link"
 
 
-class _Serving:
+class _BackendProgram:
     """A backend is ready when its API answers."""
 
     def __init__(self, backend: Backend, serve: Callable[[], None]) -> None:
@@ -255,7 +257,7 @@ class _Serving:
         await self._backend.stop()
 
 
-class _StandingBy:
+class _StandbyProgram:
     """`lnnode backend --standby`: ready at once, and a backend when the lease is its own."""
 
     def __init__(
@@ -263,12 +265,12 @@ class _StandingBy:
         runtime: WorldRuntime,
         database: SharedDatabase,
         lease_s: float,
-        make: Callable[[WorldRuntime, LeasedStore], Program],
+        make: Callable[[WorldRuntime, LeasedStore], WorldProgram],
     ) -> None:
         self._runtime = runtime
         self._lease = partial(database.lead, runtime, lease_s)
         self._make = make
-        self._backend: Program | None = None
+        self._backend: WorldProgram | None = None
         self._waiting: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
@@ -284,11 +286,11 @@ class _StandingBy:
         try:
             self._backend = self._make(self._runtime, await self._lease())
             await self._backend.start()
-        except StoreAway:  # a real backend exits too, and is restarted
+        except StoreUnavailable:  # a real backend exits too, and is restarted
             self._runtime.process.kill()
 
 
-class _Listening:
+class _FrontendProgram:
     """A frontend is ready when its port is open."""
 
     def __init__(self, frontend: Frontend) -> None:
@@ -321,10 +323,12 @@ async def _stutter(frontend: Frontend) -> None:
 # Checks fencing: a backend that has lost its lease must send nothing.
 
 
-class FencedTap(Tap):
+class FencedLinkTap(LinkTap):
     """The conformance tap on a link of a backend that has a standby."""
 
-    def __init__(self, neighbour: Neighbour, store: LeasedStore, complain: Callable[[str], None]) -> None:
+    def __init__(
+        self, neighbour: ConformanceChecker, store: LeasedStore, complain: Callable[[str], None]
+    ) -> None:
         super().__init__(neighbour)
         self._store = store
         self._complain = complain
@@ -344,4 +348,4 @@ class FencedTap(Tap):
 
 
 def _turns_away(kind: int, body: bytes) -> bool:
-    return kind == frames.CONTROL and isinstance(frames.decode_to_frontend(body), Rejected)
+    return kind == frames.CONTROL and isinstance(frames.decode_to_frontend(body), LinkRejected)

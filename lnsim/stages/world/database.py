@@ -10,13 +10,13 @@ from pathlib import Path
 
 import msgspec
 
-from lnsim.stages.outage import Outage
+from lnsim.stages.outage import DatabaseOutage
 from lnsim.stages.world.runtime import WorldRuntime
-from lnsim.stages.world.trace import Trace
+from lnsim.stages.world.trace import WorldTrace
 from node.backend.store.sqlite_store import SqliteStore
-from node.backend.store.store import Position, Statements, Store, StoreAway
+from node.backend.store.store import CommitPosition, Statements, Store, StoreUnavailable
 from node.backend.store.tables import Parameters
-from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, Term, taken_over
+from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, LeaseTimer, taken_over
 from node.runtime.config.stored import RECORD, REPORT_PREFIX
 
 # The backend's simulated store: the real one on a file without fsync, which a kill closes.
@@ -37,12 +37,12 @@ class UnsyncedStore(SqliteStore):
 class WorldStore(UnsyncedStore):
     """Writes its commits to the trace, and can be made unreachable."""
 
-    def __init__(self, path: Path, trace: Trace, owner: str) -> None:
+    def __init__(self, path: Path, trace: WorldTrace, owner: str) -> None:
         super().__init__(path)
         self._trace = trace
         self._owner = owner
         self.is_away = False
-        self._outage = Outage()
+        self._outage = DatabaseOutage()
 
     def commit(self, statements: Statements) -> None:
         with self._outage.around(is_away=self.is_away):
@@ -84,19 +84,19 @@ class SharedDatabase:
         if name in self.away_for or now_s < self.until_s:
             return None
         self.epoch, self.holder, self.until_s = self.epoch + 1, name, now_s + period_s
-        return LeasedStore(self, runtime, Term(period_s, runtime.monotonic))
+        return LeasedStore(self, runtime, LeaseTimer(period_s, runtime.monotonic))
 
 
 class LeasedStore(Store):
     """The shared database as one backend has it, for one epoch."""
 
-    def __init__(self, database: SharedDatabase, runtime: WorldRuntime, term: Term) -> None:
+    def __init__(self, database: SharedDatabase, runtime: WorldRuntime, term: LeaseTimer) -> None:
         self.epoch = database.epoch
-        self.found = Position(database.epoch - 1, database.tables.position.commits)
+        self.found = CommitPosition(database.epoch - 1, database.tables.position.commits)
         self._database = database
         self._runtime = runtime
         self._term = term
-        self._outage = Outage()
+        self._outage = DatabaseOutage()
         self._renewing: asyncio.Task[None] | None = None
 
     @property
@@ -135,13 +135,13 @@ class LeasedStore(Store):
             if self.is_deposed:
                 raise self._term.lose(taken_over(self._database.holder))
             if self._runtime.monotonic() >= self._database.until_s:
-                raise StoreAway("the lease ran out while the database did not answer")
+                raise StoreUnavailable("the lease ran out while the database did not answer")
             self._database.tables.commit(statements)
         self.commits += 1
 
     def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:
         if self._is_away:
-            raise StoreAway("the database is away")
+            raise StoreUnavailable("the database is away")
         return self._database.tables.rows(sql, parameters)
 
     def backup(self, target: Path) -> None:

@@ -7,16 +7,16 @@ from contextlib import AbstractContextManager, closing, suppress
 from pathlib import Path
 from typing import Any
 
-from lnsim.chain.builtin_funds import BuiltinFunds
-from lnsim.chain.chain_control import FIRST_TIP, nobody
+from lnsim.chain.builtin_funds import BuiltinWalletTracker
+from lnsim.chain.chain_control import FIRST_TIP, burn_address
 from lnsim.chain.rpc.protocol import call
 from lnsim.process.api_client import CallFailed
-from lnsim.run.checks.oracle import Verdict, judge
+from lnsim.run.checks.oracle import OracleVerdict, judge
 from lnsim.scenario.workloads import HUB
-from lnsim.stages.world.broadcasts import Broadcasts
+from lnsim.stages.world.broadcasts import BroadcastChecker
 from lnsim.stages.world.chain import WorldChain
-from lnsim.stages.world.checks.chain_record import ChainRecord
-from lnsim.stages.world.checks.fee_caps import FeeCaps
+from lnsim.stages.world.checks.chain_record import ChainRecorder
+from lnsim.stages.world.checks.fee_caps import FeeCapChecker
 from lnsim.stages.world.cluster import WorldCluster
 from lnsim.stages.world.loop import VirtualLoop
 from lnsim.stages.world.runtime import WorldRuntime
@@ -36,24 +36,24 @@ from node.wire.ids import ChannelId
 
 
 class WorldHost:
-    """Implements `lnsim.run.host.Host`. Mutable."""
+    """Implements `lnsim.run.host.HubHost`. Mutable."""
 
     def __init__(
         self,
         hub: WorldCluster,
         chain: WorldChain,
         backends: Callable[[], Mapping[str, Backend]],
-        track_builtin: Callable[[], BuiltinFunds],
+        track_builtin: Callable[[], BuiltinWalletTracker],
         *,
         has_market: bool,
     ) -> None:
         self.reports: list[Mapping[str, Any]] = []
         self.has_lost_data = False
         self.bypassed: set[str] = set()  # peers whose commitment was mined without their knowing
-        self.broadcasts = Broadcasts(chain, backends)
-        self.builtin: BuiltinFunds | None = None  # where the hub has the built-in wallet
-        self._chain_record = ChainRecord(chain, backends, of_htlcs=has_market)
-        self._caps = FeeCaps(chain, backends) if has_market else None
+        self.broadcasts = BroadcastChecker(chain, backends)
+        self.builtin: BuiltinWalletTracker | None = None  # where the hub has the built-in wallet
+        self._chain_record = ChainRecorder(chain, backends, of_htlcs=has_market)
+        self._caps = FeeCapChecker(chain, backends) if has_market else None
         self._track_builtin = track_builtin
         self._hub = hub
         self._node = chain.node
@@ -99,7 +99,7 @@ class WorldHost:
         tx = published(record.channel, record.keys)
         self.bypassed.add(peer)
         with suppress(Refused):  # the funding output is spent
-            call(self._node.session(), "generateblock", [nobody(FIRST_TIP), [tx.hex()]])
+            call(self._node.session(), "generateblock", [burn_address(FIRST_TIP), [tx.hex()]])
 
     # the chain
 
@@ -129,7 +129,7 @@ class WorldHost:
     def has_builtin_wallet(self) -> None:
         self.builtin = self.builtin or self._track_builtin()
 
-    def judge_claims(self) -> Verdict:
+    def judge_claims(self) -> OracleVerdict:
         return judge(self._chain_record.history(self._owns))
 
     def _owns(self, script: bytes) -> bool:

@@ -33,20 +33,20 @@ MIN_CANCELLED = 200  # timers, before it is worth while to clear them out
 MAX_TASKS_NAMED = 20
 
 
-class Stuck(Refused):
+class SimulationStuck(Refused):
     """The simulation is in a deadlock or a livelock."""
 
 
-class Interrupted(BaseException):
+class CallbackInterrupted(BaseException):
     """Ends a callback that never returns. `except Exception` does not catch it."""
 
 
-class Gate(Protocol):
+class CallbackOwner(Protocol):
     """A simulated process as the loop sees it: it decides whether its callbacks may run now."""
 
     is_open: bool
 
-    def turn_away(self, turn: "Turn") -> bool:
+    def defer_callback(self, turn: "ScheduledCallback") -> bool:
         """Called for a due callback while the process is not running. Returns whether to hold it back."""
         ...
 
@@ -55,17 +55,17 @@ class Gate(Protocol):
         ...
 
 
-GATE: ContextVar[Gate | None] = ContextVar("gate", default=None)  # of the process whose code runs
+GATE: ContextVar[CallbackOwner | None] = ContextVar("gate", default=None)  # of the process whose code runs
 
 
-class Turn(Struct, eq=False):
+class ScheduledCallback(Struct, eq=False):
     """Takes the place of `asyncio.TimerHandle`. It belongs to the process that scheduled it."""
 
     callback: Callable[..., object]
     args: tuple[Any, ...]
     loop: "VirtualLoop"
     context: Context
-    gate: Gate | None
+    gate: CallbackOwner | None
     when_s: float
     timed: bool
     gone: bool = False
@@ -93,15 +93,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def __init__(self) -> None:
         super().__init__()
         self._now_s = 0.0
-        self._next: deque[Turn] = deque()
-        self._timers: list[tuple[float, int, Turn]] = []
+        self._next: deque[ScheduledCallback] = deque()
+        self._timers: list[tuple[float, int, ScheduledCallback]] = []
         self._order = count()
         self._cancelled_timers = 0
         self._turns_at_once = 0
         self._thread = threading.current_thread()
         self._visitors: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()  # tasks of no process
         self._until_s = math.inf
-        self._given_up: Stuck | None = None
+        self._given_up: SimulationStuck | None = None
         self.turns = 0
         self.skipped_s = 0.0  # by which the clocks of all processes are ahead of `time`
 
@@ -110,16 +110,16 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def call_soon(  # type: ignore[override]  # a Turn is as good as a handle, and made in C
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
-    ) -> Turn:
+    ) -> ScheduledCallback:
         if context is None:
             context = copy_context()
-        turn = Turn(callback, args, self, context, context.get(GATE), self._now_s, timed=False)
+        turn = ScheduledCallback(callback, args, self, context, context.get(GATE), self._now_s, timed=False)
         self._next.append(turn)
         return turn
 
     def call_soon_threadsafe(  # type: ignore[override]  # as call_soon
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
-    ) -> Turn:
+    ) -> ScheduledCallback:
         """From the loop's own thread only: a signal's handler, the end of an asynchronous generator."""
         if threading.current_thread() is not self._thread:
             raise RuntimeError("a virtual world has no threads: use Runtime.run_blocking")
@@ -127,20 +127,20 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def call_later(  # type: ignore[override]  # as call_soon
         self, delay: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
-    ) -> Turn:
+    ) -> ScheduledCallback:
         when_s = self._now_s + (delay if delay > RESOLUTION_S else RESOLUTION_S if delay > 0 else 0.0)
         return self.call_at(when_s, callback, *args, context=context)
 
     def call_at(  # type: ignore[override]  # as call_soon
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
-    ) -> Turn:
+    ) -> ScheduledCallback:
         if context is None:
             context = copy_context()
-        turn = Turn(callback, args, self, context, context.get(GATE), when, timed=True)
+        turn = ScheduledCallback(callback, args, self, context, context.get(GATE), when, timed=True)
         heapq.heappush(self._timers, (when, next(self._order), turn))
         return turn
 
-    def again(self, turns: list[Turn]) -> None:
+    def again(self, turns: list[ScheduledCallback]) -> None:
         """Run these deferred callbacks ahead of all others."""
         self._next.extend(turns)
 
@@ -148,11 +148,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Set the virtual time after which the run raises SimulationStuck."""
         self._until_s = until_s
 
-    def give_up(self, why: str) -> Interrupted:
+    def give_up(self, why: str) -> CallbackInterrupted:
         """The exception that interrupts the running callback. The loop then ends with SimulationStuck."""
         text = f"{why}, at {self._now_s:.1f} s of the world; waiting: {self._waiting()}"
-        self._given_up = Stuck(text)
-        return Interrupted(text)
+        self._given_up = SimulationStuck(text)
+        return CallbackInterrupted(text)
 
     def timer_cancelled(self) -> None:
         """It may be on the heap still, or due already: the count is an estimate, for when to clear up."""
@@ -188,7 +188,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             if turn.gone:
                 continue
             gate = turn.gate
-            if gate is not None and not gate.is_open and gate.turn_away(turn):
+            if gate is not None and not gate.is_open and gate.defer_callback(turn):
                 continue
             self.turns += 1
             self._turns_at_once += 1
@@ -203,7 +203,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             stuck, self._given_up = self._given_up, None
             raise stuck
         if self._turns_at_once > MAX_TURNS_AT_ONCE:
-            raise Stuck(f"{MAX_TURNS_AT_ONCE} turns at {self._now_s} s; next: {self._coming()}")
+            raise SimulationStuck(f"{MAX_TURNS_AT_ONCE} turns at {self._now_s} s; next: {self._coming()}")
 
     def _advance(self) -> None:
         if self._cancelled_timers > MIN_CANCELLED and self._cancelled_timers > len(self._timers) // 2:
@@ -214,13 +214,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
         while timers and timers[0][2].gone:
             heapq.heappop(timers)
         if not timers:
-            raise Stuck(f"nothing can happen any more; waiting: {self._waiting()}")
+            raise SimulationStuck(f"nothing can happen any more; waiting: {self._waiting()}")
         if timers[0][0] > self._now_s:
             self._now_s = timers[0][0]
             self._turns_at_once = 0
             if self._now_s > self._until_s:
                 self._until_s = math.inf  # what is cancelled now has to end
-                raise Stuck(f"not over after {self._now_s:.0f} s of the world; waiting: {self._waiting()}")
+                raise SimulationStuck(
+                    f"not over after {self._now_s:.0f} s of the world; waiting: {self._waiting()}"
+                )
         while timers and timers[0][0] <= self._now_s:
             turn = heapq.heappop(timers)[2]
             if not turn.gone:
@@ -234,7 +236,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def _waiting(self) -> str:
         """Those who look at the world from outside, and where each of them is; then, by name, what processes run."""
         tasks = sorted(asyncio.all_tasks(self), key=lambda task: task.get_name())
-        names = [where(task) for task in tasks if task in self._visitors]
+        names = [describe_task(task) for task in tasks if task in self._visitors]
         names += [task.get_name() for task in tasks if task not in self._visitors]
         rest = f" and {len(names) - MAX_TASKS_NAMED} others" if len(names) > MAX_TASKS_NAMED else ""
         return ", ".join(names[:MAX_TASKS_NAMED]) + rest
@@ -247,15 +249,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
 
 def run(work: Coroutine[Any, Any, T], until_s: float = math.inf) -> T:
-    """Run `work` to its end on a loop of its own. Raises Stuck, also for what has not ended by `until_s`."""
+    """Run `work` to its end on a loop of its own. Raises SimulationStuck, also for what has not ended by `until_s`."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         loop = runner.get_loop()
         assert isinstance(loop, VirtualLoop)
         loop.end_by(until_s)
         try:
             return runner.run(work)
-        except Interrupted as interrupted:  # between two callbacks
-            raise Stuck(str(interrupted)) from interrupted
+        except CallbackInterrupted as interrupted:  # between two callbacks
+            raise SimulationStuck(str(interrupted)) from interrupted
 
 
 # Where a task waits, for the message about a run that does not end.
@@ -263,13 +265,13 @@ def run(work: Coroutine[Any, Any, T], until_s: float = math.inf) -> T:
 MAX_STEPS = 6  # of a chain of calls: the innermost say most
 
 
-def where(task: asyncio.Task[Any]) -> str:
+def describe_task(task: asyncio.Task[Any]) -> str:
     """A task's name, its chain of awaits, and its current line."""
     frames = list(_frames(task.get_coro()))
-    return f"{task.get_name()} ({told(frames)})" if frames else task.get_name()
+    return f"{task.get_name()} ({format_frames(frames)})" if frames else task.get_name()
 
 
-def told(frames: list[FrameType]) -> str:
+def format_frames(frames: list[FrameType]) -> str:
     """The outermost frame first, and the innermost with its line."""
     chain = " > ".join(frame.f_code.co_name for frame in frames[-MAX_STEPS:])
     last = frames[-1]
@@ -318,7 +320,9 @@ def patience(loop: VirtualLoop, most_s: float = math.inf) -> Iterator[None]:
         spent_s += step_s
         before_s, seen_s = seen_s, loop.time()
         if spent_s >= most_s or before_s == seen_s:
-            raise loop.give_up(f"not over after {spent_s:.0f} s of computing, now in {told(stack(frame))}")
+            raise loop.give_up(
+                f"not over after {spent_s:.0f} s of computing, now in {format_frames(stack(frame))}"
+            )
 
     before = signal.signal(signal.SIGVTALRM, look)
     signal.setitimer(signal.ITIMER_VIRTUAL, step_s, step_s)

@@ -11,10 +11,16 @@ from contextvars import Context
 from functools import partial
 from itertools import count
 
-from lnsim.conformance.listener import Tap
+from lnsim.conformance.listener import LinkTap
 from lnsim.stages.world.loop import VirtualLoop
-from lnsim.stages.world.trace import Trace
-from lnsim.stages.world.transport import End, Link, Owner, Signal, Way
+from lnsim.stages.world.trace import WorldTrace
+from lnsim.stages.world.transport import (
+    ConnectionSignal,
+    NetworkPath,
+    OneWayPipe,
+    TransportOwner,
+    WorldTransport,
+)
 from node.errors import Refused
 from node.runtime.addresses import join_address, split_address
 from node.runtime.runtime import ProtocolFactory
@@ -33,7 +39,9 @@ Place = tuple[str, int]  # of a listener: a path and 0, or a host and its port
 class WorldListener:
     """A bound address; closed by its owner, or with it."""
 
-    def __init__(self, network: "Network", owner: Owner, place: Place, factory: ProtocolFactory) -> None:
+    def __init__(
+        self, network: "WorldNetwork", owner: TransportOwner, place: Place, factory: ProtocolFactory
+    ) -> None:
         self._network = network
         self.owner = owner
         self.place = place
@@ -48,24 +56,24 @@ class WorldListener:
         self._network.unbind(self)
 
 
-class Network:
-    def __init__(self, loop: VirtualLoop, trace: Trace, seed: str) -> None:
+class WorldNetwork:
+    def __init__(self, loop: VirtualLoop, trace: WorldTrace, seed: str) -> None:
         self._loop = loop
         self._trace = trace
         self._seed = seed
         self._random = random.Random(f"{seed}/network")
         self._listeners: dict[Place, list[tuple[WorldListener, bool]]] = {}
-        self._links: dict[tuple[str, str], Link] = {}
+        self._links: dict[tuple[str, str], NetworkPath] = {}
         self._connections: dict[tuple[str, str], int] = {}
         # conformance taps on the connections to these listeners
-        self.taps: dict[Place, Callable[[], Tap]] = {}
+        self.taps: dict[Place, Callable[[], LinkTap]] = {}
         self._ports = count(FIRST_PORT)
         self._client_ports = count()
 
     # listening
 
     def listen(
-        self, owner: Owner, address: str, factory: ProtocolFactory, *, share_port: bool = False
+        self, owner: TransportOwner, address: str, factory: ProtocolFactory, *, share_port: bool = False
     ) -> WorldListener:
         """Raises Refused where the address is taken; a Unix socket is taken over, as its file would be."""
         kind, name, port = split_address(address)
@@ -88,17 +96,19 @@ class Network:
         else:
             self._listeners.pop(listener.place, None)
 
-    def unbind_all(self, owner: Owner) -> None:
+    def unbind_all(self, owner: TransportOwner) -> None:
         bound = [pair[0] for there in self._listeners.values() for pair in there if pair[0].owner is owner]
         for listener in bound:
             self.unbind(listener)
 
     # connecting
 
-    async def connect(self, owner: Owner, address: str, factory: ProtocolFactory) -> asyncio.Protocol:
+    async def connect(
+        self, owner: TransportOwner, address: str, factory: ProtocolFactory
+    ) -> asyncio.Protocol:
         """Raises OSError where nobody answers, Refused for what is no address."""
         kind, name, port = split_address(address)
-        waiting: asyncio.Future[End] = self._loop.create_future()
+        waiting: asyncio.Future[WorldTransport] = self._loop.create_future()
         low_s, high_s = UNIX_LATENCY_S if kind == "unix" else TCP_LATENCY_S
         place = ("127.0.0.1" if name == "localhost" else name, port)
         self._loop.call_later(
@@ -115,10 +125,10 @@ class Network:
 
     def _arrive(
         self,
-        owner: Owner,
+        owner: TransportOwner,
         place: Place,
         factory: ProtocolFactory,
-        waiting: asyncio.Future[End],
+        waiting: asyncio.Future[WorldTransport],
         latency_s: tuple[float, float],
     ) -> None:
         """The wish to connect is there: whoever listens takes it."""
@@ -147,16 +157,22 @@ class Network:
         return []
 
     def _ends(
-        self, owner: Owner, listener: WorldListener, link: Link, latency_s: tuple[float, float]
-    ) -> tuple[End, End]:
+        self,
+        owner: TransportOwner,
+        listener: WorldListener,
+        link: NetworkPath,
+        latency_s: tuple[float, float],
+    ) -> tuple[WorldTransport, WorldTransport]:
         names = (owner.name, listener.owner.name)
         number = self._connections[names] = self._connections.get(names, 0) + 1
         chance = random.Random(f"{self._seed}/{names[0]}/{names[1]}/{number}")
-        there = Way(self._loop, link, chance.uniform(*latency_s), chance)
-        back = Way(self._loop, link, chance.uniform(*latency_s), chance)
+        there = OneWayPipe(self._loop, link, chance.uniform(*latency_s), chance)
+        back = OneWayPipe(self._loop, link, chance.uniform(*latency_s), chance)
         client, server = self._names(listener.place)
-        near = End(self._loop, self._trace, owner, there, link, peername=server, sockname=client)
-        far = End(self._loop, self._trace, listener.owner, back, link, peername=client, sockname=server)
+        near = WorldTransport(self._loop, self._trace, owner, there, link, peername=server, sockname=client)
+        far = WorldTransport(
+            self._loop, self._trace, listener.owner, back, link, peername=client, sockname=server
+        )
         near.other, far.other = far, near
         there.target, back.target = far, near
         return near, far
@@ -169,8 +185,8 @@ class Network:
 
     # links
 
-    def link(self, one: str, other: str) -> Link:
-        return self._links.setdefault((min(one, other), max(one, other)), Link())
+    def link(self, one: str, other: str) -> NetworkPath:
+        return self._links.setdefault((min(one, other), max(one, other)), NetworkPath())
 
     def cut(self, one: str, other: str) -> None:
         """Close the connections between the two, and refuse new ones until `mend`."""
@@ -192,13 +208,13 @@ class Network:
         link.cut, link.clogged, link.delay_s = False, False, 0.0
         link.let_go()
 
-    def lose(self, owner: Owner) -> None:
+    def lose(self, owner: TransportOwner) -> None:
         """Close all connections of a process that has ended, each at random with EOF or with a reset."""
         self.unbind_all(owner)
         for end in list(owner.ends):
-            end.die(Signal.RESET if self._random.random() < 0.5 else Signal.EOF)
+            end.die(ConnectionSignal.RESET if self._random.random() < 0.5 else ConnectionSignal.EOF)
 
 
-def _refuse(waiting: asyncio.Future[End], place: Place) -> None:
+def _refuse(waiting: asyncio.Future[WorldTransport], place: Place) -> None:
     if not waiting.done():
         waiting.set_exception(ConnectionRefusedError(f"nobody listens at {place[0]}:{place[1]}"))

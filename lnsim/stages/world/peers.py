@@ -5,29 +5,29 @@ from collections.abc import Callable, Mapping
 from contextvars import Context
 from typing import Any
 
-from lnsim.peers.worker.worker import Worker
-from lnsim.process.api_client import Unreachable
+from lnsim.peers.worker.worker import PeerWorker
+from lnsim.process.api_client import CallUnanswered
 from lnsim.stages.world.chain import WorldChain
 from lnsim.stages.world.database import UnsyncedStore
-from lnsim.stages.world.process import Process
-from lnsim.stages.world.runtime import Moment, WorldRuntime
+from lnsim.stages.world.process import WorldProcess
+from lnsim.stages.world.runtime import KillPoint, WorldRuntime
 from lnsim.stages.world.service import BOOT_S, RESTART_PAUSE_S, kill_sometime
 from lnsim.stages.world.world import World
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.watch.chain_watcher import Hints
+from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store
 from node.runtime.config.model import BackendConfig
 from node.schema.api import is_read_only
 
 
-class Peers:
+class WorldPeers:
     """A `WorkerHandle` for the worker that hosts them. A call to a peer is lost if that peer is killed."""
 
     def __init__(self, world: World, chain: WorldChain, plant: Callable[[Store], None]) -> None:
         """`plant`: puts what everybody knows into a new database."""
-        self.worker = Worker(self._runtime, self._client, self._store)
+        self.worker = PeerWorker(self._runtime, self._client, self._store)
         self._world = world
         self._chain = chain
         self._plant = plant
@@ -48,11 +48,11 @@ class Peers:
             finally:
                 asked.cancel()
             if not asked.cancelled():
-                if not is_read_only(name) and runtime.is_due(Moment.AFTER_ANSWER):
+                if not is_read_only(name) and runtime.is_due(KillPoint.AFTER_ANSWER):
                     runtime.process.kill()
                 return asked.result()
             if not is_read_only(name):
-                raise Unreachable(f"{target}/{name}: connection reset")
+                raise CallUnanswered(f"{target}/{name}: connection reset")
         return await self.worker.call(target, name, arguments)
 
     def backends(self) -> dict[str, Backend]:
@@ -73,7 +73,7 @@ class Peers:
 
     # starting and stopping
 
-    def _ended(self, process: Process) -> None:
+    def _ended(self, process: WorldProcess) -> None:
         if self._are_wanted:
             self._up.setdefault(process.name, asyncio.Event()).clear()
             wait_s = RESTART_PAUSE_S + self._chance.uniform(*BOOT_S)
@@ -95,7 +95,7 @@ class Peers:
             self._runtimes[name] = self._world.process(name, self._ended)
         return self._runtimes[name]
 
-    def _client(self, name: str) -> tuple[ChainClient, Hints | None]:
+    def _client(self, name: str) -> tuple[ChainClient, ChainNotifications | None]:
         return self._chain.client(name, self._runtime(name))
 
     def _store(self, config: BackendConfig) -> Store:

@@ -6,9 +6,9 @@ from contextvars import Context, copy_context
 from enum import Enum
 from typing import Any, TypeVar
 
-from lnsim.stages.world.loop import GATE, Turn, VirtualLoop
-from lnsim.stages.world.network import Network
-from lnsim.stages.world.transport import End
+from lnsim.stages.world.loop import GATE, ScheduledCallback, VirtualLoop
+from lnsim.stages.world.network import WorldNetwork
+from lnsim.stages.world.transport import WorldTransport
 
 T = TypeVar("T")
 
@@ -21,28 +21,33 @@ BYTE_S = 0.000_002
 MAX_BYTES_TIMED = 1 << 16  # what has piled up is dealt with in batches, and faster
 
 
-class Life(Enum):
+class ProcessStatus(Enum):
     RUNS = "runs"
     STANDS = "stands"  # SIGSTOP
     OVER = "over"
 
 
-class Process:
+class WorldProcess:
     """The `CallbackOwner` of everything started in it, none of which runs while it is paused or dead.
 
     `on_end` runs once, when it is killed or one of its tasks has failed; `detach` gives back what it held outside.
     """
 
     def __init__(
-        self, loop: VirtualLoop, network: Network, name: str, life: int, on_end: Callable[["Process"], None]
+        self,
+        loop: VirtualLoop,
+        network: WorldNetwork,
+        name: str,
+        life: int,
+        on_end: Callable[["WorldProcess"], None],
     ) -> None:
         self.name = name
         self.life = life  # 1 is the first
-        self.state = Life.RUNS
+        self.state = ProcessStatus.RUNS
         self.is_open = True
         self.context: Context = copy_context()
         self.context.run(GATE.set, self)
-        self.ends: dict[End, None] = {}
+        self.ends: dict[WorldTransport, None] = {}
         self.tasks: dict[asyncio.Task[Any], None] = {}
         self.fuse: int | None = None  # it is killed after this many more network writes
         self.failure: BaseException | None = None
@@ -51,18 +56,18 @@ class Process:
         self._loop = loop
         self._network = network
         self._on_end = on_end
-        self._held: list[Turn] = []
+        self._held: list[ScheduledCallback] = []
         self._free_s = 0.0  # when it has dealt with what it was given so far
 
     @property
     def is_over(self) -> bool:
-        return self.state is Life.OVER
+        return self.state is ProcessStatus.OVER
 
     # CallbackOwner
 
-    def turn_away(self, turn: Turn) -> bool:
+    def defer_callback(self, turn: ScheduledCallback) -> bool:
         """Defer callbacks while paused. After its end no timer fires, but cancelled tasks may finish."""
-        if self.state is Life.STANDS:
+        if self.state is ProcessStatus.STANDS:
             self._held.append(turn)
             return True
         return turn.timed
@@ -70,12 +75,12 @@ class Process:
     def adopt(self, task: asyncio.Task[Any]) -> None:
         self.tasks[task] = None
         task.add_done_callback(self._left, context=NOBODY)
-        if self.state is Life.OVER:
+        if self.state is ProcessStatus.OVER:
             _abandon(task)
 
     def _left(self, task: asyncio.Task[Any]) -> None:
         del self.tasks[task]
-        if self.state is Life.OVER and not task.cancelled():
+        if self.state is ProcessStatus.OVER and not task.cancelled():
             task.exception()  # errors of a dead process are ignored
 
     # running
@@ -95,7 +100,7 @@ class Process:
             self.fail(error)
 
     def fail(self, error: BaseException) -> None:
-        if self.state is not Life.OVER:
+        if self.state is not ProcessStatus.OVER:
             self.failure = error
             self.kill()
 
@@ -110,9 +115,9 @@ class Process:
 
     def kill(self) -> None:
         """At once, as SIGKILL. What it wrote to the network still arrives; nothing of it acts any more."""
-        if self.state is Life.OVER:
+        if self.state is ProcessStatus.OVER:
             return
-        self.state, self.is_open = Life.OVER, False
+        self.state, self.is_open = ProcessStatus.OVER, False
         self._network.lose(self)
         for give_back in self.detach:
             give_back()
@@ -122,7 +127,7 @@ class Process:
         self._held.clear()
         self._on_end(self)
 
-    def burnt_out(self) -> bool:
+    def dies_at_write(self) -> bool:
         """Count one write, and kill the process if its countdown has run out."""
         if self.fuse is None:
             return False
@@ -132,12 +137,12 @@ class Process:
         return self.fuse < 0
 
     def pause(self) -> None:
-        if self.state is Life.RUNS:
-            self.state, self.is_open = Life.STANDS, False
+        if self.state is ProcessStatus.RUNS:
+            self.state, self.is_open = ProcessStatus.STANDS, False
 
     def go_on(self) -> None:
-        if self.state is Life.STANDS:
-            self.state, self.is_open = Life.RUNS, True
+        if self.state is ProcessStatus.STANDS:
+            self.state, self.is_open = ProcessStatus.RUNS, True
             held, self._held = self._held, []
             self._loop.again(held)
 

@@ -7,12 +7,12 @@ from enum import Enum
 from typing import Any, TypeVar
 
 from lnsim.stages.world.loop import VirtualLoop
-from lnsim.stages.world.network import Network, WorldListener
-from lnsim.stages.world.process import Process
-from lnsim.stages.world.trace import Trace
+from lnsim.stages.world.network import WorldListener, WorldNetwork
+from lnsim.stages.world.process import WorldProcess
+from lnsim.stages.world.trace import WorldTrace
 from node.runtime.runtime import ProtocolFactory
-from node.runtime.socks import Proxy
-from node.runtime.tls.mutual import Tls
+from node.runtime.socks import SocksProxy
+from node.runtime.tls.mutual import MutualTls
 
 T = TypeVar("T")
 
@@ -22,7 +22,7 @@ LANES_S = {DISK: (0.000_3, 0.006), "handshake": (0.000_3, 0.001)}  # how long wo
 OTHER_LANES_S = (0.000_1, 0.002)
 
 
-class Moment(Enum):
+class KillPoint(Enum):
     """The points where a kill best exposes premature promises: something is decided, but not yet known."""
 
     BEFORE_COMMIT = 1
@@ -35,7 +35,7 @@ class WorldRuntime:
     """A `node.runtime.runtime.Runtime` for one instance of a simulated process."""
 
     def __init__(
-        self, loop: VirtualLoop, network: Network, trace: Trace, process: Process, seed: str
+        self, loop: VirtualLoop, network: WorldNetwork, trace: WorldTrace, process: WorldProcess, seed: str
     ) -> None:
         self.process = process
         self.disk_delay_s = 0.0
@@ -47,7 +47,7 @@ class WorldRuntime:
         self._keys = random.Random(f"{own}/entropy")
         self._chance = random.Random(f"{own}/lanes")
         self._free_s: dict[str, float] = {}  # when each lane has done what it was given
-        self._fate: Moment | None = None
+        self._fate: KillPoint | None = None
         self._fate_after = 0  # kill points to skip first
 
     def now(self) -> float:
@@ -76,7 +76,7 @@ class WorldRuntime:
     def _work(self, lane: str, work: Callable[[], T], done: "asyncio.Future[T]", end_s: float) -> None:
         if done.cancelled():
             return
-        if lane == DISK and self.is_due(Moment.BEFORE_COMMIT):
+        if lane == DISK and self.is_due(KillPoint.BEFORE_COMMIT):
             self.process.kill()
             return
         try:
@@ -86,19 +86,19 @@ class WorldRuntime:
             return
         if lane == DISK:
             self._trace.note(self.process.name, self.process.name, "disk")
-            if self.is_due(Moment.AFTER_COMMIT):
+            if self.is_due(KillPoint.AFTER_COMMIT):
                 self.process.kill()
                 return
         self._loop.call_at(end_s, _succeed, done, result, context=self.process.context)
 
-    def doom(self, moment: "Moment", after: int) -> None:
+    def kill_at(self, moment: "KillPoint", after: int) -> None:
         """Kill the process at this kind of kill point, after skipping this many."""
-        if moment is Moment.AMID_WRITES:
+        if moment is KillPoint.AMID_WRITES:
             self.process.fuse = after
         else:
             self._fate, self._fate_after = moment, after
 
-    def is_due(self, moment: "Moment") -> bool:
+    def is_due(self, moment: "KillPoint") -> bool:
         """Count one kill point, and return whether it is the chosen one."""
         if self._fate is not moment:
             return False
@@ -106,7 +106,12 @@ class WorldRuntime:
         return self._fate_after < 0
 
     async def listen(
-        self, address: str, factory: ProtocolFactory, *, share_port: bool = False, tls: Tls | None = None
+        self,
+        address: str,
+        factory: ProtocolFactory,
+        *,
+        share_port: bool = False,
+        tls: MutualTls | None = None,
     ) -> WorldListener:
         assert tls is None, "nobody listens in a simulated network"
         self._still_there()
@@ -117,8 +122,8 @@ class WorldRuntime:
         address: str,
         factory: ProtocolFactory,
         *,
-        tls: Tls | None = None,
-        proxy: Proxy | None = None,
+        tls: MutualTls | None = None,
+        proxy: SocksProxy | None = None,
     ) -> asyncio.Protocol:
         assert tls is None, "nobody listens in a simulated network"
         assert proxy is None, "there is none in a simulated network"

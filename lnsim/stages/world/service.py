@@ -8,10 +8,10 @@ from contextvars import Context
 from typing import Protocol
 
 from lnsim.process.api_client import CallFailed
-from lnsim.stages.world.process import Process
-from lnsim.stages.world.runtime import Moment, WorldRuntime
+from lnsim.stages.world.process import WorldProcess
+from lnsim.stages.world.runtime import KillPoint, WorldRuntime
 from lnsim.stages.world.world import World
-from node.backend.store.store import StoreAway
+from node.backend.store.store import StoreUnavailable
 
 RESTART_PAUSE_S = 1.5  # after a kill, as the supervisor of real processes waits
 BOOT_S = (0.2, 0.7)  # an interpreter loading the node's code
@@ -24,7 +24,7 @@ MAX_PASSED = 8
 STOP_TIMEOUT_S = 10.0  # then it is killed
 
 
-class Program(Protocol):
+class WorldProgram(Protocol):
     """The code that a simulated process runs."""
 
     async def start(self) -> None:
@@ -34,16 +34,16 @@ class Program(Protocol):
     async def stop(self) -> None: ...
 
 
-class Service:
+class WorldService:
     """A named process, across its restarts."""
 
-    def __init__(self, world: World, name: str, make: Callable[[WorldRuntime], Program]) -> None:
+    def __init__(self, world: World, name: str, make: Callable[[WorldRuntime], WorldProgram]) -> None:
         self.name = name
         self.runtime: WorldRuntime | None = None
         self.up = asyncio.Event()
         self._world = world
         self._make = make
-        self._program: Program | None = None
+        self._program: WorldProgram | None = None
         # one stop per instance, however many callers ask
         self._stopping: asyncio.Task[None] | None = None
         self._wanted = False
@@ -110,13 +110,13 @@ class Service:
         try:
             program = self._make(runtime)
             await program.start()
-        except StoreAway:  # a real backend exits too, and is restarted
+        except StoreUnavailable:  # a real backend exits too, and is restarted
             runtime.process.kill()
             return
         self._program = program
         self.up.set()
 
-    def _over(self, process: Process) -> None:
+    def _over(self, process: WorldProcess) -> None:
         self.runtime = self._program = self._stopping = None
         self.up.clear()
         if self._wanted:
@@ -125,11 +125,11 @@ class Service:
 
 async def kill_sometime(runtime: WorldRuntime, chance: random.Random) -> None:
     """Kill at once, or within a bounded time at a `KillPoint`."""
-    moment = chance.choice((None, *Moment))
+    moment = chance.choice((None, *KillPoint))
     if moment is not None:
         ended = asyncio.Event()
         runtime.process.detach.append(ended.set)
-        runtime.doom(moment, 0 if moment is Moment.AFTER_ANSWER else chance.randrange(MAX_PASSED))
+        runtime.kill_at(moment, 0 if moment is KillPoint.AFTER_ANSWER else chance.randrange(MAX_PASSED))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(MAX_MOMENT_S):
                 await ended.wait()

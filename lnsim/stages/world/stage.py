@@ -10,39 +10,39 @@ from typing import Any
 import msgspec
 
 from lnsim.chain import chain_control
-from lnsim.chain.builtin_funds import BuiltinFunds
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.gauges import Gauges, answered
+from lnsim.chain.builtin_funds import BuiltinWalletTracker
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.gauges import ProcessSampler, answer_or_none
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB
-from lnsim.peers.worker.pool import ClusteredPeer, Crew, groups_of, hosted, populate
+from lnsim.peers.worker.pool import ClusteredPeer, WorkerAssignment, groups_of, hosted, populate
 from lnsim.peers.worker.worker import RUNTIME, WORKER
 from lnsim.process.api_client import CallFailed, calls
-from lnsim.scenario.background_graph import deltas, plant
+from lnsim.scenario.background_graph import deltas, preload_graph
 from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.metrics import CONTAINER, DATABASE_BYTES
 from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, peer_settings, wallet_kind, wallet_settings, wallets
 from lnsim.scenario.policies import ends
-from lnsim.scenario.stage import Chain, LinkState, Stage, fill_blocks
+from lnsim.scenario.stage import LinkState, Stage, StageChain, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, EdgeCases, FeeMarket, InvalidHtlcs, SkipTime
 from lnsim.stages.cluster.standby import note_takeover
 from lnsim.stages.world.chain import MINER, WorldChain
-from lnsim.stages.world.checks.audit import Audit
-from lnsim.stages.world.checks.inside import (
+from lnsim.stages.world.checks.audit import StateAudit
+from lnsim.stages.world.checks.internal_state import (
     discrepancies,
+    leaked_htlc_state,
+    leaked_state,
     may_lose_sessions,
     missed_gossip,
-    remnants,
-    unforgotten,
-    unjust_refusals,
+    wrong_fee_failures,
 )
-from lnsim.stages.world.checks.overheard import Overheard
+from lnsim.stages.world.checks.log_check import ErrorLogChecker
 from lnsim.stages.world.checks.sizes import KEPT, entries, place, sizes
-from lnsim.stages.world.cluster import Ground, WorldCluster
+from lnsim.stages.world.cluster import WorldCluster, WorldEnvironment
 from lnsim.stages.world.host import WorldHost
-from lnsim.stages.world.peers import Peers
-from lnsim.stages.world.process import Process
+from lnsim.stages.world.peers import WorldPeers
+from lnsim.stages.world.process import WorldProcess
 from lnsim.stages.world.work import steps_during
 from lnsim.stages.world.world import World
 from node.backend.backend import Backend
@@ -69,13 +69,13 @@ COINBASE_SAT = 5_000_000_000
 class WorldStage(Stage):
     """Made, started and stopped on one `VirtualLoop`."""
 
-    chain: Chain
+    chain: StageChain
 
     def __init__(
         self,
         scenario: Scenario,
         seed: int,
-        recorder: Recorder,
+        recorder: MetricsRecorder,
         say: Callable[[str, str], None],
         trace_file: Path | None = None,
     ) -> None:
@@ -100,10 +100,10 @@ class WorldStage(Stage):
         self.hub = self._hub.api
         self.hub_address = self._hub.address
         self.frontends = self._hub.frontends
-        self._gauges = Gauges(recorder, self.world.loop.time)
-        self._peers = Peers(self.world, self._chain, self._plant)
-        self.overheard = Overheard(self.world.complain, self._honest, self._has_lost_data)
-        self.audit = Audit(self._backends, self.world.reader, self.world.complain, self._has_lost_data)
+        self._gauges = ProcessSampler(recorder, self.world.loop.time)
+        self._peers = WorldPeers(self.world, self._chain, self._plant)
+        self.overheard = ErrorLogChecker(self.world.complain, self._honest, self._has_lost_data)
+        self.audit = StateAudit(self._backends, self.world.reader, self.world.complain, self._has_lost_data)
         self.host = WorldHost(
             self._hub, self._chain, self._backends, self._track_builtin, has_market=has_market
         )
@@ -116,12 +116,10 @@ class WorldStage(Stage):
         for cluster in self._clusters.values():
             await cluster.start()
         if self._purse:
-            await self._control.endow_builtin(
-                HUB, self._hub.api.call, self._purse, MINER, self.world.complain
-            )
+            await self._control.fund_builtin(HUB, self._hub.api.call, self._purse, MINER, self.world.complain)
             self.host.builtin = self._control.builtin[HUB]
         self.hub_id = self._hub.node_id
-        crew = Crew(
+        crew = WorkerAssignment(
             nodes=tuple((g, name) for g, spec in self._specs.items() for name in _nodes(g, spec)),
             light={group: spec.count for group, spec in self._specs.items() if spec.channels is None},
         )
@@ -161,13 +159,15 @@ class WorldStage(Stage):
         hub = backends.pop(HUB)
         offers_low_fees = needs(self.scenario, InvalidHtlcs) or needs(self.scenario, EdgeCases)
         found += (
-            *(() if self.host.has_lost_data else remnants(hub)),  # a stale payment stays pending for good
+            *(
+                () if self.host.has_lost_data else leaked_htlc_state(hub)
+            ),  # a stale payment stays pending for good
             *(
                 ()
                 if offers_low_fees or self._hub.has_policies
-                else unjust_refusals(hub, self._hub.first_fees.base_msat)
+                else wrong_fee_failures(hub, self._hub.first_fees.base_msat)
             ),
-            *unforgotten(hub, self._hub.fronts),
+            *leaked_state(hub, self._hub.fronts),
         )
         if self.scenario.topology.graph is None:  # no peer receives all of a large graph
             found += missed_gossip(hub, backends)
@@ -210,7 +210,7 @@ class WorldStage(Stage):
             raise CallFailed("the backend is away")
         return backend
 
-    def _process(self, name: str) -> Process:
+    def _process(self, name: str) -> WorldProcess:
         """Raises CallFailed."""
         if (runtime := self._hub.service(name).runtime) is None:
             raise CallFailed(f"{name} is not running")
@@ -225,7 +225,7 @@ class WorldStage(Stage):
         own = {name: backend for name, each in self._clusters.items() if (backend := each.api.backend)}
         return own | self._peers.backends()
 
-    def _track_builtin(self) -> BuiltinFunds:
+    def _track_builtin(self) -> BuiltinWalletTracker:
         """After a migration."""
         self._control.migrated.add(HUB)
         return self._control.track_builtin(HUB, self._hub.api.call, self.world.complain)
@@ -250,7 +250,7 @@ class WorldStage(Stage):
 
     async def sample(self) -> None:
         """Whoever does not answer has no figures this time."""
-        info = await answered(calls(self._hub.api).getinfo())
+        info = await answer_or_none(calls(self._hub.api).getinfo())
         if info is not None:
             self._gauges.backend(info, self.frontends)
         self._gauges.chain(self._chain.node.chain.height)
@@ -300,7 +300,7 @@ class WorldStage(Stage):
     def _make_clusters(self) -> dict[str, WorldCluster]:
         """By the names of their nodes, that under test first."""
         topology = self.scenario.topology
-        ground = Ground(self.world, self._chain, self._plant, partial(note_takeover, self.recorder))
+        ground = WorldEnvironment(self.world, self._chain, self._plant, partial(note_takeover, self.recorder))
         specs = {HUB: topology.cluster}
         for group, peers in clustered(topology).items():
             specs |= dict.fromkeys(node_names(group, peers), ClusterSpec(frontends=peers.frontends))
@@ -331,7 +331,7 @@ class WorldStage(Stage):
         """Everybody knows the graph from the start, as in a cluster; to a peer that looks at the chain all of it is a lie."""
         if (graph := self.scenario.topology.graph) is not None:
             self._deltas = self._deltas or tuple(deltas(graph, self.seed, self.world.now()))
-            plant(store, self._deltas)
+            preload_graph(store, self._deltas)
 
     # the peers
 

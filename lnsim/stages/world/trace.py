@@ -6,7 +6,7 @@ from pathlib import Path
 from zlib import crc32
 
 
-class Trace:
+class WorldTrace:
     """Two runs of one seed have one `digest`; where they differ, the first differing lines of their files say where."""
 
     def __init__(self, now: Callable[[], float], path: Path | None = None) -> None:

@@ -11,9 +11,9 @@ from contextvars import Context
 from enum import Enum
 from typing import Any, Protocol
 
-from lnsim.conformance.listener import Tap
+from lnsim.conformance.listener import LinkTap
 from lnsim.stages.world.loop import VirtualLoop
-from lnsim.stages.world.trace import Trace
+from lnsim.stages.world.trace import WorldTrace
 from node.runtime.runtime import ProtocolFactory
 
 WAY_BYTES = 256 * 1024  # in transit or unread: the kernel buffers of both ends, for one direction
@@ -25,7 +25,7 @@ BULK_BYTES = 32 * 1024
 BULK_SPEEDUP = 50
 
 
-class Signal(Enum):
+class ConnectionSignal(Enum):
     """The connection events that travel besides data."""
 
     OPEN = "open"
@@ -33,15 +33,15 @@ class Signal(Enum):
     RESET = "reset"
 
 
-Item = bytes | Signal
+Item = bytes | ConnectionSignal
 
 
-class Owner(Protocol):
+class TransportOwner(Protocol):
     """The simulated process that a transport belongs to."""
 
     name: str
     context: Context
-    ends: "dict[End, None]"
+    ends: "dict[WorldTransport, None]"
     fuse: int | None
 
     @property
@@ -55,12 +55,12 @@ class Owner(Protocol):
         """It takes in so many bytes now, and is busy for a while."""
         ...
 
-    def burnt_out(self) -> bool:
+    def dies_at_write(self) -> bool:
         """Count one write, and return whether the process dies instead of making it."""
         ...
 
 
-class Link:
+class NetworkPath:
     """The state of the network between two processes, which all their connections share."""
 
     __slots__ = ("_held", "clogged", "cut", "delay_s", "ends")
@@ -69,10 +69,10 @@ class Link:
         self.cut = False
         self.clogged = False
         self.delay_s = 0.0
-        self.ends: dict[End, None] = {}
-        self._held: dict[Way, None] = {}
+        self.ends: dict[WorldTransport, None] = {}
+        self._held: dict[OneWayPipe, None] = {}
 
-    def hold(self, way: "Way") -> None:
+    def hold(self, way: "OneWayPipe") -> None:
         """Register a pipe that has data to deliver once the path is no longer stalled."""
         self._held[way] = None
 
@@ -82,7 +82,7 @@ class Link:
             way.arm()
 
 
-class Way:
+class OneWayPipe:
     """One direction of a connection. Arrivals run as callbacks of the receiving process."""
 
     __slots__ = (
@@ -98,7 +98,7 @@ class Way:
         "target",
     )
 
-    def __init__(self, loop: VirtualLoop, link: Link, latency_s: float, chance: random.Random) -> None:
+    def __init__(self, loop: VirtualLoop, link: NetworkPath, latency_s: float, chance: random.Random) -> None:
         self._loop = loop
         self._link = link
         self._latency_s = latency_s
@@ -107,7 +107,7 @@ class Way:
         self._armed = False
         self._last_s = self._put_s = -1.0
         self.size = 0  # bytes that the target has not taken yet
-        self.target: End
+        self.target: WorldTransport
 
     def carry(self, item: Item) -> None:
         """What is sent at one moment arrives at one moment, never before what was sent earlier."""
@@ -148,7 +148,7 @@ class Way:
         now_s, flights = self._loop.time(), self._flights
         while flights and flights[0][0] <= now_s:
             item = flights[0][1]
-            if isinstance(item, Signal):
+            if isinstance(item, ConnectionSignal):
                 if due:
                     break
                 flights.popleft()
@@ -168,21 +168,27 @@ class Way:
         self.target.arrived(data)
 
 
-class End(asyncio.Transport):
+class WorldTransport(asyncio.Transport):
     """One end of a connection."""
 
     def __init__(
-        self, loop: VirtualLoop, trace: Trace, owner: Owner, way: Way, link: Link, **extra: Any
+        self,
+        loop: VirtualLoop,
+        trace: WorldTrace,
+        owner: TransportOwner,
+        way: OneWayPipe,
+        link: NetworkPath,
+        **extra: Any,
     ) -> None:
         super().__init__(extra)
         self.owner = owner
-        self.other: End
+        self.other: WorldTransport
         self._loop = loop
         self._trace = trace
         self._way = way  # out
         self._link = link
         self._protocol: asyncio.Protocol | None = None
-        self._waiting: asyncio.Future[End] | None = None
+        self._waiting: asyncio.Future[WorldTransport] | None = None
         self._factory: ProtocolFactory | None = None
         self._unsent: deque[bytes] = deque()
         self._unsent_size = 0
@@ -193,7 +199,7 @@ class End(asyncio.Transport):
         self._is_reset = False
         self._closing = False
         self._lost = False
-        self.tap: Tap | None = None  # the conformance tap, if any
+        self.tap: LinkTap | None = None  # the conformance tap, if any
         owner.ends[self] = None
         link.ends[self] = None
 
@@ -205,12 +211,12 @@ class End(asyncio.Transport):
         self._trace.note(self.other.owner.name, self.owner.name, "open")
         protocol.connection_made(self)
 
-    def expect(self, factory: ProtocolFactory, waiting: "asyncio.Future[End]") -> None:
+    def expect(self, factory: ProtocolFactory, waiting: "asyncio.Future[WorldTransport]") -> None:
         """For the dialling side: start the protocol once the other side has accepted."""
         self._factory, self._waiting = factory, waiting
 
     def consent(self) -> None:
-        self._way.carry(Signal.OPEN)
+        self._way.carry(ConnectionSignal.OPEN)
 
     def _opened(self) -> None:
         assert self._waiting is not None
@@ -251,7 +257,7 @@ class End(asyncio.Transport):
         if self._closing:  # nobody reads any more
             self.other.taken(len(data))
             if self._lost:
-                self._way.carry(Signal.RESET)
+                self._way.carry(ConnectionSignal.RESET)
         elif self._reading_paused or self._inbox:
             self._inbox.append(data)
         else:
@@ -275,12 +281,12 @@ class End(asyncio.Transport):
         self._loop.call_exception_handler({"message": message, "exception": error, "transport": self})
         self._lose(error)
 
-    def signalled(self, signal: Signal) -> None:
-        if signal is Signal.OPEN:
+    def signalled(self, signal: ConnectionSignal) -> None:
+        if signal is ConnectionSignal.OPEN:
             self._opened()
         elif self._closing:
             return
-        elif signal is Signal.RESET:
+        elif signal is ConnectionSignal.RESET:
             if self._reading_paused:  # is noticed with the next write, or when it is read again
                 self._is_reset = True
             else:
@@ -297,7 +303,7 @@ class End(asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._closing or not data:
             return
-        if self.owner.fuse is not None and self.owner.burnt_out():
+        if self.owner.fuse is not None and self.owner.dies_at_write():
             return
         if self._is_reset:
             self._lose(BrokenPipeError("broken pipe"))
@@ -385,7 +391,7 @@ class End(asyncio.Transport):
         self._lost = True
         self._forget()
         if not isinstance(error, ConnectionError):
-            self._way.carry(Signal.EOF)
+            self._way.carry(ConnectionSignal.EOF)
         self._loop.call_soon(self._tell_lost, error, context=self.owner.context)
 
     def _tell_lost(self, error: Exception | None) -> None:
@@ -405,7 +411,7 @@ class End(asyncio.Transport):
             self._waiting.set_exception(ConnectionResetError("connection reset"))
         self._lose(ConnectionResetError("connection reset"))
 
-    def die(self, last: Signal) -> None:
+    def die(self, last: ConnectionSignal) -> None:
         """The process is gone. What it sent still arrives, and then `last`. Its protocol is not notified."""
         if self._lost:
             return

@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable
 from types import FrameType
 from typing import Any
 
-from lnsim.stages.world.loop import GATE, Gate
+from lnsim.stages.world.loop import GATE, CallbackOwner
 
 
 async def steps_during(
-    call: Callable[[], Awaitable[object]], process: Gate, database: sqlite3.Connection
+    call: Callable[[], Awaitable[object]], process: CallbackOwner, database: sqlite3.Connection
 ) -> int:
     """Only the node's own lines count. A builtin that goes through a container, such as `sorted`, counts as one."""
     steps = 0

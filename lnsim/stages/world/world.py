@@ -13,11 +13,11 @@ import psutil
 
 from lnsim.scenario.stage import MAX_COMPLAINTS
 from lnsim.stages.world.database import WorldStore
-from lnsim.stages.world.loop import Turn, VirtualLoop
-from lnsim.stages.world.network import Network
-from lnsim.stages.world.process import Process
+from lnsim.stages.world.loop import ScheduledCallback, VirtualLoop
+from lnsim.stages.world.network import WorldNetwork
+from lnsim.stages.world.process import WorldProcess
 from lnsim.stages.world.runtime import EPOCH_S, WorldRuntime
-from lnsim.stages.world.trace import Trace
+from lnsim.stages.world.trace import WorldTrace
 
 MEMORY = Path("/dev/shm")  # noqa: S108 - where it exists files cost no disk
 PREFIX = "lnsim-world-"
@@ -32,8 +32,8 @@ class World:
         self.loop = loop
         self.seed = seed
         self.directory = _make_directory()
-        self.trace = Trace(loop.time, trace_file)
-        self.network = Network(loop, self.trace, str(seed))
+        self.trace = WorldTrace(loop.time, trace_file)
+        self.network = WorldNetwork(loop, self.trace, str(seed))
         self.complaints: list[str] = []  # what must not happen in any run
         self.before: Callable[[], str] = str  # what had happened before a complaint, in words
         self._lives: dict[str, int] = {}
@@ -46,20 +46,20 @@ class World:
     def random(self, name: str) -> random.Random:
         return random.Random(f"{self.seed}/{name}")
 
-    def process(self, name: str, on_end: Callable[[Process], None] | None = None) -> WorldRuntime:
+    def process(self, name: str, on_end: Callable[[WorldProcess], None] | None = None) -> WorldRuntime:
         """Create a new instance of this process. `on_end` is called when it is killed or fails."""
         life = self._lives[name] = self._lives.get(name, 0) + 1
         self.trace.note(name, name, "start")
-        process = Process(self.loop, self.network, name, life, self._ended(on_end))
+        process = WorldProcess(self.loop, self.network, name, life, self._ended(on_end))
         return WorldRuntime(self.loop, self.network, self.trace, process, str(self.seed))
 
     def reader(self) -> WorldRuntime:
         """A runtime for read-only use of node code. It is no process of the world, and leaves no trace."""
-        nobody = Process(self.loop, self.network, "reader", 0, lambda _: None)
+        nobody = WorldProcess(self.loop, self.network, "reader", 0, lambda _: None)
         return WorldRuntime(self.loop, self.network, self.trace, nobody, str(self.seed))
 
-    def _ended(self, on_end: Callable[[Process], None] | None) -> Callable[[Process], None]:
-        def ended(process: Process) -> None:
+    def _ended(self, on_end: Callable[[WorldProcess], None] | None) -> Callable[[WorldProcess], None]:
+        def ended(process: WorldProcess) -> None:
             self.trace.note(process.name, process.name, "end")
             if process.failure is not None and not process.may_end_with(process.failure):
                 self.complain(f"{process.name}: {process.failure!r}")
@@ -68,7 +68,7 @@ class World:
 
         return ended
 
-    def store(self, process: Process, path: Path) -> WorldStore:
+    def store(self, process: WorldProcess, path: Path) -> WorldStore:
         """Open a database for this process instance. It is closed when the instance ends."""
         store = WorldStore(path, self.trace, process.name)
         process.detach.append(store.close)
@@ -80,7 +80,7 @@ class World:
 
     def _unhandled(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         turn = context.get("handle")
-        if isinstance(turn, Turn) and isinstance(turn.gate, Process) and turn.gate.is_over:
+        if isinstance(turn, ScheduledCallback) and isinstance(turn.gate, WorldProcess) and turn.gate.is_over:
             return  # it was killed amid this
         error = context.get("exception")
         self.complain(f"{context.get('message')}: {error!r}")

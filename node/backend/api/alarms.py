@@ -8,10 +8,10 @@ from node.backend.api.member_alarms import member_alarms
 from node.backend.api.offer_alarms import offer_alarms
 from node.backend.api.wait_alarms import wait_alarms
 from node.backend.api.wallet_alarms import reserve_remedy, wallet_alarms
-from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
+from node.backend.chain.chain_start import BLOCKS_ONLY, NO_ZMQ_WARNING, RELAY_TRANSACTIONS, ZMQ_REMEDY
 from node.backend.node import Node
-from node.channel.model import ENDED, SAT, Phase
-from node.payment.lsps.order import State
+from node.channel.model import ENDED, SAT, ChannelLifecycle
+from node.payment.lsps.order import ChannelOrderState
 from node.schema.status import AlarmInfo
 
 LATE_BLOCKS = 12  # two hours: enough to pay more, little enough to wake somebody
@@ -86,7 +86,7 @@ def _lsp(node: Node) -> Iterator[AlarmInfo]:
             "an LSPS1 order after lsp.valid_s",
             urgent=False,
         )
-    failed = sum(order.state is State.FAILED for order in node.lsp.orders.unpaid.values())
+    failed = sum(order.state is ChannelOrderState.FAILED for order in node.lsp.orders.unpaid.values())
     if failed >= node.config.lsp.max_unpaid_channels:
         yield _alarm(
             f"no JIT channels are opened: clients have not paid for {failed}, which is lsp.max_unpaid_channels",
@@ -101,7 +101,7 @@ def _named(ids: Sequence[bytes]) -> str:
 
 def _stale(node: Node) -> Iterator[AlarmInfo]:
     channels = [record.channel for record in node.channels.by_id.values()]
-    if any(ch.phase is Phase.DATA_LOSS or (ch.phase in ENDED and ch.is_stale) for ch in channels):
+    if any(ch.phase is ChannelLifecycle.DATA_LOSS or (ch.phase in ENDED and ch.is_stale) for ch in channels):
         yield _alarm(
             "data loss: a peer has proved that the database is stale",
             "restore a newer database if one exists (docs/operate/backup-recovery.md); otherwise the peer "
@@ -123,7 +123,7 @@ def _stale(node: Node) -> Iterator[AlarmInfo]:
 
 
 def _chain(node: Node) -> Iterator[AlarmInfo]:
-    trouble, reserve = node.chain.outlook.trouble, node.chain.reserve
+    trouble, reserve = node.chain.health.trouble, node.chain.reserve
     if node.chain.failure:
         yield _alarm(
             f"the chain can't be followed: {node.chain.failure}",
@@ -133,8 +133,8 @@ def _chain(node: Node) -> Iterator[AlarmInfo]:
         yield _alarm(
             f"no new channels and payments: {trouble.text}", "check bitcoind's peers and free disk space"
         )
-    if not node.chain.outlook.sees_mempool:
-        yield _alarm(UNSEEN, TELL_TRANSACTIONS)
+    if not node.chain.health.sees_mempool:
+        yield _alarm(NO_ZMQ_WARNING, ZMQ_REMEDY)
     wanted_sat = reserve.wanted_sat()
     if reserve.wallet_sat is not None and reserve.wallet_sat < wanted_sat:
         cause, remedy = reserve_remedy(node)
@@ -157,7 +157,7 @@ def _chain(node: Node) -> Iterator[AlarmInfo]:
 
 def _unreadable_chain(node: Node) -> Iterator[AlarmInfo]:
     """Alarms for a mempool or blocks that the node cannot read."""
-    if node.chain.outlook.is_blocks_only:
+    if node.chain.health.is_blocks_only:
         yield _alarm(BLOCKS_ONLY, RELAY_TRANSACTIONS)
     if (failure := node.chain.mempool_failure) and not node.chain.failure:
         yield _alarm(

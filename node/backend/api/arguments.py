@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
 from node.backend.payments.receiving import Sale
-from node.backend.store.tables import LAST, Page
+from node.backend.store.tables import LAST, PageRange
 from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto.keys import is_valid_point
@@ -61,7 +61,7 @@ def address(text: str) -> str:
     return text.strip()
 
 
-def invoice(text: str) -> bolt11.Invoice:
+def invoice(text: str) -> bolt11.Bolt11Invoice:
     return parse_invoice(text)
 
 
@@ -105,13 +105,13 @@ def coins(names: Sequence[str]) -> tuple[tuple[bytes, int], ...]:
     return tuple(found)
 
 
-def page(after: int | None, before: int | None, count: int, most: int) -> Page:
+def page(after: int | None, before: int | None, count: int, most: int) -> PageRange:
     if not 0 < count <= most:
         raise Invalid(f"count: {count} is out of range; use 1 to {most}, and page with after or before")
-    return Page(after, LAST if before is None else before, count)
+    return PageRange(after, LAST if before is None else before, count)
 
 
-def paged(entries: Iterable[T], page: Page, number: Callable[[T], int]) -> list[T]:
+def paged(entries: Iterable[T], page: PageRange, number: Callable[[T], int]) -> list[T]:
     """One page of entries in memory, ordered as `tables.Pages` orders stored ones."""
     found = [entry for entry in entries if (page.after or 0) < number(entry) < page.before]
     found.sort(key=number, reverse=page.after is None)

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from node.backend.chain.bitcoind.bitcoinds import Bitcoinds, Status
-from node.backend.chain.chain_start import UNSEEN
+from node.backend.chain.bitcoind.bitcoinds import Bitcoinds, BitcoindStatus
+from node.backend.chain.chain_start import NO_ZMQ_WARNING
 from node.backend.node import Node
 from node.schema.cluster import BitcoindInfo
 
@@ -16,7 +16,7 @@ REMEDIES = {
 }
 
 
-def statuses(node: Node) -> list[Status]:
+def statuses(node: Node) -> list[BitcoindStatus]:
     return node.client.statuses if isinstance(node.client, Bitcoinds) else []
 
 
@@ -43,7 +43,7 @@ def bitcoind_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
         is_fallback_in_use = each.is_in_use and not node.client.is_trusted
         if is_fallback_in_use and not each.zmq and node.config.network != "regtest":
             yield (
-                f"{each.url}: {UNSEEN}",
+                f"{each.url}: {NO_ZMQ_WARNING}",
                 "set `zmq` of this fallback, or bring the first bitcoind back",
                 True,
             )

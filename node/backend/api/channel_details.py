@@ -4,9 +4,9 @@ from node.backend.api.channel_state import channel_info
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.forwards import policy_fields
 from node.backend.api.handlers.graph import node_details
-from node.backend.chain.wallet.fundings import named
-from node.backend.channels.channels import Record
-from node.backend.graph.own_terms import amounts_msat
+from node.backend.chain.wallet.fundings import outpoint_text
+from node.backend.channels.channels import ChannelRecord
+from node.backend.graph.policy_store import amounts_msat
 from node.backend.node import Node
 from node.bitcoin.addresses import address_of
 from node.bitcoin.fees import commitment_fee_sat
@@ -14,9 +14,9 @@ from node.bitcoin.transaction import parse, txid, weight
 from node.channel import commitments
 from node.channel import views as sides
 from node.channel.balance import limbo_sat
-from node.channel.model import Channel, Htlc, Phase
-from node.channel.onchain.resolutions import Resolution, resolutions
-from node.channel.parameters import Party
+from node.channel.model import Channel, ChannelLifecycle, Htlc
+from node.channel.onchain.resolutions import CloseOutputResolution, resolutions
+from node.channel.parameters import PartyParams
 from node.payment.htlc import HtlcKey
 from node.schema.channels import (
     ChannelDetails,
@@ -33,14 +33,14 @@ from node.schema.graph import AnnouncedPolicy
 FUNDING_WITNESS_WEIGHT = 224  # BOLT 3, expected weight of a commitment
 
 
-def channel_details(record: Record, node: Node) -> ChannelDetails:
+def channel_details(record: ChannelRecord, node: Node) -> ChannelDetails:
     ch = record.channel
     funding, close_script = ch.funding, ch.local.upfront_shutdown_script
     uptime_s, lifetime_s = node.switchboard.uptime_s(record)
     peer = node.graph.nodes.get(record.node_id)
     return {
         **channel_info(record, node.channels),
-        "funding_outpoint": named((funding.txid, funding.output_index)) if funding else None,
+        "funding_outpoint": outpoint_text((funding.txid, funding.output_index)) if funding else None,
         "funding_height": funding.height if funding else 0,
         "first_height": funding.first_height if funding else 0,
         "minimum_depth": ch.minimum_depth,
@@ -60,12 +60,14 @@ def channel_details(record: Record, node: Node) -> ChannelDetails:
         "remote_limits": _limits(ch.remote, set_by=ch.local),
         "commitment": _commitment(record),
         "htlcs": _htlcs(ch, node),
-        "terms": _policies(record, node) if ch.ready.sent and ch.phase is not Phase.CLOSED else None,
+        "terms": _policies(record, node)
+        if ch.ready.sent and ch.phase is not ChannelLifecycle.CLOSED
+        else None,
         "close": _close(record, node),
     }
 
 
-def _limits(party: Party, *, set_by: Party) -> ChannelLimits:
+def _limits(party: PartyParams, *, set_by: PartyParams) -> ChannelLimits:
     """The limits that bind one side of the channel."""
     return {
         "to_self_delay": set_by.to_self_delay,
@@ -77,7 +79,7 @@ def _limits(party: Party, *, set_by: Party) -> ChannelLimits:
     }
 
 
-def _commitment(record: Record) -> CommitmentInfo | None:
+def _commitment(record: ChannelRecord) -> CommitmentInfo | None:
     """Our latest commitment. The opener's balance is without the commitment fee and the anchors."""
     ch, commit = record.channel, record.channel.local_commit
     if commit is None or ch.remote_commit is None:
@@ -128,7 +130,7 @@ def _htlcs(ch: Channel, node: Node) -> list[CommitmentHtlc]:
 
 
 def _htlc(htlc: Htlc, key: HtlcKey, node: Node, *, is_in_both: bool) -> CommitmentHtlc:
-    other = node.htlcs.tied_to(key)
+    other = node.htlcs.paired_htlc(key)
     record = None if other is None else node.channels.by_id.get(other.channel_id)
     number = None if record is None else record.channel.short_channel_id or record.channel.alias
     return {
@@ -143,9 +145,9 @@ def _htlc(htlc: Htlc, key: HtlcKey, node: Node, *, is_in_both: bool) -> Commitme
     }
 
 
-def _policies(record: Record, node: Node) -> ChannelPolicies:
+def _policies(record: ChannelRecord, node: Node) -> ChannelPolicies:
     """Both routing policies; the peer's only as it told us directly, which it does while the channel is unannounced."""
-    ours, theirs = node.announcer.own_terms.of(record), node.announcer.peer_terms(record)
+    ours, theirs = node.announcer.own_terms.of(record), node.announcer.peer_policy(record)
     least_msat, most_msat = amounts_msat(record, ours)
     local: LocalPolicy = {
         **policy_fields(ours),
@@ -167,7 +169,7 @@ def _policies(record: Record, node: Node) -> ChannelPolicies:
     return {"local": local, "remote": remote}
 
 
-def _close(record: Record, node: Node) -> CloseDetails | None:
+def _close(record: ChannelRecord, node: Node) -> CloseDetails | None:
     """None until a close has begun."""
     ch, spent, closing = record.channel, record.channel.spent, record.channel.closing
     kind, tx = _closing_tx(record)
@@ -200,24 +202,26 @@ def _close(record: Record, node: Node) -> CloseDetails | None:
     }
 
 
-def _closing_tx(record: Record) -> tuple[str | None, bytes]:
+def _closing_tx(record: ChannelRecord) -> tuple[str | None, bytes]:
     """Its kind as in `Spent`, and the transaction that was seen, or else our newest."""
     ch = record.channel
     if ch.spent is not None:
         return ch.spent.kind, ch.spent.tx
-    if ch.phase is Phase.DATA_LOSS or (ch.phase is Phase.FORCE_CLOSED and ch.is_broadcast_unsafe):
+    if ch.phase is ChannelLifecycle.DATA_LOSS or (
+        ch.phase is ChannelLifecycle.FORCE_CLOSED and ch.is_broadcast_unsafe
+    ):
         return "awaited", b""  # our commitment may be revoked, so it is not signed
-    if ch.phase is Phase.FORCE_CLOSED:
+    if ch.phase is ChannelLifecycle.FORCE_CLOSED:
         return "local", commitments.published(ch, record.keys)
     if ch.closing is not None:
         return "mutual", ch.closing.txs[-1] if ch.closing.txs else b""
     return None, b""
 
 
-def _resolution(each: Resolution) -> OutputResolution:
+def _resolution(each: CloseOutputResolution) -> OutputResolution:
     return {
         "what": each.what,
-        "outpoint": named((each.txid, each.output_index)),
+        "outpoint": outpoint_text((each.txid, each.output_index)),
         "sat": each.sat,
         "direction": each.direction,
         "stage": 2 if each.is_second_stage else 1,

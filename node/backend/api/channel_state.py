@@ -1,15 +1,15 @@
-"""A channel's summary, and its state in words. `Phase` alone ignores the chain and the peer's connection."""
+"""A channel's summary, and its state in words. `ChannelLifecycle` alone ignores the chain and the peer's connection."""
 
 from node.backend.api.formats import format_scid
-from node.backend.channels.channels import Channels, Record
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.waits.channel_waits import channel_waits
 from node.bitcoin.transaction import txid
 from node.channel.balance import is_close_confirmed, owned_msat
 from node.channel.limits import receivable_msat, spendable_msat
-from node.channel.model import ENDED, OPENING, Channel, Link, Phase
+from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, PeerConnectivity
 from node.schema.channels import ChannelInfo
 
-COOPERATIVE = frozenset({Phase.SHUTTING_DOWN, Phase.NEGOTIATING})
+COOPERATIVE = frozenset({ChannelLifecycle.SHUTTING_DOWN, ChannelLifecycle.NEGOTIATING})
 
 
 def channel_state(ch: Channel) -> str:
@@ -22,19 +22,19 @@ def channel_status(ch: Channel) -> str:
 
 
 def _absence(ch: Channel) -> str:
-    return "reestablishing" if ch.link is Link.SYNCING else "peer offline"
+    return "reestablishing" if ch.link is PeerConnectivity.SYNCING else "peer offline"
 
 
 def _ended(ch: Channel) -> str:
-    if ch.phase is Phase.FORGOTTEN or (ch.phase is Phase.CLOSED and ch.spent is None):
+    if ch.phase is ChannelLifecycle.FORGOTTEN or (ch.phase is ChannelLifecycle.CLOSED and ch.spent is None):
         return "abandoned"
     if ch.spent is not None and is_close_confirmed(ch):
         return "closed" if ch.spent.kind == "mutual" else "force closed"
-    if ch.phase is Phase.DATA_LOSS:
+    if ch.phase is ChannelLifecycle.DATA_LOSS:
         return "recovering"
-    if ch.phase is Phase.FORCE_CLOSED or (ch.spent is not None and ch.spent.kind != "mutual"):
+    if ch.phase is ChannelLifecycle.FORCE_CLOSED or (ch.spent is not None and ch.spent.kind != "mutual"):
         return "force closing"
-    return "close unconfirmed" if ch.phase is Phase.CLOSING else ""
+    return "close unconfirmed" if ch.phase is ChannelLifecycle.CLOSING else ""
 
 
 def _closing(ch: Channel) -> str:
@@ -42,7 +42,7 @@ def _closing(ch: Channel) -> str:
         return "force close deferred"
     if ch.phase not in COOPERATIVE:
         return ""
-    if ch.link is not Link.ONLINE:
+    if ch.link is not PeerConnectivity.ONLINE:
         return f"closing, {_absence(ch)}"
     return "closing, HTLCs pending" if ch.offered or ch.received else "negotiating close"
 
@@ -56,10 +56,10 @@ def _opening(ch: Channel) -> str:
         return "opening"
     if ch.depth < ch.minimum_depth:
         return f"opening, {ch.depth}/{ch.minimum_depth} blocks"
-    return "awaiting peer" if ch.phase is Phase.FUNDING_CONFIRMED else ""
+    return "awaiting peer" if ch.phase is ChannelLifecycle.FUNDING_CONFIRMED else ""
 
 
-def channel_info(record: Record, channels: Channels) -> ChannelInfo:
+def channel_info(record: ChannelRecord, channels: ChannelRegistry) -> ChannelInfo:
     ch = record.channel
     usable = ch.is_usable
     return {

@@ -10,8 +10,16 @@ from node.backend.api.server import ApiServer, Rights
 from node.backend.node import Node
 from node.errors import Refused
 from node.runtime import logs
-from node.runtime.http.forwarding import BEAT_S, FAILURES, MAX_FRAME_BYTES, Call, Frames, Head, Kind
-from node.runtime.tls.certificates import Member, Role
+from node.runtime.http.forwarding import (
+    BEAT_S,
+    FAILURES,
+    MAX_FRAME_BYTES,
+    ForwardedRequest,
+    ForwardingFrameKind,
+    ForwardingStream,
+    ResponseHead,
+)
+from node.runtime.tls.certificates import MemberIdentity, MemberRole
 
 MAX_CALLS = 256  # at once; the API of one standby has room for 64
 STOP_GRACE_S = 1.0
@@ -28,8 +36,8 @@ class ForwardedCalls:
         self._calls: set[asyncio.Task[None]] = set()
         self._is_stopping = False
 
-    def accept(self, transport: asyncio.Transport, member: Member) -> None:
-        frames = Frames.of(transport)
+    def accept(self, transport: asyncio.Transport, member: MemberIdentity) -> None:
+        frames = ForwardingStream.of(transport)
         has_room = len(self._calls) < MAX_CALLS and not self._is_stopping
         if not (has_room and self._node.may_speak() and self._is_standby(member)):
             frames.abort()
@@ -47,38 +55,43 @@ class ForwardedCalls:
             for task in self._calls:
                 task.cancel()
 
-    def _is_standby(self, member: Member) -> bool:
+    def _is_standby(self, member: MemberIdentity) -> bool:
         try:
             self._node.membership.registry.check(member)
         except Refused:
             return False
-        return member.role is Role.BACKEND
+        return member.role is MemberRole.BACKEND
 
-    async def _serve(self, frames: Frames, member: Member) -> None:
+    async def _serve(self, frames: ForwardingStream, member: MemberIdentity) -> None:
         beating = asyncio.ensure_future(self._heartbeat(frames, member))
         try:
             with suppress(*FAILURES):
-                await frames.send(Kind.READY)
-                await self._answer(frames, msgpack.decode((await frames.receive(Kind.CALL))[1], type=Call))
+                await frames.send(ForwardingFrameKind.READY)
+                await self._answer(
+                    frames,
+                    msgpack.decode(
+                        (await frames.receive(ForwardingFrameKind.CALL))[1], type=ForwardedRequest
+                    ),
+                )
         except Exception:  # a stream that fails must not end the backend
             log.exception("api_error", call="forwarded")
         finally:
             beating.cancel()
             frames.close()
 
-    async def _heartbeat(self, frames: Frames, member: Member) -> None:
+    async def _heartbeat(self, frames: ForwardingStream, member: MemberIdentity) -> None:
         """Also ends the streams of a standby that was removed."""
         with suppress(*FAILURES):
             while not self._is_removed(member):
                 await asyncio.sleep(BEAT_S)
-                await frames.send(Kind.BEAT)
+                await frames.send(ForwardingFrameKind.BEAT)
         frames.abort()
 
-    def _is_removed(self, member: Member) -> bool:
+    def _is_removed(self, member: MemberIdentity) -> bool:
         row = self._node.membership.registry.rows.get(member.name)
         return row is None or bool(row.removed_s)
 
-    async def _answer(self, frames: Frames, call: Call) -> None:
+    async def _answer(self, frames: ForwardingStream, call: ForwardedRequest) -> None:
         """As over HTTP, a call goes on when its caller has gone, and a stream ends."""
 
         async def body() -> bytes:
@@ -93,12 +106,13 @@ class ForwardedCalls:
             data = message.get("body", b"")
             with suppress(*FAILURES):  # `receive` notices it too
                 for at in range(0, len(data), MAX_FRAME_BYTES):
-                    await frames.send(Kind.BODY, data[at : at + MAX_FRAME_BYTES])
+                    await frames.send(ForwardingFrameKind.BODY, data[at : at + MAX_FRAME_BYTES])
 
         response = await self._api.answer(Rights(call.rights), call.name, body)
         with suppress(*FAILURES):
             await frames.send(
-                Kind.HEAD, msgpack.encode(Head(response.status_code, response.media_type or ""))
+                ForwardingFrameKind.HEAD,
+                msgpack.encode(ResponseHead(response.status_code, response.media_type or "")),
             )
         await response({"type": "http"}, receive, send)
-        await frames.send(Kind.END)
+        await frames.send(ForwardingFrameKind.END)

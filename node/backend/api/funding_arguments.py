@@ -3,18 +3,20 @@
 from collections.abc import Sequence
 
 from node.backend.api import arguments
-from node.backend.channels.batch import Purse
+from node.backend.channels.batch import FundingTxOptions
 from node.errors import Invalid
 from node.schema.opening import MAX_LABEL
 
 MAX_CONFIRMATIONS = 9_999_999  # bitcoind's bound
 
 
-def funding_options(feerate_per_kw: int | None, coins: Sequence[str] | None, min_confirmations: int) -> Purse:
+def funding_options(
+    feerate_per_kw: int | None, coins: Sequence[str] | None, min_confirmations: int
+) -> FundingTxOptions:
     if min_confirmations > MAX_CONFIRMATIONS:
         raise Invalid(f"min_confirmations: {min_confirmations} is out of range; use 0 to {MAX_CONFIRMATIONS}")
     rate = None if feerate_per_kw is None else arguments.feerate(feerate_per_kw)
-    return Purse(arguments.coins(coins or ()), rate, min_confirmations)
+    return FundingTxOptions(arguments.coins(coins or ()), rate, min_confirmations)
 
 
 def checked_label(label: str) -> str:

@@ -15,20 +15,20 @@ from starlette.responses import Response, StreamingResponse
 from node.backend.api.server import Rights, error_response
 from node.errors import ErrorCode, Refused
 from node.rpc import asynchronous
-from node.rpc.protocol import STREAM, Api, Endpoint
+from node.rpc.protocol import STREAM, ApiAccess, ApiEndpoint
 from node.runtime.addresses import is_loopback, join_address, split_address
 from node.runtime.config.model import BackendConfig
 from node.runtime.config.on_host import own_api
-from node.runtime.config.stored import LeadersApi
+from node.runtime.config.stored import LeaderApiInfo
 from node.runtime.http.forwarding import (
     CONNECT_TIMEOUT_S,
     FAILURES,
-    Call,
-    Dialler,
-    Frames,
-    Head,
-    Kind,
-    NoForwarding,
+    ForwardedRequest,
+    ForwardingFrameKind,
+    ForwardingStream,
+    ForwardingUnsupported,
+    LeaderConnector,
+    ResponseHead,
 )
 from node.runtime.membership.files import read_roster
 from node.runtime.tls.mutual import explain
@@ -54,17 +54,17 @@ def outcome_unknown(name: str) -> Response:
 class JoinPortDialler:
     def __init__(self, config: BackendConfig) -> None:
         self._directory = config.cluster.path
-        self._dialler = Dialler(self._directory)
+        self._dialler = LeaderConnector(self._directory)
         self._last = ""  # the address that answered last
 
-    async def connect(self, held: AsyncExitStack) -> Frames | str:
+    async def connect(self, held: AsyncExitStack) -> ForwardingStream | str:
         """Raises CannotForward."""
         roster, failures = read_roster(self._directory), []
         others = [each.join for each in roster.backends if each.name != roster.name] if roster else []
         for address in sorted(others, key=lambda each: each != self._last):
             try:
                 frames = await self._dialler.connect(address)
-            except NoForwarding:
+            except ForwardingUnsupported:
                 raise CannotForward(OLDER_RELEASE) from None
             except FAILURES as error:
                 failures.append(
@@ -77,21 +77,25 @@ class JoinPortDialler:
         return "; ".join(failures) or "no other backend is a member"
 
 
-async def over_frames(call: Call, frames: Frames) -> Response:
+async def over_frames(call: ForwardedRequest, frames: ForwardingStream) -> Response:
     async def body() -> AsyncIterator[bytes]:
-        while (frame := await frames.receive(Kind.BODY, Kind.END))[0] is Kind.BODY:
+        while (frame := await frames.receive(ForwardingFrameKind.BODY, ForwardingFrameKind.END))[
+            0
+        ] is ForwardingFrameKind.BODY:
             yield frame[1]
 
     try:
-        await frames.send(Kind.CALL, msgpack.encode(call))
-        return await _response(msgpack.decode((await frames.receive(Kind.HEAD))[1], type=Head), body())
+        await frames.send(ForwardingFrameKind.CALL, msgpack.encode(call))
+        return await _response(
+            msgpack.decode((await frames.receive(ForwardingFrameKind.HEAD))[1], type=ResponseHead), body()
+        )
     except FAILURES:
         return outcome_unknown(call.name)
 
 
 def endpoint_of(
-    api: LeadersApi | None, config: BackendConfig, rights: Rights, authorization: str
-) -> Endpoint:
+    api: LeaderApiInfo | None, config: BackendConfig, rights: Rights, authorization: str
+) -> ApiEndpoint:
     """The leader's API as this host reaches it, with the caller's own password. Raises Refused."""
     if api is None:
         raise CannotForward(OLDER_RELEASE)
@@ -108,8 +112,8 @@ def endpoint_of(
     if api.has_tls and not config.tls.authority:
         raise CannotForward("its API uses TLS; set tls.authority on this backend")
     address = join_address("::1" if ":" in host else "127.0.0.1", port) if is_everywhere else api.address
-    endpoint = Endpoint(
-        Api(address, authority=config.tls.authority if api.has_tls else ""), "the leader's api"
+    endpoint = ApiEndpoint(
+        ApiAccess(address, authority=config.tls.authority if api.has_tls else ""), "the leader's api"
     )
     endpoint.headers |= {FORWARDED: "1"} | ({"Authorization": authorization} if authorization else {})
     return endpoint
@@ -122,21 +126,23 @@ def _is_unspecified(host: str) -> bool:
         return False
 
 
-async def over_http(call: Call, endpoint: Endpoint, held: AsyncExitStack) -> Response | str:
+async def over_http(call: ForwardedRequest, endpoint: ApiEndpoint, held: AsyncExitStack) -> Response | str:
     limits = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S)
-    sent = asynchronous.Connection(endpoint).sent(None, f"/{quote(call.name, safe='')}", call.body, limits)
+    sent = asynchronous.AsyncApiConnection(endpoint).sent(
+        None, f"/{quote(call.name, safe='')}", call.body, limits
+    )
     try:
         answer = await held.enter_async_context(sent)
         if NOT_LEADER in answer.headers:
             return f"{endpoint.address}: it stands by too"
-        return await _response(Head(answer.status, answer.content_type), answer.content.iter_any())
+        return await _response(ResponseHead(answer.status, answer.content_type), answer.content.iter_any())
     except asynchronous.NOT_SENT as error:
         return f"{endpoint.address}: {explain(getattr(error, 'os_error', error))}"
     except asynchronous.FAILURES:
         return outcome_unknown(call.name)
 
 
-async def _response(head: Head, body: AsyncIterator[bytes]) -> Response:
+async def _response(head: ResponseHead, body: AsyncIterator[bytes]) -> Response:
     """An answer is passed on only once it is whole, and a stream until it breaks."""
 
     async def stream() -> AsyncIterator[bytes]:

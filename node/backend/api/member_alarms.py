@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from node.backend.members.membership import DOWN_AFTER_S, Membership
+from node.backend.members.membership import DOWN_AFTER_S, ClusterMembership
 from node.backend.members.registry import day
 from node.backend.members.tokens import command_for, id_of, members_of
 from node.backend.node import Node
@@ -16,7 +16,7 @@ BACKUP_LATE_S = 60
 TOKEN_NOTICE_S = 7 * DAY_S
 
 
-def member_warning(membership: Membership, row: MemberRow) -> str:
+def member_warning(membership: ClusterMembership, row: MemberRow) -> str:
     if row.name == membership.name:
         return firewall_failure() if membership.is_managed else ""
     report = membership.reports.get(row.name)

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from node.backend.books.allowance import Allowance
+from node.backend.books.allowance import SpendingAllowance
 from node.backend.node import Node
-from node.errors import Already, ErrorCode, Refused
+from node.errors import AlreadyDone, ErrorCode, Refused
 from node.payment import send
-from node.payment.send import Payment
+from node.payment.send import OutgoingPayment
 from node.schema.payments import PaymentFailure, PaymentOutcome
 
 
@@ -24,13 +24,13 @@ class Payer:
         try:
             yield
         except Refused as error:
-            if payment_hash is not None and not isinstance(error, Already):
+            if payment_hash is not None and not isinstance(error, AlreadyDone):
                 await self._node.sending.check_unpaid(payment_hash)
             raise
 
-    async def start(self, payment: Payment) -> Payment:
+    async def start(self, payment: OutgoingPayment) -> OutgoingPayment:
         """The payment once it has begun and is stored. It goes on in the background, whether or not the caller waits."""
-        begun: asyncio.Future[Payment | Refused] = asyncio.get_running_loop().create_future()
+        begun: asyncio.Future[OutgoingPayment | Refused] = asyncio.get_running_loop().create_future()
 
         async def run() -> None:
             try:
@@ -45,10 +45,14 @@ class Payer:
         return outcome
 
     async def run(
-        self, payment: Payment, *, hash_is_given: bool = False, begun: Callable[[Payment], None] | None = None
+        self,
+        payment: OutgoingPayment,
+        *,
+        hash_is_given: bool = False,
+        begun: Callable[[OutgoingPayment], None] | None = None,
     ) -> PaymentOutcome:
         """Pay, and wait for the outcome."""
-        self._node.chain.outlook.check_htlcs()
+        self._node.chain.health.check_htlcs()
         started_s = self._node.runtime.monotonic()
         ended, result = await self._node.sending.pay(payment, hash_is_given=hash_is_given, begun=begun)
         return {
@@ -66,28 +70,32 @@ class Payer:
 class AllowancePayer(Payer):
     """Every payment comes out of the allowance, or is refused."""
 
-    def __init__(self, node: Node, allowance: Allowance) -> None:
+    def __init__(self, node: Node, allowance: SpendingAllowance) -> None:
         super().__init__(node)
         self._allowance = allowance
 
     async def run(
-        self, payment: Payment, *, hash_is_given: bool = False, begun: Callable[[Payment], None] | None = None
+        self,
+        payment: OutgoingPayment,
+        *,
+        hash_is_given: bool = False,
+        begun: Callable[[OutgoingPayment], None] | None = None,
     ) -> PaymentOutcome:
         most_msat = payment.amount_msat + payment.max_fee_msat
         day = self._allowance.take(most_msat)
         try:
             result = await super().run(payment, hash_is_given=hash_is_given, begun=begun)
         except Refused:  # it did not begin
-            self._allowance.give_back(day, most_msat)
+            self._allowance.refund(day, most_msat)
             raise
         spent_msat = payment.amount_msat + result["fee_msat"] if result["status"] == "settled" else 0
-        self._allowance.give_back(day, most_msat - spent_msat)
+        self._allowance.refund(day, most_msat - spent_msat)
         return result
 
 
-def payment_failure(value: send.Payment) -> PaymentFailure:
+def payment_failure(value: send.OutgoingPayment) -> PaymentFailure:
     """Why a payment failed, for programs; all None unless it has."""
-    is_failed = value.phase is send.Phase.FAILED
+    is_failed = value.phase is send.OutgoingPhase.FAILED
     onion = value.onion_failure if is_failed else None
     return {
         "failure_code": (value.failure_code or ErrorCode.PAYMENT_ERROR).value if is_failed else None,

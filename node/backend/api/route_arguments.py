@@ -9,20 +9,20 @@ from node.inputs.text import quoted
 from node.pathfinding.pair_history import Pair
 from node.payment import send
 from node.payment.custom_records import FIRST_CUSTOM_TYPE, KEYSEND_PREIMAGE, CustomRecords, encode_records
-from node.payment.invoice import MAX_AMOUNT_MSAT, HintHop
+from node.payment.invoice import MAX_AMOUNT_MSAT, Bolt11RouteHintHop
 from node.schema.invoices import RouteHintHop
 from node.schema.routes import RouteConstraints
 
 MAX_HINTS = 20
 MAX_HINT_HOPS = 12  # what one field of an invoice holds
 MAX_RECORDS_BYTES = 1_200  # of an onion's 1,300: the rest is the least that one hop needs
-RouteHints = tuple[tuple[HintHop, ...], ...]
+RouteHints = tuple[tuple[Bolt11RouteHintHop, ...], ...]
 
 
-def constraints(asked: RouteConstraints, max_part_msat: int | None = None) -> send.Constraints:
+def constraints(asked: RouteConstraints, max_part_msat: int | None = None) -> send.SendConstraints:
     if max_part_msat is not None and not 0 < max_part_msat <= MAX_AMOUNT_MSAT:
         raise Invalid(f"max_part_msat: {max_part_msat} is out of range; use 1 to {MAX_AMOUNT_MSAT}")
-    return send.Constraints(
+    return send.SendConstraints(
         max_expiry_delta=asked.max_expiry_delta,
         max_part_msat=max_part_msat,
         last_hop=None if asked.last_hop is None else arguments.hex_bytes(asked.last_hop, "last_hop", 33),
@@ -47,9 +47,11 @@ def route_hints(hints: Sequence[Sequence[RouteHintHop]]) -> RouteHints:
     return tuple(tuple(map(_hint_hop, hint)) for hint in hints)
 
 
-def _hint_hop(hop: RouteHintHop) -> HintHop:
+def _hint_hop(hop: RouteHintHop) -> Bolt11RouteHintHop:
     short_channel_id = arguments.short_channel_id(hop.short_channel_id, "route_hints")
-    return HintHop(arguments.node_id(hop.node_id), short_channel_id, hop.base_msat, hop.ppm, hop.cltv_delta)
+    return Bolt11RouteHintHop(
+        arguments.node_id(hop.node_id), short_channel_id, hop.base_msat, hop.ppm, hop.cltv_delta
+    )
 
 
 def keysend_preimage(text: str, payment_hash: bytes) -> bytes:

@@ -19,7 +19,7 @@ from starlette.routing import Route
 from node.backend.api.chunked import encode_json
 from node.backend.api.commands import READS, Commands
 from node.backend.api.wait_alarms import start_alarm
-from node.errors import Already, ErrorCode, Invalid, Missing, Refused
+from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, Refused
 from node.inputs.amounts import parse_field
 from node.runtime import logs
 from node.runtime.http.body import read_body
@@ -33,7 +33,7 @@ from node.schema.limits import MAX_MSAT
 WRONG_PASSWORD_S = 1.0
 
 # The HTTP status of a refusal; any other is 400.
-REFUSALS: dict[type[Refused], int] = {Missing: 404, Already: 409}
+REFUSALS: dict[type[Refused], int] = {DoesNotExist: 404, AlreadyDone: 409}
 
 OPENAPI = "openapi.json"  # served to every valid password
 ALLOWANCE_CALLS = calls_with(Permission.READ, Permission.SPEND)

@@ -13,10 +13,10 @@ from node.backend.api.server import ApiServer, Passwords, Rights, error_response
 from node.errors import ErrorCode, Refused
 from node.runtime.config.model import BackendConfig
 from node.runtime.http.body import read_body
-from node.runtime.http.forwarding import Call
+from node.runtime.http.forwarding import ForwardedRequest
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
-from node.runtime.standby import Leader
+from node.runtime.standby import CurrentLeader
 
 WAIT_PERIODS = 2  # leases for which a call waits for a leader
 WAIT_MARGIN_S = 5.0
@@ -36,11 +36,11 @@ class StandbyApi:
             config.allowance.password,
         )
         self._join_port = leader_client.JoinPortDialler(config)
-        self._leader: Leader | None = None  # none once this backend holds the lease
+        self._leader: CurrentLeader | None = None  # none once this backend holds the lease
         self._under_way: set[asyncio.Timeout] = set()
         self._own: ApiServer | None = None
 
-    def follow(self, leader: Leader | None) -> None:
+    def follow(self, leader: CurrentLeader | None) -> None:
         """A former leader may be frozen or cut off, and would never answer the calls that it has."""
         if self._leader is not None and (leader is None or leader.holder != self._leader.holder):
             while self._under_way:
@@ -82,12 +82,14 @@ class StandbyApi:
         if name == "role" and rights is not Rights.ONION:
             holder = self._leader.holder if self._leader else ""
             return JSONResponse({"role": "standby", "version": release(), "leader": holder})
-        answer = await self._deliver(Call(rights, name, await read_body(request)), request, held)
+        answer = await self._deliver(ForwardedRequest(rights, name, await read_body(request)), request, held)
         if isinstance(answer, str):
             return error_response(f"{answer}. Nothing was done", ErrorCode.NOT_LEADER, 503)
         return answer
 
-    async def _deliver(self, call: Call, request: Request, held: AsyncExitStack) -> Response | str:
+    async def _deliver(
+        self, call: ForwardedRequest, request: Request, held: AsyncExitStack
+    ) -> Response | str:
         """The answer of whichever backend leads in time, or why none got the call."""
 
         async def body() -> bytes:
@@ -115,7 +117,7 @@ class StandbyApi:
         return "the caller has gone"
 
     async def _attempt(
-        self, call: Call, leader: Leader, request: Request, held: AsyncExitStack
+        self, call: ForwardedRequest, leader: CurrentLeader, request: Request, held: AsyncExitStack
     ) -> Response | str:
         """Raises Refused where waiting would not help."""
         sending: Awaitable[Response | str]

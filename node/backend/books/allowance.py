@@ -14,20 +14,20 @@ KEY = "allowance"
 SAT = 1_000  # msat
 
 
-class Spent(Struct, frozen=True):
+class DailySpend(Struct, frozen=True):
     """The amount spent today. It is stored, so a restart does not reset it."""
 
     day: int = 0
     msat: int = 0
 
 
-class Allowance:
+class SpendingAllowance:
     def __init__(
         self, now: Callable[[], float], journal: Journal, per_payment_sat: int, per_day_sat: int
     ) -> None:
         self._now = now
         self._journal = journal
-        self._spent = Spent()
+        self._spent = DailySpend()
         self.configure(per_payment_sat, per_day_sat)
 
     def configure(self, per_payment_sat: int, per_day_sat: int) -> None:
@@ -36,7 +36,7 @@ class Allowance:
 
     def load(self, store: Store) -> None:
         if (data := store.meta(KEY)) is not None:
-            self._spent = msgpack.decode(data, type=Spent)
+            self._spent = msgpack.decode(data, type=DailySpend)
 
     def take(self, msat: int) -> int:
         """Reserve an amount, and return the day that it counts for. Raises Refused above a limit."""
@@ -55,13 +55,13 @@ class Allowance:
                 "wait until 00:00 UTC, or raise allowance.per_day_sat",
                 error_code=ErrorCode.ALLOWANCE_EXCEEDED,
             )
-        self._note(Spent(day, spent_msat + msat))
+        self._note(DailySpend(day, spent_msat + msat))
         return day
 
-    def give_back(self, day: int, msat: int) -> None:
+    def refund(self, day: int, msat: int) -> None:
         if self._spent.day == day:
-            self._note(Spent(day, self._spent.msat - msat))
+            self._note(DailySpend(day, self._spent.msat - msat))
 
-    def _note(self, spent: Spent) -> None:
+    def _note(self, spent: DailySpend) -> None:
         self._spent = spent
         self._journal.write(META.put, KEY, msgpack.encode(spent))

@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from node.backend.books.events import Events
-from node.backend.books.numbers import PER_S, Numbers
-from node.backend.books.totals import Totals
+from node.backend.books.events import EventBus
+from node.backend.books.numbers import PER_S, SequenceNumbers
+from node.backend.books.totals import DailyTotals
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import (
@@ -17,32 +17,32 @@ from node.backend.store.tables import (
     NOT_FORWARDED_IN_ORDER,
     PAYMENTS_IN_TURN,
     EndedForwardRow,
-    NotForwardedRow,
-    Page,
+    FailedForwardRow,
+    PageRange,
     only,
 )
-from node.payment.send import Payment, Phase
+from node.payment.send import OutgoingPayment, OutgoingPhase
 
-MAX_NOT_FORWARDED = 1_000_000  # the newest are kept: about 100 MB
-NEWEST = Page(None, LAST, 1)
+MAX_FAILED_FORWARDS = 1_000_000  # the newest are kept: about 100 MB
+NEWEST = PageRange(None, LAST, 1)
 
 HtlcIds = tuple[int, int]  # of a forward: in and out
 NO_HTLCS = (-1, -1)
 
 
-class Books:
+class Accounting:
     def __init__(self, now: Callable[[], float], journal: Journal) -> None:
         self.now = now
         self._journal = journal
         self._slot = 0  # the next forward that fails takes it
-        self.numbers = Numbers(now)
-        self.events = Events(journal, self.numbers)
-        self.totals = Totals(now, journal)
+        self.numbers = SequenceNumbers(now)
+        self.events = EventBus(journal, self.numbers)
+        self.totals = DailyTotals(now, journal)
 
     def load(self, store: Store) -> None:
         self.totals.load(store)
         if last := only(NOT_FORWARDED_IN_ORDER.read(store, NEWEST)):
-            self._slot = (last.slot + 1) % MAX_NOT_FORWARDED
+            self._slot = (last.slot + 1) % MAX_FAILED_FORWARDS
             self.numbers.seen(last.number)
         for forward in FORWARDED_IN_ORDER.read(store, NEWEST):
             self.numbers.seen(forward.number)
@@ -63,9 +63,9 @@ class Books:
         row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, "", htlc_ids)
         self._journal.write(FORWARDED.put, *row)
         self.totals.add(forwarded=1, forwarded_msat=out_msat, forward_fees_msat=in_msat - out_msat)
-        self.events.tell("forward", row)
+        self.events.emit("forward", row)
 
-    def not_forwarded(
+    def forward_failed(
         self,
         in_channel: int,
         out_channel: int,
@@ -76,10 +76,10 @@ class Books:
         htlc_ids: HtlcIds = NO_HTLCS,
     ) -> None:
         row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, failure, htlc_ids)
-        self._journal.write(NOT_FORWARDED.put, *NotForwardedRow(self._slot, *row))
-        self._slot = (self._slot + 1) % MAX_NOT_FORWARDED
+        self._journal.write(NOT_FORWARDED.put, *FailedForwardRow(self._slot, *row))
+        self._slot = (self._slot + 1) % MAX_FAILED_FORWARDS
         self.totals.add(not_forwarded=1)
-        self.events.tell("forward", row)
+        self.events.emit("forward", row)
 
     def _ended(
         self,
@@ -105,19 +105,19 @@ class Books:
             *htlc_ids,
         )
 
-    def sent(self, payment: Payment) -> None:
+    def sent(self, payment: OutgoingPayment) -> None:
         """Record a finished outgoing payment."""
         if payment.destination == payment.source:
             self._rebalanced(payment)
-        elif payment.phase is Phase.SETTLED:
+        elif payment.phase is OutgoingPhase.SETTLED:
             self.totals.add(sent=1, sent_msat=payment.amount_msat, sent_fees_msat=payment.fee_msat)
         else:
             self.totals.add(not_sent=1)
-        self.events.tell("payment", payment)
+        self.events.emit("payment", payment)
 
-    def _rebalanced(self, payment: Payment) -> None:
+    def _rebalanced(self, payment: OutgoingPayment) -> None:
         """Record a rebalance. Only its fee counts as spending."""
-        if payment.phase is Phase.SETTLED:
+        if payment.phase is OutgoingPhase.SETTLED:
             self.totals.add(
                 rebalanced=1, rebalanced_msat=payment.amount_msat, rebalance_fees_msat=payment.fee_msat
             )

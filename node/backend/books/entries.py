@@ -8,7 +8,7 @@ from msgspec import Struct
 from node.channel.model import Channel
 
 
-class Kind(StrEnum):
+class LedgerEntryKind(StrEnum):
     DEPOSIT = "deposit"
     WITHDRAWAL = "withdrawal"
     TRANSFER = "transfer"  # within the wallet
@@ -23,10 +23,10 @@ class Kind(StrEnum):
     RECOVERY = "recovery"
 
 
-class Entry(Struct, frozen=True):
+class OnChainEntry(Struct, frozen=True):
     """`fee_msat` is part of the two changes. The time is the wallet's for the transaction, else that of the block."""
 
-    kind: Kind
+    kind: LedgerEntryKind
     description: str
     txid: bytes
     height: int  # 0: unconfirmed

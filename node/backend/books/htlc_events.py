@@ -6,9 +6,9 @@ from typing import Literal
 from msgspec import Struct
 
 from node.payment import receive, relay
-from node.payment.forward import Forward
+from node.payment.forward import ForwardCircuit
 from node.payment.htlc import HtlcKey
-from node.wire.bolt4 import Failure, HopPayload, TemporaryChannelFailure
+from node.wire.bolt4 import FailureMessage, HopPayload, TemporaryChannelFailure
 from node.wire.ids import ChannelId
 
 # offered: to the next peer. failed: by a node beyond us. refused: by us. removed: an incoming HTLC is gone for good.
@@ -34,7 +34,7 @@ class HtlcEvent(Struct, frozen=True, kw_only=True):
     is_on_chain: bool = False
 
 
-def of_forward(change: Change, circuit: Forward, channel_id: ChannelId | None = None) -> HtlcEvent:
+def of_forward(change: Change, circuit: ForwardCircuit, channel_id: ChannelId | None = None) -> HtlcEvent:
     """`channel_id`: where it was to go, if it has no downstream HTLC."""
     downstream, is_refused = circuit.downstream, change == "refused"
     return HtlcEvent(
@@ -59,7 +59,10 @@ def of_removed(key: HtlcKey, is_settled: bool, is_on_chain: bool) -> HtlcEvent:
 
 
 def of_refused_forward(
-    htlc: relay.IncomingHtlc, payload: HopPayload, failure: Failure, named: Sequence[relay.OutgoingChannel]
+    htlc: relay.IncomingHtlc,
+    payload: HopPayload,
+    failure: FailureMessage,
+    named: Sequence[relay.OutgoingChannel],
 ) -> HtlcEvent:
     """`named`: the channel that the payer asked for, first, if we have it."""
     amount_msat = payload.amt_to_forward or 0
@@ -87,10 +90,10 @@ def _why_not_forwarded(channel: relay.OutgoingChannel, amount_msat: int) -> str:
     return "insufficient_balance" if amount_msat > channel.spendable_msat else "not_added"
 
 
-def why_not_received(payment: receive.PaymentIn, event: receive.Event) -> str:
+def why_not_received(payment: receive.IncomingPayment, event: receive.ReceiveEvent) -> str:
     """The detail for an HTLC that `event` has failed; `payment` is as it was before."""
-    if isinstance(event, receive.Cancel) or (
-        isinstance(event, receive.Tick) and payment.phase is receive.Phase.HELD
+    if isinstance(event, receive.CancelInvoice) or (
+        isinstance(event, receive.CheckTimeouts) and payment.phase is receive.IncomingPhase.HELD
     ):
         return "cancelled"
     if not isinstance(event, receive.PartArrived):
@@ -98,7 +101,7 @@ def why_not_received(payment: receive.PaymentIn, event: receive.Event) -> str:
     promise, data = payment.promise, event.payload.payment_data
     if promise is None:
         return "unknown_invoice" if event.payload.keysend_preimage is None else "invalid_keysend"
-    if payment.status != receive.Phase.OPEN.value or event.now_s > promise.expires_at_s:
+    if payment.status != receive.IncomingPhase.OPEN.value or event.now_s > promise.expires_at_s:
         return "invoice_not_open"
     if data is None or data.payment_secret != promise.payment_secret:
         return "wrong_secret"

@@ -12,9 +12,15 @@ import msgspec
 
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import ASKED, ASKED_OF_KEY, DELETE_ASKED, AskedRow, only
+from node.backend.store.tables import (
+    DELETE_OLD_IDEMPOTENCY_KEYS,
+    IDEMPOTENCY_KEYS,
+    IDEMPOTENCY_ROW_OF_KEY,
+    IdempotencyKeyRow,
+    only,
+)
 from node.crypto.hashes import sha256
-from node.errors import Already, ErrorCode, Invalid, Refused
+from node.errors import AlreadyDone, ErrorCode, Invalid, Refused
 from node.runtime.runtime import Runtime
 
 KEPT_S = 30 * 86_400  # how long a key is remembered
@@ -28,13 +34,13 @@ Resume = Callable[[str], Awaitable[Result]]
 NOTED = "noted"  # the one field of an answer that is not known yet
 
 
-class Once:
+class IdempotencyKeys:
     def __init__(self, runtime: Runtime, journal: Journal, store: Store) -> None:
         self._runtime = runtime
         self._journal = journal
         self._store = store
         self._running: dict[str, tuple[str, asyncio.Task[Answer]]] = {}  # with the call that it is for
-        self._begun: dict[str, AskedRow] = {}
+        self._begun: dict[str, IdempotencyKeyRow] = {}
 
     async def run(
         self,
@@ -68,34 +74,36 @@ class Once:
         """Store the argument for `resume`. Call it in the transaction that stores the work's effect."""
         if key:
             noted = self._begun[key]._replace(answer=msgspec.json.encode({NOTED: progress}))
-            self._journal.write(ASKED.put, *noted)
+            self._journal.write(IDEMPOTENCY_KEYS.put, *noted)
 
     async def _ask(self, key: str, call: str, work: Work[Any], resume: Resume[Any] | None) -> Answer:
-        query = partial(ASKED_OF_KEY.read, self._store, key)
+        query = partial(IDEMPOTENCY_ROW_OF_KEY.read, self._store, key)
         known = only(await self._runtime.run_blocking("store", query))
         if known is not None:
             _check_call(known.call, call)
             if known.answer or resume is None:
                 return await _repeated(known, resume)
         begun_s = int(self._runtime.now())
-        self._journal.write(DELETE_ASKED, begun_s - KEPT_S)
-        self._begun[key] = AskedRow(key, begun_s, call, b"")
-        self._journal.write(ASKED.put, *self._begun[key])
+        self._journal.write(DELETE_OLD_IDEMPOTENCY_KEYS, begun_s - KEPT_S)
+        self._begun[key] = IdempotencyKeyRow(key, begun_s, call, b"")
+        self._journal.write(IDEMPOTENCY_KEYS.put, *self._begun[key])
         try:
             await self._journal.stored()
             answer = await work()
         except Refused as error:
-            answer = {"error": str(error), "done": isinstance(error, Already), "code": error.error_code}
+            answer = {"error": str(error), "done": isinstance(error, AlreadyDone), "code": error.error_code}
         finally:
             del self._begun[key]
-        self._journal.write(ASKED.put, *AskedRow(key, begun_s, call, msgspec.json.encode(answer)))
+        self._journal.write(
+            IDEMPOTENCY_KEYS.put, *IdempotencyKeyRow(key, begun_s, call, msgspec.json.encode(answer))
+        )
         await self._journal.stored()
         return _said(answer)
 
 
-async def _repeated(known: AskedRow, resume: Resume[Any] | None) -> Answer:
+async def _repeated(known: IdempotencyKeyRow, resume: Resume[Any] | None) -> Answer:
     if not known.answer:
-        raise Already(
+        raise AlreadyDone(
             "key: the node stopped during this request, and it may have been done; check before you retry with a new key",
             error_code=ErrorCode.OUTCOME_UNKNOWN,
         )
@@ -118,5 +126,5 @@ def _check_call(known: str, call: str) -> None:
 def _said(answer: Answer) -> Answer:
     if error := answer.get("error"):
         code = ErrorCode.parse(answer.get("code"))  # release 0.2.0 stored none
-        raise (Already if answer["done"] else Refused)(error, error_code=code)
+        raise (AlreadyDone if answer["done"] else Refused)(error, error_code=code)
     return answer

@@ -8,31 +8,36 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from node.backend.books.closes import Limbo, Outpoint, close
-from node.backend.books.entries import Entry, Kind, distinct
+from node.backend.books.closes import LimboOutput, Outpoint, close
+from node.backend.books.entries import LedgerEntryKind, OnChainEntry, distinct
 from node.bitcoin.scripts import anchor
 from node.bitcoin.wallet_transaction import WalletTransaction
-from node.channel.model import OPENING, SAT, Channel, Phase
-from node.channel.onchain.claims import Claim
+from node.channel.model import OPENING, SAT, Channel, ChannelLifecycle
+from node.channel.onchain.claims import ClaimableOutput
 
 
-class Ledger:
+class OnChainLedger:
     """Builds the entries. Add every channel first, and then every transaction of the wallet."""
 
     def __init__(self, wallet: Sequence[WalletTransaction]) -> None:
-        self.entries: list[Entry] = []
+        self.entries: list[OnChainEntry] = []
         self.channels_msat = 0  # ours in open channels and in limbo, after all entries
         self._txids = {each.tx.txid for each in wallet}
         self._spenders = {spent.outpoint: each for each in wallet for spent in each.tx.inputs}
         self._coins = {(each.tx.txid, n): each.tx.outputs[n].sat for each in wallet for n in each.ours}
         self._fundings: dict[Outpoint, Channel] = {}
-        self._limbo: dict[Outpoint, Limbo] = {}
+        self._limbo: dict[Outpoint, LimboOutput] = {}
         self._anchors: dict[bytes, Channel] = {}  # by witness script
 
-    def add_channel(self, ch: Channel, claims: Sequence[Claim]) -> None:
+    def add_channel(self, ch: Channel, claims: Sequence[ClaimableOutput]) -> None:
         """`claims`: all our outputs of its commitment, spent or not."""
         funding = ch.funding
-        if funding is None or ch.phase in OPENING or ch.phase is Phase.FORGOTTEN or ch.is_pending_inbound:
+        if (
+            funding is None
+            or ch.phase in OPENING
+            or ch.phase is ChannelLifecycle.FORGOTTEN
+            or ch.is_pending_inbound
+        ):
             return
         is_from_wallet = ch.is_opener and funding.txid in self._txids
         if ch.is_opener and not (is_from_wallet or funding.height or ch.is_recovered):
@@ -48,9 +53,9 @@ class Ledger:
         if not any(each.outpoint in self._fundings for each in known.tx.inputs):  # else it is a close
             self.entries += self._of_transaction(known)
 
-    def _of_transaction(self, known: WalletTransaction) -> list[Entry]:
+    def _of_transaction(self, known: WalletTransaction) -> list[OnChainEntry]:
         tx = known.tx
-        entry = partial(Entry, txid=tx.txid, height=known.height)
+        entry = partial(OnChainEntry, txid=tx.txid, height=known.height)
         wallet_msat = (known.sat - sum(self._coins.get(each.outpoint, 0) for each in tx.inputs)) * SAT
         swept = {n: self._limbo[i.outpoint] for n, i in enumerate(tx.inputs) if i.outpoint in self._limbo}
         if swept:
@@ -60,31 +65,39 @@ class Ledger:
         if bumped := distinct(self._anchors[each] for each in witnessed if each in self._anchors):
             text = "fee bump of a force close, less the anchor that it spends"
             fee_msat = max(0, -wallet_msat)
-            return [entry(Kind.CPFP, text, wallet_msat=wallet_msat, fee_msat=fee_msat, channels=bumped)]
+            return [
+                entry(LedgerEntryKind.CPFP, text, wallet_msat=wallet_msat, fee_msat=fee_msat, channels=bumped)
+            ]
         if foreign and wallet_msat >= 0:
             script = tx.outputs[min(known.ours, default=0)].script
-            return [entry(Kind.DEPOSIT, "on-chain deposit", wallet_msat=wallet_msat, script=script)]
+            return [
+                entry(LedgerEntryKind.DEPOSIT, "on-chain deposit", wallet_msat=wallet_msat, script=script)
+            ]
         if foreign:
             text = "a transaction with inputs of others; its fee is unknown"
-            return [entry(Kind.WITHDRAWAL, text, wallet_msat=wallet_msat)]
+            return [entry(LedgerEntryKind.WITHDRAWAL, text, wallet_msat=wallet_msat)]
         first, *others = [*self._payments(known)] or [
-            entry(Kind.TRANSFER, "between the wallet's own addresses")
+            entry(LedgerEntryKind.TRANSFER, "between the wallet's own addresses")
         ]
         fee_msat = sum(each.wallet_msat for each in (first, *others)) - wallet_msat
         return [replace(first, wallet_msat=first.wallet_msat - fee_msat, fee_msat=fee_msat), *others]
 
-    def _payments(self, known: WalletTransaction) -> Iterator[Entry]:
+    def _payments(self, known: WalletTransaction) -> Iterator[OnChainEntry]:
         """One for each output that leaves the wallet."""
         for index, output in enumerate(known.tx.outputs):
-            entry = partial(Entry, txid=known.tx.txid, height=known.height, wallet_msat=-output.sat * SAT)
+            entry = partial(
+                OnChainEntry, txid=known.tx.txid, height=known.height, wallet_msat=-output.sat * SAT
+            )
             ch = self._fundings.get((known.tx.txid, index))
             if ch is not None and ch.is_opener:
                 text = f"channel of {ch.funding_sat:,} sat"
-                yield entry(Kind.OPEN, text, channels_msat=output.sat * SAT, channels=(ch,))
+                yield entry(LedgerEntryKind.OPEN, text, channels_msat=output.sat * SAT, channels=(ch,))
             elif index not in known.ours:
-                yield entry(Kind.WITHDRAWAL, "on-chain payment", script=output.script)
+                yield entry(LedgerEntryKind.WITHDRAWAL, "on-chain payment", script=output.script)
 
-    def _sweep(self, known: WalletTransaction, swept: dict[int, Limbo], wallet_msat: int) -> Entry:
+    def _sweep(
+        self, known: WalletTransaction, swept: dict[int, LimboOutput], wallet_msat: int
+    ) -> OnChainEntry:
         """`swept`: by input index."""
         staged_sat = sum(
             known.tx.outputs[index].sat for index, each in swept.items() if each.has_second_stage
@@ -92,8 +105,8 @@ class Ledger:
         channels_msat = (staged_sat - sum(each.sat for each in swept.values())) * SAT
         self.channels_msat += channels_msat
         names = ", ".join(dict.fromkeys(each.name for each in swept.values()))
-        return Entry(
-            Kind.SWEEP,
+        return OnChainEntry(
+            LedgerEntryKind.SWEEP,
             f"HTLC transaction for {names}"
             if staged_sat
             else f"sweep of {names}; {known.sat:,} sat to the wallet",
@@ -106,20 +119,20 @@ class Ledger:
         )
 
 
-def _opening(ch: Channel, *, is_from_wallet: bool) -> Iterator[Entry]:
+def _opening(ch: Channel, *, is_from_wallet: bool) -> Iterator[OnChainEntry]:
     """All but what the wallet paid."""
     assert ch.funding is not None
     height = ch.funding.height or (0 if is_from_wallet else ch.funding.first_height)
-    entry = partial(Entry, txid=ch.funding.txid, height=height, channels=(ch,))
+    entry = partial(OnChainEntry, txid=ch.funding.txid, height=height, channels=(ch,))
     size, funded_msat = f"channel of {ch.funding_sat:,} sat", ch.funding_sat * SAT
     if not ch.is_opener:
-        yield entry(Kind.OPEN, f"{size}, opened by the peer")
+        yield entry(LedgerEntryKind.OPEN, f"{size}, opened by the peer")
     elif not is_from_wallet:
-        yield entry(Kind.OPEN, f"{size}, funded by another wallet", channels_msat=funded_msat)
+        yield entry(LedgerEntryKind.OPEN, f"{size}, funded by another wallet", channels_msat=funded_msat)
     if ch.is_recovered and ch.is_opener:
         text = "restored from a static channel backup; the balance is unknown until the peer closes"
-        yield entry(Kind.RECOVERY, text, channels_msat=-funded_msat)
+        yield entry(LedgerEntryKind.RECOVERY, text, channels_msat=-funded_msat)
     elif ch.push_msat and ch.is_opener:
-        yield entry(Kind.PUSH, "given to the peer at the open", channels_msat=-ch.push_msat)
+        yield entry(LedgerEntryKind.PUSH, "given to the peer at the open", channels_msat=-ch.push_msat)
     elif ch.push_msat:
-        yield entry(Kind.PUSH, "given by the peer at the open", channels_msat=ch.push_msat)
+        yield entry(LedgerEntryKind.PUSH, "given by the peer at the open", channels_msat=ch.push_msat)

@@ -6,7 +6,7 @@ PER_S = 1_000_000
 MAX_LEAD_S = 60  # of the numbers over the clock; more means that the clock was set back
 
 
-class Numbers:
+class SequenceNumbers:
     """Microseconds since 1970, raised as needed to keep them increasing.
 
     So an older database that was restored gives no number a second time. After the clock was set back they stay ahead

@@ -7,29 +7,29 @@ from msgspec import Struct
 
 from node.backend.chain.bitcoind.bitcoind_wallet import wallet_of
 from node.backend.chain.bitcoind.chain_client import (
+    BitcoindRpcError,
     ChainClient,
     ChainState,
     ChainUnavailable,
     CredentialsRefused,
-    RpcError,
 )
 from node.backend.chain.bitcoind.rpc import NO_SUCH_WALLET
-from node.backend.chain.outlook import MAX_BEHIND, MAX_BLOCK_GAP_S, download_matters
+from node.backend.chain.chain_health import MAX_BEHIND, MAX_BLOCK_GAP_S, download_matters
 from node.backend.chain.wallet.health import WHICH_WALLET
 from node.backend.store.identity import CHAIN_HASHES
-from node.backend.wait_table import Wait
+from node.backend.wait_table import WaitKind
 from node.errors import Misconfigured, Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
 
-RETRY_S = Wait.BITCOIND_START.deadline.s
-SAY_EVERY = 60  # tries between two log lines about the wait
+RETRY_S = WaitKind.BITCOIND_START.deadline.s
+LOG_EVERY = 60  # tries between two log lines about the wait
 # Replacement cycling: a peer replaces our HTLC-timeout with its preimage spend, and evicts that a moment
 # later. Polling the mempool can miss the preimage.
-UNSEEN = "bitcoind does not publish transactions over ZMQ, so a replacement cycling attack can steal an HTLC"
-TELL_TRANSACTIONS = (
-    "set zmqpubrawtx in bitcoin.conf to the endpoint of zmqpubhashblock, and name it in bitcoind.zmq"
+NO_ZMQ_WARNING = (
+    "bitcoind does not publish transactions over ZMQ, so a replacement cycling attack can steal an HTLC"
 )
+ZMQ_REMEDY = "set zmqpubrawtx in bitcoin.conf to the endpoint of zmqpubhashblock, and name it in bitcoind.zmq"
 BLOCKS_ONLY = (
     "bitcoind runs with -blocksonly: it has no fee estimates, and shows a peer's commitment or preimage only once it "
     "is in a block"
@@ -42,7 +42,7 @@ LOCKED_WALLET = "it is locked: no channel can be opened; unlock it with `bitcoin
 log = logs.get("chain_start")
 
 
-class Found(Struct, frozen=True):
+class BitcoindStartupInfo(Struct, frozen=True):
     state: ChainState
     wallet_script: bytes  # where closes pay to; empty where the wallet gave none
     sees_mempool: bool  # as it changes
@@ -55,7 +55,7 @@ def max_gap_s(config: BackendConfig) -> float | None:
     return MAX_BLOCK_GAP_S if gap_s is None and config.network != "regtest" else gap_s
 
 
-def tip_age_s(config: BackendConfig, found: Found, now_s: float) -> float:
+def tip_age_s(config: BackendConfig, found: BitcoindStartupInfo, now_s: float) -> float:
     """At the start: the last block is as old as it says, except where blocks come on demand."""
     return 0.0 if config.network == "regtest" else now_s - found.state.time_s
 
@@ -77,7 +77,7 @@ async def check_blocks_only(client: ChainClient, *, before: bool) -> bool:
     return before if found is None else found
 
 
-class ChainStart:
+class BitcoindStartupCheck:
     """`run` returns once bitcoind is there, on our network, at its tip, with our wallet."""
 
     def __init__(
@@ -96,7 +96,7 @@ class ChainStart:
         self._config = config
         self._waits = waits
 
-    async def run(self) -> Found:
+    async def run(self) -> BitcoindStartupInfo:
         """Raises Misconfigured with the field and the remedy."""
         said, tries = "", 0
         while True:
@@ -104,22 +104,22 @@ class ChainStart:
                 found = await self._ask()
             except CredentialsRefused as error:
                 raise Misconfigured(f"bitcoind: {error}") from error
-            except (ChainUnavailable, RpcError) as error:
+            except (ChainUnavailable, BitcoindRpcError) as error:
                 why = f"waiting for bitcoind at {self._config.bitcoind.url}: {error}"
             else:
-                if isinstance(found, Found):
+                if isinstance(found, BitcoindStartupInfo):
                     if tries:
                         log.info("bitcoind_is_there", height=found.state.tip.height)
                     self._waits("")
                     return found
                 why = f"waiting for bitcoind to catch up: {found}"
             self._waits(why)
-            if not said or tries % SAY_EVERY == 0:
+            if not said or tries % LOG_EVERY == 0:
                 log.warning("waiting", why=why)
             said, tries = why, tries + 1
             await asyncio.sleep(RETRY_S)
 
-    async def _ask(self) -> Found | str:
+    async def _ask(self) -> BitcoindStartupInfo | str:
         """The result of the checks, or a description of bitcoind's sync progress."""
         config = self._config
         (genesis,) = await self._client.block_hashes([0])
@@ -140,7 +140,9 @@ class ChainStart:
             )
         self._check_pruning(state)
         blocks_only = await check_blocks_only(self._client, before=False)
-        return Found(state, await self._wallet_script(), await self._sees_mempool(), blocks_only)
+        return BitcoindStartupInfo(
+            state, await self._wallet_script(), await self._sees_mempool(), blocks_only
+        )
 
     def _check_pruning(self, state: ChainState) -> None:
         if state.pruned_below is None:
@@ -160,13 +162,13 @@ class ChainStart:
             return True
         try:
             sees = bool(endpoint) and "pubrawtx" in await self._client.notices(endpoint)
-        except RpcError:  # a bitcoind that was built without ZMQ has no such call
+        except BitcoindRpcError:  # a bitcoind that was built without ZMQ has no such call
             sees = False
         except ChainUnavailable as error:  # an rpcwhitelist that lacks it looks like wrong credentials
             log.warning("notices_unknown", error=str(error))
             return True
         if not sees:
-            log.warning("mempool_unseen", why=UNSEEN, remedy=TELL_TRANSACTIONS)
+            log.warning("mempool_unseen", why=NO_ZMQ_WARNING, remedy=ZMQ_REMEDY)
         return sees
 
     async def _wallet_script(self) -> bytes:
@@ -178,7 +180,7 @@ class ChainStart:
             if await wallet.is_wallet_locked():
                 log.warning("wallet", name=name, why=LOCKED_WALLET)
             return await wallet.new_script()
-        except RpcError as error:
+        except BitcoindRpcError as error:
             if self._has_channels():  # they have to be defended all the same; an alarm names the remedy
                 return b""
             remedy = f"`bitcoin-cli createwallet {name}`"

@@ -19,7 +19,7 @@ REST_PER_TXID_S = 2e-6
 MAX_LOOKUPS = 3  # at a time: answers that come together are read together, and channels wait for that long
 
 
-class FundingOutput(Struct, frozen=True):
+class ScidOutput(Struct, frozen=True):
     txid: bytes
     vout: int
     sat: int
@@ -27,7 +27,7 @@ class FundingOutput(Struct, frozen=True):
     unspent: bool
 
 
-class ChannelLookup:
+class ScidLookup:
     def __init__(self, client: ChainClient) -> None:
         self._client = client
         self._txids: OrderedDict[bytes, bytes] = OrderedDict()  # one after the other
@@ -35,7 +35,7 @@ class ChannelLookup:
         self._resting = asyncio.Lock()
         self._room = asyncio.Semaphore(MAX_LOOKUPS)
 
-    async def lookup_channel(self, short_channel_id: int, *, or_spent: bool = True) -> FundingOutput | None:
+    async def lookup_channel(self, short_channel_id: int, *, or_spent: bool = True) -> ScidOutput | None:
         """The output; None if there is none, or it is spent and not `or_spent`. Raises ChainUnavailable."""
         height, tx_index, vout = _place(short_channel_id)
         async with self._room:
@@ -47,7 +47,7 @@ class ChannelLookup:
                 return None
             found = await self._client.txout(txid, vout, with_mempool=False)
             if found is not None:
-                return FundingOutput(txid, vout, found.sat, found.script, unspent=True)
+                return ScidOutput(txid, vout, found.sat, found.script, unspent=True)
             return await self._spent(block_hash, txid, vout) if or_spent else None
 
     async def funding_txids(self, height: int, short_channel_ids: Iterable[int]) -> dict[int, bytes | None]:
@@ -62,12 +62,12 @@ class ChannelLookup:
         txids = await self._block_txids(block_hash)
         return txids[TXID_SIZE * tx_index : TXID_SIZE * (tx_index + 1)] or None
 
-    async def _spent(self, block_hash: bytes, txid: bytes, vout: int) -> FundingOutput | None:
+    async def _spent(self, block_hash: bytes, txid: bytes, vout: int) -> ScidOutput | None:
         raw = await self._client.raw_transaction(txid, block_hash)
         outputs = () if raw is None else parse_transaction(raw).outputs
         if vout >= len(outputs):
             return None
-        return FundingOutput(txid, vout, outputs[vout].sat, outputs[vout].script, unspent=False)
+        return ScidOutput(txid, vout, outputs[vout].sat, outputs[vout].script, unspent=False)
 
     async def _block_txids(self, block_hash: bytes) -> bytes:
         """By hash, so that a reorg needs no care."""

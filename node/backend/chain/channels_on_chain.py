@@ -6,52 +6,52 @@ from contextlib import asynccontextmanager
 from typing import Protocol
 
 from node.backend.chain.bitcoind.chain_client import AddressType, BlockId, ChainClient, FundedTransaction
-from node.backend.chain.chain_start import Found, check_blocks_only, max_gap_s, tip_age_s
-from node.backend.chain.channel_lookup import ChannelLookup
-from node.backend.chain.commitment_fees import CommitmentFees
-from node.backend.chain.outlook import STALLED, Outlook
-from node.backend.chain.public_channels import PUBLIC, PublicChannels
-from node.backend.chain.publisher import FUNDING, MUTUAL_CLOSE, Publisher
-from node.backend.chain.stress.stress import Stress
+from node.backend.chain.chain_health import STALLED, ChainHealth
+from node.backend.chain.chain_start import BitcoindStartupInfo, check_blocks_only, max_gap_s, tip_age_s
+from node.backend.chain.channel_lookup import ScidLookup
+from node.backend.chain.commitment_fees import CommitmentFeeUpdater
+from node.backend.chain.public_channels import PUBLIC, PublicFundingWatcher
+from node.backend.chain.publisher import FUNDING, MUTUAL_CLOSE, TxPublisher
+from node.backend.chain.stress.stress import StressTester
 from node.backend.chain.sweep.sweeper import Sweeper
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.funding_conflicts import FUNDING_INPUT, FundingConflicts
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.funding_conflicts import FUNDING_INPUT, FundingConflictDetector
 from node.backend.chain.wallet.funding_cpfp import FundingCpfp
-from node.backend.chain.wallet.fundings import Fundings
+from node.backend.chain.wallet.fundings import WalletFunder
 from node.backend.chain.wallet.health import WalletHealth
 from node.backend.chain.wallet.manual_spends import ManualSpends
-from node.backend.chain.wallet.precedence import Precedence
-from node.backend.chain.wallet.reserve import Reserve
+from node.backend.chain.wallet.reserve import AnchorReserve
+from node.backend.chain.wallet.spend_priority import SpendPriorityLock
 from node.backend.chain.watch import trail
-from node.backend.chain.watch.chain_watcher import ChainWatcher, Hints, Searching
+from node.backend.chain.watch.chain_watcher import ChainNotifications, ChainWatcher, RescanInProgress
 from node.backend.chain.watch.channel_watches import ChannelWatches
-from node.backend.chain.watch.former_height import FormerHeight
-from node.backend.chain.watch.look_back import Unread
-from node.backend.chain.watch.recall import undone
-from node.backend.chain.watch.trail import NOWHERE, Trail
-from node.backend.chain.watch.watches import Key, News, NewTip, Spent, Unspent
-from node.backend.channels.batch import Purse, Wants
-from node.backend.channels.channels import Channels, Record
+from node.backend.chain.watch.former_height import HighestSeenHeight
+from node.backend.chain.watch.offline_reorgs import reorg_events
+from node.backend.chain.watch.rescan import UnreadableBlocks
+from node.backend.chain.watch.trail import NOWHERE, ProcessedBlocks
+from node.backend.chain.watch.watches import Key, NewTip, OutpointSpent, OutpointUnspent, WatchNotification
+from node.backend.channels.batch import FundingRequests, FundingTxOptions
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
-from node.bitcoin.transaction import Output, txid
+from node.bitcoin.transaction import TxOut, txid
 from node.channel import events as ev
 from node.channel.feerates import for_opening
 from node.channel.model import ENDED, Channel
 from node.channel.opening import output_script
 from node.errors import Refused
-from node.gossip.validation import FundingOutput
+from node.gossip.validation import AnnouncedOutput
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
+from node.runtime.batched_iteration import in_batches
 from node.runtime.config.model import BackendConfig
-from node.runtime.in_turns import in_turns
 from node.runtime.runtime import Runtime
 from node.wire.ids import ChannelId
 
 RETRY_S = 1.0
 MAX_UNREFRESHED_BLOCKS = 24  # while catching up, fees and wallet are looked at once in so many
-CHANNELS_A_TURN = 50  # some 5 ms
+CHANNELS_PER_YIELD = 50  # some 5 ms
 
 
 log = logs.get("chain")
@@ -71,7 +71,7 @@ class ChainHandler(Protocol):
     def public_spent(self, short_channel_id: int, height: int | None) -> None: ...
 
 
-class ChannelsOnChain:
+class ChainService:
     """Serves the chain requests of the channels and of the graph.
 
     It is built before bitcoind has answered, and has a tip from `start` on.
@@ -83,12 +83,12 @@ class ChannelsOnChain:
         self,
         runtime: Runtime,
         journal: Journal,
-        channels: Channels,
+        channels: ChannelRegistry,
         client: ChainClient,
-        hints: Hints | None,
+        hints: ChainNotifications | None,
         store: Store,
-        wallets: Wallets,
-        tied_to: Callable[[HtlcKey], HtlcKey | None],
+        wallets: WalletSelector,
+        paired_htlc: Callable[[HtlcKey], HtlcKey | None],
         config: BackendConfig,
     ) -> None:
         self._runtime = runtime
@@ -98,11 +98,11 @@ class ChannelsOnChain:
         self._config = config
         self._wallets = wallets
         watcher = self._watcher = ChainWatcher(client, config.bitcoind.poll_interval_s, hints, wallets)
-        self.outlook = Outlook(runtime, lambda: watcher.failure, max_gap_s(config), lambda: watcher.lag)
-        self.reserve = Reserve(channels, client, wallets)
-        self.precedence = Precedence()
-        self.fundings = Fundings(runtime, journal, channels, client, self.reserve, wallets)
-        self.publisher = Publisher(runtime, journal, channels, client, wallets)
+        self.health = ChainHealth(runtime, lambda: watcher.failure, max_gap_s(config), lambda: watcher.lag)
+        self.reserve = AnchorReserve(channels, client, wallets)
+        self.precedence = SpendPriorityLock()
+        self.fundings = WalletFunder(runtime, journal, channels, client, self.reserve, wallets)
+        self.publisher = TxPublisher(runtime, journal, channels, client, wallets)
         self.wallet = WalletHealth(journal, channels, wallets)
         self.sweeper = Sweeper(
             runtime,
@@ -114,27 +114,27 @@ class ChannelsOnChain:
             self.publisher,
             wallets,
             self.wallet,
-            tied_to,
+            paired_htlc,
         )
-        self.conflicts = FundingConflicts(
+        self.conflicts = FundingConflictDetector(
             runtime, journal, channels, client, watcher, wallets, self.fundings, self.publisher
         )
         self.manual = ManualSpends(channels, client, wallets, self.reserve, self.fundings, self.publisher)
         spending = self.reserve, self.precedence, self.fundings, self.publisher, self.manual
-        self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, tied_to)
-        self.stress = Stress(
-            runtime, config.stress, channels, client, wallets, self.reserve, self.fundings, tied_to
+        self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, paired_htlc)
+        self.stress = StressTester(
+            runtime, config.stress, channels, client, wallets, self.reserve, self.fundings, paired_htlc
         )
         self.unused_addresses: dict[AddressType, str] = {}  # of each type, the last asked for as unused
         self.watches = ChannelWatches(journal, channels, watcher, self.sweeper.look)
         self._looking = False
         self._unrefreshed_blocks = 0  # since the feerates and the wallet were last asked for
-        self._lookup = ChannelLookup(client)
+        self._lookup = ScidLookup(client)
         self._trail = NOWHERE  # at the start
-        self._undone: list[tuple[Record, ev.Event]] = []
-        self._former_height = FormerHeight(journal)
-        self._is_told = True  # if not, the events are replayed after a restart
-        self.public = PublicChannels(
+        self._undone: list[tuple[ChannelRecord, ev.ChannelInput]] = []
+        self._former_height = HighestSeenHeight(journal)
+        self._all_delivered = True  # if not, the events are replayed after a restart
+        self.public = PublicFundingWatcher(
             runtime,
             journal,
             self._lookup,
@@ -142,15 +142,15 @@ class ChannelsOnChain:
             lambda scid: self._handler.public_spent(scid, self.height),
         )
         self.height = 0
-        self._commitment_fees = CommitmentFees(channels, client, config.channels.feerate_per_kw)
+        self._commitment_fees = CommitmentFeeUpdater(channels, client, config.channels.feerate_per_kw)
 
-    def start(self, found: Found, handler: ChainHandler) -> None:
+    def start(self, found: BitcoindStartupInfo, handler: ChainHandler) -> None:
         """Take bitcoind's first answer, before anything is loaded."""
         self._handler = handler
         self.height = found.state.tip.height
         self._watcher.start(found.state.tip)
         age_s = tip_age_s(self._config, found, self._runtime.now())
-        self.outlook.start(age_s, sees_mempool=found.sees_mempool, is_blocks_only=found.is_blocks_only)
+        self.health.start(age_s, sees_mempool=found.sees_mempool, is_blocks_only=found.is_blocks_only)
         self.wallet.start(found.wallet_script)
         self.sweeper.start(self.height)
         self.stress.start()
@@ -174,13 +174,13 @@ class ChannelsOnChain:
         return self._watcher.mempool_failure
 
     @property
-    def unread(self) -> Unread | None:
+    def unread(self) -> UnreadableBlocks | None:
         """Past blocks that channels need and bitcoind does not serve."""
         return self._watcher.unread
 
     @property
     def missed_blocks(self) -> int:
-        return self.outlook.missed_blocks
+        return self.health.missed_blocks
 
     def htlc_refusal(self, channel_id: ChannelId, *, is_final: bool = False) -> str | None:
         """Why no new HTLC is to be taken or offered in this channel now, if so."""
@@ -188,7 +188,7 @@ class ChannelsOnChain:
             return "the channel's funding output may be spent, and the rescan has yet to tell"
         if self.conflicts.is_conflicted(self._channels.by_id.get(channel_id)):
             return "the channel's funding transaction was double-spent"
-        trouble = self.outlook.blindness
+        trouble = self.health.stale_height_problem
         # a long gap between blocks may be chance: a payment to us then only needs a later expiry
         return None if trouble is None or (is_final and trouble.cause == STALLED) else trouble.text
 
@@ -207,23 +207,23 @@ class ChannelsOnChain:
         self.public.load(store)
         self._trail = trail.load(store)
         self._former_height.load(store, self.height, self._trail.height if self._channels.by_id else None)
-        self.outlook.lost_blocks = self._former_height.missing(self.height)
+        self.health.lost_blocks = self._former_height.missing(self.height)
 
-    async def recall(self) -> None:
+    async def reorg_events(self) -> None:
         """After loading the channels: the events that undo blocks which were reorged during downtime."""
         while True:
             try:
                 self._trail = await self._trail.standing(self._client)
                 records = self._channels.by_id.values()
-                self._undone = [each async for each in undone(self._client, records, self._trail)]
+                self._undone = [each async for each in reorg_events(self._client, records, self._trail)]
             except Refused as error:
                 log.warning("chain_unavailable", error=str(error))
                 await asyncio.sleep(RETRY_S)
             else:
                 return
 
-    def take_undone(self) -> list[tuple[Record, ev.Event]]:
-        """What `recall` has found, once."""
+    def take_undone(self) -> list[tuple[ChannelRecord, ev.ChannelInput]]:
+        """What `reorg_events` has found, once."""
         found, self._undone = self._undone, []
         return found
 
@@ -245,11 +245,11 @@ class ChannelsOnChain:
         self._runtime.spawn(self._fees(), "fees")
         async for news in self._watcher.events():
             try:
-                await self._news(news)
+                await self._dispatch(news)
             # a bug triggered by one peer's transaction must not stop us from watching the others
             except Exception:
                 log.exception("internal_error", news=type(news).__name__)
-                self._is_told = False
+                self._all_delivered = False
             await asyncio.sleep(0)  # yield, since one block may have a thousand closes
 
     async def look(self) -> None:
@@ -262,9 +262,9 @@ class ChannelsOnChain:
         except Refused as error:
             log.debug("not_seen", error=str(error))
         else:
-            self.outlook.answered()
-            before = self.outlook.is_blocks_only
-            self.outlook.is_blocks_only = await check_blocks_only(self._client, before=before)
+            self.health.answered()
+            before = self.health.is_blocks_only
+            self.health.is_blocks_only = await check_blocks_only(self._client, before=before)
         finally:
             self._looking = False
 
@@ -292,27 +292,27 @@ class ChannelsOnChain:
 
     # chain events
 
-    async def _news(self, news: News | Trail | Searching) -> None:
+    async def _dispatch(self, news: WatchNotification | ProcessedBlocks | RescanInProgress) -> None:
         match news:
-            case Trail():  # with the rows of what it led to, or after them
-                if self._is_told:
+            case ProcessedBlocks():  # with the rows of what it led to, or after them
+                if self._all_delivered:
                     self._journal.write(META.put, trail.KEY, trail.encode(news))
                 if self._unrefreshed_blocks:
                     self._refresh()
                 keys = () if (unread := self.unread) is None else unread.keys
                 self._caught_up(keys)
-            case Searching(keys):
+            case RescanInProgress(keys):
                 self._caught_up(keys)
             case NewTip(height, _, time_s):
                 await self._tip(height, time_s)
-            case Spent((kind, scid), _, _, height) if kind == PUBLIC and isinstance(scid, int):
+            case OutpointSpent((kind, scid), _, _, height) if kind == PUBLIC and isinstance(scid, int):
                 if height is not None:
                     self._handler.public_spent(scid, height)
-            case Unspent((kind, scid)) if kind == PUBLIC and isinstance(scid, int):
+            case OutpointUnspent((kind, scid)) if kind == PUBLIC and isinstance(scid, int):
                 self._handler.public_spent(scid, None)
-            case Spent((kind, _, bytes(name), _), _, spender, int(height)) if kind == FUNDING_INPUT:
+            case OutpointSpent((kind, _, bytes(name), _), _, spender, int(height)) if kind == FUNDING_INPUT:
                 self.conflicts.input_spent(news.key, name, spender, height)
-            case Unspent((kind, _, bytes(name), _)) if kind == FUNDING_INPUT:
+            case OutpointUnspent((kind, _, bytes(name), _)) if kind == FUNDING_INPUT:
                 self.conflicts.input_unspent(news.key, name)
             case _:
                 self.watches.tell(news)
@@ -323,10 +323,10 @@ class ChannelsOnChain:
 
     async def _tip(self, height: int, time_s: int | None) -> None:
         self.height = height
-        self.outlook.block_came()
-        self.outlook.lost_blocks = self._former_height.missing(height)
+        self.health.note_block()
+        self.health.lost_blocks = self._former_height.missing(height)
         self._handler.tip(height, time_s)
-        await self._tell_height(height)
+        await self._apply_height(height)
         self.publisher.block(is_reorg=time_s is None)
         await asyncio.sleep(0)
         self.fundings.sweep()
@@ -344,7 +344,7 @@ class ChannelsOnChain:
         self._runtime.spawn(self.check_wallet(), "wallet")
         self._runtime.spawn(self._fees(blocks), "fees")
 
-    async def _tell_height(self, height: int) -> None:
+    async def _apply_height(self, height: int) -> None:
         """Apply the height to all channels but confirmed force closes, which the sweeper updates."""
         await asyncio.sleep(0)  # a full block was looked through just now
         records = [
@@ -352,9 +352,9 @@ class ChannelsOnChain:
         ]
         if self._watcher.lag.unread:  # the blocks ahead may show that the database is stale
             records = [record for record in records if not _may_close_unconfirmed(record.channel, height)]
-        async for part in in_turns(records, CHANNELS_A_TURN):
+        async for part in in_batches(records, CHANNELS_PER_YIELD):
             there = [each for each in part if self._channels.by_id.get(each.channel.channel_id) is each]
-            self._channels.apply_all(there, ev.Block(height))
+            self._channels.apply_all(there, ev.NewBlock(height))
 
     # fees
 
@@ -384,25 +384,29 @@ class ChannelsOnChain:
             yield
         await self.reserve.look()
 
-    def fund(self, wants: Wants, purse: Purse) -> None:
-        rate = purse.feerate_per_kw or self.feerate_per_kw  # bolt2.funding_created.our_fee
-        self.fundings.fund(wants, rate, purse.coins, purse.min_confirmations, purse.max_fee_sat)
+    def fund(self, wants: FundingRequests, funding_options: FundingTxOptions) -> None:
+        rate = funding_options.feerate_per_kw or self.feerate_per_kw  # bolt2.funding_created.our_fee
+        self.fundings.fund(
+            wants, rate, funding_options.coins, funding_options.min_confirmations, funding_options.max_fee_sat
+        )
 
-    async def quote(self, outputs: Sequence[Output], purse: Purse, *, less_fee: bool) -> FundedTransaction:
+    async def quote(
+        self, outputs: Sequence[TxOut], funding_options: FundingTxOptions, *, less_fee: bool
+    ) -> FundedTransaction:
         """The unsigned transaction that would pay these outputs now. Raises Refused."""
         return await self.fundings.quote(
             outputs,
-            purse.feerate_per_kw or self.feerate_per_kw,
-            purse.coins,
+            funding_options.feerate_per_kw or self.feerate_per_kw,
+            funding_options.coins,
             less_fee=less_fee,
-            min_confirmations=purse.min_confirmations,
+            min_confirmations=funding_options.min_confirmations,
             change_address=self.wallet.address or await self._wallets.current.new_address(),
         )
 
     def release_funding(self, tx: bytes) -> None:
         self.fundings.release(tx)
 
-    def forget(self, record: Record) -> None:
+    def forget(self, record: ChannelRecord) -> None:
         self.watches.forget(record)
         if (funding := record.channel.funding) is not None:
             self.publisher.forget((funding.txid, funding.output_index))
@@ -444,7 +448,7 @@ class ChannelsOnChain:
 
     # the graph
 
-    async def funding_output(self, short_channel_id: int) -> FundingOutput | None:
+    async def funding_output(self, short_channel_id: int) -> AnnouncedOutput | None:
         """Look up a public channel's funding output. Raises ChainUnavailable."""
         return await self.public.funding_output(short_channel_id)
 

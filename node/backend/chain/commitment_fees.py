@@ -3,46 +3,46 @@
 from collections import deque
 
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.channels.channels import Channels, Record
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel import events as ev
 from node.channel import feerates
 from node.channel.model import ENDED
 from node.channel.parameters import MIN_FEERATE_PER_KW
-from node.runtime.in_turns import in_turns
+from node.runtime.batched_iteration import in_batches
 
 FEE_TARGET_BLOCKS = 6
 SLOW_TARGET_BLOCKS = 100  # the slowest estimate that Core Lightning asks for
 RECENT_FEERATES = 6  # blocks: a peer may not have seen the newest estimate, and goes by one before
-CHANNELS_A_TURN = 50  # some 5 ms
+CHANNELS_PER_YIELD = 50  # some 5 ms
 
 
-class CommitmentFees:
+class CommitmentFeeUpdater:
     """Mutable; owned by `ChainService`."""
 
-    def __init__(self, channels: Channels, client: ChainClient, default_per_kw: int) -> None:
+    def __init__(self, channels: ChannelRegistry, client: ChainClient, default_per_kw: int) -> None:
         self._channels = channels
         self._client = client
         self._default_per_kw = default_per_kw
         self._recent_per_kw = deque([default_per_kw], maxlen=RECENT_FEERATES)
-        self.market = feerates.Market(default_per_kw)
+        self.market = feerates.FeeEstimates(default_per_kw)
 
     async def follow(self, blocks: int = 1) -> None:
         """Fetch estimates after this many blocks, and update the channels. Raises Refused."""
         estimate = await self._client.fee_estimate(FEE_TARGET_BLOCKS)
         slow_per_kw = await self._client.fee_estimate(SLOW_TARGET_BLOCKS)
         floor_per_kw = await self._client.mempool_floor()
-        self.market = feerates.Market(
+        self.market = feerates.FeeEstimates(
             max(estimate or self._default_per_kw, floor_per_kw, MIN_FEERATE_PER_KW), slow_per_kw, floor_per_kw
         )
         self._recent_per_kw.extend([self.market.normal_per_kw] * blocks)
-        self._channels.policy = feerates.follow_chain(self._channels.policy, self._recent_per_kw)
-        async for part in in_turns(self._channels.by_id.values(), CHANNELS_A_TURN):
+        self._channels.policy = feerates.with_recent_feerates(self._channels.policy, self._recent_per_kw)
+        async for part in in_batches(self._channels.by_id.values(), CHANNELS_PER_YIELD):
             for record in part:
                 self._update(record)
 
-    def _update(self, record: Record) -> None:
+    def _update(self, record: ChannelRecord) -> None:
         channel = record.channel
         if not channel.is_opener or channel.local_commit is None or channel.phase in ENDED:
             return
         if (wanted := feerates.for_update(channel, self.market, self._channels.policy)) is not None:
-            self._channels.apply(record, ev.UpdateFee(wanted))  # bolt2.update_fee.our_rate
+            self._channels.apply(record, ev.ProposeFeerate(wanted))  # bolt2.update_fee.our_rate

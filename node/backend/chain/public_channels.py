@@ -7,15 +7,15 @@ stored txid a restart only asks the UTXO set.
 from collections.abc import Callable
 from itertools import groupby
 
-from node.backend.chain.bitcoind.chain_client import RpcError
-from node.backend.chain.channel_lookup import ChannelLookup
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError
+from node.backend.chain.channel_lookup import ScidLookup
 from node.backend.chain.watch.chain_watcher import ChainWatcher
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import PUBLIC_FUNDINGS, PublicFundingRow
 from node.errors import Refused
 from node.gossip.raw import block_height
-from node.gossip.validation import FundingOutput
+from node.gossip.validation import AnnouncedOutput
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 
@@ -25,12 +25,12 @@ MAX_CANDIDATES = 2_000  # looked up and not yet accepted: twice what the graph l
 log = logs.get("chain")
 
 
-class PublicChannels:
+class PublicFundingWatcher:
     def __init__(
         self,
         runtime: Runtime,
         journal: Journal,
-        lookup: ChannelLookup,
+        lookup: ScidLookup,
         watcher: ChainWatcher,
         absent: Callable[[int], None],
     ) -> None:
@@ -55,11 +55,11 @@ class PublicChannels:
             self._journal.write(PUBLIC_FUNDINGS.delete, short_channel_id)
         self._stored = {}
 
-    async def funding_output(self, short_channel_id: int) -> FundingOutput | None:
+    async def funding_output(self, short_channel_id: int) -> AnnouncedOutput | None:
         """Look up the output. Raises ChainUnavailable if that cannot be known now."""
         try:
             found = await self._lookup.lookup_channel(short_channel_id, or_spent=False)
-        except RpcError as error:  # a remote node chose the block, and bitcoind may have pruned it
+        except BitcoindRpcError as error:  # a remote node chose the block, and bitcoind may have pruned it
             log.debug("not_looked_up", error=str(error))
             return None
         if found is None:
@@ -68,7 +68,7 @@ class PublicChannels:
         if len(self._candidates) > MAX_CANDIDATES:
             del self._candidates[next(iter(self._candidates))]
         depth = self._watcher.tip.height - block_height(short_channel_id) + 1
-        return FundingOutput(found.script, found.sat, depth)
+        return AnnouncedOutput(found.script, found.sat, depth)
 
     def watch(self, short_channel_id: int) -> None:
         """Have the watcher tell when the channel's output is spent, or was while we were down."""
@@ -117,7 +117,7 @@ class PublicChannels:
     async def _look_up_block(self, height: int, short_channel_ids: list[int]) -> None:
         try:
             txids = await self._lookup.funding_txids(height, short_channel_ids)
-        except RpcError as error:  # of this block alone
+        except BitcoindRpcError as error:  # of this block alone
             log.warning("not_looked_up", error=str(error))
             return
         for short_channel_id, txid in txids.items():

@@ -12,18 +12,18 @@ from enum import Enum
 from itertools import islice
 
 from node.backend.chain.bitcoind.chain_client import (
+    BitcoindRpcError,
     ChainClient,
     ChainUnavailable,
     Outpoint,
-    RpcError,
     disputes_as_rejections,
 )
-from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.unconfirmed import ancestors, unconfirmed
-from node.backend.channels.channels import Channels
+from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import PUBLISHES, PublishRow
+from node.backend.store.tables import PUBLISHES, BroadcastRow
 from node.bitcoin.transaction import parse, txid
 from node.channel.model import Channel
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
@@ -43,24 +43,24 @@ FUNDING, MUTUAL_CLOSE, CLAIM, COMMITMENT = "funding", "mutual close", "claim", "
 log = logs.get("publish")
 
 
-class Need(Enum):
+class BroadcastAction(Enum):
     SEND = "send"
     KEEP = "keep"  # a reorg may require broadcasting it again
     DROP = "drop"
 
 
-def need(name: bytes, ch: Channel | None) -> Need:
+def broadcast_action(name: bytes, ch: Channel | None) -> BroadcastAction:
     """What to do about a transaction of this channel's: its funding, or one that spends that."""
     if ch is None or ch.funding is None:
-        return Need.DROP
+        return BroadcastAction.DROP
     spent_height = ch.spent.height if ch.spent is not None else 0
     height = ch.funding.height if ch.funding.txid == name else spent_height
     if not height:
-        return Need.SEND
-    return Need.DROP if ch.height >= height + IRREVOCABLE_BLOCKS else Need.KEEP
+        return BroadcastAction.SEND
+    return BroadcastAction.DROP if ch.height >= height + IRREVOCABLE_BLOCKS else BroadcastAction.KEEP
 
 
-class _Waiting:
+class _PendingTx:
     __slots__ = (
         "blocks",
         "channel_ids",
@@ -88,16 +88,21 @@ class _Waiting:
         self.is_conflicted = False  # a funding that a block has double-spent
 
 
-class Publisher:
+class TxPublisher:
     def __init__(
-        self, runtime: Runtime, journal: Journal, channels: Channels, client: ChainClient, wallets: Wallets
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        channels: ChannelRegistry,
+        client: ChainClient,
+        wallets: WalletSelector,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
         self._client = client
         self._wallets = wallets
-        self._waiting: dict[bytes, _Waiting] = {}  # by txid
+        self._waiting: dict[bytes, _PendingTx] = {}  # by txid
         self._spenders: dict[Outpoint, set[bytes]] = {}  # txids of those that wait
         self._due: dict[bytes, None] = {}  # txids, to be tried again in this order
         self._is_trying = False
@@ -106,9 +111,9 @@ class Publisher:
 
     def load(self, store: Store) -> None:
         for row in PUBLISHES.all.read(store):
-            self._keep(row.txid, _Waiting(row.tx, row.why))
+            self._keep(row.txid, _PendingTx(row.tx, row.why))
 
-    def _keep(self, name: bytes, waiting: _Waiting) -> None:
+    def _keep(self, name: bytes, waiting: _PendingTx) -> None:
         self._waiting[name] = waiting
         self._wallets.published(waiting.tx, is_funding=waiting.why == FUNDING)
         for outpoint in waiting.spends:
@@ -117,7 +122,9 @@ class Publisher:
     @property
     def waiting(self) -> dict[bytes, str]:
         """The unconfirmed transactions: txid and purpose."""
-        return {name: each.why for name, each in self._waiting.items() if self._need(name) is Need.SEND}
+        return {
+            name: each.why for name, each in self._waiting.items() if self._need(name) is BroadcastAction.SEND
+        }
 
     @property
     def claim_coins(self) -> frozenset[Outpoint]:
@@ -134,7 +141,7 @@ class Publisher:
     def unconfirmed_fundings(self) -> list[bytes]:
         """Those that may yet confirm."""
         fundings = ((name, each.tx) for name, each in self._waiting.items() if each.why == FUNDING)
-        return [tx for name, tx in fundings if self._need(name) is Need.SEND]
+        return [tx for name, tx in fundings if self._need(name) is BroadcastAction.SEND]
 
     def set_conflicted(self, name: bytes, *, is_conflicted: bool) -> None:
         """A conflicted funding is not broadcast and needs no UTXO. It is kept, since a reorg may revive it."""
@@ -143,7 +150,7 @@ class Publisher:
             waiting.is_conflicted = True
             self._release(name, waiting)
         else:
-            self._keep(name, _Waiting(waiting.tx, waiting.why))
+            self._keep(name, _PendingTx(waiting.tx, waiting.why))
 
     def claim(self, name: bytes) -> bytes | None:
         """A pending sweep, possibly from before a restart."""
@@ -160,23 +167,23 @@ class Publisher:
 
     def adopt_claim(self, tx: bytes) -> None:
         """One of ours that the mempool has, and the store has not."""
-        self._journal.write(PUBLISHES.add, *PublishRow(txid(tx), tx, CLAIM))
-        self._keep(txid(tx), _Waiting(tx, CLAIM))
+        self._journal.write(PUBLISHES.add, *BroadcastRow(txid(tx), tx, CLAIM))
+        self._keep(txid(tx), _PendingTx(tx, CLAIM))
 
     def drop_claims(self, names: Iterable[bytes]) -> None:
         self._drop(list(names))
 
     async def send_claim(self, tx: bytes) -> None:
         """Store it, then broadcast it in place of the claims that it conflicts with. Raises Refused."""
-        name, new = txid(tx), _Waiting(tx, CLAIM)
+        name, new = txid(tx), _PendingTx(tx, CLAIM)
         is_new = name not in self._waiting
-        self._journal.write(PUBLISHES.add, *PublishRow(name, tx, CLAIM))
+        self._journal.write(PUBLISHES.add, *BroadcastRow(name, tx, CLAIM))
         await self._journal.stored()  # with the preimage that it reveals
         self._keep(name, new)
         try:
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(tx)
-        except RpcError:
+        except BitcoindRpcError:
             if is_new:  # sent again later, it could double-spend a UTXO that is used otherwise by then
                 self._drop([name])
             raise
@@ -189,38 +196,44 @@ class Publisher:
         try:
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(self._waiting[name].tx)
-        except RpcError as error:
+        except BitcoindRpcError as error:
             log.info("claim_evicted", txid=name[::-1].hex(), error=str(error))
             return False
         return True
 
-    def claimed(self, outpoints: frozenset[Outpoint]) -> None:
+    def set_claimable(self, outpoints: frozenset[Outpoint]) -> None:
         """Set the outputs that can be claimed now, and drop the sweeps that spend none of them."""
         self._claimed = outpoints
         claims = [(name, each) for name, each in self._waiting.items() if each.why == CLAIM]
         self._drop([name for name, each in claims if not each.spends & outpoints])
 
-    def _need(self, name: bytes) -> Need:
+    def _need(self, name: bytes) -> BroadcastAction:
         waiting = self._waiting[name]
         if waiting.why == CLAIM:
-            return Need.SEND if waiting.spends & self._claimed else Need.KEEP
+            return BroadcastAction.SEND if waiting.spends & self._claimed else BroadcastAction.KEEP
         channel = self._channel_of(waiting)
         if waiting.why == COMMITMENT and channel is not None and channel.restart.is_old_copy:
-            return Need.DROP  # since it was stored, the database has turned out stale: it may be revoked
-        return Need.KEEP if waiting.is_conflicted and channel is not None else need(name, channel)
+            return (
+                BroadcastAction.DROP
+            )  # since it was stored, the database has turned out stale: it may be revoked
+        return (
+            BroadcastAction.KEEP
+            if waiting.is_conflicted and channel is not None
+            else broadcast_action(name, channel)
+        )
 
-    def _channel_of(self, waiting: _Waiting) -> Channel | None:
+    def _channel_of(self, waiting: _PendingTx) -> Channel | None:
         records = (self._channels.by_id.get(each) for each in waiting.channel_ids)
         return next((record.channel for record in records if record is not None), None)
 
-    def _has_deadline(self, waiting: _Waiting) -> bool:
+    def _has_deadline(self, waiting: _PendingTx) -> bool:
         """The missing input, as a zero-conf funding, may come with any block, and HTLCs cannot wait out a pause."""
         channel = self._channel_of(waiting)
         return channel is not None and bool(channel.offered or channel.received)
 
     def publish(self, tx: bytes, why: str) -> None:
         """Broadcast a stored transaction now, and at every block until it confirms."""
-        name, new = txid(tx), _Waiting(tx, why)
+        name, new = txid(tx), _PendingTx(tx, why)
         self._keep(name, new)
         if why == MUTUAL_CLOSE and name in self._drop_surplus(new.spends):
             return
@@ -249,7 +262,7 @@ class Publisher:
             if not waiting.is_conflicted:
                 self._release(name, waiting)
 
-    def _release(self, name: bytes, waiting: _Waiting) -> None:
+    def _release(self, name: bytes, waiting: _PendingTx) -> None:
         self._wallets.dropped(name)
         for outpoint in waiting.spends:
             self._spenders[outpoint].discard(name)
@@ -265,9 +278,9 @@ class Publisher:
     def block(self, *, is_reorg: bool = False) -> None:
         """Rebroadcast what is due. After a reorg that is everything, since missing inputs may be back."""
         needs = {name: self._need(name) for name in self._waiting}
-        self._drop([name for name, each in needs.items() if each is Need.DROP])
+        self._drop([name for name, each in needs.items() if each is BroadcastAction.DROP])
         for name, waiting in self._waiting.items():
-            if needs[name] is Need.KEEP or waiting.why == CLAIM:  # the sweeper sends those again
+            if needs[name] is BroadcastAction.KEEP or waiting.why == CLAIM:  # the sweeper sends those again
                 continue
             waiting.blocks += 1
             if is_reorg or waiting.blocks >= waiting.next_try or self._has_deadline(waiting):
@@ -286,11 +299,11 @@ class Publisher:
         finally:
             self._is_trying = False
 
-    async def _send(self, waiting: _Waiting) -> None:
+    async def _send(self, waiting: _PendingTx) -> None:
         try:
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(waiting.tx)
-        except RpcError as error:
+        except BitcoindRpcError as error:
             if (
                 error.code != MISSING_INPUTS
                 or waiting.why != FUNDING
@@ -300,7 +313,7 @@ class Publisher:
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(waiting.tx)
 
-    async def _send_ancestors(self, waiting: _Waiting) -> bool:
+    async def _send_ancestors(self, waiting: _PendingTx) -> bool:
         """Whether all were accepted. Bitcoind's wallet may wait 36 hours to rebroadcast an evicted child or withdrawal."""
         if self._wallets.kind == "builtin":
             return False
@@ -315,11 +328,11 @@ class Publisher:
 
     async def _try(self, name: bytes) -> None:
         waiting = self._waiting.get(name)
-        if waiting is None or (waiting.why == COMMITMENT and self._need(name) is Need.DROP):
+        if waiting is None or (waiting.why == COMMITMENT and self._need(name) is BroadcastAction.DROP):
             return
         try:
             await self._send(waiting)
-        except RpcError as error:
+        except BitcoindRpcError as error:
             self._wallets.rejected(name)
             if waiting.blocks == 0 and waiting.why != MUTUAL_CLOSE:  # of two that both sign, one is enough
                 log.warning("not_published", txid=name[::-1].hex(), why=waiting.why, error=str(error))

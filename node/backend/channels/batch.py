@@ -9,17 +9,17 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from node.backend.channels.channels import Channels, Record
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import OPENING
 from node.channel.step import step
 from node.wire import bolt2
 
-Wants = list[tuple[Record, fx.Fund]]
+FundingRequests = list[tuple[ChannelRecord, fx.BuildFundingTx]]
 
 
-class Purse(Struct, frozen=True):
+class FundingTxOptions(Struct, frozen=True):
     """Optional constraints on the inputs and fee of a funding transaction."""
 
     coins: tuple[tuple[bytes, int], ...] = ()  # txid and output; none: the wallet chooses
@@ -28,12 +28,12 @@ class Purse(Struct, frozen=True):
     max_fee_sat: int | None = None
 
 
-class Batch:
+class FundingBatch:
     def __init__(
         self,
-        channels: Channels,
+        channels: ChannelRegistry,
         count: int,
-        fund: Callable[[Wants], None],
+        fund: Callable[[FundingRequests], None],
         *,
         is_timed: bool = True,
         timeout_s: float | None = None,
@@ -48,20 +48,20 @@ class Batch:
         self._channels = channels
         self._count = count
         self._fund = fund
-        self._records: list[Record] = []
-        self._wants: dict[Record, fx.Fund] = {}
-        self._signed: dict[Record, bolt2.FundingSigned] = {}
+        self._records: list[ChannelRecord] = []
+        self._wants: dict[ChannelRecord, fx.BuildFundingTx] = {}
+        self._signed: dict[ChannelRecord, bolt2.FundingSigned] = {}
         self._is_over = False
 
-    def add(self, record: Record) -> None:
+    def add(self, record: ChannelRecord) -> None:
         self._records.append(record)
 
-    def want(self, record: Record, effect: fx.Fund) -> None:
+    def request_funding(self, record: ChannelRecord, effect: fx.BuildFundingTx) -> None:
         self._wants[record] = effect
         if len(self._wants) == self._count:
             self._fund(list(self._wants.items()))
 
-    def sign(self, record: Record, message: bolt2.FundingSigned) -> bool:
+    def sign(self, record: ChannelRecord, message: bolt2.FundingSigned) -> bool:
         """Hold a funding_signed until all have arrived. Returns False if the caller is to apply it."""
         if self._is_over or self._count == 1:
             return False
@@ -71,18 +71,18 @@ class Batch:
         self._is_over = True
         if all(self._is_good(*each) for each in self._signed.items()):
             for each, signed in self._signed.items():
-                self._channels.apply(each, ev.Received(signed))
+                self._channels.apply(each, ev.MessageReceived(signed))
         else:
-            self.give_up("another channel of the same transaction can't be opened")
+            self.abandon("another channel of the same transaction can't be opened")
         return True
 
-    def _is_good(self, record: Record, message: bolt2.FundingSigned) -> bool:
+    def _is_good(self, record: ChannelRecord, message: bolt2.FundingSigned) -> bool:
         """Whether the channel accepts the signature, in a dry run of `step`."""
-        _, effects = step(record.channel, ev.Received(message), record.keys, self._channels.policy)
-        return any(isinstance(effect, fx.Publish) for effect in effects)
+        _, effects = step(record.channel, ev.MessageReceived(message), record.keys, self._channels.policy)
+        return any(isinstance(effect, fx.PublishTx) for effect in effects)
 
-    def give_up(self, reason: str) -> None:
+    def abandon(self, reason: str) -> None:
         """Abandon all the channels. Nothing was broadcast."""
         for record in self._records:
             if record.channel.phase in OPENING:
-                self._channels.apply(record, ev.Abandon(reason))
+                self._channels.apply(record, ev.AbandonOpening(reason))

@@ -9,17 +9,17 @@ from collections.abc import Awaitable, Sequence
 
 from msgspec import msgpack
 
-from node.backend.channels.batch import Batch, Wants
-from node.backend.channels.channels import Channels
+from node.backend.channels.batch import FundingBatch, FundingRequests
+from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
 from node.bitcoin.psbt import is_segwit, signs_all
-from node.bitcoin.transaction import Output, parse, txid
+from node.bitcoin.transaction import TxOut, parse, txid
 from node.channel import events as ev
-from node.channel.model import OPENING, Phase
+from node.channel.model import OPENING, ChannelLifecycle
 from node.channel.opening import channel_id_of
-from node.errors import ErrorCode, Invalid, Missing, Refused
+from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
 from node.runtime.runtime import Runtime
 from node.schema.opening import OpenResult
 
@@ -31,11 +31,16 @@ ID_SIZE = 4
 NEVER_BROADCAST = "never broadcast a transaction that pays its addresses: nobody could spend those outputs"
 
 
-class ExternalFunding:
+class PsbtFundingFlow:
     """One PSBT open: a transaction from another wallet that funds one or more channels."""
 
     def __init__(
-        self, runtime: Runtime, channels: Channels, count: int, wallet_timeout_s: int, peer_timeout_s: float
+        self,
+        runtime: Runtime,
+        channels: ChannelRegistry,
+        count: int,
+        wallet_timeout_s: int,
+        peer_timeout_s: float,
     ) -> None:
         self._runtime = runtime
         self._channels = channels
@@ -47,8 +52,8 @@ class ExternalFunding:
         self._accepted_height = 0  # no earlier block can pay its addresses
         self._outcome: OpenResult | Refused | None = None
         self.id = runtime.entropy(ID_SIZE).hex()
-        self.batch = Batch(channels, count, self._accept, is_timed=False)
-        self.wants: Wants = []
+        self.batch = FundingBatch(channels, count, self._accept, is_timed=False)
+        self.wants: FundingRequests = []
         self.tx = b""
 
     @property
@@ -57,7 +62,9 @@ class ExternalFunding:
 
     @property
     def awaits_wallet(self) -> bool:
-        return bool(self.wants) and all(record.channel.phase is Phase.FUNDING_TX for record, _ in self.wants)
+        return bool(self.wants) and all(
+            record.channel.phase is ChannelLifecycle.FUNDING_TX for record, _ in self.wants
+        )
 
     @property
     def left_s(self) -> float:
@@ -65,8 +72,8 @@ class ExternalFunding:
         return self._until_s - self._runtime.monotonic()
 
     @property
-    def outputs(self) -> list[Output]:
-        return [Output(effect.amount_sat, effect.script) for _, effect in self.wants]
+    def outputs(self) -> list[TxOut]:
+        return [TxOut(effect.amount_sat, effect.script) for _, effect in self.wants]
 
     async def run(self, opening: Awaitable[OpenResult]) -> None:
         """`opening` opens the channels of `batch`. It outlives the call that began it."""
@@ -93,7 +100,7 @@ class ExternalFunding:
             raise Refused(f"{found}; {NEVER_BROADCAST}" if self.wants else found, error_code=found.error_code)
         return found
 
-    def _accept(self, wants: Wants) -> None:
+    def _accept(self, wants: FundingRequests) -> None:
         self.wants, self._until_s = wants, self._runtime.monotonic() + self._wallet_timeout_s
         self._accepted_height = min(record.channel.height for record, _ in wants)
         self._accepted.set()
@@ -128,28 +135,30 @@ class ExternalFunding:
         indexes = self.indexes(tx)
         self.tx, self._until_s = tx, self._runtime.monotonic() + self._peer_timeout_s
         for (record, _), index in zip(self.wants, indexes, strict=True):
-            self._channels.apply(record, ev.Funded(tx, index, self._accepted_height))
+            self._channels.apply(record, ev.FundingTxBuilt(tx, index, self._accepted_height))
 
     def sweep(self) -> None:
         if not self.is_over and self.left_s <= 0:
             late = "no signed PSBT came" if self.awaits_wallet else "the peer did not answer"
-            self.batch.give_up(f"{late} in time")
+            self.batch.abandon(f"{late} in time")
 
 
-class ExternalFundings:
-    def __init__(self, runtime: Runtime, journal: Journal, channels: Channels, peer_timeout_s: float) -> None:
+class PsbtFundingFlows:
+    def __init__(
+        self, runtime: Runtime, journal: Journal, channels: ChannelRegistry, peer_timeout_s: float
+    ) -> None:
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
         self._peer_timeout_s = peer_timeout_s
-        self._known: dict[str, ExternalFunding] = {}
+        self._known: dict[str, PsbtFundingFlow] = {}
         self._opens: dict[bytes, str] = {}  # the open of each script
 
     def load(self, store: Store) -> None:
         if (data := store.meta(SCRIPTS_KEY)) is not None:
             self._opens = msgpack.decode(data, type=dict[bytes, str])
 
-    async def remember(self, funding: ExternalFunding) -> None:
+    async def remember(self, funding: PsbtFundingFlow) -> None:
         """Store its output scripts, before their addresses are shown to anybody."""
         opens = self._opens | {each.script: funding.id for each in funding.outputs}
         self._opens = dict(list(opens.items())[-MAX_SCRIPTS:])
@@ -157,10 +166,10 @@ class ExternalFundings:
         await self._journal.stored()
 
     @property
-    def waiting(self) -> list[ExternalFunding]:
+    def waiting(self) -> list[PsbtFundingFlow]:
         return [each for each in self._known.values() if not each.is_over]
 
-    def begin(self, count: int, timeout_s: int) -> ExternalFunding:
+    def begin(self, count: int, timeout_s: int) -> PsbtFundingFlow:
         """For so many channels, whose wallet has `timeout_s` to sign. Raises Refused."""
         if len(self.waiting) >= MAX_WAITING:
             raise Refused(
@@ -169,14 +178,14 @@ class ExternalFundings:
             )
         for name in [name for name, each in self._known.items() if each.is_over][:-MAX_ENDED]:
             del self._known[name]
-        funding = ExternalFunding(self._runtime, self._channels, count, timeout_s, self._peer_timeout_s)
+        funding = PsbtFundingFlow(self._runtime, self._channels, count, timeout_s, self._peer_timeout_s)
         self._known[funding.id] = funding
         return funding
 
     def __contains__(self, open_id: str) -> bool:
         return open_id in self._known
 
-    def check_safe(self, funding: ExternalFunding, tx: bytes) -> None:
+    def check_safe(self, funding: PsbtFundingFlow, tx: bytes) -> None:
         """Raises Invalid where broadcasting it could leave funds in an output for which no peer has signed."""
         parsed = parse(tx)
         for index, spend in enumerate(parsed.inputs):
@@ -192,7 +201,7 @@ class ExternalFundings:
                     "out, or open all the channels with one `openpsbt`"
                 )
 
-    def check_not_paid(self, outputs: Sequence[Output], name: bytes | None = None) -> None:
+    def check_not_paid(self, outputs: Sequence[TxOut], name: bytes | None = None) -> None:
         """Before a withdrawal, or the broadcast of the transaction `name`. Raises Refused."""
         for index, output in enumerate(outputs):
             if output.script not in self._opens:
@@ -204,10 +213,10 @@ class ExternalFundings:
                     "it, so the funds would be lost; only `fundpsbt` may broadcast it"
                 )
 
-    def named(self, open_id: str) -> ExternalFunding:
+    def named(self, open_id: str) -> PsbtFundingFlow:
         """Raises DoesNotExist."""
         if open_id not in self._known:
-            raise Missing(
+            raise DoesNotExist(
                 f"open_id: no open is called {open_id!r:.40}; `psbtopens` lists those that wait. If a restart has "
                 f"ended it, {NEVER_BROADCAST}"
             )

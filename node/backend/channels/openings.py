@@ -5,22 +5,22 @@ import asyncio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.backend.channels.batch import Batch, Purse, Wants
-from node.backend.channels.channels import Channels, Record
-from node.backend.channels.external_funding import ExternalFundings
-from node.backend.channels.places import Chain, Places
+from node.backend.channels.batch import FundingBatch, FundingRequests, FundingTxOptions
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.channels.external_funding import PsbtFundingFlows
+from node.backend.channels.pending_open_limiter import FundingChain, PendingOpenLimiter
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
-from node.backend.wait_table import Wait
-from node.channel import caution
+from node.backend.wait_table import WaitKind
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.failing import error_naming
-from node.channel.model import OPENING, Phase
+from node.channel import size_scaling
+from node.channel.failing import unknown_channel_error
+from node.channel.model import OPENING, ChannelLifecycle
 from node.channel.opening import open_incoming, open_outgoing
-from node.channel.parameters import LocalParams, OpenRequest, Terms, negotiated
+from node.channel.parameters import LocalParams, OpenContext, OpenRequest, negotiated
 from node.errors import Refused
-from node.payment.terms import Setting
+from node.payment.routing_policy import PolicyOverride
 from node.runtime import logs
 from node.runtime.config.model import ChannelConfig
 from node.runtime.runtime import Runtime
@@ -28,7 +28,7 @@ from node.wire import bolt2
 from node.wire.features import ChannelType, Features
 from node.wire.ids import ChannelId
 
-OPEN_TIMEOUT_S = Wait.ACCEPT_CHANNEL.deadline.s  # from open_channel to the published funding transaction
+OPEN_TIMEOUT_S = WaitKind.ACCEPT_CHANNEL.deadline.s  # from open_channel to the published funding transaction
 # Aliases look like ids of blocks that the chain will not reach for a century, and fit into a signed 64-bit integer.
 FIRST_ALIAS = 0x700000 << 40
 ALIASES = 0x0FFFFF << 40
@@ -37,7 +37,7 @@ LND_LONGEST_DELAY_SAT = 16_777_215
 log = logs.get("open")
 
 
-class Choices(Struct, frozen=True, kw_only=True):
+class ChannelOverrides(Struct, frozen=True, kw_only=True):
     """The operator's settings for one new channel. None means as configured."""
 
     htlc_minimum_msat: int | None = None
@@ -47,7 +47,7 @@ class Choices(Struct, frozen=True, kw_only=True):
     reserve_sat: int | None = None
     max_to_self_delay: int | None = None
     close_script: bytes = b""
-    fees: Setting = Setting()
+    fees: PolicyOverride = PolicyOverride()
     memo: str = ""
     lnd_defaults: bool = False
     zero_conf: bool = False
@@ -70,12 +70,12 @@ class Choices(Struct, frozen=True, kw_only=True):
         return params
 
 
-AS_CONFIGURED = Choices()
+AS_CONFIGURED = ChannelOverrides()
 
 
 def _as_strict_as_lnd(params: LocalParams, funding_sat: int) -> LocalParams:
     """LND scales the delay with the capacity, and allows all but a reserve of 1 % in flight."""
-    delay = caution.TWO_WEEKS_BLOCKS * min(funding_sat, LND_LONGEST_DELAY_SAT) // LND_LONGEST_DELAY_SAT
+    delay = size_scaling.TWO_WEEKS_BLOCKS * min(funding_sat, LND_LONGEST_DELAY_SAT) // LND_LONGEST_DELAY_SAT
     in_flight_msat = (funding_sat - funding_sat // 100) * 1_000
     return replace(
         params,
@@ -84,37 +84,39 @@ def _as_strict_as_lnd(params: LocalParams, funding_sat: int) -> LocalParams:
     )
 
 
-class Unanswered(Refused):
+class OpenTimedOut(Refused):
     """An open of ours has timed out."""
 
 
-class Openings:
+class ChannelOpener:
     """Implements `OpenChannelHandler`."""
 
     def __init__(
         self,
         runtime: Runtime,
         journal: Journal,
-        channels: Channels,
+        channels: ChannelRegistry,
         features: Features,
         config: ChannelConfig,
         chain_hash: bytes,
         minimum_depth: int,
-        chain: Chain,
+        chain: FundingChain,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
         self._features = features
         self._chain = chain
-        self._commands: dict[int, asyncio.Future[fx.Reply]] = {}
+        self._commands: dict[int, asyncio.Future[fx.CommandReply]] = {}
         self._next_command = 0
         # of channels that one transaction funds, until it is published
-        self._batches: dict[Record, Batch] = {}
-        self._fees: dict[Record, Setting] = {}  # chosen for channels that have no permanent id yet
-        self._waiting: dict[Record, float] = {}  # until when its funding_created may come
-        self._places = Places(runtime, channels, config, chain)
-        self.external = ExternalFundings(runtime, journal, channels, OPEN_TIMEOUT_S)
+        self._batches: dict[ChannelRecord, FundingBatch] = {}
+        self._fees: dict[
+            ChannelRecord, PolicyOverride
+        ] = {}  # chosen for channels that have no permanent id yet
+        self._waiting: dict[ChannelRecord, float] = {}  # until when its funding_created may come
+        self._pending_limiter = PendingOpenLimiter(runtime, channels, config, chain)
+        self.external = PsbtFundingFlows(runtime, journal, channels, OPEN_TIMEOUT_S)
         self._chain_hash = chain_hash
         self._minimum_depth = minimum_depth
         self.configure(config)
@@ -129,9 +131,9 @@ class Openings:
     def open_channel(self, session: Session, message: bolt2.OpenChannel) -> None:
         """Handle a peer's open_channel. The limits on pending channels are checked first."""
         try:
-            self._check_welcome(session, message.temporary_channel_id)
+            self._check_incoming(session, message.temporary_channel_id)
         except Refused as why:
-            session.post(self._journal, error_naming(message.temporary_channel_id, str(why)))
+            session.post(self._journal, unknown_channel_error(message.temporary_channel_id, str(why)))
             return
         key_index, keys = self._channels.new_keys(self._runtime.entropy(8), session.node_id)
         channel, effects = open_incoming(
@@ -139,30 +141,30 @@ class Openings:
         )
         if channel is None:
             for effect in effects:
-                if isinstance(effect, fx.Send):
+                if isinstance(effect, fx.SendMessage):
                     session.post(self._journal, effect.message)
             return
         record = self._channels.add(channel, keys, key_index, effects)
-        self._waiting[record] = self._runtime.monotonic() + Wait.FUNDING_CREATED.deadline.s
-        self._places.take(record, session)
+        self._waiting[record] = self._runtime.monotonic() + WaitKind.FUNDING_CREATED.deadline.s
+        self._pending_limiter.take(record, session)
 
     def sweep(self) -> None:
         """Abandon incoming opens that have stalled, since slots for pending channels are few."""
-        self._places.sweep()
+        self._pending_limiter.sweep()
         self.external.sweep()
         now_s = self._runtime.monotonic()
         for record, until_s in list(self._waiting.items()):
-            if record.channel.phase is not Phase.FUNDING_CREATED:
+            if record.channel.phase is not ChannelLifecycle.FUNDING_CREATED:
                 del self._waiting[record]
             elif until_s < now_s:
-                self._channels.apply(record, ev.Abandon("no funding_created in time"))
+                self._channels.apply(record, ev.AbandonOpening("no funding_created in time"))
 
-    def _check_welcome(self, session: Session, temporary_channel_id: ChannelId) -> None:
+    def _check_incoming(self, session: Session, temporary_channel_id: ChannelId) -> None:
         # of any peer: permanent ids can be derived from the chain, and must not be taken over
         if temporary_channel_id in self._channels.by_id:
             raise Refused("this temporary_channel_id is in use")
-        self._chain.outlook.check_channels()
-        self._places.check(session)
+        self._chain.health.check_channels()
+        self._pending_limiter.check(session)
 
     # ours
 
@@ -175,11 +177,11 @@ class Openings:
         feerate_per_kw: int,
         announce: bool,
         kind: ChannelType | None,
-        batch: Batch,
-        choices: Choices = AS_CONFIGURED,
-    ) -> Record:
+        batch: FundingBatch,
+        choices: ChannelOverrides = AS_CONFIGURED,
+    ) -> ChannelRecord:
         """A channel of our own, its funding transaction published; `batch`: of all that share it. Raises Refused."""
-        self._chain.outlook.check_channels()
+        self._chain.health.check_channels()
         request = OpenRequest(
             command_id=self.new_command(),
             temporary_channel_id=ChannelId(self._runtime.entropy(32)),  # bolt2.open_channel.our_temporary_id
@@ -208,7 +210,9 @@ class Openings:
         key_index, keys = self._channels.new_keys(self._runtime.entropy(8), session.node_id)
         channel, effects = open_outgoing(request, terms, keys, self._channels.policy)
         if channel is None:
-            refusals = [effect.error for effect in effects if isinstance(effect, fx.Reply) and effect.error]
+            refusals = [
+                effect.error for effect in effects if isinstance(effect, fx.CommandReply) and effect.error
+            ]
             raise Refused(refusals[0] if refusals else "refused")
         reply = self.expect(request.command_id)
         record = self._channels.add(channel, keys, key_index, effects)
@@ -221,28 +225,30 @@ class Openings:
         if not reply.done():
             # This does nothing if the peer has signed: the funding is being broadcast, and an error would
             # make the caller fund twice.
-            self._channels.apply(record, ev.Abandon("the peer did not answer in time"))
+            self._channels.apply(record, ev.AbandonOpening("the peer did not answer in time"))
             if (error := (await reply).error) is not None:
-                raise Unanswered(error)
+                raise OpenTimedOut(error)
         _check(await reply)
         return record
 
-    def take_fees(self, record: Record) -> Setting | None:
+    def take_fees(self, record: ChannelRecord) -> PolicyOverride | None:
         """The routing policy chosen at `open`, once: in the turn that first stores the channel."""
         if record.channel.phase in OPENING:
             return None
         fees = self._fees.pop(record, None)
-        return None if record.channel.phase is Phase.FORGOTTEN else fees
+        return None if record.channel.phase is ChannelLifecycle.FORGOTTEN else fees
 
-    def batch(self, count: int, purse: Purse) -> Batch:
+    def batch(self, count: int, funding_options: FundingTxOptions) -> FundingBatch:
         """For so many channels that one transaction is to fund."""
-        return Batch(self._channels, count, lambda wants: self._chain.fund(wants, _safe(purse, wants)))
+        return FundingBatch(
+            self._channels, count, lambda wants: self._chain.fund(wants, _safe(funding_options, wants))
+        )
 
-    def fund(self, record: Record, effect: fx.Fund) -> None:
+    def fund(self, record: ChannelRecord, effect: fx.BuildFundingTx) -> None:
         """Add an accepted channel to its batch, which asks the wallet once all peers have accepted."""
-        self._batches[record].want(record, effect)
+        self._batches[record].request_funding(record, effect)
 
-    def keeps(self, record: Record, message: bolt2.FundingSigned) -> bool:
+    def holds_funding_signed(self, record: ChannelRecord, message: bolt2.FundingSigned) -> bool:
         """Whether this signature has to wait for others."""
         batch = self._batches.get(record)
         return batch is not None and batch.sign(record, message)
@@ -253,18 +259,18 @@ class Openings:
         self._next_command += 1
         return self._next_command
 
-    def expect(self, command_id: int) -> asyncio.Future[fx.Reply]:
-        future: asyncio.Future[fx.Reply] = asyncio.get_running_loop().create_future()
+    def expect(self, command_id: int) -> asyncio.Future[fx.CommandReply]:
+        future: asyncio.Future[fx.CommandReply] = asyncio.get_running_loop().create_future()
         self._commands[command_id] = future
         future.add_done_callback(lambda _: self._commands.pop(command_id, None))
         return future
 
-    async def answer(self, future: asyncio.Future[fx.Reply], timeout_s: float) -> fx.Reply:
+    async def answer(self, future: asyncio.Future[fx.CommandReply], timeout_s: float) -> fx.CommandReply:
         """The reply to a command. Raises Refused with its error, TimeoutError."""
         async with asyncio.timeout(timeout_s):
             return _check(await future)
 
-    def replied(self, reply: fx.Reply) -> None:
+    def replied(self, reply: fx.CommandReply) -> None:
         future = self._commands.get(reply.command_id)
         if future is not None and not future.done():
             future.set_result(reply)
@@ -273,7 +279,7 @@ class Openings:
         # bolt2.channel_ready.our_alias_drawn, bolt2.channel_ready.our_alias_alone
         return FIRST_ALIAS + int.from_bytes(self._runtime.entropy(8), "big") % ALIASES
 
-    def _terms(self, session: Session, funding_sat: int) -> Terms:
+    def _terms(self, session: Session, funding_sat: int) -> OpenContext:
         config = self._config
         params = LocalParams(
             chain_hash=self._chain_hash,
@@ -281,12 +287,12 @@ class Openings:
             reserve_ppm=config.reserve_ppm,
             max_htlc_value_in_flight_msat=config.max_htlc_value_in_flight_msat,
             htlc_minimum_msat=config.htlc_minimum_msat,
-            to_self_delay=caution.delay(funding_sat, config.to_self_delay),
+            to_self_delay=size_scaling.scaled_to_self_delay(funding_sat, config.to_self_delay),
             max_accepted_htlcs=config.max_accepted_htlcs,
-            minimum_depth=caution.depth(funding_sat, self._minimum_depth),
+            minimum_depth=size_scaling.scaled_minimum_depth(funding_sat, self._minimum_depth),
             shutdown_script=self._chain.shutdown_script,
         )
-        return Terms(
+        return OpenContext(
             remote_node_id=session.node_id,
             params=params,
             features=negotiated(self._features, session.features),
@@ -296,14 +302,14 @@ class Openings:
         )
 
 
-def _safe(purse: Purse, wants: Wants) -> Purse:
+def _safe(funding_options: FundingTxOptions, wants: FundingRequests) -> FundingTxOptions:
     """Whoever replaced the parent of a zero-conf funding would void the channel. The wallet selects no such UTXO itself."""
-    if purse.coins and any(not record.channel.minimum_depth for record, _ in wants):
-        return replace(purse, min_confirmations=max(1, purse.min_confirmations))
-    return purse
+    if funding_options.coins and any(not record.channel.minimum_depth for record, _ in wants):
+        return replace(funding_options, min_confirmations=max(1, funding_options.min_confirmations))
+    return funding_options
 
 
-def _check(reply: fx.Reply) -> fx.Reply:
+def _check(reply: fx.CommandReply) -> fx.CommandReply:
     if reply.error is not None:
         raise Refused(reply.error)
     return reply

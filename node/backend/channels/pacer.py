@@ -7,14 +7,14 @@ import asyncio
 from collections.abc import Callable
 
 from node.channel.model import Channel
-from node.channel.pacing import patience_s
+from node.channel.pacing import signing_delay_s
 
 # A leaky bucket of signatures. Two seconds after its last one, no channel is busy.
 BUSY_SIGNATURES, MAX_SIGNATURES, FORGOTTEN_PER_S = 16, 20, 4.0
 MIN_WAIT_S = 0.001  # timers are no finer
 
 
-class Pacer:
+class SigningPacer:
     """Mutable; one for a channel."""
 
     __slots__ = ("_counted_s", "_held_s", "_signatures", "_timer")
@@ -37,7 +37,7 @@ class Pacer:
         signatures = max(0.0, self._signatures - (now_s - self._counted_s) * FORGOTTEN_PER_S)
         if signatures >= BUSY_SIGNATURES:
             since_s = now_s if self._held_s is None else self._held_s
-            if (wait_s := since_s + patience_s(channel) - now_s) > MIN_WAIT_S:
+            if (wait_s := since_s + signing_delay_s(channel) - now_s) > MIN_WAIT_S:
                 self._held_s, self._timer = since_s, asyncio.get_running_loop().call_later(wait_s, ask_again)
                 return True
         if now_s > self._counted_s:  # those of one instant count once: they show no steady flow

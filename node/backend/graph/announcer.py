@@ -5,28 +5,28 @@ from collections.abc import Callable, Iterable, Mapping
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from node.backend.channels.channels import Channels, Record
-from node.backend.graph.graph_keeper import GraphKeeper
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.graph.graph_service import GraphService
+from node.backend.graph.onion_addresses import OnionAddresses
 from node.backend.graph.onion_file import onion_address
-from node.backend.graph.onions import Onions
-from node.backend.graph.own_terms import OwnTerms, Scope, amounts_msat
+from node.backend.graph.policy_store import RoutingPolicyStore, Scope, amounts_msat
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import TERMS, TermsRow
+from node.backend.store.tables import TERMS, PeerPolicyRow
 from node.channel import effects as fx
 from node.channel.limits import receivable_msat, reserved_below_msat, spendable_msat
-from node.channel.model import ENDED, Channel, Phase
+from node.channel.model import ENDED, Channel, ChannelLifecycle
 from node.crypto.hashes import hash256
 from node.crypto.keys import sign
 from node.gossip import raw as gossip
 from node.gossip.graph import ChannelAdded, ChannelUpdated, NodeAnnounced
-from node.payment.invoice_fields import HintHop
+from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.payment.relay import OutgoingChannel
-from node.payment.terms import NO_FEES, Fees, Setting
+from node.payment.routing_policy import NO_FEES, PolicyOverride, RoutingFees
 from node.runtime.addresses import split_address
+from node.runtime.batched_iteration import in_batches
 from node.runtime.config.model import BackendConfig
-from node.runtime.in_turns import in_turns
 from node.runtime.runtime import Runtime
 from node.wire.addresses import encode_address
 from node.wire.bolt7 import ChannelUpdate, InboundFees, NodeAnnouncement, OwnChannelUpdate
@@ -41,12 +41,14 @@ RENEW_AFTER_S = 7 * 24 * 3600  # half of what makes a channel stale
 RENEW_NODE_AFTER_S = 24 * 3600.0
 REPEAT_NODE_AFTER_S = 60.0  # a channel of ours was announced: by then others have flushed it on
 MAX_HINTS = 3  # of an invoice
-CHANNELS_A_TURN = 200  # that are looked at: when all peers went away at once, each needs a signature, 0.1 ms
+CHANNELS_PER_YIELD = (
+    200  # that are looked at: when all peers went away at once, each needs a signature, 0.1 ms
+)
 
 MESSAGE_FLAGS = 1  # BOLT 7: htlc_maximum_msat is there
 
 
-class PeerTerms(Struct, frozen=True):
+class PeerRoutingPolicy(Struct, frozen=True):
     """A peer's routing policy for forwards to us over an unannounced channel."""
 
     fee_base_msat: int
@@ -65,8 +67,8 @@ class Announcer:
         self,
         runtime: Runtime,
         journal: Journal,
-        channels: Channels,
-        keeper: GraphKeeper,
+        channels: ChannelRegistry,
+        keeper: GraphService,
         config: BackendConfig,
         node_secret: bytes,
         node_id: NodeId,
@@ -77,33 +79,33 @@ class Announcer:
         self._channels = channels
         self._keeper = keeper
         self._config = config
-        self.own_terms = OwnTerms(runtime.now, journal, config.fees)
+        self.own_terms = RoutingPolicyStore(runtime.now, journal, config.fees)
         self._secret = node_secret
         self._node_id = node_id
         self._features = features
         self._updates: dict[ChannelId, bytes] = {}  # our latest public channel_update, by channel id
         self._named: dict[int, bytes] = {}  # what failures quote where an onion names a channel by another id
         self._signed_s: dict[ChannelId, int] = {}  # of our newest channel_update, by channel id
-        self._terms: dict[ChannelId, PeerTerms] = {}  # the peer's, by channel id
-        self._by_scid: dict[int, Record] = {}
+        self._terms: dict[ChannelId, PeerRoutingPolicy] = {}  # the peer's, by channel id
+        self._by_scid: dict[int, ChannelRecord] = {}
         self._offline_since: dict[ChannelId, float] = {}
-        self._onions = Onions(runtime, journal, config.tor)
+        self._onions = OnionAddresses(runtime, journal, config.tor)
         self._node = b""  # our latest node_announcement
         self._repeat_node_s = 0.0
 
     @property
-    def terms_by_channel(self) -> Mapping[ChannelId, PeerTerms]:
+    def terms_by_channel(self) -> Mapping[ChannelId, PeerRoutingPolicy]:
         return self._terms
 
     def load(self, store: Store) -> None:
         for row in TERMS.all.read(store):
-            self._terms[row.channel_id] = msgpack.decode(row.data, type=PeerTerms)
+            self._terms[row.channel_id] = msgpack.decode(row.data, type=PeerRoutingPolicy)
         self._onions.load(store)
         self.own_terms.load(store)
 
     # lookups
 
-    def index(self, record: Record) -> None:
+    def index(self, record: ChannelRecord) -> None:
         """Find the channel by its real id and by the alias that we gave the peer."""
         channel = record.channel
         if channel.is_recovered:
@@ -115,7 +117,7 @@ class Announcer:
         if channel.short_channel_id is not None and not channel.type.scid_alias:
             self._by_scid[channel.short_channel_id] = record
 
-    def forget(self, record: Record) -> None:
+    def forget(self, record: ChannelRecord) -> None:
         for short_channel_id in [scid for scid, known in self._by_scid.items() if known is record]:
             del self._by_scid[short_channel_id]
             self._named.pop(short_channel_id, None)
@@ -149,7 +151,7 @@ class Announcer:
         )
         return (first, *(self._outgoing(record, discounts) for record in others))
 
-    def _quoted(self, record: Record, short_channel_id: int) -> bytes:
+    def _quoted(self, record: ChannelRecord, short_channel_id: int) -> bytes:
         """Our channel_update for a failure, under the id that the onion used (BOLT 4)."""
         update = self._updates.get(record.channel.channel_id)
         if update is not None and gossip.update_channel(update) == short_channel_id.to_bytes(8, "big"):
@@ -159,7 +161,9 @@ class Announcer:
             self._named[short_channel_id] = encode(private)
         return self._named[short_channel_id]
 
-    def _outgoing(self, record: Record, discounts: tuple[Fees, ...], update: bytes = b"") -> OutgoingChannel:
+    def _outgoing(
+        self, record: ChannelRecord, discounts: tuple[RoutingFees, ...], update: bytes = b""
+    ) -> OutgoingChannel:
         channel = record.channel
         usable = channel.is_usable
         return replace(
@@ -171,7 +175,7 @@ class Announcer:
             channel_update=update,
         )
 
-    def route_hints(self) -> tuple[tuple[HintHop, ...], ...]:
+    def route_hints(self) -> tuple[tuple[Bolt11RouteHintHop, ...], ...]:
         """How to reach us over unannounced channels, where no announced one does."""
         records = [r for r in self._channels.by_id.values() if r.channel.is_usable]
         if any(record.channel.announcement.remote_signatures is not None for record in records):
@@ -181,12 +185,12 @@ class Announcer:
         hints = [hint for record in records if (hint := self._hint(record)) is not None]
         return tuple((hint,) for hint in hints[:MAX_HINTS])  # bolt11.fields.hints
 
-    def _hint(self, record: Record) -> HintHop | None:
+    def _hint(self, record: ChannelRecord) -> Bolt11RouteHintHop | None:
         channel, terms = record.channel, self._terms.get(record.channel.channel_id)
         short_channel_id = _shown_id(channel)
         if short_channel_id is None or terms is None:
             return None
-        return HintHop(
+        return Bolt11RouteHintHop(
             node_id=record.node_id,
             short_channel_id=short_channel_id,
             fee_base_msat=terms.fee_base_msat,
@@ -194,12 +198,12 @@ class Announcer:
             cltv_expiry_delta=terms.cltv_expiry_delta,
         )
 
-    def way_in(self, record: Record) -> HintHop | None:
+    def inbound_hop(self, record: ChannelRecord) -> Bolt11RouteHintHop | None:
         """The channel as the last hop of a payment to us; None until the peer has sent its policy."""
-        said = self._announced_terms(record)
+        said = self._announced_policy(record)
         if said is None:
             return self._hint(record)
-        return HintHop(
+        return Bolt11RouteHintHop(
             node_id=record.node_id,
             short_channel_id=said.short_channel_id,
             fee_base_msat=said.fee_base_msat,
@@ -207,31 +211,31 @@ class Announcer:
             cltv_expiry_delta=said.cltv_expiry_delta,
         )
 
-    def amounts_in_msat(self, record: Record) -> tuple[int, int]:
+    def amounts_in_msat(self, record: ChannelRecord) -> tuple[int, int]:
         """The smallest and the largest HTLC that the peer forwards to us."""
         ours = record.channel.local
         least_msat, most_msat = max(1, ours.htlc_minimum_msat), ours.max_htlc_value_in_flight_msat
-        said = self._announced_terms(record) or self.peer_terms(record)
+        said = self._announced_policy(record) or self.peer_policy(record)
         if said is None:
             return least_msat, most_msat
         return max(least_msat, said.htlc_minimum_msat), min(most_msat, said.htlc_maximum_msat or most_msat)
 
-    def _announced_terms(self, record: Record) -> gossip.UpdateFields | None:
+    def _announced_policy(self, record: ChannelRecord) -> gossip.ChannelUpdateFields | None:
         known = self._keeper.graph.channels.get(record.channel.short_channel_id or 0)
         raw = None if known is None else known.update(int(record.node_id > self._node_id))
         return None if raw is None else gossip.update_fields(raw)
 
-    def peer_terms(self, record: Record) -> PeerTerms | None:
+    def peer_policy(self, record: ChannelRecord) -> PeerRoutingPolicy | None:
         return self._terms.get(record.channel.channel_id)
 
-    def signed_s(self, record: Record) -> int:
+    def signed_s(self, record: ChannelRecord) -> int:
         """The timestamp of our last channel_update since the start; 0 if there was none."""
         return self._signed_s.get(record.channel.channel_id, 0)
 
-    def learn_terms(self, record: Record, message: ChannelUpdate) -> None:
+    def learn_peer_policy(self, record: ChannelRecord, message: ChannelUpdate) -> None:
         """Store the peer's policy for our unannounced channel, for the route hints of our invoices."""
         channel_id = record.channel.channel_id
-        terms = PeerTerms(
+        terms = PeerRoutingPolicy(
             message.fee_base_msat,
             message.fee_proportional_millionths,
             message.cltv_expiry_delta,
@@ -244,11 +248,11 @@ class Announcer:
         # kept: not every peer says it again after a restart
         if known is None or replace(known, updated_s=terms.updated_s) != terms:
             self._terms[channel_id] = terms  # bolt7.channel_update.own
-            self._journal.write(TERMS.put, *TermsRow(channel_id, msgpack.encode(terms)))
+            self._journal.write(TERMS.put, *PeerPolicyRow(channel_id, msgpack.encode(terms)))
 
     # announcements
 
-    def announced(self, record: Record, effect: fx.Announce) -> None:
+    def announced(self, record: ChannelRecord, effect: fx.AnnounceChannel) -> None:
         """Publish a completed channel_announcement, and our channel_update for it."""
         self.index(record)
         raw = encode(effect.message)
@@ -264,41 +268,43 @@ class Announcer:
 
     def _is_open(self, channel_id: ChannelId) -> bool:
         record = self._channels.by_id.get(channel_id)
-        return record is not None and record.channel.phase is Phase.NORMAL
+        return record is not None and record.channel.phase is ChannelLifecycle.NORMAL
 
-    def ready(self, record: Record, session: Session | None) -> None:
+    def ready(self, record: ChannelRecord, session: Session | None) -> None:
         """Send the peer our policy, so that the channel can be used before or without an announcement."""
         self.index(record)
         if session is not None:
-            self._tell_terms(record, session)
+            self._send_private_update(record, session)
 
     def greet(self, session: Session) -> None:
         """Send a reconnected peer our channel_updates and node_announcement, which it may lack."""
-        records = [r for r in self._channels.of_peer(session.node_id) if r.channel.phase is Phase.NORMAL]
+        records = [
+            r for r in self._channels.of_peer(session.node_id) if r.channel.phase is ChannelLifecycle.NORMAL
+        ]
         for record in records:
-            self._tell_terms(record, session)
+            self._send_private_update(record, session)
             # perhaps signed while the peer was offline: one that does not sync with us would never relay it
             if (raw := self._updates.get(record.channel.channel_id)) is not None:
                 session.post(self._journal, decode_as(OwnChannelUpdate, raw))
         if records and self._node:
             session.post(self._journal, decode_as(NodeAnnouncement, self._node))
 
-    def _tell_terms(self, record: Record, session: Session) -> None:
+    def _send_private_update(self, record: ChannelRecord, session: Session) -> None:
         channel = record.channel
         short_channel_id = _shown_id(channel)
         if short_channel_id is not None and channel.announcement.remote_signatures is None:
             session.post(self._journal, self._sign_update(record, short_channel_id, private=True))
 
-    def set_terms(self, scope: Scope, setting: Setting) -> list[Record]:
+    def set_policy(self, scope: Scope, setting: PolicyOverride) -> list[ChannelRecord]:
         """Set an override, and return the channels whose policy changed. Call `renewed` for each."""
         self.own_terms.set(scope, setting)
-        return self._renew_terms()
+        return self._renew_policies()
 
     def configure(self, config: BackendConfig, session_of: Callable[[NodeId], Session | None]) -> None:
         """Announce changed fees, alias, color and addresses. Channel peers get them before the next flush."""
         self._config, before = config, self._node
         self.own_terms.configure(config.fees)
-        for record in self._renew_terms():
+        for record in self._renew_policies():
             self.renewed(record, session_of(record.node_id))
         self._announce_node()
         if self._node != before:
@@ -306,20 +312,20 @@ class Announcer:
             for session in filter(None, map(session_of, self._channels.by_peer)):
                 session.post(self._journal, announcement)
 
-    def _renew_terms(self) -> list[Record]:
+    def _renew_policies(self) -> list[ChannelRecord]:
         changed = [r for r in dict.fromkeys(self._by_scid.values()) if self.own_terms.renew(r)]
         return [record for record in changed if record.channel.phase not in ENDED]
 
-    def renewed(self, record: Record, session: Session | None) -> None:
+    def renewed(self, record: ChannelRecord, session: Session | None) -> None:
         """Send a channel_update for a channel whose policy has just changed."""
         for short_channel_id in (record.channel.alias, record.channel.short_channel_id or 0):
             self._named.pop(short_channel_id, None)
         if record.channel.channel_id in self._updates:
             self._update(record)
         if session is not None:
-            self._tell_terms(record, session)
+            self._send_private_update(record, session)
 
-    def phase_changed(self, record: Record) -> None:
+    def phase_changed(self, record: ChannelRecord) -> None:
         """Disable a closing channel before the chain shows its close."""
         raw = self._updates.get(record.channel.channel_id)
         if raw is not None and self._away(record, self._runtime.now()) and not raw[111] & gossip.DISABLE:
@@ -328,7 +334,7 @@ class Announcer:
     async def sweep(self) -> None:
         """Disable or enable channels whose peer went offline or came back, and refresh old updates."""
         now_s = self._runtime.now()
-        async for part in in_turns(self._updates, CHANNELS_A_TURN):
+        async for part in in_batches(self._updates, CHANNELS_PER_YIELD):
             self._renew(part, now_s)
         self._renew_node(now_s)
 
@@ -350,7 +356,7 @@ class Announcer:
             ):
                 self._update(record)
 
-    def resume(self, records: Iterable[Record]) -> None:
+    def resume(self, records: Iterable[ChannelRecord]) -> None:
         """After a restart: announce what the stored graph lacks, and what is configured otherwise by now."""
         for record in records:
             self.index(record)
@@ -367,7 +373,7 @@ class Announcer:
         if self._updates:
             self._announce_node()
 
-    def _resume_update(self, record: Record, ours: bytes | None) -> None:
+    def _resume_update(self, record: ChannelRecord, ours: bytes | None) -> None:
         channel = record.channel
         if ours is None:
             self._update(record)
@@ -381,26 +387,26 @@ class Announcer:
         if encode(now)[gossip.SIGNATURE_END :] != ours[gossip.SIGNATURE_END :]:
             self._update(record)
 
-    def _is_disabled(self, record: Record, now_s: float) -> bool:
+    def _is_disabled(self, record: ChannelRecord, now_s: float) -> bool:
         away = self._away(record, now_s)  # it keeps the time, too
         return away or self.own_terms.of(record).disabled
 
-    def _away(self, record: Record, now_s: float) -> bool:
+    def _away(self, record: ChannelRecord, now_s: float) -> bool:
         channel = record.channel
         if channel.is_usable:
             self._offline_since.pop(channel.channel_id, None)
             return False
         since_s = self._offline_since.setdefault(channel.channel_id, now_s)
-        return channel.phase is not Phase.NORMAL or now_s - since_s > DISABLE_AFTER_S
+        return channel.phase is not ChannelLifecycle.NORMAL or now_s - since_s > DISABLE_AFTER_S
 
-    def _update(self, record: Record) -> None:
+    def _update(self, record: ChannelRecord) -> None:
         short_channel_id = record.channel.short_channel_id
         assert short_channel_id is not None
         raw = encode(self._sign_update(record, short_channel_id, private=False))
         self._updates[record.channel.channel_id] = raw
         self._keeper.say(ChannelUpdated(raw))
 
-    def _sign_update(self, record: Record, short_channel_id: int, *, private: bool) -> ChannelUpdate:
+    def _sign_update(self, record: ChannelRecord, short_channel_id: int, *, private: bool) -> ChannelUpdate:
         channel_id = record.channel.channel_id
         known = self._updates.get(channel_id)
         newest = 0 if known is None else gossip.update_timestamp(known)
@@ -413,7 +419,7 @@ class Announcer:
         return replace(unsigned, signature=signature)
 
     def _unsigned(
-        self, record: Record, short_channel_id: int, timestamp: int, *, private: bool = False
+        self, record: ChannelRecord, short_channel_id: int, timestamp: int, *, private: bool = False
     ) -> ChannelUpdate:
         direction = int(self._node_id > record.node_id)
         terms = self.own_terms.of(record)
@@ -442,7 +448,7 @@ class Announcer:
         """The addresses in our node_announcement."""
         return tuple(dict.fromkeys((*self._config.announce_addresses, *self._onions.addresses)))
 
-    def tell_onion(self, address: str, *, announce: bool) -> bool:
+    def set_onion_address(self, address: str, *, announce: bool) -> bool:
         """Add or withdraw an onion address for lntor. Returns whether it is announced. Raises Refused."""
         onions = self._onions
         if not address:
@@ -492,7 +498,7 @@ def _shown_id(channel: Channel) -> int | None:
     return channel.ready.remote_alias or (None if channel.type.scid_alias else channel.short_channel_id)
 
 
-def _inbound_fees(discount: Fees) -> InboundFees | None:
+def _inbound_fees(discount: RoutingFees) -> InboundFees | None:
     """None where there is no discount: older software may stumble over what it does not know."""
     return InboundFees(-discount.base_msat, -discount.ppm) if discount != NO_FEES else None
 

@@ -5,7 +5,7 @@ from collections import deque
 MAX_SAMPLES = 600  # one a second: beyond ten minutes only that much is said
 
 
-class GraphAges:
+class GraphLagTracker:
     """Mutable; remembers when the graph had which sequence number."""
 
     def __init__(self) -> None:

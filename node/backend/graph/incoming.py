@@ -1,15 +1,15 @@
 """Passes incoming gossip to the graph, and decides which peers to sync with."""
 
-from node.backend.channels.channels import Record
+from node.backend.channels.channels import ChannelRecord
 from node.backend.graph.announcer import Announcer
-from node.backend.graph.graph_keeper import GraphKeeper
-from node.backend.graph.sources import Sources
+from node.backend.graph.graph_service import GraphService
+from node.backend.graph.sync_peers import GossipSyncPeers
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session
 from node.backend.link.shared_limits import SharedLimits
 from node.gossip.validation import is_signed_by
 from node.link import frames
-from node.link.messages import StartSync
+from node.link.messages import StartGossipSync
 from node.runtime.runtime import Runtime
 from node.wire.bolt7 import ChannelUpdate
 from node.wire.features import Feature
@@ -22,12 +22,12 @@ class IncomingGossip:
     """Implements `handlers.GossipHandler`."""
 
     def __init__(
-        self, runtime: Runtime, keeper: GraphKeeper, announcer: Announcer, limits: SharedLimits
+        self, runtime: Runtime, keeper: GraphService, announcer: Announcer, limits: SharedLimits
     ) -> None:
         self._keeper = keeper
         self._announcer = announcer
         self._limits = limits
-        self._sources = Sources(runtime)
+        self._sources = GossipSyncPeers(runtime)
 
     def offered(self, link: FrontendLink, number: int, raw: bytes) -> None:
         self._keeper.offered(link, number, raw)
@@ -43,9 +43,9 @@ class IncomingGossip:
     def link_down(self, link: FrontendLink) -> None:
         self._keeper.link_down(link)
 
-    def private_update(self, record: Record, message: ChannelUpdate, raw: bytes) -> None:
+    def private_update(self, record: ChannelRecord, message: ChannelUpdate, raw: bytes) -> None:
         if is_signed_by(raw, record.node_id):  # bolt7.channel_update.signature
-            self._announcer.learn_terms(record, message)
+            self._announcer.learn_peer_policy(record, message)
 
     def peer_ready(self, session: Session, *, has_channels: bool) -> bool:
         """A few peers are asked for everything; a small graph asks every new peer, so that it grows."""
@@ -64,4 +64,4 @@ class IncomingGossip:
     def sweep(self) -> None:
         """Start a sync with another peer, if one is due."""
         if session := self._sources.another():
-            session.link.write(frames.control(StartSync(session.number)))
+            session.link.write(frames.control(StartGossipSync(session.number)))

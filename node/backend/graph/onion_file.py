@@ -14,7 +14,7 @@ MAX_SIZE = 200  # bytes: an address has 67
 log = logs.get("onion")
 
 
-class OnionFile:
+class OnionAddressFile:
     def __init__(self, runtime: Runtime, path: Path) -> None:
         self._runtime = runtime
         self._path = path

@@ -1,18 +1,20 @@
 """Looks up the funding outputs of announced channels, or assumes them valid if so configured."""
 
-from node.backend.chain.channels_on_chain import ChannelsOnChain
-from node.gossip.graph import ChannelRemoved, Delta, Graph
-from node.gossip.raw import ChannelFields, block_height
-from node.gossip.validation import FundingOutput, assumed_funding
+from node.backend.chain.channels_on_chain import ChainService
+from node.gossip.graph import ChannelRemoved, Delta, NetworkGraph
+from node.gossip.raw import ChannelAnnouncementFields, block_height
+from node.gossip.validation import AnnouncedOutput, assumed_funding
 from node.wire.ids import NodeId
 
 KEPT_BLOCKS = 288  # the newest ones, which every bitcoind has, pruned or not
 
 
-class PublicOutputs:
+class PublicFundingSource:
     """Implements `graph_service.FundingOutputSource` and `graph_service.GraphListener`."""
 
-    def __init__(self, graph: Graph, node_id: NodeId, chain: ChannelsOnChain, *, assumes_valid: bool) -> None:
+    def __init__(
+        self, graph: NetworkGraph, node_id: NodeId, chain: ChainService, *, assumes_valid: bool
+    ) -> None:
         self._chain = chain
         self._graph = graph
         self._node_id = node_id
@@ -22,12 +24,12 @@ class PublicOutputs:
     def height(self) -> int:
         return self._chain.height
 
-    async def funding_output(self, channel: ChannelFields) -> FundingOutput | None:
+    async def funding_output(self, channel: ChannelAnnouncementFields) -> AnnouncedOutput | None:
         if self._assumes(channel):
             return assumed_funding(channel, len(self._graph.channels))
         return await self._chain.funding_output(channel.short_channel_id)
 
-    def watch_public(self, channel: ChannelFields) -> None:
+    def watch_public(self, channel: ChannelAnnouncementFields) -> None:
         if not self._assumes(channel):
             self._chain.watch_public(channel.short_channel_id)
 
@@ -38,7 +40,7 @@ class PublicOutputs:
     def loaded(self) -> None:
         """Each stored channel has been handed to `watch_public`."""
 
-    def _assumes(self, channel: ChannelFields) -> bool:
+    def _assumes(self, channel: ChannelAnnouncementFields) -> bool:
         """Whether the chain is not asked about this channel. It always is about our own.
 
         security: new channels are looked up too. Assumed channels are limited in number, so fake ones could

@@ -7,27 +7,27 @@ from node.link.messages import (
     PROTOCOL_MAX,
     PROTOCOL_MIN,
     PROXIES,
-    Dialling,
+    DialPolicy,
     Hello,
-    Limits,
+    SessionSettings,
     Welcome,
 )
-from node.runtime.tls.certificates import Member
+from node.runtime.tls.certificates import MemberIdentity
 from node.wire.ids import NodeId
 
 HELLO_TIMEOUT_S = 10.0
 MAX_FRONTENDS = 64  # far above any deployment; bounds what a leaked socket could make us hold
 
 
-class Identity(Protocol):
+class BackendIdentity(Protocol):
     """What a Welcome says of the node."""
 
     epoch: int
     node_id: NodeId
     chain_hash: bytes
     features: bytes
-    limits: Limits
-    dialling: Dialling
+    limits: SessionSettings
+    dialling: DialPolicy
 
     @property
     def graph_sequence(self) -> int: ...
@@ -36,7 +36,7 @@ class Identity(Protocol):
         ...
 
 
-class Caller(Protocol):
+class NewLink(Protocol):
     """A connection to the link port."""
 
     frontend_id: str
@@ -44,13 +44,13 @@ class Caller(Protocol):
     def close(self) -> None: ...
 
 
-class Callers:
+class LinksAwaitingHello:
     """Mutable; those that have not said hello yet, oldest first."""
 
     def __init__(self) -> None:
-        self._until_s: dict[Caller, float] = {}
+        self._until_s: dict[NewLink, float] = {}
 
-    def add(self, caller: Caller, now_s: float) -> None:
+    def add(self, caller: NewLink, now_s: float) -> None:
         """Add a connection, and close the oldest if there are too many."""
         self._until_s[caller] = now_s + HELLO_TIMEOUT_S
         if len(self._until_s) > MAX_FRONTENDS:
@@ -76,7 +76,7 @@ def protocol_of(hello: Hello) -> int:
     return min(hello.protocol_max, PROTOCOL_MAX)
 
 
-def objection(hello: Hello, identity: Identity, member: Member | None) -> str | None:
+def rejection_reason(hello: Hello, identity: BackendIdentity, member: MemberIdentity | None) -> str | None:
     """Why this frontend is rejected, or None. `member` is the holder of its certificate."""
     name = name_of(hello)
     if protocol_of(hello) < max(hello.protocol_min, PROTOCOL_MIN):
@@ -94,7 +94,7 @@ def objection(hello: Hello, identity: Identity, member: Member | None) -> str | 
     return None
 
 
-def welcome(identity: Identity, protocol: int, *, frontend_handshakes: bool) -> Welcome:
+def welcome(identity: BackendIdentity, protocol: int, *, frontend_handshakes: bool) -> Welcome:
     return Welcome(
         protocol=protocol,
         epoch=identity.epoch,

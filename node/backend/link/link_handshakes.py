@@ -8,13 +8,13 @@ from node.crypto.keys import is_valid_point
 from node.errors import MalformedMessage
 from node.link import frames
 from node.link.messages import (
-    Act,
-    Established,
+    HandshakeAct,
+    HandshakeEstablished,
     HandshakeRefused,
 )
-from node.peer.handshake import HandshakeFailed, Initiator
+from node.peer.handshake import HandshakeFailed, HandshakeInitiator
 from node.runtime import logs
-from node.runtime.handshakes import Handshakes
+from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 
@@ -26,7 +26,7 @@ class HandshakeLink(Protocol):
 
     frontend_id: str
     sessions: dict[int, Session]
-    dials: dict[int, Initiator]
+    dials: dict[int, HandshakeInitiator]
 
     def new_session(self, number: int, address: str) -> Session: ...
     def write(self, frame: bytes) -> None: ...
@@ -39,7 +39,7 @@ class LinkHandshakes:
         runtime: Runtime,
         link: HandshakeLink,
         established: Callable[[Session], None],
-        handshakes: Handshakes,
+        handshakes: HandshakeWorker,
     ) -> None:
         self._runtime = runtime
         self._link = link
@@ -98,12 +98,14 @@ class LinkHandshakes:
             return
         if result is None:
             session.handshake = handshake
-            self._link.write(frames.control(Act(session.number, reply)))
+            self._link.write(frames.control(HandshakeAct(session.number, reply)))
             return
         session.node_id = NodeId(result.remote_static)
         session.state = SessionState.INIT
         keys = (result.send_key, result.receive_key, result.chaining_key)
-        self._link.write(frames.control(Established(session.number, session.node_id, *keys, act=reply)))
+        self._link.write(
+            frames.control(HandshakeEstablished(session.number, session.node_id, *keys, act=reply))
+        )
         self._established(session)
 
     def _refuse(self, session: Session, cause: str) -> None:

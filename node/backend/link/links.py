@@ -5,47 +5,47 @@ from collections.abc import Callable
 from functools import partial
 from typing import assert_never, cast
 
-from node.backend.link.greeting import Identity, name_of, objection, protocol_of, welcome
+from node.backend.link.greeting import BackendIdentity, name_of, protocol_of, rejection_reason, welcome
 from node.backend.link.handler import LinkHandler
 from node.backend.link.link_handshakes import LinkHandshakes
+from node.backend.link.scheduler import MessageScheduler, Work
 from node.backend.link.session import Session, SessionState
-from node.backend.link.turns import Turns, Work
 from node.errors import MalformedMessage
 from node.link import frames
-from node.link.beats import stalled_s
+from node.link.heartbeats import stalled_s
 from node.link.messages import (
     KNOWS,
     MAX_FRONTEND_ID,
     PRESENTING,
     REDIALS,
-    Acks,
-    Act,
-    Adopted,
-    Beat,
+    BackendStopping,
     CloseSession,
     DialFailed,
-    Dialling,
-    GraphWanted,
-    HandshakeDone,
+    DialPolicy,
+    DialPolicyChanged,
+    FrontendStatus,
+    GraphRequest,
+    HandshakeAct,
     HandshakeStarted,
+    Heartbeat,
     HeldSession,
+    HeldSessions,
     Hello,
-    Known,
-    Leaving,
-    NewDialling,
-    Present,
-    Rejected,
+    LinkRejected,
+    LocalHandshakeDone,
+    PeerHasChannels,
+    SessionAcks,
     SessionEnded,
     SessionReady,
-    Status,
+    SessionsAdopted,
     ToBackend,
 )
-from node.peer.handshake import Initiator
+from node.peer.handshake import HandshakeInitiator
 from node.runtime import logs
-from node.runtime.handshakes import Handshakes
+from node.runtime.handshakes import HandshakeWorker
 from node.runtime.processes import process_of, when_ended
 from node.runtime.runtime import Runtime
-from node.runtime.tls.certificates import Member
+from node.runtime.tls.certificates import MemberIdentity
 from node.runtime.tls.mutual import peer_of
 from node.wire.ids import NodeId
 
@@ -63,8 +63,8 @@ class FrontendLink(asyncio.Protocol):
         self,
         runtime: Runtime,
         handler: LinkHandler["FrontendLink"],
-        identity: Identity,
-        handshakes: Handshakes,
+        identity: BackendIdentity,
+        handshakes: HandshakeWorker,
     ) -> None:
         self._runtime = runtime
         self._handler = handler
@@ -75,27 +75,27 @@ class FrontendLink(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._out: list[bytes] = []  # frames that go with the next write
         self._out_bytes = 0
-        self._turns = Turns(self._deal)
+        self._turns = MessageScheduler(self._deal)
         self._acks: dict[int, int] = {}
         self._durable_acks: dict[int, int] = {}
-        self._member: Member | None = None
+        self._member: MemberIdentity | None = None
         self.frontend_id = ""
         self.capabilities: tuple[str, ...] = ()
         self.version = ""
         self.address = ""  # on which it takes peers
         self.protocol = 0
         self.sessions: dict[int, Session] = {}
-        self.dials: dict[int, Initiator] = {}
+        self.dials: dict[int, HandshakeInitiator] = {}
         self.drained = False  # asked to
         self.heard_s = runtime.monotonic()
         self.delay_s = 0.0
-        self.status: Status | None = None
+        self.status: FrontendStatus | None = None
         self.writable = True
         self.silent = False  # how it ended: the frontend fell silent
         self.process = 0
         self._has_died = False
         self._watch_ends: Callable[[], None] | None = None
-        self._deaf = False
+        self._ignores_input = False
         self._beat = 0
         self._beat_sent_s = self.heard_s
 
@@ -109,14 +109,14 @@ class FrontendLink(asyncio.Protocol):
         self._watch_ends = when_ended(transport, self.died)
 
     def data_received(self, data: bytes) -> None:
-        if self._deaf:
+        if self._ignores_input:
             return
         self.heard_s = self._runtime.monotonic()
         self._deal(partial(self._frames, data))
 
     def _frames(self, data: bytes) -> None:
         for kind, body in self._reader.receive(data):
-            if not self._deaf:
+            if not self._ignores_input:
                 self._frame(kind, body)
 
     def _deal(self, work: Work) -> None:
@@ -142,7 +142,7 @@ class FrontendLink(asyncio.Protocol):
 
     def let_go(self) -> None:
         """End this link's sessions, or leave them with the frontend if it can hold them."""
-        self._deaf = True
+        self._ignores_input = True
         for session in list(self.sessions.values()):
             if self.protocol >= PRESENTING and session.state is SessionState.READY and not self._has_died:
                 self.freeze(session)
@@ -200,15 +200,15 @@ class FrontendLink(asyncio.Protocol):
         self.write(frames.control(CloseSession(session.number, cause, message)))
         self.ended(session, cause)
 
-    def dial_by(self, dialling: Dialling) -> None:
+    def dial_by(self, dialling: DialPolicy) -> None:
         """A frontend of an older release keeps the former until it links again."""
         if REDIALS in self.capabilities:
-            self.write(frames.control(NewDialling(dialling)))
+            self.write(frames.control(DialPolicyChanged(dialling)))
 
     def know(self, session: Session) -> None:
         self._turns.know(session.number)
         if KNOWS in self.capabilities:
-            self.write(frames.control(Known(session.number)))
+            self.write(frames.control(PeerHasChannels(session.number)))
 
     def seal_acks(self) -> None:
         """A transaction is closed: what was taken over so far may be acknowledged once it is durable."""
@@ -218,7 +218,7 @@ class FrontendLink(asyncio.Protocol):
     def flush_acks(self) -> None:
         """The sealed transaction is durable."""
         acks, self._durable_acks = self._durable_acks, {}
-        self.write(frames.control(Acks(tuple(acks.items()))) if acks else b"")
+        self.write(frames.control(SessionAcks(tuple(acks.items()))) if acks else b"")
 
     def beat(self) -> None:
         """Send a heartbeat, and close the link if the frontend's have stopped."""
@@ -233,7 +233,7 @@ class FrontendLink(asyncio.Protocol):
             return
         self._beat += 1
         self._beat_sent_s = now_s
-        self.write(frames.control(Beat(self._beat)))
+        self.write(frames.control(Heartbeat(self._beat)))
         patience_s = 2 * (limits.handshake_timeout_s + limits.init_timeout_s)
         for session in [s for s in self.sessions.values() if s.state is not SessionState.READY]:
             if now_s - session.since_s > patience_s:
@@ -242,7 +242,7 @@ class FrontendLink(asyncio.Protocol):
     def leave(self, *, returns: bool) -> None:
         """Say that the backend stops, and whether sessions are worth holding."""
         if self.protocol >= PRESENTING:
-            self.write(frames.control(Leaving(returns)))
+            self.write(frames.control(BackendStopping(returns)))
 
     def close(self) -> None:
         self.write(b"")  # what was gathered
@@ -276,7 +276,7 @@ class FrontendLink(asyncio.Protocol):
             self._acks[number] = sequence
             self._handler.message(session, raw)
 
-    def _status(self, status: Status) -> None:
+    def _status(self, status: FrontendStatus) -> None:
         self.status = status
         for each in status.traffic:
             if session := self.sessions.get(each.session):
@@ -289,17 +289,17 @@ class FrontendLink(asyncio.Protocol):
         if not self.frontend_id or isinstance(message, Hello):
             raise MalformedMessage("a frontend says hello first, and once")
         match message:
-            case Beat(number, echo):
+            case Heartbeat(number, echo):
                 self._beat_heard(number, echo)
-            case Status():
+            case FrontendStatus():
                 self._status(message)
-            case Acks(acks):
+            case SessionAcks(acks):
                 self._acked(acks)
             case HandshakeStarted(number, address, act):
                 self._handshaking.started(number, address, act)
-            case Act(number, act, dial):
+            case HandshakeAct(number, act, dial):
                 self._handshaking.act(number, act, dial)
-            case HandshakeDone(number, address, node_id):
+            case LocalHandshakeDone(number, address, node_id):
                 self._handshaking.done(number, address, NodeId(node_id))
             case DialFailed(dial, cause):
                 self.dials.pop(dial, None)
@@ -312,9 +312,9 @@ class FrontendLink(asyncio.Protocol):
             case SessionEnded(number, cause):
                 if ended := self.sessions.get(number):
                     self._turns.take(number, partial(self.ended, ended, cause[:MAX_ADDRESS]))
-            case GraphWanted(after):
+            case GraphRequest(after):
                 self._handler.graph_wanted(self, after)
-            case Present():
+            case HeldSessions():
                 self._present(message)
             case _:
                 assert_never(message)
@@ -322,7 +322,7 @@ class FrontendLink(asyncio.Protocol):
     def _hello(self, hello: Hello) -> None:
         """Negotiate the protocol version, and welcome or reject the frontend."""
         name, protocol = name_of(hello), protocol_of(hello)
-        if reason := objection(hello, self._identity, self._member):
+        if reason := rejection_reason(hello, self._identity, self._member):
             self._reject(reason)
         elif not self._identity.may_speak():
             self._reject("this backend does not lead at the moment")
@@ -341,23 +341,23 @@ class FrontendLink(asyncio.Protocol):
 
     def _reject(self, reason: str) -> None:
         log.warning("frontend_rejected", member=self._member and self._member.name, reason=reason)
-        self._deaf = True  # also for what came with its hello
+        self._ignores_input = True  # also for what came with its hello
         if self._transport is not None:  # fenced or not: this carries nothing to a peer
-            self._transport.write(frames.control(Rejected(reason)))
+            self._transport.write(frames.control(LinkRejected(reason)))
         self.close()
 
     def _beat_heard(self, number: int, echo: int) -> None:
         if echo and echo == self._beat:
             self.delay_s = self._runtime.monotonic() - self._beat_sent_s
         if number:
-            self.write(frames.control(Beat(0, echo=number)))
+            self.write(frames.control(Heartbeat(0, echo=number)))
 
     def _acked(self, acks: tuple[tuple[int, int], ...]) -> None:
         for number, sequence in acks:
             if session := self.sessions.get(number):
                 session.send_window.acked(sequence)
 
-    def _present(self, message: Present) -> None:
+    def _present(self, message: HeldSessions) -> None:
         """Adopt or close each session; what is said to an adopted one comes after that, on the same stream."""
         if self.protocol < PRESENTING:
             raise MalformedMessage("sessions are not presented in this protocol")
@@ -373,7 +373,7 @@ class FrontendLink(asyncio.Protocol):
             self.sessions[held.number] = session
             adopted.append((held.number, session.receive_window.sequence))
         if adopted:
-            self.write(frames.control(Adopted(tuple(adopted))))
+            self.write(frames.control(SessionsAdopted(tuple(adopted))))
         if message.last:
             self._handler.presented(self)
 

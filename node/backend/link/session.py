@@ -7,8 +7,8 @@ from typing import Protocol
 from node.backend.store.journal import Journal
 from node.link import frames
 from node.link.flow import ReceiveWindow, SendWindow
-from node.link.messages import Traffic
-from node.peer.handshake import Initiator, Responder
+from node.link.messages import SessionTraffic
+from node.peer.handshake import HandshakeInitiator, HandshakeResponder
 from node.peer.transport import MAX_MESSAGE_SIZE
 from node.wire.codec import Message, Unknown, encode
 from node.wire.features import Features
@@ -22,7 +22,7 @@ class SessionState(Enum):
     ENDED = "ended"
 
 
-class Carrier(Protocol):
+class SessionLink(Protocol):
     """The link that a session came through."""
 
     frontend_id: str
@@ -47,7 +47,7 @@ class Carrier(Protocol):
     def freeze(self, session: "Session") -> None: ...
 
 
-class Ledger(Protocol):
+class SessionProgressListener(Protocol):
     """Is notified when a session's message counts change."""
 
     def moved(self, session: "Session") -> None: ...
@@ -72,26 +72,28 @@ class Session:
         "outgoing",
         "receive_window",
         "send_window",
-        "senseless",
         "since_s",
         "state",
         "traffic",
+        "unknown_channel_messages",
     )
 
-    def __init__(self, link: Carrier, number: int, address: str, since_s: float, window_bytes: int) -> None:
+    def __init__(
+        self, link: SessionLink, number: int, address: str, since_s: float, window_bytes: int
+    ) -> None:
         self.link = link
         self.number = number
         self.address = address
         self.since_s = since_s
         self.state = SessionState.HANDSHAKE
-        self.handshake: Responder | Initiator | None = None
+        self.handshake: HandshakeResponder | HandshakeInitiator | None = None
         self.node_id = NodeId(b"")
         self.incoming = True
         self.features = Features()
-        self.ledger: Ledger | None = None
+        self.ledger: SessionProgressListener | None = None
         self.decided = 0
-        self.senseless = 0  # messages about channels that we do not have
-        self.traffic: Traffic | None = None  # as its frontend last reported it
+        self.unknown_channel_messages = 0  # messages about channels that we do not have
+        self.traffic: SessionTraffic | None = None  # as its frontend last reported it
         self.send_window = SendWindow(window_bytes)
         self.receive_window = ReceiveWindow()
 

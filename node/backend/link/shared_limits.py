@@ -12,16 +12,16 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from node.link import frames
-from node.link.messages import ONIONS, Shares, Status
+from node.link.messages import ONIONS, FrontendStatus, LimitShares
 from node.runtime.config.limits import LimitsConfig
 
 CAPABILITY = "shares"
 MIN_RATE = 1.0  # a second: nobody is shut out for ever
 
 
-class Link(Protocol):
+class LimitedLink(Protocol):
     capabilities: tuple[str, ...]
-    status: Status | None
+    status: FrontendStatus | None
 
     @property
     def sessions(self) -> Sized: ...
@@ -29,12 +29,12 @@ class Link(Protocol):
     def write(self, frame: bytes) -> None: ...
 
 
-class _Share:
+class _FrontendShare:
     """One frontend's; `ceilings` is what it may believe to have."""
 
     __slots__ = ("ceilings", "granted", "link", "number")
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: LimitedLink) -> None:
         self.link = link
         self.number = 0
         self.granted = [0, 0]
@@ -54,12 +54,12 @@ class _Share:
 
 
 class SharedLimits:
-    def __init__(self, config: LimitsConfig, links: Mapping[str, Link]) -> None:
+    def __init__(self, config: LimitsConfig, links: Mapping[str, LimitedLink]) -> None:
         self._counts = (config.handshakes, config.connections)
         self._connections_per_s = float(config.connections_per_s)
         self._gossip_bytes_per_s = float(config.gossip_bytes_per_s)
         self._config = config
-        self._uniform = Shares(
+        self._uniform = LimitShares(
             0,
             0,
             0,
@@ -72,7 +72,7 @@ class SharedLimits:
             config.gossip_burst_per_peer,
         )
         self._links = links
-        self._shares: dict[str, _Share] = {}
+        self._shares: dict[str, _FrontendShare] = {}
 
     def beat(self) -> None:
         """Tell every frontend its shares."""
@@ -116,12 +116,12 @@ class SharedLimits:
                 )
             share.link.write(frames.control(told))
 
-    def _share(self, name: str, link: Link) -> _Share:
+    def _share(self, name: str, link: LimitedLink) -> _FrontendShare:
         known = self._shares.get(name)
-        return known if known is not None and known.link is link else _Share(link)
+        return known if known is not None and known.link is link else _FrontendShare(link)
 
 
-def _divide(limit: int, which: int, shares: list[_Share]) -> None:
+def _divide(limit: int, which: int, shares: list[_FrontendShare]) -> None:
     """Grant each its part of a limit on how many there are at a time."""
     used = [share.used(which, limit // len(shares)) for share in shares]
     held = [max(share.ceilings[which], use) for share, use in zip(shares, used, strict=True)]

@@ -8,32 +8,32 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from node.backend.chain.channels_on_chain import ChannelsOnChain
-from node.backend.channels.channels import Record
-from node.backend.channels.openings import Choices
+from node.backend.chain.channels_on_chain import ChainService
+from node.backend.channels.channels import ChannelRecord
+from node.backend.channels.openings import ChannelOverrides
 from node.backend.graph.announcer import Announcer
 from node.backend.link.session import Session
 from node.backend.lsp.held import MAX_HELD, amount_msat, is_near_expiry
-from node.backend.lsp.orders import Orders
-from node.backend.lsp.supply import NOT_PUBLISHED, Contended, Supply
-from node.backend.payments.intercepting import Held
+from node.backend.lsp.order_channels import NOT_PUBLISHED, OrderChannelOpener, UtxosContended
+from node.backend.lsp.orders import LspOrderBook
+from node.backend.payments.interceptor import HeldForward
 from node.backend.peers.switchboard import Switchboard
-from node.backend.relay.htlcs import Htlcs
-from node.backend.wait_table import Wait
-from node.channel.model import SAT, Channel, Fulfilled, Phase
+from node.backend.relay.htlcs import HtlcSwitch
+from node.backend.wait_table import WaitKind
+from node.channel.model import SAT, Channel, ChannelLifecycle, FulfillResolution
 from node.errors import Refused
 from node.payment import relay
 from node.payment.htlc import HtlcKey
 from node.payment.lsps import lsps2
-from node.payment.lsps.order import Jit, Order, State
-from node.payment.terms import NO_FEES, Setting
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderTerms
+from node.payment.routing_policy import NO_FEES, PolicyOverride
 from node.runtime import logs
 from node.runtime.config.lsp import LspConfig
 from node.runtime.runtime import Runtime
-from node.wire.bolt4 import ExpiryTooSoon, Failure, TemporaryChannelFailure, UnknownNextPeer
+from node.wire.bolt4 import ExpiryTooSoon, FailureMessage, TemporaryChannelFailure, UnknownNextPeer
 from node.wire.ids import ChannelId
 
-PARTS_S = Wait.JIT_PAYMENT.deadline.s
+PARTS_S = WaitKind.JIT_PAYMENT.deadline.s
 MAX_PARTS = 30  # that wait for one order
 ANY_MSAT = 1 << 63
 UNAVAILABLE = TemporaryChannelFailure(b"")
@@ -41,9 +41,9 @@ UNAVAILABLE = TemporaryChannelFailure(b"")
 log = logs.get("lsp")
 
 
-class Part(NamedTuple):
-    held: Held
-    forward: relay.Forward  # but for its channel
+class JitPart(NamedTuple):
+    held: HeldForward
+    forward: relay.ForwardDecision  # but for its channel
     until_s: float
 
 
@@ -52,11 +52,11 @@ class JitChannels:
         self,
         runtime: Runtime,
         switchboard: Switchboard,
-        htlcs: Htlcs,
+        htlcs: HtlcSwitch,
         announcer: Announcer,
-        orders: Orders,
-        supply: Supply,
-        chain: ChannelsOnChain,
+        orders: LspOrderBook,
+        supply: OrderChannelOpener,
+        chain: ChainService,
         config: LspConfig,
     ) -> None:
         self._runtime = runtime
@@ -67,14 +67,14 @@ class JitChannels:
         self._supply = supply
         self._chain = chain
         self.config = config
-        self._parts: dict[int, dict[HtlcKey, Part]] = {}  # by order
-        self._opening: dict[int, Order] = {}
+        self._parts: dict[int, dict[HtlcKey, JitPart]] = {}  # by order
+        self._opening: dict[int, ChannelOrder] = {}
 
     def __len__(self) -> int:
         return sum(map(len, self._parts.values()))
 
     @property
-    def held(self) -> list[Held]:
+    def held(self) -> list[HeldForward]:
         return [part.held for parts in self._parts.values() for part in parts.values()]
 
     # parts
@@ -82,48 +82,56 @@ class JitChannels:
     def is_reserved(self, channel: Channel) -> bool:
         """Whether it was opened for an order whose fee is not paid."""
         order = self._orders.get(channel.alias)
-        if order is None or not isinstance(order.terms, Jit) or order.state is State.PAID:
+        if (
+            order is None
+            or not isinstance(order.terms, JitOrderTerms)
+            or order.state is ChannelOrderState.PAID
+        ):
             return False
-        return self._current(order).state is not State.PAID
+        return self._current(order).state is not ChannelOrderState.PAID
 
-    def is_part(self, held: Held) -> bool:
+    def is_part(self, held: HeldForward) -> bool:
         """Of a forward that another channel of the client could carry: whether it pays for an order.
 
         The client's ordinary invoices may name the same SCID. Their route hints have a fee, and an order's has none.
         A payer may overpay that, so a payment that is known to be the order's is told by its hash.
         """
         order = self._orders.unpaid.get(held.opened.payload.short_channel_id or 0)
-        if order is None or not isinstance(order.terms, Jit):
+        if order is None or not isinstance(order.terms, JitOrderTerms):
             return False
         waiting = (part.held.htlc.payment_hash for part in self._parts.get(order.alias, {}).values())
         is_known = held.htlc.payment_hash in (order.opening_hash, *waiting)
         return is_known or amount_msat(held) in (held.htlc.amount_msat, order.terms.payment_msat)
 
-    def take(self, held: Held) -> bool:
+    def take(self, held: HeldForward) -> bool:
         """Whether a forward is for an order, and taken care of."""
         order = self._orders.get(held.opened.payload.short_channel_id or 0)
-        if order is None or not isinstance(order.terms, Jit) or order.state in {State.PAID, State.FAILED}:
+        if (
+            order is None
+            or not isinstance(order.terms, JitOrderTerms)
+            or order.state in {ChannelOrderState.PAID, ChannelOrderState.FAILED}
+        ):
             return False
         order = self._current(order)
-        if order.state is State.PAID:  # a moment ago: its channel is an ordinary one now
+        if order.state is ChannelOrderState.PAID:  # a moment ago: its channel is an ordinary one now
             self._htlcs.htlc_ready(held.record, held.effect, held.opened)
         elif held.htlc.key not in self._parts.get(order.alias, ()):
             part = self._part(order, held)
-            if isinstance(part, Part):
+            if isinstance(part, JitPart):
                 self._parts.setdefault(order.alias, {})[held.htlc.key] = part
                 self._advance(order)
             else:
                 self._htlcs.refuse(held.htlc, held.opened, part)
         return True
 
-    def _part(self, order: Order, held: Held) -> Part | Failure:
+    def _part(self, order: ChannelOrder, held: HeldForward) -> JitPart | FailureMessage:
         terms, height, waiting = _terms(order), self._htlcs.late_height, self._parts.get(order.alias, {})
         if self._runtime.now() >= order.expires_s or len(waiting) >= MAX_PARTS:  # blip52.parts.expired
             return UnknownNextPeer()
         decision = relay.decide(held.htlc, held.opened, height, lambda *_: (_as_promised(terms),))
-        if isinstance(decision, relay.Fail):
+        if isinstance(decision, relay.FailDecision):
             return decision.failure
-        assert isinstance(decision, relay.Forward), "its onion names a next channel"
+        assert isinstance(decision, relay.ForwardDecision), "its onion names a next channel"
         if is_near_expiry(held, height):
             return ExpiryTooSoon(b"")
         others = [each for each in waiting.values() if each.held.htlc.payment_hash == held.htlc.payment_hash]
@@ -135,9 +143,9 @@ class JitChannels:
         # `stress.limit_htlcs` would otherwise refuse it only once its channel has been paid for
         if len(self) >= MAX_HELD or not self._chain.can_claim(held.htlc.key):
             return UNAVAILABLE
-        return Part(held, decision, others[0].until_s if others else self._runtime.monotonic() + PARTS_S)
+        return JitPart(held, decision, others[0].until_s if others else self._runtime.monotonic() + PARTS_S)
 
-    def usable(self, record: Record) -> None:
+    def usable(self, record: ChannelRecord) -> None:
         if record.channel.alias in self._parts and (order := self._orders.get(record.channel.alias)):
             self._advance(order)
 
@@ -150,16 +158,18 @@ class JitChannels:
         for order in self.count_fees():
             self._expire(order)
 
-    def count_fees(self) -> list[Order]:
+    def count_fees(self) -> list[ChannelOrder]:
         """Brings the orders that were unpaid up to date."""
         return [
-            self._current(each) for each in list(self._orders.unpaid.values()) if isinstance(each.terms, Jit)
+            self._current(each)
+            for each in list(self._orders.unpaid.values())
+            if isinstance(each.terms, JitOrderTerms)
         ]
 
-    def _advance(self, order: Order) -> None:
+    def _advance(self, order: ChannelOrder) -> None:
         order = self._current(order)
         self._refuse_late(order)
-        if order.state is State.PAID:
+        if order.state is ChannelOrderState.PAID:
             for part in self._parts.pop(order.alias, {}).values():
                 self._htlcs.htlc_ready(part.held.record, part.held.effect, part.held.opened)
             return
@@ -168,7 +178,7 @@ class JitChannels:
             return
         if record is not None and record.channel.is_usable and order.is_published:
             self._forward(order, record.channel, parts)
-        elif order.state is State.WAITING and self._has_room(order):
+        elif order.state is ChannelOrderState.WAITING and self._has_room(order):
             session = self._switchboard.session_of(order.node_id)
             if session is not None:
                 if order.opening_hash != (payment_hash := parts[0].held.htlc.payment_hash):
@@ -176,16 +186,18 @@ class JitChannels:
                 self._opening[order.alias] = order
                 self._runtime.spawn(self._open(order, session, parts), "jit channel")
 
-    def _refuse_late(self, order: Order) -> None:
+    def _refuse_late(self, order: ChannelOrder) -> None:
         parts = list(self._parts.get(order.alias, {}).values())
         has_begun = order.channel_id is not None or order.alias in self._opening
-        if order.state is State.FAILED or (self._runtime.now() >= order.expires_s and not has_begun):
+        if order.state is ChannelOrderState.FAILED or (
+            self._runtime.now() >= order.expires_s and not has_begun
+        ):
             self._refuse(order.alias, parts, UnknownNextPeer())
         else:
             # blip52.parts.timeout
             self._refuse(order.alias, [part for part in parts if not self._can_wait(part)], UNAVAILABLE)
 
-    def _can_wait(self, part: Part) -> bool:
+    def _can_wait(self, part: JitPart) -> bool:
         held = part.held
         return (
             self._runtime.monotonic() < part.until_s
@@ -196,14 +208,14 @@ class JitChannels:
             and self._chain.htlc_refusal(held.htlc.key.channel_id) is None
         )
 
-    def _payment(self, order: Order, channel: Channel | None) -> list[Part]:
+    def _payment(self, order: ChannelOrder, channel: Channel | None) -> list[JitPart]:
         """The parts of the first payment that is complete. One payment at a time, or each would pay the fee."""
         # it has claimed parts, and not those with the fee
         if channel is not None and channel.totals.sent_msat:
             return []
         size_msat = _terms(order).payment_msat
         offered = [] if channel is None else list(channel.offered.values())
-        by_hash: dict[bytes, list[Part]] = {}
+        by_hash: dict[bytes, list[JitPart]] = {}
         for part in self._parts.get(order.alias, {}).values():
             by_hash.setdefault(part.held.htlc.payment_hash, []).append(part)
         for payment_hash, parts in by_hash.items():
@@ -215,7 +227,7 @@ class JitChannels:
                 return parts
         return []
 
-    def _forward(self, order: Order, channel: Channel, parts: list[Part]) -> None:
+    def _forward(self, order: ChannelOrder, channel: Channel, parts: list[JitPart]) -> None:
         shares = _shares(order, channel, parts)
         if shares is None or self._is_underpriced(order, channel, parts):
             self._refuse(order.alias, parts, UnknownNextPeer())
@@ -226,13 +238,13 @@ class JitChannels:
             forward = replace(part.forward, channel_id=channel.channel_id, amount_msat=less_msat)
             self._htlcs.forwards.begin(part.held.htlc, forward, share_msat)  # blip52.forward.extra_fee
 
-    def _refuse(self, alias: int, parts: list[Part], failure: Failure) -> None:
+    def _refuse(self, alias: int, parts: list[JitPart], failure: FailureMessage) -> None:
         self._drop(alias, parts)
         for part in parts:
             if part.held.is_open:
                 self._htlcs.refuse(part.held.htlc, part.held.opened, failure)
 
-    def _drop(self, alias: int, parts: list[Part]) -> None:
+    def _drop(self, alias: int, parts: list[JitPart]) -> None:
         for part in parts:
             del self._parts[alias][part.held.htlc.key]
         if parts and not self._parts[alias]:
@@ -240,19 +252,19 @@ class JitChannels:
 
     # the channel
 
-    def _has_room(self, order: Order) -> bool:
+    def _has_room(self, order: ChannelOrder) -> bool:
         """Whether one more channel may be opened on trust: one for each client, and few in all."""
         risked = self._orders.unpaid | self._opening
         return len(risked) < self.config.max_unpaid_channels and all(
             each.node_id != order.node_id for each in risked.values()
         )
 
-    def _capacity_sat(self, terms: Jit, parts: list[Part]) -> int:
+    def _capacity_sat(self, terms: JitOrderTerms, parts: list[JitPart]) -> int:
         total_msat = _total_msat(parts)
         wanted_sat = -(-(total_msat + (terms.payment_msat or total_msat)) // SAT)
         return min(max(self.config.min_channel_sat, wanted_sat), self.config.max_channel_sat)
 
-    def _is_underpriced(self, order: Order, channel: Channel, parts: list[Part]) -> bool:
+    def _is_underpriced(self, order: ChannelOrder, channel: Channel, parts: list[JitPart]) -> bool:
         """Without an agreed amount, one payment could size the channel and fail, and a smaller one set the fee."""
         terms = _terms(order)
         return (
@@ -262,19 +274,21 @@ class JitChannels:
             < terms.quote.fee_msat(channel.funding_sat * SAT // 2)
         )
 
-    async def _open(self, order: Order, session: Session, parts: list[Part]) -> None:
+    async def _open(self, order: ChannelOrder, session: Session, parts: list[JitPart]) -> None:
         terms, peer = _terms(order), self._switchboard.peer(order.node_id)
         capacity_sat, errors = self._capacity_sat(terms, parts), peer.errors
         delay = terms.quote.max_client_to_self_delay
         # blip52.open.options
-        choices = Choices(zero_conf=True, max_to_self_delay=delay, fees=Setting(disabled=True))
+        choices = ChannelOverrides(
+            zero_conf=True, max_to_self_delay=delay, fees=PolicyOverride(disabled=True)
+        )
         objection, fee_msat = partial(self._objection, order), _fee_msat(terms, parts)
         try:
             await self._supply.open(order, session, capacity_sat, choices, objection, fee_msat=fee_msat)
         except Refused as error:
             log.warning("lsp_not_opened", order=order.order_id, peer=order.node_id.hex(), error=str(error))
             is_rejected = peer.errors is not errors
-            if is_rejected or not isinstance(error, Contended):  # else the next sweep tries again
+            if is_rejected or not isinstance(error, UtxosContended):  # else the next sweep tries again
                 waiting = list(self._parts.get(order.alias, {}).values())
                 # blip52.open.rejected
                 self._refuse(order.alias, waiting, UnknownNextPeer() if is_rejected else UNAVAILABLE)
@@ -283,7 +297,7 @@ class JitChannels:
         if self._current(order).is_published and not self._htlcs.resting:
             self._advance(order)
 
-    def _objection(self, order: Order, channel: Channel) -> str:
+    def _objection(self, order: ChannelOrder, channel: Channel) -> str:
         """Why not to fund the channel after all; empty if there is no reason."""
         parts = self._payment(order, None)
         if not parts or not all(map(self._can_wait, parts)) or self._is_underpriced(order, channel, parts):
@@ -297,7 +311,7 @@ class JitChannels:
             return "the payment does not fit htlc_minimum_msat, max_accepted_htlcs or max_htlc_value_in_flight_msat"
         return ""
 
-    def _current(self, order: Order) -> Order:
+    def _current(self, order: ChannelOrder) -> ChannelOrder:
         """The channel counts what was withheld of claimed HTLCs, in the transaction that stores their preimage."""
         order = self._orders.current(order)
         record = self._orders.channel(order) if order.is_unpaid else None
@@ -308,15 +322,18 @@ class JitChannels:
             return self._orders.put(order)
         own_terms, channel_id = self._announcer.own_terms, record.channel.channel_id
         own_terms.set(channel_id, replace(own_terms.setting(channel_id), disabled=None))
-        if record.channel.phase is Phase.NORMAL and own_terms.renew(record):
+        if record.channel.phase is ChannelLifecycle.NORMAL and own_terms.renew(record):
             self._announcer.renewed(record, self._switchboard.session_of(order.node_id))
-        return self._orders.put(replace(order, state=State.PAID, failure=""))
+        return self._orders.put(replace(order, state=ChannelOrderState.PAID, failure=""))
 
-    def _expire(self, order: Order) -> None:
-        if order.state is not State.OPENED:
+    def _expire(self, order: ChannelOrder) -> None:
+        if order.state is not ChannelOrderState.OPENED:
             return
         record, height = self._orders.channel(order), self._chain.height
-        if record is None or record.channel.phase not in {Phase.FUNDING_CONFIRMED, Phase.NORMAL}:
+        if record is None or record.channel.phase not in {
+            ChannelLifecycle.FUNDING_CONFIRMED,
+            ChannelLifecycle.NORMAL,
+        }:
             self._orders.fail(order, "its channel was closed before the fee was paid", height)
         elif record.channel.totals.sent_msat and not record.channel.offered:
             self._orders.fail(order, "the client claimed only a part of the payment", height)
@@ -327,31 +344,31 @@ class JitChannels:
             self._orders.fail(order, why, height)
 
 
-def _terms(order: Order) -> Jit:
-    assert isinstance(order.terms, Jit), "only these have parts"
+def _terms(order: ChannelOrder) -> JitOrderTerms:
+    assert isinstance(order.terms, JitOrderTerms), "only these have parts"
     return order.terms
 
 
-def _total_msat(parts: list[Part]) -> int:
+def _total_msat(parts: list[JitPart]) -> int:
     return sum(amount_msat(part.held) for part in parts)
 
 
-def _fee_msat(terms: Jit, parts: list[Part]) -> int:
+def _fee_msat(terms: JitOrderTerms, parts: list[JitPart]) -> int:
     return terms.quote.fee_msat(terms.payment_msat or _total_msat(parts))
 
 
-def _shares(order: Order, channel: Channel, parts: list[Part]) -> list[int] | None:
+def _shares(order: ChannelOrder, channel: Channel, parts: list[JitPart]) -> list[int] | None:
     """Of what is still owed, and is not in flight."""
     fee_msat = _fee_msat(_terms(order), parts)
     pending_msat = sum(
-        h.extra_fee_msat for h in channel.offered.values() if not isinstance(h.resolution, Fulfilled)
+        h.extra_fee_msat for h in channel.offered.values() if not isinstance(h.resolution, FulfillResolution)
     )
     owed_msat = max(0, fee_msat - channel.totals.withheld_msat - pending_msat)
     amounts = [amount_msat(part.held) for part in parts]
     return lsps2.withhold(amounts, owed_msat, max(1, channel.remote.htlc_minimum_msat))
 
 
-def _as_promised(terms: Jit) -> relay.OutgoingChannel:
+def _as_promised(terms: JitOrderTerms) -> relay.OutgoingChannel:
     """The channel of the route hint, for the checks that any forward gets."""
     return relay.OutgoingChannel(
         channel_id=ChannelId(b""),

@@ -1,23 +1,23 @@
 """The LSP: wires its parts together, and takes the HTLCs that concern its orders or offline clients."""
 
-from node.backend.books.events import Events
+from node.backend.books.events import EventBus
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.channels_on_chain import ChannelsOnChain
-from node.backend.channels.channels import Channels, Record
-from node.backend.channels.openings import Openings
+from node.backend.chain.channels_on_chain import ChainService
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.channels.openings import ChannelOpener
 from node.backend.graph.announcer import Announcer
 from node.backend.lsp.jit import JitChannels
-from node.backend.lsp.methods import Methods
+from node.backend.lsp.methods import LspsMethods
 from node.backend.lsp.offline import OfflineHolds
-from node.backend.lsp.orders import Orders
+from node.backend.lsp.order_channels import OrderChannelOpener
+from node.backend.lsp.orders import LspOrderBook
 from node.backend.lsp.prepaid import PrepaidChannels
-from node.backend.lsp.purchases import Purchases
-from node.backend.lsp.supply import Supply
-from node.backend.lsp.transport import Transport
-from node.backend.payments.intercepting import Held
-from node.backend.payments.receiving import Receiving
+from node.backend.lsp.purchases import JitPurchases
+from node.backend.lsp.transport import LspsTransport
+from node.backend.payments.interceptor import HeldForward
+from node.backend.payments.receiving import PaymentReceiver
 from node.backend.peers.switchboard import Switchboard
-from node.backend.relay.htlcs import Htlcs
+from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.channel import effects as fx
@@ -25,7 +25,7 @@ from node.payment import relay
 from node.payment.lsps.rpc import MESSAGE_TYPE
 from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
-from node.wire.bolt4 import Failure, FinalIncorrectHtlcAmount, TemporaryChannelFailure
+from node.wire.bolt4 import FailureMessage, FinalIncorrectHtlcAmount, TemporaryChannelFailure
 from node.wire.ids import ChannelId
 
 PRUNE_S = 30.0
@@ -40,30 +40,32 @@ class Lsp:
         journal: Journal,
         config: BackendConfig,
         node_secret: bytes,
-        channels: Channels,
-        events: Events,
+        channels: ChannelRegistry,
+        events: EventBus,
         switchboard: Switchboard,
-        openings: Openings,
+        openings: ChannelOpener,
         announcer: Announcer,
-        htlcs: Htlcs,
-        receiving: Receiving,
+        htlcs: HtlcSwitch,
+        receiving: PaymentReceiver,
         client: ChainClient,
-        chain: ChannelsOnChain,
+        chain: ChainService,
     ) -> None:
         self._runtime = runtime
         self._channels = channels
         self._htlcs = htlcs
         settings, session_of = config.lsp, switchboard.session_of
-        orders = self.orders = Orders(runtime, journal, channels, events, settings)
-        supply = self._supply = Supply(runtime, client, channels, openings, orders, chain, settings)
+        orders = self.orders = LspOrderBook(runtime, journal, channels, events, settings)
+        supply = self._supply = OrderChannelOpener(
+            runtime, client, channels, openings, orders, chain, settings
+        )
         self.jit = JitChannels(runtime, switchboard, htlcs, announcer, orders, supply, chain, settings)
         self._prepaid = PrepaidChannels(runtime, session_of, htlcs, receiving, orders, supply, settings)
         self.holds = OfflineHolds(
             runtime, channels, switchboard, htlcs, events, announcer.lookup, settings.hold_s
         )
-        self.purchases = Purchases(journal, channels, htlcs)
-        self._methods = Methods(runtime, config, node_secret, openings, orders, self._prepaid, chain)
-        self.transport = Transport(runtime, journal, session_of, self._methods.by_name)
+        self.purchases = JitPurchases(journal, channels, htlcs)
+        self._methods = LspsMethods(runtime, config, node_secret, openings, orders, self._prepaid, chain)
+        self.transport = LspsTransport(runtime, journal, session_of, self._methods.by_name)
         self._prune_s = 0.0
         switchboard.custom_messages.handlers[MESSAGE_TYPE] = self.transport.receive
 
@@ -85,28 +87,28 @@ class Lsp:
 
     def takes(
         self,
-        record: Record,
-        effect: fx.HtlcReady,
+        record: ChannelRecord,
+        effect: fx.HtlcLockedIn,
         htlc: relay.IncomingHtlc,
-        opened: relay.Opened,
-        failure: Failure,
+        opened: relay.DecodedOnion,
+        failure: FailureMessage,
     ) -> bool:
-        held = Held(record, effect, htlc, opened)
+        held = HeldForward(record, effect, htlc, opened)
         if opened.next_onion is None:
             return isinstance(failure, FinalIncorrectHtlcAmount) and self.purchases.take(held)
         return self.jit.take(held) or self.holds.take(held)
 
     def diverts(
         self,
-        record: Record,
-        effect: fx.HtlcReady,
+        record: ChannelRecord,
+        effect: fx.HtlcLockedIn,
         htlc: relay.IncomingHtlc,
-        opened: relay.Opened,
-        decision: relay.Forward,
+        opened: relay.DecodedOnion,
+        decision: relay.ForwardDecision,
     ) -> bool:
         if not self.orders.unpaid:
             return False
-        held = Held(record, effect, htlc, opened)
+        held = HeldForward(record, effect, htlc, opened)
         if self.is_reserved(decision.channel_id):  # the operator has enabled its routing policy
             if not self.jit.take(held):
                 self._htlcs.refuse(htlc, opened, TemporaryChannelFailure(b""))
@@ -117,7 +119,7 @@ class Lsp:
         record = self._channels.by_id.get(channel_id)
         return record is not None and self.jit.is_reserved(record.channel)
 
-    def usable(self, record: Record) -> None:
+    def usable(self, record: ChannelRecord) -> None:
         if not self._htlcs.resting:
             self.jit.usable(record)
             self.holds.usable(record)

@@ -5,37 +5,45 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from node.backend.chain.channels_on_chain import ChannelsOnChain
-from node.backend.channels.openings import Openings
+from node.backend.chain.channels_on_chain import ChainService
+from node.backend.channels.openings import ChannelOpener
 from node.backend.link.session import Session
-from node.backend.lsp.orders import Orders
+from node.backend.lsp.orders import LspOrderBook
 from node.backend.lsp.prepaid import PrepaidChannels
 from node.channel.model import SAT
 from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.crypto.hashes import hmac_sha256
 from node.payment.lsps import lsps1, lsps2, rpc
-from node.payment.lsps.order import Jit, Order, Prepaid, State
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderTerms, PrepaidOrderTerms
 from node.payment.lsps.prices import least_fee_msat
-from node.payment.lsps.rpc import Code, Json, LspsRefused, NoParams, Request, params_of, time_text
+from node.payment.lsps.rpc import (
+    Json,
+    LspsErrorCode,
+    LspsRefused,
+    LspsRequest,
+    NoParams,
+    params_of,
+    time_text,
+)
 from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.wire.features import Feature
 
 BLOCK_S = 600
 
-Method = Callable[[Session, Request], Awaitable[Json]]
+Method = Callable[[Session, LspsRequest], Awaitable[Json]]
 
 
-class Methods:
+class LspsMethods:
     def __init__(
         self,
         runtime: Runtime,
         config: BackendConfig,
         node_secret: bytes,
-        openings: Openings,
-        orders: Orders,
+        openings: ChannelOpener,
+        orders: LspOrderBook,
         prepaid: PrepaidChannels,
-        chain: ChannelsOnChain,
+        chain: ChainService,
     ) -> None:
         self._runtime = runtime
         self.config = config.lsp
@@ -56,11 +64,11 @@ class Methods:
             self.by_name["lsps2.get_info"] = self._get_menu
             self.by_name["lsps2.buy"] = self._buy
 
-    async def _protocols(self, _: Session, request: Request) -> Json:
+    async def _protocols(self, _: Session, request: LspsRequest) -> Json:
         params_of(request, NoParams)
         return {"protocols": self.config.protocols}  # blip50.protocols.list
 
-    def _check_token(self, token: str | None, code: Code) -> None:
+    def _check_token(self, token: str | None, code: LspsErrorCode) -> None:
         given = (token or "").encode()
         if not any(hmac.compare_digest(given, each.encode()) for each in self.config.tokens or ("",)):
             raise LspsRefused(code, "token: is not recognized" if token else "token: is required")
@@ -74,21 +82,27 @@ class Methods:
         config = self.config
         return least_fee_msat(config.min_fee_msat, self._chain.feerate_per_kw, config.chain_fee_percent)
 
-    def _order(self, session: Session, terms: Jit | Prepaid, expires_s: float) -> Order:
+    def _order(
+        self, session: Session, terms: JitOrderTerms | PrepaidOrderTerms, expires_s: float
+    ) -> ChannelOrder:
         alias, now_s = self._openings.new_alias(), self._runtime.now()
-        return Order(alias=alias, node_id=session.node_id, terms=terms, created_s=now_s, expires_s=expires_s)
+        return ChannelOrder(
+            alias=alias, node_id=session.node_id, terms=terms, created_s=now_s, expires_s=expires_s
+        )
 
     # LSPS2
 
-    async def _get_menu(self, session: Session, request: Request) -> Json:
+    async def _get_menu(self, session: Session, request: LspsRequest) -> Json:
         # blip52.info.token
-        self._check_token(params_of(request, lsps2.GetInfo).token, Code.LSPS2_UNRECOGNIZED_TOKEN)
+        self._check_token(
+            params_of(request, lsps2.Lsps2GetInfoRequest).token, LspsErrorCode.LSPS2_UNRECOGNIZED_TOKEN
+        )
         config, fee_msat = self.config, self._least_fee_msat()
         least_msat = max(config.min_payment_msat, fee_msat + SAT)
         most_msat = min(config.max_payment_msat, self._max_channel_sat(session) // 2 * SAT)
         if least_msat > most_msat:
-            return msgspec.structs.asdict(lsps2.Menu([]))
-        quote = lsps2.Quote(
+            return msgspec.structs.asdict(lsps2.OpeningFeeParamsMenu([]))
+        quote = lsps2.OpeningFeeParams(
             min_fee_msat=str(fee_msat),
             proportional=config.fee_ppm,
             valid_until=time_text(self._runtime.now() + config.valid_s),
@@ -97,10 +111,12 @@ class Methods:
             min_payment_size_msat=str(least_msat),
             max_payment_size_msat=str(most_msat),
         )
-        return msgspec.structs.asdict(lsps2.Menu([lsps2.promised(quote, self._key, session.node_id)]))
+        return msgspec.structs.asdict(
+            lsps2.OpeningFeeParamsMenu([lsps2.with_promise(quote, self._key, session.node_id)])
+        )
 
-    async def _buy(self, session: Session, request: Request) -> Json:
-        asked = params_of(request, lsps2.Buy)
+    async def _buy(self, session: Session, request: LspsRequest) -> Json:
+        asked = params_of(request, lsps2.Lsps2BuyRequest)
         quote, size = asked.opening_fee_params, asked.payment_size_msat
         # blip52.buy.promise
         until_s = lsps2.check_quote(quote, self._key, session.node_id, self._runtime.now())
@@ -108,13 +124,13 @@ class Methods:
             raise refusal
         if not all(map(session.features.supports, (Feature.OPTION_ZEROCONF, Feature.OPTION_SCID_ALIAS))):
             raise LspsRefused(
-                Code.CLIENT_REJECTED, "a JIT channel needs option_zeroconf and option_scid_alias"
+                LspsErrorCode.CLIENT_REJECTED, "a JIT channel needs option_zeroconf and option_scid_alias"
             )
         order = self._order(
-            session, Jit(quote, None if size is None else int(size), self.cltv_delta), until_s
+            session, JitOrderTerms(quote, None if size is None else int(size), self.cltv_delta), until_s
         )
         self._orders.add(order)
-        return msgspec.structs.asdict(lsps2.Bought(rpc.scid_text(order.alias), self.cltv_delta))
+        return msgspec.structs.asdict(lsps2.Lsps2BuyResponse(rpc.scid_text(order.alias), self.cltv_delta))
 
     # LSPS1
 
@@ -124,40 +140,46 @@ class Methods:
             min(self.config.min_channel_sat, most_sat), most_sat, self.config.lifetime_blocks
         )
 
-    async def _get_options(self, session: Session, request: Request) -> Json:
+    async def _get_options(self, session: Session, request: LspsRequest) -> Json:
         params_of(request, NoParams)
         return self._options(session)
 
-    async def _create_order(self, session: Session, request: Request) -> Json:
+    async def _create_order(self, session: Session, request: LspsRequest) -> Json:
         asked, config = params_of(request, lsps1.CreateOrder), self.config
-        self._check_token(asked.token, Code.LSPS1_UNRECOGNIZED_TOKEN)  # blip51.order.token
+        self._check_token(asked.token, LspsErrorCode.LSPS1_UNRECOGNIZED_TOKEN)  # blip51.order.token
         lsps1.check_order(asked, self._options(session))
         fee_msat = lsps2.opening_fee_msat(
             int(asked.lsp_balance_sat) * SAT, self._least_fee_msat(), config.fee_ppm
         )
-        terms = Prepaid(asked, -(-fee_msat // SAT), self._runtime.entropy(32))
+        terms = PrepaidOrderTerms(asked, -(-fee_msat // SAT), self._runtime.entropy(32))
         order = self._order(session, terms, self._runtime.now() + config.valid_s)
         return self._shown(await self._prepaid.create(order))
 
-    async def _get_order(self, session: Session, request: Request) -> Json:
+    async def _get_order(self, session: Session, request: LspsRequest) -> Json:
         order_id = params_of(request, lsps1.GetOrder).order_id
         is_hex = len(order_id) == 16 and not order_id.strip("0123456789abcdef")
         order = self._orders.get(int(order_id, 16)) if is_hex else None
-        if order is None or order.node_id != session.node_id or not isinstance(order.terms, Prepaid):
-            raise LspsRefused(Code.NOT_FOUND, "order_id: you have no such order")  # blip51.order.unknown
+        if (
+            order is None
+            or order.node_id != session.node_id
+            or not isinstance(order.terms, PrepaidOrderTerms)
+        ):
+            raise LspsRefused(
+                LspsErrorCode.NOT_FOUND, "order_id: you have no such order"
+            )  # blip51.order.unknown
         return self._shown(order)
 
-    def _shown(self, order: Order) -> Json:
-        assert isinstance(order.terms, Prepaid)
+    def _shown(self, order: ChannelOrder) -> Json:
+        assert isinstance(order.terms, PrepaidOrderTerms)
         asked, fee_sat = msgspec.structs.asdict(order.terms.asked), str(order.terms.fee_sat)
         del asked["refund_onchain_address"]
-        if order.state is State.PAID:
+        if order.state is ChannelOrderState.PAID:
             states = "COMPLETED", "PAID"
-        elif order.state is State.OPENED and order.is_published:
+        elif order.state is ChannelOrderState.OPENED and order.is_published:
             states = "COMPLETED", "HOLD"
-        elif order.state is State.OPENED or self._prepaid.is_held(order):
+        elif order.state is ChannelOrderState.OPENED or self._prepaid.is_held(order):
             states = "CREATED", "HOLD"
-        elif order.state is State.FAILED or self._runtime.now() > order.expires_s:
+        elif order.state is ChannelOrderState.FAILED or self._runtime.now() > order.expires_s:
             states = "FAILED", "REFUNDED"
         else:
             states = "CREATED", "EXPECT_PAYMENT"

@@ -4,14 +4,14 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from node.backend.books.events import Events
-from node.backend.channels.channels import Channels, Record
+from node.backend.books.events import EventBus
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.lsp.held import MAX_HELD, amount_msat, is_near_expiry
-from node.backend.payments.intercepting import Held
+from node.backend.payments.interceptor import HeldForward
 from node.backend.peers.switchboard import Switchboard
-from node.backend.relay.htlcs import Htlcs
+from node.backend.relay.htlcs import HtlcSwitch
 from node.channel.limits import spendable_msat
-from node.channel.model import Link, Phase
+from node.channel.model import ChannelLifecycle, PeerConnectivity
 from node.payment import relay
 from node.payment.htlc import HtlcKey
 from node.runtime.runtime import Runtime
@@ -25,10 +25,10 @@ class OfflineHolds:
     def __init__(
         self,
         runtime: Runtime,
-        channels: Channels,
+        channels: ChannelRegistry,
         switchboard: Switchboard,
-        htlcs: Htlcs,
-        events: Events,
+        htlcs: HtlcSwitch,
+        events: EventBus,
         lookup: relay.Lookup,
         hold_s: float,
     ) -> None:
@@ -39,7 +39,9 @@ class OfflineHolds:
         self._events = events
         self._lookup = lookup
         self._hold_s = hold_s
-        self._held: dict[Record, list[tuple[Held, float]]] = {}  # by outgoing channel, each with its deadline
+        self._held: dict[
+            ChannelRecord, list[tuple[HeldForward, float]]
+        ] = {}  # by outgoing channel, each with its deadline
         self._keys: set[HtlcKey] = set()
         self._by_incoming = Counter[ChannelId]()
         self.outcomes = Counter(resumed=0, expired=0)
@@ -48,11 +50,11 @@ class OfflineHolds:
         return len(self._keys)
 
     @property
-    def held(self) -> list[tuple[NodeId, Held, float]]:
+    def held(self) -> list[tuple[NodeId, HeldForward, float]]:
         """Each forward with its client and its deadline."""
         return [(record.node_id, *each) for record, waiting in self._held.items() for each in waiting]
 
-    def take(self, held: Held) -> bool:
+    def take(self, held: HeldForward) -> bool:
         """Of a forward that would fail: whether it waits now. It does if it would pass with the wallet online."""
         if not self._hold_s:
             return False
@@ -60,7 +62,7 @@ class OfflineHolds:
             return True
         height = self._htlcs.late_height
         decision = relay.decide(held.htlc, held.opened, height, self._as_if_online)
-        if not isinstance(decision, relay.Forward):
+        if not isinstance(decision, relay.ForwardDecision):
             return False
         record = self._channels.by_id[decision.channel_id]
         waiting = sum(len(self._held.get(each, ())) for each in self._channels.of_peer(record.node_id))
@@ -77,7 +79,7 @@ class OfflineHolds:
         self._keys.add(held.htlc.key)
         self._by_incoming[held.htlc.key.channel_id] += 1
         if not waiting:
-            self._events.tell("lsp_hold", self._switchboard.peer(record.node_id))
+            self._events.emit("lsp_hold", self._switchboard.peer(record.node_id))
         return True
 
     def _as_if_online(self, short_channel_id: int, came_by: ChannelId) -> list[relay.OutgoingChannel]:
@@ -91,7 +93,7 @@ class OfflineHolds:
                 found.append(replace(outgoing, usable=True, spendable_msat=left_msat))
         return found
 
-    def usable(self, record: Record) -> None:
+    def usable(self, record: ChannelRecord) -> None:
         if record.channel.is_usable:
             for held, _ in self._held.pop(record, ()):
                 if self._release(held, "resumed"):
@@ -109,7 +111,7 @@ class OfflineHolds:
             if kept:
                 self._held[record] = kept
 
-    def _release(self, held: Held, outcome: str) -> bool:
+    def _release(self, held: HeldForward, outcome: str) -> bool:
         """Whether an answer still counts."""
         incoming = held.htlc.key.channel_id
         self._keys.remove(held.htlc.key)
@@ -120,6 +122,10 @@ class OfflineHolds:
         return held.is_open
 
 
-def _is_only_offline(record: Record) -> bool:
+def _is_only_offline(record: ChannelRecord) -> bool:
     channel = record.channel
-    return channel.phase is Phase.NORMAL and channel.link is not Link.ONLINE and channel.has_live_funding
+    return (
+        channel.phase is ChannelLifecycle.NORMAL
+        and channel.link is not PeerConnectivity.ONLINE
+        and channel.has_live_funding
+    )

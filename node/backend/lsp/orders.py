@@ -6,18 +6,18 @@ from collections.abc import Callable, Iterator
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from node.backend.books.events import Events
-from node.backend.chain.wallet.fundings import named
-from node.backend.channels.channels import Channels, Record
+from node.backend.books.events import EventBus
+from node.backend.chain.wallet.fundings import outpoint_text
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import LSP_ORDERS, LspOrderRow
-from node.payment.lsps.order import Order, State
-from node.payment.lsps.rpc import Code, LspsRefused
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState
+from node.payment.lsps.rpc import LspsErrorCode, LspsRefused
 from node.runtime import logs
-from node.runtime.bucket import Bucket
 from node.runtime.config.lsp import LspConfig
 from node.runtime.runtime import Runtime
+from node.runtime.token_bucket import TokenBucket
 from node.wire.ids import NodeId
 
 MAX_PER_CLIENT = 20  # orders without a channel
@@ -28,48 +28,55 @@ KEPT_WITH_CHANNEL_S = 86_400.0  # after its expiry, and for as long as the chann
 log = logs.get("lsp")
 
 
-class Orders:
+class LspOrderBook:
     def __init__(
-        self, runtime: Runtime, journal: Journal, channels: Channels, events: Events, config: LspConfig
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        channels: ChannelRegistry,
+        events: EventBus,
+        config: LspConfig,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
         self._events = events
         self.config = config
-        self._by_alias: dict[int, Order] = {}
+        self._by_alias: dict[int, ChannelOrder] = {}
         self._without_channel = Counter[NodeId]()
-        self._new = Bucket(NEW_BURST, runtime.monotonic())
-        self.unpaid: dict[int, Order] = {}
+        self._new = TokenBucket(NEW_BURST, runtime.monotonic())
+        self.unpaid: dict[int, ChannelOrder] = {}
         self.earned_msat = Counter(lsps1=0, lsps2=0)  # since the start
 
-    def __iter__(self) -> Iterator[Order]:
+    def __iter__(self) -> Iterator[ChannelOrder]:
         return iter(list(self._by_alias.values()))
 
-    def get(self, alias: int) -> Order | None:
+    def get(self, alias: int) -> ChannelOrder | None:
         return self._by_alias.get(alias)
 
     def load(self, store: Store) -> None:
-        stored = (msgpack.decode(row.data, type=Order) for row in LSP_ORDERS.all.read(store))
+        stored = (msgpack.decode(row.data, type=ChannelOrder) for row in LSP_ORDERS.all.read(store))
         for order in sorted(stored, key=lambda each: (each.created_s, each.alias)):
             self._enter(order)
 
-    def add(self, order: Order) -> None:
+    def add(self, order: ChannelOrder) -> None:
         """Raises LspsRefused."""
         if any(o.node_id == order.node_id and o.is_defaulted for o in self.unpaid.values()):
             raise LspsRefused(
-                Code.CLIENT_REJECTED, "a channel was opened for you and not paid for; try tomorrow"
+                LspsErrorCode.CLIENT_REJECTED, "a channel was opened for you and not paid for; try tomorrow"
             )
         if self._without_channel[order.node_id] >= MAX_PER_CLIENT:
-            raise LspsRefused(Code.CLIENT_REJECTED, f"you have {MAX_PER_CLIENT} open orders; let some expire")
+            raise LspsRefused(
+                LspsErrorCode.CLIENT_REJECTED, f"you have {MAX_PER_CLIENT} open orders; let some expire"
+            )
         if self._without_channel.total() >= self.config.max_orders:
-            raise LspsRefused(Code.CLIENT_REJECTED, "too many orders are open; try again later")
+            raise LspsRefused(LspsErrorCode.CLIENT_REJECTED, "too many orders are open; try again later")
         if self._new.refill(self._runtime.monotonic(), NEW_PER_S, NEW_BURST) < 1:
-            raise LspsRefused(Code.RATE_LIMITED, "too many orders at once; try again in a second")
+            raise LspsRefused(LspsErrorCode.RATE_LIMITED, "too many orders at once; try again in a second")
         self._new.level -= 1
         self.put(order)
 
-    def put(self, order: Order) -> Order:
+    def put(self, order: ChannelOrder) -> ChannelOrder:
         before = self._by_alias.get(order.alias)
         if before is not None:
             self._uncount(before)
@@ -79,34 +86,34 @@ class Orders:
         if before is None or before.state is not order.state:
             peer, state = order.node_id.hex(), order.state.value
             log.info("lsp_order", order=order.order_id, peer=peer, state=state, failure=order.failure)
-            self._events.tell("lsp_order", order)
+            self._events.emit("lsp_order", order)
         return order
 
-    def fail(self, order: Order, why: str, height: int) -> Order:
-        return self.put(replace(order, state=State.FAILED, failure=why, failed_height=height))
+    def fail(self, order: ChannelOrder, why: str, height: int) -> ChannelOrder:
+        return self.put(replace(order, state=ChannelOrderState.FAILED, failure=why, failed_height=height))
 
-    def _enter(self, order: Order) -> None:
+    def _enter(self, order: ChannelOrder) -> None:
         self._by_alias[order.alias] = order
         if order.channel_id is None:
             self._without_channel[order.node_id] += 1
         elif order.is_unpaid:
             self.unpaid[order.alias] = order
 
-    def _uncount(self, order: Order) -> None:
+    def _uncount(self, order: ChannelOrder) -> None:
         self.unpaid.pop(order.alias, None)
         if order.channel_id is None:
             self._without_channel[order.node_id] -= 1
             if not self._without_channel[order.node_id]:
                 del self._without_channel[order.node_id]
 
-    def channel(self, order: Order) -> Record | None:
+    def channel(self, order: ChannelOrder) -> ChannelRecord | None:
         """Once its funding is signed, and until it is resolved on-chain."""
         for record in self._channels.of_peer(order.node_id):
             if record.channel.alias == order.alias and record.channel.local_commit is not None:
                 return record
         return None
 
-    def current(self, order: Order) -> Order:
+    def current(self, order: ChannelOrder) -> ChannelOrder:
         """The order's current state. Whether it was opened is read from the channel, so none opens twice."""
         order = self._by_alias.get(order.alias, order)
         if order.channel_id is not None or (record := self.channel(order)) is None:
@@ -114,15 +121,17 @@ class Orders:
         channel, funding = record.channel, record.channel.funded.funding
         opened = replace(
             order,
-            state=State.OPENED,
+            state=ChannelOrderState.OPENED,
             channel_id=channel.channel_id,
-            funding_outpoint=named((funding.txid, funding.output_index)),
+            funding_outpoint=outpoint_text((funding.txid, funding.output_index)),
             capacity_sat=channel.funding_sat,
             opened_s=self._runtime.now(),
         )
         return self.put(opened)
 
-    def prune(self, is_in_use: Callable[[Order], bool], deleted: Callable[[Order], None]) -> None:
+    def prune(
+        self, is_in_use: Callable[[ChannelOrder], bool], deleted: Callable[[ChannelOrder], None]
+    ) -> None:
         now_s = self._runtime.now()
         for known in self:
             if now_s < known.expires_s + KEPT_S or known.channel_id in self._channels.by_id:

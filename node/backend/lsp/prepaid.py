@@ -5,16 +5,16 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from node.backend.channels.openings import Choices
+from node.backend.channels.openings import ChannelOverrides
 from node.backend.link.session import Session
-from node.backend.lsp.orders import Orders
-from node.backend.lsp.supply import NOT_PUBLISHED, Contended, Supply
-from node.backend.payments.receiving import Receiving, Sale
-from node.backend.relay.htlcs import Htlcs
+from node.backend.lsp.order_channels import NOT_PUBLISHED, OrderChannelOpener, UtxosContended
+from node.backend.lsp.orders import LspOrderBook
+from node.backend.payments.receiving import PaymentReceiver, Sale
+from node.backend.relay.htlcs import HtlcSwitch
 from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.model import STEADY, Channel
 from node.errors import ErrorCode, Refused
-from node.payment.lsps.order import Order, Prepaid, State
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState, PrepaidOrderTerms
 from node.runtime import logs
 from node.runtime.config.lsp import LspConfig
 from node.runtime.runtime import Runtime
@@ -30,10 +30,10 @@ class PrepaidChannels:
         self,
         runtime: Runtime,
         session_of: Callable[[NodeId], Session | None],
-        htlcs: Htlcs,
-        receiving: Receiving,
-        orders: Orders,
-        supply: Supply,
+        htlcs: HtlcSwitch,
+        receiving: PaymentReceiver,
+        orders: LspOrderBook,
+        supply: OrderChannelOpener,
         config: LspConfig,
     ) -> None:
         self._runtime = runtime
@@ -47,9 +47,11 @@ class PrepaidChannels:
         self._busy: dict[int, None] = {}
 
     def resume(self) -> None:
-        self._by_hash = {o.terms.payment_hash: o.alias for o in self._orders if isinstance(o.terms, Prepaid)}
+        self._by_hash = {
+            o.terms.payment_hash: o.alias for o in self._orders if isinstance(o.terms, PrepaidOrderTerms)
+        }
 
-    async def create(self, order: Order) -> Order:
+    async def create(self, order: ChannelOrder) -> ChannelOrder:
         """With its invoice. The order comes first: it counts against the limits, and has the invoice deleted. Raises Refused."""
         terms = _terms(order)
         self._orders.add(order)
@@ -63,17 +65,17 @@ class PrepaidChannels:
             del self._busy[order.alias]
         return self._orders.put(replace(order, terms=replace(terms, bolt11=row.bolt11)))
 
-    def is_in_use(self, order: Order) -> bool:
+    def is_in_use(self, order: ChannelOrder) -> bool:
         """Whether a task works on it, and would store it again. `sweep` starts one for each held payment."""
         return order.alias in self._busy
 
-    def deleted(self, order: Order) -> None:
-        if isinstance(order.terms, Prepaid):
+    def deleted(self, order: ChannelOrder) -> None:
+        if isinstance(order.terms, PrepaidOrderTerms):
             del self._by_hash[order.terms.payment_hash]
             if order.channel_id is None:
                 self._receiving.delete_unpaid(order.terms.payment_hash)
 
-    def is_held(self, order: Order) -> bool:
+    def is_held(self, order: ChannelOrder) -> bool:
         return _terms(order).payment_hash in self._receiving.held()
 
     def sweep(self) -> None:
@@ -81,29 +83,31 @@ class PrepaidChannels:
             return
         held = [self._by_hash[each] for each in self._receiving.held() if each in self._by_hash]
         # also those whose invoice is held no more: it may have been settled just before we were killed
-        opened = [alias for alias, order in self._orders.unpaid.items() if order.state is State.OPENED]
+        opened = [
+            alias for alias, order in self._orders.unpaid.items() if order.state is ChannelOrderState.OPENED
+        ]
         for alias in (*held, *opened):
             order = self._orders.get(alias)
-            if order is not None and isinstance(order.terms, Prepaid) and alias not in self._busy:
+            if order is not None and isinstance(order.terms, PrepaidOrderTerms) and alias not in self._busy:
                 self._busy[alias] = None
                 self._runtime.spawn(self._advance(order), "prepaid channel")
 
-    async def _advance(self, order: Order) -> None:
+    async def _advance(self, order: ChannelOrder) -> None:
         try:
-            if self._orders.current(order).state is State.WAITING:
+            if self._orders.current(order).state is ChannelOrderState.WAITING:
                 await self._open(order)
             order = self._orders.current(order)
             # one that is held no more was failed back, or settled just before we were killed
-            if order.state is State.OPENED and (order.is_published or not self.is_held(order)):
+            if order.state is ChannelOrderState.OPENED and (order.is_published or not self.is_held(order)):
                 await self._settle(order)
-            elif order.state is State.FAILED or await self._give_up(order):
+            elif order.state is ChannelOrderState.FAILED or await self._give_up(order):
                 await self._receiving.cancel(_terms(order).payment_hash)  # blip51.payment.refund
         except Refused as error:  # the next sweep tries again
             log.debug("lsp_not_settled", order=order.order_id, error=str(error))
         finally:
             del self._busy[order.alias]
 
-    async def _give_up(self, order: Order) -> bool:
+    async def _give_up(self, order: ChannelOrder) -> bool:
         """Fails an order whose funding is overdue, or whose channel is gone before that was published."""
         if not order.awaits_broadcast:
             return False
@@ -117,14 +121,14 @@ class PrepaidChannels:
         self._orders.fail(order, NOT_PUBLISHED, self._htlcs.height)
         return True
 
-    async def _open(self, order: Order) -> None:
+    async def _open(self, order: ChannelOrder) -> None:
         if self._runtime.now() >= order.expires_s:
             self._orders.fail(order, "the client did not connect in time", self._htlcs.height)
             return
         session, asked = self._session_of(order.node_id), _terms(order).asked
         if session is None:  # blip51.open.connected
             return
-        choices = Choices(allows_zero_conf=True, max_to_self_delay=self.config.max_to_self_delay)
+        choices = ChannelOverrides(allows_zero_conf=True, max_to_self_delay=self.config.max_to_self_delay)
         objection, announce = partial(self._objection, order), asked.announce_channel
         capacity_sat, fee_msat = int(asked.lsp_balance_sat), order.fee_msat or 0
         try:
@@ -135,18 +139,18 @@ class PrepaidChannels:
             log.warning("lsp_not_opened", order=order.order_id, peer=order.node_id.hex(), error=str(error))
             has_left = self._session_of(order.node_id) is not session
             if not (
-                has_left or self._htlcs.resting or isinstance(error, Contended)
+                has_left or self._htlcs.resting or isinstance(error, UtxosContended)
             ):  # else it is tried again
                 self._orders.fail(order, str(error), self._htlcs.height)
 
-    def _objection(self, order: Order, _: Channel) -> str:
+    def _objection(self, order: ChannelOrder, _: Channel) -> str:
         row = self._receiving.held().get(_terms(order).payment_hash)
         if row is None or row.is_in_doubt or row.state.stranded_msat:
             return "the payment is gone"
         is_late = self._htlcs.late_height + CONFIRMATION_BLOCKS >= (row.state.release_height or 0)
         return "the payment is about to expire" if is_late else ""
 
-    async def _settle(self, order: Order) -> None:
+    async def _settle(self, order: ChannelOrder) -> None:
         try:
             await self._receiving.settle(_terms(order).preimage)
         except Refused as error:
@@ -156,9 +160,9 @@ class PrepaidChannels:
             self._orders.fail(self._orders.current(order), why, self._htlcs.height)
         else:
             order = self._orders.current(order)
-            self._orders.put(replace(order, state=State.PAID, paid_msat=order.fee_msat or 0))
+            self._orders.put(replace(order, state=ChannelOrderState.PAID, paid_msat=order.fee_msat or 0))
 
 
-def _terms(order: Order) -> Prepaid:
-    assert isinstance(order.terms, Prepaid), "only these have an invoice"
+def _terms(order: ChannelOrder) -> PrepaidOrderTerms:
+    assert isinstance(order.terms, PrepaidOrderTerms), "only these have an invoice"
     return order.terms

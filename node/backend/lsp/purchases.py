@@ -2,17 +2,17 @@
 
 from msgspec.structs import replace
 
-from node.backend.channels.channels import Channels
-from node.backend.payments.intercepting import Held
-from node.backend.relay.htlcs import Htlcs
+from node.backend.channels.channels import ChannelRegistry
+from node.backend.payments.interceptor import HeldForward
+from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import LSP_PURCHASES, LspPurchaseRow
 from node.payment import relay
 
 
-class Purchases:
-    def __init__(self, journal: Journal, channels: Channels, htlcs: Htlcs) -> None:
+class JitPurchases:
+    def __init__(self, journal: Journal, channels: ChannelRegistry, htlcs: HtlcSwitch) -> None:
         self._journal = journal
         self._channels = channels
         self._htlcs = htlcs
@@ -30,7 +30,7 @@ class Purchases:
             del self._by_hash[row.payment_hash]
             self._journal.write(LSP_PURCHASES.delete, row.payment_hash)
 
-    def take(self, held: Held) -> bool:
+    def take(self, held: HeldForward) -> bool:
         """Accept an HTLC that is short of its onion's amount, if the difference is the agreed fee."""
         htlc, extra_msat = held.htlc, held.effect.htlc.extra_fee_msat
         bought = self._by_hash.get(htlc.payment_hash)
@@ -47,7 +47,7 @@ class Purchases:
             return False
         whole = replace(htlc, amount_msat=htlc.amount_msat + extra_msat)
         decision = relay.decide(whole, held.opened, self._htlcs.late_height, lambda *_: ())
-        if not isinstance(decision, relay.Final) or decision.payload.keysend_preimage is not None:
+        if not isinstance(decision, relay.FinalHopDecision) or decision.payload.keysend_preimage is not None:
             return False
         self._htlcs.payee.part_arrived(htlc, decision)
         return True

@@ -13,10 +13,10 @@ from node.backend.store.journal import Journal
 from node.errors import ErrorCode, MalformedMessage, Refused
 from node.inputs.text import printable
 from node.payment.lsps import rpc
-from node.payment.lsps.rpc import Code, Json, LspsRefused, Request, Response
+from node.payment.lsps.rpc import Json, LspsErrorCode, LspsRefused, LspsRequest, LspsResponse
 from node.runtime import logs
-from node.runtime.bucket import Bucket
 from node.runtime.runtime import Runtime
+from node.runtime.token_bucket import TokenBucket
 from node.wire.codec import Unknown
 from node.wire.ids import NodeId
 
@@ -29,7 +29,7 @@ R = TypeVar("R")
 log = logs.get("lsp")
 
 
-class Transport:
+class LspsTransport:
     def __init__(
         self,
         runtime: Runtime,
@@ -42,15 +42,15 @@ class Transport:
         self._journal = journal
         self._session_of = session_of
         self._methods = methods
-        self._buckets: dict[NodeId, Bucket] = {}
-        self._asked: dict[tuple[NodeId, object], asyncio.Future[Response]] = {}
+        self._buckets: dict[NodeId, TokenBucket] = {}
+        self._asked: dict[tuple[NodeId, object], asyncio.Future[LspsResponse]] = {}
         self.outcomes = Counter(answered=0, refused=0, rate_limited=0)
 
     def receive(self, node_id: NodeId, payload: bytes) -> None:
         session = self._session_of(node_id)
         if session is None or not (self._methods or self._asked):
             return
-        bucket = self._buckets.setdefault(node_id, Bucket(BURST, self._runtime.monotonic()))
+        bucket = self._buckets.setdefault(node_id, TokenBucket(BURST, self._runtime.monotonic()))
         if bucket.refill(self._runtime.monotonic(), PER_S, BURST) <= -BURST:
             self.outcomes["rate_limited"] += 1
             return
@@ -59,32 +59,36 @@ class Transport:
             message = rpc.parse(payload)
         except MalformedMessage as error:
             if self._methods:
-                self._refuse(session, None, LspsRefused(Code.PARSE_ERROR, str(error)))  # blip50.message.parse
+                self._refuse(
+                    session, None, LspsRefused(LspsErrorCode.PARSE_ERROR, str(error))
+                )  # blip50.message.parse
             return
-        if isinstance(message, Response):
+        if isinstance(message, LspsResponse):
             if (answer := self._asked.get((node_id, message.id))) is not None and not answer.done():
                 answer.set_result(message)
         elif self._methods and bucket.level < 0:
             self._refuse(
-                session, message.id, LspsRefused(Code.RATE_LIMITED, "make at most one request a second")
+                session,
+                message.id,
+                LspsRefused(LspsErrorCode.RATE_LIMITED, "make at most one request a second"),
             )
         elif self._methods:
             self._runtime.spawn(self._answer(session, message), "lsps request")
 
-    async def _answer(self, session: Session, request: Request) -> None:
+    async def _answer(self, session: Session, request: LspsRequest) -> None:
         try:
             result = await self._methods.get(request.method, _unknown)(session, request)
         except LspsRefused as refusal:
             self._refuse(session, request.id, refusal)
         except Exception:  # no peer's bytes may end the backend
             log.exception("internal_error", peer=session.node_id.hex(), method=request.method)
-            self._refuse(session, request.id, LspsRefused(Code.INTERNAL_ERROR, "try again later"))
+            self._refuse(session, request.id, LspsRefused(LspsErrorCode.INTERNAL_ERROR, "try again later"))
         else:
             self.outcomes["answered"] += 1
             self._send(session, rpc.result(request.id, result))
 
     def _refuse(self, session: Session, request_id: str | int | None, refusal: LspsRefused) -> None:
-        self.outcomes["rate_limited" if refusal.rpc_code is Code.RATE_LIMITED else "refused"] += 1
+        self.outcomes["rate_limited" if refusal.rpc_code is LspsErrorCode.RATE_LIMITED else "refused"] += 1
         self._send(session, rpc.error(request_id, refusal))
 
     def _send(self, session: Session, payload: bytes) -> None:
@@ -127,4 +131,4 @@ class Transport:
 
 async def _unknown(*_: object) -> Json:
     # blip50.error.codes
-    raise LspsRefused(Code.METHOD_NOT_FOUND, "method: is not served; see lsps0.list_protocols")
+    raise LspsRefused(LspsErrorCode.METHOD_NOT_FOUND, "method: is not served; see lsps0.list_protocols")

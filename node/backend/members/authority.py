@@ -11,7 +11,7 @@ from msgspec import Struct
 from node.crypto.hashes import hkdf
 from node.crypto.sealing import seal, unseal
 from node.errors import Refused
-from node.runtime.tls.certificates import Issued, fingerprint, new_authority, read_certificate
+from node.runtime.tls.certificates import IssuedCertificate, fingerprint, new_authority, read_certificate
 
 AUTHORITY_DAYS = 3_650
 ROTATE_BEFORE_S = 365 * 86_400  # its expiry
@@ -19,11 +19,11 @@ ROTATE_BEFORE_S = 365 * 86_400  # its expiry
 Rotation = Literal["", "distributing", "reissuing"]
 
 
-class Authority(Struct, frozen=True, dict=True):
+class ClusterCa(Struct, frozen=True, dict=True):
     """A rotation has two steps: all members learn to trust `incoming`; then it signs, until none needs `outgoing`."""
 
-    signing: Issued
-    incoming: Issued | None = None
+    signing: IssuedCertificate
+    incoming: IssuedCertificate | None = None
     outgoing: bytes = b""  # its certificate; the key is dropped
 
     @property
@@ -56,29 +56,29 @@ class Authority(Struct, frozen=True, dict=True):
     def expires_s(self) -> int:
         return int(self.certificate.not_valid_after_utc.timestamp())
 
-    def advanced(self) -> "Authority":
+    def advanced(self) -> "ClusterCa":
         """After the present step of its rotation."""
         if self.incoming is None:
-            return Authority(self.signing)
-        return Authority(self.incoming, outgoing=self.signing.certificate)
+            return ClusterCa(self.signing)
+        return ClusterCa(self.incoming, outgoing=self.signing.certificate)
 
 
-def new_signer(now_s: float) -> Issued:
+def new_signer(now_s: float) -> IssuedCertificate:
     return new_authority(dt.datetime.fromtimestamp(now_s, dt.UTC), AUTHORITY_DAYS)
 
 
-def sealed(authority: Authority, seed: bytes) -> bytes:
+def sealed(authority: ClusterCa, seed: bytes) -> bytes:
     return seal(_secret(seed), msgspec.json.encode(authority))
 
 
-def unsealed(stored: bytes, seed: bytes) -> Authority:
+def unsealed(stored: bytes, seed: bytes) -> ClusterCa:
     """Raises Refused."""
     data = unseal(_secret(seed), stored)
     if data is None:
         raise Refused(
             "the CA in the database was not sealed with this seed; restore the seed or the database"
         )
-    return msgspec.json.decode(data, type=Authority)
+    return msgspec.json.decode(data, type=ClusterCa)
 
 
 def _secret(seed: bytes) -> bytes:

@@ -2,20 +2,20 @@
 
 from collections.abc import Callable
 
-from node.backend.members.registry import Registry
-from node.backend.members.tokens import Tokens
+from node.backend.members.registry import MemberRegistry
+from node.backend.members.tokens import JoinTokens
 from node.backend.store.tables import MemberRow
 from node.runtime import logs
 from node.runtime.runtime import Runtime
-from node.runtime.tls.certificates import Member
+from node.runtime.tls.certificates import MemberIdentity
 
 MAX_DEPARTED = 256  # rows; an autoscaling group leaves one for every instance that it ever had
 
 log = logs.get("members")
 
 
-class Departures:
-    def __init__(self, runtime: Runtime, registry: Registry, tokens: Tokens) -> None:
+class AbsentMembers:
+    def __init__(self, runtime: Runtime, registry: MemberRegistry, tokens: JoinTokens) -> None:
         self._runtime = runtime
         self._registry = registry
         self._tokens = tokens
@@ -40,7 +40,7 @@ class Departures:
             self._registry.forget(row)
         return [row.name for row in gone]
 
-    def departed(self, member: Member) -> MemberRow | None:
+    def departed(self, member: MemberIdentity) -> MemberRow | None:
         """The row of this certificate's holder, if it has left by itself and nobody has removed it."""
         row = self._registry.rows.get(member.name)
         is_its = row is not None and row.role == member.role.value and member.serial >= int(row.serial, 16)

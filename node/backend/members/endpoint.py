@@ -7,35 +7,40 @@ import msgspec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from node.backend.members import tokens
-from node.backend.members.membership import Membership, Report
+from node.backend.members.membership import ClusterMembership, MemberReport
 from node.backend.members.registry import certified, with_ports
 from node.backend.members.standby_settings import standby_settings, standby_warnings
 from node.backend.members.tokens import MAX_MEMBERS
 from node.backend.store.journal import Journal
-from node.backend.store.tables import MemberRow, TokenRow
+from node.backend.store.tables import JoinTokenRow, MemberRow
 from node.crypto.hashes import sha256
-from node.errors import ErrorCode, Invalid, Missing, Refused
+from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
 from node.runtime import logs
 from node.runtime.config.cluster import check_host, check_name
 from node.runtime.config.model import BackendConfig
-from node.runtime.http.https_port import Request, Response
+from node.runtime.http.https_port import HttpsRequest, HttpsResponse
 from node.runtime.membership.join_protocol import (
     DEFAULT_PORTS,
-    Backup,
-    Joined,
+    EncryptedBackup,
     JoinRequest,
-    OnionRequest,
-    Ports,
-    Renewed,
+    JoinResponse,
+    MemberPorts,
+    MemberSyncRequest,
+    OnionAddressRequest,
     RenewRequest,
+    RenewResponse,
     Roster,
-    SyncRequest,
 )
 from node.runtime.runtime import Runtime
-from node.runtime.tls.certificates import Role, member_of, read_certificate, requested_key
+from node.runtime.tls.certificates import MemberRole, member_of, read_certificate, requested_key
 
 MAX_TROUBLE = 300  # characters
-ROLES = {"frontend": Role.FRONTEND, "standby": Role.BACKEND, "tor": Role.TOR, "balancer": Role.BALANCER}
+ROLES = {
+    "frontend": MemberRole.FRONTEND,
+    "standby": MemberRole.BACKEND,
+    "tor": MemberRole.TOR,
+    "balancer": MemberRole.BALANCER,
+}
 NEEDED_PORTS = {"frontend": ("listen",), "backend": ("link", "join"), "tor": (), "balancer": ("listen",)}
 STATUSES = {
     ErrorCode.UNAUTHORIZED: 401,
@@ -61,7 +66,7 @@ class JoinEndpoint:
         runtime: Runtime,
         journal: Journal,
         config: BackendConfig,
-        membership: Membership,
+        membership: ClusterMembership,
         seed: bytes,
         may_speak: Callable[[], bool],
         onion_address: Callable[..., Awaitable[object]],
@@ -75,7 +80,7 @@ class JoinEndpoint:
         self._may_speak = may_speak
         self._onion_address = onion_address
 
-    async def answer(self, request: Request) -> Response:
+    async def answer(self, request: HttpsRequest) -> HttpsResponse:
         """Handle a request, and answer once its effects are durable."""
         try:
             answer = await self._call(request)
@@ -88,10 +93,10 @@ class JoinEndpoint:
             log.exception("api_error", call=request.path[:MAX_TROUBLE])
             return _failure(Refused("internal error, see the log", error_code=ErrorCode.INTERNAL_ERROR))
         if isinstance(answer, bytes):
-            return Response(200, answer, "application/x-pem-file")
-        return Response(200, msgspec.json.encode(answer))
+            return HttpsResponse(200, answer, "application/x-pem-file")
+        return HttpsResponse(200, msgspec.json.encode(answer))
 
-    async def _call(self, request: Request) -> object:
+    async def _call(self, request: HttpsRequest) -> object:
         if not self._may_speak():
             raise Refused("this backend does not lead", error_code=ErrorCode.DATABASE_UNAVAILABLE)
         match request.method, request.path:
@@ -100,7 +105,7 @@ class JoinEndpoint:
             case "POST", "/join":
                 return self._join(_body(request, JoinRequest), request.source)
             case "POST", "/sync":
-                report = _body(request, SyncRequest)
+                report = _body(request, MemberSyncRequest)
                 if not report.probe:
                     self._readmit(request)
                 return self._sync(self._caller(request), report, request.source)
@@ -109,35 +114,35 @@ class JoinEndpoint:
             case "POST", "/renew":
                 return self._renew(self._caller(request), _body(request, RenewRequest))
             case "POST", "/onion_address":
-                if self._caller(request).role != Role.TOR.value:
+                if self._caller(request).role != MemberRole.TOR.value:
                     raise Refused("only a tor member may announce an address", error_code=ErrorCode.FORBIDDEN)
-                onion = _body(request, OnionRequest)
+                onion = _body(request, OnionAddressRequest)
                 return await self._onion_address(address=onion.address, announce=onion.announce)
             case _:
                 raise Refused(
                     "no such call; this is the join endpoint, not the API", error_code=ErrorCode.UNKNOWN_CALL
                 )
 
-    def _caller(self, request: Request) -> MemberRow:
+    def _caller(self, request: HttpsRequest) -> MemberRow:
         if request.member is None:
             raise Refused("this call needs a member's certificate", error_code=ErrorCode.UNAUTHORIZED)
         self._registry.admit(request.member)
         return self._registry.rows[request.member.name]
 
-    def _readmit(self, request: Request) -> None:
+    def _readmit(self, request: HttpsRequest) -> None:
         departures = self._membership.departures
         if request.member and (row := departures.departed(request.member)):
             self._check_size()
             departures.readmit(row, request.source)
 
-    def _backup(self, caller: MemberRow) -> Backup:
-        if caller.role != Role.FRONTEND.value:
+    def _backup(self, caller: MemberRow) -> EncryptedBackup:
+        if caller.role != MemberRole.FRONTEND.value:
             raise Refused("only a frontend keeps the static channel backup", error_code=ErrorCode.FORBIDDEN)
         if (backup := self._membership.backup) is None:
-            raise Missing("there is no static channel backup yet")
+            raise DoesNotExist("there is no static channel backup yet")
         return backup
 
-    def _join(self, request: JoinRequest, source: str) -> Joined:
+    def _join(self, request: JoinRequest, source: str) -> JoinResponse:
         """Without a pause between check and use, so that of two callers with one token one fails."""
         membership, key = self._membership, requested_key(request.csr)
         key_hash = sha256(key.public_bytes(Encoding.X962, PublicFormat.CompressedPoint))
@@ -164,10 +169,10 @@ class JoinEndpoint:
         membership.departures.seen(row.name)
         membership.issuer.trusts(row.name, ())
         log.info("member_joined", member=row.name, role=token.role, address=source, token=tokens.id_of(token))
-        if role is not Role.BACKEND:
-            return Joined(certificate.decode(), membership.roster(row))
+        if role is not MemberRole.BACKEND:
+            return JoinResponse(certificate.decode(), membership.roster(row))
         log.warning("seed_released", member=row.name, address=source, token=tokens.id_of(token))
-        return Joined(
+        return JoinResponse(
             certificate.decode(),
             membership.roster(row),
             standby_settings(self.config, host),
@@ -175,7 +180,7 @@ class JoinEndpoint:
             standby_warnings(self.config),
         )
 
-    def _is_repeated(self, token: TokenRow, name: str, key_hash: bytes) -> bool:
+    def _is_repeated(self, token: JoinTokenRow, name: str, key_hash: bytes) -> bool:
         """The same key again, whose first answer may have been lost. Raises Refused for a used token otherwise."""
         row = self._registry.rows.get(name)
         is_same = row is not None and not row.removed_s and name not in self._membership.reports
@@ -201,12 +206,12 @@ class JoinEndpoint:
                 error_code=ErrorCode.LIMIT_REACHED,
             )
 
-    def _sync(self, row: MemberRow, request: SyncRequest, source: str) -> Roster:
+    def _sync(self, row: MemberRow, request: MemberSyncRequest, source: str) -> Roster:
         if not request.probe:
             if request.ports is not None:
                 row = with_ports(row, request.ports)
             self._registry.keep(row._replace(source=source))
-            self._membership.reports[row.name] = Report(
+            self._membership.reports[row.name] = MemberReport(
                 self._runtime.now(),
                 request.trouble[:MAX_TROUBLE],
                 request.warning[:MAX_TROUBLE],
@@ -217,27 +222,27 @@ class JoinEndpoint:
             self._membership.issuer.trusts(row.name, request.trusts)
         return self._membership.roster(row)
 
-    def _renew(self, row: MemberRow, request: RenewRequest) -> Renewed:
+    def _renew(self, row: MemberRow, request: RenewRequest) -> RenewResponse:
         """Name and role are those of the row, whatever the request says."""
         issuer = self._membership.issuer
         if not issuer.is_due(row):
             raise Refused("this certificate is not due for renewal; `lnnode certs renew` forces it")
-        return Renewed(issuer.sign(requested_key(request.csr), row.name, Role(row.role)).decode())
+        return RenewResponse(issuer.sign(requested_key(request.csr), row.name, MemberRole(row.role)).decode())
 
 
-def _check_ports(role: str, ports: Ports) -> None:
+def _check_ports(role: str, ports: MemberPorts) -> None:
     for name in NEEDED_PORTS[role]:
         if not getattr(ports, name):
             raise Invalid(f"ports.{name}: is missing; a {role} needs it")
 
 
-def _body(request: Request, kind: type[T]) -> T:
+def _body(request: HttpsRequest, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(request.body or b"{}", type=kind)
     except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
         raise Invalid(f"the body is not a valid request: {error}") from error
 
 
-def _failure(error: Refused) -> Response:
+def _failure(error: Refused) -> HttpsResponse:
     body = msgspec.json.encode({"error": str(error), "code": error.error_code})
-    return Response(STATUSES.get(error.error_code, 400), body)
+    return HttpsResponse(STATUSES.get(error.error_code, 400), body)

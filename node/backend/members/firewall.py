@@ -6,16 +6,16 @@ import msgspec
 from msgspec import Struct
 
 from node.backend.members.networks import checked_network, normal_ip
-from node.backend.members.registry import Registry
+from node.backend.members.registry import MemberRegistry
 from node.backend.store.tables import MemberRow
 from node.errors import Invalid
-from node.runtime.membership.join_protocol import Opening, Ports
-from node.runtime.tls.certificates import Role
+from node.runtime.membership.join_protocol import AllowedPort, MemberPorts
+from node.runtime.tls.certificates import MemberRole
 
 MAX_NETWORKS = 64
 
 
-class Policy(Struct, frozen=True):
+class FirewallSpec(Struct, frozen=True):
     """The operator's networks. Without `subnet`, anybody may reach the join port."""
 
     subnet: tuple[str, ...] = ()
@@ -36,30 +36,34 @@ def sources(rows: Iterable[MemberRow]) -> tuple[str, ...]:
 
 
 def openings(
-    row: MemberRow, registry: Registry, policy: Policy, balancers: Sequence[str], joining: Sequence[str]
-) -> tuple[Opening, ...]:
+    row: MemberRow,
+    registry: MemberRegistry,
+    policy: FirewallSpec,
+    balancers: Sequence[str],
+    joining: Sequence[str],
+) -> tuple[AllowedPort, ...]:
     """`balancers`: all that frontends trust. `joining`: the subnets of tokens.
 
     Backends reach every member, for `lnnode doctor --cluster`.
     """
-    ports = msgspec.json.decode(row.ports, type=Ports)
-    backends = sources(registry.of_role(Role.BACKEND))
+    ports = msgspec.json.decode(row.ports, type=MemberPorts)
+    backends = sources(registry.of_role(MemberRole.BACKEND))
     watchers = (*backends, *policy.monitoring)
     found: list[tuple[int, tuple[str, ...] | None]] = []
-    if row.role == Role.FRONTEND.value:
-        callers = (*balancers, *sources(registry.of_role(Role.TOR)), *backends)
+    if row.role == MemberRole.FRONTEND.value:
+        callers = (*balancers, *sources(registry.of_role(MemberRole.TOR)), *backends)
         found = [
             (ports.listen, callers if balancers else None),
             (ports.proxy_listen, callers),
             (ports.admin, (*callers, *policy.monitoring)),
         ]
-    elif row.role == Role.BACKEND.value:
+    elif row.role == MemberRole.BACKEND.value:
         joiners = (*sources(registry.active), *policy.subnet, *joining)
         found = [
-            (ports.link, (*sources(registry.of_role(Role.FRONTEND)), *backends)),
+            (ports.link, (*sources(registry.of_role(MemberRole.FRONTEND)), *backends)),
             (ports.join, joiners if policy.subnet else None),
             (ports.admin, watchers),
         ]
-    elif row.role == Role.BALANCER.value:
+    elif row.role == MemberRole.BALANCER.value:
         found = [(ports.listen, None), (ports.admin, watchers)]
-    return tuple(Opening(port, who and tuple(dict.fromkeys(who))) for port, who in found if port)
+    return tuple(AllowedPort(port, who and tuple(dict.fromkeys(who))) for port, who in found if port)

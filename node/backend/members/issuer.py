@@ -4,14 +4,14 @@ import datetime as dt
 
 from msgspec.structs import replace
 
-from node.backend.members.authority import ROTATE_BEFORE_S, Authority, new_signer, sealed, unsealed
-from node.backend.members.registry import Registry
+from node.backend.members.authority import ROTATE_BEFORE_S, ClusterCa, new_signer, sealed, unsealed
+from node.backend.members.registry import MemberRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, MemberRow
 from node.runtime import logs
 from node.runtime.runtime import Runtime
-from node.runtime.tls.certificates import PublicKey, Role, certify
+from node.runtime.tls.certificates import MemberRole, PublicKey, certify
 
 CERTIFICATE_DAYS = 90
 RENEW_BEFORE_S = 60 * 86_400  # its expiry: a member may be off for that long
@@ -21,9 +21,9 @@ RANDOM_BITS = 64  # of a serial number, below the microsecond of its issue
 log = logs.get("members")
 
 
-class Issuer:
+class CertificateIssuer:
     def __init__(
-        self, runtime: Runtime, journal: Journal, store: Store, registry: Registry, seed: bytes
+        self, runtime: Runtime, journal: Journal, store: Store, registry: MemberRegistry, seed: bytes
     ) -> None:
         """The first start creates the CA. Raises Refused."""
         self._runtime = runtime
@@ -35,9 +35,9 @@ class Issuer:
         if stored := store.meta(STORED):
             self.authority = unsealed(stored, seed)
         else:
-            self._keep(Authority(new_signer(runtime.now())))
+            self._keep(ClusterCa(new_signer(runtime.now())))
 
-    def sign(self, key: PublicKey, name: str, role: Role) -> bytes:
+    def sign(self, key: PublicKey, name: str, role: MemberRole) -> bytes:
         """Its serial number is above all that this name has had, whatever the clock says."""
         now_s, row = self._runtime.now(), self._registry.rows.get(name)
         known_us = int(row.serial, 16) >> RANDOM_BITS if row else 0
@@ -77,7 +77,7 @@ class Issuer:
         elif self.authority.expires_s - self._runtime.now() < ROTATE_BEFORE_S:
             self.rotate()
 
-    def _keep(self, authority: Authority) -> None:
+    def _keep(self, authority: ClusterCa) -> None:
         self.authority = authority
         self._journal.write(META.put, STORED, sealed(authority, self._seed))
         log.info(

@@ -10,11 +10,11 @@ import msgspec
 
 from node.backend.link.links import FrontendLink
 from node.backend.members import firewall
-from node.backend.members.departures import Departures
-from node.backend.members.issuer import Issuer
+from node.backend.members.departures import AbsentMembers
+from node.backend.members.issuer import CertificateIssuer
 from node.backend.members.networks import checked_network, normal_ip
-from node.backend.members.registry import Registry, addresses, certified, with_ports
-from node.backend.members.tokens import Tokens
+from node.backend.members.registry import MemberRegistry, addresses, certified, with_ports
+from node.backend.members.tokens import JoinTokens
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, MemberRow
@@ -24,10 +24,16 @@ from node.runtime.addresses import join_address, split_address
 from node.runtime.config.cluster import check_host
 from node.runtime.config.model import BackendConfig
 from node.runtime.membership import files as member_files
-from node.runtime.membership.join_protocol import DEFAULT_PORTS, BackendEntry, Backup, FrontendEntry, Roster
+from node.runtime.membership.join_protocol import (
+    DEFAULT_PORTS,
+    BackendEntry,
+    EncryptedBackup,
+    FrontendEntry,
+    Roster,
+)
 from node.runtime.runtime import Runtime
-from node.runtime.tls.certificates import Member, Role, member_of, new_key, read_certificate
-from node.runtime.tls.mutual import Tls, load
+from node.runtime.tls.certificates import MemberIdentity, MemberRole, member_of, new_key, read_certificate
+from node.runtime.tls.mutual import MutualTls, load
 
 UPKEEP_INTERVAL_S = 1.0
 DOWN_AFTER_S = 10.0  # without a call
@@ -39,7 +45,7 @@ TAG_SIZE = 8
 log = logs.get("members")
 
 
-class Report(NamedTuple):
+class MemberReport(NamedTuple):
     """A member's last call to this leader."""
 
     at_s: float
@@ -49,7 +55,7 @@ class Report(NamedTuple):
     version: str = ""
 
 
-class Membership:
+class ClusterMembership:
     def __init__(
         self,
         runtime: Runtime,
@@ -66,23 +72,23 @@ class Membership:
         self._seed = seed
         self._node_id = node_id
         self._links = links
-        self._issuer: Issuer | None = None
+        self._issuer: CertificateIssuer | None = None
         self.is_managed = config.cluster.is_managed
-        self.tls = None if self.is_managed else load(config.tls, Role.BACKEND, runtime.now)
-        self.registry = Registry(runtime, journal, is_managed=self.is_managed)
-        self.tokens = Tokens(runtime, journal)
-        self.reports: dict[str, Report] = {}
-        self.departures = Departures(runtime, self.registry, self.tokens)
+        self.tls = None if self.is_managed else load(config.tls, MemberRole.BACKEND, runtime.now)
+        self.registry = MemberRegistry(runtime, journal, is_managed=self.is_managed)
+        self.tokens = JoinTokens(runtime, journal)
+        self.reports: dict[str, MemberReport] = {}
+        self.departures = AbsentMembers(runtime, self.registry, self.tokens)
         self.balancers: tuple[str, ...] = ()  # those that are no members
-        self.firewall = firewall.Policy()
-        self.backup: Backup | None = None
+        self.firewall = firewall.FirewallSpec()
+        self.backup: EncryptedBackup | None = None
         self.backup_since_s = 0.0
         self.name = ""  # this backend's, where it has a certificate
         self.failure = ""  # why its own files cannot be written
         self.since_s = runtime.now()
 
     @property
-    def issuer(self) -> Issuer:
+    def issuer(self) -> CertificateIssuer:
         """Raises Refused."""
         if self._issuer is None:
             raise Misconfigured(
@@ -96,10 +102,10 @@ class Membership:
         self.registry.load(store)
         self.tokens.load(store)
         self.balancers = tuple((store.meta(BALANCERS) or b"").decode().split())
-        self.firewall = msgspec.json.decode(store.meta(FIREWALL) or b"{}", type=firewall.Policy)
+        self.firewall = msgspec.json.decode(store.meta(FIREWALL) or b"{}", type=firewall.FirewallSpec)
         if self.is_managed:
             self.name = self._own_name()
-            self._issuer = Issuer(self._runtime, self._journal, store, self.registry, self._seed)
+            self._issuer = CertificateIssuer(self._runtime, self._journal, store, self.registry, self._seed)
         elif self.tls is not None:
             self.name = self.tls.member.name
             self.registry.import_revocations(self.tls.revoked)
@@ -119,7 +125,7 @@ class Membership:
                 f'this backend, "{name}", was removed from the cluster; join again with a new token',
                 error_code=ErrorCode.MEMBER_REMOVED,
             )
-        if row is not None and row.role != Role.BACKEND.value:
+        if row is not None and row.role != MemberRole.BACKEND.value:
             raise Misconfigured(
                 f'cluster: "{name}" is a {row.role}; give the backend its own name and directory'
             )
@@ -131,7 +137,7 @@ class Membership:
         if self.is_managed:
             member_files.make_directory(self._config.cluster.path)
             await self._keep_own_files()
-            self.tls = Tls(self._config.tls, Role.BACKEND, self._runtime.now)
+            self.tls = MutualTls(self._config.tls, MemberRole.BACKEND, self._runtime.now)
         if self.tls is not None:
             self.tls.check_member = self.registry.admit
 
@@ -154,12 +160,14 @@ class Membership:
         """A leader has the CA, so it never depends on the certificate that it finds."""
         directory, issuer = self._config.cluster.path, self.issuer
         held, row = member_files.read_member(directory), self.registry.rows.get(self.name)
-        row = row or MemberRow(self.name, Role.BACKEND.value, managed=1, joined_s=int(self._runtime.now()))
+        row = row or MemberRow(
+            self.name, MemberRole.BACKEND.value, managed=1, joined_s=int(self._runtime.now())
+        )
         is_usable = held is not None and f"{held.serial:x}" == row.serial and self._can_load()
         renewal = None
         if not is_usable or issuer.is_due(row):
             key = new_key()
-            renewal = key, issuer.sign(key.public_key(), self.name, Role.BACKEND)
+            renewal = key, issuer.sign(key.public_key(), self.name, MemberRole.BACKEND)
         row = with_ports(row._replace(host=self._config.cluster.host), member_files.ports_of(self._config))
         if renewal and not row.serial:
             row = certified(row, _member(renewal[1]))
@@ -187,10 +195,10 @@ class Membership:
 
     def roster(self, row: MemberRow) -> Roster:
         """What this member needs to know, and no more."""
-        backends = sorted(self.registry.of_role(Role.BACKEND), key=lambda each: each.name != self.name)
-        is_frontend = row.role == Role.FRONTEND.value
-        tors = tuple(dict.fromkeys(each.source for each in self.registry.of_role(Role.TOR)))
-        joined = firewall.sources(self.registry.of_role(Role.BALANCER))
+        backends = sorted(self.registry.of_role(MemberRole.BACKEND), key=lambda each: each.name != self.name)
+        is_frontend = row.role == MemberRole.FRONTEND.value
+        tors = tuple(dict.fromkeys(each.source for each in self.registry.of_role(MemberRole.TOR)))
+        joined = firewall.sources(self.registry.of_role(MemberRole.BALANCER))
         balancers = tuple(dict.fromkeys((*self.balancers, *joined)))
         joining = [each.subnet for each in self.tokens.open if each.subnet]
         return Roster(
@@ -208,7 +216,7 @@ class Membership:
             limits_exempt=tors if is_frontend else (),
             openings=firewall.openings(row, self.registry, self.firewall, balancers, joining),
             firewall_on_join=self.firewall.on_join,
-            targets=self._targets() if row.role == Role.BACKEND.value else {},
+            targets=self._targets() if row.role == MemberRole.BACKEND.value else {},
             backup_id=self.backup.id if self.backup and is_frontend else "",
         )
 
@@ -225,24 +233,24 @@ class Membership:
         if not self.is_managed:
             return
         run = self.backup.run if self.backup else self._runtime.entropy(TAG_SIZE).hex()
-        backup = Backup(digest[:TAG_SIZE].hex(), run, sealed)
+        backup = EncryptedBackup(digest[:TAG_SIZE].hex(), run, sealed)
         if self.backup is None or backup.id != self.backup.id:
             self.backup, self.backup_since_s = backup, self._runtime.now()
 
     def has_backup(self, row: MemberRow) -> bool | None:
         """Whether this frontend keeps the newest static channel backup; None where there is nothing to keep."""
-        if self.backup is None or row.role != Role.FRONTEND.value:
+        if self.backup is None or row.role != MemberRole.FRONTEND.value:
             return None
         report = self.reports.get(row.name)
         return report is not None and report.backup_id == self.backup.id and self.state(row) != "down"
 
     def _frontends_for(self, member: MemberRow) -> tuple[FrontendEntry, ...]:
-        if member.role == Role.BALANCER.value:  # one name that does not resolve would stop HAProxy
-            rows = self.registry.of_role(Role.FRONTEND)
+        if member.role == MemberRole.BALANCER.value:  # one name that does not resolve would stop HAProxy
+            rows = self.registry.of_role(MemberRole.FRONTEND)
             return tuple(_entry(row._replace(host=normal_ip(row.host) or row.source)) for row in rows)
-        if member.role != Role.TOR.value:
+        if member.role != MemberRole.TOR.value:
             return ()
-        found = {row.name: _entry(row) for row in self.registry.of_role(Role.FRONTEND)}
+        found = {row.name: _entry(row) for row in self.registry.of_role(MemberRole.FRONTEND)}
         for name, link in self._links.items():  # on the Unix socket, and so on this host
             if name not in self.registry.rows and (listen := self._on_this_host(link.address)):
                 found.setdefault(listen, FrontendEntry(name, listen))
@@ -262,7 +270,7 @@ class Membership:
     def state(self, row: MemberRow) -> str:
         if row.name == self.name:
             return "leader"
-        if row.role == Role.FRONTEND.value:
+        if row.role == MemberRole.FRONTEND.value:
             link = self._links.get(row.name)
             if link is None:
                 return "down"
@@ -272,13 +280,13 @@ class Membership:
         report = self.reports.get(row.name)
         if report is None or report.trouble or self._runtime.now() - report.at_s > DOWN_AFTER_S:
             return "down"
-        return "standby" if row.role == Role.BACKEND.value else "up"
+        return "standby" if row.role == MemberRole.BACKEND.value else "up"
 
     def remove(self, name: str) -> MemberRow:
         """Its certificates are refused and its link ends, from now on. Raises Refused."""
         if name == self.name:
             raise Refused(f'name: "{name}" is the leader; stop it, and remove it once the standby leads')
-        if self.tls is None or self.tls.member.role is Role.SHARED:
+        if self.tls is None or self.tls.member.role is MemberRole.SHARED:
             raise Refused(
                 "members have no certificates of their own here, so none can be removed; stop it instead"
             )
@@ -310,7 +318,7 @@ class Membership:
             self.balancers = changed
             self._journal.write(META.put, BALANCERS, " ".join(changed).encode())
 
-    def change_firewall(self, policy: firewall.Policy) -> None:
+    def change_firewall(self, policy: firewall.FirewallSpec) -> None:
         """Raises Refused."""
         _ = self.issuer
         self.firewall = policy
@@ -321,5 +329,5 @@ def _entry(row: MemberRow) -> FrontendEntry:
     return FrontendEntry(row.name, *(addresses(row)[each] for each in ("listen", "proxy_listen", "admin")))
 
 
-def _member(certificate: bytes) -> Member:
+def _member(certificate: bytes) -> MemberIdentity:
     return member_of(read_certificate(certificate, "the new certificate"))

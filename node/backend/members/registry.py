@@ -7,18 +7,18 @@ import msgspec
 
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import MEMBERS, REVOCATIONS, MemberRow, RevocationRow
-from node.errors import ErrorCode, Missing, Refused
+from node.backend.store.tables import MEMBERS, REVOCATIONS, CertificateRevocationRow, MemberRow
+from node.errors import DoesNotExist, ErrorCode, Refused
 from node.runtime import logs
 from node.runtime.addresses import join_address
-from node.runtime.membership.join_protocol import Ports
+from node.runtime.membership.join_protocol import MemberPorts
 from node.runtime.runtime import Runtime
-from node.runtime.tls.certificates import Member, Role
+from node.runtime.tls.certificates import MemberIdentity, MemberRole
 
 log = logs.get("members")
 
 
-class Registry:
+class MemberRegistry:
     """With the managed CA, a row is added when a member joins; with an offline CA, when it is first seen."""
 
     def __init__(self, runtime: Runtime, journal: Journal, *, is_managed: bool) -> None:
@@ -36,7 +36,7 @@ class Registry:
     def active(self) -> list[MemberRow]:
         return [row for _, row in sorted(self.rows.items()) if not self.removed_s(row)]
 
-    def of_role(self, role: Role) -> list[MemberRow]:
+    def of_role(self, role: MemberRole) -> list[MemberRow]:
         return [row for row in self.active if row.role == role.value]
 
     def removed_s(self, row: MemberRow) -> int:
@@ -48,7 +48,7 @@ class Registry:
         row = self.rows.get(name)
         if row is None or self.removed_s(row):
             known = ", ".join(each.name for each in self.active) or "none"
-            raise Missing(f"name: {name!r:.80} is not a member; the members are: {known}")
+            raise DoesNotExist(f"name: {name!r:.80} is not a member; the members are: {known}")
         return row
 
     def keep(self, row: MemberRow) -> None:
@@ -68,16 +68,16 @@ class Registry:
     def import_revocations(self, listed: Mapping[int, dt.datetime]) -> None:
         """From the offline CA's list, for the next leader, whose copy may be older or missing."""
         for serial, since in listed.items():
-            row = RevocationRow(f"{serial:x}", int(since.timestamp()))
+            row = CertificateRevocationRow(f"{serial:x}", int(since.timestamp()))
             if row.serial not in self._revoked_s:
                 self._revoked_s[row.serial] = row.revoked_s
                 self._journal.write(REVOCATIONS.add, *row)
 
-    def admit(self, member: Member) -> None:
+    def admit(self, member: MemberIdentity) -> None:
         """Note the certificate that a member uses; with the managed CA that retires its older ones. Raises Refused."""
         self.check(member)
         row = self.rows.get(member.name)
-        if member.role is Role.SHARED or (row is not None and row.serial == f"{member.serial:x}"):
+        if member.role is MemberRole.SHARED or (row is not None and row.serial == f"{member.serial:x}"):
             return
         if row is None:
             row = MemberRow(member.name, member.role.value, managed=0, joined_s=int(self._runtime.now()))
@@ -85,13 +85,13 @@ class Registry:
             log.info("certificate_renewed", member=member.name, serial=f"{member.serial:x}")
         self.keep(certified(row, member))
 
-    def check(self, member: Member) -> None:
+    def check(self, member: MemberIdentity) -> None:
         """Raises Refused for the holder of this certificate."""
         if objection := self._objection(member):
             remedy = "join again with a new token" if self._is_managed else "issue it a new certificate"
             raise Refused(f'"{member.name}" {objection}; {remedy}', error_code=ErrorCode.MEMBER_REMOVED)
 
-    def _objection(self, member: Member) -> str:
+    def _objection(self, member: MemberIdentity) -> str:
         row = self.rows.get(member.name)
         if since_s := self._revoked_s.get(f"{member.serial:x}"):
             return f"is revoked since {day(since_s)}"
@@ -108,7 +108,7 @@ class Registry:
         return "has a newer certificate than this one" if member.serial < int(row.serial, 16) else ""
 
 
-def certified(row: MemberRow, member: Member) -> MemberRow:
+def certified(row: MemberRow, member: MemberIdentity) -> MemberRow:
     return row._replace(
         role=member.role.value,
         serial=f"{member.serial:x}",
@@ -120,13 +120,13 @@ def certified(row: MemberRow, member: Member) -> MemberRow:
     )
 
 
-def with_ports(row: MemberRow, ports: Ports) -> MemberRow:
+def with_ports(row: MemberRow, ports: MemberPorts) -> MemberRow:
     return row._replace(ports=msgspec.json.encode(ports).decode())
 
 
 def addresses(row: MemberRow) -> dict[str, str]:
     """By the fields of `MemberPorts`: HOST:PORT, or nothing."""
-    ports = msgspec.structs.asdict(msgspec.json.decode(row.ports, type=Ports))
+    ports = msgspec.structs.asdict(msgspec.json.decode(row.ports, type=MemberPorts))
     return {name: join_address(row.host, port) if port else "" for name, port in ports.items()}
 
 

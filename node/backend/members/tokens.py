@@ -9,11 +9,11 @@ from collections.abc import Iterable
 from node.backend.members.networks import checked_network, is_in
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import TOKENS, MemberRow, TokenRow
+from node.backend.store.tables import TOKENS, JoinTokenRow, MemberRow
 from node.crypto.hashes import sha256
-from node.errors import ErrorCode, Invalid, Missing, Refused
-from node.runtime.bucket import Bucket
+from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
 from node.runtime.runtime import Runtime
+from node.runtime.token_bucket import TokenBucket
 
 SECRET_SIZE = 32
 TTL_S, MAX_TTL_S = 3_600, 7 * 86_400
@@ -27,12 +27,12 @@ MAX_FAILURES, FAILURE_EVERY_S = 10, 6.0  # of one address: at once, and from the
 MAX_SOURCES = 4_096
 
 
-class Tokens:
+class JoinTokens:
     def __init__(self, runtime: Runtime, journal: Journal) -> None:
         self._runtime = runtime
         self._journal = journal
-        self._failures: dict[str, Bucket] = {}  # by source address, the oldest first
-        self.rows: dict[bytes, TokenRow] = {}
+        self._failures: dict[str, TokenBucket] = {}  # by source address, the oldest first
+        self.rows: dict[bytes, JoinTokenRow] = {}
 
     def load(self, store: Store) -> None:
         self.rows = {
@@ -46,7 +46,7 @@ class Tokens:
         max_members: int | None = None,
         subnet: str = "",
         remove_after_s: float | None = None,
-    ) -> tuple[str, TokenRow]:
+    ) -> tuple[str, JoinTokenRow]:
         """The secret, which is kept nowhere, and its row. With `max_members` it is reusable. Raises Refused."""
         subnet = subnet and checked_network(subnet, "subnet")
         _check_scope(role, max_members, subnet, remove_after_s)
@@ -69,18 +69,20 @@ class Tokens:
             del self.rows[oldest.secret_hash]
             self._journal.write(TOKENS.delete, oldest.secret_hash)
         secret = self._runtime.entropy(SECRET_SIZE).hex()
-        row = TokenRow(sha256(secret.encode()), role, now_s, now_s + int(ttl_s))
+        row = JoinTokenRow(sha256(secret.encode()), role, now_s, now_s + int(ttl_s))
         row = row._replace(
             max_members=max_members or 0, subnet=subnet, remove_after_s=int(remove_after_s or 0)
         )
         self._keep(row)
         return secret, row
 
-    def revoke(self, token_id: str) -> TokenRow:
+    def revoke(self, token_id: str) -> JoinTokenRow:
         """Forget an unused or reusable one. Raises Refused."""
         rows = [row for row in self.rows.values() if id_of(row) == token_id.lower()]
         if not rows:
-            raise Missing(f"token_id: no token has the id {token_id!r:.16}; `members` lists the unused ones")
+            raise DoesNotExist(
+                f"token_id: no token has the id {token_id!r:.16}; `members` lists the unused ones"
+            )
         if rows[0].used_s:
             raise Refused(
                 f'token_id: it was used already; remove the member "{rows[0].used_by}" instead',
@@ -90,17 +92,17 @@ class Tokens:
         self._journal.write(TOKENS.delete, rows[0].secret_hash)
         return rows[0]
 
-    def is_open(self, row: TokenRow) -> bool:
+    def is_open(self, row: JoinTokenRow) -> bool:
         return not row.used_s and self._runtime.now() < row.expires_s
 
     @property
-    def open(self) -> list[TokenRow]:
+    def open(self) -> list[JoinTokenRow]:
         return [row for row in self.rows.values() if self.is_open(row)]
 
-    def reusable(self, token_id: str) -> TokenRow | None:
+    def reusable(self, token_id: str) -> JoinTokenRow | None:
         return next((row for row in self.rows.values() if row.max_members and id_of(row) == token_id), None)
 
-    def check_room(self, row: TokenRow, members: Iterable[MemberRow], source: str, host: str) -> None:
+    def check_room(self, row: JoinTokenRow, members: Iterable[MemberRow], source: str, host: str) -> None:
         """For one more member. Its `host` counts too, since the balancer sends peers there. Raises Refused."""
         check_subnet(row, source, host)
         if row.max_members and len(members_of(row, members)) >= row.max_members:
@@ -110,7 +112,7 @@ class Tokens:
                 error_code=ErrorCode.LIMIT_REACHED,
             )
 
-    def check(self, secret: str, role: str, key_hash: bytes, source: str) -> TokenRow:
+    def check(self, secret: str, role: str, key_hash: bytes, source: str) -> JoinTokenRow:
         """The token, if it is unused or this key has used it. Raises Refused."""
         failures = self._failures_of(source)
         if failures.level < 1:
@@ -124,12 +126,12 @@ class Tokens:
             failures.level -= 1
             raise
 
-    def use(self, row: TokenRow, name: str, key_hash: bytes, source: str) -> None:
+    def use(self, row: JoinTokenRow, name: str, key_hash: bytes, source: str) -> None:
         self._keep(
             row._replace(used_s=int(self._runtime.now()), used_by=name, used_from=source, key_hash=key_hash)
         )
 
-    def _valid(self, secret: str, role: str, key_hash: bytes) -> TokenRow:
+    def _valid(self, secret: str, role: str, key_hash: bytes) -> JoinTokenRow:
         given = sha256(secret.encode())
         found = [row for row in self.rows.values() if hmac.compare_digest(row.secret_hash, given)]
         remedy = f"make a new one with `lnnode token --role {role}`"
@@ -152,16 +154,16 @@ class Tokens:
             raise Refused(f"token: expired {ago_s} s ago; {remedy}", error_code=ErrorCode.TOKEN_EXPIRED)
         return row
 
-    def _failures_of(self, source: str) -> Bucket:
+    def _failures_of(self, source: str) -> TokenBucket:
         now_s = self._runtime.monotonic()
-        bucket = self._failures.pop(source, Bucket(MAX_FAILURES, now_s))
+        bucket = self._failures.pop(source, TokenBucket(MAX_FAILURES, now_s))
         self._failures[source] = bucket
         if len(self._failures) > MAX_SOURCES:
             del self._failures[next(iter(self._failures))]
         bucket.refill(now_s, 1 / FAILURE_EVERY_S, MAX_FAILURES)
         return bucket
 
-    def _keep(self, row: TokenRow) -> None:
+    def _keep(self, row: JoinTokenRow) -> None:
         self.rows[row.secret_hash] = row
         self._journal.write(TOKENS.put, *row)
 
@@ -182,7 +184,7 @@ def _check_scope(role: str, max_members: int | None, subnet: str, remove_after_s
         )
 
 
-def check_subnet(row: TokenRow, source: str, host: str) -> None:
+def check_subnet(row: JoinTokenRow, source: str, host: str) -> None:
     """Raises Refused."""
     for what, address in (("this host calls from", source), ("--address is", host)):
         if row.subnet and not is_in(address, row.subnet):
@@ -193,22 +195,22 @@ def check_subnet(row: TokenRow, source: str, host: str) -> None:
             )
 
 
-def members_of(row: TokenRow, members: Iterable[MemberRow]) -> list[str]:
+def members_of(row: JoinTokenRow, members: Iterable[MemberRow]) -> list[str]:
     return [each.name for each in members if each.token_id == id_of(row)]
 
 
-def command_for(row: TokenRow) -> str:
+def command_for(row: JoinTokenRow) -> str:
     """That makes another token of its kind."""
     scope = f" --max-members {row.max_members} --subnet {row.subnet}" if row.max_members else ""
     return f"lnnode token --role {row.role}{scope}"
 
 
-def id_of(row: TokenRow) -> str:
+def id_of(row: JoinTokenRow) -> str:
     """Names a token in logs and lists, and reveals nothing of it."""
     return row.secret_hash[:4].hex()
 
 
-def used(row: TokenRow) -> Refused:
+def used(row: JoinTokenRow) -> Refused:
     return Refused(
         f'token: was used already, by "{row.used_by}"; make a new one with `lnnode token --role {row.role}`',
         error_code=ErrorCode.TOKEN_USED,

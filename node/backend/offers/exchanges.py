@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from node.backend.peers.messenger import Messenger
+from node.backend.peers.messenger import OnionMessenger
 from node.errors import ErrorCode, Refused
-from node.payment.onion_messages import Delivered
+from node.payment.onion_messages import ReceivedOnionMessage
 from node.runtime.runtime import Runtime
 from node.wire.blinding import BlindedPath
 from node.wire.ids import NodeId
@@ -18,31 +18,31 @@ UNREACHABLE_ROUNDS, UNREACHABLE_PAUSE_S = 3, 1.0  # a peer whose frontend was lo
 MAX_DESTINATIONS = MAX_SENDS // UNREACHABLE_ROUNDS  # of an offer's paths, the first so many are tried
 
 
-class Reply(NamedTuple):
-    message: Delivered
+class OnionReply(NamedTuple):
+    message: ReceivedOnionMessage
     sent_by: BlindedPath | None  # the path that our message took
     was_resent: bool
 
 
-class Exchange(NamedTuple):
+class OnionExchange(NamedTuple):
     """One message and its replies. `hear` is called with each reply, until `outcome` is done."""
 
     destinations: Sequence[NodeId | BlindedPath]
     number: int
     content: bytes
-    hear: Callable[[Reply], None]
+    hear: Callable[[OnionReply], None]
     outcome: asyncio.Future[Any]
 
 
-class Exchanges:
-    def __init__(self, runtime: Runtime, messenger: Messenger) -> None:
+class OnionExchanges:
+    def __init__(self, runtime: Runtime, messenger: OnionMessenger) -> None:
         self._runtime = runtime
         self._messenger = messenger
         self._count = 0
         # by the path_id of a reply path, which only the recipient can use
-        self._sent: dict[bytes, tuple[Exchange, BlindedPath | None, list[bytes]]] = {}
+        self._sent: dict[bytes, tuple[OnionExchange, BlindedPath | None, list[bytes]]] = {}
 
-    async def run(self, exchange: Exchange, timeout_s: float) -> None:
+    async def run(self, exchange: OnionExchange, timeout_s: float) -> None:
         """Return when it is over, or at the timeout; later replies are dropped. Raises Refused if nothing was sent."""
         if self._count >= MAX_EXCHANGES:
             raise Refused(
@@ -65,7 +65,7 @@ class Exchanges:
             raise unreachable.result()
 
     async def _send(
-        self, exchange: Exchange, path_ids: list[bytes], unreachable: asyncio.Future[Refused]
+        self, exchange: OnionExchange, path_ids: list[bytes], unreachable: asyncio.Future[Refused]
     ) -> None:
         destinations, was_sent = exchange.destinations[:MAX_DESTINATIONS], False
         for attempt in range(MAX_SENDS):
@@ -90,12 +90,12 @@ class Exchanges:
                 was_sent = True
                 await asyncio.sleep(RESEND_S)
 
-    def take(self, message: Delivered) -> bool:
+    def take(self, message: ReceivedOnionMessage) -> bool:
         """Whether it came by the reply path of an exchange that still runs."""
         found = self._sent.get(message.path_id or b"")  # bolt12.invoice_reader.reply_path
         if found is None:
             return False
         exchange, sent_by, path_ids = found
         if not exchange.outcome.done():
-            exchange.hear(Reply(message, sent_by, len(path_ids) > 1))
+            exchange.hear(OnionReply(message, sent_by, len(path_ids) > 1))
         return True

@@ -3,27 +3,27 @@
 import asyncio
 from functools import partial
 
-from node.backend.offers.exchanges import Exchange, Reply
-from node.backend.offers.parts import Parts
+from node.backend.offers.context import Bolt12Context
+from node.backend.offers.exchanges import OnionExchange, OnionReply
 from node.errors import ErrorCode, MalformedMessage, Refused
 from node.payment.bolt12 import invoice, invoice_error, offer, request
-from node.payment.bolt12.invoice import Invoice
+from node.payment.bolt12.invoice import Bolt12Invoice
 from node.payment.bolt12.keyring import METADATA_SIZE
 from node.wire.bolt12 import INVOICE_ERROR, INVOICE_REQUEST
 from node.wire.ids import NodeId
 
-Outcome = asyncio.Future[Invoice | Refused]
+Outcome = asyncio.Future[Bolt12Invoice | Refused]
 
 
 async def fetch(
-    parts: Parts,
-    wanted: offer.Offer,
+    parts: Bolt12Context,
+    wanted: offer.Bolt12Offer,
     *,
     amount_msat: int | None,
     quantity: int | None,
     note: str,
     timeout_s: float,
-) -> Invoice:
+) -> Bolt12Invoice:
     """The first invoice that comes back; the issuer may send more, one for each copy of the request. Raises Refused."""
     offer.check_usable(wanted, parts.chain_hash, parts.runtime.now())
     metadata = parts.runtime.entropy(METADATA_SIZE)  # bolt12.request_writer.metadata
@@ -42,7 +42,7 @@ async def fetch(
     hear = partial(_hear, parts, asked, outcome)
     try:
         await parts.exchanges.run(
-            Exchange(destinations, INVOICE_REQUEST, asked.raw, hear, outcome), timeout_s
+            OnionExchange(destinations, INVOICE_REQUEST, asked.raw, hear, outcome), timeout_s
         )
     except Refused as error:
         if error.error_code is not ErrorCode.NO_ROUTE:
@@ -61,7 +61,7 @@ async def fetch(
     return found
 
 
-def _hear(parts: Parts, asked: request.InvoiceRequest, outcome: Outcome, reply: Reply) -> None:
+def _hear(parts: Bolt12Context, asked: request.InvoiceRequest, outcome: Outcome, reply: OnionReply) -> None:
     message = reply.message
     if message.number == INVOICE_ERROR:
         reason = f"offer: its issuer refused, and nothing was paid: {invoice_error.reason(message.content)}"

@@ -2,15 +2,15 @@
 
 from msgspec.structs import replace
 
-from node.backend.offers.front_door import OF_OFFER
-from node.backend.offers.parts import Parts
-from node.backend.offers.shelf import Entry, Needs, Shelf
+from node.backend.offers.context import Bolt12Context
+from node.backend.offers.inbound_gate import OF_OFFER
+from node.backend.offers.offer_table import OfferRequirements, OfferTable, StoredOffer
 from node.backend.store.tables import OFFERS
 from node.crypto.keys import public_key
-from node.errors import MalformedMessage, Missing, Refused
+from node.errors import DoesNotExist, MalformedMessage, Refused
 from node.payment.bolt12 import offer, request
 from node.payment.bolt12.keyring import METADATA_SIZE
-from node.payment.onion_messages import Delivered
+from node.payment.onion_messages import ReceivedOnionMessage
 from node.runtime import logs
 from node.wire.bolt12 import INVOICE, OfferFields
 from node.wire.codec import decode_tlvs
@@ -18,23 +18,25 @@ from node.wire.codec import decode_tlvs
 log = logs.get("offers")
 
 
-class OwnOffer(Entry, frozen=True, kw_only=True):
+class OwnOffer(StoredOffer, frozen=True, kw_only=True):
     payments: int = 0
     received_msat: int = 0
 
     @property
-    def offer(self) -> offer.Offer:
-        return offer.Offer(self.raw, decode_tlvs(OfferFields, self.raw))
+    def offer(self) -> offer.Bolt12Offer:
+        return offer.Bolt12Offer(self.raw, decode_tlvs(OfferFields, self.raw))
 
-    def read_needs(self) -> Needs:
+    def read_needs(self) -> OfferRequirements:
         fields = self.offer.fields
-        return Needs.of(fields.offer_paths or (), fields.offer_amount)
+        return OfferRequirements.of(fields.offer_paths or (), fields.offer_amount)
 
 
-class Issuing:
-    def __init__(self, parts: Parts) -> None:
+class OfferIssuer:
+    def __init__(self, parts: Bolt12Context) -> None:
         self._parts = parts
-        self.shelf = Shelf(parts.runtime, parts.journal, parts.store, OFFERS, OwnOffer, OwnOffer.read_needs)
+        self.table = OfferTable(
+            parts.runtime, parts.journal, parts.store, OFFERS, OwnOffer, OwnOffer.read_needs
+        )
 
     async def create(
         self,
@@ -67,15 +69,15 @@ class Issuing:
             number=parts.books.numbers.draw(),
             created_s=parts.runtime.now(),
             expires_at_s=expires_at_s,
-            needs=Needs.of(paths, amount_msat),
+            needs=OfferRequirements.of(paths, amount_msat),
         )
-        await self.shelf.add(own)
+        await self.table.add(own)
         return own
 
     async def find(self, offer_id: bytes) -> OwnOffer:
-        own = await self.shelf.find(offer_id)
+        own = await self.table.find(offer_id)
         if own is None:
-            raise Missing(f"offer_id: no such offer: {offer_id.hex()}; `offers` lists them")
+            raise DoesNotExist(f"offer_id: no such offer: {offer_id.hex()}; `offers` lists them")
         return own
 
     async def disable(self, offer_id: bytes) -> OwnOffer:
@@ -83,11 +85,11 @@ class Issuing:
         own = await self.find(offer_id)
         if own.disabled_s is None:
             own = replace(own, disabled_s=self._parts.runtime.now())
-            self.shelf.write(own)
+            self.table.write(own)
         await self._parts.journal.stored()
         return own
 
-    def answer(self, message: Delivered) -> None:
+    def answer(self, message: ReceivedOnionMessage) -> None:
         """An invoice request. Raises Refused or MalformedMessage for one that is ignored."""
         if message.reply_path is None:
             raise Refused("an invoice request has no reply path")
@@ -100,7 +102,7 @@ class Issuing:
             self._parts.door.answer(message, INVOICE, made, payment_hash)  # bolt12.request_reader.reply
 
     def _invoice(self, content: bytes) -> tuple[bytes, bytes]:
-        parts, own = self._parts, self.shelf.kept.get(offer.id_of(content))
+        parts, own = self._parts, self.table.kept.get(offer.id_of(content))
         if own is None:  # bolt12.request_reader.offer
             raise Refused("the offer is unknown")
         if own.disabled_s is not None:
@@ -120,17 +122,17 @@ class Issuing:
 
     def description(self, offer_id: bytes) -> str | None:
         """None if payments of its invoices are refused."""
-        own = self.shelf.kept.get(offer_id)
+        own = self.table.kept.get(offer_id)
         return None if own is None or own.disabled_s is not None else own.offer.fields.offer_description or ""
 
     def is_blinded(self, offer_id: bytes) -> bool:
         """Or may have been: an offer that ended long ago is not in memory."""
-        own = self.shelf.kept.get(offer_id)
+        own = self.table.kept.get(offer_id)
         return own is None or own.offer.fields.offer_paths is not None
 
     def count(self, offer_id: bytes, received_msat: int) -> None:
         """In the transaction that stores the payment."""
-        if (own := self.shelf.kept.get(offer_id)) is not None:
-            self.shelf.write(
+        if (own := self.table.kept.get(offer_id)) is not None:
+            self.table.write(
                 replace(own, payments=own.payments + 1, received_msat=own.received_msat + received_msat)
             )

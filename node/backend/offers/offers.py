@@ -2,30 +2,30 @@
 
 from collections.abc import Callable
 
-from node.backend.books.books import Books
-from node.backend.channels.channels import Channels
-from node.backend.offers.claiming import Claiming
-from node.backend.offers.exchanges import Exchanges
-from node.backend.offers.front_door import FrontDoor
-from node.backend.offers.issuing import Issuing
-from node.backend.offers.parts import Parts
-from node.backend.offers.reach import Reach
-from node.backend.offers.refunding import Refunding
-from node.backend.payments.receiving import Received, Receiving
-from node.backend.payments.sending import Sending
-from node.backend.peers.messenger import Messenger
+from node.backend.books.books import Accounting
+from node.backend.channels.channels import ChannelRegistry
+from node.backend.offers.claiming import RefundClaimer
+from node.backend.offers.context import Bolt12Context
+from node.backend.offers.exchanges import OnionExchanges
+from node.backend.offers.inbound_gate import OfferMessageGate
+from node.backend.offers.issuing import OfferIssuer
+from node.backend.offers.reach import OfferReachability
+from node.backend.offers.refunding import RefundPayer
+from node.backend.payments.receiving import InvoiceRecord, PaymentReceiver
+from node.backend.payments.sending import PaymentSender
+from node.backend.peers.messenger import OnionMessenger
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
 from node.errors import Refused
-from node.gossip.graph import Graph
+from node.gossip.graph import NetworkGraph
 from node.payment.bolt12 import origin
-from node.payment.bolt12.keyring import Keyring
-from node.payment.onion_messages import Delivered
+from node.payment.bolt12.keyring import OfferKeys
+from node.payment.onion_messages import ReceivedOnionMessage
 from node.runtime.runtime import Runtime
 from node.wire.bolt12 import INVOICE, INVOICE_ERROR, INVOICE_REQUEST
 
 
-class Offers:
+class Bolt12Service:
     """Implements `receiving.Bolt12Handler`."""
 
     def __init__(
@@ -33,19 +33,19 @@ class Offers:
         runtime: Runtime,
         journal: Journal,
         store: Store,
-        books: Books,
-        receiving: Receiving,
-        sending: Sending,
-        messenger: Messenger,
-        channels: Channels,
-        graph: Graph,
+        books: Accounting,
+        receiving: PaymentReceiver,
+        sending: PaymentSender,
+        messenger: OnionMessenger,
+        channels: ChannelRegistry,
+        graph: NetworkGraph,
         node_secret: bytes,
         check_chain: Callable[[], None],
     ) -> None:
-        keyring = Keyring(node_secret)
+        keyring = OfferKeys(node_secret)
         self._channels = channels
         self._graph = graph
-        self.parts = Parts(
+        self.parts = Bolt12Context(
             runtime,
             journal,
             store,
@@ -53,37 +53,37 @@ class Offers:
             receiving,
             sending,
             messenger,
-            Exchanges(runtime, messenger),
-            FrontDoor(runtime, messenger, keyring),
+            OnionExchanges(runtime, messenger),
+            OfferMessageGate(runtime, messenger, keyring),
             keyring,
             graph.chain_hash,
             check_chain,
         )
-        self.issuing = Issuing(self.parts)
-        self.refunding = Refunding(self.parts)
-        self.claiming = Claiming(self.parts)
+        self.issuing = OfferIssuer(self.parts)
+        self.refunding = RefundPayer(self.parts)
+        self.claiming = RefundClaimer(self.parts)
         messenger.listen(INVOICE_REQUEST, self.issuing.answer)
         messenger.listen(INVOICE, self._invoice)
         messenger.listen(INVOICE_ERROR, self._error)
 
     def load(self, store: Store) -> None:
-        self.issuing.shelf.load()
-        self.refunding.shelf.load()
+        self.issuing.table.load()
+        self.refunding.table.load()
 
     def restored(self) -> Statements:
         return self.refunding.restored()
 
-    def reach(self) -> Reach:
-        return Reach(self._channels, self.parts.messenger.ways, self._graph)
+    def reach(self) -> OfferReachability:
+        return OfferReachability(self._channels, self.parts.messenger.ways, self._graph)
 
     def sweep(self) -> None:
         self.parts.door.sweep()
 
-    def _invoice(self, message: Delivered) -> None:
+    def _invoice(self, message: ReceivedOnionMessage) -> None:
         if not self.parts.exchanges.take(message):
             self.refunding.take(message)
 
-    def _error(self, message: Delivered) -> None:
+    def _error(self, message: ReceivedOnionMessage) -> None:
         if not self.parts.exchanges.take(message):
             raise Refused("nothing waits for this invoice_error")
 
@@ -95,7 +95,7 @@ class Offers:
         found = origin.decode(data)
         return not found.is_refund and self.issuing.is_blinded(found.id)
 
-    def paid(self, row: Received) -> None:
+    def paid(self, row: InvoiceRecord) -> None:
         self.parts.door.attempts.paid(row.payment_hash)
         found = origin.decode(row.origin)
         if found.is_refund:

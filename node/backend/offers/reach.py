@@ -4,31 +4,31 @@ from collections import Counter
 from functools import cached_property
 from typing import NamedTuple
 
-from node.backend.channels.channels import Channels
-from node.backend.offers.shelf import Needs
-from node.backend.peers.message_ways import MessageWays
+from node.backend.channels.channels import ChannelRegistry
+from node.backend.offers.offer_table import OfferRequirements
+from node.backend.peers.message_paths import OnionMessagePaths
 from node.channel.limits import receivable_msat
-from node.channel.model import SAT, Phase
-from node.gossip.graph import Graph
+from node.channel.model import SAT, ChannelLifecycle
+from node.gossip.graph import NetworkGraph
 
 REPLACE = "publish a new one, and disable this one"
 
 
-class Problem(NamedTuple):
+class OfferProblem(NamedTuple):
     text: str
     remedy: str
 
 
-class Reach:
+class OfferReachability:
     """Caches the node's state, so make a new one for each check of the offers."""
 
-    def __init__(self, channels: Channels, ways: MessageWays, graph: Graph) -> None:
+    def __init__(self, channels: ChannelRegistry, ways: OnionMessagePaths, graph: NetworkGraph) -> None:
         self._channels = channels
         self._ways = ways
         self._graph = graph
-        self._of_paths: dict[tuple[bytes, ...], Problem | None] = {}
+        self._of_paths: dict[tuple[bytes, ...], OfferProblem | None] = {}
 
-    def problem(self, needs: Needs | None, *, receives: bool) -> Problem | None:
+    def problem(self, needs: OfferRequirements | None, *, receives: bool) -> OfferProblem | None:
         """The problem, if any. `receives` is true for an offer and false for a refund."""
         assert needs is not None, "the shelf fills it in"
         nodes = needs.introduction_nodes
@@ -39,16 +39,16 @@ class Reach:
         inbound_msat = sum(self._inbound_msat[each] for each in {None, *nodes})
         if max(1, needs.inbound_msat) <= inbound_msat:
             return None
-        return Problem(
+        return OfferProblem(
             f"the channels with connected public peers can receive only {inbound_msat // SAT:,} sat",
             "reconnect to your peers, or get inbound liquidity: spend, or have a public peer open a channel",
         )
 
-    def _path_problem(self, nodes: tuple[bytes, ...]) -> Problem | None:
+    def _path_problem(self, nodes: tuple[bytes, ...]) -> OfferProblem | None:
         if not nodes:
             if self._ways.is_public:
                 return None
-            return Problem(
+            return OfferProblem(
                 "it names this node, which has no announced channel, so only peers can reach it",
                 f"open an announced channel, or wait for its sixth block; or {REPLACE}",
             )
@@ -56,16 +56,16 @@ class Reach:
         if first is None:
             return None
         effect = "no path works" if all(others) else "Core Lightning tries no other"
-        return Problem(f"its first path begins at {first.text}, and {effect}", first.remedy)
+        return OfferProblem(f"its first path begins at {first.text}, and {effect}", first.remedy)
 
-    def _peer_problem(self, node_id: bytes) -> Problem | None:
+    def _peer_problem(self, node_id: bytes) -> OfferProblem | None:
         if not self._ways.has_open_channel(node_id):
-            return Problem(
+            return OfferProblem(
                 f"{node_id.hex()}, with which no channel is open",
                 f"open a channel with that node; or {REPLACE}",
             )
         if not self._ways.is_present(node_id):
-            return Problem(
+            return OfferProblem(
                 f"{node_id.hex()}, which is offline", f"`lnnode connect` to that node; or {REPLACE}"
             )
         return None
@@ -76,7 +76,9 @@ class Reach:
         found = Counter[bytes | None]()
         for record in self._channels.by_id.values():
             channel, peer = record.channel, record.node_id
-            if channel.is_usable or (channel.phase is Phase.NORMAL and self._ways.is_present(peer)):
+            if channel.is_usable or (
+                channel.phase is ChannelLifecycle.NORMAL and self._ways.is_present(peer)
+            ):
                 is_public = channel.announcement.remote_signatures is not None or peer in self._graph.nodes
                 found[None if is_public else peer] += receivable_msat(channel)
         return found

@@ -8,20 +8,20 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from node.backend.offers.front_door import OF_REFUND
-from node.backend.offers.parts import Parts
-from node.backend.offers.shelf import Entry, Needs, Shelf, row_of
+from node.backend.offers.context import Bolt12Context
+from node.backend.offers.inbound_gate import OF_REFUND
+from node.backend.offers.offer_table import OfferRequirements, OfferTable, StoredOffer, row_of
 from node.backend.store.store import Statements
 from node.backend.store.tables import REFUNDS
 from node.crypto.keys import public_key
-from node.errors import Already, ErrorCode, MalformedMessage, Missing, Refused
+from node.errors import AlreadyDone, DoesNotExist, ErrorCode, MalformedMessage, Refused
 from node.payment import send
 from node.payment.bolt12 import invoice, paying, records, request
-from node.payment.bolt12.invoice import Invoice
+from node.payment.bolt12.invoice import Bolt12Invoice
 from node.payment.bolt12.keyring import METADATA_SIZE
-from node.payment.onion_messages import Delivered
+from node.payment.onion_messages import ReceivedOnionMessage
 from node.runtime import logs
-from node.wire.bolt12 import RequestFields
+from node.wire.bolt12 import InvoiceRequestFields
 from node.wire.codec import decode_tlvs
 
 MAX_TRIES = 10  # payments for one refund: each leaves a row, and whoever has the refund can make them fail
@@ -31,53 +31,53 @@ CANNOT_PAY = "the payer cannot pay this invoice"  # reveals nothing of our chann
 log = logs.get("offers")
 
 
-class OwnRefund(Entry, frozen=True, kw_only=True):
+class OwnRefund(StoredOffer, frozen=True, kw_only=True):
     max_fee_msat: int
     payment_hash: bytes | None = None  # of the last payment begun; stored in one transaction with it
     tries: int = 0
 
     @property
     def request(self) -> request.InvoiceRequest:
-        return request.InvoiceRequest(self.raw, decode_tlvs(RequestFields, self.raw))
+        return request.InvoiceRequest(self.raw, decode_tlvs(InvoiceRequestFields, self.raw))
 
-    def read_needs(self) -> Needs:
-        return Needs.of(self.request.fields.invreq_paths or (), None)
+    def read_needs(self) -> OfferRequirements:
+        return OfferRequirements.of(self.request.fields.invreq_paths or (), None)
 
 
-class Claimed(NamedTuple):
+class RefundInProgress(NamedTuple):
     """An invoice for a refund that is being checked or paid."""
 
     payment_hash: bytes
     decided: asyncio.Event  # its payment has begun, or will not
 
 
-class NotOpen(Refused):
+class RefundNotOpen(Refused):
     """The refund pays no invoice now. The claimant may read the message."""
 
     error_code = ErrorCode.REFUND_NOT_OPEN
 
 
-class Refunding:
-    def __init__(self, parts: Parts) -> None:
+class RefundPayer:
+    def __init__(self, parts: Bolt12Context) -> None:
         self._parts = parts
-        self.shelf = Shelf(
+        self.table = OfferTable(
             parts.runtime, parts.journal, parts.store, REFUNDS, OwnRefund, OwnRefund.read_needs
         )
-        self._busy: dict[bytes, Claimed] = {}  # by refund
+        self._busy: dict[bytes, RefundInProgress] = {}  # by refund
 
     def restored(self) -> Statements:
         """After loading an older database: disable all refunds, since any may have been paid."""
         ended = self._all_disabled()
-        self.shelf.kept.update((each.id, each) for each in ended)
+        self.table.kept.update((each.id, each) for each in ended)
         return [(REFUNDS.put, [row_of(each) for each in ended])]
 
-    def distrust(self) -> None:
+    def mark_database_stale(self) -> None:
         """The same, where the database turns out to be stale while the node runs."""
         for each in self._all_disabled():
-            self.shelf.write(each)
+            self.table.write(each)
 
     def _all_disabled(self) -> list[OwnRefund]:
-        kept, now_s = self.shelf.kept.values(), self._parts.runtime.now()
+        kept, now_s = self.table.kept.values(), self._parts.runtime.now()
         return [replace(each, disabled_s=now_s) for each in kept if each.disabled_s is None]
 
     async def create(
@@ -112,28 +112,28 @@ class Refunding:
             created_s=parts.runtime.now(),
             expires_at_s=expires_at_s,
             max_fee_msat=max_fee_msat,
-            needs=Needs.of(paths, None),
+            needs=OfferRequirements.of(paths, None),
         )
-        await self.shelf.add(own)
+        await self.table.add(own)
         return own
 
     async def disable(self, refund_id: bytes) -> OwnRefund:
         """No payment begins after this; one that has begun goes on. Durable on return. Raises Refused."""
         while (claimed := self._busy.get(refund_id)) is not None and not claimed.decided.is_set():
             await claimed.decided.wait()
-        own = await self.shelf.find(refund_id)
+        own = await self.table.find(refund_id)
         if own is None:
-            raise Missing(f"refund_id: no such refund: {refund_id.hex()}; `refunds` lists them")
+            raise DoesNotExist(f"refund_id: no such refund: {refund_id.hex()}; `refunds` lists them")
         if own.disabled_s is None:
             own = replace(own, disabled_s=self._parts.runtime.now())
-            self.shelf.write(own)
+            self.table.write(own)
         await self._parts.journal.stored()
         return own
 
     async def state(self, own: OwnRefund) -> str:
         """open, paying, paid, disabled or expired. Raises Refused if the database does not answer."""
         found = None if own.payment_hash is None else await self._parts.sending.find(own.payment_hash)
-        if found is not None and found[1].phase is send.Phase.SETTLED:
+        if found is not None and found[1].phase is send.OutgoingPhase.SETTLED:
             return "paid"
         # a part that was written off with its channel may still bring the preimage
         if found is not None and (found[1].is_running or found[1].closed_parts):
@@ -142,12 +142,12 @@ class Refunding:
             return "disabled"
         return "expired" if own.is_expired(self._parts.runtime.now()) else "open"
 
-    def take(self, message: Delivered) -> None:
+    def take(self, message: ReceivedOnionMessage) -> None:
         """An invoice that no request of ours waits for. Raises Refused or MalformedMessage for one that is ignored."""
         parts = self._parts
         parts.door.admit(message, OF_REFUND)
         try:
-            own = self.shelf.kept.get(request.id_of(message.content))  # bolt12.invoice_reader.copy
+            own = self.table.kept.get(request.id_of(message.content))  # bolt12.invoice_reader.copy
             if own is None:
                 raise Refused("the refund is unknown")  # noqa: TRY301 - answered as all other refusals
             found = invoice.read(message.content)
@@ -157,11 +157,11 @@ class Refunding:
             return
         parts.runtime.spawn(self._serve(own.id, found, message), "refund")
 
-    async def _serve(self, refund_id: bytes, found: Invoice, message: Delivered) -> None:
+    async def _serve(self, refund_id: bytes, found: Bolt12Invoice, message: ReceivedOnionMessage) -> None:
         door = self._parts.door
         try:
             await self._pay(refund_id, found)
-        except NotOpen as error:
+        except RefundNotOpen as error:
             door.refuse(message, error)
         except Refused as error:
             is_copy = error.error_code in {ErrorCode.ALREADY_PAID, ErrorCode.PAYMENT_IN_FLIGHT}
@@ -169,12 +169,12 @@ class Refunding:
                 log.warning("refund_not_paid", refund_id=refund_id.hex(), error=str(error))
                 door.refuse(message, Refused(CANNOT_PAY))
 
-    async def _pay(self, refund_id: bytes, found: Invoice) -> None:
+    async def _pay(self, refund_id: bytes, found: Bolt12Invoice) -> None:
         """Raises Refused."""
         parts = self._parts
         async with self._one_payment(refund_id, found.payment_hash) as own:
             if own.payment_hash == found.payment_hash:  # else the copies of one claim could use up all tries
-                raise NotOpen(CANNOT_PAY)
+                raise RefundNotOpen(CANNOT_PAY)
             parts.check_chain()
             now_s = parts.runtime.now()
             payment = paying.payment(
@@ -187,13 +187,15 @@ class Refunding:
             )
             try:
                 _, result = await parts.sending.pay(payment, begun=partial(self._begun, refund_id))
-            except Already as error:  # of a payment that is not this refund's
+            except AlreadyDone as error:  # of a payment that is not this refund's
                 raise Refused(str(error)) from error
         if result.preimage is None:
             raise Refused(result.reason)
 
     @asynccontextmanager
-    async def paying(self, found: Invoice) -> AsyncIterator[Callable[[send.Payment], None] | None]:
+    async def paying(
+        self, found: Bolt12Invoice
+    ) -> AsyncIterator[Callable[[send.OutgoingPayment], None] | None]:
         """Around the payment of any invoice that came by another way. Yields `begun` for `PaymentSender.pay`. Raises Refused."""
         if found.offer_id is not None or not self._names_us(found):
             yield None
@@ -202,13 +204,13 @@ class Refunding:
         try:
             async with self._one_payment(refund_id, found.payment_hash):
                 yield partial(self._begun, refund_id)
-        except NotOpen as error:
-            raise NotOpen(
+        except RefundNotOpen as error:
+            raise RefundNotOpen(
                 f"the invoice is for refund {refund_id.hex()}, and was not paid: {error}; "
                 "`refunds` shows its payment, and `createrefund` makes a new one"
             ) from error
 
-    def _names_us(self, found: Invoice) -> bool:
+    def _names_us(self, found: Bolt12Invoice) -> bool:
         """As the payer. That also holds of a refund that was altered, or that a stale database lacks."""
         keyring, fields = self._parts.keyring, found.fields
         hidden = public_key(keyring.secret(fields.invreq_metadata or b"", is_hidden=True))
@@ -220,35 +222,35 @@ class Refunding:
         if (other := self._busy.get(refund_id)) is not None:
             if other.payment_hash == payment_hash:
                 raise _already("paying", payment_hash)
-            raise NotOpen("the refund is being paid to another invoice")
-        self._busy[refund_id] = Claimed(payment_hash, asyncio.Event())
+            raise RefundNotOpen("the refund is being paid to another invoice")
+        self._busy[refund_id] = RefundInProgress(payment_hash, asyncio.Event())
         try:
-            own = await self.shelf.find(refund_id)
+            own = await self.table.find(refund_id)
             if own is None:
-                raise NotOpen("the refund is unknown")
+                raise RefundNotOpen("the refund is unknown")
             state = await self.state(own)
             if own.payment_hash == payment_hash and state in ("paying", "paid"):
                 raise _already(state, payment_hash)
             if state != "open":
-                raise NotOpen(f"the refund is {'being paid' if state == 'paying' else state}")
+                raise RefundNotOpen(f"the refund is {'being paid' if state == 'paying' else state}")
             yield own
         finally:
             self._busy.pop(refund_id).decided.set()
 
-    def _begun(self, refund_id: bytes, payment: send.Payment) -> None:
+    def _begun(self, refund_id: bytes, payment: send.OutgoingPayment) -> None:
         """In the turn, and so in the transaction, in which the payment begins."""
-        own = self.shelf.kept[refund_id]
-        self.shelf.write(replace(own, payment_hash=payment.payment_hash, tries=own.tries + 1))
+        own = self.table.kept[refund_id]
+        self.table.write(replace(own, payment_hash=payment.payment_hash, tries=own.tries + 1))
         self._busy[refund_id].decided.set()
 
 
-def _already(state: str, payment_hash: bytes) -> Already:
+def _already(state: str, payment_hash: bytes) -> AlreadyDone:
     if state == "paid":
-        return Already(
+        return AlreadyDone(
             f"payment {payment_hash.hex()} is paid already; `payment` returns its preimage",
             error_code=ErrorCode.ALREADY_PAID,
         )
-    return Already(
+    return AlreadyDone(
         f"payment {payment_hash.hex()} is in flight; follow it with `payment`",
         error_code=ErrorCode.PAYMENT_IN_FLIGHT,
     )

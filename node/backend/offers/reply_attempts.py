@@ -4,13 +4,13 @@ from typing import NamedTuple
 
 from node.backend.offers.exchanges import RESEND_S
 from node.crypto.hashes import sha256
-from node.payment.onion_messages import Delivered
+from node.payment.onion_messages import ReceivedOnionMessage
 
 MAX_REMEMBERED = 4_096  # places; the oldest is forgotten
 REMEMBERED_S = 600.0
 
 
-class _Answer(NamedTuple):
+class _LastReply(NamedTuple):
     request_hash: bytes
     payment_hash: bytes  # of its invoice, until that is paid; none for an error
     sent_s: float
@@ -19,10 +19,10 @@ class _Answer(NamedTuple):
 
 class ReplyAttempts:
     def __init__(self) -> None:
-        self._last: dict[bytes, _Answer] = {}  # by place
+        self._last: dict[bytes, _LastReply] = {}  # by place
         self._places: dict[bytes, bytes] = {}  # by payment hash
 
-    def next(self, message: Delivered, payment_hash: bytes, now_s: float) -> int:
+    def next(self, message: ReceivedOnionMessage, payment_hash: bytes, now_s: float) -> int:
         """The `attempt` of `OnionMessenger.reply`; an odd one may connect.
 
         A repeated request proves a loss. Core Lightning repeats none: its user asks anew, and an unpaid invoice is the
@@ -42,7 +42,7 @@ class ReplyAttempts:
             attempt = last.attempt // 2 * 2
         if len(self._last) >= MAX_REMEMBERED:
             self._forget(next(iter(self._last)))
-        self._last[place] = _Answer(request_hash, payment_hash, now_s, attempt)
+        self._last[place] = _LastReply(request_hash, payment_hash, now_s, attempt)
         if payment_hash:
             self._places[payment_hash] = place
         return attempt
@@ -52,7 +52,7 @@ class ReplyAttempts:
         if (place := self._places.pop(payment_hash, None)) is not None:
             self._last[place] = self._last[place]._replace(payment_hash=b"")
 
-    def _forget(self, place: bytes) -> _Answer | None:
+    def _forget(self, place: bytes) -> _LastReply | None:
         last = self._last.pop(place, None)
         if last is not None:
             self._places.pop(last.payment_hash, None)

@@ -4,14 +4,21 @@ from collections.abc import Container, Iterator
 from contextlib import suppress
 from typing import Protocol
 
-from node.backend.channels.channels import Channels, Record
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel.limits import receivable_msat
 from node.crypto.hashes import hkdf, sha256
 from node.errors import ErrorCode, Invalid, Refused
-from node.gossip.graph import Graph
+from node.gossip.graph import NetworkGraph
 from node.payment import blinded_invoice
-from node.payment.blinded_invoice import MAX_MSAT, MAX_ORIGIN_BYTES, NONCE_SIZE, Entrance, Issued, Ticket
-from node.payment.invoice_fields import HintHop
+from node.payment.blinded_invoice import (
+    MAX_MSAT,
+    MAX_ORIGIN_BYTES,
+    NONCE_SIZE,
+    BlindedInvoiceFields,
+    IntroductionHop,
+    StatelessInvoice,
+)
+from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.runtime.runtime import Runtime
 from node.wire.blinding import BlindedPath, BlindedPayInfo
 from node.wire.ids import NodeId
@@ -21,18 +28,18 @@ MAX_DUMMY_HOPS = 2  # of a path that begins at a peer
 BALANCE_BITS = 6  # leading bits of a balance that an invoice may depend on: steps of 2% to 3%
 
 
-class Terms(Protocol):
-    def way_in(self, record: Record) -> HintHop | None: ...
-    def amounts_in_msat(self, record: Record) -> tuple[int, int]: ...
+class InboundPolicySource(Protocol):
+    def inbound_hop(self, record: ChannelRecord) -> Bolt11RouteHintHop | None: ...
+    def amounts_in_msat(self, record: ChannelRecord) -> tuple[int, int]: ...
 
 
-class BlindedInvoices:
+class BlindedInvoiceIssuer:
     def __init__(
         self,
         runtime: Runtime,
-        channels: Channels,
-        graph: Graph,
-        terms: Terms,
+        channels: ChannelRegistry,
+        graph: NetworkGraph,
+        terms: InboundPolicySource,
         node_secret: bytes,
         node_id: NodeId,
     ) -> None:
@@ -52,7 +59,7 @@ class BlindedInvoices:
         *,
         hidden: bool,
         named: Container[bytes] | None = None,
-    ) -> Issued:
+    ) -> BlindedInvoiceFields:
         """`named`: the peers that the payer knows from the offer. Raises Refused."""
         if not 0 < amount_msat <= MAX_MSAT:
             raise Invalid(f"amount_msat: {amount_msat} is out of range; use 1 to {MAX_MSAT}")
@@ -66,29 +73,29 @@ class BlindedInvoices:
                 "no channel is usable, so nobody could pay the invoice; open one, or wait for a peer to reconnect",
                 error_code=ErrorCode.NO_ROUTE,
             )
-        ticket = Ticket(
+        ticket = StatelessInvoice(
             self._runtime.entropy(NONCE_SIZE), amount_msat, int(self._runtime.now()), expiry_s, origin
         )
         if named is not None or not hidden:
             usable = self._nameable(usable, named)
         paths, payinfos = zip(*self._paths(usable, ticket, height, hidden=hidden), strict=True)
         payment_hash = sha256(blinded_invoice.preimage(self.key, ticket.path_id))
-        return Issued(payment_hash, ticket.created_at_s, expiry_s, paths, payinfos)
+        return BlindedInvoiceFields(payment_hash, ticket.created_at_s, expiry_s, paths, payinfos)
 
-    def _nameable(self, records: list[Record], named: Container[bytes] | None) -> list[Record]:
+    def _nameable(self, records: list[ChannelRecord], named: Container[bytes] | None) -> list[ChannelRecord]:
         """The channels whose peer a path may name: public ones, those in the offer, or a wallet's LSP."""
         if named is None and not any(map(self._is_public, self._channels.by_id.values())):
             return records
         return [each for each in records if self._is_public(each) or each.node_id in (named or ())]
 
-    def _is_public(self, record: Record) -> bool:
+    def _is_public(self, record: ChannelRecord) -> bool:
         """Of its peer."""
         return (
             record.channel.announcement.remote_signatures is not None or record.node_id in self._graph.nodes
         )
 
     def _paths(
-        self, usable: list[Record], ticket: Ticket, height: int, *, hidden: bool
+        self, usable: list[ChannelRecord], ticket: StatelessInvoice, height: int, *, hidden: bool
     ) -> list[tuple[BlindedPath, BlindedPayInfo]]:
         """A path that begins at us costs the payer nothing and covers every announced channel, but names us."""
         entropy, node_id = self._runtime.entropy, self._node_id
@@ -109,20 +116,20 @@ class BlindedInvoices:
                 break
         return paths or [blinded_invoice.payment_path(entropy(32), node_id, ticket, height, None)]
 
-    def _entrances(self, records: list[Record], amount_msat: int) -> Iterator[Entrance]:
+    def _entrances(self, records: list[ChannelRecord], amount_msat: int) -> Iterator[IntroductionHop]:
         """Peers that payers can find come first, then those that can bring the most."""
         able = [(r, _inbound_msat(r)) for r in records if r.channel.features.route_blinding]
         able.sort(key=lambda each: (each[0].node_id in self._graph.nodes, each[1]), reverse=True)
         for record, (lower_msat, upper_msat) in able:
-            hop = self._terms.way_in(record)
+            hop = self._terms.inbound_hop(record)
             least_msat, most_msat = self._terms.amounts_in_msat(record)
             if upper_msat < amount_msat:  # only then is the balance told: the payer has to split
                 most_msat = min(most_msat, lower_msat)
             if hop is not None and least_msat <= min(most_msat, amount_msat):
-                yield Entrance(hop, least_msat, most_msat)
+                yield IntroductionHop(hop, least_msat, most_msat)
 
 
-def _inbound_msat(record: Record) -> tuple[int, int]:
+def _inbound_msat(record: ChannelRecord) -> tuple[int, int]:
     """Bounds of what a channel can receive. Anybody can request invoices, and would see each payment in an exact figure."""
     exact_msat = receivable_msat(record.channel)
     step_msat = 1 << max(0, exact_msat.bit_length() - BALANCE_BITS)

@@ -7,10 +7,10 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-from node.backend.payments.invoice_rows import InvoiceRows
+from node.backend.payments.invoice_rows import InvoiceTable
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import EXPIRED_FIRST, EXPIRING_FIRST, InvoiceRow, Query
+from node.backend.store.tables import EXPIRED_FIRST, EXPIRING_FIRST, InvoiceRow, RowQuery
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.runtime import Runtime
@@ -27,7 +27,7 @@ class InvoiceExpiry:
         runtime: Runtime,
         journal: Journal,
         store: Store,
-        rows: InvoiceRows,
+        rows: InvoiceTable,
         expire: Callable[[Sequence[bytes]], Awaitable[int]],
         keep_s: Callable[[], int],
     ) -> None:
@@ -86,6 +86,6 @@ class InvoiceExpiry:
             if self._keep_s() and 0 < row.expired_s < self._runtime.now() - self._keep_s():
                 self._rows.delete(row.payment_hash)
 
-    async def _first(self, query: Query[InvoiceRow]) -> list[InvoiceRow]:
+    async def _first(self, query: RowQuery[InvoiceRow]) -> list[InvoiceRow]:
         await self._journal.stored()
         return await self._runtime.run_blocking("store", partial(query.read, self._store, MAX_AT_ONCE))

@@ -12,7 +12,7 @@ Found = dict[bytes, InvoiceRow]
 Changes = dict[bytes, InvoiceRow | None]  # None: deleted
 
 
-class InvoiceRows:
+class InvoiceTable:
     def __init__(self, runtime: Runtime, journal: Journal, store: Store) -> None:
         self._runtime = runtime
         self._journal = journal

@@ -8,9 +8,9 @@ import msgspec
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import LEARNED
-from node.pathfinding.liquidity import Liquidity
+from node.pathfinding.liquidity import LiquidityScorer
 from node.pathfinding.pair_history import PairHistory
-from node.pathfinding.records import Records
+from node.pathfinding.score_table import ScoreTable
 
 BALANCE, NODE, PAIR = range(3)  # the kinds of rows
 
@@ -19,12 +19,12 @@ Stored = tuple[
 ]  # counts up with each change, so that the oldest is known again; the values
 
 
-class Learned:
+class MissionControlStore:
     """The table is a copy of what is in memory, so it has the same limits."""
 
-    def __init__(self, journal: Journal, liquidity: Liquidity, history: PairHistory) -> None:
+    def __init__(self, journal: Journal, liquidity: LiquidityScorer, history: PairHistory) -> None:
         self._journal = journal
-        self._kinds: dict[int, Records | PairHistory] = {
+        self._kinds: dict[int, ScoreTable | PairHistory] = {
             BALANCE: liquidity.balances,
             NODE: liquidity.nodes,
             PAIR: history,

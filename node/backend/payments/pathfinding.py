@@ -7,23 +7,23 @@ from itertools import pairwise
 import numpy as np
 from msgspec.structs import replace
 
-from node.backend.channels.channels import Channels
+from node.backend.channels.channels import ChannelRegistry
 from node.channel import model
 from node.channel.limits import free_slots, spendable_msat
 from node.errors import ErrorCode
-from node.gossip.graph import Delta, Graph
+from node.gossip.graph import Delta, NetworkGraph
 from node.pathfinding import routes
-from node.pathfinding.along import enabled_edges, least_along, route_along
-from node.pathfinding.failure_updates import Claims
-from node.pathfinding.liquidity import Liquidity
+from node.pathfinding.build_route import enabled_edges, min_amount_along, route_along
+from node.pathfinding.failure_updates import FailureUpdates
+from node.pathfinding.liquidity import LiquidityScorer
 from node.pathfinding.observations import Lesson
 from node.pathfinding.pair_history import Pair, PairResult
 from node.pathfinding.search import Channel
-from node.pathfinding.topology import Topology
+from node.pathfinding.topology import RoutingGraph
 from node.pathfinding.work import Work, batches, finish
 from node.payment import send
-from node.payment.blame import Observation
-from node.payment.invoice_fields import HintHop
+from node.payment.failure_analysis import LiquidityObservation
+from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.payment.route import Route, direction, fee_msat
 from node.wire.ids import NodeId
 
@@ -33,14 +33,16 @@ UNLIMITED_FEE_MSAT = 100_000_000
 SMALL_MSAT = 1_000
 
 
-class Pathfinding:
+class RouteFinder:
     """Implements `sending.Pathfinder` and `graph_service.GraphListener`."""
 
-    def __init__(self, graph: Graph, channels: Channels, node_id: NodeId, now: Callable[[], float]) -> None:
+    def __init__(
+        self, graph: NetworkGraph, channels: ChannelRegistry, node_id: NodeId, now: Callable[[], float]
+    ) -> None:
         self._graph = graph
-        self._topology = Topology(graph)
-        self._claims = Claims(graph, self._topology)
-        self._liquidity = Liquidity()
+        self._topology = RoutingGraph(graph)
+        self._claims = FailureUpdates(graph, self._topology)
+        self._liquidity = LiquidityScorer()
         self._busy_msat: dict[Channel, int] = {}
         self._channels = channels
         self._node_id = node_id
@@ -53,7 +55,7 @@ class Pathfinding:
         """The graph was taken from the store."""
         self._topology.expire()
 
-    def topology(self) -> Topology:
+    def topology(self) -> RoutingGraph:
         """As of the last `refreshing`."""
         return self._topology
 
@@ -88,7 +90,7 @@ class Pathfinding:
         )
         if not local:
             return f"no usable channel{self._offline_peers()}"
-        wanted = routes.Request(
+        wanted = routes.RouteRequest(
             source=source or self._node_id,
             destination=request.destination,
             amount_msat=request.amount_msat,
@@ -116,10 +118,10 @@ class Pathfinding:
             return f"our channels can send {most_msat} msat now, reserves kept back{self._offline_peers()}"
         return (yield from self._why_no_route(wanted))
 
-    def _routes(self, wanted: routes.Request) -> Work[tuple[Route, ...]]:
+    def _routes(self, wanted: routes.RouteRequest) -> Work[tuple[Route, ...]]:
         return routes.finding_routes(self._topology, self._liquidity, wanted, self._now())
 
-    def _why_no_route(self, wanted: routes.Request) -> Work[str]:
+    def _why_no_route(self, wanted: routes.RouteRequest) -> Work[str]:
         """The limit without which there would be one, found by at most two more searches."""
         unlimited = replace(wanted, max_fee_msat=max(wanted.amount_msat, UNLIMITED_FEE_MSAT))
         if found := (yield from self._routes(unlimited)):
@@ -150,7 +152,7 @@ class Pathfinding:
         return f"; {count} of our peers {'is' if count == 1 else 'are'} offline" if count else ""
 
     def refreshing(self) -> Work[None]:
-        """Take in the channels that came or went. `along`, `believe` and `probability` do not wait for that."""
+        """Take in the channels that came or went. `along`, `import_bounds` and `probability` do not wait for that."""
         return self._claims.refreshing(self._now())
 
     def failure_code(self, request: send.FindRoutes) -> Work[ErrorCode]:
@@ -183,14 +185,14 @@ class Pathfinding:
         amount_msat: int | None,
         final_expiry_delta: int,
         first: tuple[int, ...],
-        last: HintHop | None = None,
+        last: Bolt11RouteHintHop | None = None,
     ) -> Route | str:
         """A route over these nodes; without an amount, for the least that they forward.
 
         `first`: the channels that it may leave by, none for all. `last`: the one to come back to us by.
         """
         local = tuple(self._local_channels(first, set()))
-        amount_msat = amount_msat or least_along(self._topology, local, nodes)
+        amount_msat = amount_msat or min_amount_along(self._topology, local, nodes)
         return route_along(self._topology, local, nodes, amount_msat, final_expiry_delta, last)
 
     def _local_channels(self, wanted: tuple[int, ...], last: set[int]) -> Iterable[routes.LocalChannel]:
@@ -224,7 +226,7 @@ class Pathfinding:
                 self._busy_msat[channel] = busy_msat
 
     @property
-    def liquidity(self) -> Liquidity:
+    def liquidity(self) -> LiquidityScorer:
         return self._liquidity
 
     def believe(self, pair: Pair, result: PairResult) -> None:
@@ -234,7 +236,7 @@ class Pathfinding:
         for edge in enabled_edges(self._topology, *pair):
             short_channel_id = int(self._topology.short_channel_id[edge])
             bounds_msat = min(result.success_msat, most_msat), most_msat
-            self._liquidity.believe(short_channel_id, direction(*pair), bounds_msat, seen_s)
+            self._liquidity.import_bounds(short_channel_id, direction(*pair), bounds_msat, seen_s)
 
     def probability(self, pair: Pair, amount_msat: int) -> float | None:
         """That the best public channel from one node to the other passes this amount; None without such a channel."""
@@ -252,12 +254,14 @@ class Pathfinding:
     def channel_update(self, raw: bytes, node_id: bytes) -> None:
         self._claims.hear(raw, node_id)
 
-    def _hint(self, hint: tuple[HintHop, ...], destination: bytes) -> tuple[HintHop, ...]:
+    def _hint(
+        self, hint: tuple[Bolt11RouteHintHop, ...], destination: bytes
+    ) -> tuple[Bolt11RouteHintHop, ...]:
         """The route hint with any newer policies that its nodes have sent in failures."""
         targets = (*(hop.node_id for hop in hint[1:]), destination)
         return tuple(self._newest(hop, target) for hop, target in zip(hint, targets, strict=True))
 
-    def _newest(self, hop: HintHop, target: bytes) -> HintHop:
+    def _newest(self, hop: Bolt11RouteHintHop, target: bytes) -> Bolt11RouteHintHop:
         terms = self._claims.terms(hop.short_channel_id, hop.node_id, target)
         if terms is None:
             return hop
@@ -270,7 +274,9 @@ class Pathfinding:
 
 
 def _waits_for_peer(channel: model.Channel) -> bool:
-    return channel.phase is model.Phase.NORMAL and channel.link is not model.Link.ONLINE
+    return (
+        channel.phase is model.ChannelLifecycle.NORMAL and channel.link is not model.PeerConnectivity.ONLINE
+    )
 
 
 def _read(channels: Iterable[routes.LocalChannel]) -> Work[list[routes.LocalChannel]]:
@@ -281,7 +287,7 @@ def _read(channels: Iterable[routes.LocalChannel]) -> Work[list[routes.LocalChan
     return found
 
 
-def _limits(shortfalls: tuple[Observation, ...]) -> dict[tuple[int, int], int]:
+def _limits(shortfalls: tuple[LiquidityObservation, ...]) -> dict[tuple[int, int], int]:
     limits_msat: dict[tuple[int, int], int] = {}
     for seen in shortfalls:
         key = seen.channel.short_channel_id, seen.channel.direction

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 
 
-class PaymentCount:
+class PaymentCountCache:
     """Mutable; remembers how many payments have an index up to some number. A start, or a deletion, forgets it."""
 
     def __init__(self) -> None:

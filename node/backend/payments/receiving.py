@@ -6,13 +6,13 @@ from typing import Protocol, assert_never
 
 import msgspec
 
-from node.backend.books.books import Books
+from node.backend.books.books import Accounting
 from node.backend.books.htlc_events import HtlcEvent, why_not_received
-from node.backend.channels.channels import Record
-from node.backend.payments.blinded_invoices import BlindedInvoices
+from node.backend.channels.channels import ChannelRecord
+from node.backend.payments.blinded_invoices import BlindedInvoiceIssuer
 from node.backend.payments.invoice_expiry import InvoiceExpiry
-from node.backend.payments.invoice_rows import InvoiceRows
-from node.backend.relay.htlcs import Htlcs
+from node.backend.payments.invoice_rows import InvoiceTable
+from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import OPEN_INVOICES, InvoiceRow, secret_tag
@@ -20,15 +20,15 @@ from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.channel.model import ENDED, Channel
 from node.channel.onchain.received import outcomes
 from node.crypto.hashes import sha256
-from node.errors import Already, ErrorCode, Invalid, Missing, Refused
+from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, Refused
 from node.payment import invoice as bolt11
 from node.payment import invoice_htlcs, receive, relay
-from node.payment.blinded_invoice import Issued, Ticket, redeem
+from node.payment.blinded_invoice import BlindedInvoiceFields, StatelessInvoice, verify_path_id
+from node.payment.builders import FINAL_BLOCKS
 from node.payment.custom_records import CustomRecords
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
-from node.payment.invoice_fields import Fallback, HintHop
-from node.payment.invoice_htlcs import InvoiceHtlc
-from node.payment.order import FINAL_BLOCKS
+from node.payment.invoice_fields import Bolt11RouteHintHop, InvoiceFallback
+from node.payment.invoice_htlcs import InvoiceHtlcRecord
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.wire.bolt4 import IncorrectOrUnknownPaymentDetails, MppTimeout, TemporaryNodeFailure
@@ -40,7 +40,7 @@ MAX_LOOKUPS = 100  # keysends checked in one turn of the store's thread, which c
 HELD_UNTIL_S = 1 << 62  # as an expiry: a held set outlives its invoice's
 MAX_OPEN_INVOICES = 1_000_000  # kept in memory while they can be paid
 KEPT_FORWARD = "a forward that was settled here"
-OPEN_STATES = (receive.Phase.OPEN.value, receive.Phase.HELD.value)
+OPEN_STATES = (receive.IncomingPhase.OPEN.value, receive.IncomingPhase.HELD.value)
 MAX_DESCRIPTION_BYTES = 16_384  # beside a description hash; in the invoice itself, far less fits
 MAX_EXPIRY_S = 10 * 365 * 86_400
 INVOICE_FEATURES = Features.of(  # bolt11.fields.features
@@ -50,11 +50,11 @@ INVOICE_FEATURES = Features.of(  # bolt11.fields.features
 log = logs.get("receive")
 
 
-class Received(msgspec.Struct, frozen=True, omit_defaults=True):
+class InvoiceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """The stored record of an invoice or a received keysend."""
 
     payment_hash: bytes
-    state: receive.PaymentIn
+    state: receive.IncomingPayment
     created_s: float
     bolt11: str = ""
     description: str = ""
@@ -65,7 +65,7 @@ class Received(msgspec.Struct, frozen=True, omit_defaults=True):
     paid: int = 0
     custom_records: CustomRecords = ()  # of a keysend
     is_in_doubt: bool = False  # held in stale channels only: it may have been settled or cancelled since
-    htlcs: tuple[InvoiceHtlc, ...] = ()
+    htlcs: tuple[InvoiceHtlcRecord, ...] = ()
     origin: bytes = b""  # of a blinded invoice: what it was issued for
     # a keysend with the hash of a blinded offer's invoice, which has a row of its own
     is_beside_invoice: bool = False
@@ -83,7 +83,7 @@ class Received(msgspec.Struct, frozen=True, omit_defaults=True):
     def has_expired(self, now_s: float) -> bool:
         """Whether it is unpaid after its expiry, also if it is not marked yet."""
         promise = self.state.promise
-        is_open = self.state.status == receive.Phase.OPEN.value
+        is_open = self.state.status == receive.IncomingPhase.OPEN.value
         return promise is not None and is_open and (self.is_expired or promise.expires_at_s < now_s)
 
     @property
@@ -104,10 +104,10 @@ class Sale(msgspec.Struct, frozen=True):
         return cls(sha256(preimage), preimage, hold)
 
 
-class Hints(Protocol):
+class RouteHintSource(Protocol):
     """Provides the route hints for our unannounced channels."""
 
-    def route_hints(self) -> tuple[tuple[HintHop, ...], ...]: ...
+    def route_hints(self) -> tuple[tuple[Bolt11RouteHintHop, ...], ...]: ...
 
 
 class Bolt12Handler(Protocol):
@@ -121,12 +121,12 @@ class Bolt12Handler(Protocol):
         """Whether the payer must not learn who we are."""
         ...
 
-    def paid(self, row: Received) -> None:
+    def paid(self, row: InvoiceRecord) -> None:
         """Called in the transaction that stores the invoice as paid."""
         ...
 
 
-class Receiving:
+class PaymentReceiver:
     """Implements `htlcs.IncomingPaymentHandler`."""
 
     _bolt12: Bolt12Handler
@@ -135,13 +135,13 @@ class Receiving:
         self,
         runtime: Runtime,
         journal: Journal,
-        books: Books,
-        htlcs: Htlcs,
-        hints: Hints,
+        books: Accounting,
+        htlcs: HtlcSwitch,
+        hints: RouteHintSource,
         node_secret: bytes,
         node_id: NodeId,
         network: str,
-        blinded: BlindedInvoices,
+        blinded: BlindedInvoiceIssuer,
         keep_expired_s: Callable[[], int],
     ) -> None:
         self._runtime = runtime
@@ -154,16 +154,16 @@ class Receiving:
         self._node_id = node_id
         self._blinded = blinded
         self._keep_expired_s = keep_expired_s
-        self._rows: InvoiceRows
+        self._rows: InvoiceTable
         self._expiry: InvoiceExpiry
-        self._open: dict[bytes, Received] = {}  # those that may still be paid
+        self._open: dict[bytes, InvoiceRecord] = {}  # those that may still be paid
         self._waiting: dict[bytes, None] = {}  # sets of parts that are not complete
         self._on_chain: dict[HtlcKey, bytes] = {}  # stranded parts of claimed payments, and their hashes
         # keysends and blinded payments whose hash is being looked up; the channels' HTLC limits bound them
-        self._unchecked: dict[HtlcKey, tuple[relay.IncomingHtlc, relay.Final]] = {}
+        self._unchecked: dict[HtlcKey, tuple[relay.IncomingHtlc, relay.FinalHopDecision]] = {}
 
     @property
-    def open_invoices(self) -> Mapping[bytes, Received]:
+    def open_invoices(self) -> Mapping[bytes, InvoiceRecord]:
         """Those in memory, by payment hash."""
         return self._open
 
@@ -177,13 +177,13 @@ class Receiving:
 
     def load(self, store: Store) -> None:
         """Load the open and held invoices. Settled ones were stored with their HTLCs, and need nothing."""
-        self._rows = InvoiceRows(self._runtime, self._journal, store)
+        self._rows = InvoiceTable(self._runtime, self._journal, store)
         self._expiry = InvoiceExpiry(
             self._runtime, self._journal, store, self._rows, self._expire, self._keep_expired_s
         )
         now_s = int(self._runtime.now())
         for stored in OPEN_INVOICES.read(store, now_s):
-            row = msgspec.msgpack.decode(stored.data, type=Received)
+            row = msgspec.msgpack.decode(stored.data, type=InvoiceRecord)
             self._keep(row)
 
     # invoices
@@ -197,9 +197,9 @@ class Receiving:
         final_blocks: int | None = None,
         *,
         description: str = "",
-        route_hints: tuple[tuple[HintHop, ...], ...] = (),
-        fallbacks: tuple[Fallback, ...] = (),
-    ) -> Received:
+        route_hints: tuple[tuple[Bolt11RouteHintHop, ...], ...] = (),
+        fallbacks: tuple[InvoiceFallback, ...] = (),
+    ) -> InvoiceRecord:
         """A new invoice, durable; `about`: its description, or the hash of one that is elsewhere.
 
         `final_blocks`: its min_final_cltv_expiry_delta. `description`: kept for us, where `about` is a hash. Without
@@ -227,16 +227,16 @@ class Receiving:
             sale = Sale.of(self._runtime.entropy(32), hold=sale.hold)
         elif await self.find(sale.payment_hash) is not None:
             field = "payment_hash" if sale.preimage is None else "preimage"
-            raise Already(
+            raise AlreadyDone(
                 f"{field}: an invoice or keysend with hash {sale.payment_hash.hex()} exists; use a new preimage"
             )
         assert sale.payment_hash is not None
         made = self._made(amount_msat, about, expiry_s, sale.payment_hash, final_blocks)
         made = msgspec.structs.replace(made, route_hints=route_hints or made.route_hints, fallbacks=fallbacks)
         text = bolt11.encode(made, self._node_secret)
-        promise = receive.promise(made, sale.preimage, hold=sale.hold)
-        state = receive.PaymentIn(payment_hash=made.payment_hash, promise=promise)
-        row = Received(
+        promise = receive.invoice_terms(made, sale.preimage, hold=sale.hold)
+        state = receive.IncomingPayment(payment_hash=made.payment_hash, promise=promise)
+        row = InvoiceRecord(
             made.payment_hash,
             state,
             self._runtime.now(),
@@ -256,8 +256,8 @@ class Receiving:
         expiry_s: int,
         payment_hash: bytes,
         final_blocks: int,
-    ) -> bolt11.Invoice:
-        return bolt11.Invoice(
+    ) -> bolt11.Bolt11Invoice:
+        return bolt11.Bolt11Invoice(
             network=self._network if self._network != "mainnet" else "bitcoin",
             amount_msat=amount_msat,
             timestamp_s=int(self._runtime.now()),  # bolt11.signature.timestamp
@@ -281,7 +281,7 @@ class Receiving:
         *,
         hidden: bool = False,
         named: Sequence[bytes] | None = None,
-    ) -> Issued:
+    ) -> BlindedInvoiceFields:
         """A payment hash and blinded paths to us; nothing is stored before it is paid. Raises Refused.
 
         `origin` comes back with the payment. With `hidden`, no path begins at us if one can begin at a peer.
@@ -293,18 +293,22 @@ class Receiving:
             amount_msat, expiry_s, origin, self._htlcs.late_height, hidden=hidden, named=named
         )
 
-    async def settle(self, preimage: bytes) -> Received:
+    async def settle(self, preimage: bytes) -> InvoiceRecord:
         """Settle a hold invoice, durably. Repeating it changes nothing. Raises Refused."""
-        return await self._command(sha256(preimage), receive.Settle(preimage, self._htlcs.late_height))
+        return await self._command(
+            sha256(preimage), receive.SettleHoldInvoice(preimage, self._htlcs.late_height)
+        )
 
-    async def cancel(self, payment_hash: bytes) -> Received:
+    async def cancel(self, payment_hash: bytes) -> InvoiceRecord:
         """Cancel an unpaid invoice and fail back its HTLCs, durably. Raises Refused."""
-        return await self._command(payment_hash, receive.Cancel(self._htlcs.late_height))
+        return await self._command(payment_hash, receive.CancelInvoice(self._htlcs.late_height))
 
-    async def _command(self, payment_hash: bytes, event: receive.Settle | receive.Cancel) -> Received:
+    async def _command(
+        self, payment_hash: bytes, event: receive.SettleHoldInvoice | receive.CancelInvoice
+    ) -> InvoiceRecord:
         row = await self.find(payment_hash)
         if row is None:
-            raise Missing(f"no such invoice: none has the payment hash {payment_hash.hex()}")
+            raise DoesNotExist(f"no such invoice: none has the payment hash {payment_hash.hex()}")
         row = self._doubted(self._stranded(row))
         if row.is_in_doubt:
             raise Refused(
@@ -320,19 +324,19 @@ class Receiving:
         await self._journal.stored()
         return row
 
-    def unsettled(self) -> list[Received]:
+    def unsettled(self) -> list[InvoiceRecord]:
         """Invoices that may still be paid, and those whose payment is held; the newest last."""
         return [row for row in self._open.values() if not row.is_unstored]
 
     @property
-    def with_htlcs(self) -> list[Received]:
+    def with_htlcs(self) -> list[InvoiceRecord]:
         """Invoices whose HTLCs are neither settled nor failed yet."""
         return [self._open[payment_hash] for payment_hash in self._waiting]
 
-    def held(self) -> dict[bytes, Received]:
+    def held(self) -> dict[bytes, InvoiceRecord]:
         """Hold invoices that are paid in full, and wait to be settled or cancelled."""
         rows = (self._open[payment_hash] for payment_hash in self._waiting)
-        return {row.payment_hash: row for row in rows if row.state.phase is receive.Phase.HELD}
+        return {row.payment_hash: row for row in rows if row.state.phase is receive.IncomingPhase.HELD}
 
     def delete_unpaid(self, payment_hash: bytes) -> None:
         """Delete an expired, unpaid invoice that an LSP client had us create."""
@@ -344,7 +348,7 @@ class Receiving:
         """Mark them as expired, but for those with HTLCs, which settle or time out first. Returns how many."""
         expired = 0
         for payment_hash, stored in (await self._rows.read(hashes)).items():
-            row = self._open.get(payment_hash) or msgspec.msgpack.decode(stored.data, type=Received)
+            row = self._open.get(payment_hash) or msgspec.msgpack.decode(stored.data, type=InvoiceRecord)
             is_due = stored.open_until_s and row.has_expired(self._runtime.now())
             if is_due and payment_hash not in self._waiting and not self._htlcs.resting:
                 self._open.pop(payment_hash, None)
@@ -360,18 +364,18 @@ class Receiving:
             if promise is not None and promise.expires_at_s < now_s and not row.state.parts:
                 del self._open[payment_hash]
 
-    async def find(self, payment_hash: bytes) -> Received | None:
+    async def find(self, payment_hash: bytes) -> InvoiceRecord | None:
         """What became of an invoice, or of a keysend, at the moment when this returns; it may not be durable yet."""
         stored = {} if payment_hash in self._open else await self._rows.read((payment_hash,))
         if (row := self._open.get(payment_hash)) is not None:
             return row
-        return msgspec.msgpack.decode(stored[payment_hash].data, type=Received) if stored else None
+        return msgspec.msgpack.decode(stored[payment_hash].data, type=InvoiceRecord) if stored else None
 
     async def preimages(self, hashes: Sequence[bytes]) -> list[bytes | None]:
         """Of invoices that are settled as soon as they are paid; that of a hold invoice is its owner's to release."""
         known = {each: self._open[each] for each in hashes if each in self._open}
         for payment_hash, stored in (await self._rows.read(set(hashes) - set(known))).items():
-            known[payment_hash] = msgspec.msgpack.decode(stored.data, type=Received)
+            known[payment_hash] = msgspec.msgpack.decode(stored.data, type=InvoiceRecord)
         promises = (known[each].state.promise if each in known else None for each in hashes)
         return [None if promise is None or promise.hold else promise.preimage for promise in promises]
 
@@ -382,9 +386,9 @@ class Receiving:
         row = self._open.get(htlc.payment_hash)
         return row is not None and any(part.key == htlc.key for part in row.state.parts)
 
-    def part_arrived(self, htlc: relay.IncomingHtlc, final: relay.Final) -> None:
+    def part_arrived(self, htlc: relay.IncomingHtlc, final: relay.FinalHopDecision) -> None:
         payment_hash = htlc.payment_hash
-        if self._htlcs.payer.is_astray(payment_hash, htlc.key.channel_id):
+        if self._htlcs.payer.is_wrong_return_channel(payment_hash, htlc.key.channel_id):
             # BOLT 4 lets a peer choose among its channels with us: we would pay fees for nothing
             self._reject(htlc, final)
         elif payment_hash in self._open or not self._needs_lookup(htlc, final):
@@ -394,16 +398,18 @@ class Receiving:
                 self._runtime.spawn(self._check_keysends(), "keysends")
             self._unchecked[htlc.key] = htlc, final
 
-    def _needs_lookup(self, htlc: relay.IncomingHtlc, final: relay.Final) -> bool:
+    def _needs_lookup(self, htlc: relay.IncomingHtlc, final: relay.FinalHopDecision) -> bool:
         """Whether it brings its own invoice, which may have been paid before."""
         if final.path_id is not None:
             return self._ticket(htlc, final) is not None
-        return final.payload.keysend_preimage is not None and not self._htlcs.payer.pays_us(htlc.payment_hash)
+        return final.payload.keysend_preimage is not None and not self._htlcs.payer.is_circular(
+            htlc.payment_hash
+        )
 
-    def _ticket(self, htlc: relay.IncomingHtlc, final: relay.Final) -> Ticket | None:
+    def _ticket(self, htlc: relay.IncomingHtlc, final: relay.FinalHopDecision) -> StatelessInvoice | None:
         if final.path_id is None:
             return None
-        return redeem(self._blinded.key, final.path_id, htlc.payment_hash)
+        return verify_path_id(self._blinded.key, final.path_id, htlc.payment_hash)
 
     async def _check_keysends(self) -> None:
         """A hash is paid once. Payers and forwarding nodes know old preimages, and a keysend must not pass for that payment.
@@ -440,15 +446,15 @@ class Receiving:
                 del self._unchecked[htlc.key]
 
     def _is_hiding(self, stored: InvoiceRow) -> bool:
-        origin = msgspec.msgpack.decode(stored.data, type=Received).origin
+        origin = msgspec.msgpack.decode(stored.data, type=InvoiceRecord).origin
         return bool(origin) and self._bolt12.hides_us(origin)
 
-    def _reject(self, htlc: relay.IncomingHtlc, final: relay.Final) -> None:
+    def _reject(self, htlc: relay.IncomingHtlc, final: relay.FinalHopDecision) -> None:
         failure = IncorrectOrUnknownPaymentDetails(htlc.amount_msat, self._htlcs.height)
         self._htlcs.fail(fail_htlc(htlc.key, final.shared_secret, failure))
         self._tell_refused(htlc, "invoice_not_open")
 
-    def _tell_refused(self, htlc: relay.IncomingHtlc | InvoiceHtlc, detail: str) -> None:
+    def _tell_refused(self, htlc: relay.IncomingHtlc | InvoiceHtlcRecord, detail: str) -> None:
         if self._books.events.has_htlc_readers:
             event = HtlcEvent(
                 change="refused",
@@ -459,10 +465,14 @@ class Receiving:
                 failure=(MppTimeout if detail == "mpp_timeout" else IncorrectOrUnknownPaymentDetails).name,
                 detail=detail,
             )
-            self._books.events.tell("htlc", event)
+            self._books.events.emit("htlc", event)
 
     def _tell_htlcs(
-        self, before: Received, event: receive.Event, effects: receive.Effects, arrived: InvoiceHtlc | None
+        self,
+        before: InvoiceRecord,
+        event: receive.ReceiveEvent,
+        effects: receive.Effects,
+        arrived: InvoiceHtlcRecord | None,
     ) -> None:
         known = {each.key: each for each in (*before.htlcs, arrived) if each is not None}
         for effect in effects:
@@ -476,22 +486,24 @@ class Receiving:
                     preimage=effect.preimage,
                     is_settled=True,
                 )
-                self._books.events.tell("htlc", settled)
+                self._books.events.emit("htlc", settled)
 
-    def _new_row(self, htlc: relay.IncomingHtlc, final: relay.Final) -> Received:
+    def _new_row(self, htlc: relay.IncomingHtlc, final: relay.FinalHopDecision) -> InvoiceRecord:
         """The blinded invoice that the HTLC brings along, or else a blank."""
         payment_hash, ticket = htlc.payment_hash, self._ticket(htlc, final)
         if ticket is None or (description := self._bolt12.describe(ticket.origin)) is None:
-            blank = receive.PaymentIn(payment_hash=payment_hash)
-            return Received(payment_hash, blank, self._runtime.now(), custom_records=final.custom_records)
-        state = receive.PaymentIn(payment_hash=payment_hash, promise=ticket.promise(self._blinded.key))
-        return Received(
+            blank = receive.IncomingPayment(payment_hash=payment_hash)
+            return InvoiceRecord(
+                payment_hash, blank, self._runtime.now(), custom_records=final.custom_records
+            )
+        state = receive.IncomingPayment(payment_hash=payment_hash, promise=ticket.promise(self._blinded.key))
+        return InvoiceRecord(
             payment_hash, state, ticket.created_at_s, description=description, origin=ticket.origin
         )
 
     def _receive(
-        self, htlc: relay.IncomingHtlc, final: relay.Final, *, is_beside_invoice: bool = False
-    ) -> Received:
+        self, htlc: relay.IncomingHtlc, final: relay.FinalHopDecision, *, is_beside_invoice: bool = False
+    ) -> InvoiceRecord:
         row = self._open.get(htlc.payment_hash) or self._new_row(htlc, final)
         if is_beside_invoice and row.state.is_blank:
             row = msgspec.structs.replace(row, is_beside_invoice=True)
@@ -512,7 +524,7 @@ class Receiving:
         )
         channel, data = self._htlcs.channel_of(htlc.key), final.payload.payment_data
         added = None if channel is None else channel.received.get(htlc.key.htlc_id)
-        arrived = InvoiceHtlc(
+        arrived = InvoiceHtlcRecord(
             key=htlc.key,
             short_channel_id=0 if channel is None else channel.short_channel_id or channel.alias,
             amount_msat=htlc.amount_msat,
@@ -527,7 +539,7 @@ class Receiving:
         )
         return self._advance(self._stranded(row), event, arrived)
 
-    def part_removed(self, record: Record, key: HtlcKey) -> None:
+    def part_removed(self, record: ChannelRecord, key: HtlcKey) -> None:
         """A received HTLC is gone for good: with its channel, or off-chain because the close that was seen never confirmed."""
         if key not in self._on_chain:
             return
@@ -536,7 +548,7 @@ class Receiving:
         else:
             self._resolve(key, is_claimed=True)
 
-    def follow_claims(self, record: Record) -> None:
+    def follow_claims(self, record: ChannelRecord) -> None:
         """Record what the chain has decided about the stranded parts in a force-closed channel."""
         channel = record.channel
         keys = (HtlcKey(channel.channel_id, False, htlc_id) for htlc_id in channel.received)
@@ -547,19 +559,19 @@ class Receiving:
                     self._resolve(key, is_claimed=decided[key.htlc_id])
 
     def _resolve(self, key: HtlcKey, *, is_claimed: bool) -> None:
-        self._advance(self._open[self._on_chain.pop(key)], receive.PartResolved(key, is_claimed))
+        self._advance(self._open[self._on_chain.pop(key)], receive.OnChainPartResolved(key, is_claimed))
 
-    def _stranded(self, row: Received) -> Received:
+    def _stranded(self, row: InvoiceRecord) -> InvoiceRecord:
         """The record, updated for parts whose channels have closed."""
         parts = row.state.parts if payment_waits(row.state) else ()
         keys = frozenset(part.key for part in parts if not self._htlcs.is_claimable(part.key))
         known = frozenset(part.key for part in parts if part.is_stranded)
-        return self._advance(row, receive.Stranded(keys)) if keys != known else row
+        return self._advance(row, receive.PartsWentOnChain(keys)) if keys != known else row
 
     def sweep(self) -> None:
         """Time out incomplete MPP sets and hold invoices near their expiry."""
         self._expiry.sweep()
-        tick = receive.Tick(self._runtime.now(), self._htlcs.late_height)
+        tick = receive.CheckTimeouts(self._runtime.now(), self._htlcs.late_height)
         for payment_hash in list(self._waiting):
             row = self._doubted(self._stranded(self._open[payment_hash]))
             # after a start no failure can be sent before the peer is back, and then it may prove the database stale
@@ -568,9 +580,9 @@ class Receiving:
             ):
                 self._advance(row, tick)
 
-    def _doubted(self, row: Received) -> Received:
+    def _doubted(self, row: InvoiceRecord) -> InvoiceRecord:
         """Store whether a held payment is only in stale channels, since that doubt outlives them."""
-        if row.state.status != receive.Phase.HELD.value:
+        if row.state.status != receive.IncomingPhase.HELD.value:
             return row
         stale = [channel.is_stale for channel in self._channels_of(row) if channel is not None]
         is_in_doubt = all(stale) if stale else row.is_in_doubt
@@ -580,10 +592,12 @@ class Receiving:
             self._write(row)
         return row
 
-    def _channels_of(self, row: Received) -> list[Channel | None]:
+    def _channels_of(self, row: InvoiceRecord) -> list[Channel | None]:
         return [self._htlcs.channel_of(part.key) for part in row.state.parts]
 
-    def _advance(self, row: Received, event: receive.Event, arrived: InvoiceHtlc | None = None) -> Received:
+    def _advance(
+        self, row: InvoiceRecord, event: receive.ReceiveEvent, arrived: InvoiceHtlcRecord | None = None
+    ) -> InvoiceRecord:
         state, effects = receive.step(row.state, event)
         if self._books.events.has_htlc_readers:
             self._tell_htlcs(row, event, effects, arrived)
@@ -594,13 +608,13 @@ class Receiving:
         self._keep(row)
         for effect in effects:
             match effect:
-                case receive.StorePayment():
+                case receive.StoreIncomingPayment():
                     if row.is_unstored:
                         row = msgspec.structs.replace(row, made=self._books.numbers.draw())
                         self._keep(row)
                     self._write(row)
                 case receive.StorePaymentReceived(_, _, amount_msat, keysend):
-                    is_ours = self._htlcs.payer.pays_us(row.payment_hash)
+                    is_ours = self._htlcs.payer.is_circular(row.payment_hash)
                     if is_ours and keysend:
                         continue  # the payment has its own record
                     row = msgspec.structs.replace(
@@ -624,7 +638,7 @@ class Receiving:
                     assert_never(effect)
         return row
 
-    def _keep(self, row: Received) -> None:
+    def _keep(self, row: InvoiceRecord) -> None:
         """In memory, for as long as it can change."""
         state = row.state
         if payment_waits(state):
@@ -639,15 +653,17 @@ class Receiving:
         else:
             self._open.pop(row.payment_hash, None)
 
-    def keep_forward(self, known: Received | None, htlc: relay.IncomingHtlc, preimage: bytes) -> None:
+    def keep_forward(self, known: InvoiceRecord | None, htlc: relay.IncomingHtlc, preimage: bytes) -> None:
         """Record a forward that the interceptor settled as income. `known` is its hash's earlier record."""
         self._books.received(htlc.amount_msat)
         if known is not None and (known.state.promise is not None or known.keysend):
             return  # it does not pay that invoice
         number, payment_hash = self._books.numbers.draw(), htlc.payment_hash
         if known is None:
-            state = receive.PaymentIn(payment_hash=payment_hash, preimage=preimage)
-            known = Received(payment_hash, state, self._runtime.now(), description=KEPT_FORWARD, made=number)
+            state = receive.IncomingPayment(payment_hash=payment_hash, preimage=preimage)
+            known = InvoiceRecord(
+                payment_hash, state, self._runtime.now(), description=KEPT_FORWARD, made=number
+            )
         row = msgspec.structs.replace(
             known,
             received_msat=known.received_msat + htlc.amount_msat,
@@ -656,19 +672,19 @@ class Receiving:
         )
         self._write(row)
 
-    def _write(self, row: Received) -> None:
+    def _write(self, row: InvoiceRecord) -> None:
         stored = invoice_row(row)
         self._rows.write(stored)
         self._expiry.written(stored)
-        self._books.events.tell("invoice", row)
+        self._books.events.emit("invoice", row)
 
 
-def invoice_row(row: Received) -> InvoiceRow:
+def invoice_row(row: InvoiceRecord) -> InvoiceRow:
     promise = row.state.promise
     open_until_s = expired_s = 0
-    if row.state.status == receive.Phase.HELD.value or row.state.awaits_chain:
+    if row.state.status == receive.IncomingPhase.HELD.value or row.state.awaits_chain:
         open_until_s = HELD_UNTIL_S
-    elif promise is not None and row.state.status == receive.Phase.OPEN.value:
+    elif promise is not None and row.state.status == receive.IncomingPhase.OPEN.value:
         open_until_s, expired_s = (0, promise.expires_at_s) if row.is_expired else (promise.expires_at_s, 0)
     data = msgspec.msgpack.encode(row)
     tag = 0 if promise is None else secret_tag(promise.payment_secret)
@@ -680,6 +696,6 @@ def _beside(payment_hash: bytes) -> bytes:
     return sha256(b"keysend" + payment_hash)
 
 
-def payment_waits(state: receive.PaymentIn) -> bool:
+def payment_waits(state: receive.IncomingPayment) -> bool:
     """Whether HTLCs are kept until others complete the set, or until somebody settles or cancels it."""
     return bool(state.parts) and state.preimage is None

@@ -12,7 +12,7 @@ SLICE_US = 2_000  # of estimated work; the step that passes this mark is the las
 T = TypeVar("T")
 
 
-class Searches:
+class RouteSearchQueue:
     """In the order of asking, so that each search sees the HTLCs of the one before.
 
     The queue is as long as there are payments in flight and API calls, which have their own limits.

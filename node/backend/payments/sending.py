@@ -8,13 +8,13 @@ from typing import NamedTuple, Protocol, assert_never
 
 import msgspec
 
-from node.backend.books.books import Books
+from node.backend.books.books import Accounting
 from node.backend.books.htlc_events import Change, HtlcEvent
-from node.backend.channels.channels import Channels
-from node.backend.payments.payment_count import PaymentCount
-from node.backend.payments.searches import Searches
+from node.backend.channels.channels import ChannelRegistry
+from node.backend.payments.payment_count import PaymentCountCache
+from node.backend.payments.searches import RouteSearchQueue
 from node.backend.relay.channel_htlcs import INTERNAL
-from node.backend.relay.htlcs import Htlcs
+from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
 from node.backend.store.tables import (
@@ -26,20 +26,20 @@ from node.backend.store.tables import (
     PAYMENTS_IN_TURN,
     RUNNING_PAYMENTS,
     SETTLED_PAYMENTS,
-    Page,
-    PartRow,
+    PageRange,
+    PaymentPartRow,
     PaymentRow,
     only,
 )
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.crypto.hashes import sha256
-from node.errors import Already, ErrorCode, Refused
+from node.errors import AlreadyDone, ErrorCode, Refused
 from node.pathfinding.observations import Lesson
 from node.pathfinding.pair_history import PairHistory
 from node.pathfinding.work import Work
 from node.payment import send
-from node.payment.attempts import remember
+from node.payment.attempts import update_pair_history
 from node.payment.htlc import HtlcKey
 from node.payment.route import Route
 from node.runtime import logs
@@ -54,7 +54,7 @@ ANSWER_US = 500  # to build and offer the HTLCs that a search has found
 log = logs.get("send")
 
 
-class Result(NamedTuple):
+class PaymentSendResult(NamedTuple):
     """How a payment ended."""
 
     preimage: bytes | None
@@ -62,10 +62,10 @@ class Result(NamedTuple):
     reason: str
 
 
-class Progress(NamedTuple):
+class AttemptEvent(NamedTuple):
     """The event sent when a payment, or one of its HTLCs, begins or ends."""
 
-    payment: send.Payment
+    payment: send.OutgoingPayment
 
 
 class Pathfinder(Protocol):
@@ -83,53 +83,53 @@ class Pathfinder(Protocol):
     def channel_update(self, raw: bytes, node_id: bytes) -> None: ...
 
 
-class Outgoing:
+class PaymentRecord:
     """A running payment: its current state, and the future for its result."""
 
     __slots__ = ("_draw", "done", "payment", "started_s")
 
-    def __init__(self, payment: send.Payment, started_s: float, draw: Callable[[], int]) -> None:
+    def __init__(self, payment: send.OutgoingPayment, started_s: float, draw: Callable[[], int]) -> None:
         """`draw`: a number for each time that it is written."""
         self.payment = payment
         self._draw = draw
         self.started_s = started_s
-        self.done: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        self.done: asyncio.Future[PaymentSendResult] = asyncio.get_running_loop().create_future()
 
     def statement(self) -> Callable[[], tuple[str, PaymentRow]]:
         return partial(_put, self.payment, self._draw())
 
 
-def _put(payment: send.Payment, turn: int) -> tuple[str, PaymentRow]:
+def _put(payment: send.OutgoingPayment, turn: int) -> tuple[str, PaymentRow]:
     return PAYMENTS.put, payment_row(payment, turn)
 
 
-def payment_row(payment: send.Payment, turn: int) -> PaymentRow:
+def payment_row(payment: send.OutgoingPayment, turn: int) -> PaymentRow:
     data = msgspec.msgpack.encode(payment)
     made = 0 if payment.is_deleted else payment.index
-    is_settled = payment.phase is send.Phase.SETTLED
+    is_settled = payment.phase is send.OutgoingPhase.SETTLED
     return PaymentRow(payment.payment_hash, int(payment.is_running), data, turn, made, int(is_settled))
 
 
-def _decode(row: PaymentRow) -> send.Payment:
-    payment = msgspec.msgpack.decode(row.data, type=send.Payment)
+def _decode(row: PaymentRow) -> send.OutgoingPayment:
+    payment = msgspec.msgpack.decode(row.data, type=send.OutgoingPayment)
     return payment if payment.index else msgspec.structs.replace(payment, index=row.made)  # before schema 5
 
 
-class Sending:
+class PaymentSender:
     """Implements `htlcs.OutgoingPaymentHandler`."""
 
     def __init__(
         self,
         runtime: Runtime,
         journal: Journal,
-        books: Books,
-        channels: Channels,
-        htlcs: Htlcs,
+        books: Accounting,
+        channels: ChannelRegistry,
+        htlcs: HtlcSwitch,
         pathfinder: Pathfinder,
-        searches: Searches,
+        searches: RouteSearchQueue,
         channel_of: Callable[[int], ChannelId | None],
         short_channel_id: Callable[[int], int] = lambda alias: alias,
-        with_usable_paths: Callable[[send.Payment], send.Payment] = lambda payment: payment,
+        with_usable_paths: Callable[[send.OutgoingPayment], send.OutgoingPayment] = lambda payment: payment,
     ) -> None:
         """`channel_of`: the channel behind a short_channel_id or an alias. `short_channel_id`: that of an alias."""
         self._runtime = runtime
@@ -141,14 +141,14 @@ class Sending:
         self._channel_of = channel_of
         self._short_channel_id = short_channel_id
         self._with_usable_paths = with_usable_paths
-        self._running: dict[bytes, Outgoing] = {}
-        self._ended: dict[bytes, send.Payment] = {}
+        self._running: dict[bytes, PaymentRecord] = {}
+        self._ended: dict[bytes, send.OutgoingPayment] = {}
         self._asked: dict[bytes, asyncio.Event] = {}  # hashes about to begin; set once that is decided
-        self._parts: dict[HtlcKey, tuple[Outgoing, int]] = {}
+        self._parts: dict[HtlcKey, tuple[PaymentRecord, int]] = {}
         self._store: Store
-        self._count = PaymentCount()
+        self._count = PaymentCountCache()
         # searches that found nothing while a channel of ours had no slot: tried again once one is free
-        self._waiting: deque[tuple[Outgoing, send.FindRoutes]] = deque()
+        self._waiting: deque[tuple[PaymentRecord, send.FindRoutes]] = deque()
         self._is_retrying = False
         self.history = PairHistory()
         self.searches = searches
@@ -156,12 +156,12 @@ class Sending:
         journal.after_commit(self._find_again)
 
     @property
-    def by_hash(self) -> Mapping[bytes, Outgoing]:
+    def by_hash(self) -> Mapping[bytes, PaymentRecord]:
         """The payments in flight."""
         return self._running
 
     @property
-    def parts(self) -> Mapping[HtlcKey, tuple[Outgoing, int]]:
+    def parts(self) -> Mapping[HtlcKey, tuple[PaymentRecord, int]]:
         """The payment and the part id of each HTLC."""
         return self._parts
 
@@ -171,7 +171,7 @@ class Sending:
         for row in RUNNING_PAYMENTS.read(store):
             payment = _decode(row)
             self._track((), payment.parts)
-            self._running[payment.payment_hash] = Outgoing(
+            self._running[payment.payment_hash] = PaymentRecord(
                 payment, self._runtime.now(), self._books.numbers.draw
             )
         for channel_id, htlc_id, payment_hash, part_id in PARTS.all.read(store):
@@ -195,15 +195,15 @@ class Sending:
                 if part.part_id not in alive:
                     lost = send.PartFailed(part.part_id, send.LocalRefusal("restart"), self._runtime.now())
                     self._advance(outgoing, lost)
-            self._advance(outgoing, send.Start(self._runtime.now()))
+            self._advance(outgoing, send.StartPayment(self._runtime.now()))
 
     async def pay(
         self,
-        payment: send.Payment,
+        payment: send.OutgoingPayment,
         *,
         hash_is_given: bool = False,
-        begun: Callable[[send.Payment], None] | None = None,
-    ) -> tuple[send.Payment, Result]:
+        begun: Callable[[send.OutgoingPayment], None] | None = None,
+    ) -> tuple[send.OutgoingPayment, PaymentSendResult]:
         """Run a payment to its end. Raises Refused where it must not even begin.
 
         A keysend's hash is new, unless it was given to us. `begun` is called once nothing can be refused any more.
@@ -230,17 +230,17 @@ class Sending:
             self._count.retried(0 if failed.is_deleted else failed.index)
             payment = msgspec.structs.replace(payment, closed_parts=failed.closed_parts)
         payment = msgspec.structs.replace(payment, index=self._books.numbers.draw())
-        outgoing = Outgoing(payment, self._runtime.now(), self._books.numbers.draw)
+        outgoing = PaymentRecord(payment, self._runtime.now(), self._books.numbers.draw)
         self._running[payment_hash] = outgoing
-        self._books.events.tell("payment", payment)
-        self._books.events.tell("attempt", Progress(payment))
-        self._advance(outgoing, send.Start(self._runtime.now()))
+        self._books.events.emit("payment", payment)
+        self._books.events.emit("attempt", AttemptEvent(payment))
+        self._advance(outgoing, send.StartPayment(self._runtime.now()))
         if begun is not None:
             begun(outgoing.payment)
         result = await outgoing.done
         return outgoing.payment, result
 
-    def given_up_if_pathless(self, payment: send.Payment) -> send.Payment:
+    def given_up_if_pathless(self, payment: send.OutgoingPayment) -> send.OutgoingPayment:
         """If none of its blinded paths can be used, one that `pay` stores as failed, and does not refuse."""
         try:
             if payment.blinded_paths:
@@ -256,7 +256,7 @@ class Sending:
                 )
         return payment
 
-    async def add_part(self, other: send.Payment) -> tuple[send.Payment, int] | None:
+    async def add_part(self, other: send.OutgoingPayment) -> tuple[send.OutgoingPayment, int] | None:
         """Send this as a part of the payment in flight with its hash: that payment, and the part's id. Raises Refused.
 
         None if there is no such payment; then `pay` can begin one before anybody else does.
@@ -264,7 +264,7 @@ class Sending:
         while (asked := self._asked.get(other.payment_hash)) is not None:
             await asked.wait()
         outgoing = self._running.get(other.payment_hash)
-        if outgoing is None or self.resting or outgoing.payment.phase is not send.Phase.RUNNING:
+        if outgoing is None or self.resting or outgoing.payment.phase is not send.OutgoingPhase.RUNNING:
             return None
         part_id = outgoing.payment.sent_parts
         added = send.AddPart(
@@ -281,9 +281,9 @@ class Sending:
         """No more parts for the payment in flight with this hash, if it is the one with this index."""
         outgoing = self._running.get(payment_hash)
         if outgoing is not None and index in (None, outgoing.payment.index):
-            self._advance(outgoing, send.Cancel())
+            self._advance(outgoing, send.CancelPayment())
 
-    def delete(self, number: int, payment: send.Payment, *, failed_attempts_only: bool) -> bool:
+    def delete(self, number: int, payment: send.OutgoingPayment, *, failed_attempts_only: bool) -> bool:
         """Delete what `find` or `payments` has just returned; False if it is in flight or has changed since.
 
         Of a payment that has settled, or still may, the row stays without its routes, invoice and records.
@@ -297,7 +297,7 @@ class Sending:
         if failed_attempts_only:
             settled = tuple(each for each in payment.attempts if each.failure is None)
             left = msgspec.structs.replace(payment, attempts=settled)
-        elif payment.phase is send.Phase.FAILED and not payment.closed_parts:
+        elif payment.phase is send.OutgoingPhase.FAILED and not payment.closed_parts:
             self._ended.pop(payment_hash, None)
             self._journal.write(PAYMENTS.delete, payment_hash)
             return True
@@ -320,19 +320,19 @@ class Sending:
         running = self._running.get(payment_hash)
         _check_not_settled(running.payment if running else self._ended.get(payment_hash))
         if running is not None or payment_hash in self._asked:
-            raise Already(
+            raise AlreadyDone(
                 f"payment {payment_hash.hex()} is in flight; follow it with `payment`",
                 error_code=ErrorCode.PAYMENT_IN_FLIGHT,
             )
 
-    async def _failed_before(self, payment_hash: bytes) -> send.Payment | None:
+    async def _failed_before(self, payment_hash: bytes) -> send.OutgoingPayment | None:
         """Return the last attempt. Raises AlreadyDone if it ever succeeded: no invoice is paid twice."""
         known = self._ended.get(payment_hash)
         if known is None:
             try:
                 found = await self._read(payment_hash)
             except Refused as error:
-                raise Already(
+                raise AlreadyDone(
                     f"cannot tell whether {payment_hash.hex()} was paid before, so nothing was sent: {error}",
                     error_code=ErrorCode.OUTCOME_UNKNOWN,
                 ) from error
@@ -340,25 +340,25 @@ class Sending:
         _check_not_settled(known)
         return known
 
-    async def find(self, payment_hash: bytes) -> tuple[int, send.Payment] | None:
+    async def find(self, payment_hash: bytes) -> tuple[int, send.OutgoingPayment] | None:
         """A payment, and the number of its last change. A failed attempt never stands for one that began after it."""
         while True:
             await self._journal.stored()
             found = await self._read(payment_hash)
-            if found is not None and found[1].phase is not send.Phase.FAILED:
+            if found is not None and found[1].phase is not send.OutgoingPhase.FAILED:
                 return found
             if (asked := self._asked.get(payment_hash)) is not None:
                 await asked.wait()
             elif payment_hash not in self._running:
                 return found
 
-    async def _read(self, payment_hash: bytes) -> tuple[int, send.Payment] | None:
+    async def _read(self, payment_hash: bytes) -> tuple[int, send.OutgoingPayment] | None:
         query = partial(PAYMENT_OF_HASH.read, self._store, payment_hash)
         row = only(await self._runtime.run_blocking("store", query))
         return None if row is None else (row.turn, _decode(row))
 
     @property
-    def in_flight(self) -> list[send.Payment]:
+    def in_flight(self) -> list[send.OutgoingPayment]:
         return [outgoing.payment for outgoing in self._running.values()]
 
     @property
@@ -366,8 +366,8 @@ class Sending:
         return len(self._running)
 
     async def payments(
-        self, page: Page, *, by_index: bool = False, settled: bool = False
-    ) -> list[tuple[int, send.Payment]]:
+        self, page: PageRange, *, by_index: bool = False, settled: bool = False
+    ) -> list[tuple[int, send.OutgoingPayment]]:
         """Each with the number of its last change, and paged by that; or by its index, without the deleted ones.
 
         `settled` leaves out all others, and pages by index.
@@ -388,7 +388,7 @@ class Sending:
         )
         return row.entries
 
-    async def running(self) -> list[tuple[int, send.Payment]]:
+    async def running(self) -> list[tuple[int, send.OutgoingPayment]]:
         """As `payments` returns them, the oldest first."""
         found = [(self._books.numbers.draw(), each.payment) for each in self._running.values()]
         await self._journal.stored()
@@ -396,18 +396,18 @@ class Sending:
 
     def sweep(self) -> None:
         """Once a second: deadlines."""
-        timeout = send.Timeout(self._runtime.now())
+        timeout = send.CheckDeadline(self._runtime.now())
         for outgoing in list(self._running.values()):
             if outgoing.payment.deadline_s <= timeout.now_s and not outgoing.payment.giving_up:
                 self._advance(outgoing, timeout)
 
     # HTLCs
 
-    def pays_us(self, payment_hash: bytes) -> bool:
+    def is_circular(self, payment_hash: bytes) -> bool:
         found = self._running.get(payment_hash)
         return found is not None and found.payment.destination == found.payment.source
 
-    def is_astray(self, payment_hash: bytes, channel_id: ChannelId) -> bool:
+    def is_wrong_return_channel(self, payment_hash: bytes, channel_id: ChannelId) -> bool:
         found = self._running.get(payment_hash)
         return found is not None and found.payment.last_channel not in (b"", channel_id)
 
@@ -426,10 +426,10 @@ class Sending:
 
         `lost` is called if no payment counts the HTLC as sent.
         """
-        event = send.ClosedPartFulfilled(key, preimage, self._runtime.now())
+        event = send.ForceClosedPartFulfilled(key, preimage, self._runtime.now())
         self._runtime.spawn(self._correct(event, lost), "late preimage")
 
-    async def _correct(self, event: send.ClosedPartFulfilled, lost: Callable[[], None]) -> None:
+    async def _correct(self, event: send.ForceClosedPartFulfilled, lost: Callable[[], None]) -> None:
         payment_hash = sha256(event.preimage)
         try:
             found = None if payment_hash in self._running else await self._read(payment_hash)
@@ -438,7 +438,7 @@ class Sending:
             found = None
         outgoing = self._running.get(payment_hash)
         if outgoing is None and (ended := self._ended.get(payment_hash) or (found[1] if found else None)):
-            outgoing = Outgoing(ended, self._runtime.now(), self._books.numbers.draw)
+            outgoing = PaymentRecord(ended, self._runtime.now(), self._books.numbers.draw)
         if outgoing is None or send.step(outgoing.payment, event)[0] is outgoing.payment:
             lost()
         else:
@@ -467,11 +467,11 @@ class Sending:
         self._advance(outgoing, send.PartFailed(part_id, failure, self._runtime.now()))
         return True
 
-    def _may_have_been_retried(self, payment: send.Payment) -> bool:
+    def _may_have_been_retried(self, payment: send.OutgoingPayment) -> bool:
         """After the copy was made. Dropping an unsigned part leaves no trace in its channel; a retry does in another."""
         return payment.is_restored and any(r.channel.is_stale for r in self._channels.by_id.values())
 
-    def _take(self, key: HtlcKey) -> tuple[Outgoing, int] | None:
+    def _take(self, key: HtlcKey) -> tuple[PaymentRecord, int] | None:
         found = self._parts.pop(key, None)
         if found is not None:
             self._journal.write(PARTS.delete, key.channel_id, key.htlc_id)
@@ -479,7 +479,7 @@ class Sending:
 
     # steps
 
-    def _advance(self, outgoing: Outgoing, event: send.Event) -> None:
+    def _advance(self, outgoing: PaymentRecord, event: send.SendEvent) -> None:
         before = outgoing.payment
         outgoing.payment, effects = send.step(before, event)
         self._journal.store(outgoing)
@@ -494,16 +494,16 @@ class Sending:
             if len(self._ended) > MAX_ENDED_KEPT:
                 self._journal.reply(self._forget_oldest)  # not before the database has it
 
-    def _note_progress(self, before: send.Payment, after: send.Payment) -> None:
+    def _note_progress(self, before: send.OutgoingPayment, after: send.OutgoingPayment) -> None:
         if after.parts is not before.parts:
             self._track(before.parts, after.parts)
         is_resolved = after.attempts is not before.attempts
         if is_resolved:
-            remember(self.history, after.source, after.attempts[-1])
+            update_pair_history(self.history, after.source, after.attempts[-1])
         if is_resolved or after.sent_parts != before.sent_parts or after.phase is not before.phase:
-            self._books.events.tell("attempt", Progress(after))
+            self._books.events.emit("attempt", AttemptEvent(after))
 
-    def _track(self, before: tuple[send.Part, ...], after: tuple[send.Part, ...]) -> None:
+    def _track(self, before: tuple[send.OutgoingPart, ...], after: tuple[send.OutgoingPart, ...]) -> None:
         for parts, others in ((before, after), (after, before)):
             for part in parts:
                 if all(part.part_id != other.part_id for other in others):
@@ -512,7 +512,7 @@ class Sending:
     def _tell_htlc(
         self,
         change: Change,
-        outgoing: Outgoing,
+        outgoing: PaymentRecord,
         part_id: int,
         channel_id: ChannelId | None,
         htlc_id: int | None = None,
@@ -535,29 +535,31 @@ class Sending:
                     detail="not_added" if change == "refused" else "",
                     is_settled=change == "settled",
                 )
-                self._books.events.tell("htlc", event)
+                self._books.events.emit("htlc", event)
 
     def _forget_oldest(self) -> None:
         if len(self._ended) > MAX_ENDED_KEPT:
             del self._ended[next(iter(self._ended))]
 
-    def _run(self, outgoing: Outgoing, effect: send.Effect) -> None:
+    def _run(self, outgoing: PaymentRecord, effect: send.Effect) -> None:
         match effect:
             case send.FindRoutes():
                 self._find(outgoing, effect)
             case send.SendPart():
                 self._send(outgoing, effect)
-            case send.Learn(observations):
+            case send.RecordObservations(observations):
                 self._pathfinder.learn(observations)
-            case send.UpdateChannel(raw, node_id):
+            case send.ApplyChannelUpdate(raw, node_id):
                 self._pathfinder.channel_update(raw, node_id)
-            case send.Report(send.Settled(preimage, fee_msat)):
+            case send.ReportResult(send.SettledResult(preimage, fee_msat)):
                 self._books.sent(outgoing.payment)
-                self._journal.reply(partial(_finish, outgoing.done, Result(preimage, fee_msat, "")))
-            case send.Report(send.Failed(reason)):
+                self._journal.reply(
+                    partial(_finish, outgoing.done, PaymentSendResult(preimage, fee_msat, ""))
+                )
+            case send.ReportResult(send.FailedResult(reason)):
                 self._books.sent(outgoing.payment)
-                self._journal.reply(partial(_finish, outgoing.done, Result(None, 0, reason)))
-            case send.Report():
+                self._journal.reply(partial(_finish, outgoing.done, PaymentSendResult(None, 0, reason)))
+            case send.ReportResult():
                 raise AssertionError("a payment settles or fails")
             case _:
                 assert_never(effect)
@@ -580,10 +582,10 @@ class Sending:
         finally:
             self._is_retrying = False
 
-    def _find(self, outgoing: Outgoing, request: send.FindRoutes) -> None:
+    def _find(self, outgoing: PaymentRecord, request: send.FindRoutes) -> None:
         self.searches.submit(self._search(outgoing, request))
 
-    def _search(self, outgoing: Outgoing, request: send.FindRoutes) -> Work[None]:
+    def _search(self, outgoing: PaymentRecord, request: send.FindRoutes) -> Work[None]:
         """Between its slices, anything may happen to the payment and to our channels."""
         if self.resting or not _wants_routes(outgoing.payment):
             return
@@ -598,7 +600,7 @@ class Sending:
         if self.resting or not _wants_routes(outgoing.payment):
             return
         if _is_outdated(request, outgoing.payment):
-            self._channels.tell(partial(self._advance, outgoing, send.Start(self._runtime.now())))
+            self._channels.tell(partial(self._advance, outgoing, send.StartPayment(self._runtime.now())))
         elif not isinstance(found, str):
             self._found(outgoing, found)
         elif is_full:
@@ -606,10 +608,10 @@ class Sending:
         elif was_full:
             self._find(outgoing, request)
         else:
-            self._channels.tell(partial(self._advance, outgoing, send.NoRoute(found, code)))
+            self._channels.tell(partial(self._advance, outgoing, send.NoRouteFound(found, code)))
         yield ANSWER_US
 
-    def _found(self, outgoing: Outgoing, found: tuple[Route, ...]) -> None:
+    def _found(self, outgoing: PaymentRecord, found: tuple[Route, ...]) -> None:
         answer = send.RoutesFound(
             routes=found,
             height=self._htlcs.late_height,
@@ -622,7 +624,7 @@ class Sending:
     def _first_hops(self, routes: tuple[Route, ...]) -> dict[int, int]:
         return {each[0].short_channel_id: self._short_channel_id(each[0].short_channel_id) for each in routes}
 
-    def _send(self, outgoing: Outgoing, part: send.SendPart) -> None:
+    def _send(self, outgoing: PaymentRecord, part: send.SendPart) -> None:
         channel_id = self._channel_of(part.short_channel_id)
         add = ev.Add(
             INTERNAL, part.amount_msat, part.payment_hash, part.cltv_expiry, part.onion, is_own_payment=True
@@ -636,27 +638,27 @@ class Sending:
             return
         self._parts[key] = (outgoing, part.part_id)
         self._tell_htlc("offered", outgoing, part.part_id, key.channel_id, key.htlc_id)
-        row = PartRow(key.channel_id, key.htlc_id, part.payment_hash, part.part_id)
+        row = PaymentPartRow(key.channel_id, key.htlc_id, part.payment_hash, part.part_id)
         self._journal.write(PARTS.put, *row)
 
 
-def _wants_routes(payment: send.Payment) -> bool:
-    return payment.phase is send.Phase.RUNNING and not payment.giving_up
+def _wants_routes(payment: send.OutgoingPayment) -> bool:
+    return payment.phase is send.OutgoingPhase.RUNNING and not payment.giving_up
 
 
-def _is_outdated(request: send.FindRoutes, payment: send.Payment) -> bool:
+def _is_outdated(request: send.FindRoutes, payment: send.OutgoingPayment) -> bool:
     """A part has failed since: more is missing, and more is known."""
     return len(request.pending) != len(payment.parts)
 
 
-def _check_not_settled(payment: send.Payment | None) -> None:
-    if payment is not None and payment.phase is send.Phase.SETTLED:
-        raise Already(
+def _check_not_settled(payment: send.OutgoingPayment | None) -> None:
+    if payment is not None and payment.phase is send.OutgoingPhase.SETTLED:
+        raise AlreadyDone(
             f"payment {payment.payment_hash.hex()} is paid already; `payment` returns its preimage",
             error_code=ErrorCode.ALREADY_PAID,
         )
 
 
-def _finish(done: asyncio.Future[Result], result: Result) -> None:
+def _finish(done: asyncio.Future[PaymentSendResult], result: PaymentSendResult) -> None:
     if not done.done():
         done.set_result(result)

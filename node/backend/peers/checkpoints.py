@@ -6,7 +6,7 @@ channels were quiet in it, and the counts say which messages came before.
 
 import msgspec
 
-from node.backend.channels.channels import Channels
+from node.backend.channels.channels import ChannelRegistry
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
@@ -15,7 +15,7 @@ from node.link.messages import HeldSession
 from node.wire.ids import NodeId
 
 
-class Checkpoint(msgspec.Struct, frozen=True):
+class SessionCheckpoint(msgspec.Struct, frozen=True):
     """The message counts of a session at a moment when all its channels were idle."""
 
     frontend_id: str
@@ -24,7 +24,7 @@ class Checkpoint(msgspec.Struct, frozen=True):
     sent: int
 
 
-def refusal(checkpoint: Checkpoint, frontend_id: str, held: HeldSession) -> str | None:
+def refusal(checkpoint: SessionCheckpoint, frontend_id: str, held: HeldSession) -> str | None:
     """Why a session that a frontend holds can't go on from a checkpoint; None where it can."""
     if (checkpoint.frontend_id, checkpoint.number) != (frontend_id, held.number):
         return "not the newest session"
@@ -35,15 +35,15 @@ def refusal(checkpoint: Checkpoint, frontend_id: str, held: HeldSession) -> str 
     return None
 
 
-class Checkpoints:
+class SessionCheckpoints:
     """Writes the rows. Takes part in every transaction that is closed, after all that may still store a channel."""
 
-    def __init__(self, journal: Journal, channels: Channels) -> None:
+    def __init__(self, journal: Journal, channels: ChannelRegistry) -> None:
         self._journal = journal
         self._channels = channels
         self._sessions: dict[NodeId, Session] = {}
-        self._held: dict[NodeId, Checkpoint] = {}
-        self._stored: dict[NodeId, Checkpoint] = {}
+        self._held: dict[NodeId, SessionCheckpoint] = {}
+        self._stored: dict[NodeId, SessionCheckpoint] = {}
         self._moved: dict[NodeId, None] = {}
         self._due = False
         journal.before_commit(self._write)
@@ -51,7 +51,7 @@ class Checkpoints:
     def load(self, store: Store) -> None:
         """What the backend before us left; every session in it may still be held by its frontend."""
         for node_id, frontend_id, number, received, sent in SESSIONS.all.read(store):
-            checkpoint = Checkpoint(frontend_id, number, received, sent)
+            checkpoint = SessionCheckpoint(frontend_id, number, received, sent)
             self._stored[node_id] = self._held[node_id] = checkpoint
 
     def restored(self) -> Statements:
@@ -83,7 +83,7 @@ class Checkpoints:
         del self._sessions[session.node_id]
         self._moved[session.node_id] = None
 
-    def of(self, node_id: NodeId) -> Checkpoint | None:
+    def of(self, node_id: NodeId) -> SessionCheckpoint | None:
         """From where a held session may go on."""
         return self._held.get(node_id)
 
@@ -125,7 +125,7 @@ class Checkpoints:
             self._journal.write(SESSIONS.put, *SessionRow(node_id, *msgspec.structs.astuple(checkpoint)))
 
 
-def _of(session: Session) -> Checkpoint:
-    return Checkpoint(
+def _of(session: Session) -> SessionCheckpoint:
+    return SessionCheckpoint(
         session.link.frontend_id, session.number, session.receive_window.sequence, session.decided
     )

@@ -16,24 +16,24 @@ from node.wire.ids import NodeId
 
 MAX_READERS = 8
 MAX_UNREAD = 256  # messages of one reader: 16 MB at most
-BEAT_S = 15.0
+KEEPALIVE_S = 15.0
 
 
-class Received(NamedTuple):
+class ReceivedCustomMessage(NamedTuple):
     node_id: NodeId
     message: Unknown
 
 
-class _Reader:
+class _Subscriber:
     def __init__(self) -> None:
-        self.unread = deque[Received]()
+        self.unread = deque[ReceivedCustomMessage]()
         self.missed = 0
         self.wake = asyncio.Event()
 
 
 class CustomMessages:
     def __init__(self) -> None:
-        self._readers: list[_Reader] = []
+        self._readers: list[_Subscriber] = []
         self.sending = asyncio.Lock()
         self.handlers: dict[int, Callable[[NodeId, bytes], None]] = {}  # the node's own, by message type
 
@@ -44,27 +44,27 @@ class CustomMessages:
             handler(node_id, message.payload)
         for reader in self._readers:
             if len(reader.unread) < MAX_UNREAD:
-                reader.unread.append(Received(node_id, message))
+                reader.unread.append(ReceivedCustomMessage(node_id, message))
             else:
                 reader.missed += 1
             reader.wake.set()
 
-    def read(self) -> AsyncIterator[Received | int]:
+    def read(self) -> AsyncIterator[ReceivedCustomMessage | int]:
         """Messages from now on, and counts of those dropped; 0 at the start and as a keepalive. Raises Refused."""
         if len(self._readers) >= MAX_READERS:
             raise Refused(
                 f"{MAX_READERS} message streams are open, which is the limit; close one",
                 error_code=ErrorCode.LIMIT_REACHED,
             )
-        return self._news(_Reader())
+        return self._news(_Subscriber())
 
-    async def _news(self, reader: _Reader) -> AsyncIterator[Received | int]:
+    async def _news(self, reader: _Subscriber) -> AsyncIterator[ReceivedCustomMessage | int]:
         self._readers.append(reader)
         try:
             yield 0
             while True:
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(reader.wake.wait(), BEAT_S)
+                    await asyncio.wait_for(reader.wake.wait(), KEEPALIVE_S)
                 is_idle = not reader.wake.is_set()
                 reader.wake.clear()
                 while reader.unread:

@@ -3,28 +3,28 @@
 from collections.abc import Callable, Mapping
 from itertools import islice
 
-from node.backend.channels.channels import Channels
+from node.backend.channels.channels import ChannelRegistry
 from node.backend.link.session import Session
 from node.backend.peers.placing import is_reached
 from node.backend.peers.switchboard import Switchboard
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import PEERS, PeerRow
-from node.backend.wait_table import Wait
+from node.backend.wait_table import WaitKind
 from node.channel.static_backup import needs_peer
 from node.errors import ErrorCode, Refused
-from node.gossip.graph import Graph
+from node.gossip.graph import NetworkGraph
 from node.gossip.raw import node_addresses
 from node.runtime import logs
 from node.runtime.addresses import Kind, join_address, kind_of
-from node.runtime.handshakes import Handshakes
-from node.runtime.in_turns import Rounds
+from node.runtime.batched_iteration import BatchCursor
+from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime
 from node.wire.addresses import decode_addresses
 from node.wire.ids import NodeId
 
 FIRST_PAUSE_S = 0.5
-MAX_PAUSE_S = Wait.PEER_OFFLINE.deadline.s
+MAX_PAUSE_S = WaitKind.PEER_OFFLINE.deadline.s
 ANSWERED_PAUSE_S = 5.0  # at most after a session, however short: the peer is there again
 PAUSE_FACTOR = 2.0
 # Through a proxy an onion service comes first: it needs no exit, and Tor's exits are refused by many.
@@ -37,7 +37,7 @@ MAX_AT_ONCE = 20  # dials of ours under way: a restart with a thousand peers is 
 log = logs.get("dial")
 
 
-class _Plan:
+class _RetryState:
     """When to try a peer again."""
 
     __slots__ = ("failure", "next_s", "pause_s", "running", "tries")
@@ -56,9 +56,9 @@ class Dialler:
         runtime: Runtime,
         journal: Journal,
         switchboard: Switchboard,
-        channels: Channels,
-        handshakes: Handshakes,
-        graph: Graph,
+        channels: ChannelRegistry,
+        handshakes: HandshakeWorker,
+        graph: NetworkGraph,
         enabled: Callable[[], bool],
     ) -> None:
         self._runtime = runtime
@@ -70,9 +70,9 @@ class Dialler:
         self._enabled = enabled
         self._addresses: dict[NodeId, str] = {}
         self._kept: dict[NodeId, None] = {}  # redialled without a channel, as the operator asked
-        self._plans: dict[NodeId, _Plan] = {}
+        self._plans: dict[NodeId, _RetryState] = {}
         self._running = 0  # dials of ours
-        self._rounds = Rounds[NodeId](MAX_LOOKED_AT)
+        self._rounds = BatchCursor[NodeId](MAX_LOOKED_AT)
 
     @property
     def stored_addresses(self) -> Mapping[NodeId, str]:
@@ -155,7 +155,7 @@ class Dialler:
             # they do not cross
             dials_us = self._switchboard.peer(node_id).dials_us
             pause_s = FIRST_PAUSE_S * self._runtime.random.random() if dials_us else 0.0
-            plan = self._plans[node_id] = _Plan(now_s + pause_s)
+            plan = self._plans[node_id] = _RetryState(now_s + pause_s)
         if node_id in self._channels.gone:  # it was there a moment ago, however long it had been away
             plan.next_s = min(plan.next_s, now_s + ANSWERED_PAUSE_S)
         if plan.running:
@@ -203,7 +203,7 @@ class Dialler:
         kind = kind_of(address)
         return self._switchboard.dialling.way(kind) != "direct", PREFERENCE.index(kind)
 
-    async def _try(self, node_id: NodeId, address: str, plan: _Plan) -> None:
+    async def _try(self, node_id: NodeId, address: str, plan: _RetryState) -> None:
         growth = 1.0  # a peer that answers and goes again waits no longer each time
         try:
             await self.connect(node_id, address)

@@ -4,18 +4,18 @@ import asyncio
 
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session
-from node.backend.wait_table import Wait
+from node.backend.wait_table import WaitKind
 from node.errors import Refused
 from node.link import frames
-from node.link.messages import Dial
-from node.peer.handshake import Initiator
+from node.link.messages import DialPeer
+from node.peer.handshake import HandshakeInitiator
 from node.wire.ids import NodeId
 
 MAX_DIALS = 256  # under way at once
-DIAL_TIMEOUT_S = Wait.DIAL.deadline.s
+DIAL_TIMEOUT_S = WaitKind.DIAL.deadline.s
 
 
-class Dials:
+class PendingDials:
     """Mutable; kept by the switchboard."""
 
     def __init__(self) -> None:
@@ -27,7 +27,9 @@ class Dials:
     def __len__(self) -> int:
         return len(self._under_way)
 
-    async def dial(self, link: FrontendLink, node_id: NodeId, address: str, initiator: Initiator) -> Session:
+    async def dial(
+        self, link: FrontendLink, node_id: NodeId, address: str, initiator: HandshakeInitiator
+    ) -> Session:
         """The peer's next session, whoever begins it. Raises Refused."""
         if len(self._under_way) >= MAX_DIALS:
             raise Refused("too many connections are being made")
@@ -37,7 +39,7 @@ class Dials:
         self._under_way[dial], self.peers[dial] = (link, future), node_id
         self._waiting.setdefault(node_id, []).append(future)
         link.dials[dial] = initiator
-        link.write(frames.control(Dial(dial, node_id, address, initiator.act_one(), DIAL_TIMEOUT_S)))
+        link.write(frames.control(DialPeer(dial, node_id, address, initiator.act_one(), DIAL_TIMEOUT_S)))
         try:
             async with asyncio.timeout(2 * DIAL_TIMEOUT_S):
                 return await future

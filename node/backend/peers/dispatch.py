@@ -7,17 +7,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-from node.backend.channels.channels import Channels
+from node.backend.channels.channels import ChannelRegistry
 from node.backend.link.session import Session
-from node.backend.peers.checkpoints import Checkpoints
+from node.backend.peers.checkpoints import SessionCheckpoints
 from node.backend.peers.custom_messages import CustomMessages
-from node.backend.peers.handlers import Handlers
-from node.backend.peers.link_resets import LinkResets
-from node.backend.peers.offers import ONE_OFFER, Offers
-from node.backend.peers.peer import Peer
+from node.backend.peers.handlers import PeerMessageHandlers
+from node.backend.peers.link_resets import TransientErrorReconnects
+from node.backend.peers.open_rate_limiter import ONE_OPEN_AT_A_TIME, OpenRateLimiter
+from node.backend.peers.peer import TrackedPeer
 from node.backend.store.journal import Journal
 from node.channel import events as ev
-from node.channel.failing import TRANSIENT_ERRORS, error_naming, is_transient
+from node.channel.failing import TRANSIENT_ERRORS, is_transient, unknown_channel_error
 from node.errors import MalformedMessage, PeerFault
 from node.peer.notice import notice
 from node.runtime import logs
@@ -27,27 +27,29 @@ from node.wire.bolt7 import AnnouncementSignatures, ChannelUpdate
 from node.wire.codec import Message, Unknown, decode, encode
 from node.wire.ids import ChannelId, NodeId
 
-MAX_SENSELESS = 100  # in one session: an honest peer may still know as many channels that we have forgotten
+MAX_UNKNOWN_CHANNEL_MESSAGES = (
+    100  # in one session: an honest peer may still know as many channels that we have forgotten
+)
 
 log = logs.get("switchboard")
 
 
-class Peers(Protocol):
-    def peer(self, node_id: NodeId) -> Peer: ...
+class PeerLookup(Protocol):
+    def peer(self, node_id: NodeId) -> TrackedPeer: ...
     def session_of(self, node_id: NodeId) -> Session | None: ...
     def is_stranger(self, node_id: NodeId) -> bool: ...
 
 
-class Dispatcher:
-    _handlers: Handlers
+class PeerMessageDispatcher:
+    _handlers: PeerMessageHandlers
 
     def __init__(
         self,
         runtime: Runtime,
         journal: Journal,
-        channels: Channels,
-        checkpoints: Checkpoints,
-        peers: Peers,
+        channels: ChannelRegistry,
+        checkpoints: SessionCheckpoints,
+        peers: PeerLookup,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
@@ -55,10 +57,10 @@ class Dispatcher:
         self._checkpoints = checkpoints
         self._peers = peers
         self.custom_messages = CustomMessages()
-        self.offers = Offers(runtime)
-        self.link_resets = LinkResets()
+        self.offers = OpenRateLimiter(runtime)
+        self.link_resets = TransientErrorReconnects()
 
-    def set_handlers(self, handlers: Handlers) -> None:
+    def set_handlers(self, handlers: PeerMessageHandlers) -> None:
         self._handlers = handlers
 
     def receive(self, session: Session, raw: bytes) -> None:
@@ -113,7 +115,7 @@ class Dispatcher:
         if not self._peers.is_stranger(session.node_id) or self.offers.has_turn():
             answer()
         elif session in self.offers:
-            session.post(self._journal, error_naming(offer.temporary_channel_id, ONE_OFFER))
+            session.post(self._journal, unknown_channel_error(offer.temporary_channel_id, ONE_OPEN_AT_A_TIME))
         else:
             # the next backend would not know of the queued open_channel
             self._checkpoints.forget(session.node_id)
@@ -123,16 +125,17 @@ class Dispatcher:
         record = self._channels.find(session.node_id, channel_id)
         if record is not None:
             if not (
-                isinstance(message, bolt2.FundingSigned) and self._handlers.opener.keeps(record, message)
+                isinstance(message, bolt2.FundingSigned)
+                and self._handlers.opener.holds_funding_signed(record, message)
             ):
-                self._channels.apply(record, ev.Received(message))
+                self._channels.apply(record, ev.MessageReceived(message))
         elif not isinstance(message, bolt2.Shutdown | AnnouncementSignatures | bolt2.ClosingSigned):
-            session.senseless += 1
-            if session.senseless > MAX_SENSELESS:
+            session.unknown_channel_messages += 1
+            if session.unknown_channel_messages > MAX_UNKNOWN_CHANNEL_MESSAGES:
                 raise PeerFault("too many messages for channels that are not there")
             # BOLT 1, error: naming a channel that we don't know fails that channel and no other
             # bolt1.error.our_unknown
-            session.post(self._journal, error_naming(channel_id, "unknown channel"))
+            session.post(self._journal, unknown_channel_error(channel_id, "unknown channel"))
 
     def _error(self, session: Session, message: bolt1.Error, raw: bytes) -> None:
         log.warning(
@@ -142,12 +145,12 @@ class Dispatcher:
         if message.channel_id == bolt1.ALL_CHANNELS:
             records = self._channels.of_peer(session.node_id)  # bolt1.error.all
         else:
-            records = self._channels.blamed(session.node_id, message.channel_id)
-        self._channels.apply_all(records, ev.Received(message))
+            records = self._channels.channels_for_error(session.node_id, message.channel_id)
+        self._channels.apply_all(records, ev.MessageReceived(message))
         if message.data not in TRANSIENT_ERRORS:
             return
         if waiting := [record for record in records if is_transient(record.channel, message)]:
-            self._channels.apply_all(waiting, ev.Disconnected())  # the peer no longer listens for them
+            self._channels.apply_all(waiting, ev.PeerDisconnected())  # the peer no longer listens for them
             self.link_resets.plan(session, self._runtime.monotonic())
             self.reset_links()
 

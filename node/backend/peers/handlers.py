@@ -4,18 +4,18 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from node.backend.channels.channels import Record
+from node.backend.channels.channels import ChannelRecord
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session
 from node.wire import bolt1, bolt2
 from node.wire.bolt7 import ChannelUpdate
 
 
-class Opener(Protocol):
+class OpenChannelHandler(Protocol):
     """Takes channels that peers want to open."""
 
     def open_channel(self, session: Session, message: bolt2.OpenChannel) -> None: ...
-    def keeps(self, record: Record, message: bolt2.FundingSigned) -> bool:
+    def holds_funding_signed(self, record: ChannelRecord, message: bolt2.FundingSigned) -> bool:
         """Whether the message is held back for a batch open."""
         ...
 
@@ -27,13 +27,13 @@ class GossipHandler(Protocol):
     def graph_wanted(self, link: FrontendLink, after: int) -> None: ...
     def writable(self, link: FrontendLink) -> None: ...
     def link_down(self, link: FrontendLink) -> None: ...
-    def private_update(self, record: Record, message: ChannelUpdate, raw: bytes) -> None: ...
+    def private_update(self, record: ChannelRecord, message: ChannelUpdate, raw: bytes) -> None: ...
     def peer_ready(self, session: Session, *, has_channels: bool) -> bool:
         """Whether to ask this peer for its gossip."""
         ...
 
 
-class Depot(Protocol):
+class PeerStorageHandler(Protocol):
     """Handles peer_storage in both directions."""
 
     def greet(self, session: Session) -> None: ...
@@ -46,8 +46,8 @@ class OnionHandler(Protocol):
     def receive(self, session: Session, raw: bytes) -> None: ...
 
 
-class Handlers(Struct, frozen=True):
-    opener: Opener
+class PeerMessageHandlers(Struct, frozen=True):
+    opener: OpenChannelHandler
     gossip: GossipHandler
-    depot: Depot
+    depot: PeerStorageHandler
     messenger: OnionHandler

@@ -13,7 +13,7 @@ FORGET_AFTER_S = 2 * MAX_PAUSE_S  # without another error the peer has recovered
 PERSISTENT_ERRORS = 4  # in a row: more than a restart of the peer explains
 
 
-class _Trouble(Struct):
+class _ErrorBackoff(Struct):
     """Mutable; one for each peer, and only peers with channels have one."""
 
     count: int = 0  # of sessions with such an error
@@ -22,11 +22,11 @@ class _Trouble(Struct):
     session: Session | None = None  # to be ended when it is due
 
 
-class LinkResets:
+class TransientErrorReconnects:
     """Mutable; kept by the switchboard."""
 
     def __init__(self) -> None:
-        self._troubles: dict[NodeId, _Trouble] = {}
+        self._troubles: dict[NodeId, _ErrorBackoff] = {}
 
     @property
     def persistent(self) -> list[NodeId]:
@@ -35,7 +35,7 @@ class LinkResets:
 
     def plan(self, session: Session, now_s: float) -> None:
         """A channel waits for the end of this session."""
-        trouble = self._troubles.setdefault(session.node_id, _Trouble())
+        trouble = self._troubles.setdefault(session.node_id, _ErrorBackoff())
         if trouble.session is not session:
             trouble.count += 1
             trouble.session, trouble.due_s = session, now_s + trouble.pause_s

@@ -7,23 +7,23 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from node.backend.link.session import Session
-from node.backend.peers.message_ways import MessageWays
+from node.backend.peers.message_paths import OnionMessagePaths
 from node.backend.store.journal import Journal
 from node.errors import ErrorCode, MalformedMessage, Refused
 from node.link import frames
 from node.link.messages import ONIONS
 from node.payment.onion_messages import (
-    Delivered,
-    Onward,
+    OnionMessageToRelay,
+    ReceivedOnionMessage,
     build_message,
     extended,
     open_message,
     path_over,
 )
-from node.payment.path_entry import MAX_OWN_HOPS, entered, resolved
+from node.payment.path_entry import MAX_OWN_HOPS, resolved, skip_own_hops
 from node.runtime import logs
 from node.runtime.config.limits import LimitsConfig
-from node.runtime.onion_budget import OnionBudget, PeerRates
+from node.runtime.onion_budget import OnionMessageBudget, PeerTokenBuckets
 from node.runtime.runtime import Runtime
 from node.wire.blinding import BlindedPath
 from node.wire.bolt4 import OnionMessage
@@ -49,12 +49,12 @@ CAUSES = (
     "no_reply_route",
 )
 
-Handler = Callable[[Delivered], None]
+Handler = Callable[[ReceivedOnionMessage], None]
 
 log = logs.get("onion_messages")
 
 
-class Messenger:
+class OnionMessenger:
     def __init__(
         self,
         runtime: Runtime,
@@ -62,7 +62,7 @@ class Messenger:
         node_secret: bytes,
         node_id: NodeId,
         limits: LimitsConfig,
-        ways: MessageWays,
+        ways: OnionMessagePaths,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
@@ -73,10 +73,10 @@ class Messenger:
         self._waiting = deque[tuple[bytes, bytes]]()  # from whom, what
         per_peer = limits.onion_messages_per_s_per_peer
         # for frontends of a release that has no such limits
-        self._budget = OnionBudget(limits.onion_messages_per_s, per_peer, runtime.monotonic())
+        self._budget = OnionMessageBudget(limits.onion_messages_per_s, per_peer, runtime.monotonic())
         self._replying = 0
-        self._onward = PeerRates(per_peer)
-        self._echoes = PeerRates(max(1.0, per_peer * ECHO_SHARE))
+        self._onward = PeerTokenBuckets(per_peer)
+        self._echoes = PeerTokenBuckets(max(1.0, per_peer * ECHO_SHARE))
         self.handled = Counter(relayed=0, received=0, sent=0)
         self.dropped = Counter(dict.fromkeys(CAUSES, 0))
 
@@ -110,7 +110,7 @@ class Messenger:
     ) -> None:
         """Hand a message to a peer, which is no proof of delivery; `attempt` varies the way. Raises Refused."""
         path = self._after_us(to if isinstance(to, BlindedPath) else self._path_to(to))
-        relays = await self.ways.way_to(path.first_node_id, attempt)
+        relays = await self.ways.route_to(path.first_node_id, attempt)
         self._start(relays, path, number, content, reply_path)
 
     def reply(
@@ -146,11 +146,11 @@ class Messenger:
         try:
             if behind is None:
                 path = self._after_us(path)  # bolt4.messages.reply
-                relays = await self.ways.way_to(path.first_node_id, attempt, is_reply=True)
+                relays = await self.ways.route_to(path.first_node_id, attempt, is_reply=True)
             elif (path := resolved(path, self.ways)).first_node_id == self._node_id:
                 relays = ()  # `_open` takes it like any message from that peer, with a relay's checks and limits
             else:
-                relays = await self.ways.way_through(behind, path.first_node_id, attempt)
+                relays = await self.ways.route_through(behind, path.first_node_id, attempt)
             self._start(relays, path, number, content, reply_path, behind)
         except Refused as error:
             self._drop("no_reply_route", error)
@@ -164,7 +164,7 @@ class Messenger:
             raise Refused(f"{node_id.hex()} is not a node id", error_code=ErrorCode.NO_ROUTE) from None
 
     def _after_us(self, path: BlindedPath) -> BlindedPath:
-        return entered(path, self._node_id, self._secret, self.ways)[0]
+        return skip_own_hops(path, self._node_id, self._secret, self.ways)[0]
 
     def _start(
         self,
@@ -236,7 +236,7 @@ class Messenger:
     def _open(self, sender: bytes, message: OnionMessage) -> None:
         for _ in range(MAX_OWN_HOPS):
             opened = open_message(self._secret, message)
-            if isinstance(opened, Delivered):
+            if isinstance(opened, ReceivedOnionMessage):
                 self._deliver(replace(opened, came_by=sender))
                 return
             if opened.next_hop != self._node_id:
@@ -245,14 +245,14 @@ class Messenger:
             message = opened.message
         raise MalformedMessage(f"more than {MAX_OWN_HOPS} hops in a row are ours")
 
-    def _deliver(self, message: Delivered) -> None:
+    def _deliver(self, message: ReceivedOnionMessage) -> None:
         handler = self._handlers.get(message.number)
         if handler is None:
             raise Refused(f"nothing takes content of type {message.number}")
         handler(message)
         self.handled["received"] += 1
 
-    def _relay(self, sender: bytes, onward: Onward) -> None:
+    def _relay(self, sender: bytes, onward: OnionMessageToRelay) -> None:
         hop = onward.next_hop
         peer = hop if isinstance(hop, bytes) else self.ways.peer_behind(hop)
         size, now_s = len(onward.message.onion_message_packet), self._runtime.monotonic()

@@ -7,7 +7,7 @@ EXPECTED_S = 5.0  # a peer whose session ended is back by then, or it may be lon
 MAX_ERRORS = 10  # that are remembered of one peer
 
 
-class Peer:
+class TrackedPeer:
     """Mutable; kept by the switchboard."""
 
     __slots__ = (

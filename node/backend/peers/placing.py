@@ -4,20 +4,20 @@ from collections.abc import Iterable
 
 from node.backend.link.links import FrontendLink
 from node.errors import Refused
-from node.link.messages import OWN_PROXY, PROXIES, Dialling
+from node.link.messages import OWN_PROXY, PROXIES, DialPolicy
 from node.runtime.addresses import Kind, kind_of
 from node.runtime.config.tor import TorConfig
 
 
-def dialling(tor: TorConfig) -> Dialling:
+def dialling(tor: TorConfig) -> DialPolicy:
     """The dialling settings that are sent to frontends."""
     ways = {kind: getattr(tor, kind) for kind in ("ipv4", "ipv6", "dns")}
     if tor.only:
         ways = {kind: "proxy" if way == "direct" else way for kind, way in ways.items()}
-    return Dialling(socks=tor.socks, onion=tor.onion, isolate=tor.isolate, only=tor.only, **ways)
+    return DialPolicy(socks=tor.socks, onion=tor.onion, isolate=tor.isolate, only=tor.only, **ways)
 
 
-def place(links: Iterable[FrontendLink], address: str, dialling: Dialling) -> FrontendLink:
+def choose_frontend(links: Iterable[FrontendLink], address: str, dialling: DialPolicy) -> FrontendLink:
     """Raises Refused where no frontend will do, saying why."""
     all_ = list(links)
     if not all_:
@@ -31,12 +31,12 @@ def place(links: Iterable[FrontendLink], address: str, dialling: Dialling) -> Fr
     return min(serving, key=lambda link: (not link.writable, len(link.sessions) + len(link.dials)))
 
 
-def is_reached(links: Iterable[FrontendLink], address: str, dialling: Dialling) -> bool:
+def is_reached(links: Iterable[FrontendLink], address: str, dialling: DialPolicy) -> bool:
     """Whether any frontend could dial it."""
     return any(_reaches(link, address, dialling) for link in links)
 
 
-def _reaches(link: FrontendLink, address: str, dialling: Dialling) -> bool:
+def _reaches(link: FrontendLink, address: str, dialling: DialPolicy) -> bool:
     kind = kind_of(address)
     way = dialling.way(kind)
     if (
@@ -49,7 +49,7 @@ def _reaches(link: FrontendLink, address: str, dialling: Dialling) -> bool:
     return way != "never" and (kind is None or kind in link.capabilities)
 
 
-def _why_none(kind: Kind | None, dialling: Dialling) -> str:
+def _why_none(kind: Kind | None, dialling: DialPolicy) -> str:
     match dialling.way(kind):
         case "never":
             return f"{kind} addresses are not dialled (tor.{kind}: never)"

@@ -4,25 +4,25 @@ import asyncio
 from collections import Counter
 from collections.abc import Mapping
 
-from node.backend.books.events import Events
-from node.backend.channels.channels import Channels, Record
+from node.backend.books.events import EventBus
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.link.greeting import MAX_FRONTENDS
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session
-from node.backend.peers.checkpoints import Checkpoints, refusal
-from node.backend.peers.dials import Dials
-from node.backend.peers.dispatch import Dispatcher
-from node.backend.peers.handlers import Handlers
-from node.backend.peers.peer import Peer
-from node.backend.peers.placing import place
+from node.backend.peers.checkpoints import SessionCheckpoints, refusal
+from node.backend.peers.dials import PendingDials
+from node.backend.peers.dispatch import PeerMessageDispatcher
+from node.backend.peers.handlers import PeerMessageHandlers
+from node.backend.peers.peer import TrackedPeer
+from node.backend.peers.placing import choose_frontend
 from node.backend.store.journal import Journal
 from node.channel import events as ev
-from node.channel.model import Link
+from node.channel.model import PeerConnectivity
 from node.channel.parameters import negotiated
 from node.errors import MalformedMessage
 from node.link import frames
-from node.link.messages import Dialling, HeldSession, StartSync
-from node.peer.handshake import Initiator
+from node.link.messages import DialPolicy, HeldSession, StartGossipSync
+from node.peer.handshake import HandshakeInitiator
 from node.peer.routing import ONION_MESSAGE
 from node.runtime import logs
 from node.runtime.runtime import Runtime
@@ -43,18 +43,18 @@ log = logs.get("switchboard")
 class Switchboard:
     """Implements `link.handler.LinkHandler` and the session methods of `channels.ChannelEffectHandler`."""
 
-    _handlers: Handlers
+    _handlers: PeerMessageHandlers
 
     def __init__(
         self,
         runtime: Runtime,
         journal: Journal,
-        events: Events,
-        channels: Channels,
-        checkpoints: Checkpoints,
+        events: EventBus,
+        channels: ChannelRegistry,
+        checkpoints: SessionCheckpoints,
         features: Features,
         max_strangers: int,
-        dialling: Dialling,
+        dialling: DialPolicy,
     ) -> None:
         """`opener`, `gossip` and `peer_storage` are resolved on first use."""
         self._runtime = runtime
@@ -64,13 +64,13 @@ class Switchboard:
         self._checkpoints = checkpoints
         self._features = features
         self._max_strangers = max_strangers
-        self.peers: dict[NodeId, Peer] = {}
+        self.peers: dict[NodeId, TrackedPeer] = {}
         self.links: dict[str, FrontendLink] = {}
-        self._dispatcher = Dispatcher(runtime, journal, channels, checkpoints, self)
+        self._dispatcher = PeerMessageDispatcher(runtime, journal, channels, checkpoints, self)
         self.custom_messages = self._dispatcher.custom_messages
         self._started_s = runtime.monotonic()
-        self._dials = Dials()
-        self._offers = self._dispatcher.offers
+        self._dials = PendingDials()
+        self._open_limiter = self._dispatcher.offers
         self.link_resets = self._dispatcher.link_resets
         self._strangers: dict[NodeId, None] = {}  # connected peers without channels, oldest first
         self.dialling = dialling
@@ -80,7 +80,7 @@ class Switchboard:
         journal.before_commit(self._seal_acks)
         journal.after_commit(self._flush_acks)
 
-    def set_handlers(self, handlers: Handlers) -> None:
+    def set_handlers(self, handlers: PeerMessageHandlers) -> None:
         self._handlers = handlers
         self._dispatcher.set_handlers(handlers)
 
@@ -107,9 +107,9 @@ class Switchboard:
 
     # sessions
 
-    def peer(self, node_id: NodeId) -> Peer:
+    def peer(self, node_id: NodeId) -> TrackedPeer:
         """A peer, connected or not."""
-        return self.peers.get(node_id) or Peer(node_id)
+        return self.peers.get(node_id) or TrackedPeer(node_id)
 
     def session_of(self, node_id: NodeId) -> Session | None:
         peer = self.peers.get(node_id)
@@ -128,7 +128,7 @@ class Switchboard:
             session.link.end_session(session, str(error))
             return
         session.features = Features.from_bytes(theirs.features) | Features.from_bytes(theirs.globalfeatures)
-        peer = self.peers.setdefault(session.node_id, Peer(session.node_id))
+        peer = self.peers.setdefault(session.node_id, TrackedPeer(session.node_id))
         # bolt1.messages.connection
         if peer.session is not None:  # the newest wins
             self._down(peer, peer.session)
@@ -139,20 +139,22 @@ class Switchboard:
         who, where = session.node_id.hex(), session.address
         log.info("peer_up", peer=who, session=session.name, address=where, channels=len(records))
         self._handlers.depot.greet(session)
-        self._channels.apply_all(records, ev.Connected(negotiated(self._features, session.features)))
-        if self._handlers.gossip.peer_ready(session, has_channels=self._channels.has_real(session.node_id)):
-            session.link.write(frames.control(StartSync(session.number)))
+        self._channels.apply_all(records, ev.PeerConnected(negotiated(self._features, session.features)))
+        if self._handlers.gossip.peer_ready(
+            session, has_channels=self._channels.has_funded_channel(session.node_id)
+        ):
+            session.link.write(frames.control(StartGossipSync(session.number)))
 
-    def _up(self, peer: Peer, session: Session) -> list[Record]:
+    def _up(self, peer: TrackedPeer, session: Session) -> list[ChannelRecord]:
         """Register the peer's new session, wake callers that wait for it, and return its channels."""
         peer.session = session
         peer.address = session.address or peer.address
         peer.dials_us = session.incoming
         peer.flap(self._runtime.monotonic(), is_online=True)
-        self._events.tell("peer", peer)
+        self._events.emit("peer", peer)
         self._checkpoints.begin(session)
         records = self._channels.of_peer(session.node_id)
-        if self._channels.has_real(session.node_id):
+        if self._channels.has_funded_channel(session.node_id):
             session.link.know(session)
         else:
             self._limit_strangers(session)
@@ -173,14 +175,14 @@ class Switchboard:
         if self.session_of(node_id) is None and not self._channels.of_peer(node_id):
             self.peers.pop(node_id, None)
 
-    def _down(self, peer: Peer, session: Session) -> None:
+    def _down(self, peer: TrackedPeer, session: Session) -> None:
         peer.left_s = self._runtime.monotonic()
         peer.flap(peer.left_s, is_online=False)
-        self._events.tell("peer", peer)
+        self._events.emit("peer", peer)
         self._strangers.pop(peer.node_id, None)
-        self._offers.forget(session)
+        self._open_limiter.forget(session)
         self._checkpoints.forget(peer.node_id)
-        self._channels.apply_all(self._channels.of_peer(peer.node_id), ev.Disconnected())
+        self._channels.apply_all(self._channels.of_peer(peer.node_id), ev.PeerDisconnected())
 
     def _limit_strangers(self, session: Session) -> None:
         """Limit the peers without channels, by disconnecting the oldest."""
@@ -195,14 +197,14 @@ class Switchboard:
         if (session := self.session_of(node_id)) is not None:
             session.link.know(session)
 
-    def channel_ready(self, record: Record) -> None:
+    def channel_ready(self, record: ChannelRecord) -> None:
         """Its uptime counts from now."""
         self.has_channel(record.node_id)
         peer, now_s = self.peer(record.node_id), self._runtime.monotonic()
         peer.opened = {each: since for each, since in peer.opened.items() if each in self._channels.by_id}
         peer.opened[record.channel.channel_id] = now_s, peer.online_s(now_s)
 
-    def uptime_s(self, record: Record) -> tuple[int, int]:
+    def uptime_s(self, record: ChannelRecord) -> tuple[int, int]:
         """For how long the channel's peer was connected, and out of how long."""
         peer, now_s = self.peer(record.node_id), self._runtime.monotonic()
         since_s, before_s = peer.opened.get(record.channel.channel_id, (self._started_s, 0.0))
@@ -239,14 +241,16 @@ class Switchboard:
         peer = self.peers.get(session.node_id)
         if peer is None or peer.session is not session:
             return
-        if session in self._offers or not (session.is_settled and self._channels.is_quiet(session.node_id)):
+        if session in self._open_limiter or not (
+            session.is_settled and self._channels.is_quiet(session.node_id)
+        ):
             self.ended(session, "link lost")
             return
         peer.session = None
         self._strangers.pop(peer.node_id, None)
         self._checkpoints.hold(session)
         self._hold(peer.node_id, HELD_TIMEOUT_S if session.link.silent else CLOSED_TIMEOUT_S)
-        self._channels.apply_all(self._channels.of_peer(peer.node_id), ev.Held())
+        self._channels.apply_all(self._channels.of_peer(peer.node_id), ev.SessionHeld())
 
     def adopt(self, session: Session, held: HeldSession) -> str | None:
         """Resume a held session, or return why that is impossible (docs/decisions/0012)."""
@@ -255,7 +259,9 @@ class Switchboard:
         if checkpoint is None or node_id not in self._held_until_s:
             return "not held"
         refused = refusal(checkpoint, session.link.frontend_id, held)
-        held_all = all(record.channel.link is Link.HELD for record in self._channels.of_peer(node_id))
+        held_all = all(
+            record.channel.link is PeerConnectivity.HELD for record in self._channels.of_peer(node_id)
+        )
         if refused is None and not held_all:
             refused = "a channel has to be reestablished"
         if refused is None:
@@ -271,8 +277,8 @@ class Switchboard:
         del self._held_until_s[node_id]
         session.features = Features.from_bytes(theirs.features) | Features.from_bytes(theirs.globalfeatures)
         session.resume(checkpoint.received, checkpoint.sent)
-        records = self._up(self.peers.setdefault(node_id, Peer(node_id)), session)
-        self._channels.apply_all(records, ev.Adopted())
+        records = self._up(self.peers.setdefault(node_id, TrackedPeer(node_id)), session)
+        self._channels.apply_all(records, ev.SessionAdopted())
         return None
 
     def presented(self, link: FrontendLink) -> None:
@@ -284,11 +290,11 @@ class Switchboard:
 
     def _give_up(self, node_id: NodeId) -> None:
         del self._held_until_s[node_id]
-        peer = self.peers.setdefault(node_id, Peer(node_id))
+        peer = self.peers.setdefault(node_id, TrackedPeer(node_id))
         peer.left_s = self._runtime.monotonic()
         peer.flap(peer.left_s, is_online=False)
         self._checkpoints.forget(node_id)
-        self._channels.apply_all(self._channels.of_peer(node_id), ev.Disconnected())
+        self._channels.apply_all(self._channels.of_peer(node_id), ev.PeerDisconnected())
         self.left(node_id)
 
     async def rest(self) -> None:
@@ -375,12 +381,12 @@ class Switchboard:
 
     # dialling
 
-    async def connect(self, node_id: NodeId, address: str, initiator: Initiator) -> Session:
+    async def connect(self, node_id: NodeId, address: str, initiator: HandshakeInitiator) -> Session:
         """A session with this peer, dialled by the frontend that has the most room for it. Raises Refused."""
         session = self.session_of(node_id)
         if session is not None:
             return session
-        link = place(self.links.values(), address, self.dialling)
+        link = choose_frontend(self.links.values(), address, self.dialling)
         return await self._dials.dial(link, node_id, address, initiator)
 
     def dial_failed(self, link: FrontendLink, dial: int, cause: str) -> None:

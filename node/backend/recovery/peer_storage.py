@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Protocol
 
-from node.backend.channels.channels import Channels
+from node.backend.channels.channels import ChannelRegistry
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -22,16 +22,22 @@ FORGET_AFTER_BLOCKS = 2_016  # BOLT 1, peer_storage_retrieval: after the last ch
 log = logs.get("peer_storage")
 
 
-class Owner(Protocol):
+class BackupRetrievalHandler(Protocol):
     """Receives the blobs that peers have stored for us."""
 
     def brought(self, session: Session, blob: bytes) -> None: ...
 
 
-class Depot:
+class PeerStorageServer:
     """Implements `handlers.PeerStorageHandler`."""
 
-    def __init__(self, journal: Journal, channels: Channels, owner: Owner, height: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        journal: Journal,
+        channels: ChannelRegistry,
+        owner: BackupRetrievalHandler,
+        height: Callable[[], int],
+    ) -> None:
         """`height`: of the chain."""
         self._journal = journal
         self._channels = channels
@@ -60,7 +66,7 @@ class Depot:
         if isinstance(message, PeerStorageRetrieval):
             self._owner.brought(session, message.blob)
         # bolt1.peer_storage.keep
-        elif self._channels.has_real(session.node_id) and len(message.blob) <= MAX_BLOB_SIZE:
+        elif self._channels.has_funded_channel(session.node_id) and len(message.blob) <= MAX_BLOB_SIZE:
             self._keep(session.node_id, message.blob)
 
     def _keep(self, node_id: NodeId, blob: bytes) -> None:

@@ -9,20 +9,20 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
-from node.backend.chain.channels_on_chain import ChannelsOnChain
-from node.backend.channels.channels import Channels, Record
+from node.backend.chain.channels_on_chain import ChainService
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.link.session import Session
 from node.backend.peers.dialler import Dialler
-from node.backend.recovery.peer_storage import Depot
-from node.backend.recovery.static_backups import StaticBackups, read_backup
+from node.backend.recovery.peer_storage import PeerStorageServer
+from node.backend.recovery.static_backups import StaticBackupWriter, read_backup
 from node.backend.store.journal import Journal
-from node.backend.store.store import Store, StoreAway
+from node.backend.store.store import Store, StoreUnavailable
 from node.backend.store.tables import CHANNEL_OF_ID
 from node.channel import effects as fx
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.channel.onchain.claims import claims
 from node.channel.onchain.spends import SETTLED_BLOCKS
-from node.channel.static_backup import Remains, StaticBackup, lost_channel, rescan_height, unpack
+from node.channel.static_backup import ChannelBackup, StaticBackup, recovered_channel, rescan_height, unpack
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
@@ -35,22 +35,22 @@ RETRY_S = 1.0  # while the database is unavailable
 log = logs.get("recovery")
 
 
-class Recovery:
+class ChannelRecovery:
     def __init__(
         self,
         runtime: Runtime,
         journal: Journal,
         store: Store,
-        channels: Channels,
+        channels: ChannelRegistry,
         dialler: Dialler,
-        chain: ChannelsOnChain,
+        chain: ChainService,
         config: BackendConfig,
         secret: bytes,
         node_id: NodeId,
         chain_hash: bytes,
         on_sealed: Callable[[bytes, bytes], None],
     ) -> None:
-        """`secret` seals the backup. `on_sealed`: as in `StaticBackups`."""
+        """`secret` seals the backup. `on_sealed`: as in `StaticBackupWriter`."""
         self._runtime = runtime
         self._journal = journal
         self._store = store
@@ -61,8 +61,8 @@ class Recovery:
         self._node_id = node_id
         self._chain_hash = chain_hash
         self._heard: dict[NodeId, str] = {}  # sessions of peers that brought what we had them keep
-        self.depot = Depot(journal, channels, self, lambda: chain.height)
-        self.backups = StaticBackups(
+        self.peer_storage = PeerStorageServer(journal, channels, self, lambda: chain.height)
+        self.backups = StaticBackupWriter(
             runtime,
             journal,
             channels,
@@ -89,12 +89,12 @@ class Recovery:
         """Raises MalformedMessage."""
         return unpack(self._secret, sealed)
 
-    async def restore(self, backup: StaticBackup) -> list[Remains]:
+    async def restore(self, backup: StaticBackup) -> list[ChannelBackup]:
         """Those of its channels that were lost. It may be one part of a backup, so it counts as a peer's copy does."""
         by_id = self._channels.by_id
         missing = [each for each in backup.channels if each.channel_id not in by_id]
         self.backups.taking_up += 1
-        await self._take_up_brought(backup)
+        await self._recover_from_peer(backup)
         await self._journal.stored()
         return [each for each in missing if each.channel_id in by_id]
 
@@ -109,7 +109,7 @@ class Recovery:
 
     def progress(self) -> list[RecoveryProgress]:
         """The progress of each lost channel's recovery."""
-        lost = [r for r in self._channels.by_id.values() if r.channel.phase is Phase.DATA_LOSS]
+        lost = [r for r in self._channels.by_id.values() if r.channel.phase is ChannelLifecycle.DATA_LOSS]
         return [
             _progress(r, is_connected=self._channels.delivery.session_of(r.node_id) is not None) for r in lost
         ]
@@ -126,9 +126,9 @@ class Recovery:
         self._heard[session.node_id] = session.name
         self.backups.brought(session, backup.height, blob)
         self.backups.taking_up += 1
-        self._runtime.spawn(self._take_up_brought(backup), "recovery")
+        self._runtime.spawn(self._recover_from_peer(backup), "recovery")
 
-    async def _take_up_brought(self, backup: StaticBackup) -> None:
+    async def _recover_from_peer(self, backup: StaticBackup) -> None:
         try:
             if await self._take_up(backup):
                 self.backups.pause()
@@ -142,7 +142,7 @@ class Recovery:
         lost = await self._unknown(missing) if missing else []
         taken = [each for each in lost if each.channel_id not in by_id]
         if taken and not self._predates_a_channel(backup):
-            self._channels.distrust()
+            self._channels.mark_database_stale()
         again = [each for each in backup.channels if self._reaches_further(each, backup.height)]
         for each in (*taken, *again):
             self._add(each, backup.height)
@@ -157,7 +157,7 @@ class Recovery:
         opened = (r.channel.funding for r in self._channels.by_id.values() if not r.channel.is_recovered)
         return any(each is not None and backup.height + SETTLED_BLOCKS < each.first_height for each in opened)
 
-    def _reaches_further(self, kept: Remains, height: int) -> bool:
+    def _reaches_further(self, kept: ChannelBackup, height: int) -> bool:
         """Whether the channel was recovered from a backup whose rescan may have ended above the close."""
         record = self._channels.by_id.get(kept.channel_id)
         if record is None or not record.channel.is_recovered or record.channel.spent is not None:
@@ -167,29 +167,29 @@ class Recovery:
             funding is not None and not funding.height and rescan_height(kept, height) < funding.first_height
         )
 
-    async def _unknown(self, channels: list[Remains]) -> list[Remains]:
+    async def _unknown(self, channels: list[ChannelBackup]) -> list[ChannelBackup]:
         await self._journal.stored()  # the row of a channel that was just forgotten is gone
         while True:
             try:
                 return await self._runtime.run_blocking("store", partial(_unknown, self._store, channels))
-            except StoreAway:
+            except StoreUnavailable:
                 await asyncio.sleep(RETRY_S)
 
-    def _add(self, kept: Remains, height: int) -> None:
+    def _add(self, kept: ChannelBackup, height: int) -> None:
         keys = self._channels.keys(kept.key_index, kept.node_id)
-        channel = lost_channel(kept, height, keys, self._node_id, self._chain_hash)
+        channel = recovered_channel(kept, height, keys, self._node_id, self._chain_hash)
         log.warning("channel_recovered", channel=channel.channel_id.hex(), peer=kept.node_id.hex())
-        record = self._channels.add(channel, keys, kept.key_index, (fx.Store(),))
+        record = self._channels.add(channel, keys, kept.key_index, (fx.StoreChannel(),))
         self._chain.watches.search(record)
         if kept.address:
             self._dialler.know(kept.node_id, kept.address)
 
 
-def _unknown(store: Store, channels: Iterable[Remains]) -> list[Remains]:
+def _unknown(store: Store, channels: Iterable[ChannelBackup]) -> list[ChannelBackup]:
     return [each for each in channels if not CHANNEL_OF_ID.read(store, each.channel_id)]
 
 
-def _progress(record: Record, *, is_connected: bool) -> RecoveryProgress:
+def _progress(record: ChannelRecord, *, is_connected: bool) -> RecoveryProgress:
     channel, spent = record.channel, record.channel.spent
     left = claims(channel, record.keys)
     if spent is None:

@@ -15,18 +15,26 @@ from itertools import count
 from operator import attrgetter
 from pathlib import Path
 
-from node.backend.channels.channels import Channels, Record
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.link.session import Session
 from node.backend.store.identity import write_durably
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
 from node.backend.store.tables import META
-from node.channel.static_backup import Remains, StaticBackup, merged, pack, pack_for_peer, remains, unpack
+from node.channel.static_backup import (
+    ChannelBackup,
+    StaticBackup,
+    backup_of,
+    merged,
+    pack,
+    pack_for_peer,
+    unpack,
+)
 from node.crypto.hashes import sha256
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
+from node.runtime.batched_iteration import BatchCursor
 from node.runtime.config.backup import ChannelBackupConfig
-from node.runtime.in_turns import Rounds
 from node.runtime.runtime import Runtime
 from node.schema.status import BackupStatus
 from node.wire.bolt1 import PeerStorage
@@ -47,7 +55,7 @@ MAX_PEERS_AT_ONCE = 20  # in one sweep: 64 KiB each
 log = logs.get("static_backup")
 
 
-class _Kept:
+class _PeerCopy:
     """Which version of our backup a peer has."""
 
     __slots__ = ("edition", "sent_s", "session")
@@ -58,12 +66,12 @@ class _Kept:
         self.sent_s = float("-inf")
 
 
-class StaticBackups:
+class StaticBackupWriter:
     def __init__(
         self,
         runtime: Runtime,
         journal: Journal,
-        channels: Channels,
+        channels: ChannelRegistry,
         address_of: Callable[[NodeId], str],
         secret: bytes,
         config: ChannelBackupConfig,
@@ -92,18 +100,18 @@ class StaticBackups:
         self.taking_up = 0  # copies that peers brought, and that are being compared with the database
         self._height = height
         self.failure = ""  # why the last one was not written everywhere
-        self._known: dict[ChannelId, Remains] = {}
+        self._known: dict[ChannelId, ChannelBackup] = {}
         self._is_new = False  # whether that differs from the newest backup
-        self._remains: tuple[Remains, ...] = ()  # in that backup, by peer
-        self._remains_height = 0
-        self._next: tuple[Remains, ...] | None = None  # the backup that waits for its commit
+        self._channel_backups: tuple[ChannelBackup, ...] = ()  # in that backup, by peer
+        self._backup_height = 0
+        self._next: tuple[ChannelBackup, ...] | None = None  # the backup that waits for its commit
         self._edition = 0
         self._written = 0
         self._is_writing = False
         self._failed_s = 0.0
         self._looked_s = 0.0
-        self._peers: dict[NodeId, _Kept] = {}
-        self._rounds = Rounds[NodeId](MAX_LOOKED_AT)
+        self._peers: dict[NodeId, _PeerCopy] = {}
+        self._rounds = BatchCursor[NodeId](MAX_LOOKED_AT)
         self._process: subprocess.Popen[bytes] | None = None
         journal.before_commit(self._collect)
         journal.after_commit(self.look)
@@ -130,17 +138,17 @@ class StaticBackups:
     def state(self) -> BackupStatus:
         """Of the newest backup: what it holds, and who has it."""
         current = sum(kept.edition == self._edition for kept in self._peers.values())
-        return {"channels": len(self._remains), "failure": self.failure, "peers": current}
+        return {"channels": len(self._channel_backups), "failure": self.failure, "peers": current}
 
     @property
     def newest(self) -> bytes:
         """The file's current or pending content. It is encrypted, so it can be kept anywhere."""
-        return pack(self._secret, self._remains_height, self._remains)
+        return pack(self._secret, self._backup_height, self._channel_backups)
 
-    def singles(self) -> Iterator[tuple[Remains, bytes]]:
+    def singles(self) -> Iterator[tuple[ChannelBackup, bytes]]:
         """Each channel of `newest`, with a backup of it alone."""
-        height = self._remains_height
-        return ((each, pack(self._secret, height, (each,))) for each in self._remains)
+        height = self._backup_height
+        return ((each, pack(self._secret, height, (each,))) for each in self._channel_backups)
 
     # contents
 
@@ -154,7 +162,7 @@ class StaticBackups:
         self._journal.wake()
         self._start()
 
-    def learn(self, channels: Iterable[Remains]) -> None:
+    def learn(self, channels: Iterable[ChannelBackup]) -> None:
         """What another copy says of our live channels stays in the backup."""
         for each in channels:
             channel_id = each.channel_id
@@ -179,7 +187,7 @@ class StaticBackups:
     def look(self) -> None:
         """After each commit: the state collected before it is durable, and becomes the next backup."""
         if self._next is not None:
-            self._remains, self._next, self._remains_height = self._next, None, self._height()
+            self._channel_backups, self._next, self._backup_height = self._next, None, self._height()
             self._edition += 1
             self._start()
 
@@ -187,13 +195,13 @@ class StaticBackups:
         """Of fifty thousand channels few have changed since the last commit. Only its end removes one."""
         for channel_id in channel_ids:
             record, known = self._channels.by_id.get(channel_id), self._known.pop(channel_id, None)
-            now = None if record is None else self._remains_of(record) or known
+            now = None if record is None else self._backup_of(record) or known
             if now is not None:
                 self._known[channel_id] = now = now if known is None else merged(known, now)
             self._is_new |= now != known
 
-    def _remains_of(self, record: Record) -> Remains | None:
-        return remains(record.channel, record.key_index, self._address_of(record.node_id))
+    def _backup_of(self, record: ChannelRecord) -> ChannelBackup | None:
+        return backup_of(record.channel, record.key_index, self._address_of(record.node_id))
 
     # file and command
 
@@ -233,7 +241,7 @@ class StaticBackups:
             await self._read_first()
             while self._written != self._edition:
                 self._written = self._edition
-                seal = partial(self._seal, self._remains_height, self._remains)
+                seal = partial(self._seal, self._backup_height, self._channel_backups)
                 data, timeless = await self._runtime.run_blocking("static backup", seal)
                 self._on_sealed(sha256(timeless), data)  # first: the file or the command may fail
                 keep = partial(self._keep, data, timeless)
@@ -283,7 +291,7 @@ class StaticBackups:
         if not records or any(record.channel.restart.is_old_copy for record in records):
             self.pause()
 
-    def _seal(self, height: int, channels: tuple[Remains, ...]) -> tuple[bytes, bytes]:
+    def _seal(self, height: int, channels: tuple[ChannelBackup, ...]) -> tuple[bytes, bytes]:
         """The backup, and the same without its height, which changes only with the channels."""
         return pack(self._secret, height, channels), pack(self._secret, 0, channels)
 
@@ -343,7 +351,7 @@ class StaticBackups:
                 self._journal.wake()
             session = self._channels.delivery.session_of(node_id)
             if sent < MAX_PEERS_AT_ONCE and session is not None and self._lacks(session, now_s):
-                blob = pack_for_peer(self._secret, self._remains_height, self._remains, node_id)
+                blob = pack_for_peer(self._secret, self._backup_height, self._channel_backups, node_id)
                 session.post(self._journal, PeerStorage(blob))
                 self._has(session).sent_s = now_s
                 sent += 1
@@ -351,25 +359,25 @@ class StaticBackups:
             del self._peers[node_id]
 
     def _lacks(self, session: Session, now_s: float) -> bool:
-        if now_s < session.since_s + ANSWER_S or not self._remains:
+        if now_s < session.since_s + ANSWER_S or not self._channel_backups:
             return False
         if self.taking_up or self._is_new or self._next is not None:  # what it keeps may know more
             return False
         if not session.features.supports(Feature.OPTION_PROVIDE_STORAGE):
             return False
-        kept = self._peers.setdefault(session.node_id, _Kept())
+        kept = self._peers.setdefault(session.node_id, _PeerCopy())
         is_current = (kept.session, kept.edition) == (session.name, self._edition)
         return not is_current and now_s >= kept.sent_s + PEER_PAUSE_S
 
-    def _has(self, session: Session) -> _Kept:
+    def _has(self, session: Session) -> _PeerCopy:
         """It has what we have, as far as we know."""
-        kept = self._peers.setdefault(session.node_id, _Kept())
+        kept = self._peers.setdefault(session.node_id, _PeerCopy())
         kept.session, kept.edition = session.name, self._edition
         return kept
 
     def brought(self, session: Session, height: int, blob: bytes) -> None:
         """Note whether the blob that the peer returned is our current backup."""
-        if blob == pack_for_peer(self._secret, height, self._remains, session.node_id):
+        if blob == pack_for_peer(self._secret, height, self._channel_backups, session.node_id):
             self._has(session)
 
 

@@ -6,7 +6,7 @@ from typing import Protocol
 from msgspec import Struct
 
 from node.channel import events as ev
-from node.channel.model import Channel, Htlc, State
+from node.channel.model import Channel, Htlc, UpdateState
 from node.crypto.attribution import attribute
 from node.crypto.failures import wrap_failure
 from node.crypto.hashes import hmac_sha256, sha256
@@ -17,12 +17,14 @@ from node.wire.bolt4 import InvalidOnionBlinding
 MAX_DELAY_SWEEPS = 3  # of half a second each, for a failure at the introduction node
 
 
-class Htlcs(Protocol):
+class ReceivedHtlcAccess(Protocol):
     def channel_of(self, key: HtlcKey) -> Channel | None: ...
-    def answer(self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed | ev.Release) -> None: ...
+    def answer(
+        self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed | ev.SendWithheldFailure
+    ) -> None: ...
 
 
-class Arrival(Struct, frozen=True, gc=False):
+class HtlcArrival(Struct, frozen=True, gc=False):
     """The data needed to answer an HTLC whose onion has been peeled."""
 
     shared_secret: bytes
@@ -30,14 +32,14 @@ class Arrival(Struct, frozen=True, gc=False):
     blinded_onion_hash: bytes = b""  # where its failure must say nothing else
 
 
-class Answers:
+class HtlcResponder:
     """Mutable; owned by `htlcs.HtlcSwitch`. The channels' HTLC limits bound it."""
 
-    def __init__(self, htlcs: Htlcs, now: Callable[[], float], node_secret: bytes) -> None:
+    def __init__(self, htlcs: ReceivedHtlcAccess, now: Callable[[], float], node_secret: bytes) -> None:
         self._htlcs = htlcs
         self._now = now
         self._node_secret = node_secret
-        self._arrivals: dict[HtlcKey, Arrival] = {}
+        self._arrivals: dict[HtlcKey, HtlcArrival] = {}
         self._delayed: dict[HtlcKey, int] = {}  # sweeps until the failure is sent
 
     @property
@@ -48,15 +50,15 @@ class Answers:
     def load(self, channels: Iterable[Channel]) -> None:
         for channel in channels:
             for htlc in channel.received.values():
-                if htlc.onion and htlc.state is State.COMMITTED:
-                    self._arrivals[HtlcKey(channel.channel_id, False, htlc.id)] = Arrival(b"", None)
+                if htlc.onion and htlc.state is UpdateState.COMMITTED:
+                    self._arrivals[HtlcKey(channel.channel_id, False, htlc.id)] = HtlcArrival(b"", None)
 
     def arrived(
         self, key: HtlcKey, shared_secret: bytes, blinded_onion_hash: bytes, since_s: float | None = None
     ) -> None:
         known = self._arrivals.get(key)
         since_s = since_s or (self._now() if known is None else known.since_s)
-        self._arrivals[key] = Arrival(shared_secret, since_s, blinded_onion_hash)
+        self._arrivals[key] = HtlcArrival(shared_secret, since_s, blinded_onion_hash)
 
     def forget(self, key: HtlcKey) -> None:
         self._arrivals.pop(key, None)
@@ -99,7 +101,7 @@ class Answers:
             event = ev.Fail(key.htlc_id, effect.reason, data)
         self._htlcs.answer(key, event)
 
-    def _fail_introduced(self, key: HtlcKey, arrival: Arrival) -> ev.Fail:
+    def _fail_introduced(self, key: HtlcKey, arrival: HtlcArrival) -> ev.Fail:
         """As the introduction node. Neither the time nor a hold time may tell how far the HTLC came."""
         secret = arrival.shared_secret
         # bolt2.removal.our_blinded_payload
@@ -117,12 +119,12 @@ class Answers:
             if sweeps > 1:
                 self._delayed[key] = sweeps - 1
             else:
-                self._htlcs.answer(key, ev.Release(key.htlc_id))
+                self._htlcs.answer(key, ev.SendWithheldFailure(key.htlc_id))
 
-    def _held_ms(self, arrival: Arrival) -> int:
+    def _held_ms(self, arrival: HtlcArrival) -> int:
         """BOLT 4: 0 also stands for unknown."""
         return 0 if arrival.since_s is None else int(1_000 * (self._now() - arrival.since_s))
 
 
-def _onion_hash(htlc: Htlc, arrival: Arrival | None) -> bytes:
+def _onion_hash(htlc: Htlc, arrival: HtlcArrival | None) -> bytes:
     return (arrival and arrival.blinded_onion_hash) or sha256(htlc.onion)

@@ -2,7 +2,7 @@
 
 from typing import Protocol
 
-from node.backend.channels.channels import Channels
+from node.backend.channels.channels import ChannelRegistry
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import (
@@ -33,7 +33,7 @@ class ChainView(Protocol):
 
 
 class ChannelHtlcs:
-    def __init__(self, channels: Channels, chain: ChainView) -> None:
+    def __init__(self, channels: ChannelRegistry, chain: ChainView) -> None:
         self._channels = channels
         self._chain = chain
 
@@ -45,7 +45,7 @@ class ChannelHtlcs:
         if (refusal := self._chain.htlc_refusal(channel_id)) is not None:
             return refusal
         for effect in self._channels.apply(record, event):
-            if isinstance(effect, fx.Reply) and effect.command_id == event.command_id:
+            if isinstance(effect, fx.CommandReply) and effect.command_id == event.command_id:
                 if effect.error is not None:
                     return effect.error
                 assert isinstance(effect.value, int)
@@ -57,7 +57,9 @@ class ChannelHtlcs:
             return "the wallet could not claim it at the stress feerate"
         return self.offer(channel_id, event)
 
-    def answer(self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed | ev.Release) -> None:
+    def answer(
+        self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed | ev.SendWithheldFailure
+    ) -> None:
         record = self._channels.by_id.get(key.channel_id)
         if record is None:  # the channel is fully closed, and with it the HTLC
             return

@@ -5,12 +5,12 @@ from collections.abc import Sequence
 import msgspec
 
 from node.backend.books import htlc_events
-from node.backend.books.books import Books
-from node.backend.channels.channels import Channels
+from node.backend.books.books import Accounting
+from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.store import Store
-from node.backend.store.tables import FORWARDED_IN_ORDER, LAST, Page
+from node.backend.store.tables import FORWARDED_IN_ORDER, LAST, PageRange
 from node.payment import forward, relay
-from node.wire.bolt4 import Failure, HopPayload
+from node.wire.bolt4 import FailureMessage, HopPayload
 from node.wire.ids import ChannelId
 
 FAILED_BEYOND = "beyond"  # at the next node or later; only the payer can read why
@@ -20,7 +20,7 @@ EARNED_MSAT, MAX_REMEMBERED = 2_000, 10_000
 
 
 class ForwardHistory:
-    def __init__(self, channels: Channels, books: Books, lookup: relay.Lookup) -> None:
+    def __init__(self, channels: ChannelRegistry, books: Accounting, lookup: relay.Lookup) -> None:
         self._channels = channels
         self._books = books
         self._events = books.events
@@ -28,15 +28,15 @@ class ForwardHistory:
 
     def load(self, store: Store) -> None:
         named = {record.channel.short_channel_id: record for record in self._channels.by_id.values()}
-        for ended in FORWARDED_IN_ORDER.read(store, Page(None, LAST, MAX_REMEMBERED)):
+        for ended in FORWARDED_IN_ORDER.read(store, PageRange(None, LAST, MAX_REMEMBERED)):
             if (upstream := named.get(ended.in_channel)) is not None:
                 upstream.earned_msat += ended.in_msat - ended.out_msat
 
-    def offered(self, circuit: forward.Forward) -> None:
+    def offered(self, circuit: forward.ForwardCircuit) -> None:
         if self._events.has_htlc_readers:
-            self._events.tell("htlc", htlc_events.of_forward("offered", circuit))
+            self._events.emit("htlc", htlc_events.of_forward("offered", circuit))
 
-    def settled(self, circuit: forward.Forward, preimage: bytes) -> None:
+    def settled(self, circuit: forward.ForwardCircuit, preimage: bytes) -> None:
         self._books.forwarded(
             *self._ends(circuit),
             circuit.amount_in_msat,
@@ -49,9 +49,9 @@ class ForwardHistory:
             upstream.earned_msat += circuit.fee_msat
         if self._events.has_htlc_readers:
             settled = msgspec.structs.replace(circuit, preimage=preimage)
-            self._events.tell("htlc", htlc_events.of_forward("settled", settled))
+            self._events.emit("htlc", htlc_events.of_forward("settled", settled))
 
-    def refused(self, htlc: relay.IncomingHtlc, payload: HopPayload, failure: Failure) -> None:
+    def refused(self, htlc: relay.IncomingHtlc, payload: HopPayload, failure: FailureMessage) -> None:
         """Record a forward that we refused."""
         named: Sequence[relay.OutgoingChannel] = ()
         if payload.short_channel_id is not None:
@@ -59,20 +59,22 @@ class ForwardHistory:
         out_channel = self._named(named[0].channel_id) if named else 0
         ends = self._named(htlc.key.channel_id), out_channel
         amounts = htlc.amount_msat, min(payload.amt_to_forward or 0, htlc.amount_msat)
-        self._books.not_forwarded(*ends, *amounts, self._books.now(), failure.name, (htlc.key.htlc_id, -1))
+        self._books.forward_failed(*ends, *amounts, self._books.now(), failure.name, (htlc.key.htlc_id, -1))
         if self._events.has_htlc_readers:
-            self._events.tell("htlc", htlc_events.of_refused_forward(htlc, payload, failure, named))
+            self._events.emit("htlc", htlc_events.of_refused_forward(htlc, payload, failure, named))
 
-    def failed(self, circuit: forward.Forward, failure: str, channel_id: ChannelId | None = None) -> None:
+    def failed(
+        self, circuit: forward.ForwardCircuit, failure: str, channel_id: ChannelId | None = None
+    ) -> None:
         ends = self._ends(circuit, channel_id)
-        self._books.not_forwarded(
+        self._books.forward_failed(
             *ends, circuit.amount_in_msat, circuit.amount_out_msat, circuit.begun_s, failure, _ids(circuit)
         )
         if self._events.has_htlc_readers:
             change: htlc_events.Change = "failed" if failure == FAILED_BEYOND else "refused"
-            self._events.tell("htlc", htlc_events.of_forward(change, circuit, channel_id))
+            self._events.emit("htlc", htlc_events.of_forward(change, circuit, channel_id))
 
-    def _ends(self, circuit: forward.Forward, channel_id: ChannelId | None = None) -> tuple[int, int]:
+    def _ends(self, circuit: forward.ForwardCircuit, channel_id: ChannelId | None = None) -> tuple[int, int]:
         if circuit.downstream is not None:
             channel_id = circuit.downstream.channel_id
         return self._named(circuit.upstream.channel_id), self._named(channel_id)
@@ -82,5 +84,5 @@ class ForwardHistory:
         return 0 if record is None else record.channel.short_channel_id or record.channel.alias
 
 
-def _ids(circuit: forward.Forward) -> tuple[int, int]:
+def _ids(circuit: forward.ForwardCircuit) -> tuple[int, int]:
     return circuit.upstream.htlc_id, -1 if circuit.downstream is None else circuit.downstream.htlc_id

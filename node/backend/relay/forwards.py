@@ -9,11 +9,11 @@ from typing import assert_never
 
 import msgspec
 
-from node.backend.books.books import Books
-from node.backend.channels.channels import Channels, Record
-from node.backend.relay.answers import Answers
+from node.backend.books.books import Accounting
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.relay.answers import HtlcResponder
 from node.backend.relay.channel_htlcs import INTERNAL, ChannelHtlcs
-from node.backend.relay.circuits import Circuits
+from node.backend.relay.circuits import CircuitMap
 from node.backend.relay.forward_history import FAILED_BEYOND, ForwardHistory
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -22,10 +22,10 @@ from node.channel import events as ev
 from node.channel.deadlines import LAST_FAILURE_BLOCKS, STUCK_FAILURE_BLOCKS
 from node.channel.model import (
     SAT,
-    Failed,
-    Fulfilled,
-    Malformed,
-    State,
+    FailResolution,
+    FulfillResolution,
+    MalformedResolution,
+    UpdateState,
 )
 from node.crypto.hashes import sha256
 from node.payment import forward, relay
@@ -36,16 +36,16 @@ from node.wire.bolt4 import TemporaryChannelFailure
 log = logs.get("htlc")
 
 
-class Forwards:
+class Forwarder:
     def __init__(
         self,
-        channels: Channels,
+        channels: ChannelRegistry,
         journal: Journal,
-        books: Books,
+        books: Accounting,
         htlcs: ChannelHtlcs,
-        answers: Answers,
+        answers: HtlcResponder,
         history: ForwardHistory,
-        circuits: Circuits,
+        circuits: CircuitMap,
     ) -> None:
         self._channels = channels
         self._journal = journal
@@ -54,7 +54,7 @@ class Forwards:
         self._answers = answers
         self._history = history
         self.circuits = circuits
-        self._taken: dict[Record, list[int]] = {}  # forwarded in the transaction that is being filled
+        self._taken: dict[ChannelRecord, list[int]] = {}  # forwarded in the transaction that is being filled
         journal.before_commit(self._forget_onions)
 
     def load(self, store: Store) -> None:
@@ -65,13 +65,13 @@ class Forwards:
                 circuit.upstream, circuit.shared_secret, circuit.blinded_onion_hash, circuit.begun_s
             )
 
-    def _as_decided(self, circuit: forward.Forward) -> forward.Forward:
+    def _as_decided(self, circuit: forward.ForwardCircuit) -> forward.ForwardCircuit:
         """The circuit with its outcome, which is stored only in the upstream HTLC."""
         htlc = self._htlcs.received(circuit.upstream)
         match None if htlc is None else htlc.resolution:
-            case Fulfilled(preimage):
+            case FulfillResolution(preimage):
                 return msgspec.structs.replace(circuit, preimage=preimage)
-            case Failed() | Malformed():
+            case FailResolution() | MalformedResolution():
                 return msgspec.structs.replace(circuit, failed=True)
             case None:
                 return circuit
@@ -85,9 +85,11 @@ class Forwards:
             if circuit.preimage is not None and record is not None:
                 self._channels.apply_all([record], ev.Fulfill(circuit.upstream.htlc_id, circuit.preimage))
 
-    def begin(self, htlc: relay.IncomingHtlc, decision: relay.Forward, extra_fee_msat: int = 0) -> None:
+    def begin(
+        self, htlc: relay.IncomingHtlc, decision: relay.ForwardDecision, extra_fee_msat: int = 0
+    ) -> None:
         """`extra_fee_msat`: by how much the amount is below what the next onion says."""
-        circuit = forward.Forward(
+        circuit = forward.ForwardCircuit(
             upstream=htlc.key,
             shared_secret=decision.shared_secret,
             payment_hash=htlc.payment_hash,
@@ -113,10 +115,10 @@ class Forwards:
         if isinstance(downstream, str):
             log.debug("not_offered", payment_hash=htlc.payment_hash, reason=downstream)
             self._history.failed(circuit, TemporaryChannelFailure.name, decision.channel_id)
-            for effect in forward.step(circuit, forward.NotOffered())[1]:
+            for effect in forward.step(circuit, forward.DownstreamRefused())[1]:
                 self._do(effect)
             return
-        circuit, _ = forward.step(circuit, forward.Offered(downstream))
+        circuit, _ = forward.step(circuit, forward.DownstreamAdded(downstream))
         self.circuits.add(downstream, circuit)
         self._history.offered(circuit)
         log.debug("forwarded", payment_hash=htlc.payment_hash, channel=decision.channel_id)
@@ -128,17 +130,19 @@ class Forwards:
         """Before a commit, drop the onions of newly forwarded HTLCs, in one step per channel."""
         taken, self._taken = self._taken, {}
         for record, htlc_ids in taken.items():
-            self._channels.apply_all([record], ev.Taken(tuple(htlc_ids)))
+            self._channels.apply_all([record], ev.HtlcsProcessed(tuple(htlc_ids)))
 
     def fulfilled(
-        self, key: HtlcKey, circuit: forward.Forward, record: Record, effect: fx.HtlcFulfilled
+        self, key: HtlcKey, circuit: forward.ForwardCircuit, record: ChannelRecord, effect: fx.HtlcFulfilled
     ) -> None:
         if circuit.failed:
-            self.end_abuse(record, effect)
+            self.close_for_late_fulfill(record, effect)
         elif circuit.preimage is None:
             self._history.settled(circuit, effect.preimage)
         try:
-            event = forward.Fulfilled(effect.preimage, effect.attribution, effect.fulfillment_payload)
+            event = forward.DownstreamFulfilled(
+                effect.preimage, effect.attribution, effect.fulfillment_payload
+            )
             self._advance(key, circuit, event)
         finally:
             # The upstream HTLC has the preimage in this very transaction; where it has not, the circuit keeps it.
@@ -150,18 +154,18 @@ class Forwards:
     def failed(
         self,
         key: HtlcKey,
-        circuit: forward.Forward,
+        circuit: forward.ForwardCircuit,
         effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped,
     ) -> None:
         log.debug("failed", payment_hash=circuit.payment_hash, channel=key.channel_id)
         match effect:
             case fx.HtlcFailed(_, reason, attribution):
-                self._advance(key, circuit, forward.Failed(reason, attribution))
+                self._advance(key, circuit, forward.DownstreamFailed(reason, attribution))
             case fx.HtlcMalformed(_, digest, code):
-                self._advance(key, circuit, forward.Malformed(digest, code))
+                self._advance(key, circuit, forward.DownstreamMalformed(digest, code))
             case fx.HtlcDropped():
                 # The id will be used again: the circuit must not be found under it.
-                self._advance(key, circuit, forward.NotOffered())
+                self._advance(key, circuit, forward.DownstreamRefused())
                 self.circuits.end(circuit.upstream)
             case _:
                 assert_never(effect)
@@ -181,38 +185,38 @@ class Forwards:
             is_left = self._htlcs.is_open(key.channel_id)  # to a silent peer's return
             is_stuck = self._htlcs.has_ended(key.channel_id) or self._is_unsigned(key)
             if is_left or (is_late and self._htlcs.is_open(circuit.upstream.channel_id) and is_stuck):
-                self._advance(key, circuit, forward.Abandoned())
+                self._advance(key, circuit, forward.DownstreamAbandoned())
 
     def _is_unsigned(self, key: HtlcKey) -> bool:
         channel = self._htlcs.channel_of(key)
         htlc = None if channel is None else channel.offered.get(key.htlc_id)
-        return htlc is not None and htlc.state is State.ADD_SENT
+        return htlc is not None and htlc.state is UpdateState.ADD_SENT
 
     def _is_claimed(self, upstream: HtlcKey) -> bool:
         """Whether the failure had not left yet, and the preimage goes instead."""
         htlc = self._htlcs.received(upstream)
-        return htlc is not None and isinstance(htlc.resolution, Fulfilled)
+        return htlc is not None and isinstance(htlc.resolution, FulfillResolution)
 
-    def lose(self, record: Record, effect: fx.HtlcFulfilled) -> None:
+    def lose(self, record: ChannelRecord, effect: fx.HtlcFulfilled) -> None:
         """Record the loss when the downstream HTLC is claimed after we failed the upstream one."""
         htlc = record.channel.offered.get(effect.htlc_id)
         sat = 0 if htlc is None else htlc.amount_msat // SAT
         self._books.totals.add(lost_sat=sat)
         log.error("money_lost", channel=record.channel.channel_id.hex(), htlc_id=effect.htlc_id, sat=sat)
 
-    def end_abuse(self, record: Record, effect: fx.HtlcFulfilled) -> None:
+    def close_for_late_fulfill(self, record: ChannelRecord, effect: fx.HtlcFulfilled) -> None:
         """Force close on a peer that claimed an HTLC which we had written off, so it cannot repeat that."""
         if self._htlcs.is_open(record.channel.channel_id):
             reason = f"HTLC {effect.htlc_id} was fulfilled long after its expiry"
             self._channels.apply(record, ev.ForceClose(INTERNAL, reason))
 
-    def _advance(self, key: HtlcKey, circuit: forward.Forward, event: forward.Event) -> None:
+    def _advance(self, key: HtlcKey, circuit: forward.ForwardCircuit, event: forward.DownstreamEvent) -> None:
         after, effects = forward.step(circuit, event)
         self.circuits.replace(key, after)
         if after.failed and not circuit.failed:
-            is_ours = isinstance(event, forward.NotOffered | forward.Abandoned)
+            is_ours = isinstance(event, forward.DownstreamRefused | forward.DownstreamAbandoned)
             self._history.failed(circuit, TemporaryChannelFailure.name if is_ours else FAILED_BEYOND)
-        if isinstance(event, forward.Abandoned):
+        if isinstance(event, forward.DownstreamAbandoned):
             # the HTLC is still there: should it be taken, that is no forward any more
             self.circuits.write(key, after)
         for effect in effects:

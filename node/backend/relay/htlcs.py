@@ -7,14 +7,14 @@ from typing import Protocol, assert_never
 from msgspec.structs import replace
 
 from node.backend.books import htlc_events
-from node.backend.books.books import Books
-from node.backend.channels.channels import Channels, Record
-from node.backend.relay.answers import Answers
+from node.backend.books.books import Accounting
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.relay.answers import HtlcResponder
 from node.backend.relay.channel_htlcs import ChainView, ChannelHtlcs
-from node.backend.relay.circuits import Circuits
+from node.backend.relay.circuits import CircuitMap
 from node.backend.relay.forward_history import EARNED_MSAT, ForwardHistory
-from node.backend.relay.forwards import Forwards
-from node.backend.relay.peeler import Peeler
+from node.backend.relay.forwards import Forwarder
+from node.backend.relay.peeler import BatchOnionPeeler
 from node.backend.relay.replay_log import ReplayLog
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -23,16 +23,16 @@ from node.channel import events as ev
 from node.channel.model import (
     ENDED,
     UPDATING,
-    Fulfilled,
+    ChannelLifecycle,
+    FulfillResolution,
     Htlc,
-    Link,
-    Phase,
+    PeerConnectivity,
 )
 from node.payment import relay
 from node.payment.htlc import FailHtlc, HtlcKey, fail_htlc
 from node.runtime import logs
 from node.wire.bolt2 import ACCOUNTABLE
-from node.wire.bolt4 import Failure, TemporaryChannelFailure
+from node.wire.bolt4 import FailureMessage, TemporaryChannelFailure
 from node.wire.ids import ChannelId, NodeId
 
 MAX_WAITING = 1_000  # forwards that wait for a peer that has just disconnected
@@ -40,16 +40,16 @@ MAX_WAITING = 1_000  # forwards that wait for a peer that has just disconnected
 log = logs.get("htlc")
 
 
-class Payee(Protocol):
+class IncomingPaymentHandler(Protocol):
     """Takes HTLCs whose onion ends here."""
 
-    def part_arrived(self, htlc: relay.IncomingHtlc, final: relay.Final) -> None: ...
+    def part_arrived(self, htlc: relay.IncomingHtlc, final: relay.FinalHopDecision) -> None: ...
     def holds(self, htlc: relay.IncomingHtlc) -> bool: ...
-    def part_removed(self, record: Record, key: HtlcKey) -> None: ...
-    def follow_claims(self, record: Record) -> None: ...
+    def part_removed(self, record: ChannelRecord, key: HtlcKey) -> None: ...
+    def follow_claims(self, record: ChannelRecord) -> None: ...
 
 
-class Payer(Protocol):
+class OutgoingPaymentHandler(Protocol):
     """Owns HTLCs that are parts of our own payments."""
 
     def part_fulfilled(
@@ -59,36 +59,36 @@ class Payer(Protocol):
     def part_failed(
         self, key: HtlcKey, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped
     ) -> bool: ...
-    def is_astray(self, payment_hash: bytes, channel_id: ChannelId) -> bool:
+    def is_wrong_return_channel(self, payment_hash: bytes, channel_id: ChannelId) -> bool:
         """Whether it is a payment of ours to ourselves that was to come back by another channel."""
         ...
 
-    def pays_us(self, payment_hash: bytes) -> bool:
+    def is_circular(self, payment_hash: bytes) -> bool:
         """Whether a payment of ours to ourselves is under way with this hash."""
         ...
 
 
-class Provider(Protocol):
+class LspHooks(Protocol):
     """Lets the LSP take over HTLCs, to open a channel for them or to wait for an offline wallet."""
 
     def takes(
         self,
-        record: Record,
-        effect: fx.HtlcReady,
+        record: ChannelRecord,
+        effect: fx.HtlcLockedIn,
         htlc: relay.IncomingHtlc,
-        opened: relay.Opened,
-        failure: Failure,
+        opened: relay.DecodedOnion,
+        failure: FailureMessage,
     ) -> bool:
         """Of an HTLC that would fail."""
         ...
 
     def diverts(
         self,
-        record: Record,
-        effect: fx.HtlcReady,
+        record: ChannelRecord,
+        effect: fx.HtlcLockedIn,
         htlc: relay.IncomingHtlc,
-        opened: relay.Opened,
-        decision: relay.Forward,
+        opened: relay.DecodedOnion,
+        decision: relay.ForwardDecision,
     ) -> bool:
         """Of an HTLC that would be forwarded."""
         ...
@@ -97,53 +97,55 @@ class Provider(Protocol):
         """Whether only the provider may add HTLCs to this channel."""
         ...
 
-    def usable(self, record: Record) -> None: ...
+    def usable(self, record: ChannelRecord) -> None: ...
 
 
 # The HTLC interceptor. Returns whether it holds the forward.
-Intercept = Callable[[Record, fx.HtlcReady, relay.IncomingHtlc, relay.Opened], bool]
+Intercept = Callable[[ChannelRecord, fx.HtlcLockedIn, relay.IncomingHtlc, relay.DecodedOnion], bool]
 
 
-class Htlcs:
-    payee: Payee
-    payer: Payer
-    provider: Provider
+class HtlcSwitch:
+    payee: IncomingPaymentHandler
+    payer: OutgoingPaymentHandler
+    provider: LspHooks
 
     def __init__(
         self,
-        channels: Channels,
+        channels: ChannelRegistry,
         journal: Journal,
-        books: Books,
+        books: Accounting,
         node_secret: bytes,
         lookup: relay.Lookup,
         is_expected: Callable[[NodeId], bool],
         chain: ChainView,
-        circuits: Circuits,
+        circuits: CircuitMap,
     ) -> None:
         """`is_expected`: whether a peer that is away will be back at once."""
         self._channels = channels
         self._events = books.events
-        self._peeler = Peeler(node_secret, _incoming)
+        self._peeler = BatchOnionPeeler(node_secret, _incoming)
         self._lookup = lookup
         self._htlcs = htlcs = ChannelHtlcs(channels, chain)
-        self._answers = answers = Answers(htlcs, books.now, node_secret)
+        self._answers = answers = HtlcResponder(htlcs, books.now, node_secret)
         self.settle, self.fail = answers.settle, answers.fail
         self.channel_of, self.is_claimable = htlcs.channel_of, htlcs.is_claimable
         self._history = ForwardHistory(channels, books, lookup)
-        self.forwards = Forwards(channels, journal, books, htlcs, answers, self._history, circuits)
-        self.circuits, self.tied_to = circuits, circuits.tied_to
+        self.forwards = Forwarder(channels, journal, books, htlcs, answers, self._history, circuits)
+        self.circuits, self.paired_htlc = circuits, circuits.paired_htlc
         self.replay_log = ReplayLog(journal)
         # for a peer that is expected back
-        self._waiting: dict[HtlcKey, tuple[Record, fx.HtlcReady, relay.Opened]] = {}
+        self._waiting: dict[HtlcKey, tuple[ChannelRecord, fx.HtlcLockedIn, relay.DecodedOnion]] = {}
         # received before our start, until the peer has confirmed that they are still there
-        self._unconfirmed: dict[Record, list[tuple[fx.HtlcReady, relay.Opened | None]]] = {}
+        self._unconfirmed: dict[ChannelRecord, list[tuple[fx.HtlcLockedIn, relay.DecodedOnion | None]]] = {}
         self.intercept: Intercept | None = None
         self._is_expected = is_expected
         self.height = 0
         self._chain = chain
         self.resting = False  # the backend stops: nothing new is begun
 
-    def set_handlers(self, payee: Payee, payer: Payer, provider: Provider) -> None:
+    def set_handlers(
+        self, payee: IncomingPaymentHandler, payer: OutgoingPaymentHandler, provider: LspHooks
+    ) -> None:
         self.payee, self.payer, self.provider = payee, payer, provider
 
     @property
@@ -184,7 +186,7 @@ class Htlcs:
         for record in self._channels.closing.values():  # a kill may have cut a payment's correction short
             for htlc_id in record.channel.given_up:
                 htlc = record.channel.offered.get(htlc_id)
-                if htlc is not None and isinstance(htlc.resolution, Fulfilled):
+                if htlc is not None and isinstance(htlc.resolution, FulfillResolution):
                     key = HtlcKey(record.channel.channel_id, True, htlc_id)
                     self.payer.closed_part_fulfilled(key, htlc.resolution.preimage, lambda: None)
 
@@ -202,7 +204,9 @@ class Htlcs:
 
     # of received HTLCs
 
-    def htlc_ready(self, record: Record, effect: fx.HtlcReady, seen: relay.Opened | None = None) -> None:
+    def htlc_ready(
+        self, record: ChannelRecord, effect: fx.HtlcLockedIn, seen: relay.DecodedOnion | None = None
+    ) -> None:
         """A received HTLC is irrevocably committed. The order of these checks protects funds.
 
         `seen`: its onion, where it has waited for a peer, or for somebody who has let it go on.
@@ -226,11 +230,15 @@ class Htlcs:
         self._route(record, effect, htlc, opened)
 
     def _open_or_fail(
-        self, record: Record, effect: fx.HtlcReady, htlc: relay.IncomingHtlc, seen: relay.Opened | None
-    ) -> relay.Opened | None:
+        self,
+        record: ChannelRecord,
+        effect: fx.HtlcLockedIn,
+        htlc: relay.IncomingHtlc,
+        seen: relay.DecodedOnion | None,
+    ) -> relay.DecodedOnion | None:
         """Its onion; or None, and it has been failed: malformed, replayed, or unsafe to take."""
         opened = seen or self._peeler.peel(record, htlc)
-        if isinstance(opened, relay.FailMalformed):
+        if isinstance(opened, relay.FailMalformedDecision):
             self._htlcs.answer(
                 htlc.key, ev.FailMalformed(htlc.key.htlc_id, opened.sha256_of_onion, opened.failure_code)
             )
@@ -238,31 +246,37 @@ class Htlcs:
         if seen is None:
             opened = self._admit(htlc, opened)
         must_fail = effect.htlc.must_fail or not record.channel.has_live_funding
-        if isinstance(opened, relay.Opened) and (must_fail or self._is_unsafe(htlc, opened)):
+        if isinstance(opened, relay.DecodedOnion) and (must_fail or self._is_unsafe(htlc, opened)):
             opened = relay.refuse(opened)
-        if isinstance(opened, relay.Fail):
+        if isinstance(opened, relay.FailDecision):
             self.fail(FailHtlc(htlc.key, opened.reason))
             return None
         return opened
 
     def _route(
-        self, record: Record, effect: fx.HtlcReady, htlc: relay.IncomingHtlc, opened: relay.Opened
+        self,
+        record: ChannelRecord,
+        effect: fx.HtlcLockedIn,
+        htlc: relay.IncomingHtlc,
+        opened: relay.DecodedOnion,
     ) -> None:
         """Forward it, receive it, hold it or fail it."""
         decision = relay.decide(htlc, opened, self.late_height, self._lookup)
         match decision:
-            case relay.Forward():
+            case relay.ForwardDecision():
                 if not self.provider.diverts(record, effect, htlc, opened, decision):
                     self.forwards.begin(htlc, decision)
-            case relay.Final() if not (self._chain.can_claim(htlc.key) or self.payee.holds(htlc)):
+            case relay.FinalHopDecision() if not (self._chain.can_claim(htlc.key) or self.payee.holds(htlc)):
                 self.fail(FailHtlc(htlc.key, relay.refuse(opened).reason))
-            case relay.Final():
+            case relay.FinalHopDecision():
                 self.payee.part_arrived(htlc, decision)
-            case relay.Fail(_, why) if self.provider.takes(record, effect, htlc, opened, why):
+            case relay.FailDecision(_, why) if self.provider.takes(record, effect, htlc, opened, why):
                 pass
-            case relay.Fail(_, TemporaryChannelFailure()) if self._can_wait(opened, htlc.key.channel_id):
+            case relay.FailDecision(_, TemporaryChannelFailure()) if self._can_wait(
+                opened, htlc.key.channel_id
+            ):
                 self._waiting[htlc.key] = (record, effect, opened)
-            case relay.Fail(reason, failure):
+            case relay.FailDecision(reason, failure):
                 log.debug("not_forwarded", payment_hash=htlc.payment_hash, failure=failure.name)
                 if opened.next_onion is not None:
                     self._history.refused(htlc, opened.payload, failure)
@@ -271,41 +285,41 @@ class Htlcs:
                 assert_never(decision)
 
     def _admit(
-        self, htlc: relay.IncomingHtlc, opened: relay.Opened | relay.Fail
-    ) -> relay.Opened | relay.Fail:
+        self, htlc: relay.IncomingHtlc, opened: relay.DecodedOnion | relay.FailDecision
+    ) -> relay.DecodedOnion | relay.FailDecision:
         """An onion has just been opened: note how to answer it, and refuse a replay."""
         self._answers.arrived(htlc.key, opened.shared_secret, relay.blinded_onion_hash(htlc, opened))
-        if isinstance(opened, relay.Fail):
+        if isinstance(opened, relay.FailDecision):
             return opened
         if opened.blinded is not None and opened.blinded.next_node_id is not None:
             records = self._channels.of_peer(NodeId(opened.blinded.next_node_id))
             # any will do, since the others with that peer are tried too; 0 names none
-            channels = (r.channel for r in records if r.channel.phase is Phase.NORMAL)
+            channels = (r.channel for r in records if r.channel.phase is ChannelLifecycle.NORMAL)
             alias = next(
                 (each.alias for each in channels if not self.provider.is_reserved(each.channel_id)), 0
             )
             opened = replace(opened, payload=replace(opened.payload, short_channel_id=alias))
         return self.replay_log.screen(htlc, opened, self.height)
 
-    def refuse(self, htlc: relay.IncomingHtlc, opened: relay.Opened, failure: Failure) -> None:
+    def refuse(self, htlc: relay.IncomingHtlc, opened: relay.DecodedOnion, failure: FailureMessage) -> None:
         """Fail a forward that the provider took."""
         self._history.refused(htlc, opened.payload, failure)
         self.fail(fail_htlc(htlc.key, opened.shared_secret, failure))
 
-    def _can_wait(self, opened: relay.Opened, came_by: ChannelId) -> bool:
+    def _can_wait(self, opened: relay.DecodedOnion, came_by: ChannelId) -> bool:
         """Whether the next peer has just disconnected. Failing at once would make the payer avoid us."""
         scid = opened.payload.short_channel_id
         if scid is None or len(self._waiting) >= MAX_WAITING:
             return False
         records = (self._channels.by_id[channel.channel_id] for channel in self._lookup(scid, came_by))
         return any(
-            record.channel.phase is Phase.NORMAL
-            and record.channel.link is not Link.ONLINE
+            record.channel.phase is ChannelLifecycle.NORMAL
+            and record.channel.link is not PeerConnectivity.ONLINE
             and self._is_expected(record.node_id)
             for record in records
         )
 
-    def usable(self, record: Record) -> None:
+    def usable(self, record: ChannelRecord) -> None:
         """Retry the HTLCs that waited for a peer to reconnect."""
         self._decide_confirmed(record)
         self._decide_waiting()
@@ -318,7 +332,7 @@ class Htlcs:
             self._decide_confirmed(record)
         self._decide_waiting()
 
-    def _decide_confirmed(self, record: Record) -> None:
+    def _decide_confirmed(self, record: ChannelRecord) -> None:
         if record.channel.awaits_reestablish and record.channel.phase not in ENDED:
             return
         for effect, seen in self._unconfirmed.pop(record, ()):
@@ -334,20 +348,20 @@ class Htlcs:
             if htlc is not None and htlc.resolution is None and record.channel.phase in UPDATING:
                 self.htlc_ready(record, effect, opened)
 
-    def _is_unsafe(self, htlc: relay.IncomingHtlc, opened: relay.Opened) -> bool:
+    def _is_unsafe(self, htlc: relay.IncomingHtlc, opened: relay.DecodedOnion) -> bool:
         """Whether taking it would rest on a view of the chain that is out of date."""
         is_final = opened.next_onion is None
         if self._chain.htlc_refusal(htlc.key.channel_id, is_final=is_final) is None:
             return False
         return not (is_final and self.payee.holds(htlc))  # accepted before a restart
 
-    def htlc_settled(self, record: Record, effect: fx.HtlcSettled) -> None:
+    def htlc_settled(self, record: ChannelRecord, effect: fx.ReceivedHtlcRemoved) -> None:
         """Delete the circuit of an incoming HTLC that is irrevocably removed."""
         key = HtlcKey(record.channel.channel_id, False, effect.htlc_id)
         self.circuits.end(key)
         self._answers.forget(key)
         if self._events.has_htlc_readers:
-            self._events.tell(
+            self._events.emit(
                 "htlc", htlc_events.of_removed(key, effect.fulfilled, record.channel.phase in ENDED)
             )
         self.payee.part_removed(record, key)
@@ -360,7 +374,7 @@ class Htlcs:
             return "the channel is reserved for the payment of its opening fee"
         return self._htlcs.offer(channel_id, event)
 
-    def htlc_fulfilled(self, record: Record, effect: fx.HtlcFulfilled) -> None:
+    def htlc_fulfilled(self, record: ChannelRecord, effect: fx.HtlcFulfilled) -> None:
         key = HtlcKey(record.channel.channel_id, True, effect.htlc_id)
         circuit = self.circuits.get(key)
         if circuit is None:
@@ -374,11 +388,13 @@ class Htlcs:
                 )
             else:
                 self.forwards.lose(record, effect)
-                self.forwards.end_abuse(record, effect)
+                self.forwards.close_for_late_fulfill(record, effect)
         else:
             self.forwards.fulfilled(key, circuit, record, effect)
 
-    def htlc_failed(self, record: Record, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped) -> None:
+    def htlc_failed(
+        self, record: ChannelRecord, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped
+    ) -> None:
         key = HtlcKey(record.channel.channel_id, True, effect.htlc_id)
         circuit = self.circuits.get(key)
         if record.channel.is_stale and (
@@ -393,7 +409,7 @@ class Htlcs:
             self.forwards.failed(key, circuit, effect)
 
 
-def _incoming(record: Record, htlc: Htlc) -> relay.IncomingHtlc:
+def _incoming(record: ChannelRecord, htlc: Htlc) -> relay.IncomingHtlc:
     return relay.IncomingHtlc(
         key=HtlcKey(record.channel.channel_id, False, htlc.id),
         amount_msat=htlc.amount_msat,

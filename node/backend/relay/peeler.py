@@ -7,25 +7,27 @@ tenth slower.
 from collections.abc import Callable
 from contextlib import suppress
 
-from node.backend.channels.channels import Record
-from node.channel.model import Htlc, State
+from node.backend.channels.channels import ChannelRecord
+from node.channel.model import Htlc, UpdateState
 from node.payment import relay
 from node.payment.htlc import HtlcKey
 
 MAX_AHEAD = 64  # some 10 ms
 
-Peeled = relay.Opened | relay.Fail | relay.FailMalformed
+Peeled = relay.DecodedOnion | relay.FailDecision | relay.FailMalformedDecision
 
 
-class Peeler:
+class BatchOnionPeeler:
     """Mutable; owned by `HtlcSwitch`."""
 
-    def __init__(self, node_secret: bytes, incoming: Callable[[Record, Htlc], relay.IncomingHtlc]) -> None:
+    def __init__(
+        self, node_secret: bytes, incoming: Callable[[ChannelRecord, Htlc], relay.IncomingHtlc]
+    ) -> None:
         self._node_secret = node_secret
         self._incoming = incoming
         self._ahead: dict[HtlcKey, Peeled] = {}
 
-    def peel(self, record: Record, htlc: relay.IncomingHtlc) -> Peeled:
+    def peel(self, record: ChannelRecord, htlc: relay.IncomingHtlc) -> Peeled:
         """As `relay.peel`."""
         if (known := self._ahead.pop(htlc.key, None)) is not None:
             return known
@@ -33,7 +35,7 @@ class Peeler:
         received, first_id = record.channel.received, htlc.key.htlc_id
         for htlc_id in range(first_id + 1, first_id + 1 + MAX_AHEAD):
             following = received.get(htlc_id)
-            if following is None or following.state is not State.COMMITTED or not following.onion:
+            if following is None or following.state is not UpdateState.COMMITTED or not following.onion:
                 break
             incoming = self._incoming(record, following)
             with suppress(Exception):  # a fault of ours is raised again in that HTLC's own turn

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from heapq import merge
 from itertools import islice, takewhile
 
-from node.backend.channels.channels import Record
+from node.backend.channels.channels import ChannelRecord
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import (
@@ -18,10 +18,10 @@ from node.backend.store.tables import (
     SEEN_ONIONS_IN_ORDER,
 )
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS, REORGANISATION_BLOCKS
-from node.channel.model import State
+from node.channel.model import UpdateState
 from node.crypto.hashes import sha256
 from node.payment.htlc import HtlcKey
-from node.payment.relay import Fail, IncomingHtlc, Opened, refuse, refuse_payment
+from node.payment.relay import DecodedOnion, FailDecision, IncomingHtlc, refuse, refuse_payment
 from node.runtime import logs
 
 # About 60 MB. Beyond it the oldest are forgotten early: refusing new onions instead would let a flood stop all payments.
@@ -50,7 +50,7 @@ class ReplayLog:
             set()
         )  # undecided at the start: their onions may have expired while we held them
 
-    def load(self, store: Store, records: Iterable[Record]) -> None:
+    def load(self, store: Store, records: Iterable[ChannelRecord]) -> None:
         for expiry_height, number, tag, carrier in SEEN_ONIONS_IN_ORDER.read(store):
             self._entries.setdefault(expiry_height, {})[tag] = number << CARRIER_BITS | carrier
             self._next_number = max(self._next_number, number + 1)
@@ -59,10 +59,10 @@ class ReplayLog:
             HtlcKey(record.channel.channel_id, False, htlc.id)
             for record in records
             for htlc in record.channel.received.values()
-            if htlc.onion and htlc.state is State.COMMITTED
+            if htlc.onion and htlc.state is UpdateState.COMMITTED
         }
 
-    def screen(self, htlc: IncomingHtlc, opened: Opened, height: int) -> Opened | Fail:
+    def screen(self, htlc: IncomingHtlc, opened: DecodedOnion, height: int) -> DecodedOnion | FailDecision:
         """The onion, now remembered in the transaction that is being filled; a failure where it is or may be a replay."""
         expiry_height = opened.payload.outgoing_cltv_value
         if opened.blinded is not None:
@@ -83,7 +83,7 @@ class ReplayLog:
         is_known = int.from_bytes(htlc.onion[-TAG_SIZE:], signed=True) in self._entries.get(period_end, ())
         return period_end if is_known else period_end + MAX_EXPIRY_BLOCKS
 
-    def _admit(self, htlc: IncomingHtlc, opened: Opened, expiry_height: int) -> bool:
+    def _admit(self, htlc: IncomingHtlc, opened: DecodedOnion, expiry_height: int) -> bool:
         """False where another HTLC carried the onion before."""
         tag = int.from_bytes(htlc.onion[-TAG_SIZE:], signed=True)
         name = opened.shared_secret + htlc.key.channel_id + htlc.key.htlc_id.to_bytes(8)

@@ -5,7 +5,7 @@ from pathlib import Path
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.errors import Refused
 from node.runtime.config.model import BackendConfig
-from node.runtime.http.api_client import NobodyAnswers, api_of, backend_at
+from node.runtime.http.api_client import BackendUnreachable, api_of, backend_at
 
 TIMEOUT_S = 3_600.0
 
@@ -14,7 +14,7 @@ def take(config: BackendConfig, target: Path) -> str:
     """What was done, in a sentence. Raises Refused."""
     try:
         done = backend_at(api_of(config), TIMEOUT_S).backup(target=str(target))
-    except NobodyAnswers:
+    except BackendUnreachable:
         _copy(config, target)
         return f"{target}: copied; no backend was running"
     return f"{target}: holds epoch {done['epoch']} up to transaction {done['commits']} or later"

@@ -10,10 +10,10 @@ from functools import partial
 from typing import Protocol
 
 from node.backend.store.bulk import Statement, grouped
-from node.backend.store.store import Statements, Store, StoreAway
-from node.errors import Ended
+from node.backend.store.store import Statements, Store, StoreUnavailable
+from node.errors import FatalError
 from node.runtime import logs
-from node.runtime.histogram import Histogram
+from node.runtime.histogram import FixedHistogram
 from node.runtime.runtime import Runtime
 
 Thunk = Callable[[], None]
@@ -21,7 +21,7 @@ Thunk = Callable[[], None]
 RETRY_S = 0.25
 # Yield to the event loop after this many: a block may end a thousand channels at once, and payments go on
 # meanwhile.
-VALUES_A_TURN, OUTPUTS_A_TURN = 50, 50
+VALUES_PER_YIELD, OUTPUTS_PER_YIELD = 50, 50
 MAX_AWAY_S = 300.0  # then we exit and are restarted, in case the fault is at our end
 
 log = logs.get("journal")
@@ -35,7 +35,7 @@ class Storable(Protocol):
         ...
 
 
-class _Batch:
+class _PendingTransaction:
     __slots__ = ("outputs", "publishes", "replies", "rows", "storables")
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class _Batch:
         """For each table in the order in which they were decided; runs of one statement go together."""
         for count, made in enumerate([storable.statement() for storable in self.storables], 1):
             self.rows.append(made())
-            if count % VALUES_A_TURN == 0:
+            if count % VALUES_PER_YIELD == 0:
                 await asyncio.sleep(0)
         return grouped(self.rows)
 
@@ -64,14 +64,14 @@ class Journal:
     def __init__(self, runtime: Runtime, store: Store) -> None:
         self._runtime = runtime
         self._store = store
-        self._batch = _Batch()
+        self._batch = _PendingTransaction()
         self._wake = asyncio.Event()
         self._is_woken = False  # as `_wake`, and cheaper to ask: a forward does so a dozen times
         self._closing: list[Thunk] = []
         self._closed: list[Thunk] = []
         self._idle = asyncio.Event()
         self._idle.set()
-        self.commit_s = Histogram()  # what a transaction took, the sync of the disk included
+        self.commit_s = FixedHistogram()  # what a transaction took, the sync of the disk included
 
     @property
     def now_s(self) -> float:
@@ -135,7 +135,7 @@ class Journal:
                 hook()
             self._wake.clear()
             self._is_woken = False
-            batch, self._batch = self._batch, _Batch()
+            batch, self._batch = self._batch, _PendingTransaction()
             if not batch.is_empty:
                 await self._commit(await batch.statements())
             await self._release((*batch.outputs, *self._closed, *batch.publishes, *batch.replies))
@@ -152,12 +152,12 @@ class Journal:
         while True:
             try:
                 await self._runtime.run_blocking("store", partial(self._store.commit, statements))
-            except StoreAway as error:
+            except StoreUnavailable as error:
                 if since_s is None:
                     since_s = clock()
                     log.error("store_away", error=str(error))
                 if clock() - since_s > MAX_AWAY_S:
-                    raise Ended(f"{error}; nothing is lost") from error
+                    raise FatalError(f"{error}; nothing is lost") from error
                 await asyncio.sleep(RETRY_S)
             else:
                 self.commit_s.observe(clock() - began_s)
@@ -166,12 +166,12 @@ class Journal:
                 return
 
     async def _release(self, outputs: Sequence[Thunk]) -> None:
-        for start in range(0, len(outputs) or 1, OUTPUTS_A_TURN):
+        for start in range(0, len(outputs) or 1, OUTPUTS_PER_YIELD):
             if start:
                 await asyncio.sleep(0)
             if not self._store.leads():
                 await self._lead_again()
-            for output in outputs[start : start + OUTPUTS_A_TURN]:
+            for output in outputs[start : start + OUTPUTS_PER_YIELD]:
                 output()
 
     async def _lead_again(self) -> None:

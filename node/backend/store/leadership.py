@@ -8,18 +8,18 @@ import psycopg
 
 from node.backend.store import identity
 from node.backend.store.engine import engine_of
-from node.backend.store.lease import Lease, refusal
-from node.backend.store.postgres_store import PostgresStore, is_passing, prepare
-from node.backend.store.standby_reports import Reporter
+from node.backend.store.lease import LeaderLease, refusal
+from node.backend.store.postgres_store import PostgresStore, is_transient_error, prepare
+from node.backend.store.standby_reports import StandbyReporter
 from node.backend.store.watermark import Watermark
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
-from node.runtime.postgres import TurnedAway, text_of
+from node.runtime.postgres import PostgresMisconfigured, text_of
 from node.runtime.runtime import Runtime
-from node.runtime.standby import Leader, OnWaiting, Standby, has_other_backends
+from node.runtime.standby import CurrentLeader, OnWaiting, StandbyMonitor, has_other_backends
 from node.wire.ids import NodeId
 
 LANE = "lease"
@@ -39,23 +39,25 @@ async def lead(
     config: BackendConfig, runtime: Runtime, *, standby: bool, on_waiting: OnWaiting | None = None
 ) -> PostgresStore:
     """The node's database, once we lead. Raises Refused where it can't be, or another backend leads and goes on."""
-    waiting = Standby(config, runtime, on_waiting)
+    waiting = StandbyMonitor(config, runtime, on_waiting)
     # A unit that was written before the node had a standby lacks --standby, and would fail after every failover.
     return await waiting.until(_lead(config, runtime, waiting, standby=standby or has_other_backends(config)))
 
 
-async def _lead(config: BackendConfig, runtime: Runtime, waiting: Standby, *, standby: bool) -> PostgresStore:
-    lease, trouble = Lease(config.database, config.lease_s), waiting.database_trouble
+async def _lead(
+    config: BackendConfig, runtime: Runtime, waiting: StandbyMonitor, *, standby: bool
+) -> PostgresStore:
+    lease, trouble = LeaderLease(config.database, config.lease_s), waiting.database_trouble
     patience_s = None if standby else PATIENCE_PERIODS * config.lease_s
     try:
-        known = await _prepared(config, runtime, lease, _Retries(runtime, patience_s, trouble))
+        known = await _prepared(config, runtime, lease, _DatabaseRetries(runtime, patience_s, trouble))
         seed = _checked_seed(config, known, standby=standby)
-        reporter = None if seed is None else Reporter(config, runtime, seed)
+        reporter = None if seed is None else StandbyReporter(config, runtime, seed)
         await _taken(
             lease,
             runtime,
-            _Retries(runtime, patience_s, trouble),
-            _Witness(config, runtime, None if seed is None else _node_id(seed)),
+            _DatabaseRetries(runtime, patience_s, trouble),
+            _StandbyWatermark(config, runtime, None if seed is None else _node_id(seed)),
             partial(_stand_by, lease, reporter, waiting),
         )
         store = await _opened(config, runtime, lease)
@@ -67,7 +69,7 @@ async def _lead(config: BackendConfig, runtime: Runtime, waiting: Standby, *, st
     return store
 
 
-class _Retries:
+class _DatabaseRetries:
     """Failed calls of a backend that waits: each is reported, and retried unless an operator is needed."""
 
     def __init__(self, runtime: Runtime, patience_s: float | None, trouble: Trouble) -> None:
@@ -89,13 +91,13 @@ class _Retries:
         """Returns when it is time to try again. Raises Refused."""
         now_s, text = self._clock(), text_of(error)
         self._trouble(f"database: {text}")
-        if not isinstance(error, TurnedAway):
+        if not isinstance(error, PostgresMisconfigured):
             self._turned_away_s = None
         elif self._turned_away_s is None:
             self._turned_away_s = now_s
         elif now_s - self._turned_away_s > TURNED_AWAY_S:
             raise refusal(error) from error
-        if self.is_over or not is_passing(error):
+        if self.is_over or not is_transient_error(error):
             raise refusal(error) from error
         if text != self._said[0] or now_s - self._said[1] > REPEAT_S:
             log.warning("no_database", error=text)
@@ -103,7 +105,7 @@ class _Retries:
         await asyncio.sleep(RETRY_S)
 
 
-class _Witness:
+class _StandbyWatermark:
     """Keeps the watermark of a backend that waits at the highest commit it has seen; `Backend` checks it at the start."""
 
     def __init__(self, config: BackendConfig, runtime: Runtime, node_id: NodeId | None) -> None:
@@ -112,7 +114,7 @@ class _Witness:
         self._node_id = node_id
         self._is_behind = False
 
-    async def saw(self, lease: Lease) -> None:
+    async def saw(self, lease: LeaderLease) -> None:
         """Raises Refused where the watermark cannot be read or written."""
         if self._node_id is None or not lease.seen.commits:
             return
@@ -128,7 +130,9 @@ class _Witness:
         self._is_behind = is_behind
 
 
-async def _prepared(config: BackendConfig, runtime: Runtime, lease: Lease, retries: _Retries) -> bytes | None:
+async def _prepared(
+    config: BackendConfig, runtime: Runtime, lease: LeaderLease, retries: _DatabaseRetries
+) -> bytes | None:
     """The id of the node in the database; a server that is just starting is waited for."""
     while True:
         try:
@@ -150,17 +154,18 @@ def _node_id(seed: bytes) -> NodeId:
     return NodeId(public_key(node_secret(seed)))
 
 
-async def _stand_by(lease: Lease, reporter: Reporter | None, waiting: Standby) -> None:
+async def _stand_by(lease: LeaderLease, reporter: StandbyReporter | None, waiting: StandbyMonitor) -> None:
     """After each look at a lease that another backend holds. Raises psycopg's errors."""
     if reporter is None:
         return
     await reporter.report(lease, LANE)
     await waiting.saw(
-        Leader(lease.holder, reporter.record.leaders_api if reporter.record else None), reporter.trouble
+        CurrentLeader(lease.holder, reporter.record.leaders_api if reporter.record else None),
+        reporter.trouble,
     )
 
 
-async def _opened(config: BackendConfig, runtime: Runtime, lease: Lease) -> PostgresStore:
+async def _opened(config: BackendConfig, runtime: Runtime, lease: LeaderLease) -> PostgresStore:
     try:
         return await runtime.run_blocking(LANE, lambda: PostgresStore(config.database, lease))
     except psycopg.Error as error:
@@ -168,10 +173,10 @@ async def _opened(config: BackendConfig, runtime: Runtime, lease: Lease) -> Post
 
 
 async def _taken(
-    lease: Lease,
+    lease: LeaderLease,
     runtime: Runtime,
-    retries: _Retries,
-    witness: _Witness,
+    retries: _DatabaseRetries,
+    witness: _StandbyWatermark,
     stand_by: Callable[[], Awaitable[None]],
 ) -> None:
     said = False

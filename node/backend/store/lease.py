@@ -12,11 +12,11 @@ import psycopg
 
 from node.backend.store.engine import HANDOVER
 from node.backend.store.postgres_session import END_SESSIONS, session_on
-from node.backend.store.store import COPY, Position
-from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, Term, taken_over
-from node.errors import Ended, Refused
-from node.runtime.postgres import Connection, Servers, text_of
-from node.runtime.pulse import Pulse, since_boot_s
+from node.backend.store.store import COPY, CommitPosition
+from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, LeaseTimer, taken_over
+from node.errors import FatalError, Refused
+from node.runtime.periodic_thread import PeriodicThread, since_boot_s
+from node.runtime.postgres import PostgresConnection, PostgresHosts, text_of
 
 MAX_STALL_S = 30.0  # of our loop: a process that hangs must not lead for ever
 # A write is given up after a renewal interval, so that the lease outlasts one lost connection; but within these limits.
@@ -95,9 +95,9 @@ WENT_BACK = (
 )
 
 
-def connect(url: str, name: str) -> Connection:
+def connect(url: str, name: str) -> PostgresConnection:
     """A single connection with a backend's settings and deadlines. Raises Refused, psycopg's errors."""
-    return Servers(url).connect(name)
+    return PostgresHosts(url).connect(name)
 
 
 def turn_of(schema: int) -> str:
@@ -107,21 +107,21 @@ def turn_of(schema: int) -> str:
     return "lnnode_turn" if schema == FIRST_SCHEMA else f"lnnode_turn_{schema}"
 
 
-class Lease(Term):
+class LeaderLease(LeaseTimer):
     """Acquires and renews the lease, over its own connection and thread."""
 
     def __init__(self, url: str, period_s: float) -> None:
         super().__init__(period_s, since_boot_s)
-        self.servers = Servers(url)
+        self.servers = PostgresHosts(url)
         self.write_timeout_s = min(max(period_s * RENEW_SHARE, MIN_WRITE_TIMEOUT_S), MAX_WRITE_TIMEOUT_S)
         self._name = f"{os.uname().nodename}:{os.getpid()}"
         self._session = session_on(self.servers, LEASE_NAME, lambda db: db.execute(f"LISTEN {CHANNEL}"))
-        self._pulse: Pulse | None = None
+        self._pulse: PeriodicThread | None = None
         self.epoch = 0
         self.found_epoch = 0
         self.commits = 0  # the highest count that was confirmed to us; the store raises it
         self.holder = ""
-        self.seen = Position(0, 0)  # by the last attempt
+        self.seen = CommitPosition(0, 0)  # by the last attempt
 
     # taking it
 
@@ -135,7 +135,7 @@ class Lease(Term):
             (row,) = db.execute(LOOK, (HANDOVER,)).fetchall()
             self.found_epoch, commits, self.holder, left_s, is_in_migration = row
             # The counts of an unfinished or retired copy would put the watermark ahead of the live SQLite file.
-            self.seen = Position(0, 0) if is_in_migration else Position(self.found_epoch, commits)
+            self.seen = CommitPosition(0, 0) if is_in_migration else CommitPosition(self.found_epoch, commits)
             if left_s > 0:
                 return float(left_s)
             db.execute(END_OTHERS, (STORE_NAME,))
@@ -145,7 +145,7 @@ class Lease(Term):
             return 0.0  # somebody was faster
         self.epoch, self.commits = taken
         self.extend(asked_s)
-        self._pulse = Pulse("lease", self._beat)
+        self._pulse = PeriodicThread("lease", self._beat)
         return None
 
     def wait(self, seconds: float) -> None:
@@ -181,7 +181,7 @@ class Lease(Term):
                     self.verify(db)
                     return self.period_s * RETRY_SHARE
                 self.servers.prefer(db)  # the store follows the lease
-        except Ended:
+        except FatalError:
             return None
         except psycopg.errors.UndefinedTable:
             self.lose(WENT_BACK)
@@ -192,7 +192,7 @@ class Lease(Term):
         self.extend(asked_s)
         return self.period_s * RENEW_SHARE
 
-    def verify(self, db: Connection) -> None:
+    def verify(self, db: PostgresConnection) -> None:
         """Raises FatalError unless this server has our lease and all our commits; also psycopg's errors."""
         known = self.commits  # before the row is read: the store goes on meanwhile
         try:
@@ -205,7 +205,7 @@ class Lease(Term):
         if epoch > self.epoch:
             raise self.lose(taken_over(holder))
 
-    def went_back(self, db: Connection) -> Ended:
+    def went_back(self, db: PostgresConnection) -> FatalError:
         """Resign after the database lost commits, and mark it as a copy for the other backends."""
         self.resign()
         with suppress(psycopg.Error):

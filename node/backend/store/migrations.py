@@ -16,18 +16,18 @@ from node.channel.model import decode
 from node.errors import ErrorCode, Refused
 
 
-class Run(Protocol):
+class RunSql(Protocol):
     """Run a statement (types by SQLite's names, `?` for parameters) within the transaction; the rows that it found."""
 
     def __call__(self, sql: str, parameters: Parameters = (), /) -> list[tuple[object, ...]]: ...
 
 
-Step = str | Callable[[Run], None]  # a function where rows have to be read and rewritten
+Step = str | Callable[[RunSql], None]  # a function where rows have to be read and rewritten
 
 _NOT_DATED = "SELECT payment_hash, data FROM invoices WHERE made = 0 LIMIT 10000"  # at once: some megabytes
 
 
-def _date_invoices(run: Run) -> None:
+def _date_invoices(run: RunSql) -> None:
     """Numbers for the rows of before, from the times that they hold."""
     made = paid = 0
     while rows := run(_NOT_DATED):
@@ -56,7 +56,7 @@ _FAILURE_WORDS = {
 }
 
 
-def _code_payments(run: Run) -> None:
+def _code_payments(run: RunSql) -> None:
     """A failure code for each payment that has failed, or may yet for the reason that it holds."""
     after: object = b""
     while rows := run(_PAYMENTS_AFTER, (after,)):
@@ -80,7 +80,7 @@ class _PaymentPhase(msgspec.Struct):
     phase: str = ""
 
 
-def _mark_settled_payments(run: Run) -> None:
+def _mark_settled_payments(run: RunSql) -> None:
     after: object = b""
     while rows := run(_PAYMENTS_AFTER, (after,)):
         settled = [payment_hash for payment_hash, data in rows if _is_settled(data)]
@@ -90,7 +90,7 @@ def _mark_settled_payments(run: Run) -> None:
         after = rows[-1][0]
 
 
-def _index_closed_channels(run: Run) -> None:
+def _index_closed_channels(run: RunSql) -> None:
     after: object = b""
     while rows := run(CLOSED_CHANNELS.sql, (after, _HASHES_AT_ONCE)):
         for channel_id, _, data, _ in rows:
@@ -113,7 +113,7 @@ _INVOICES_AFTER = (
 )
 
 
-def _tag_invoices(run: Run) -> None:
+def _tag_invoices(run: RunSql) -> None:
     after: object = b""
     while rows := run(_INVOICES_AFTER, (after,)):
         for payment_hash, data in rows:
@@ -259,7 +259,7 @@ def check_version(version: int, place: str) -> None:
         )
 
 
-def upgrade(version: int, run: Run) -> None:
+def upgrade(version: int, run: RunSql) -> None:
     """From this schema to today's, all within the caller's transaction."""
     for older in range(version, SCHEMA_VERSION):
         for step in MIGRATIONS[older]:

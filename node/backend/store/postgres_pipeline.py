@@ -13,15 +13,15 @@ from psycopg.pq.abc import PGconn, PGresult
 from psycopg.waiting import Ready, Wait
 
 from node.backend.store.bulk import Statement
-from node.runtime.postgres import Connection
+from node.runtime.postgres import PostgresConnection
 
 TEXT, BINARY = 0, 1  # formats of a parameter
 
 
-class Pipeline:
+class PostgresPipeline:
     """Mutable; knows what one connection has prepared."""
 
-    def __init__(self, db: Connection) -> None:
+    def __init__(self, db: PostgresConnection) -> None:
         self.db = db
         self._names: dict[str, bytes] = {}
         self._numbers = count()
@@ -60,7 +60,7 @@ class Pipeline:
 
 
 def _exchange(pgconn: PGconn) -> Generator[Wait, Ready | int, list[PGresult]]:
-    """Send what is queued, and take all its answers. For `Connection.wait`."""
+    """Send what is queued, and take all its answers. For `PostgresConnection.wait`."""
     results: list[PGresult] = []
     try:
         while pgconn.flush():

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from node.runtime.postgres import Connection, Servers, Session, TurnedAway
+from node.runtime.postgres import PostgresConnection, PostgresHosts, PostgresMisconfigured, PostgresSession
 
 SESSION_ID = "pid || ' ' || extract(epoch FROM backend_start)"  # a pid alone is reused
 WHO = f"SELECT {SESSION_ID}, current_setting('fsync') FROM pg_stat_activity WHERE pid = pg_backend_pid()"  # noqa: S608 - constants
@@ -13,15 +13,17 @@ END_SESSIONS = (
 )
 
 
-class FsyncOff(TurnedAway):
+class FsyncOff(PostgresMisconfigured):
     """Checked on every connection: a promoted replica has settings of its own."""
 
 
-def session_on(servers: Servers, name: str, then: Callable[[Connection], object] = lambda _: None) -> Session:
+def session_on(
+    servers: PostgresHosts, name: str, then: Callable[[PostgresConnection], object] = lambda _: None
+) -> PostgresSession:
     """`then`: what else a new connection needs before it is used."""
     last_id = ""
 
-    def set_up(db: Connection) -> None:
+    def set_up(db: PostgresConnection) -> None:
         nonlocal last_id
         # The server may not know that the last connection is gone, and keep its locks.
         db.execute(f"{END_SESSIONS}{SESSION_ID} = %s".encode(), (last_id,))
@@ -30,4 +32,4 @@ def session_on(servers: Servers, name: str, then: Callable[[Connection], object]
             raise FsyncOff("the server runs with fsync=off and may lose what it confirmed; switch it on")
         then(db)
 
-    return Session(servers, name, set_up)
+    return PostgresSession(servers, name, set_up)

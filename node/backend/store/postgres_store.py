@@ -9,48 +9,51 @@ from node.backend.store import lease as leases
 from node.backend.store import migrations
 from node.backend.store.bulk import combined
 from node.backend.store.damage import damaged
-from node.backend.store.lease import Lease, turn_of
-from node.backend.store.postgres_pipeline import Pipeline
+from node.backend.store.lease import LeaderLease, turn_of
+from node.backend.store.postgres_pipeline import PostgresPipeline
 from node.backend.store.postgres_session import FsyncOff, session_on
 from node.backend.store.store import (
     SCHEMA,
     SCHEMA_VERSION,
-    Position,
+    CommitPosition,
     Statements,
     Store,
-    StoreAway,
+    StoreUnavailable,
 )
 from node.backend.store.tables import META, Parameters
 from node.backend.store.term import taken_over
-from node.errors import Ended, Refused
-from node.runtime.postgres import Connection, Servers, text_of
+from node.errors import FatalError, Refused
+from node.runtime.postgres import PostgresConnection, PostgresHosts, text_of
 
 TYPES = ((" BLOB", " BYTEA"), (" INTEGER", " BIGINT"), (" WITHOUT ROWID", ""))
 VERSION_KEY = "schema"
 CREATE_LOCK = 0x6C6E_6E6F  # so that two that start at once don't both create the tables
 # Classes of errors after which the same may succeed: connection, a server that became a replica, conflict, resources
 # (but no full disk), a lock, shutdown.
-PASSING = ("08", "25", "40", "53", "55", "57")
+TRANSIENT_CLASSES = ("08", "25", "40", "53", "55", "57")
 CORRUPTED = ("XX001", "XX002")  # data, an index
 DISK_FULL = "53100"
 MAX_MIGRATION_SILENCE_S = 600.0  # one step may index a large table
 TURN = f"SELECT {turn_of(SCHEMA_VERSION)}(%s, %s)".encode()
 
 
-def prepare(url: str, servers: Servers | None = None) -> bytes | None:
+def prepare(url: str, servers: PostgresHosts | None = None) -> bytes | None:
     """Create the tables where there are none; the id of the node whose database it is, None for a new one.
 
     `servers`: those of the URL, where a lease has them already. Raises Refused for a database that can't be used,
     psycopg's OperationalError where nobody answers.
     """
     try:
-        with closing(session_on(servers or Servers(url), leases.LEASE_NAME)) as session, session.use() as db:
+        with (
+            closing(session_on(servers or PostgresHosts(url), leases.LEASE_NAME)) as session,
+            session.use() as db,
+        ):
             return _prepare(db)
     except FsyncOff as error:
         raise Refused(f"database: {error}") from error
 
 
-def _prepare(db: Connection) -> bytes | None:
+def _prepare(db: PostgresConnection) -> bytes | None:
     with db.transaction():
         db.execute("SELECT pg_advisory_xact_lock(%s)", (CREATE_LOCK,))
         (ours, theirs) = db.execute("SELECT to_regclass('lease'), to_regclass('channels')").fetchone() or ()
@@ -66,10 +69,10 @@ def _prepare(db: Connection) -> bytes | None:
     return None if row is None else bytes(row[0])
 
 
-def is_passing(error: psycopg.Error) -> bool:
+def is_transient_error(error: psycopg.Error) -> bool:
     """Whether the same call may succeed later."""
     is_connection = isinstance(error, psycopg.OperationalError | psycopg.InterfaceError)
-    return is_connection or (error.sqlstate or "").startswith(PASSING)
+    return is_connection or (error.sqlstate or "").startswith(TRANSIENT_CLASSES)
 
 
 def _translated(sql: str) -> str:
@@ -79,7 +82,7 @@ def _translated(sql: str) -> str:
     return sql
 
 
-def _version(db: Connection) -> int:
+def _version(db: PostgresConnection) -> int:
     row = db.execute("SELECT value FROM meta WHERE key = %s", (VERSION_KEY,)).fetchone()
     return 0 if row is None else int.from_bytes(row[0], "big")
 
@@ -87,13 +90,13 @@ def _version(db: Connection) -> int:
 class PostgresStore(Store):
     """The database of a node whose lease is ours."""
 
-    def __init__(self, url: str, lease: Lease) -> None:
+    def __init__(self, url: str, lease: LeaderLease) -> None:
         """`lease` has been taken at `url`. Raises Refused for the database of a newer release, psycopg's errors."""
         self._lease = lease
         self.epoch = lease.epoch
-        self.found = Position(lease.found_epoch, lease.commits)
+        self.found = CommitPosition(lease.found_epoch, lease.commits)
         self._session = session_on(lease.servers, leases.STORE_NAME, lease.verify)
-        self._pipeline: Pipeline | None = None
+        self._pipeline: PostgresPipeline | None = None
         self._is_in_doubt = False  # a commit may be on the primary and not on its replica
         try:
             with self._session.use() as db:
@@ -102,7 +105,7 @@ class PostgresStore(Store):
             self._session.close()
             raise
 
-    def _upgrade(self, db: Connection) -> None:
+    def _upgrade(self, db: PostgresConnection) -> None:
         """Only now: before our turn an older release may have been at work."""
         version = _version(db)
         migrations.check_version(version, "database")
@@ -134,17 +137,17 @@ class PostgresStore(Store):
             raise self._failure(error) from error
         self.commits += 1
 
-    def _transaction(self, db: Connection, statements: Statements) -> None:
+    def _transaction(self, db: PostgresConnection, statements: Statements) -> None:
         """All of it is on its way before the first answer is waited for."""
         if self._pipeline is None or self._pipeline.db is not db:
-            self._pipeline = Pipeline(db)
+            self._pipeline = PostgresPipeline(db)
         turn = TURN.decode(), (self.epoch, self._lease.commits)
         try:
             commits = self._pipeline.commit((turn, *combined(statements)))
         except psycopg.Error as error:
             if error.sqlstate == leases.ROLLED_BACK:
                 raise self._lease.went_back(db) from error
-            self._is_in_doubt |= is_passing(error)
+            self._is_in_doubt |= is_transient_error(error)
             raise
         assert commits is not None, "the turn returns its count, or raises"
         self._lease.commits = int(commits)
@@ -171,9 +174,9 @@ class PostgresStore(Store):
             raise self._failure(error) from error
 
     @property
-    def position(self) -> Position:
+    def position(self) -> CommitPosition:
         """By the database's count, which includes transactions that were repeated."""
-        return Position(self.epoch, self._lease.commits)
+        return CommitPosition(self.epoch, self._lease.commits)
 
     def _failure(self, error: psycopg.Error) -> Exception:
         """Translate a database error into ours. Other errors are returned unchanged."""
@@ -181,15 +184,17 @@ class PostgresStore(Store):
         if code == leases.TAKEN:
             return self._lease.lose(taken_over(error.diag.message_primary or "somebody"))
         if code == DISK_FULL:
-            return Ended(f"the database's disk is full: {text}; nothing is lost: make room, then start again")
+            return FatalError(
+                f"the database's disk is full: {text}; nothing is lost: make room, then start again"
+            )
         if code in CORRUPTED:
             return damaged("database", text)
         if code == leases.RUN_OUT:
             self._session.disconnect()  # the lease may be renewed on another server by now
-            return StoreAway("the lease ran out while the database did not answer")
-        if is_passing(error):
+            return StoreUnavailable("the lease ran out while the database did not answer")
+        if is_transient_error(error):
             self._session.disconnect()
-            return StoreAway(f"database: {text}")
+            return StoreUnavailable(f"database: {text}")
         return error
 
     def backup(self, target: Path) -> None:

@@ -13,12 +13,12 @@ from node.backend.store.store import (
     COPY,
     SCHEMA,
     SCHEMA_VERSION,
-    Position,
+    CommitPosition,
     Statements,
     Store,
 )
 from node.backend.store.tables import META, Parameters
-from node.errors import Ended, Refused
+from node.errors import FatalError, Refused
 from node.runtime import portable
 
 DATABASE = "lnnode.sqlite"  # in the data_dir
@@ -48,7 +48,7 @@ class SqliteStore(Store):
             raise _refusal(path, error) from error
         try:
             self._prepare()
-            self.found = Position(self._number(EPOCH), self._number(COMMITS))
+            self.found = CommitPosition(self._number(EPOCH), self._number(COMMITS))
         except UnicodeDecodeError as error:  # SQLite's own message quotes the damaged schema
             self._db.close()
             raise damaged(path, "its schema cannot be read") from error
@@ -115,9 +115,9 @@ class SqliteStore(Store):
         """Raises Refused if it is a fault of the file or the disk; a bug of ours keeps its traceback."""
         match _code(error):
             case sqlite3.SQLITE_FULL:
-                raise Ended(_full(self._path)) from error
+                raise FatalError(_full(self._path)) from error
             case sqlite3.SQLITE_IOERR:
-                raise Ended(
+                raise FatalError(
                     f"{self._path}: {error}; check the disk and its quota, and see {GUIDE}"
                 ) from error
             case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_NOTADB:

@@ -8,38 +8,46 @@ from functools import partial
 from msgspec.structs import replace
 
 from node.backend.store import identity
-from node.backend.store.lease import Lease
+from node.backend.store.lease import LeaderLease
 from node.errors import Refused
 from node.runtime.config.model import BackendConfig
 from node.runtime.config.on_host import backend_name, check_proposal
 from node.runtime.config.scope import ALIKE_ON_HOSTS, named_in, values_of, with_values
-from node.runtime.config.stored import PROPOSAL, RECORD, REPORT_PREFIX, Codec, Proposal, Record, Report
+from node.runtime.config.stored import (
+    PROPOSAL,
+    RECORD,
+    REPORT_PREFIX,
+    SettingsCodec,
+    SettingsProposal,
+    SettingsRecord,
+    StandbyReport,
+)
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
 
 REPORT_INTERVAL_S = 2.0
 
 
-class Reporter:
+class StandbyReporter:
     def __init__(self, config: BackendConfig, runtime: Runtime, seed: bytes) -> None:
         self._config = config
         self._runtime = runtime
-        self._codec = Codec(seed)
+        self._codec = SettingsCodec(seed)
         self._backup_secret = identity.backup_secret(seed)
-        self._report = Report(
+        self._report = StandbyReport(
             backend_name(config), release(), 0, 0.0, named_in(config), values_of(config, ALIKE_ON_HOSTS)
         )
         self._due_s = 0.0
-        self.record: Record | None = None  # none under a leader of 0.3.0
+        self.record: SettingsRecord | None = None  # none under a leader of 0.3.0
         self.trouble = ""  # why it could not lead with the node's settings
 
-    async def report(self, lease: Lease, lane: str) -> None:
+    async def report(self, lease: LeaderLease, lane: str) -> None:
         """While another backend holds the lease. Raises psycopg's errors."""
         runtime = self._runtime
         rows = await runtime.run_blocking(lane, partial(lease.read_meta, RECORD, PROPOSAL))
-        self._take(self._codec.decode(rows.get(RECORD), Record))
+        self._take(self._codec.decode(rows.get(RECORD), SettingsRecord))
         report = replace(self._report, epoch=lease.found_epoch)
-        proposal = self._codec.decode(rows.get(PROPOSAL), Proposal)
+        proposal = self._codec.decode(rows.get(PROPOSAL), SettingsProposal)
         if proposal is not None and proposal.id != report.checked:
             objection = await runtime.run_blocking("settings", partial(self._objection, proposal))
             report = replace(report, checked=proposal.id, objection=objection)
@@ -50,7 +58,7 @@ class Reporter:
         await runtime.run_blocking(lane, put)
         self._report, self._due_s = report, runtime.monotonic() + REPORT_INTERVAL_S
 
-    def _take(self, record: Record | None) -> None:
+    def _take(self, record: SettingsRecord | None) -> None:
         if record is None or record == self.record:
             return
         self.record, self.trouble = record, ""
@@ -60,7 +68,7 @@ class Reporter:
         except Refused as error:
             self.trouble = str(error)
 
-    def _objection(self, proposal: Proposal) -> str:
+    def _objection(self, proposal: SettingsProposal) -> str:
         try:
             check_proposal(self._config, proposal, self._report.name, self._backup_secret)
         except Refused as error:

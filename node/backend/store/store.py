@@ -129,14 +129,14 @@ CREATE TABLE peer_storage (node_id BLOB PRIMARY KEY, gone_height INTEGER NOT NUL
 Statements = Sequence[tuple[str, list[Parameters]]]
 
 
-class Position(NamedTuple):
+class CommitPosition(NamedTuple):
     """How far a database has come: its epoch, and its total number of transactions."""
 
     epoch: int
     commits: int
 
 
-class StoreAway(Refused):
+class StoreUnavailable(Refused):
     """The database is unreachable, or our lease must be renewed first. The call may be retried."""
 
     error_code = ErrorCode.DATABASE_UNAVAILABLE
@@ -146,7 +146,7 @@ class Store(ABC):
     """An open database that only we may write during `epoch`."""
 
     epoch: int
-    found: Position  # what it held when it was opened
+    found: CommitPosition  # what it held when it was opened
     commits = 0  # of this term
 
     @abstractmethod
@@ -178,9 +178,9 @@ class Store(ABC):
         """Let go; another backend may begin at once."""
 
     @property
-    def position(self) -> Position:
+    def position(self) -> CommitPosition:
         """What is durable so far."""
-        return Position(self.epoch, self.found.commits + self.commits)
+        return CommitPosition(self.epoch, self.found.commits + self.commits)
 
     def meta(self, key: str) -> bytes | None:
         row = only(META_OF_KEY.read(self, key))

@@ -33,7 +33,7 @@ class ClosedChannelRow(NamedTuple):
     node_id: NodeId
 
 
-class RevokedRow(NamedTuple):
+class LegacyRevokedRow(NamedTuple):
     """Written by release 0.1.0 alone."""
 
     channel_id: ChannelId
@@ -41,7 +41,7 @@ class RevokedRow(NamedTuple):
     data: bytes
 
 
-class GoneHtlcRow(NamedTuple):
+class RevocationLogRow(NamedTuple):
     """An HTLC that was in the peer's commitments of these numbers."""
 
     channel_id: ChannelId
@@ -50,7 +50,7 @@ class GoneHtlcRow(NamedTuple):
     data: bytes
 
 
-class ForwardRow(NamedTuple):
+class CircuitRow(NamedTuple):
     out_channel: ChannelId
     out_id: int
     in_channel: ChannelId
@@ -73,7 +73,7 @@ class EndedForwardRow(NamedTuple):
     out_htlc_id: int = -1
 
 
-class NotForwardedRow(NamedTuple):
+class FailedForwardRow(NamedTuple):
     """A failed forward. The table is a ring buffer, since any peer can cause many."""
 
     slot: int
@@ -89,7 +89,7 @@ class NotForwardedRow(NamedTuple):
     out_htlc_id: int = -1
 
 
-class DayRow(NamedTuple):
+class DailyTotalsRow(NamedTuple):
     """The totals of one day, counted since 1970 in UTC."""
 
     day: int
@@ -109,7 +109,7 @@ class DayRow(NamedTuple):
     rebalance_fees_msat: int = 0
 
 
-class AskedRow(NamedTuple):
+class IdempotencyKeyRow(NamedTuple):
     """An idempotency key, with the call that used it and its answer."""
 
     key: str  # chosen by the caller
@@ -151,14 +151,14 @@ class PaymentRow(NamedTuple):
     settled: int = 0
 
 
-class PartRow(NamedTuple):
+class PaymentPartRow(NamedTuple):
     out_channel: ChannelId
     out_id: int
     payment_hash: bytes
     part_id: int
 
 
-class PublishRow(NamedTuple):
+class BroadcastRow(NamedTuple):
     txid: bytes
     tx: bytes
     why: str
@@ -194,7 +194,7 @@ class LspPurchaseRow(NamedTuple):
     expires_s: int
 
 
-class LearnedRow(NamedTuple):
+class MissionControlRow(NamedTuple):
     """What our payments showed of a channel, a node or a pair of nodes."""
 
     kind: int  # payments.learned
@@ -229,19 +229,19 @@ class SessionRow(NamedTuple):
     sent: int
 
 
-class TermsRow(NamedTuple):
+class PeerPolicyRow(NamedTuple):
     channel_id: ChannelId
     data: bytes  # announcer.PeerRoutingPolicy
 
 
-class FeesRow(NamedTuple):
+class PolicyOverrideRow(NamedTuple):
     """An operator's routing policy override."""
 
     scope: bytes  # a channel's id, a peer's, or empty: for all others
     data: bytes  # routing_policy.PolicyOverride
 
 
-class OwnTermsRow(NamedTuple):
+class PolicyHistoryRow(NamedTuple):
     """A channel's current and recent routing policies."""
 
     channel_id: ChannelId
@@ -286,7 +286,7 @@ class MemberRow(NamedTuple):
     departed: int = 0  # 1: it was removed for its absence, and may return
 
 
-class TokenRow(NamedTuple):
+class JoinTokenRow(NamedTuple):
     secret_hash: bytes
     role: str
     created_s: int
@@ -300,7 +300,7 @@ class TokenRow(NamedTuple):
     remove_after_s: int = 0
 
 
-class RevocationRow(NamedTuple):
+class CertificateRevocationRow(NamedTuple):
     """An entry of an offline CA's revocation list."""
 
     serial: str  # hex
@@ -310,26 +310,26 @@ class RevocationRow(NamedTuple):
 Row = TypeVar("Row", bound=tuple[Any, ...])
 
 
-class Rows(Protocol):
+class RowReader(Protocol):
     """A database that can be read."""
 
     def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]: ...
 
 
-class Query(Generic[Row]):
+class RowQuery(Generic[Row]):
     """Whole rows of one table; the parameters are those of its condition."""
 
     def __init__(self, row: type[Row], sql: str) -> None:
         self._list = list[row]  # type: ignore[valid-type]  # a type at run time, which msgspec reads
         self.sql = sql
 
-    def read(self, store: Rows, *parameters: object) -> list[Row]:
+    def read(self, store: RowReader, *parameters: object) -> list[Row]:
         """Raises what `Store.rows` raises."""
         found: list[Row] = msgspec.convert(store.rows(self.sql, parameters), self._list)
         return found
 
 
-class Table(Generic[Row]):
+class SqlTable(Generic[Row]):
     """A row's fields are the columns, and the first `keys` of them its key."""
 
     def __init__(self, name: str, row: type[Row], keys: int = 1) -> None:
@@ -347,17 +347,17 @@ class Table(Generic[Row]):
         self.delete = f"{self.delete_all} WHERE {' AND '.join(f'{column} = ?' for column in key)}"
         self.all = self.query("")
 
-    def query(self, rest: str) -> Query[Row]:
-        return Query(self._row, f"SELECT {', '.join(self.columns)} FROM {self.name} {rest}".strip())  # noqa: S608 - likewise
+    def query(self, rest: str) -> RowQuery[Row]:
+        return RowQuery(self._row, f"SELECT {', '.join(self.columns)} FROM {self.name} {rest}".strip())  # noqa: S608 - likewise
 
 
 LAST = (1 << 63) - 1  # beyond every number
 
 
-class Pages(Generic[Row]):
+class PagedQuery(Generic[Row]):
     """Rows by their numbers (books.numbers): the newest first, or on from where a reader stopped."""
 
-    def __init__(self, table: Table[Row], number: str, condition: str = "") -> None:
+    def __init__(self, table: SqlTable[Row], number: str, condition: str = "") -> None:
         """A `condition` needs an index that also has the number. `> 0` lets SQLite use a partial index."""
         where = f"WHERE {condition} AND" if condition else "WHERE"
         self._newest = table.query(f"{where} {number} > 0 AND {number} < ? ORDER BY {number} DESC LIMIT ?")
@@ -365,14 +365,14 @@ class Pages(Generic[Row]):
             f"{where} {number} > ? AND {number} < ? AND {number} > 0 ORDER BY {number} LIMIT ?"
         )
 
-    def read(self, store: Rows, page: "Page", *parameters: object) -> list[Row]:
+    def read(self, store: RowReader, page: "PageRange", *parameters: object) -> list[Row]:
         """`parameters` are those of the condition. Raises what `Store.rows` raises."""
         if page.after is None:
             return self._newest.read(store, *parameters, page.before, page.most)
         return self._on.read(store, *parameters, page.after, page.before, page.most)
 
 
-class Page(NamedTuple):
+class PageRange(NamedTuple):
     """At most so many entries with numbers between the two; without `after`, the newest first."""
 
     after: int | None
@@ -380,47 +380,57 @@ class Page(NamedTuple):
     most: int
 
 
-META = Table("meta", MetaRow)
-CHANNELS = Table("channels", ChannelRow)
-CLOSED = Table("closed_channels", ClosedChannelRow)
-REVOKED = Table("revoked", RevokedRow, keys=2)
-GONE_HTLCS = Table("gone_htlcs", GoneHtlcRow, keys=2)
-FORWARDS = Table("forwards", ForwardRow, keys=2)
-FORWARDED = Table("forwarded", EndedForwardRow)
-NOT_FORWARDED = Table("not_forwarded", NotForwardedRow)
-DAYS = Table("days", DayRow)
-ASKED = Table("asked", AskedRow)
-INVOICES = Table("invoices", InvoiceRow)
-OFFERS = Table("offers", OfferRow)
-REFUNDS = Table("refunds", OfferRow)
-PAYMENTS = Table("payments", PaymentRow)
-PARTS = Table("payment_parts", PartRow, keys=2)
-PUBLISHES = Table("publishes", PublishRow)
-WALLET_TRANSACTIONS = Table("wallet_transactions", WalletTransactionRow)
-LABELS = Table("labels", LabelRow)
-LSP_ORDERS = Table("lsp_orders", LspOrderRow)
-LSP_PURCHASES = Table("lsp_purchases", LspPurchaseRow)
-LEARNED = Table("learned", LearnedRow, keys=2)
-PEERS = Table("peers", PeerRow)
-GOSSIP = Table("gossip", GossipRow, keys=2)
-PUBLIC_FUNDINGS = Table("public_fundings", PublicFundingRow)
-SESSIONS = Table("sessions", SessionRow)
-TERMS = Table("peer_terms", TermsRow)
-FEES = Table("fees", FeesRow)
-OWN_TERMS = Table("own_terms", OwnTermsRow)
-PEER_STORAGE = Table("peer_storage", PeerStorageRow)
-SEEN_ONIONS = Table("seen_onions", SeenOnionRow, keys=2)
-MEMBERS = Table("members", MemberRow)
-TOKENS = Table("join_tokens", TokenRow)
-REVOCATIONS = Table("revocations", RevocationRow)
+META = SqlTable("meta", MetaRow)
+CHANNELS = SqlTable("channels", ChannelRow)
+CLOSED = SqlTable("closed_channels", ClosedChannelRow)
+REVOKED = SqlTable("revoked", LegacyRevokedRow, keys=2)
+REVOCATION_LOG = SqlTable("gone_htlcs", RevocationLogRow, keys=2)
+FORWARDS = SqlTable("forwards", CircuitRow, keys=2)
+FORWARDED = SqlTable("forwarded", EndedForwardRow)
+NOT_FORWARDED = SqlTable("not_forwarded", FailedForwardRow)
+DAYS = SqlTable("days", DailyTotalsRow)
+IDEMPOTENCY_KEYS = SqlTable("asked", IdempotencyKeyRow)
+INVOICES = SqlTable("invoices", InvoiceRow)
+OFFERS = SqlTable("offers", OfferRow)
+REFUNDS = SqlTable("refunds", OfferRow)
+PAYMENTS = SqlTable("payments", PaymentRow)
+PARTS = SqlTable("payment_parts", PaymentPartRow, keys=2)
+PUBLISHES = SqlTable("publishes", BroadcastRow)
+WALLET_TRANSACTIONS = SqlTable("wallet_transactions", WalletTransactionRow)
+LABELS = SqlTable("labels", LabelRow)
+LSP_ORDERS = SqlTable("lsp_orders", LspOrderRow)
+LSP_PURCHASES = SqlTable("lsp_purchases", LspPurchaseRow)
+LEARNED = SqlTable("learned", MissionControlRow, keys=2)
+PEERS = SqlTable("peers", PeerRow)
+GOSSIP = SqlTable("gossip", GossipRow, keys=2)
+PUBLIC_FUNDINGS = SqlTable("public_fundings", PublicFundingRow)
+SESSIONS = SqlTable("sessions", SessionRow)
+TERMS = SqlTable("peer_terms", PeerPolicyRow)
+FEES = SqlTable("fees", PolicyOverrideRow)
+OWN_TERMS = SqlTable("own_terms", PolicyHistoryRow)
+PEER_STORAGE = SqlTable("peer_storage", PeerStorageRow)
+SEEN_ONIONS = SqlTable("seen_onions", SeenOnionRow, keys=2)
+MEMBERS = SqlTable("members", MemberRow)
+TOKENS = SqlTable("join_tokens", JoinTokenRow)
+REVOCATIONS = SqlTable("revocations", CertificateRevocationRow)
 
-TABLES: dict[str, Table[Any]] = {
+TABLES: dict[str, SqlTable[Any]] = {
     table.name: table
     for table in (
         *(MEMBERS, TOKENS, REVOCATIONS),
         *(LSP_ORDERS, LSP_PURCHASES),
         *(OFFERS, REFUNDS, CLOSED),
-        *(META, CHANNELS, REVOKED, GONE_HTLCS, FORWARDS, FORWARDED, NOT_FORWARDED, DAYS, ASKED),
+        *(
+            META,
+            CHANNELS,
+            REVOKED,
+            REVOCATION_LOG,
+            FORWARDS,
+            FORWARDED,
+            NOT_FORWARDED,
+            DAYS,
+            IDEMPOTENCY_KEYS,
+        ),
         *(
             INVOICES,
             PAYMENTS,
@@ -455,8 +465,10 @@ TXIDS_AT_ONCE = 50
 LABELS_OF_TXIDS = LABELS.query(f"WHERE txid IN ({', '.join('?' * TXIDS_AT_ONCE)})")
 CHANNEL_OF_ID = CHANNELS.query("WHERE channel_id = ?")
 REVOKED_OF_NUMBER = REVOKED.query("WHERE channel_id = ? AND commitment_number = ?")
-GONE_HTLCS_OF_NUMBER = GONE_HTLCS.query("WHERE channel_id = ? AND last_number >= ? AND first_number <= ?")
-ASKED_OF_KEY = ASKED.query("WHERE key = ?")
+REVOCATION_LOG_OF_NUMBER = REVOCATION_LOG.query(
+    "WHERE channel_id = ? AND last_number >= ? AND first_number <= ?"
+)
+IDEMPOTENCY_ROW_OF_KEY = IDEMPOTENCY_KEYS.query("WHERE key = ?")
 INVOICE_OF_HASH = INVOICES.query("WHERE payment_hash = ?")
 OPEN_INVOICES = INVOICES.query(
     "WHERE open_until_s > ? AND open_until_s > 0"
@@ -465,26 +477,26 @@ EXPIRING_FIRST = INVOICES.query("WHERE open_until_s > 0 ORDER BY open_until_s LI
 EXPIRED_FIRST = INVOICES.query("WHERE expired_s > 0 ORDER BY expired_s LIMIT ?")
 PAYMENT_OF_HASH = PAYMENTS.query("WHERE payment_hash = ?")
 RUNNING_PAYMENTS = PAYMENTS.query("WHERE running = 1")
-PAYMENTS_IN_TURN = Pages(PAYMENTS, "turn")
-PAYMENTS_AS_MADE = Pages(PAYMENTS, "made")
-SETTLED_PAYMENTS = Pages(PAYMENTS, "made", "settled = 1")
+PAYMENTS_IN_TURN = PagedQuery(PAYMENTS, "turn")
+PAYMENTS_AS_MADE = PagedQuery(PAYMENTS, "made")
+SETTLED_PAYMENTS = PagedQuery(PAYMENTS, "made", "settled = 1")
 INVOICES_OF_TAG = INVOICES.query("WHERE secret_tag = ? AND secret_tag > 0")
-INVOICES_AS_MADE = Pages(INVOICES, "made")
-INVOICES_AS_PAID = Pages(INVOICES, "paid")
-EXPIRED_INVOICES = Pages(INVOICES, "made", "expired_s > 0")
-CANCELLED_INVOICES = Pages(INVOICES, "made", "open_until_s = 0 AND paid = 0 AND expired_s = 0")
-FORWARDED_FROM = Pages(FORWARDED, "number", "in_channel = ?")
-FORWARDED_TO = Pages(FORWARDED, "number", "out_channel = ?")
-FORWARDED_IN_ORDER = Pages(FORWARDED, "number")
-NOT_FORWARDED_IN_ORDER = Pages(NOT_FORWARDED, "number")
+INVOICES_AS_MADE = PagedQuery(INVOICES, "made")
+INVOICES_AS_PAID = PagedQuery(INVOICES, "paid")
+EXPIRED_INVOICES = PagedQuery(INVOICES, "made", "expired_s > 0")
+CANCELLED_INVOICES = PagedQuery(INVOICES, "made", "open_until_s = 0 AND paid = 0 AND expired_s = 0")
+FORWARDED_FROM = PagedQuery(FORWARDED, "number", "in_channel = ?")
+FORWARDED_TO = PagedQuery(FORWARDED, "number", "out_channel = ?")
+FORWARDED_IN_ORDER = PagedQuery(FORWARDED, "number")
+NOT_FORWARDED_IN_ORDER = PagedQuery(NOT_FORWARDED, "number")
 GOSSIP_IN_ORDER = GOSSIP.query("ORDER BY kind, key")
 SEEN_ONIONS_IN_ORDER = SEEN_ONIONS.query("ORDER BY expiry_height, number")
 
 DELETE_GOSSIP_OF_CHANNEL = "DELETE FROM gossip WHERE kind < 2 AND key BETWEEN ? AND ?"
-DELETE_ASKED = "DELETE FROM asked WHERE begun_s < ?"
+DELETE_OLD_IDEMPOTENCY_KEYS = "DELETE FROM asked WHERE begun_s < ?"
 DELETE_EXPIRED_ONIONS = "DELETE FROM seen_onions WHERE expiry_height < ?"
 DELETE_OLDEST_ONIONS = "DELETE FROM seen_onions WHERE expiry_height = ? AND number <= ?"
-DELETE_PAST = (
+DELETE_REVOCATION_LOG = (
     "DELETE FROM gone_htlcs WHERE channel_id = ? AND last_number < ?",
     "DELETE FROM revoked WHERE channel_id = ? AND commitment_number < ?",
 )
@@ -494,11 +506,11 @@ class CountRow(NamedTuple):
     entries: int
 
 
-PAYMENT_COUNT = Query(CountRow, "SELECT COUNT(*) FROM payments WHERE made > ? AND made <= ?")
+PAYMENT_COUNT = RowQuery(CountRow, "SELECT COUNT(*) FROM payments WHERE made > ? AND made <= ?")
 FORWARDED_SKIPPED = FORWARDED.query("WHERE number > ? AND number < ? ORDER BY number LIMIT 1 OFFSET ?")
 
 
-class PastRow(NamedTuple):
+class RevocationLogExtentRow(NamedTuple):
     """The last commitment numbers that a closed channel still has in the revocation log."""
 
     channel_id: ChannelId
@@ -506,8 +518,8 @@ class PastRow(NamedTuple):
     last_revoked: int | None
 
 
-PAST = Query(
-    PastRow,
+REVOCATION_LOG_EXTENTS = RowQuery(
+    RevocationLogExtentRow,
     """
 SELECT channel_id,
     (SELECT MAX(last_number) FROM gone_htlcs WHERE gone_htlcs.channel_id = channels.channel_id),
@@ -522,7 +534,7 @@ def only(rows: Iterable[Row]) -> Row | None:
     return next(iter(rows), None)
 
 
-def labels_of(txids: Sequence[bytes], store: Rows) -> dict[bytes, str]:
+def labels_of(txids: Sequence[bytes], store: RowReader) -> dict[bytes, str]:
     """Of those that have one."""
     found = dict[bytes, str]()
     for start in range(0, len(txids), TXIDS_AT_ONCE):

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from node.errors import Ended
+from node.errors import FatalError
 
 RENEW_SHARE = 1 / 3  # of the period: two renewals may fail before the term is in danger
 MARGIN_SHARE = 1 / 10  # of the period: what two clocks may differ in their speed, many times over
@@ -10,7 +10,7 @@ RETRY_SHARE = 1 / 20
 TAKEN_OVER = "another backend took over"
 
 
-class Term:
+class LeaseTimer:
     """Extended by each renewal. It has no database code, so the simulator uses it too."""
 
     def __init__(self, period_s: float, clock: Callable[[], float]) -> None:
@@ -24,7 +24,7 @@ class Term:
     def holds(self) -> bool:
         """Whether we hold the lease now. Raises FatalError once another backend has taken it."""
         if self._lost:
-            raise Ended(self._lost)
+            raise FatalError(self._lost)
         self._looked_s = self._clock()
         return self._looked_s < self._deadline_s
 
@@ -40,11 +40,11 @@ class Term:
         """Before the lease is given back: from then on another may lead."""
         self._deadline_s = 0.0
 
-    def lose(self, why: str) -> Ended:
+    def lose(self, why: str) -> FatalError:
         """Lose the lease for good."""
         self._lost = self._lost or why
         self.resign()
-        return Ended(self._lost)
+        return FatalError(self._lost)
 
 
 def taken_over(holder: str) -> str:

@@ -11,15 +11,15 @@ import psycopg
 from node.backend.store import identity
 from node.backend.store.engine import HANDOVER, MOVED, POSTGRES, SQLITE
 from node.backend.store.leadership import MAX_WAIT_S, PATIENCE_PERIODS
-from node.backend.store.lease import Lease, refusal
+from node.backend.store.lease import LeaderLease, refusal
 from node.backend.store.postgres_store import VERSION_KEY, PostgresStore, prepare
 from node.backend.store.sqlite_store import COMMITS, DATABASE, EPOCH, SqliteStore
-from node.backend.store.store import COPY, Position, Statements, Store
-from node.backend.store.tables import META, TABLES, Parameters, Table
+from node.backend.store.store import COPY, CommitPosition, Statements, Store
+from node.backend.store.tables import META, TABLES, Parameters, SqlTable
 from node.backend.store.watermark import Watermark
 from node.errors import Refused
 from node.runtime.config.model import BackendConfig
-from node.runtime.pulse import since_boot_s
+from node.runtime.periodic_thread import since_boot_s
 
 BATCH_ROWS = 1_000  # of one transaction; a row has at most some 100 kB
 MOVE_ID_SIZE = 16
@@ -41,25 +41,29 @@ def to_postgres(config: BackendConfig, url: str, progress: Progress, entropy: En
     """Also finishes a move that was interrupted. Raises Refused, and then one of the two can still start."""
     if not (config.directory / DATABASE).exists():
         raise Refused(f"{config.directory / DATABASE}: does not exist; check data_dir")
-    _run(config, url, progress, entropy, _Move.to_postgres)
+    _run(config, url, progress, entropy, _DatabaseMove.to_postgres)
 
 
 def to_sqlite(config: BackendConfig, url: str, progress: Progress, entropy: Entropy) -> None:
     """As `to_postgres`."""
-    _run(config, url, progress, entropy, _Move.to_sqlite)
+    _run(config, url, progress, entropy, _DatabaseMove.to_sqlite)
 
 
 def _run(
-    config: BackendConfig, url: str, progress: Progress, entropy: Entropy, work: "Callable[[_Move], None]"
+    config: BackendConfig,
+    url: str,
+    progress: Progress,
+    entropy: Entropy,
+    work: "Callable[[_DatabaseMove], None]",
 ) -> None:
     try:
         with ExitStack() as held:
-            work(_Move(config, url, progress, entropy, held))
+            work(_DatabaseMove(config, url, progress, entropy, held))
     except psycopg.Error as error:
         raise refusal(error) from error
 
 
-class _Move:
+class _DatabaseMove:
     """Holds SQLite's lock and PostgreSQL's lease, so that no backend runs on either."""
 
     def __init__(
@@ -111,7 +115,7 @@ class _Move:
             )
         else:
             self._checked(sqlite)
-        position = Position(sqlite.found.epoch, sqlite.position.commits)
+        position = CommitPosition(sqlite.found.epoch, sqlite.position.commits)
         Watermark(self._config.directory, SQLITE).witness(self._node_id, position)
 
     def _live_engine(self) -> str:
@@ -131,7 +135,7 @@ class _Move:
             raise Refused(f"neither {path} nor PostgreSQL holds this node; check data_dir and the URL")
         return SQLITE if in_sqlite else POSTGRES
 
-    def _checked(self, source: Store) -> Position:
+    def _checked(self, source: Store) -> CommitPosition:
         """A stale copy must not come out of a move with counters that make it look current."""
         if source.meta(COPY) is not None:
             raise Refused(
@@ -150,11 +154,11 @@ class _Move:
 
     def _copy(self, source: Store, target: Store) -> None:
         for table in TABLES.values():
-            copied = _Digest()
+            copied = _TableDigest()
             for rows in _batches(source, table):
                 target.commit([(table.add, rows)])
                 copied.add(rows)
-            stored = _Digest()
+            stored = _TableDigest()
             for rows in _batches(target, table):
                 self._postgres.leads()  # also while only SQLite is read
                 stored.add(rows)
@@ -172,7 +176,7 @@ class _Move:
 
     def _lead(self) -> PostgresStore:
         """A killed backend or migration keeps its lease until that expires."""
-        lease = Lease(self._url, self._config.lease_s)
+        lease = LeaderLease(self._url, self._config.lease_s)
         self._held.callback(lease.release)
         identity.check_owner(prepare(self._url, lease.servers), self._node_id)
         end_s = since_boot_s() + PATIENCE_PERIODS * self._config.lease_s
@@ -183,7 +187,7 @@ class _Move:
         return self._held.enter_context(closing(PostgresStore(self._url, lease)))
 
 
-class _Digest(msgspec.Struct):
+class _TableDigest(msgspec.Struct):
     """Independent of the order, since the engines sort text differently."""
 
     rows: int = 0
@@ -194,7 +198,7 @@ class _Digest(msgspec.Struct):
         self.total += sum(int.from_bytes(sha256(msgspec.msgpack.encode(row)).digest(), "big") for row in rows)
 
 
-def _batches(store: Store, table: Table[Any]) -> Iterator[list[Parameters]]:
+def _batches(store: Store, table: SqlTable[Any]) -> Iterator[list[Parameters]]:
     key = ", ".join(table.columns[: table.keys])
     first = table.query(f"ORDER BY {key} LIMIT {BATCH_ROWS}")
     following = table.query(

@@ -7,8 +7,8 @@ import msgspec
 
 from node.backend.store.damage import GUIDE
 from node.backend.store.identity import write_durably
-from node.backend.store.store import Position
-from node.errors import Ended, Refused
+from node.backend.store.store import CommitPosition
+from node.errors import FatalError, Refused
 from node.wire.ids import NodeId
 
 FILE = "watermark"
@@ -22,7 +22,7 @@ WARNING = (
 EMPTY = "the database is empty: check that `database` and `data_dir` are what this node last ran with. If they are, "
 
 
-class Mark(msgspec.Struct, frozen=True):
+class WatermarkRecord(msgspec.Struct, frozen=True):
     """Written after what it names is durable, so a sound database is never behind it."""
 
     node_id: str
@@ -39,19 +39,19 @@ class Watermark:
     def __init__(self, directory: Path, engine: str = "") -> None:
         self._path = directory / FILE
         self._engine = engine
-        self._noted: Mark | None = None
+        self._noted: WatermarkRecord | None = None
 
     def last_engine(self) -> str:
         """Of the database that the note was made for; empty if unknown."""
         mark = self._read()
         return "" if mark is None else mark.engine
 
-    def vouches(self, found: Position) -> bool:
+    def vouches(self, found: CommitPosition) -> bool:
         """Whether a leader has left a note, and the database is not behind it."""
         mark = self._read()
         return mark is not None and not mark.is_witnessed and not _is_older(found, mark)
 
-    def check(self, found: Position) -> None:
+    def check(self, found: CommitPosition) -> None:
         """Raises Refused for an older copy."""
         mark = self._read()
         if mark is not None and _is_older(found, mark):
@@ -61,28 +61,28 @@ class Watermark:
                 f"{self._path} knows of epoch {mark.epoch} and transaction {mark.commits}; {WARNING}"
             )
 
-    def _read(self) -> Mark | None:
+    def _read(self) -> WatermarkRecord | None:
         try:
-            return msgspec.json.decode(self._path.read_bytes(), type=Mark)
+            return msgspec.json.decode(self._path.read_bytes(), type=WatermarkRecord)
         except FileNotFoundError:
             return None
         except msgspec.MsgspecError as error:
             raise Refused(f"{self._path}: {error}; remove it if the database is surely the newest") from error
 
-    def note(self, node_id: NodeId, position: Position) -> None:
+    def note(self, node_id: NodeId, position: CommitPosition) -> None:
         """Write a durable position if it is new. Raises Ended, and the earlier one stays."""
-        self._write(Mark(node_id.hex(), position.epoch, position.commits, self._engine))
+        self._write(WatermarkRecord(node_id.hex(), position.epoch, position.commits, self._engine))
 
-    def witness(self, node_id: NodeId, seen: Position) -> bool:
+    def witness(self, node_id: NodeId, seen: CommitPosition) -> bool:
         """Raise the watermark to what a standby has read. False if `seen` is behind. Raises Refused."""
         mark = self._read()
         if mark is not None and _is_older(seen, mark):
             return False
         is_witnessed = mark is None or mark.is_witnessed
-        self._write(Mark(node_id.hex(), seen.epoch, seen.commits, self._engine, is_witnessed))
+        self._write(WatermarkRecord(node_id.hex(), seen.epoch, seen.commits, self._engine, is_witnessed))
         return True
 
-    def _write(self, mark: Mark) -> None:
+    def _write(self, mark: WatermarkRecord) -> None:
         if mark != self._noted:
             try:
                 write_durably(self._path, msgspec.json.encode(mark) + b"\n")
@@ -92,12 +92,12 @@ class Watermark:
                     errno.ENFILE,
                 ):  # descriptors come back; the next note has them
                     return
-                raise Ended(
+                raise FatalError(
                     f"{self._path}: {error.strerror}; nothing is lost: make room, then start the backend again"
                 ) from error
             self._noted = mark
 
 
-def _is_older(found: Position, mark: Mark) -> bool:
+def _is_older(found: CommitPosition, mark: WatermarkRecord) -> bool:
     """In either count: a term may begin without a transaction, so a new one alone says nothing."""
     return found.epoch < mark.epoch or found.commits < mark.commits

@@ -8,22 +8,22 @@ from collections import Counter
 from msgspec import Struct
 
 from node.backend.link.session import Session
-from node.backend.wait_table import MAX_BACKOFF, Limit, Wait
-from node.backend.waits.current import Parts, current_waits
-from node.backend.waits.waiting import Waiting
-from node.channel.model import ENDED, OPENING, Link
+from node.backend.wait_table import MAX_BACKOFF, WaitKind, WaitLimit
+from node.backend.waits.current import WaitSources, current_waits
+from node.backend.waits.waiting import PendingWait
+from node.channel.model import ENDED, OPENING, PeerConnectivity
 from node.runtime import logs
 from node.wire.ids import ChannelId, NodeId
 
 log = logs.get("waits")
 
-Key = tuple[Wait, bytes, int]
+Key = tuple[WaitKind, bytes, int]
 
 
-class Timed(Struct):
+class TimedWait(Struct):
     """A wait and its age. Mutable; owned by the monitor."""
 
-    waiting: Waiting
+    waiting: PendingWait
     first_height: int
     waited_s: float = 0.0
     session: Session | None = None
@@ -32,14 +32,14 @@ class Timed(Struct):
     is_current: bool = True  # False: a reconnection hides whether it is over
     is_overdue: bool = False  # its alarm is raised
 
-    def waited(self, height: int) -> Limit:
+    def waited(self, height: int) -> WaitLimit:
         """In the unit of its alarm, unless that counts from a deadline."""
         since_height, row = self.waiting.since_height, self.waiting.wait.row
-        if row.alarm.blocks and isinstance(row.deadline, Limit):
+        if row.alarm.blocks and isinstance(row.deadline, WaitLimit):
             blocks = height - (self.first_height if since_height is None else since_height)
             if blocks > 0:
-                return Limit(blocks=blocks)
-        return Limit(self.waited_s)
+                return WaitLimit(blocks=blocks)
+        return WaitLimit(self.waited_s)
 
     def has_alarm(self, now_s: float, height: int) -> bool:
         waiting, alarm = self.waiting, self.waiting.wait.row.alarm
@@ -61,22 +61,22 @@ class Timed(Struct):
 class WaitMonitor:
     """Nothing is stored: after a start, waits count from then unless their subject records a height or a deadline."""
 
-    def __init__(self, node: Parts) -> None:
+    def __init__(self, node: WaitSources) -> None:
         self._node = node
-        self._timed: dict[Key, Timed] = {}
+        self._timed: dict[Key, TimedWait] = {}
         self._updated_s = node.runtime.monotonic()
 
     @property
-    def current(self) -> list[Timed]:
+    def current(self) -> list[TimedWait]:
         """As of the last `update`."""
         return [each for each in self._timed.values() if each.is_current]
 
     @property
-    def overdue(self) -> list[Timed]:
+    def overdue(self) -> list[TimedWait]:
         return [each for each in self._timed.values() if each.is_current and each.is_overdue]
 
     @property
-    def overdue_counts(self) -> Counter[Wait]:
+    def overdue_counts(self) -> Counter[WaitKind]:
         return Counter(each.waiting.wait for each in self.overdue)
 
     async def sweep(self) -> None:
@@ -84,7 +84,7 @@ class WaitMonitor:
         self._reconnect_late()
 
     def _reconnect_late(self) -> None:
-        late: dict[NodeId, Timed] = {}
+        late: dict[NodeId, TimedWait] = {}
         for each in self.current:
             if (
                 each.needs_reconnection
@@ -98,13 +98,15 @@ class WaitMonitor:
             log.warning("peer_in_arrears", peer=node_id.hex(), message=message)
             self._node.switchboard.end_session(node_id, f"no {message} for {each.session_s:.0f} s")
 
-    def _yields_to_open(self, waiting: Waiting) -> bool:
+    def _yields_to_open(self, waiting: PendingWait) -> bool:
         """A reconnection ends an open with that peer. Unless HTLCs need it, it waits: an open has its own deadline."""
         channels = self._node.channels
         record = channels.by_id.get(ChannelId(waiting.id))
         if record is None or not waiting.wait.row.backs_off:
             return False
-        if waiting.wait is Wait.CHANNEL_REESTABLISH and (record.channel.offered or record.channel.received):
+        if waiting.wait is WaitKind.CHANNEL_REESTABLISH and (
+            record.channel.offered or record.channel.received
+        ):
             return False
         return any(each.channel.phase in OPENING for each in channels.of_peer(record.node_id))
 
@@ -120,7 +122,7 @@ class WaitMonitor:
                 continue
             session = None if waiting.peer is None else node.switchboard.session_of(waiting.peer)
             if (timed := before.pop(key, None)) is None:
-                timed = Timed(waiting, height, session=session)
+                timed = TimedWait(waiting, height, session=session)
             else:
                 timed.waited_s += elapsed_s
                 is_same = timed.is_current and timed.session is session
@@ -137,11 +139,11 @@ class WaitMonitor:
                 timed.is_current, timed.session = False, None
                 self._timed[key] = timed
 
-    def _may_resume(self, waiting: Waiting) -> bool:
+    def _may_resume(self, waiting: PendingWait) -> bool:
         """A wait keeps its age until the channel is reestablished, or reconnections would keep every alarm off."""
         record = self._node.channels.by_id.get(ChannelId(waiting.id))
         return (
             record is not None
-            and record.channel.link is not Link.ONLINE
+            and record.channel.link is not PeerConnectivity.ONLINE
             and record.channel.phase not in ENDED
         )

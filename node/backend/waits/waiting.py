@@ -2,12 +2,12 @@
 
 from msgspec import Struct
 
-from node.backend.wait_table import Wait
+from node.backend.wait_table import WaitKind
 from node.wire.ids import NodeId
 
 
-class Waiting(Struct, frozen=True, gc=False):
-    wait: Wait
+class PendingWait(Struct, frozen=True, gc=False):
+    wait: WaitKind
     id: bytes = b""  # a channel id, node id, payment hash or order id
     peer: NodeId | None = None
     number: int = 0  # tells a wait from the next of its kind, such as a commitment number

@@ -5,18 +5,18 @@ from msgspec.structs import replace
 
 from node.bitcoin import transaction
 from node.bitcoin.closing import (
+    ClosingPayout,
     ClosingTransaction,
-    Payout,
     closing_transaction,
     closing_weight,
     signed_closing,
 )
 from node.bitcoin.fees import script_dust_sat
 from node.channel import commitments
-from node.channel.closing.model import Closing
-from node.channel.effects import Effects, Publish, Send, Store
-from node.channel.feerates import CLOSE_ROOM
-from node.channel.model import Channel, Phase
+from node.channel.closing.model import MutualCloseState
+from node.channel.effects import Effects, PublishTx, SendMessage, StoreChannel
+from node.channel.feerates import CLOSE_FEE_FACTOR
+from node.channel.model import Channel, ChannelLifecycle
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys
@@ -26,7 +26,7 @@ from node.wire import bolt1, bolt2
 SIGNATURE_SLACK_WEIGHT = 6  # two signatures of 70 bytes, where `closing_weight` counts 73
 
 
-class Range(Struct, frozen=True):
+class ClosingFeeRange(Struct, frozen=True):
     """The closing fees that one side accepts."""
 
     low_sat: int
@@ -38,15 +38,15 @@ class Range(Struct, frozen=True):
     def clamp(self, fee_sat: int) -> int:
         return min(max(fee_sat, self.low_sat), self.high_sat)
 
-    def overlap(self, other: "Range") -> "Range | None":
+    def overlap(self, other: "ClosingFeeRange") -> "ClosingFeeRange | None":
         low_sat, high_sat = max(self.low_sat, other.low_sat), min(self.high_sat, other.high_sat)
-        return Range(low_sat, high_sat) if low_sat <= high_sat else None
+        return ClosingFeeRange(low_sat, high_sat) if low_sat <= high_sat else None
 
 
 def begin_legacy(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """The opener makes the first offer."""
     if not ch.is_opener:
-        return ch, (Store(),)
+        return ch, (StoreChannel(),)
     limits = _own_range(ch)
     return _offer(ch, keys, limits.clamp(_preferred_sat(ch)), limits)
 
@@ -63,7 +63,7 @@ def receive_closing_signed(
     wanted = _answer_sat(ch, closing, message)
     if wanted is None:
         # bolt2.closing_signed.no_overlap
-        return ch, (Send(bolt1.Warning(ch.channel_id, b"our ranges of closing fees do not overlap")),)
+        return ch, (SendMessage(bolt1.Warning(ch.channel_id, b"our ranges of closing fees do not overlap")),)
     ch = replace(ch, closing=replace(closing, received_fee_sat=fee_sat))
     after, effects = _offer(ch, keys, wanted, _answer_range(ch, message))
     if wanted != fee_sat:
@@ -72,14 +72,14 @@ def receive_closing_signed(
     return done, (*effects, *more[1:])  # stored once
 
 
-def _answer_sat(ch: Channel, closing: Closing, message: bolt2.ClosingSigned) -> int | None:
+def _answer_sat(ch: Channel, closing: MutualCloseState, message: bolt2.ClosingSigned) -> int | None:
     """Our answering fee; None if the ranges do not overlap. Raises PeerFault for an invalid fee."""
     fee_sat, ours = message.fee_satoshis, _answer_range(ch, message)
     # bolt2.closing_signed.in_range
-    if closing.sent_range_sat is not None and fee_sat in Range(*closing.sent_range_sat):
+    if closing.sent_range_sat is not None and fee_sat in ClosingFeeRange(*closing.sent_range_sat):
         return fee_sat
     if message.fee_range is not None:
-        theirs = Range(message.fee_range.min_fee_satoshis, message.fee_range.max_fee_satoshis)
+        theirs = ClosingFeeRange(message.fee_range.min_fee_satoshis, message.fee_range.max_fee_satoshis)
         overlap = ours.overlap(theirs)
         if overlap is None:
             return None
@@ -90,10 +90,10 @@ def _answer_sat(ch: Channel, closing: Closing, message: bolt2.ClosingSigned) -> 
         if closing.sent_fee_sat is not None:  # bolt2.closing_signed.other_fee
             raise PeerFault("the opener has to take our closing fee within its range")
         return overlap.clamp(_preferred_sat(ch))  # bolt2.closing_signed.our_choice
-    return _haggle_sat(closing, fee_sat, ours)
+    return _counteroffer_sat(closing, fee_sat, ours)
 
 
-def _haggle_sat(closing: Closing, fee_sat: int, ours: Range) -> int | None:
+def _counteroffer_sat(closing: MutualCloseState, fee_sat: int, ours: ClosingFeeRange) -> int | None:
     """Without fee_range: move halfway towards the peer's offer, within our own range."""
     sent_sat, received_sat = closing.sent_fee_sat, closing.received_fee_sat
     if fee_sat in ours:
@@ -109,7 +109,7 @@ def _haggle_sat(closing: Closing, fee_sat: int, ours: Range) -> int | None:
     return ours.clamp((fee_sat + sent_sat) // 2)  # bolt2.closing_signed.our_step
 
 
-def _answer_range(ch: Channel, message: bolt2.ClosingSigned) -> Range:
+def _answer_range(ch: Channel, message: bolt2.ClosingSigned) -> ClosingFeeRange:
     ours = _own_range(ch)
     if ch.is_opener:
         return ours
@@ -118,15 +118,15 @@ def _answer_range(ch: Channel, message: bolt2.ClosingSigned) -> Range:
     return replace(ours, high_sat=max(ours.high_sat, theirs_sat))  # bolt2.closing_signed.our_free_range
 
 
-def _own_range(ch: Channel) -> Range:
+def _own_range(ch: Channel) -> ClosingFeeRange:
     assert ch.closing is not None, "there is a close to negotiate"
     weight, rates = _weight(ch), ch.closing.feerates
     # closes that release 0.1.0 began may go up to 100,000 sat/kw
-    high_per_kw = min(rates.max_per_kw, CLOSE_ROOM * rates.preferred_per_kw)
+    high_per_kw = min(rates.max_per_kw, CLOSE_FEE_FACTOR * rates.preferred_per_kw)
     high_sat = min(high_per_kw * weight // 1000, _payable_sat(ch))
     if ch.is_opener:
         high_sat = capped_sat(ch, high_sat, ch.local.dust_limit_sat)
-    return Range(min(rates.min_per_kw * weight // 1000, high_sat), high_sat)
+    return ClosingFeeRange(min(rates.min_per_kw * weight // 1000, high_sat), high_sat)
 
 
 def capped_sat(ch: Channel, fee_sat: int, dust_sat: int) -> int:
@@ -160,17 +160,17 @@ def _weight(ch: Channel) -> int:
     return closing_weight((ch.closing.local_script, ch.closing.remote_script))
 
 
-def payouts(ch: Channel) -> tuple[Payout, Payout]:
+def payouts(ch: Channel) -> tuple[ClosingPayout, ClosingPayout]:
     """Ours and the peer's."""
     assert ch.closing is not None, "there is a close to negotiate"
     view = ch.local_view
     return (
-        Payout(ch.closing.local_script, view.local_msat),
-        Payout(ch.closing.remote_script, view.remote_msat),
+        ClosingPayout(ch.closing.local_script, view.local_msat),
+        ClosingPayout(ch.closing.remote_script, view.remote_msat),
     )
 
 
-def _offer(ch: Channel, keys: ChannelKeys, fee_sat: int, limits: Range) -> tuple[Channel, Effects]:
+def _offer(ch: Channel, keys: ChannelKeys, fee_sat: int, limits: ClosingFeeRange) -> tuple[Channel, Effects]:
     assert ch.closing is not None, "there is a close to negotiate"
     close = closing_transaction(commitments.side(ch, local=True), *payouts(ch), fee_sat)
     message = bolt2.ClosingSigned(
@@ -180,7 +180,7 @@ def _offer(ch: Channel, keys: ChannelKeys, fee_sat: int, limits: Range) -> tuple
         fee_range=bolt2.FeeRange(limits.low_sat, limits.high_sat),  # bolt2.closing_signed.our_range
     )
     closing = replace(ch.closing, sent_fee_sat=fee_sat, sent_range_sat=(limits.low_sat, limits.high_sat))
-    return replace(ch, closing=closing), (Store(), Send(message))
+    return replace(ch, closing=closing), (StoreChannel(), SendMessage(message))
 
 
 def _their_close(ch: Channel, message: bolt2.ClosingSigned) -> ClosingTransaction:
@@ -204,7 +204,7 @@ def _finish(
 ) -> tuple[Channel, Effects]:
     side = commitments.side(ch, local=True)
     tx = signed_closing(close, side, secp.sign(keys.funding_secret, close.sighash), signature)
-    return agreed(ch, tx), (Store(), Publish(tx, "mutual close"))
+    return agreed(ch, tx), (StoreChannel(), PublishTx(tx, "mutual close"))
 
 
 def agreed(ch: Channel, tx: bytes) -> Channel:
@@ -212,4 +212,4 @@ def agreed(ch: Channel, tx: bytes) -> Channel:
     assert ch.closing is not None, "there is a close to agree on"
     others = tuple(other for other in ch.closing.txs if other != tx)
     closing = replace(ch.closing, txs=(*others, tx), agreed_height=ch.closing.agreed_height or ch.height)
-    return replace(ch, phase=Phase.CLOSING, closing=closing)
+    return replace(ch, phase=ChannelLifecycle.CLOSING, closing=closing)

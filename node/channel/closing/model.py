@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from node.wire.bolt2 import ClosingComplete
 
 
-class Feerates(Struct, frozen=True):
+class ClosingFeerates(Struct, frozen=True):
     """The preferred, lowest and highest feerate of a mutual close."""
 
     preferred_per_kw: int
@@ -14,17 +14,17 @@ class Feerates(Struct, frozen=True):
     max_per_kw: int
     limit_per_kw: int | None = None  # the operator's cap, which holds for the transaction's real size
 
-    def capped(self, limit_per_kw: int) -> "Feerates":
+    def capped(self, limit_per_kw: int) -> "ClosingFeerates":
         preferred, low, high = (
             min(rate, limit_per_kw) for rate in (self.preferred_per_kw, self.min_per_kw, self.max_per_kw)
         )
-        return Feerates(preferred, low, high, limit_per_kw)
+        return ClosingFeerates(preferred, low, high, limit_per_kw)
 
 
-class Closing(Struct, frozen=True):
+class MutualCloseState(Struct, frozen=True):
     """The state of a mutual close, from the first request until it is deeply confirmed."""
 
-    feerates: Feerates
+    feerates: ClosingFeerates
     local_script: bytes
     remote_script: bytes = b""
     shutdown_sent: bool = False  # once sent, again after every reconnection
@@ -47,7 +47,7 @@ class Closing(Struct, frozen=True):
     )
 
 
-def reconnected(closing: Closing) -> Closing:
+def reconnected(closing: MutualCloseState) -> MutualCloseState:
     """Reset the negotiation, which restarts with each connection (BOLT 2)."""
     return replace(
         closing,

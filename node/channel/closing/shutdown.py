@@ -5,28 +5,32 @@ from msgspec.structs import replace
 from node.bitcoin.scripts import is_standard_shutdown_script
 from node.channel import events, feerates
 from node.channel.closing.legacy import begin_legacy, receive_closing_signed
-from node.channel.closing.model import Closing
+from node.channel.closing.model import MutualCloseState
 from node.channel.closing.simple import begin_simple, receive_closing_complete
-from node.channel.effects import Disconnect, Effects, Reply, Send, Store
+from node.channel.effects import CommandReply, DisconnectPeer, Effects, SendMessage, StoreChannel
 from node.channel.failing import force_close, ignore, warn
-from node.channel.model import Channel, Link, Phase, State
-from node.channel.parameters import Policy
+from node.channel.model import Channel, ChannelLifecycle, PeerConnectivity, UpdateState
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.crypto.derivation import ChannelKeys
 from node.errors import PeerFault, Refused
 from node.wire import bolt2
 
-CLOSABLE = frozenset({Phase.FUNDING_CONFIRMED, Phase.NORMAL, Phase.SHUTTING_DOWN})
-NEGOTIABLE = frozenset({Phase.SHUTTING_DOWN, Phase.NEGOTIATING, Phase.CLOSING})
+CLOSABLE = frozenset(
+    {ChannelLifecycle.FUNDING_CONFIRMED, ChannelLifecycle.NORMAL, ChannelLifecycle.SHUTTING_DOWN}
+)
+NEGOTIABLE = frozenset(
+    {ChannelLifecycle.SHUTTING_DOWN, ChannelLifecycle.NEGOTIATING, ChannelLifecycle.CLOSING}
+)
 RAISE_BLOCKS = 6  # what a fee estimate aims at: a close that waits longer pays too little
 
 
-def shutdown(ch: Channel, event: events.Shutdown, keys: ChannelKeys) -> tuple[Channel, Effects]:
+def shutdown(ch: Channel, event: events.StartMutualClose, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Start a mutual close, or raise the fee of one that is under way."""
     # a fee bump keeps the same script
     agreed = b"" if ch.closing is None else ch.closing.local_script
     script = event.script or agreed or ch.shutdown_script
     _check_own_script(ch, script)
-    if ch.phase in {Phase.NEGOTIATING, Phase.CLOSING}:
+    if ch.phase in {ChannelLifecycle.NEGOTIATING, ChannelLifecycle.CLOSING}:
         return _pay_more(ch, event, script, keys)
     if ch.phase not in CLOSABLE:  # bolt2.shutdown.our_time
         raise Refused(f"the channel is {ch.phase.value}")
@@ -35,11 +39,11 @@ def shutdown(ch: Channel, event: events.Shutdown, keys: ChannelKeys) -> tuple[Ch
     remote_script = ch.closing.remote_script if ch.closing else b""
     received = ch.closing is not None and ch.closing.shutdown_received
     is_ours = ch.closing is None or ch.closing.is_ours
-    closing = Closing(
+    closing = MutualCloseState(
         event.feerates, script, remote_script=remote_script, shutdown_received=received, is_ours=is_ours
     )
-    after = replace(ch, phase=Phase.SHUTTING_DOWN, closing=closing)
-    return after, (Store(), Reply(event.command_id))
+    after = replace(ch, phase=ChannelLifecycle.SHUTTING_DOWN, closing=closing)
+    return after, (StoreChannel(), CommandReply(event.command_id))
 
 
 def _check_own_script(ch: Channel, script: bytes) -> None:
@@ -52,33 +56,44 @@ def _check_own_script(ch: Channel, script: bytes) -> None:
 
 
 def _pay_more(
-    ch: Channel, event: events.Shutdown, script: bytes, keys: ChannelKeys
+    ch: Channel, event: events.StartMutualClose, script: bytes, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
     assert ch.closing is not None, "a negotiation has begun"
-    if ch.phase is Phase.NEGOTIATING and not ch.features.simple_close:
+    if ch.phase is ChannelLifecycle.NEGOTIATING and not ch.features.simple_close:
         # BOLT 2: closing_signed negotiation restarts on each reconnection, with the same scripts
         after = replace(ch, closing=replace(ch.closing, feerates=event.feerates, began_height=ch.height))
-        return after, (Store(), Disconnect("to agree on another closing fee"), Reply(event.command_id))
-    if not ch.features.simple_close or ch.link is not Link.ONLINE or not ch.closing.started:
+        return after, (
+            StoreChannel(),
+            DisconnectPeer("to agree on another closing fee"),
+            CommandReply(event.command_id),
+        )
+    if not ch.features.simple_close or ch.link is not PeerConnectivity.ONLINE or not ch.closing.started:
         raise Refused("the close cannot be renegotiated now")
     if ch.closing.offer is not None:  # bolt2.closing_complete.our_next
         raise Refused("the peer has not answered our last closing_complete")
     closing = replace(ch.closing, feerates=event.feerates, local_script=script, began_height=ch.height)
     after, effects = begin_simple(replace(ch, closing=closing), keys)
-    return after, (*effects, Reply(event.command_id))
+    return after, (*effects, CommandReply(event.command_id))
 
 
-def hurry(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
+def bump_or_force_close(
+    ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     """For an unconfirmed mutual close at a new block: raise its fee, and finally force close."""
     closing = ch.closing
     assert closing is not None, "there is a close that both signed"
     if not closing.agreed_height:  # by a release that did not note it
-        return replace(ch, closing=replace(closing, agreed_height=ch.height)), (Store(),)
+        return replace(ch, closing=replace(closing, agreed_height=ch.height)), (StoreChannel(),)
     if ch.height >= closing.agreed_height + policy.close_patience_blocks:
         return force_close(ch, keys, "no block took the mutual close")
     rates = closing.feerates
     wanted_per_kw = min(feerates.for_close(ch, policy).preferred_per_kw, rates.max_per_kw)
-    can_raise = ch.features.simple_close and ch.link is Link.ONLINE and closing.started and not closing.offer
+    can_raise = (
+        ch.features.simple_close
+        and ch.link is PeerConnectivity.ONLINE
+        and closing.started
+        and not closing.offer
+    )
     since = max(closing.agreed_height, closing.raised_height)
     if not can_raise or ch.height < since + RAISE_BLOCKS or wanted_per_kw * 4 < rates.preferred_per_kw * 5:
         return ch, ()
@@ -88,9 +103,9 @@ def hurry(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effe
     return begin_simple(replace(ch, closing=raised), keys)
 
 
-def disagreement(ch: Channel, policy: Policy) -> str:
+def negotiation_timeout_reason(ch: Channel, policy: ChannelAcceptanceLimits) -> str:
     """The reason to force close if fee negotiation has lasted too long; otherwise empty."""
-    if ch.phase is not Phase.NEGOTIATING or ch.closing is None or not ch.closing.began_height:
+    if ch.phase is not ChannelLifecycle.NEGOTIATING or ch.closing is None or not ch.closing.began_height:
         return ""
     if not ch.depth:  # nothing could be mined yet
         return ""
@@ -99,10 +114,12 @@ def disagreement(ch: Channel, policy: Policy) -> str:
     return "the peer has agreed to no closing transaction" if is_over else ""
 
 
-def receive_shutdown(ch: Channel, message: bolt2.Shutdown, policy: Policy) -> tuple[Channel, Effects]:
+def receive_shutdown(
+    ch: Channel, message: bolt2.Shutdown, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     if ch.phase not in CLOSABLE | NEGOTIABLE:  # bolt2.shutdown.time
         raise PeerFault(f"shutdown while {ch.phase.value}")
-    if any(htlc.state is State.ADD_SENT for htlc in ch.received.values()):
+    if any(htlc.state is UpdateState.ADD_SENT for htlc in ch.received.values()):
         raise PeerFault("shutdown with updates that are not signed")
     features, script = ch.features, message.scriptpubkey
     # bolt2.shutdown.script
@@ -110,25 +127,27 @@ def receive_shutdown(ch: Channel, message: bolt2.Shutdown, policy: Policy) -> tu
         return warn(ch, "the shutdown script has no standard form")
     if ch.remote.upfront_shutdown_script not in (b"", script):  # bolt2.shutdown.promise
         return warn(ch, "the shutdown script is not the one promised")
-    closing = ch.closing or Closing(feerates.for_close(ch, policy), _own_script(ch, policy), is_ours=False)
+    closing = ch.closing or MutualCloseState(
+        feerates.for_close(ch, policy), _own_script(ch, policy), is_ours=False
+    )
     after = replace(
         ch,
-        phase=ch.phase if ch.phase in NEGOTIABLE else Phase.SHUTTING_DOWN,
+        phase=ch.phase if ch.phase in NEGOTIABLE else ChannelLifecycle.SHUTTING_DOWN,
         closing=replace(closing, remote_script=script, shutdown_received=True),
     )
-    return after, (Store(),)
+    return after, (StoreChannel(),)
 
 
-def _own_script(ch: Channel, policy: Policy) -> bytes:
+def _own_script(ch: Channel, policy: ChannelAcceptanceLimits) -> bytes:
     """Empty while there is no wallet: our shutdown waits for one."""
     if ch.local.upfront_shutdown_script or policy.shutdown_script is None:
         return ch.local.upfront_shutdown_script
     return policy.shutdown_script or ch.shutdown_script
 
 
-def proceed(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
+def proceed(ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits) -> tuple[Channel, Effects]:
     """Take the next step of a close that only waited for updates to clear."""
-    if ch.closing is None or ch.link is not Link.ONLINE or ch.phase not in NEGOTIABLE:
+    if ch.closing is None or ch.link is not PeerConnectivity.ONLINE or ch.phase not in NEGOTIABLE:
         return ch, ()
     if not ch.closing.local_script:
         if not (script := _own_script(ch, policy)):
@@ -137,13 +156,13 @@ def proceed(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Ef
     effects: Effects = ()
     # bolt2.shutdown.our_pending, bolt2.shutdown.our_once, bolt2.shutdown.reply
     if not ch.closing.shutdown_sent and not _has_unsigned_updates(ch):
-        ch, effects = replace(ch, closing=replace(ch.closing, shutdown_sent=True)), (Store(),)
-        effects += (Send(shutdown_message(ch)),)
+        ch, effects = replace(ch, closing=replace(ch.closing, shutdown_sent=True)), (StoreChannel(),)
+        effects += (SendMessage(shutdown_message(ch)),)
     closing = ch.closing
     assert closing is not None, "it was there above"
     if closing.started or not (closing.shutdown_sent and closing.shutdown_received and is_clear(ch)):
         return ch, effects
-    phase = Phase.NEGOTIATING if ch.phase is Phase.SHUTTING_DOWN else ch.phase
+    phase = ChannelLifecycle.NEGOTIATING if ch.phase is ChannelLifecycle.SHUTTING_DOWN else ch.phase
     began_height = closing.began_height or ch.height
     ch = replace(ch, phase=phase, closing=replace(closing, started=True, began_height=began_height))
     # bolt2.closing_complete.our_turn, bolt2.closing_signed.our_turn, bolt1.messages.our_even
@@ -152,7 +171,10 @@ def proceed(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Ef
 
 
 def receive_offer(
-    ch: Channel, message: bolt2.ClosingSigned | bolt2.ClosingComplete, keys: ChannelKeys, policy: Policy
+    ch: Channel,
+    message: bolt2.ClosingSigned | bolt2.ClosingComplete,
+    keys: ChannelKeys,
+    policy: ChannelAcceptanceLimits,
 ) -> tuple[Channel, Effects]:
     """The peer's signature of a close. It may come before we would have begun to negotiate."""
     is_simple = isinstance(message, bolt2.ClosingComplete)
@@ -182,7 +204,7 @@ def skip_unsigned_fee_update(ch: Channel) -> Channel:
     """
     if ch.closing is None or ch.features.simple_close or not _has_final_outputs(ch):
         return ch
-    if ch.is_opener and ch.remote_next is None and State.ADD_REVOKED in ch.feerates:
+    if ch.is_opener and ch.remote_next is None and UpdateState.ADD_REVOKED in ch.feerates:
         return replace(ch, closing=replace(ch.closing, skips_fee_update=True))
     return ch
 
@@ -202,9 +224,9 @@ def shutdown_message(ch: Channel) -> bolt2.Shutdown:
 def _has_unsigned_updates(ch: Channel) -> bool:
     """BOLT 2, shutdown: not while updates of ours are pending on the peer's commitment."""
     return (
-        any(htlc.state is State.ADD_SENT for htlc in ch.offered.values())
-        or any(htlc.state is State.REMOVE_SENT for htlc in ch.received.values())
-        or (ch.is_opener and State.ADD_SENT in ch.feerates)
+        any(htlc.state is UpdateState.ADD_SENT for htlc in ch.offered.values())
+        or any(htlc.state is UpdateState.REMOVE_SENT for htlc in ch.received.values())
+        or (ch.is_opener and UpdateState.ADD_SENT in ch.feerates)
     )
 
 

@@ -15,7 +15,7 @@ from node.bitcoin.fees import script_dust_sat
 from node.bitcoin.scripts import is_standard_shutdown_script
 from node.channel import commitments
 from node.channel.closing.legacy import agreed, capped_sat, payouts
-from node.channel.effects import Effects, Publish, Send, Store
+from node.channel.effects import Effects, PublishTx, SendMessage, StoreChannel
 from node.channel.failing import ignore, warn
 from node.channel.model import Channel
 from node.crypto import keys as secp
@@ -38,7 +38,7 @@ def begin_simple(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     # bolt2.closing_complete.our_fee
     fee_sat = min(ch.closing.feerates.preferred_per_kw * weight // 1000, closer.balance_sat - kept_sat)
     if fee_sat < ch.closing.feerates.min_per_kw * weight // 1000:
-        return ch, (Store(),)  # it would not be relayed; the peer's close pays for both
+        return ch, (StoreChannel(),)  # it would not be relayed; the peer's close pays for both
     fee_sat = capped_sat(ch, fee_sat, script_dust_sat(closee.script))
     signatures = {
         variant.value: secp.sign(  # bolt2.closing_complete.our_signatures
@@ -48,7 +48,7 @@ def begin_simple(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     }
     # bolt2.closing_complete.our_scripts, bolt2.closing_complete.our_locktime
     offer = ClosingComplete(ch.channel_id, closer.script, closee.script, fee_sat, ch.height, **signatures)
-    return replace(ch, closing=replace(ch.closing, offer=offer)), (Store(), Send(offer))
+    return replace(ch, closing=replace(ch.closing, offer=offer)), (StoreChannel(), SendMessage(offer))
 
 
 def _close(
@@ -104,7 +104,7 @@ def receive_closing_complete(
     )
     tx = signed_closing(close, commitments.side(ch, local=True), signature, signatures[variant])
     # bolt2.closing_complete.answer
-    return _bounded(agreed(ch, tx)), (Store(), Send(answer), Publish(tx, "mutual close"))
+    return _bounded(agreed(ch, tx)), (StoreChannel(), SendMessage(answer), PublishTx(tx, "mutual close"))
 
 
 def receive_closing_sig(ch: Channel, message: ClosingSig, keys: ChannelKeys) -> tuple[Channel, Effects]:
@@ -131,7 +131,7 @@ def receive_closing_sig(ch: Channel, message: ClosingSig, keys: ChannelKeys) -> 
     own = secp.sign(keys.funding_secret, close.sighash)
     tx = signed_closing(close, commitments.side(ch, local=True), own, signature)
     after = agreed(replace(ch, closing=replace(ch.closing, offer=None)), tx)
-    return _bounded(after), (Store(), Publish(tx, "mutual close"))  # bolt2.closing_sig.publish
+    return _bounded(after), (StoreChannel(), PublishTx(tx, "mutual close"))  # bolt2.closing_sig.publish
 
 
 def _bounded(ch: Channel) -> Channel:

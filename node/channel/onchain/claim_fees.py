@@ -8,35 +8,37 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 
 from node.channel.deadlines import CONFIRMATION_BLOCKS
-from node.channel.onchain.claims import Claim
+from node.channel.onchain.claims import ClaimableOutput
 from node.channel.parameters import MIN_FEERATE_PER_KW
 
 URGENT_BLOCKS = 36  # from here on the rate rises with every block
-CALM_FEERATE_PER_KW = 2_500  # 10 sat/vB: the cap for outputs that only we can spend
+NO_DEADLINE_FEERATE_PER_KW = 2_500  # 10 sat/vB: the cap for outputs that only we can spend
 MAX_FEERATE_PER_KW = 250_000  # 1,000 sat/vB: a higher estimate is taken to be wrong
 BUDGET_PERCENT = 50  # of the value, while there is time
 LAST_BUDGET_PERCENT = 95  # at the deadline, where the alternative is losing it all
-CALM_TARGET_BLOCKS = 144
-TARGETS = (2, 6, 24, CALM_TARGET_BLOCKS)  # confirmation targets of the estimates
+NO_DEADLINE_TARGET_BLOCKS = 144
+TARGETS = (2, 6, 24, NO_DEADLINE_TARGET_BLOCKS)  # confirmation targets of the estimates
 PATIENT_TARGET_BLOCKS = 24  # for the timeout of an HTLC that nobody upstream waits for
 BUMP = 1.25  # a replacement pays at least this multiple of our last feerate
 INCREMENT_PER_KW = 260  # ... and at least the incremental relay fee, with room for rounding to virtual bytes
 # the first sweep pays at most this multiple of the next-block estimate
-FIRST_BID_FACTOR = 5
+FIRST_FEERATE_FACTOR = 5
 STEP_FACTOR = 4  # ... and the feerate grows by at most this factor per block
 LAST_BLOCKS = 6  # before a deadline: from here on `LAST_BUDGET_PERCENT` holds
-MAX_TOGETHER = 50  # outputs per transaction: more save little, and signing them blocks the event loop
+MAX_BATCH_SIZE = 50  # outputs per transaction: more save little, and signing them blocks the event loop
 BARE_WEIGHT = 42  # a transaction without inputs and outputs
 SIGNATURE_BYTES = 72  # at most, with a low S and its sighash flag
 
 
-def feerate_per_kw(claim: Claim, weight: int, height: int, estimates: Mapping[int, int]) -> int | None:
+def feerate_per_kw(
+    claim: ClaimableOutput, weight: int, height: int, estimates: Mapping[int, int]
+) -> int | None:
     """The feerate for a sweep of this total weight; None if the output is not worth sweeping now."""
     if claim.deadline_height is None:
-        wanted = market_per_kw(claim, height, estimates)
+        wanted = claim_estimate_per_kw(claim, height, estimates)
         return wanted if affords(claim, weight, wanted) else None
     left = max(0, claim.deadline_height - height)
-    start = market_per_kw(claim, height, estimates)
+    start = claim_estimate_per_kw(claim, height, estimates)
     if left >= URGENT_BLOCKS:
         return start if affords(claim, weight, start) else None
     end = most_per_kw(claim, weight, height)
@@ -52,14 +54,14 @@ def curve_per_kw(start: int, end: int, left_blocks: int) -> int:
     return int(start * (end / start) ** ((URGENT_BLOCKS - max(0, left_blocks)) / URGENT_BLOCKS))
 
 
-def market_per_kw(claim: Claim, height: int, estimates: Mapping[int, int]) -> int:
+def claim_estimate_per_kw(claim: ClaimableOutput, height: int, estimates: Mapping[int, int]) -> int:
     """The estimate for half of the time that is left."""
     if claim.deadline_height is None and claim.htlc_id is None:
-        return calm_feerate_per_kw(estimates)
-    return htlc_market_per_kw(claim.deadline_height, height, estimates)
+        return no_deadline_feerate_per_kw(estimates)
+    return htlc_estimate_per_kw(claim.deadline_height, height, estimates)
 
 
-def htlc_market_per_kw(deadline: int | None, height: int, estimates: Mapping[int, int]) -> int:
+def htlc_estimate_per_kw(deadline: int | None, height: int, estimates: Mapping[int, int]) -> int:
     """For an output that the peer can spend too."""
     target = PATIENT_TARGET_BLOCKS if deadline is None else _target((deadline - height) // 2)
     return min(estimates[target], MAX_FEERATE_PER_KW)
@@ -68,7 +70,7 @@ def htlc_market_per_kw(deadline: int | None, height: int, estimates: Mapping[int
 def paced(wanted: int, next_block_per_kw: int, last_per_kw: int, *, is_next_block: bool) -> int:
     """Limit the feerate's growth. After downtime, the curve alone would spend most of the value at once."""
     grown = last_per_kw * (STEP_FACTOR if is_next_block else 1)
-    return min(wanted, max(FIRST_BID_FACTOR * next_block_per_kw, grown))
+    return min(wanted, max(FIRST_FEERATE_FACTOR * next_block_per_kw, grown))
 
 
 def is_urgent(deadline_height: int | None, height: int) -> bool:
@@ -79,37 +81,37 @@ def is_worth_bumping(known_per_kw: int, wanted_per_kw: int) -> bool:
     return wanted_per_kw >= max(int(known_per_kw * BUMP), known_per_kw + INCREMENT_PER_KW)
 
 
-def calm_feerate_per_kw(estimates: Mapping[int, int]) -> int:
+def no_deadline_feerate_per_kw(estimates: Mapping[int, int]) -> int:
     """The feerate for an output that only we can spend."""
-    return min(estimates[CALM_TARGET_BLOCKS], CALM_FEERATE_PER_KW)
+    return min(estimates[NO_DEADLINE_TARGET_BLOCKS], NO_DEADLINE_FEERATE_PER_KW)
 
 
-def most_per_kw(claim: Claim, weight: int, height: int) -> int:
+def most_per_kw(claim: ClaimableOutput, weight: int, height: int) -> int:
     """The highest feerate at this height. A rival that makes us pay everything in fees may be a miner."""
     is_last = claim.deadline_height is not None and claim.deadline_height - height <= LAST_BLOCKS
     percent = LAST_BUDGET_PERCENT if is_last else BUDGET_PERCENT
     return min(claim.sat * percent * 10 // weight, MAX_FEERATE_PER_KW)
 
 
-def utmost_per_kw(sat: int, weight: int) -> int:
+def hard_limit_per_kw(sat: int, weight: int) -> int:
     """The feerate that is never exceeded, even if the operator asks for more."""
     return sat * LAST_BUDGET_PERCENT * 10 // weight
 
 
-def push_market_per_kw(deadline: int | None, height: int, estimates: Mapping[int, int]) -> int:
+def cpfp_estimate_per_kw(deadline: int | None, height: int, estimates: Mapping[int, int]) -> int:
     """The estimate for a commitment: half of the time is for it, the other half for what spends it."""
-    target = CALM_TARGET_BLOCKS if deadline is None else _target(max(0, (deadline - height) // 2))
+    target = NO_DEADLINE_TARGET_BLOCKS if deadline is None else _target(max(0, (deadline - height) // 2))
     return min(estimates[target], MAX_FEERATE_PER_KW)
 
 
-def push_feerate_per_kw(
+def cpfp_feerate_per_kw(
     at_stake_sat: int, deadline: int | None, weight: int, height: int, estimates: Mapping[int, int]
 ) -> int:
     """The package feerate of an unconfirmed commitment and its CPFP child, of `weight` together.
 
     An estimate may be wrong: when little time is left, the rate rises up to half of what is at stake.
     """
-    start = push_market_per_kw(deadline, height, estimates)
+    start = cpfp_estimate_per_kw(deadline, height, estimates)
     if deadline is None:
         return start
     left = max(0, (deadline - height) // 2)
@@ -124,7 +126,7 @@ def _target(blocks: int) -> int:
     return TARGETS[max(0, bisect_right(TARGETS, blocks) - 1)]
 
 
-def affords(claim: Claim, weight: int, feerate: int) -> bool:
+def affords(claim: ClaimableOutput, weight: int, feerate: int) -> bool:
     """Whether it is worth its fee while there is time."""
     return feerate * weight // 1_000 <= claim.sat * BUDGET_PERCENT // 100
 
@@ -133,7 +135,7 @@ def fee_sat(feerate: int, weight: int) -> int:
     return -(-feerate * weight // 1_000)
 
 
-def input_weight(claim: Claim) -> int:
+def input_weight(claim: ClaimableOutput) -> int:
     """With its witness, at most."""
     sizes = [SIGNATURE_BYTES, *map(len, claim.items), max(len(claim.script), 33)]  # P2WPKH ends with a key
     if claim.pays is not None:
@@ -141,6 +143,6 @@ def input_weight(claim: Claim) -> int:
     return 4 * 41 + 1 + sum(1 + size for size in sizes)
 
 
-def sweep_weight(claims: Sequence[Claim]) -> int:
+def sweep_weight(claims: Sequence[ClaimableOutput]) -> int:
     """Of a transaction that takes them to one P2WPKH output."""
     return BARE_WEIGHT + sum(map(input_weight, claims)) + 4 * 31

@@ -10,16 +10,16 @@ from node.bitcoin.transaction import (
     with_witness,
 )
 from node.channel.model import Channel
-from node.channel.onchain.claims import Claim, Signer
+from node.channel.onchain.claims import ClaimableOutput, ClaimKey
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys, derive_revocation_secret, derive_secret
 
 
-def signed(ch: Channel, keys: ChannelKeys, claim: Claim, tx: bytes, index: int) -> bytes:
+def signed(ch: Channel, keys: ChannelKeys, claim: ClaimableOutput, tx: bytes, index: int) -> bytes:
     """Add the witness of input `index`, which spends the claim. Only witnesses may change afterwards."""
     secret = _secret(keys, claim)
     if (
-        claim.signer is Signer.PAYMENT and not ch.form.delay_blocks
+        claim.signer is ClaimKey.PAYMENT and not ch.form.delay_blocks
     ):  # P2WPKH: BIP 143 signs it as a P2PKH script
         code = OP_DUP + OP_HASH160 + PUSH_20 + claim.script[2:] + OP_EQUALVERIFY + OP_CHECKSIG
         signature = script_signature(secp.sign(secret, sighash(tx, index, code, claim.sat)))
@@ -33,25 +33,25 @@ def signed(ch: Channel, keys: ChannelKeys, claim: Claim, tx: bytes, index: int) 
     return with_witness(tx, index, (b"", theirs, signature, *claim.items, claim.script))
 
 
-def _secret(keys: ChannelKeys, claim: Claim) -> bytes:
+def _secret(keys: ChannelKeys, claim: ClaimableOutput) -> bytes:
     match claim.signer:
-        case Signer.DELAYED:
+        case ClaimKey.DELAYED:
             return derive_secret(keys.delayed_payment_base_secret, claim.point)
-        case Signer.PAYMENT:
+        case ClaimKey.PAYMENT:
             return keys.payment_base_secret
-        case Signer.HTLC:
+        case ClaimKey.HTLC:
             return derive_secret(keys.htlc_base_secret, claim.point)
-        case Signer.REVOCATION:
+        case ClaimKey.REVOCATION:
             return derive_revocation_secret(keys.revocation_base_secret, claim.point)
-        case Signer.FUNDING:
+        case ClaimKey.FUNDING:
             return keys.funding_secret
         case _:
             assert_never(claim.signer)
 
 
-def is_ours(claim: Claim, witness: Sequence[bytes]) -> bool:
+def is_ours(claim: ClaimableOutput, witness: Sequence[bytes]) -> bool:
     """Whether a spend of the claimed output takes the branch of the script that only we can sign for."""
     if witness[-1:] != (claim.script,):  # P2WPKH has no other
-        return claim.signer is Signer.PAYMENT
+        return claim.signer is ClaimKey.PAYMENT
     signatures = 1 if claim.pays is None else 3
     return len(witness) == signatures + len(claim.items) + 1 and tuple(witness[signatures:-1]) == claim.items

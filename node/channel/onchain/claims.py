@@ -12,12 +12,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.bitcoin import scripts
-from node.bitcoin.commitment import CommitmentPoints
-from node.bitcoin.scripts import HtlcScripts, htlc_scripts
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Output, parse, txid
+from node.bitcoin.commitment import CommitmentKeys
+from node.bitcoin.scripts import HtlcScriptTemplates, htlc_scripts
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxOut, parse, txid
 from node.channel import commitments, views
 from node.channel.deadlines import MIN_DELTA_BLOCKS, REORGANISATION_BLOCKS
-from node.channel.model import SAT, Channel, Fulfilled, Htlc, Spent
+from node.channel.model import SAT, Channel, FulfillResolution, FundingSpend, Htlc
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys, per_commitment_point
 from node.crypto.shachain import FIRST_INDEX
@@ -28,7 +28,7 @@ PENALTY = b"\x01"  # BOLT 3, to_local: the branch of the revocation key
 SIGNATURE_SIZE = 64
 
 
-class Signer(Enum):
+class ClaimKey(Enum):
     """Which of our keys signs for an output."""
 
     DELAYED = "delayed"
@@ -38,7 +38,7 @@ class Signer(Enum):
     FUNDING = "funding"
 
 
-class Claim(Struct, frozen=True, kw_only=True):
+class ClaimableOutput(Struct, frozen=True, kw_only=True):
     """One output that we can spend."""
 
     what: str  # its kind, for display
@@ -47,14 +47,14 @@ class Claim(Struct, frozen=True, kw_only=True):
     output_index: int
     sat: int
     script: bytes  # what the witness ends with
-    signer: Signer
+    signer: ClaimKey
     point: bytes  # per-commitment point, or the secret of a revoked one
     items: tuple[bytes, ...] = ()  # between signature and script
     sequence: int = REPLACEABLE_SEQUENCE
     locktime: int = 0
     from_height: int  # the first height at which the spend can confirm
     deadline_height: int | None = None  # from here on the peer can take it, or we lose it upstream
-    pays: Output | None = None  # the output that the peer presigned; it must keep the input's index
+    pays: TxOut | None = None  # the output that the peer presigned; it must keep the input's index
     signature: bytes = b""  # the peer's
 
     @property
@@ -62,7 +62,7 @@ class Claim(Struct, frozen=True, kw_only=True):
         return self.txid, self.output_index
 
 
-def claims(ch: Channel, keys: ChannelKeys) -> tuple[Claim, ...]:
+def claims(ch: Channel, keys: ChannelKeys) -> tuple[ClaimableOutput, ...]:
     """Our unspent outputs of the confirmed close, including those that are still timelocked."""
     if ch.spent is None:
         return ()
@@ -71,7 +71,7 @@ def claims(ch: Channel, keys: ChannelKeys) -> tuple[Claim, ...]:
     return tuple(claim for claim in outputs(ch, keys) if claim.outpoint not in taken)
 
 
-def outputs(ch: Channel, keys: ChannelKeys) -> tuple[Claim, ...]:
+def outputs(ch: Channel, keys: ChannelKeys) -> tuple[ClaimableOutput, ...]:
     """Like `claims`, but including commitment outputs that are already spent."""
     spent = ch.spent
     if spent is None or not spent.height:
@@ -92,25 +92,27 @@ def outputs(ch: Channel, keys: ChannelKeys) -> tuple[Claim, ...]:
     return (*found, *_to_remote(ch, spent), *_second_stage(ch, keys, spent))
 
 
-def anchor(ch: Channel, commitment: bytes) -> Claim | None:
+def anchor(ch: Channel, commitment: bytes) -> ClaimableOutput | None:
     """Our anchor output on either side's commitment, for CPFP; None if it has none."""
     script = scripts.anchor(ch.local.funding_pubkey)
     for index, output in enumerate(parse(commitment).outputs):
         if output.script == scripts.p2wsh(script):
-            return Claim(
+            return ClaimableOutput(
                 what="anchor",
                 txid=txid(commitment),
                 output_index=index,
                 sat=output.sat,
                 script=script,
-                signer=Signer.FUNDING,
+                signer=ClaimKey.FUNDING,
                 point=b"",
                 from_height=0,
             )
     return None
 
 
-def without_haste(ch: Channel, claim: Claim, is_forward: Callable[[int], bool]) -> Claim:
+def with_upstream_deadline(
+    ch: Channel, claim: ClaimableOutput, is_forward: Callable[[int], bool]
+) -> ClaimableOutput:
     """Drop an HTLC timeout's deadline unless an upstream HTLC depends on it."""
     if claim.htlc_id is None or _is_awaited(ch.offered[claim.htlc_id], is_forward):
         return claim
@@ -118,17 +120,17 @@ def without_haste(ch: Channel, claim: Claim, is_forward: Callable[[int], bool]) 
 
 
 def _is_awaited(offered: Htlc, is_forward: Callable[[int], bool]) -> bool:
-    return not isinstance(offered.resolution, Fulfilled) and is_forward(offered.id)
+    return not isinstance(offered.resolution, FulfillResolution) and is_forward(offered.id)
 
 
-def awaited(ch: Channel, is_forward: Callable[[int], bool]) -> list[tuple[int, int]]:
+def htlcs_at_stake(ch: Channel, is_forward: Callable[[int], bool]) -> list[tuple[int, int]]:
     """The amount in sat and the deadline of each HTLC that needs the commitment to confirm."""
     offered = [(h, True) for h in ch.offered.values() if _is_awaited(h, is_forward)]
-    received = [(h, False) for h in ch.received.values() if isinstance(h.resolution, Fulfilled)]
+    received = [(h, False) for h in ch.received.values() if isinstance(h.resolution, FulfillResolution)]
     return [(h.amount_msat // SAT, deadline_of(h, is_offered=side)) for h, side in (*offered, *received)]
 
 
-def _of_ours(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Claim]:
+def _of_ours(ch: Channel, keys: ChannelKeys, spent: FundingSpend) -> Iterator[ClaimableOutput]:
     commit = ch.local_commit
     assert commit is not None, "it is the commitment that was confirmed"
     point = per_commitment_point(keys.commitment_seed, commit.number)
@@ -139,17 +141,17 @@ def _of_ours(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Claim]:
     for place, presigned in enumerate(commitment.htlcs):
         is_offered = presigned.htlc_index < len(offered)
         htlc = htlcs[presigned.htlc_index]
-        if not is_offered and not isinstance(htlc.resolution, Fulfilled):
+        if not is_offered and not isinstance(htlc.resolution, FulfillResolution):
             continue
         spending = parse(presigned.tx)
-        yield Claim(
+        yield ClaimableOutput(
             what="htlc_timeout" if is_offered else "htlc_success",  # bolt5.ours.timeout, bolt5.ours.success
             htlc_id=htlc.id if is_offered else None,
             txid=commitment.txid,
             output_index=presigned.output_index,
             sat=htlc.amount_msat // SAT,
             script=presigned.script,
-            signer=Signer.HTLC,
+            signer=ClaimKey.HTLC,
             point=point,
             items=(b"" if is_offered else _preimage(htlc),),
             sequence=spending.inputs[0].sequence,
@@ -161,7 +163,7 @@ def _of_ours(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Claim]:
         )
 
 
-def _of_theirs(ch: Channel, spent: Spent) -> Iterator[Claim]:
+def _of_theirs(ch: Channel, spent: FundingSpend) -> Iterator[ClaimableOutput]:
     """Directly, without the peer's signature. The commitment is built anew: of two HTLCs with one hash each has its own
     output, and a small one must not stand for a large one.
     """
@@ -177,17 +179,17 @@ def _of_theirs(ch: Channel, spent: Spent) -> Iterator[Claim]:
     for presigned in commitment.htlcs:
         is_offered = presigned.htlc_index < len(offered)
         htlc = htlcs[presigned.htlc_index]
-        if not is_offered and not isinstance(htlc.resolution, Fulfilled):
+        if not is_offered and not isinstance(htlc.resolution, FulfillResolution):
             continue
         locktime = htlc.cltv_expiry if is_offered else 0
-        yield Claim(
+        yield ClaimableOutput(
             what="timeout" if is_offered else "success",  # bolt5.theirs.timeout, bolt5.theirs.success
             htlc_id=htlc.id if is_offered else None,
             txid=commitment.txid,
             output_index=presigned.output_index,
             sat=htlc.amount_msat // SAT,
             script=presigned.script,
-            signer=Signer.HTLC,
+            signer=ClaimKey.HTLC,
             point=point,
             items=(b"" if is_offered else _preimage(htlc),),
             sequence=ch.form.sequence,
@@ -197,7 +199,7 @@ def _of_theirs(ch: Channel, spent: Spent) -> Iterator[Claim]:
         )
 
 
-def _of_revoked(ch: Channel, spent: Spent) -> Iterator[Claim]:
+def _of_revoked(ch: Channel, spent: FundingSpend) -> Iterator[ClaimableOutput]:
     """The penalty claims on a revoked commitment (BOLT 5, revoked transaction close handling)."""
     secret = ch.revocations.shachain.lookup(FIRST_INDEX - spent.number)
     if secret is None:
@@ -216,13 +218,13 @@ def _of_revoked(ch: Channel, spent: Spent) -> Iterator[Claim]:
         wanted.append((script, points.revocation))  # bolt5.revoked.htlcs
     name = spent.txid
     for index, output, (script, item) in _matched(spent, wanted):
-        yield Claim(
+        yield ClaimableOutput(
             what="penalty",
             txid=name,
             output_index=index,
             sat=output.sat,
             script=script,
-            signer=Signer.REVOCATION,
+            signer=ClaimKey.REVOCATION,
             point=secret,
             items=(item,),
             from_height=spent.height + 1,
@@ -230,23 +232,23 @@ def _of_revoked(ch: Channel, spent: Spent) -> Iterator[Claim]:
         )
 
 
-def _of_own_old(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Claim]:
+def _of_own_old(ch: Channel, keys: ChannelKeys, spent: FundingSpend) -> Iterator[ClaimableOutput]:
     """Our balance on an old commitment of ours, which is ours unless the peer punishes it."""
     yield from _to_local(ch, spent, per_commitment_point(keys.commitment_seed, spent.number))
 
 
-def _to_local(ch: Channel, spent: Spent, point: bytes) -> Iterator[Claim]:
+def _to_local(ch: Channel, spent: FundingSpend, point: bytes) -> Iterator[ClaimableOutput]:
     points = commitments.points(ch, point, local=True)
     delay = ch.remote.to_self_delay
     script = scripts.to_local(points.revocation, delay, points.holder_delayed)
     for index, output, _ in _matched(spent, [(script, None)]):
-        yield Claim(
+        yield ClaimableOutput(
             what="to_local",  # bolt5.ours.balance
             txid=spent.txid,
             output_index=index,
             sat=output.sat,
             script=script,
-            signer=Signer.DELAYED,
+            signer=ClaimKey.DELAYED,
             point=point,
             items=(b"",),
             sequence=delay,
@@ -254,26 +256,26 @@ def _to_local(ch: Channel, spent: Spent, point: bytes) -> Iterator[Claim]:
         )
 
 
-def _to_remote(ch: Channel, spent: Spent) -> Iterator[Claim]:
+def _to_remote(ch: Channel, spent: FundingSpend) -> Iterator[ClaimableOutput]:
     """Our balance on any commitment of the peer: the key never changes (BOLT 3, to_remote)."""
     point = ch.local.payment_basepoint
     script, paid = ch.form.to_remote(point)
     for index, output in enumerate(parse(spent.tx).outputs):
         if output.script == paid:
-            yield Claim(
+            yield ClaimableOutput(
                 what="to_remote",
                 txid=spent.txid,
                 output_index=index,
                 sat=output.sat,
                 script=script,
-                signer=Signer.PAYMENT,
+                signer=ClaimKey.PAYMENT,
                 point=point,
                 sequence=ch.form.sequence,
                 from_height=spent.height + 1,
             )
 
 
-def _second_stage(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Claim]:
+def _second_stage(ch: Channel, keys: ChannelKeys, spent: FundingSpend) -> Iterator[ClaimableOutput]:
     """The outputs of HTLC transactions: ours after the delay, a breaching peer's at once."""
     is_ours = spent.kind == "local"
     script = second_stage_script(ch, keys, spent)
@@ -281,13 +283,13 @@ def _second_stage(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Clai
     for each in spent.second:
         if each.spent_height:
             continue
-        yield Claim(
+        yield ClaimableOutput(
             what="htlc_delayed" if is_ours else "htlc_penalty",  # bolt5.revoked.second_stage
             txid=each.txid,
             output_index=each.output_index,
             sat=each.sat,
             script=script,
-            signer=Signer.DELAYED if is_ours else Signer.REVOCATION,
+            signer=ClaimKey.DELAYED if is_ours else ClaimKey.REVOCATION,
             point=_point_or_secret(ch, keys, spent),
             items=(b"" if is_ours else PENALTY,),
             sequence=delay if is_ours else REPLACEABLE_SEQUENCE,
@@ -296,7 +298,7 @@ def _second_stage(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Clai
         )
 
 
-def second_stage_script(ch: Channel, keys: ChannelKeys, spent: Spent) -> bytes:
+def second_stage_script(ch: Channel, keys: ChannelKeys, spent: FundingSpend) -> bytes:
     """The output script of the HTLC transactions that concern us; empty if there are none."""
     if spent.kind == "local":
         points = commitments.points(ch, _point_or_secret(ch, keys, spent), local=True)
@@ -308,21 +310,21 @@ def second_stage_script(ch: Channel, keys: ChannelKeys, spent: Spent) -> bytes:
     return scripts.to_local(points.revocation, delay, points.holder_delayed)
 
 
-def _point_or_secret(ch: Channel, keys: ChannelKeys, spent: Spent) -> bytes:
+def _point_or_secret(ch: Channel, keys: ChannelKeys, spent: FundingSpend) -> bytes:
     """Our own per-commitment point, or the secret that the peer gave up."""
     if spent.kind == "revoked":
         return ch.revocations.shachain.lookup(FIRST_INDEX - spent.number) or b""
     return per_commitment_point(keys.commitment_seed, spent.number)
 
 
-def _htlc_scripts(ch: Channel, points: CommitmentPoints) -> HtlcScripts:
+def _htlc_scripts(ch: Channel, points: CommitmentKeys) -> HtlcScriptTemplates:
     is_delayed = ch.form.delay_blocks > 0
     return htlc_scripts(points.revocation, points.holder_htlc, points.other_htlc, is_delayed=is_delayed)
 
 
 def _preimage(htlc: Htlc) -> bytes:
     # bolt5.htlcs.own_preimage
-    assert isinstance(htlc.resolution, Fulfilled), "only what was decided for this very HTLC is shown"
+    assert isinstance(htlc.resolution, FulfillResolution), "only what was decided for this very HTLC is shown"
     return htlc.resolution.preimage
 
 
@@ -332,8 +334,8 @@ def deadline_of(htlc: Htlc, *, is_offered: bool) -> int:
 
 
 def _matched(
-    spent: Spent, wanted: Sequence[tuple[bytes, Wanted]]
-) -> Iterator[tuple[int, Output, tuple[bytes, Wanted]]]:
+    spent: FundingSpend, wanted: Sequence[tuple[bytes, Wanted]]
+) -> Iterator[tuple[int, TxOut, tuple[bytes, Wanted]]]:
     """Match the commitment's outputs to scripts. Equal scripts are matched one to one."""
     left: dict[bytes, list[tuple[bytes, Wanted]]] = {}
     for each in wanted:

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from node.bitcoin.fees import DUST_P2WPKH_SAT
 from node.bitcoin.scripts import OP_0, OP_1, OP_DUP, OP_HASH160, PUSH_20, PUSH_32, is_anchor_or_htlc
-from node.bitcoin.transaction import Input
+from node.bitcoin.transaction import TxIn
 from node.channel.onchain.claim_fees import INCREMENT_PER_KW, fee_sat
 
 P2WPKH_INPUT_WEIGHT = 272
@@ -30,7 +30,7 @@ _INPUT_WEIGHTS = {
 _SAT = attrgetter("sat")
 
 
-class Utxo(Struct, frozen=True, gc=False):
+class CandidateUtxo(Struct, frozen=True, gc=False):
     """A wallet UTXO that can be selected, with the size and fee of its unconfirmed ancestors."""
 
     outpoint: tuple[bytes, int]
@@ -45,7 +45,7 @@ class Utxo(Struct, frozen=True, gc=False):
         return _INPUT_WEIGHTS[len(self.script), self.script[:2]]
 
 
-class Need(Struct, frozen=True, kw_only=True, gc=False):
+class FeeRequirement(Struct, frozen=True, kw_only=True, gc=False):
     """The fee that a transaction, or a commitment with its child, needs from the wallet."""
 
     weight: int
@@ -59,13 +59,15 @@ class Need(Struct, frozen=True, kw_only=True, gc=False):
     needs_change: bool = False  # it has no other output
     change_outputs: int = 1  # more split a large UTXO, so that the next transactions have one each
     min_part_sat: int = MIN_SPLIT_SAT  # of those
-    unconfirmed: tuple[Utxo, ...] = ()  # that it spends already: the funding output of a zero-conf channel
+    unconfirmed: tuple[
+        CandidateUtxo, ...
+    ] = ()  # that it spends already: the funding output of a zero-conf channel
 
 
-class Selection(Struct, frozen=True, gc=False):
+class FeeInputSelection(Struct, frozen=True, gc=False):
     """The selected inputs and change, and the feerate that they reach."""
 
-    inputs: tuple[Utxo, ...]
+    inputs: tuple[CandidateUtxo, ...]
     change_sat: tuple[int, ...]
     weight: int  # with inputs and change
     feerate_per_kw: int  # that is reached, unconfirmed ancestors included
@@ -73,7 +75,7 @@ class Selection(Struct, frozen=True, gc=False):
     ancestor_weight: int = 0  # of those that it pays for
 
 
-def is_fee_bump(inputs: Iterable[Input]) -> bool:
+def is_fee_bump(inputs: Iterable[TxIn]) -> bool:
     """Whether the inputs are those of a CPFP child, an HTLC transaction, or a UTXO release for a child."""
     return any(
         each.sequence == RELEASE_SEQUENCE or (each.witness and is_anchor_or_htlc(each.witness[-1]))
@@ -86,19 +88,21 @@ def is_usable(script: bytes) -> bool:
     return (len(script), script[:2]) in _INPUT_WEIGHTS
 
 
-def ancestors_lack_sat(utxo: Utxo, feerate_per_kw: int) -> int:
+def ancestor_deficit_sat(utxo: CandidateUtxo, feerate_per_kw: int) -> int:
     """The fee that a spend must add to lift its unconfirmed ancestors to this feerate."""
     return utxo.ancestor_weight and max(
         0, fee_sat(feerate_per_kw, utxo.ancestor_weight) - utxo.ancestor_fee_sat
     )
 
 
-def net_sat(utxo: Utxo, feerate_per_kw: int) -> int:
+def net_sat(utxo: CandidateUtxo, feerate_per_kw: int) -> int:
     """Its amount, less the fee for its input and for ancestors that pay too little."""
-    return utxo.sat - fee_sat(feerate_per_kw, utxo.weight) - ancestors_lack_sat(utxo, feerate_per_kw)
+    return utxo.sat - fee_sat(feerate_per_kw, utxo.weight) - ancestor_deficit_sat(utxo, feerate_per_kw)
 
 
-def select(need: Need, kept: Sequence[Utxo], free: Sequence[Utxo]) -> Selection | None:
+def select(
+    need: FeeRequirement, kept: Sequence[CandidateUtxo], free: Sequence[CandidateUtxo]
+) -> FeeInputSelection | None:
     """Select inputs: all of `kept`, which the replaced transaction has, and more from `free`, or None.
 
     Confirmed UTXOs come first: the smallest that suffices, which saves the large ones. Among unconfirmed
@@ -116,7 +120,7 @@ def select(need: Need, kept: Sequence[Utxo], free: Sequence[Utxo]) -> Selection 
     if len(confirmed) == len(free) or (best and best.feerate_per_kw >= rate and suffices(need, best)):
         return best
     unconfirmed = [each for each in free if each.ancestor_weight]
-    for utxo in sorted(unconfirmed, key=lambda each: (ancestors_lack_sat(each, rate), -each.sat)):
+    for utxo in sorted(unconfirmed, key=lambda each: (ancestor_deficit_sat(each, rate), -each.sat)):
         if suffices(need, found := _with(need, (*kept, utxo))):
             return better(need, best, found)
     unconfirmed.sort(key=lambda each: -net_sat(each, rate))
@@ -124,8 +128,11 @@ def select(need: Need, kept: Sequence[Utxo], free: Sequence[Utxo]) -> Selection 
 
 
 def _gather(
-    need: Need, best: Selection | None, inputs: tuple[Utxo, ...], more: Sequence[Utxo]
-) -> Selection | None:
+    need: FeeRequirement,
+    best: FeeInputSelection | None,
+    inputs: tuple[CandidateUtxo, ...],
+    more: Sequence[CandidateUtxo],
+) -> FeeInputSelection | None:
     for utxo in more:
         if len(inputs) >= MAX_INPUTS or suffices(need, best):
             break
@@ -135,19 +142,21 @@ def _gather(
     return best
 
 
-def better(need: Need, first: Selection | None, second: Selection | None) -> Selection | None:
+def better(
+    need: FeeRequirement, first: FeeInputSelection | None, second: FeeInputSelection | None
+) -> FeeInputSelection | None:
     """The one that is nearer to what RBF asks for, then to the target feerate; of two that reach both, the cheaper."""
     if first is None or second is None:
         return first or second
 
-    def rank(each: Selection) -> tuple[int, int, int]:
+    def rank(each: FeeInputSelection) -> tuple[int, int, int]:
         lacking_sat = max(0, replacement_sat(need, each.weight) - each.fee_sat)
         return -lacking_sat, min(each.feerate_per_kw, need.feerate_per_kw), -each.fee_sat
 
     return max(first, second, key=rank)
 
 
-def suffices(need: Need, found: Selection | None) -> bool:
+def suffices(need: FeeRequirement, found: FeeInputSelection | None) -> bool:
     """Whether more inputs would gain nothing."""
     if found is None:
         return False
@@ -155,7 +164,7 @@ def suffices(need: Need, found: Selection | None) -> bool:
     return paid_sat >= need.max_fee_sat or (is_fast and paid_sat >= replacement_sat(need, found.weight))
 
 
-def replacement_sat(need: Need, weight: int) -> int:
+def replacement_sat(need: FeeRequirement, weight: int) -> int:
     """The least from the wallet that RBF accepts."""
     if not need.replaced_fee_sat:
         return 0
@@ -165,7 +174,7 @@ def replacement_sat(need: Need, weight: int) -> int:
     return max(by_fee_sat, fee_sat(need.replaced_per_kw + 1, weight + 4)) - need.own_sat
 
 
-def _with(need: Need, inputs: tuple[Utxo, ...]) -> Selection | None:
+def _with(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInputSelection | None:
     """The best that these inputs can do."""
     total_sat, bare_weight, is_confirmed = 0, need.weight, not need.unconfirmed
     for each in inputs:
@@ -199,14 +208,14 @@ def _with(need: Need, inputs: tuple[Utxo, ...]) -> Selection | None:
     rate = paid_sat * 1_000 // weight
     if ancestor_weight:
         rate = min(rate, (paid_sat + ancestor_fee_sat) * 1_000 // (weight + ancestor_weight))
-    return Selection(inputs, change, weight, rate, total_sat - left_sat, ancestor_weight)
+    return FeeInputSelection(inputs, change, weight, rate, total_sat - left_sat, ancestor_weight)
 
 
-def _slow_ancestors(need: Need, inputs: Sequence[Utxo]) -> tuple[int, int]:
+def _slow_ancestors(need: FeeRequirement, inputs: Sequence[CandidateUtxo]) -> tuple[int, int]:
     """Weight and fee of the unconfirmed ancestors that a miner has to take too, and that pay less than the target."""
     weight = paid_sat = 0
     for each in {u.outpoint[0]: u for u in (*need.unconfirmed, *inputs) if u.ancestor_weight}.values():
-        if ancestors_lack_sat(each, need.feerate_per_kw):
+        if ancestor_deficit_sat(each, need.feerate_per_kw):
             weight += each.ancestor_weight
             paid_sat += each.ancestor_fee_sat
     return weight, paid_sat

@@ -3,7 +3,7 @@
 from node.bitcoin.scripts import OP_IF
 from node.bitcoin.transaction import parse
 from node.channel.events import OutputSpent
-from node.channel.model import SAT, Channel, Fulfilled, Spent
+from node.channel.model import SAT, Channel, FulfillResolution, FundingSpend
 from node.channel.onchain.claims import PENALTY
 from node.crypto.hashes import ripemd160
 
@@ -27,13 +27,13 @@ def lost_sat(ch: Channel, event: OutputSpent) -> int:
         is_cheater = spent.kind == "revoked"
         return sat if branch == (TIMEOUT if is_cheater else PENALTY) else 0
     if branch == TIMEOUT and len(witness) == ITEMS_OF_TIMEOUT.get(spent.kind):
-        ours = (h for h in ch.received.values() if isinstance(h.resolution, Fulfilled))
+        ours = (h for h in ch.received.values() if isinstance(h.resolution, FulfillResolution))
         is_ours = any(h.amount_msat // SAT == sat and ripemd160(h.payment_hash) in script for h in ours)
         return sat if is_ours else 0
     return 0
 
 
-def _output(spent: Spent, event: OutputSpent) -> tuple[tuple[bytes, int], int]:
+def _output(spent: FundingSpend, event: OutputSpent) -> tuple[tuple[bytes, int], int]:
     if not event.is_second:
         return (spent.txid, event.output_index), parse(spent.tx).outputs[event.output_index].sat
     for each in spent.second:

@@ -1,9 +1,9 @@
 """After a force close: whether the received HTLCs that we have fulfilled paid us."""
 
 from node.channel import views
-from node.channel.model import SAT, Channel, Fulfilled, Htlc, Phase
+from node.channel.model import SAT, Channel, ChannelLifecycle, FulfillResolution, Htlc
 from node.channel.onchain.claims import outputs
-from node.channel.onchain.spends import JUDGED, SETTLED_BLOCKS
+from node.channel.onchain.spends import KNOWN_COMMITMENT_KINDS, SETTLED_BLOCKS
 from node.crypto.derivation import ChannelKeys
 
 
@@ -13,7 +13,7 @@ def outcomes(ch: Channel, keys: ChannelKeys, height: int) -> dict[int, bool]:
     On a commitment that we cannot rebuild, as after data loss, they stay undecided.
     """
     spent = ch.spent
-    if spent is None or not spent.height or spent.kind not in JUDGED:
+    if spent is None or not spent.height or spent.kind not in KNOWN_COMMITMENT_KINDS:
         return {}
 
     def is_deep(mined_height: int) -> bool:
@@ -21,7 +21,7 @@ def outcomes(ch: Channel, keys: ChannelKeys, height: int) -> dict[int, bool]:
 
     ours, found = list(outputs(ch, keys)), {}
     for htlc in ch.received.values():
-        if not isinstance(htlc.resolution, Fulfilled):
+        if not isinstance(htlc.resolution, FulfillResolution):
             continue
         # the penalty takes the peer's balance, whichever HTLCs the commitment had
         if spent.kind == "revoked" or _is_in_balance(ch, htlc, spent.kind):
@@ -40,7 +40,7 @@ def outcomes(ch: Channel, keys: ChannelKeys, height: int) -> dict[int, bool]:
         is_safe = is_claimed and mined_height + SETTLED_BLOCKS <= htlc.cltv_expiry
         if mined_height and (is_safe or is_deep(mined_height)):
             found[htlc.id] = is_claimed
-        elif ch.phase is Phase.CLOSED:  # not worth its fee
+        elif ch.phase is ChannelLifecycle.CLOSED:  # not worth its fee
             found[htlc.id] = False
     return found
 

@@ -6,15 +6,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.channel.deadlines import REORGANISATION_BLOCKS
-from node.channel.model import Channel, Fulfilled, SecondStage, Spent
-from node.channel.onchain.claims import Claim, outputs
+from node.channel.model import Channel, FulfillResolution, FundingSpend, SecondStageOutput
+from node.channel.onchain.claims import ClaimableOutput, outputs
 from node.crypto.derivation import ChannelKeys
 
-NO_PREIMAGE = Fulfilled(bytes(32))
+NO_PREIMAGE = FulfillResolution(bytes(32))
 OFFERED, RECEIVED = frozenset({"htlc_timeout", "timeout"}), frozenset({"htlc_success", "success"})
 
 
-class Outcome(Enum):
+class OutputOutcome(Enum):
     UNSPENT = "unspent"
     NO_PREIMAGE = "no_preimage"  # a received HTLC, unspent, that we cannot claim yet
     SWEPT = "swept"
@@ -22,7 +22,7 @@ class Outcome(Enum):
     PEER = "peer"  # claimed with the preimage, or timed out, by the peer
 
 
-class Resolution(Struct, frozen=True, kw_only=True):
+class CloseOutputResolution(Struct, frozen=True, kw_only=True):
     what: str  # as in `ClaimableOutput`
     txid: bytes
     output_index: int
@@ -30,18 +30,20 @@ class Resolution(Struct, frozen=True, kw_only=True):
     direction: str | None  # of an HTLC: "offered" or "received"
     is_second_stage: bool = False
     maturity_height: int  # where its timelock ends; of a received HTLC, its expiry
-    outcome: Outcome
+    outcome: OutputOutcome
     spender: bytes = b""  # txid; earlier releases did not store it
 
 
-def resolutions(ch: Channel, keys: ChannelKeys) -> list[Resolution]:
+def resolutions(ch: Channel, keys: ChannelKeys) -> list[CloseOutputResolution]:
     """In the order of the commitment's outputs, each followed by its second stage. Anchors are left out."""
     spent = ch.spent
     if spent is None:
         return []
     # `outputs` lists a received HTLC only once it is fulfilled
     received = {
-        htlc_id: htlc if isinstance(htlc.resolution, Fulfilled) else replace(htlc, resolution=NO_PREIMAGE)
+        htlc_id: htlc
+        if isinstance(htlc.resolution, FulfillResolution)
+        else replace(htlc, resolution=NO_PREIMAGE)
         for htlc_id, htlc in ch.received.items()
     }
     name, found = spent.txid, []
@@ -50,25 +52,29 @@ def resolutions(ch: Channel, keys: ChannelKeys) -> list[Resolution]:
     for claim in sorted(claims, key=lambda each: each.output_index):
         first = _first_stage(ch, spent, claim, has_second=claim.output_index in second)
         found.append(first)
-        if first.outcome is Outcome.SECOND_STAGE:
+        if first.outcome is OutputOutcome.SECOND_STAGE:
             found.append(_second_stage(ch, spent, second[claim.output_index], first.direction))
     return found
 
 
-def _first_stage(ch: Channel, spent: Spent, claim: Claim, *, has_second: bool) -> Resolution:
+def _first_stage(
+    ch: Channel, spent: FundingSpend, claim: ClaimableOutput, *, has_second: bool
+) -> CloseOutputResolution:
     direction = "offered" if claim.what in OFFERED else "received" if claim.what in RECEIVED else None
     index, maturity_height = claim.output_index, claim.locktime or claim.from_height
     if direction == "received" and claim.deadline_height is not None:
         maturity_height = claim.deadline_height + REORGANISATION_BLOCKS
     if index not in spent.outputs:
-        outcome = Outcome.NO_PREIMAGE if claim.items == (NO_PREIMAGE.preimage,) else Outcome.UNSPENT
+        outcome = (
+            OutputOutcome.NO_PREIMAGE if claim.items == (NO_PREIMAGE.preimage,) else OutputOutcome.UNSPENT
+        )
     elif has_second:
-        outcome = Outcome.SECOND_STAGE
+        outcome = OutputOutcome.SECOND_STAGE
     elif direction is not None and _showed_preimage(ch, spent, claim) == (direction == "offered"):
-        outcome = Outcome.PEER
+        outcome = OutputOutcome.PEER
     else:
-        outcome = Outcome.SWEPT
-    return Resolution(
+        outcome = OutputOutcome.SWEPT
+    return CloseOutputResolution(
         what=claim.what,
         txid=claim.txid,
         output_index=index,
@@ -80,18 +86,20 @@ def _first_stage(ch: Channel, spent: Spent, claim: Claim, *, has_second: bool) -
     )
 
 
-def _showed_preimage(ch: Channel, spent: Spent, claim: Claim) -> bool:
+def _showed_preimage(ch: Channel, spent: FundingSpend, claim: ClaimableOutput) -> bool:
     """Where an earlier release saw the spend, all that is stored is whether the preimage is known."""
     if claim.output_index in spent.spenders:
         return claim.output_index in spent.preimage_outputs
     if claim.htlc_id is not None:
-        return isinstance(ch.offered[claim.htlc_id].resolution, Fulfilled)
+        return isinstance(ch.offered[claim.htlc_id].resolution, FulfillResolution)
     return claim.items != (NO_PREIMAGE.preimage,)
 
 
-def _second_stage(ch: Channel, spent: Spent, stage: SecondStage, direction: str | None) -> Resolution:
+def _second_stage(
+    ch: Channel, spent: FundingSpend, stage: SecondStageOutput, direction: str | None
+) -> CloseOutputResolution:
     is_ours = spent.kind == "local"
-    return Resolution(
+    return CloseOutputResolution(
         what="htlc_delayed" if is_ours else "htlc_penalty",
         txid=stage.txid,
         output_index=stage.output_index,
@@ -99,6 +107,6 @@ def _second_stage(ch: Channel, spent: Spent, stage: SecondStage, direction: str 
         direction=direction,
         is_second_stage=True,
         maturity_height=stage.height + (ch.remote.to_self_delay if is_ours else 1),
-        outcome=Outcome.SWEPT if stage.spent_height else Outcome.UNSPENT,
+        outcome=OutputOutcome.SWEPT if stage.spent_height else OutputOutcome.UNSPENT,
         spender=stage.spender if stage.spent_height else b"",
     )

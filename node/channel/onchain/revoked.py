@@ -10,28 +10,28 @@ from msgspec import Struct
 from msgspec.msgpack import Decoder, Encoder
 
 from node.bitcoin.scripts import hash_in_script
-from node.channel.model import Channel, Htlc, RevokedHtlc, State
+from node.channel.model import Channel, Htlc, RevokedHtlc, UpdateState
 from node.crypto.hashes import ripemd160
 
 LEAVES = {
-    True: State.REMOVE_ACK_SIGNED,
-    False: State.REMOVE_SIGNED,
+    True: UpdateState.REMOVE_ACK_SIGNED,
+    False: UpdateState.REMOVE_SIGNED,
 }  # offered by us or not: before the revocation
 
 
-class GoneHtlc(Struct, frozen=True, array_like=True):
+class RevocationLogEntry(Struct, frozen=True, array_like=True):
     first: int  # commitment that held it
     htlc: RevokedHtlc
 
 
-class HtlcOf010(Struct, frozen=True, array_like=True):
+class LegacyRevokedHtlc(Struct, frozen=True, array_like=True):
     offered: bool  # by us
     amount_msat: int
     payment_hash: bytes
     cltv_expiry: int
 
 
-class CommitmentOf010(Struct, frozen=True, array_like=True):
+class LegacyRevokedCommitment(Struct, frozen=True, array_like=True):
     """As release 0.1.0 stored every revoked commitment, with all of its HTLCs."""
 
     number: int
@@ -39,29 +39,29 @@ class CommitmentOf010(Struct, frozen=True, array_like=True):
     feerate_per_kw: int
     local_msat: int
     remote_msat: int
-    htlcs: tuple[HtlcOf010, ...]
+    htlcs: tuple[LegacyRevokedHtlc, ...]
 
 
 _ENCODER = Encoder()
-_DECODER = Decoder(tuple[GoneHtlc, ...])
-_DECODER_OF_010 = Decoder(CommitmentOf010)
+_DECODER = Decoder(tuple[RevocationLogEntry, ...])
+_DECODER_OF_010 = Decoder(LegacyRevokedCommitment)
 
 
-def leaving(ch: Channel) -> tuple[GoneHtlc, ...]:
+def leaving(ch: Channel) -> tuple[RevocationLogEntry, ...]:
     """HTLCs that the peer's commitments will not hold any more, once it has revoked the present one."""
     return tuple(
-        GoneHtlc(htlc.since_commitment, _kept(htlc, offered=offered))
+        RevocationLogEntry(htlc.since_commitment, _kept(htlc, offered=offered))
         for htlcs, offered in ((ch.offered, True), (ch.received, False))
         for htlc in htlcs.values()
         if htlc.state is LEAVES[offered] and htlc.amount_msat >= ch.remote.dust_limit_sat * 1_000
     )
 
 
-def encode(gone: tuple[GoneHtlc, ...]) -> bytes:
+def encode(gone: tuple[RevocationLogEntry, ...]) -> bytes:
     return _ENCODER.encode(gone)
 
 
-def held_by(
+def htlcs_of_commitment(
     ch: Channel, number: int, gone: Iterable[bytes], commitment: bytes = b""
 ) -> tuple[RevokedHtlc, ...]:
     """The HTLCs of the peer's commitment `number`, from the log, the channel and release 0.1.0's row."""

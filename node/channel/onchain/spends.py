@@ -7,10 +7,26 @@ from msgspec.structs import replace
 from node.bitcoin import transaction
 from node.bitcoin.scripts import anchor, p2wsh
 from node.channel import events, views
-from node.channel.effects import Closed, Effect, Effects, HtlcFailed, HtlcFulfilled, HtlcSettled, Store
-from node.channel.model import ENDED, Channel, Fulfilled, Phase, SecondStage, Spent, State
+from node.channel.effects import (
+    ChannelFullyClosed,
+    Effect,
+    Effects,
+    HtlcFailed,
+    HtlcFulfilled,
+    ReceivedHtlcRemoved,
+    StoreChannel,
+)
+from node.channel.model import (
+    ENDED,
+    Channel,
+    ChannelLifecycle,
+    FulfillResolution,
+    FundingSpend,
+    SecondStageOutput,
+    UpdateState,
+)
 from node.channel.onchain import revoked
-from node.channel.onchain.claims import Claim, outputs, second_stage_script
+from node.channel.onchain.claims import ClaimableOutput, outputs, second_stage_script
 from node.crypto.derivation import ChannelKeys
 from node.crypto.hashes import sha256
 
@@ -20,16 +36,16 @@ WORTH_CLAIMING_SAT = 200  # less than the cheapest claim costs at the lowest rat
 # Less than twice the cost of a sweep at the no-deadline feerate cap. Such an output waits a limited time for
 # fees to fall.
 SMALL_SAT = 2_500
-PATIENCE_BLOCKS = 2_016
+SMALL_OUTPUT_WAIT_BLOCKS = 2_016
 PREIMAGE_SIZE = 32
-JUDGED = frozenset({"local", "remote", "remote_next", "revoked"})
+KNOWN_COMMITMENT_KINDS = frozenset({"local", "remote", "remote_next", "revoked"})
 
 
-def funding_spent_by(ch: Channel, kind: str, number: int, event: events.FundingSpent) -> Spent:
+def funding_spent_by(ch: Channel, kind: str, number: int, event: events.FundingSpent) -> FundingSpend:
     """Record the funding spend. Its outputs' state is kept if only its height changed."""
     if ch.spent is not None and ch.spent.tx == event.tx:
         return replace(ch.spent, kind=kind, height=event.height)
-    return Spent(kind, event.tx, event.height, number=number)
+    return FundingSpend(kind, event.tx, event.height, number=number)
 
 
 def watched_outputs(ch: Channel) -> dict[int, int]:
@@ -38,7 +54,7 @@ def watched_outputs(ch: Channel) -> dict[int, int]:
     Outputs with an irrevocable spend are left out. Spends made while we were offline are found by the rescan.
     """
     spent = ch.spent
-    if spent is None or spent.kind == "mutual" or ch.phase is Phase.CLOSED:
+    if spent is None or spent.kind == "mutual" or ch.phase is ChannelLifecycle.CLOSED:
         return {}
     anchors = {p2wsh(anchor(party.funding_pubkey)) for party in (ch.local, ch.remote)}
     since_height = spent.height or ch.height
@@ -52,7 +68,7 @@ def watched_outputs(ch: Channel) -> dict[int, int]:
 
 def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Handle a spend (BOLT 5). A preimage counts at once, the spend itself only when confirmed."""
-    ch, effects = learn(ch, preimages(transaction.parse(event.tx)).values())
+    ch, effects = learn_preimages(ch, preimages(transaction.parse(event.tx)).values())
     if ch.spent is None:
         return ch, effects
     if not event.height:
@@ -73,7 +89,7 @@ def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> t
             preimage_outputs=tuple(sorted(revealed)),
             spenders=ch.spent.spenders | {event.output_index: transaction.txid(event.tx)},
         )
-    return replace(ch, spent=spent), effects or (Store(),)
+    return replace(ch, spent=spent), effects or (StoreChannel(),)
 
 
 # bolt5.general.reorganisation
@@ -81,15 +97,15 @@ def output_unspent(ch: Channel, event: events.OutputUnspent) -> tuple[Channel, E
     if ch.spent is None:
         return ch, ()
     if event.is_second:
-        return replace(ch, spent=_second_spent(ch.spent, event.output_index, 0)), (Store(),)
+        return replace(ch, spent=_second_spent(ch.spent, event.output_index, 0)), (StoreChannel(),)
     if event.output_index not in ch.spent.outputs:
         return ch, ()
     outputs = {index: height for index, height in ch.spent.outputs.items() if index != event.output_index}
     spent = replace(ch.spent, outputs=outputs, second=tuple(_without(ch.spent, event.output_index)))
-    return replace(ch, spent=spent), (Store(),)
+    return replace(ch, spent=spent), (StoreChannel(),)
 
 
-def revoked_unread(ch: Channel) -> int | None:
+def breach_awaiting_log(ch: Channel) -> int | None:
     """The number of a confirmed revoked commitment whose HTLCs are not yet loaded from the log."""
     spent = ch.spent
     if spent is None or spent.kind != "revoked" or not spent.height or spent.revoked_htlcs is not None:
@@ -100,15 +116,15 @@ def revoked_unread(ch: Channel) -> int | None:
 def revoked_found(ch: Channel, gone: Collection[bytes], commitment: bytes) -> tuple[Channel, Effects]:
     if ch.spent is None or ch.spent.kind != "revoked":
         return ch, ()
-    htlcs = revoked.held_by(ch, ch.spent.number, gone, commitment)
-    return replace(ch, spent=replace(ch.spent, revoked_htlcs=htlcs)), (Store(),)
+    htlcs = revoked.htlcs_of_commitment(ch, ch.spent.number, gone, commitment)
+    return replace(ch, spent=replace(ch.spent, revoked_htlcs=htlcs)), (StoreChannel(),)
 
 
-def _without(spent: Spent, output_index: int) -> Iterator[SecondStage]:
+def _without(spent: FundingSpend, output_index: int) -> Iterator[SecondStageOutput]:
     return (each for each in spent.second if each.from_output != output_index)
 
 
-def _second_spent(spent: Spent, output_index: int, height: int, spender: bytes = b"") -> Spent:
+def _second_spent(spent: FundingSpend, output_index: int, height: int, spender: bytes = b"") -> FundingSpend:
     second = [
         replace(each, spent_height=height, spender=spender) if each.from_output == output_index else each
         for each in spent.second
@@ -117,8 +133,8 @@ def _second_spent(spent: Spent, output_index: int, height: int, spender: bytes =
 
 
 def _second_stage(
-    ch: Channel, keys: ChannelKeys, spent: Spent, event: events.OutputSpent
-) -> Iterator[SecondStage]:
+    ch: Channel, keys: ChannelKeys, spent: FundingSpend, event: events.OutputSpent
+) -> Iterator[SecondStageOutput]:
     """The second-stage output, if the spend is an HTLC transaction. That may batch several HTLCs."""
     tx = transaction.parse(event.tx)
     script = second_stage_script(ch, keys, spent)
@@ -126,7 +142,7 @@ def _second_stage(
     for place, (each, output) in enumerate(zip(tx.inputs, tx.outputs, strict=False)):
         # bolt5.revoked.invalidated
         if each.outpoint == outpoint and script and output.script == p2wsh(script):
-            yield SecondStage(
+            yield SecondStageOutput(
                 from_output=event.output_index,
                 txid=transaction.txid(event.tx),
                 output_index=place,
@@ -139,26 +155,34 @@ def block(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """At a new block: fail the HTLCs that the force close has resolved, and finally end the channel."""
     spent = ch.spent
     if spent is None or not spent.height or ch.height - spent.height + 1 < SETTLED_BLOCKS:
-        ch, told = _give_up(ch, _without_output(ch))
-        return ch, (Store(), *told) if told else ()
+        ch, told = _report_failed(ch, _without_output(ch))
+        return ch, (StoreChannel(), *told) if told else ()
     ours = outputs(ch, keys)
-    ch, told = _give_up(ch, _came_to_nothing(ch, spent, ours))
+    ch, told = _report_failed(ch, _timed_out_htlcs(ch, spent, ours))
     if not _is_over(ch, spent, ours):
-        return ch, (Store(), *told) if told else ()
+        return ch, (StoreChannel(), *told) if told else ()
     # HTLCs that the chain did not resolve: no preimage can come any more
-    ch, last = _give_up(ch, _undecided(ch))
-    settled = [HtlcSettled(h.id, isinstance(h.resolution, Fulfilled)) for h in ch.received.values()]
+    ch, last = _report_failed(ch, _undecided(ch))
+    settled = [
+        ReceivedHtlcRemoved(h.id, isinstance(h.resolution, FulfillResolution)) for h in ch.received.values()
+    ]
     # bolt5.failing.keep
-    return replace(ch, phase=Phase.CLOSED), (Store(), *told, *last, *settled, Closed())
+    return replace(ch, phase=ChannelLifecycle.CLOSED), (
+        StoreChannel(),
+        *told,
+        *last,
+        *settled,
+        ChannelFullyClosed(),
+    )
 
 
 def _undecided(ch: Channel) -> list[int]:
     """Offered HTLCs whose outcome has not been reported yet."""
-    open_ended = (h.id for h in ch.offered.values() if not isinstance(h.resolution, Fulfilled))
+    open_ended = (h.id for h in ch.offered.values() if not isinstance(h.resolution, FulfillResolution))
     return [htlc_id for htlc_id in open_ended if htlc_id not in ch.given_up]
 
 
-def _give_up(ch: Channel, htlc_ids: Iterable[int]) -> tuple[Channel, Effects]:
+def _report_failed(ch: Channel, htlc_ids: Iterable[int]) -> tuple[Channel, Effects]:
     """Report the HTLCs as failed, only once, even if a reorg confirms another commitment."""
     failed = tuple(htlc_ids)
     return replace(ch, given_up=ch.given_up + failed), tuple([HtlcFailed(each, b"") for each in failed])
@@ -167,9 +191,9 @@ def _give_up(ch: Channel, htlc_ids: Iterable[int]) -> tuple[Channel, Effects]:
 def _without_output(ch: Channel) -> Iterator[int]:
     """Offered HTLCs that have no output in any valid commitment, and so need not wait for a block."""
     if (
-        ch.phase is not Phase.FORCE_CLOSED
+        ch.phase is not ChannelLifecycle.FORCE_CLOSED
         or ch.is_broadcast_unsafe
-        or (ch.spent is not None and ch.spent.kind not in JUDGED)
+        or (ch.spent is not None and ch.spent.kind not in KNOWN_COMMITMENT_KINDS)
     ):
         return
     commits = (
@@ -197,16 +221,16 @@ def _may_arrive(ch: Channel, htlc_id: int) -> bool:
     be closed too.
     """
     htlc = ch.offered[htlc_id]
-    is_with_peer = htlc.state >= State.COMMITTED and htlc.resolution is None
+    is_with_peer = htlc.state >= UpdateState.COMMITTED and htlc.resolution is None
     return htlc.is_own_payment and is_with_peer and ch.height < htlc.cltv_expiry
 
 
-def _came_to_nothing(ch: Channel, spent: Spent, ours: Collection[Claim]) -> Iterator[int]:
+def _timed_out_htlcs(ch: Channel, spent: FundingSpend, ours: Collection[ClaimableOutput]) -> Iterator[int]:
     """Offered HTLCs that nobody can claim with a preimage any more (BOLT 5, HTLC output handling).
 
     Where we lost data, or published an old state, the chain does not tell which those are.
     """
-    if spent.kind not in JUDGED:
+    if spent.kind not in KNOWN_COMMITMENT_KINDS:
         return
     places = {claim.htlc_id: claim.output_index for claim in ours if claim.htlc_id is not None}
     for htlc_id in _undecided(ch):  # bolt5.htlcs.absent_fulfilled
@@ -219,7 +243,7 @@ def _came_to_nothing(ch: Channel, spent: Spent, ours: Collection[Claim]) -> Iter
             yield htlc_id
 
 
-def _is_over(ch: Channel, spent: Spent, ours: Collection[Claim]) -> bool:
+def _is_over(ch: Channel, spent: FundingSpend, ours: Collection[ClaimableOutput]) -> bool:
     """Whether nothing is left to claim, and the last spend is too deep for a reorg."""
     second = [(each.height, each.spent_height) for each in spent.second]
     heights = [spent.height, *spent.outputs.values(), *(height for pair in second for height in pair)]
@@ -229,7 +253,7 @@ def _is_over(ch: Channel, spent: Spent, ours: Collection[Claim]) -> bool:
     calm_blocks = ch.height - max(*heights, expiry) + 1
     name = spent.txid
     taken = {(name, index) for index in spent.outputs}
-    least_sat = WORTH_CLAIMING_SAT if calm_blocks < PATIENCE_BLOCKS else SMALL_SAT
+    least_sat = WORTH_CLAIMING_SAT if calm_blocks < SMALL_OUTPUT_WAIT_BLOCKS else SMALL_SAT
     # bolt5.general.resolve
     left = [each for each in ours if each.outpoint not in taken and each.sat >= least_sat]
     return not left and calm_blocks >= IRREVOCABLE_BLOCKS
@@ -246,21 +270,21 @@ def preimages(tx: transaction.Transaction) -> dict[tuple[bytes, int], bytes]:
     return {outpoint: item for outpoint, item in shown if len(item) == PREIMAGE_SIZE}
 
 
-def learn(ch: Channel, preimages: Collection[bytes]) -> tuple[Channel, Effects]:
+def learn_preimages(ch: Channel, preimages: Collection[bytes]) -> tuple[Channel, Effects]:
     """Record and report preimages learned outside normal operation, such as on chain.
 
     By hash, not by output: a commitment of any age may hold the HTLC, and of two with one hash the peer can take both.
     """
-    known = {sha256(preimage): Fulfilled(preimage) for preimage in preimages}
+    known = {sha256(preimage): FulfillResolution(preimage) for preimage in preimages}
     offered, told = dict(ch.offered), list[Effect]()
     for htlc in ch.offered.values():
         resolution = known.get(htlc.payment_hash)
         if resolution is None or htlc.resolution == resolution:
             continue
-        if ch.phase in ENDED or htlc.state <= State.COMMITTED:
+        if ch.phase in ENDED or htlc.state <= UpdateState.COMMITTED:
             # else the peer's failure is half way through the commitments, and both sides must go on counting with it
             offered[htlc.id] = replace(htlc, resolution=resolution)
             withheld_msat = ch.totals.withheld_msat + htlc.extra_fee_msat
             ch = replace(ch, totals=replace(ch.totals, withheld_msat=withheld_msat))
         told.append(HtlcFulfilled(htlc.id, resolution.preimage))
-    return (replace(ch, offered=offered), (Store(), *told)) if told else (ch, ())
+    return (replace(ch, offered=offered), (StoreChannel(), *told)) if told else (ch, ())

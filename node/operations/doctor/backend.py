@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING
 
 from node.errors import Refused
-from node.operations.doctor.finding import Finding, Level, bad, good, warn
+from node.operations.doctor.finding import Finding, Severity, bad, good, warn
 from node.runtime.config.model import BackendConfig
 from node.runtime.release import release
 
@@ -25,7 +25,7 @@ async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
     from node.standalone import chain_client  # noqa: PLC0415 - as above
 
     others = await fallbacks(config)
-    has_fallback = any(each.level is Level.GOOD for each in others)
+    has_fallback = any(each.level is Severity.GOOD for each in others)
     client, http = chain_client(config.bitcoind)
     try:
         async with asyncio.timeout(CHAIN_TIMEOUT_S):
@@ -62,9 +62,9 @@ async def _mempool(client: "ChainClient", endpoint: str) -> Finding:
     try:
         topics = await client.notices(endpoint) if endpoint else frozenset()
     except Refused as error:  # an rpcwhitelist may lack the call: what follows is asked all the same
-        return warn(f"chain: no word of what bitcoind tells by ZMQ: {error}", chain_start.TELL_TRANSACTIONS)
+        return warn(f"chain: no word of what bitcoind tells by ZMQ: {error}", chain_start.ZMQ_REMEDY)
     if "pubrawtx" not in topics:
-        return warn(f"chain: {chain_start.UNSEEN}", chain_start.TELL_TRANSACTIONS)
+        return warn(f"chain: {chain_start.NO_ZMQ_WARNING}", chain_start.ZMQ_REMEDY)
     return good(f"chain: bitcoind tells of blocks and transactions at {endpoint}")
 
 
@@ -82,13 +82,13 @@ def _clock(ahead_s: float, network: str) -> Finding:
 
 def running(config: BackendConfig) -> Iterator[Finding]:
     """The findings that a running backend reports, if there is one."""
-    from node.runtime.http.api_client import NobodyAnswers, api_of, backend_at, if_known  # noqa: PLC0415 - only here
+    from node.runtime.http.api_client import BackendUnreachable, api_of, backend_at, if_known  # noqa: PLC0415 - only here
 
     try:
         api = backend_at(api_of(config))
         role = if_known(api.role)
         view = None if role and role["role"] == "standby" else api.cluster()
-    except NobodyAnswers:
+    except BackendUnreachable:
         yield good("no backend runs here now")
         return
     except Refused as error:

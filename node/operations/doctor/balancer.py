@@ -7,7 +7,7 @@ from node.errors import Refused
 from node.operations.doctor.finding import Finding, bad, good
 from node.operations.doctor.link import membership
 from node.operations.launch.balancer import frontends_in
-from node.operations.launch.haproxy import Haproxy
+from node.operations.launch.haproxy import HaproxyController
 from node.runtime.config.balancer import BalancerConfig
 from node.runtime.config.loading import load
 from node.runtime.membership import joining
@@ -19,7 +19,7 @@ def examine(path: Path) -> Iterator[Finding]:
     config = load(BalancerConfig, path, {})
     yield membership(config.cluster.path)
     try:
-        running = sorted(Haproxy(config).servers())
+        running = sorted(HaproxyController(config).servers())
         wanted = sorted(each.name for each in frontends_in(joining.sync(config.cluster.path)))
     except Refused as error:
         yield bad(f"HAProxy's servers cannot be compared with the membership: {error}", RESTART)

@@ -16,38 +16,38 @@ from node.operations.doctor import backend as doctor_backend
 from node.operations.doctor import database as doctor_database
 from node.operations.doctor import link as doctor_link
 from node.operations.doctor import tor as doctor_tor
-from node.operations.doctor.finding import Finding, Level, bad, good, warn
+from node.operations.doctor.finding import Finding, Severity, bad, good, warn
 from node.operations.probe import is_alive
 from node.runtime import seed_file
 from node.runtime.addresses import split_address
 from node.runtime.config.loading import KINDS, kind_of_file, load
 from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, TlsConfig
-from node.runtime.config.section import Section
+from node.runtime.config.section import ConfigSection
 from node.runtime.files import raise_file_limit
 from node.runtime.release import release
 from node.runtime.tls import mutual as tls
-from node.runtime.tls.certificates import Role, member_of, read_certificate
+from node.runtime.tls.certificates import MemberRole, member_of, read_certificate
 
 MIN_FILES = 4_096  # sockets are files
 MIN_DAYS = 30  # that a certificate is still good for
 
 
-class Patient(Struct, frozen=True):
+class ExaminedConfig(Struct, frozen=True):
     """The configuration under examination, and the kind of process that it is for."""
 
     kind: str
-    config: Section
+    config: ConfigSection
 
 
-def patient(path: Path, kind: str | None) -> Patient:
+def load_examined(path: Path, kind: str | None) -> ExaminedConfig:
     """Load a configuration. Its fields show its kind, unless that is given. Raises Refused."""
     name = kind or kind_of_file(path)
     if name not in KINDS:
         raise Refused(f'"{name}" is not a kind of process; use one of {", ".join(KINDS)}')
-    return Patient(name, load(KINDS[name], path))
+    return ExaminedConfig(name, load(KINDS[name], path))
 
 
-async def examine(who: Patient, now_s: float) -> list[Finding]:
+async def examine(who: ExaminedConfig, now_s: float) -> list[Finding]:
     """All findings, including the good ones."""
     found = [good(f"lnnode {release()}, configuration of a {who.kind}"), *_files()]
     config = who.config
@@ -68,8 +68,8 @@ async def examine(who: Patient, now_s: float) -> list[Finding]:
     return found
 
 
-def worst(found: list[Finding]) -> Level:
-    return max((each.level for each in found), default=Level.GOOD)
+def worst(found: list[Finding]) -> Severity:
+    return max((each.level for each in found), default=Severity.GOOD)
 
 
 async def _backend(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
@@ -78,7 +78,7 @@ async def _backend(config: BackendConfig, now_s: float) -> AsyncIterator[Finding
         for finding in port(name, address, is_running=is_running):
             yield finding
     for finding in (
-        *credentials(config, Role.BACKEND, now_s),
+        *credentials(config, MemberRole.BACKEND, now_s),
         *_secrets(config),
         *doctor_tor.address_file(config.tor),
         *doctor_database.database(config, now_s),
@@ -101,7 +101,7 @@ def leaders_ports(config: BackendConfig) -> list[tuple[str, str]]:
 
 
 async def _frontend(config: FrontendConfig, now_s: float) -> AsyncIterator[Finding]:
-    found = [*credentials(config, Role.FRONTEND, now_s), *_certified_name(config)]
+    found = [*credentials(config, MemberRole.FRONTEND, now_s), *_certified_name(config)]
     is_running = await asyncio.to_thread(is_alive, config.admin)
     found += port("listen", config.listen, is_running=is_running or config.cluster.is_managed)  # it is shared
     found += port("proxy_listen", config.proxy_listen, is_running=is_running)
@@ -152,10 +152,10 @@ def port(
             yield good(f"{name}: {address} is free")
 
 
-def credentials(config: BackendConfig | FrontendConfig, role: Role, now_s: float) -> Iterator[Finding]:
+def credentials(config: BackendConfig | FrontendConfig, role: MemberRole, now_s: float) -> Iterator[Finding]:
     if not config.cluster.is_managed:
         yield from certificates(config.tls, role, now_s)
-    elif role is Role.BACKEND and not os.path.lexists(Path(config.tls.certificate).expanduser()):
+    elif role is MemberRole.BACKEND and not os.path.lexists(Path(config.tls.certificate).expanduser()):
         yield good("certificates: the backend issues its own when it starts to lead")
     else:
         remedy = "check the clock first. A running member renews by itself; one that was removed or has expired joins with a new token"
@@ -163,7 +163,7 @@ def credentials(config: BackendConfig | FrontendConfig, role: Role, now_s: float
         yield from (Finding(each.level, each.text, each.mend and remedy) for each in found)
 
 
-def certificates(config: TlsConfig, role: Role, now_s: float) -> Iterator[Finding]:
+def certificates(config: TlsConfig, role: MemberRole, now_s: float) -> Iterator[Finding]:
     """Files, rights, dates and role, as a process would look at them at its start."""
     if not config.configured:
         return
@@ -190,7 +190,7 @@ def _certified_name(config: FrontendConfig) -> Iterator[Finding]:
         member = member_of(read_certificate(path.read_bytes(), "tls.certificate"))
     except (OSError, Refused):  # none, or one that was complained of
         return
-    if member.role is Role.SHARED:
+    if member.role is MemberRole.SHARED:
         return
     if config.id and config.id != member.name:
         yield bad(
@@ -220,5 +220,5 @@ def _secrets(config: BackendConfig) -> Iterator[Finding]:
     except Refused as error:
         yield bad(str(error), "see docs/operate/backup-recovery.md")
         return
-    if isinstance(found, seed_file.Encrypted):
+    if isinstance(found, seed_file.EncryptedSeed):
         yield good(f"{path} is encrypted ({found.method})")

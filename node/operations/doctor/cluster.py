@@ -7,8 +7,8 @@ from node.inputs.text import printable
 from node.operations import self_check
 from node.operations.doctor import handshake as doctor_handshake
 from node.operations.doctor.checks import MIN_DAYS
-from node.operations.doctor.finding import Finding, Level, bad, good, warn
-from node.operations.probe import Unanswered
+from node.operations.doctor.finding import Finding, Severity, bad, good, warn
+from node.operations.probe import ProbeFailed
 from node.runtime.addresses import join_address, kind_of
 from node.runtime.socks import loopback_hint
 from node.schema.cluster import MemberInfo, MembershipInfo
@@ -103,7 +103,7 @@ async def _frontend(member: MemberInfo, node_id: bytes, links: dict[str, str]) -
         yield good(f"{name}: BOLT 8 handshake at {listen}")
     try:
         report = await asyncio.to_thread(self_check.ask, member["admin"])
-    except Unanswered as error:
+    except ProbeFailed as error:
         if len(links) > 1:
             yield bad(f"{name}: cannot be asked whether it reaches the standby: {error}", FIREWALL)
         return
@@ -130,10 +130,10 @@ def _standby(member: MemberInfo, info: NodeInfo) -> list[Finding]:
     name = member["name"]
     try:
         report = self_check.ask(member["admin"])
-    except Unanswered as error:
+    except ProbeFailed as error:
         return [bad(f"{name}: cannot be asked whether it could take over: {error}", FIREWALL)]
     found = [Finding(each.level, f"{name}: {each.text}", each.mend) for each in report.problems]
-    if any(each.level is Level.BAD for each in found):
+    if any(each.level is Severity.BAD for each in found):
         return found
     if (report.node_id, report.epoch) != (info["node_id"], info["epoch"]):
         text = f"{name}: waits on another database, with node {report.node_id} in epoch {report.epoch}"

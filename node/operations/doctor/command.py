@@ -8,15 +8,15 @@ from typing import Annotated
 import typer
 
 from node.errors import ErrorCode, Refused
-from node.operations.doctor.finding import Finding, Level, bad
+from node.operations.doctor.finding import Finding, Severity, bad
 from node.runtime.addresses import split_address
 from node.runtime.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY, find_configs
 from node.runtime.config.loading import KINDS
 from node.runtime.config.model import BackendConfig, StandaloneConfig
-from node.runtime.config.section import Section
+from node.runtime.config.section import ConfigSection
 from node.runtime.runtime import SystemRuntime
 
-SIGNS = {Level.GOOD: "ok  ", Level.WARNING: "WARN", Level.BAD: "BAD "}
+SIGNS = {Severity.GOOD: "ok  ", Severity.WARNING: "WARN", Severity.BAD: "BAD "}
 
 
 def doctor(
@@ -48,14 +48,14 @@ def doctor(
     quiet: Annotated[bool, typer.Option("--quiet", help="Print only problems.")] = False,
 ) -> None:
     """Check this host, or the whole cluster, and suggest fixes. Exits with 1 on a serious problem."""
-    from node.operations.doctor.checks import examine, patient, worst  # noqa: PLC0415 - loads much
+    from node.operations.doctor.checks import examine, load_examined, worst  # noqa: PLC0415 - loads much
 
     if (through or socks) and not cluster:
         raise Refused("--through and --socks need --cluster")
     for address in (*(through or ()), *filter(None, [socks])):
         split_address(address)
     paths, balancers = _config_files(config, kind)
-    patients = {path: patient(path, kind) for path in paths}
+    patients = {path: load_examined(path, kind) for path in paths}
     backend = _first_backend(each.config for each in patients.values())
     if cluster and backend is None:
         raise Refused("--cluster: needs a backend's configuration; run it on a backend's host")
@@ -69,7 +69,7 @@ def doctor(
         found += _shown(str(path), _balancer(path), quiet=quiet)
     if cluster and backend:
         found += _shown("cluster", _cluster(backend, through or [], socks, now()), quiet=quiet)
-    if worst(found) is Level.BAD:
+    if worst(found) is Severity.BAD:
         raise typer.Exit(1)
 
 
@@ -89,7 +89,7 @@ def _config_files(config: Path | None, kind: str | None) -> tuple[list[Path], li
     return paths, balancers
 
 
-def _first_backend(configs: Iterable[Section]) -> BackendConfig | None:
+def _first_backend(configs: Iterable[ConfigSection]) -> BackendConfig | None:
     sections = (each.backend if isinstance(each, StandaloneConfig) else each for each in configs)
     return next((each for each in sections if isinstance(each, BackendConfig)), None)
 
@@ -103,13 +103,13 @@ def _balancer(path: Path) -> list[Finding]:
 def _cluster(config: BackendConfig, through: list[str], socks: str, now_s: float) -> list[Finding]:
     from node.operations.doctor import backend as doctor_backend  # noqa: PLC0415 - only here
     from node.operations.doctor import cluster as doctor_cluster  # noqa: PLC0415 - only here
-    from node.runtime.http.api_client import NobodyAnswers, api_of, backend_at, if_known  # noqa: PLC0415 - as above
+    from node.runtime.http.api_client import BackendUnreachable, api_of, backend_at, if_known  # noqa: PLC0415 - as above
 
     try:
         api = backend_at(api_of(config))
         info, members = api.getinfo(), api.members()
         stored, role = if_known(api.getconfig), if_known(api.role)
-    except NobodyAnswers as error:
+    except BackendUnreachable as error:
         why = f": {error}" if error.error_code in (ErrorCode.NOT_LEADER, ErrorCode.STARTING) else ""
         return [bad(f"no backend leads on this host{why}", "start it, or run this on the leader's host")]
     socks = socks or (stored["values"]["tor.socks"] if stored else config.tor.socks)
@@ -119,7 +119,7 @@ def _cluster(config: BackendConfig, through: list[str], socks: str, now_s: float
 
 
 def _shown(title: str, found: list[Finding], *, quiet: bool) -> list[Finding]:
-    shown = [each for each in found if not (quiet and each.level is Level.GOOD)]
+    shown = [each for each in found if not (quiet and each.level is Severity.GOOD)]
     if title and shown:
         typer.secho(f"{title}:", bold=True)
     for each in shown:

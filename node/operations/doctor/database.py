@@ -5,12 +5,12 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from node.errors import Refused
-from node.operations.doctor.finding import Finding, Level, bad, good, warn
+from node.operations.doctor.finding import Finding, Severity, bad, good, warn
 from node.runtime.config.model import BackendConfig
 from node.runtime.extras import pip_install
 
 if TYPE_CHECKING:
-    from node.operations.doctor.state import Contents
+    from node.operations.doctor.state import DatabaseSummary
 
 INSTALL_POSTGRES = pip_install("postgres")
 
@@ -64,14 +64,14 @@ def _postgres(config: BackendConfig, now_s: float) -> Iterator[Finding]:
         return
     found = list(doctor_postgres.examine(config.database, now_s))
     yield from found
-    if all(each.level is not Level.BAD for each in found):
+    if all(each.level is not Severity.BAD for each in found):
         try:
             yield from doctor_state.postgres(config, lambda: contents(config))
         except Refused as error:
             yield bad(str(error), "see docs/operate/database.md")
 
 
-def contents(config: BackendConfig) -> "Contents":
+def contents(config: BackendConfig) -> "DatabaseSummary":
     """Of its PostgreSQL database. Raises Refused."""
     try:
         from node.operations.doctor import postgres as doctor_postgres  # noqa: PLC0415 - needs an extra

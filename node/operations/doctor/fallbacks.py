@@ -4,7 +4,7 @@ import asyncio
 
 from node.backend.chain import chain_start
 from node.backend.chain.bitcoind.chain_client import ChainState
-from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.store.identity import CHAIN_HASHES
 from node.errors import Refused
@@ -23,7 +23,7 @@ async def fallbacks(config: BackendConfig) -> list[Finding]:
     sections = config.bitcoind.by_field
     https = [HttpClient(each.url) for each in sections.values()]
     first, *others = (
-        Bitcoind(BitcoindRpc(http, credentials(each, field), timeout_s=TIMEOUT_S).for_failover())
+        BitcoindClient(BitcoindRpc(http, credentials(each, field), timeout_s=TIMEOUT_S).for_failover())
         for http, (field, each) in zip(https, sections.items(), strict=True)
     )
     try:
@@ -38,7 +38,9 @@ async def fallbacks(config: BackendConfig) -> list[Finding]:
             await http.close()
 
 
-async def _examine(config: BackendConfig, field: str, client: Bitcoind, first: Bitcoind) -> Finding:
+async def _examine(
+    config: BackendConfig, field: str, client: BitcoindClient, first: BitcoindClient
+) -> Finding:
     section = config.bitcoind.by_field[field]
     name = f"chain: the fallback {section.url}"
     try:
@@ -60,7 +62,7 @@ async def _examine(config: BackendConfig, field: str, client: Bitcoind, first: B
     return good(f"{name} is at block {state.tip.height}{pruned}")
 
 
-async def _difference(state: ChainState, client: Bitcoind, first: Bitcoind) -> str:
+async def _difference(state: ChainState, client: BitcoindClient, first: BitcoindClient) -> str:
     """Empty also where the first is away: that has a finding of its own."""
     if state.headers - state.tip.height > MAX_APART:
         return f"is syncing, at block {state.tip.height} of {state.headers}"
@@ -75,7 +77,7 @@ async def _difference(state: ChainState, client: Bitcoind, first: Bitcoind) -> s
     return f"is at block {state.tip.height}, and the first bitcoind at {theirs}" if is_apart else ""
 
 
-async def _publishes_transactions(client: Bitcoind, endpoint: str) -> bool:
+async def _publishes_transactions(client: BitcoindClient, endpoint: str) -> bool:
     try:
         return bool(endpoint) and "pubrawtx" in await client.notices(endpoint)
     except Refused:

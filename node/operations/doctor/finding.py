@@ -5,25 +5,25 @@ from enum import IntEnum
 from msgspec import Struct
 
 
-class Level(IntEnum):
+class Severity(IntEnum):
     GOOD = 0
     WARNING = 1
     BAD = 2
 
 
 class Finding(Struct, frozen=True):
-    level: Level
+    level: Severity
     text: str
     mend: str = ""
 
 
 def good(text: str) -> Finding:
-    return Finding(Level.GOOD, text)
+    return Finding(Severity.GOOD, text)
 
 
 def warn(text: str, mend: str) -> Finding:
-    return Finding(Level.WARNING, text, mend)
+    return Finding(Severity.WARNING, text, mend)
 
 
 def bad(text: str, mend: str) -> Finding:
-    return Finding(Level.BAD, text, mend)
+    return Finding(Severity.BAD, text, mend)

@@ -5,7 +5,7 @@ import secrets
 
 from node.errors import MalformedMessage, Refused
 from node.peer.connection import NoiseConnection
-from node.peer.handshake import Initiator
+from node.peer.handshake import HandshakeInitiator
 from node.runtime import socks
 from node.runtime.addresses import split_address
 from node.wire import bolt1
@@ -22,7 +22,7 @@ async def failure(address: str, node_id: bytes, proxy: str = "") -> str | None:
     try:
         async with asyncio.timeout(TOR_TIMEOUT_S if proxy else TIMEOUT_S):
             if proxy:
-                connected = await socks.connect(socks.Proxy(proxy), host, port)
+                connected = await socks.connect(socks.SocksProxy(proxy), host, port)
                 reader, writer = await asyncio.open_connection(sock=connected)
             else:
                 reader, writer = await asyncio.open_connection(host, port)
@@ -35,7 +35,9 @@ async def failure(address: str, node_id: bytes, proxy: str = "") -> str | None:
 
 
 async def _exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, node_id: bytes) -> str | None:
-    noise = NoiseConnection(Initiator(secrets.token_bytes(KEY_SIZE), secrets.token_bytes(KEY_SIZE), node_id))
+    noise = NoiseConnection(
+        HandshakeInitiator(secrets.token_bytes(KEY_SIZE), secrets.token_bytes(KEY_SIZE), node_id)
+    )
     messages: list[bytes] = []
     while not messages:
         writer.write(noise.data_to_send())

@@ -13,7 +13,7 @@ from node.runtime.config.model import FrontendConfig
 from node.runtime.membership import joining
 from node.runtime.runtime import SystemRuntime
 from node.runtime.tls import mutual as tls
-from node.runtime.tls.certificates import Role
+from node.runtime.tls.certificates import MemberRole
 
 REACH_TIMEOUT_S = 3.0
 VERDICT_S = 1.0  # in TLS 1.3 a client is done before the server has looked at its certificate
@@ -56,7 +56,7 @@ async def _admission(config: FrontendConfig, address: str) -> Finding:
     """A TLS handshake and no Hello, which would displace the frontend that runs."""
     _, host, port = split_address(address)
     try:
-        ours = tls.Tls(config.tls, Role.FRONTEND, SystemRuntime(lambda *_: None).now)
+        ours = tls.MutualTls(config.tls, MemberRole.FRONTEND, SystemRuntime(lambda *_: None).now)
         async with asyncio.timeout(REACH_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port, ssl=ours.client_context)
     except (OSError, Refused) as error:

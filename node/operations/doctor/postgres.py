@@ -10,13 +10,13 @@ from node.backend.chain.wallet import choice
 from node.backend.store.engine import HANDOVER
 from node.backend.store.lease import READ, connect, refusal
 from node.backend.store.postgres_store import VERSION_KEY
-from node.backend.store.store import COPY, SCHEMA, Position
+from node.backend.store.store import COPY, SCHEMA, CommitPosition
 from node.errors import Refused
 from node.operations.doctor.finding import Finding, bad, good, warn
-from node.operations.doctor.state import Contents
-from node.runtime.postgres import Connection, text_of
+from node.operations.doctor.state import DatabaseSummary
+from node.runtime.periodic_thread import since_boot_s
+from node.runtime.postgres import PostgresConnection, text_of
 from node.runtime.postgres_url import hosts_of, is_verified
-from node.runtime.pulse import since_boot_s
 
 MAX_DATABASE_SKEW_S = 2.0
 NAME = "lnnode doctor"
@@ -73,7 +73,7 @@ def examine(url: str, now_s: float) -> Iterator[Finding]:
         yield good("database: PostgreSQL answers, and its clock is ours")
 
 
-def contents(url: str) -> Contents:
+def contents(url: str) -> DatabaseSummary:
     """Raises Refused, also where a backend could not write to it."""
     try:
         with closing(connect(url, NAME)) as db:
@@ -83,7 +83,7 @@ def contents(url: str) -> Contents:
             if ours is None and not may_create:
                 raise Refused("database: this role may not create tables; make it the database's owner")
             if ours is None:
-                return Contents()
+                return DatabaseSummary()
             tables = ["lease", *re.findall(r"CREATE TABLE (\w+)", SCHEMA)]
             if closed := [name for (name,) in db.execute(UNWRITABLE, (tables,))]:
                 raise Refused(
@@ -97,9 +97,9 @@ def contents(url: str) -> Contents:
     except psycopg.Error as error:
         raise refusal(error) from error
     schema = int.from_bytes(facts.get(VERSION_KEY, b""), "big")
-    return Contents(
+    return DatabaseSummary(
         facts.get("node_id"),
-        Position(epoch, commits),
+        CommitPosition(epoch, commits),
         schema,
         COPY in facts,
         holder if left_s > 0 else "",
@@ -108,7 +108,7 @@ def contents(url: str) -> Contents:
     )
 
 
-def _durability(db: Connection, settings: dict[str, str]) -> Iterator[Finding]:
+def _durability(db: PostgresConnection, settings: dict[str, str]) -> Iterator[Finding]:
     if settings["fsync"] != "on":
         yield bad("database: fsync is off", "set fsync = on in postgresql.conf: money depends on it")
     if settings["full_page_writes"] != "on":
@@ -129,7 +129,7 @@ def _durability(db: Connection, settings: dict[str, str]) -> Iterator[Finding]:
         )
 
 
-def _replication(db: Connection, synchronous_names: str, hosts: int) -> Iterator[Finding]:
+def _replication(db: PostgresConnection, synchronous_names: str, hosts: int) -> Iterator[Finding]:
     replicas = db.execute(REPLICAS).fetchall()
     states = {state for _, state in replicas}
     if not synchronous_names:

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from node.backend.store import identity, migrations
 from node.backend.store.engine import check_engine, check_marks, engine_of
-from node.backend.store.store import Position
+from node.backend.store.store import CommitPosition
 from node.backend.store.watermark import Watermark
 from node.errors import Refused
 from node.operations.doctor.finding import Finding, bad, good
@@ -16,11 +16,11 @@ from node.wire.ids import NodeId
 RECOVERY = "see docs/operate/backup-recovery.md"
 
 
-class Contents(Struct, frozen=True):
+class DatabaseSummary(Struct, frozen=True):
     """The node id, schema, position and leader in a PostgreSQL database. Defaults describe an empty one."""
 
     node_id: bytes | None = None
-    position: Position = Position(0, 0)
+    position: CommitPosition = CommitPosition(0, 0)
     schema: int = 0
     is_copy: bool = False
     leader: str = ""  # HOSTNAME:PID of the backend whose lease is running
@@ -43,7 +43,7 @@ def engine(
         yield bad(str(error), "the backend refuses to start like this; see docs/operate/database.md")
 
 
-def postgres(config: BackendConfig, read: Callable[[], Contents]) -> Iterator[Finding]:
+def postgres(config: BackendConfig, read: Callable[[], DatabaseSummary]) -> Iterator[Finding]:
     found = read()
     if problems := list(engine(config, is_empty=found.node_id is None, handover=found.handover)):
         yield from problems

@@ -72,7 +72,7 @@ def _status(config: BackendConfig) -> WalletStatusInfo | None:
         return None
 
 
-def _stored_kind(config: BackendConfig) -> choice.Kind | None:
+def _stored_kind(config: BackendConfig) -> choice.WalletType | None:
     """None also where the database cannot be read: another check says so."""
     with suppress(Refused, sqlite3.Error):
         if config.database:

@@ -8,12 +8,12 @@ from functools import partial
 import msgspec
 
 from node.errors import Refused
-from node.operations.launch.haproxy import Haproxy
-from node.operations.render.membership import Member
+from node.operations.launch.haproxy import HaproxyController
+from node.operations.render.membership import DeployedMember
 from node.runtime import logs
 from node.runtime.config.balancer import BalancerConfig
 from node.runtime.membership import join_protocol
-from node.runtime.membership.join_protocol import Ports, Roster
+from node.runtime.membership.join_protocol import MemberPorts, Roster
 from node.runtime.membership.sync import MemberSync
 from node.runtime.runtime import SystemRuntime
 from node.runtime.watchdog import feed_watchdog
@@ -23,16 +23,16 @@ RETRY_S = 10.0  # a reload that fails may close the port for a moment
 log = logs.get("balancer")
 
 
-def ports_of(config: BalancerConfig) -> Ports:
+def ports_of(config: BalancerConfig) -> MemberPorts:
     listen, admin = (int(each.split()[0].rpartition(":")[2]) for each in (config.bind[0], config.metrics))
-    return Ports(listen=listen, admin=admin)
+    return MemberPorts(listen=listen, admin=admin)
 
 
-def frontends_in(roster: Roster) -> list[Member]:
+def frontends_in(roster: Roster) -> list[DeployedMember]:
     """Checked, since they go into a file that root reads. Raises Refused."""
     entries = [msgspec.structs.asdict(each) | {"role": "frontend"} for each in roster.frontends]
     try:
-        found = msgspec.convert(entries, list[Member])
+        found = msgspec.convert(entries, list[DeployedMember])
     except msgspec.ValidationError as error:
         raise Refused(f"the leader's list of frontends is not valid: {error}") from error
     return [each for each in found if each.proxy_listen or each.listen]
@@ -46,7 +46,7 @@ async def follow(config: BalancerConfig) -> None:
     runtime.spawn(feed_watchdog(), "watchdog")
     sync = MemberSync(runtime, config.cluster.path, ports_of(config))
     retry_s, is_ready = 0.0, False
-    with closing(Haproxy(config)) as haproxy:
+    with closing(HaproxyController(config)) as haproxy:
         while not stop.is_set():
             await sync.once()
             if runtime.monotonic() >= retry_s:
@@ -61,7 +61,7 @@ async def follow(config: BalancerConfig) -> None:
                 await asyncio.wait_for(stop.wait(), join_protocol.SYNC_INTERVAL_S)
 
 
-def _update(haproxy: Haproxy, roster: Roster) -> str:
+def _update(haproxy: HaproxyController, roster: Roster) -> str:
     """Why it failed."""
     try:
         frontends = frontends_in(roster)

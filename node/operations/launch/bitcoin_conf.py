@@ -13,7 +13,7 @@ from node.runtime.addresses import join_address
 Options = Mapping[str, str]
 
 
-class Chain(Struct, frozen=True):
+class BitcoindNetwork(Struct, frozen=True):
     """A network's data subdirectory and default RPC port."""
 
     network: str  # our name
@@ -23,11 +23,11 @@ class Chain(Struct, frozen=True):
 
 # By Bitcoin Core's name, as in `chain=`, section headers and getblockchaininfo.
 CHAINS = {
-    "main": Chain("mainnet", "", 8332),
-    "test": Chain("testnet", "testnet3", 18332),
-    "testnet4": Chain("testnet4", "testnet4", 48332),
-    "signet": Chain("signet", "signet", 38332),
-    "regtest": Chain("regtest", "regtest", 18443),
+    "main": BitcoindNetwork("mainnet", "", 8332),
+    "test": BitcoindNetwork("testnet", "testnet3", 18332),
+    "testnet4": BitcoindNetwork("testnet4", "testnet4", 48332),
+    "signet": BitcoindNetwork("signet", "signet", 38332),
+    "regtest": BitcoindNetwork("regtest", "regtest", 18443),
 }
 SWITCHES = {"testnet": "test", "testnet4": "testnet4", "signet": "signet", "regtest": "regtest"}
 NETWORK_ONLY = ("rpcport", "rpcbind")  # outside a section, Core applies these to mainnet alone
@@ -38,7 +38,7 @@ USUAL_PLACES: tuple[Options, ...] = (
 )
 
 
-class Endpoint(Struct, frozen=True):
+class BitcoindCandidate(Struct, frozen=True):
     """A bitcoind that may be running. It has a user and password, or a cookie file."""
 
     network: str
@@ -49,9 +49,9 @@ class Endpoint(Struct, frozen=True):
     conf: str
 
 
-def endpoints(places: Iterable[Options]) -> list[Endpoint]:
+def endpoints(places: Iterable[Options]) -> list[BitcoindCandidate]:
     """Without duplicates. Each place is a command line's options, with at least `datadir`."""
-    found: dict[tuple[str, str], Endpoint] = {}
+    found: dict[tuple[str, str], BitcoindCandidate] = {}
     for place in places:
         for each in _of_place(place):
             found.setdefault((each.url, each.cookie_file), each)
@@ -76,7 +76,7 @@ def command_line(words: Sequence[str]) -> dict[str, str]:
     return {key: value if equals else "1" for key, equals, value in parts}
 
 
-def _of_place(place: Options) -> Iterator[Endpoint]:
+def _of_place(place: Options) -> Iterator[BitcoindCandidate]:
     datadir = Path(os.path.expanduser(place["datadir"]))  # noqa: PTH111 - Path raises for an unknown user
     conf = datadir / place.get("conf", "bitcoin.conf")
     written = _read(conf)
@@ -97,14 +97,14 @@ def _of_place(place: Options) -> Iterator[Endpoint]:
         url = f"http://{_rpc_address(options, chain)}"
         if options.get("rpcpassword"):
             if name == (chosen or "main"):
-                yield Endpoint(
+                yield BitcoindCandidate(
                     chain.network, url, options.get("rpcuser", ""), options["rpcpassword"], "", str(conf)
                 )
         elif os.path.exists(cookie):  # noqa: PTH110 - Path raises where a directory is closed to us
-            yield Endpoint(chain.network, url, "", "", str(cookie), str(conf))
+            yield BitcoindCandidate(chain.network, url, "", "", str(cookie), str(conf))
 
 
-def _rpc_address(options: Options, chain: Chain) -> str:
+def _rpc_address(options: Options, chain: BitcoindNetwork) -> str:
     bound = options.get("rpcbind", "") if "rpcallowip" in options else ""
     host, colon, port = bound.rpartition(":")
     if not colon or (":" in host and not host.endswith("]")):

@@ -16,14 +16,14 @@ import typer
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.backend.chain.bitcoind.chain_client import CredentialsRefused, RpcError
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, CredentialsRefused
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.errors import Refused
-from node.operations.launch.bitcoin_conf import CHAINS, Endpoint
-from node.operations.launch.host import Host, run
+from node.operations.launch.bitcoin_conf import CHAINS, BitcoindCandidate
+from node.operations.launch.host import InstallHost, run
 from node.operations.launch.service import say
 from node.runtime.addresses import join_address
-from node.runtime.config.bitcoind import FallbackConfig
+from node.runtime.config.bitcoind import BitcoindFallbackConfig
 from node.runtime.config.model import BitcoindConfig, LogConfig
 from node.runtime.http.client import HttpClient
 from node.runtime.logs import for_a_while
@@ -36,7 +36,7 @@ HIDDEN_BY_UNIT = (Path("/home"), Path("/root"), Path("/tmp"), Path("/var/tmp")) 
 HOW_TO_NAME = "name it with --bitcoin-dir, or with --bitcoind-url, --bitcoind-user and --bitcoind-password"
 
 
-class Bitcoind(Struct, frozen=True):
+class ReachableBitcoind(Struct, frozen=True):
     """A bitcoind that has answered, with its network and height."""
 
     config: BitcoindConfig
@@ -44,7 +44,7 @@ class Bitcoind(Struct, frozen=True):
     height: int = 0  # of its best header: it may still be downloading blocks
 
 
-def choose(given: BitcoindConfig, local: Iterable[Endpoint], network: str) -> Bitcoind:
+def choose(given: BitcoindConfig, local: Iterable[BitcoindCandidate], network: str) -> ReachableBitcoind:
     """`given`: the flags; its `url` is empty if there was none. Raises Refused."""
     if given.url:
         return _named(given, local, network)
@@ -73,7 +73,9 @@ def choose(given: BitcoindConfig, local: Iterable[Endpoint], network: str) -> Bi
     return _named(replace(given, url=typer.prompt("URL of bitcoind's RPC, as http://HOST:PORT")), (), network)
 
 
-def fallback(given: FallbackConfig, local: Iterable[Endpoint], network: str) -> BitcoindConfig:
+def fallback(
+    given: BitcoindFallbackConfig, local: Iterable[BitcoindCandidate], network: str
+) -> BitcoindConfig:
     """One that answers on the node's network, with its ZMQ endpoint. Raises Refused."""
     found = _named(BitcoindConfig(given.url, given.user, given.password), local, "", "--fallback")
     if found.network != network:
@@ -82,8 +84,8 @@ def fallback(given: FallbackConfig, local: Iterable[Endpoint], network: str) -> 
 
 
 def _named(
-    given: BitcoindConfig, local: Iterable[Endpoint], network: str, flag: str = "--bitcoind"
-) -> Bitcoind:
+    given: BitcoindConfig, local: Iterable[BitcoindCandidate], network: str, flag: str = "--bitcoind"
+) -> ReachableBitcoind:
     if "@" in given.url:  # not shown: it holds a password
         raise Refused(f"{flag}-url: holds credentials; give them as {flag}-user and {flag}-password")
     if not given.url.startswith(("http://", "https://")):
@@ -105,7 +107,7 @@ def _named(
         raise Refused(f"bitcoind at {config.url}: {error}") from error
 
 
-def _completed(given: BitcoindConfig, found: Endpoint) -> BitcoindConfig:
+def _completed(given: BitcoindConfig, found: BitcoindCandidate) -> BitcoindConfig:
     if given.user or given.cookie_file:
         return replace(given, url=found.url)
     return replace(
@@ -113,13 +115,13 @@ def _completed(given: BitcoindConfig, found: Endpoint) -> BitcoindConfig:
     )
 
 
-def _probe(config: BitcoindConfig, wanted: str) -> Bitcoind:
+def _probe(config: BitcoindConfig, wanted: str) -> ReachableBitcoind:
     info = _call(config, "getblockchaininfo")
     name = info["chain"]
     network = CHAINS[name].network if name in CHAINS else name
     if wanted not in ("", network):
         raise Refused(f"is on {network}, and --network says {wanted}")
-    return Bitcoind(replace(config, zmq=config.zmq or _zmq(config)), network, info["headers"])
+    return ReachableBitcoind(replace(config, zmq=config.zmq or _zmq(config)), network, info["headers"])
 
 
 def _zmq(config: BitcoindConfig) -> str:
@@ -148,7 +150,7 @@ def create_wallet(config: BitcoindConfig) -> None:
     """Unless it exists. Raises Refused."""
     try:
         _call(config, "getwalletinfo", wallet=config.wallet, timeout_s=WALLET_TIMEOUT_S)
-    except RpcError:
+    except BitcoindRpcError:
         try:
             _call(config, "createwallet", config.wallet, timeout_s=WALLET_TIMEOUT_S)
         except Refused as error:
@@ -160,7 +162,7 @@ def create_wallet(config: BitcoindConfig) -> None:
         say(f"using the wallet {config.wallet!r} that bitcoind has")
 
 
-def usable_by(config: BitcoindConfig, host: Host, user: str) -> BitcoindConfig:
+def usable_by(config: BitcoindConfig, host: InstallHost, user: str) -> BitcoindConfig:
     """With credentials that the unit's user has: the cookie, through its group if need be, or else a new password."""
     if not config.cookie_file or config.user or not host.is_system:
         return config

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from node.errors import Refused
-from node.operations.asking import declare
 from node.operations.launch import host_commands
+from node.operations.node_options import declare
 from node.runtime.addresses import join_address
-from node.runtime.config.bitcoind import BitcoindConfig, FallbackConfig
+from node.runtime.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
 
 if TYPE_CHECKING:
-    from node.operations.launch.init import Restore
+    from node.operations.launch.init import RestoreSource
 
 PEER_PORT = 9735
 MAX_PORT = 65_000  # the other listeners lie above it
@@ -126,21 +126,23 @@ def init(
     start: Start = True,
     wait_s: Wait = WAIT_S,
     builtin_wallet: BuiltinWallet = False,
-    restore: "Restore | None" = None,
+    restore: "RestoreSource | None" = None,
 ) -> None:
     """Set up and start a new node on this host, and show its recovery words. Safe to repeat; never overwrites a seed."""
     from node.operations.launch import init as steps  # noqa: PLC0415 - loads much
-    from node.operations.launch.host import Host  # noqa: PLC0415 - as above
+    from node.operations.launch.host import InstallHost  # noqa: PLC0415 - as above
 
     if bitcoind_password and not bitcoind_user:
         raise Refused("--bitcoind-password: needs --bitcoind-user")
     if (fallback_user and not fallback_url) or (fallback_password and not fallback_user):
         raise Refused("--fallback-user needs --fallback-url, and --fallback-password needs both")
-    fallbacks = tuple(FallbackConfig(url, fallback_user, fallback_password) for url in fallback_url or ())
+    fallbacks = tuple(
+        BitcoindFallbackConfig(url, fallback_user, fallback_password) for url in fallback_url or ()
+    )
     if wallet and builtin_wallet:
         raise Refused("--wallet: names a wallet of bitcoind; leave it or --builtin-wallet out")
     cookie = str(bitcoind_cookie.expanduser().absolute()) if bitcoind_cookie else ""
-    wishes = steps.Wishes(
+    wishes = steps.InitOptions(
         name=name,
         address=_ip("--address", address) if address else "",
         announce=tuple(_with_port(each, port) for each in announce or ()),
@@ -161,7 +163,7 @@ def init(
         builtin_wallet=builtin_wallet,
     )
     with _file_errors():
-        steps.init(Host(directory), wishes, restore)
+        steps.init(InstallHost(directory), wishes, restore)
 
 
 def join(
@@ -190,7 +192,7 @@ def join(
 ) -> None:
     """Set up and start a frontend, a standby or a balancer on this host. A standby gets the leader's settings, unless flags replace them."""
     from node.operations.launch import join as steps  # noqa: PLC0415 - loads much
-    from node.operations.launch.host import Host  # noqa: PLC0415 - as above
+    from node.operations.launch.host import InstallHost  # noqa: PLC0415 - as above
 
     bitcoind = {
         "url": bitcoind_url,
@@ -198,7 +200,7 @@ def join(
         "password": bitcoind_password,
         "zmq": bitcoind_zmq,
     }
-    wishes = steps.Wishes(
+    wishes = steps.JoinOptions(
         name=name,
         address=_ip("--address", address) if address else "",
         listen=_ip("--listen", listen) if listen else "",
@@ -210,7 +212,7 @@ def join(
         wait_s=wait_s,
     )
     with _file_errors():
-        steps.join(Host(directory), token, wishes)
+        steps.join(InstallHost(directory), token, wishes)
 
 
 def _ip(flag: str, text: str) -> str:

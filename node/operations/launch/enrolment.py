@@ -11,27 +11,27 @@ from msgspec import Struct
 
 from node.errors import ErrorCode, Refused
 from node.operations.launch import seed
-from node.operations.launch.host import Host
+from node.operations.launch.host import InstallHost
 from node.operations.launch.ports import PEER
-from node.operations.launch.service import Service, say
+from node.operations.launch.service import ServiceInstaller, say
 from node.runtime.config.balancer import BalancerConfig
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.config.section import Section
+from node.runtime.config.section import ConfigSection
 from node.runtime.membership import backups, joining
-from node.runtime.membership.join_protocol import Ports, Token
+from node.runtime.membership.join_protocol import JoinToken, MemberPorts
 
 CLUSTER = "cluster"  # below a member's state directory
 TOKEN_HASH = "joined-with"  # noqa: S105 - a file's name
 MAX_HOST_NAME = 60  # a member's name has at most 64 characters, and frontends get a number
-KINDS: dict[str, type[Section]] = {
+KINDS: dict[str, type[ConfigSection]] = {
     "backend": BackendConfig,
     "frontend": FrontendConfig,
     "balancer": BalancerConfig,
 }
 
 
-class Wishes(Struct, frozen=True, kw_only=True):
+class JoinOptions(Struct, frozen=True, kw_only=True):
     """The flags of `lnnode join`. An empty one was not given."""
 
     name: str = ""
@@ -46,7 +46,9 @@ class Wishes(Struct, frozen=True, kw_only=True):
     firewall: bool | None = None  # None: as the cluster says
 
 
-def enrol(service: Service, token: Token, name: str, wishes: Wishes, ports: Ports) -> joining.Joined:
+def enrol(
+    service: ServiceInstaller, token: JoinToken, name: str, wishes: JoinOptions, ports: MemberPorts
+) -> joining.JoinResponse:
     """An earlier membership is replaced only once the new one exists."""
     host, final = service.host, service.directory / CLUSTER
     is_rejoining = service.config.exists()
@@ -79,7 +81,7 @@ def enrol(service: Service, token: Token, name: str, wishes: Wishes, ports: Port
     return joined
 
 
-def _check_replaceable(service: Service, wishes: Wishes) -> None:
+def _check_replaceable(service: ServiceInstaller, wishes: JoinOptions) -> None:
     """A member that was removed, or whose certificate has expired, joins again and keeps its configuration."""
     config: Any = load(KINDS[service.kind], service.config, {})
     if config.cluster.directory != str(service.directory / CLUSTER):
@@ -95,7 +97,7 @@ def _check_replaceable(service: Service, wishes: Wishes) -> None:
     raise Refused(f"{service.config} is that of the member {roster.name} already; the token is still unused")
 
 
-def _check_no_overrides(service: Service, wishes: Wishes) -> None:
+def _check_no_overrides(service: ServiceInstaller, wishes: JoinOptions) -> None:
     if service.kind == "backend":
         config = load(BackendConfig, service.config, {})
         others = [
@@ -110,7 +112,7 @@ def _check_no_overrides(service: Service, wishes: Wishes) -> None:
             )
 
 
-def has_used(service: Service, token: Token, wishes: Wishes) -> bool:
+def has_used(service: ServiceInstaller, token: JoinToken, wishes: JoinOptions) -> bool:
     if not (service.config.exists() and is_for(service.directory / CLUSTER, token)):
         return False
     _check_no_overrides(service, wishes)
@@ -120,7 +122,7 @@ def has_used(service: Service, token: Token, wishes: Wishes) -> bool:
     return True
 
 
-def _is_removed(service: Service) -> bool:
+def _is_removed(service: ServiceInstaller) -> bool:
     try:
         with service.host.acting_as(service.user):
             joining.sync(service.directory / CLUSTER)
@@ -129,18 +131,18 @@ def _is_removed(service: Service) -> bool:
     return False
 
 
-def is_for(directory: Path, token: Token) -> bool:
+def is_for(directory: Path, token: JoinToken) -> bool:
     path = directory / TOKEN_HASH
     return path.exists() and path.read_text() == _hash_of(token)
 
 
-def _hash_of(token: Token) -> str:
+def _hash_of(token: JoinToken) -> str:
     return hashlib.sha256(token.secret.encode()).hexdigest()
 
 
-def frontends_of(host: Host) -> list[Service]:
+def frontends_of(host: InstallHost) -> list[ServiceInstaller]:
     files = sorted(host.config_directory.glob("frontend-*.yaml"))
-    return [Service.frontend(host, each.stem.removeprefix("frontend-")) for each in files]
+    return [ServiceInstaller.frontend(host, each.stem.removeprefix("frontend-")) for each in files]
 
 
 def host_name() -> str:

@@ -11,7 +11,7 @@ from node.errors import Refused
 from node.operations import units
 from node.operations.launch import balancer
 from node.operations.launch.checked_file import read_text, replace_checked
-from node.operations.launch.host import Host, program_path, run
+from node.operations.launch.host import InstallHost, program_path, run
 from node.operations.launch.service import SYSTEMD_RUNS, UNIT_DIRECTORY, say
 from node.operations.render.nftables import followed
 from node.runtime import logs
@@ -19,7 +19,7 @@ from node.runtime.config.balancer import BalancerConfig
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.membership import files
-from node.runtime.membership.join_protocol import Opening, Ports
+from node.runtime.membership.join_protocol import AllowedPort, MemberPorts
 from node.runtime.private_files import Stamp, stamps
 
 TABLE = ("table", "inet", "lnnode")
@@ -57,11 +57,11 @@ class HostFirewall:
         rosters = (each / files.ROSTER_FILE for each in self._directories)
         return stamps(*map(str, (*sorted(self._config_directory.glob("*.yaml")), *rosters)))
 
-    def _openings(self) -> list[Opening]:
+    def _openings(self) -> list[AllowedPort]:
         """Of a port that frontends share, the newest roster decides: another may be that of a removed member."""
         members = dict(_members(self._config_directory))
         self._directories = list(members)
-        found: dict[int, Opening] = {}
+        found: dict[int, AllowedPort] = {}
         for directory in sorted(members, key=lambda each: stamps(str(each / files.ROSTER_FILE))):
             roster = files.required_roster(directory)
             if roster.openings is None:
@@ -76,7 +76,7 @@ class HostFirewall:
         return [found[port] for port in sorted(found)]
 
 
-def _members(config_directory: Path) -> Iterator[tuple[Path, Ports]]:
+def _members(config_directory: Path) -> Iterator[tuple[Path, MemberPorts]]:
     """The directory and the ports of each."""
     for path in sorted(config_directory.glob("*.yaml")):
         if path.stem == "balancer":
@@ -118,7 +118,7 @@ def follow() -> None:
         time.sleep(POLL_S)
 
 
-def check_host(host: Host) -> None:
+def check_host(host: InstallHost) -> None:
     """Raises Refused where the firewall cannot be enabled."""
     if not (host.is_system and SYSTEMD_RUNS.is_dir()):
         raise Refused(
@@ -132,7 +132,7 @@ def check_host(host: Host) -> None:
         )
 
 
-def enable(host: Host) -> None:
+def enable(host: InstallHost) -> None:
     """The first rules are loaded here, so that a failure is shown and ends the command."""
     check_host(host)
     unit = units.firewall_unit()
@@ -151,7 +151,7 @@ def enable(host: Host) -> None:
     say(f"the firewall follows the membership, and is loaded at boot; `nft list {' '.join(TABLE)}` shows it")
 
 
-def disable(host: Host) -> None:
+def disable(host: InstallHost) -> None:
     path = UNIT_DIRECTORY / units.firewall_unit().name
     if not (host.is_system and path.exists()):
         raise Refused(f"{path} is not there, or this is not root; `lnnode firewall enable` installs it")

@@ -6,11 +6,11 @@ from pathlib import Path
 import typer
 
 from node.backend.recovery.static_backups import read_backup
-from node.channel.static_backup import Remains, StaticBackup, merged, pack, unpack
+from node.channel.static_backup import ChannelBackup, StaticBackup, merged, pack, unpack
 from node.errors import Invalid, MalformedMessage
 from node.inputs.text import printable
 from node.operations.launch.enrolment import CLUSTER, frontends_of
-from node.operations.launch.host import Host
+from node.operations.launch.host import InstallHost
 from node.runtime.membership import backups
 from node.wire.ids import ChannelId
 
@@ -22,7 +22,7 @@ def below(directory: Path) -> list[Path]:
 
 
 def of_this_host(directory: Path | None) -> list[Path]:
-    services = frontends_of(Host(directory))
+    services = frontends_of(InstallHost(directory))
     return [path for each in services for path in below(each.directory / CLUSTER / backups.DIRECTORY)]
 
 
@@ -42,7 +42,7 @@ def merge(secret: bytes, paths: Sequence[Path]) -> bytes:
         raise Invalid(
             f"none of {len(paths)} backups can be read; check that words and backups are of one node"
         )
-    channels: dict[ChannelId, Remains] = {}
+    channels: dict[ChannelId, ChannelBackup] = {}
     for backup in sorted(opened.values(), key=lambda each: each.height):
         for each in backup.channels:
             channels[each.channel_id] = merged(channels.get(each.channel_id, each), each)

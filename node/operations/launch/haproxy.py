@@ -18,7 +18,7 @@ from node.errors import Refused
 from node.operations.launch.checked_file import read_text, replace_checked
 from node.operations.launch.host import program_path, run
 from node.operations.render.haproxy import CHECK_OPTIONS, server
-from node.operations.render.membership import Member, host_of, port_of
+from node.operations.render.membership import DeployedMember, host_of, port_of
 from node.operations.templating import filled
 from node.runtime.config.balancer import BalancerConfig
 
@@ -31,7 +31,7 @@ MAX_RUNTIME_TRIES = 3  # a server cannot be deleted until its last connection ha
 Place = tuple[str, int, int]  # of a server: IP address, port, and the port of its health check
 
 
-class Haproxy:
+class HaproxyController:
     """Every method blocks. Nothing is remembered that HAProxy can be asked, so a restart loses nothing."""
 
     def __init__(self, config: BalancerConfig) -> None:
@@ -41,7 +41,7 @@ class Haproxy:
         self._tries = 0
         self._stamp = "lnnode-" + hashlib.sha256(self._text((), "").encode()).hexdigest()[:16]
 
-    def update(self, frontends: Sequence[Member], *, start: bool = False) -> bool:
+    def update(self, frontends: Sequence[DeployedMember], *, start: bool = False) -> bool:
         """Whether something changed. `start`: also its unit, if that is stopped. Raises Refused."""
         before, text = read_text(self._path), self._text(frontends, self._stamp)
         if text != before:
@@ -74,7 +74,7 @@ class Haproxy:
             self._child.terminate()
             self._child.wait()
 
-    def _text(self, frontends: Sequence[Member], stamp: str) -> str:
+    def _text(self, frontends: Sequence[DeployedMember], stamp: str) -> str:
         config = self._config
         return filled(
             "haproxy.cfg",
@@ -135,7 +135,7 @@ class Haproxy:
             argv = [program_path("haproxy"), "-W", "-db", "-f", str(self._path)]
             self._child = subprocess.Popen(argv, stdin=subprocess.DEVNULL)  # noqa: S603 - our own words
 
-    def _change_servers(self, frontends: Sequence[Member]) -> bool:
+    def _change_servers(self, frontends: Sequence[DeployedMember]) -> bool:
         """Whether any differed. HAProxy's answers are prose, so the next look at its servers tells the outcome."""
         running, wanted = self.servers(), _places(frontends)
         for name in (name for name, place in running.items() if wanted.get(name) != place):
@@ -160,7 +160,7 @@ class Haproxy:
             raise Refused(f"HAProxy's socket {self._config.socket}: {why}; restart HAProxy") from error
 
 
-def _places(frontends: Sequence[Member]) -> dict[str, Place]:
+def _places(frontends: Sequence[DeployedMember]) -> dict[str, Place]:
     return {
         each.name: (host_of(address), port_of(address), port_of(each.admin) if each.admin else 0)
         for each in frontends

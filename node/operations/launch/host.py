@@ -25,7 +25,7 @@ IFREQ_ADDRESS = slice(20, 24)
 LOCAL_INTERFACES = ("lo", "docker", "br-", "virbr", "veth", "cni", "podman", "lxc", "lxd")
 
 
-class Host:
+class InstallHost:
     """Root installs system-wide. Anybody else, and root with `directory`, gets one directory, and no user or unit."""
 
     def __init__(self, directory: Path | None = None) -> None:

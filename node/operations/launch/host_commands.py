@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from node.operations.asking import Node, asks
+from node.operations.node_options import CommandClient, with_node_options
 from node.runtime import logs
 from node.runtime.config.default_files import SYSTEM_DIRECTORY
 from node.runtime.config.model import LogConfig
@@ -16,7 +16,7 @@ from node.runtime.config.model import LogConfig
 def register(app: typer.Typer) -> None:
     app.command(rich_help_panel="Run a process")(balancer)
     firewall = typer.Typer(no_args_is_help=True, help="Guard the cluster's ports, following the membership.")
-    for command in (asks(enable), disable, follow):
+    for command in (with_node_options(enable), disable, follow):
         firewall.command()(command)
     app.add_typer(firewall, name="firewall", rich_help_panel="Cluster")
 
@@ -36,7 +36,7 @@ def balancer(
 
 
 def enable(
-    node: Node,
+    node: CommandClient,
     subnet: Annotated[
         list[str] | None,
         typer.Option(help="Network from which new members may join. Repeatable. Until it is set, any."),
@@ -47,9 +47,9 @@ def enable(
 ) -> None:
     """Enable this host's firewall. On a backend, also that of every host that joins later; the options are the cluster's."""
     from node.operations.launch import firewall
-    from node.operations.launch.host import Host
+    from node.operations.launch.host import InstallHost
 
-    host = Host()
+    host = InstallHost()
     firewall.check_host(host)
     if subnet or monitoring or (host.config_directory / "backend.yaml").exists():
         policy = node.firewall(subnet=subnet or None, monitoring=monitoring or None, on_join=True)
@@ -64,9 +64,9 @@ def enable(
 def disable() -> None:
     """Remove this host's firewall rules, and stop following the membership."""
     from node.operations.launch import firewall
-    from node.operations.launch.host import Host
+    from node.operations.launch.host import InstallHost
 
-    firewall.disable(Host())
+    firewall.disable(InstallHost())
 
 
 def follow() -> None:

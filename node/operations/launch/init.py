@@ -16,18 +16,18 @@ from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.errors import Refused
 from node.operations.doctor import database as doctor_database
 from node.operations.launch import bitcoin_conf, bitcoind, join, seed, words
-from node.operations.launch.host import Host, any_address, bindable, is_public, own_addresses
-from node.operations.launch.ports import ADMIN, JOIN, LINK, Allocation
-from node.operations.launch.service import Service, examined, not_ready, say, tell_how_to_start
+from node.operations.launch.host import InstallHost, any_address, bindable, is_public, own_addresses
+from node.operations.launch.ports import ADMIN, JOIN, LINK, PortAllocator
+from node.operations.launch.service import ServiceInstaller, examined, not_ready, say, tell_how_to_start
 from node.runtime.addresses import join_address
 from node.runtime.config.bitcoind import normal_url
 from node.runtime.config.loading import checked, load
 from node.runtime.config.model import BackendConfig, BitcoindConfig
-from node.runtime.http.api_client import NobodyAnswers, api_of, backend_at
+from node.runtime.http.api_client import BackendUnreachable, api_of, backend_at
 from node.runtime.membership.join_protocol import parse_token
 
 
-class Wishes(Struct, frozen=True, kw_only=True):
+class InitOptions(Struct, frozen=True, kw_only=True):
     """The flags of `lnnode init`. An empty one was not given."""
 
     name: str
@@ -48,7 +48,7 @@ class Wishes(Struct, frozen=True, kw_only=True):
     builtin_wallet: bool = False
 
 
-class Restore(Struct, frozen=True):
+class RestoreSource(Struct, frozen=True):
     """The seed and static channel backup from which `lnnode recover` sets up the node."""
 
     seed: bytes
@@ -57,8 +57,8 @@ class Restore(Struct, frozen=True):
     follow: Callable[[Path], None]  # called with its configuration while the node runs
 
 
-def init(host: Host, wishes: Wishes, restore: Restore | None = None) -> None:
-    service = Service.backend(host, standby=False)
+def init(host: InstallHost, wishes: InitOptions, restore: RestoreSource | None = None) -> None:
+    service = ServiceInstaller.backend(host, standby=False)
     given = restore.seed if restore else seed.read(wishes.seed_file) if wishes.seed_file else None
     rescan_from = None
     if service.config.exists():
@@ -85,7 +85,7 @@ def init(host: Host, wishes: Wishes, restore: Restore | None = None) -> None:
         with host.acting_as(service.user):
             seed.place_backup(config, restore.backup)
     # On PostgreSQL the first backend to start leads, so after a failover this one has to stand by.
-    service = Service.backend(host, standby=bool(config.database))
+    service = ServiceInstaller.backend(host, standby=bool(config.database))
     service.install()
     bitcoind.check_credentials(config.bitcoind)
     for each in config.bitcoind.fallbacks:
@@ -99,7 +99,7 @@ def init(host: Host, wishes: Wishes, restore: Restore | None = None) -> None:
 
 
 def _configure(
-    service: Service, wishes: Wishes, given: bytes | None, birthday_height: int | None
+    service: ServiceInstaller, wishes: InitOptions, given: bytes | None, birthday_height: int | None
 ) -> BackendConfig:
     """Nothing is created until the flags, bitcoind and the database have been checked."""
     address = wishes.address or _address()
@@ -146,7 +146,7 @@ def _configure(
     return load(BackendConfig, service.config, {})
 
 
-def _bitcoind_wallet(config: BitcoindConfig, wishes: Wishes) -> str:
+def _bitcoind_wallet(config: BitcoindConfig, wishes: InitOptions) -> str:
     """Its name; empty for the built-in wallet. With a seed file, `init` has always taken up a restored wallet."""
     is_restored = wishes.seed_file and not wishes.builtin_wallet and not config.wallet
     if is_restored and bitcoind.has_wallet(config, bitcoind.WALLET):
@@ -157,8 +157,8 @@ def _bitcoind_wallet(config: BitcoindConfig, wishes: Wishes) -> str:
     return config.wallet
 
 
-def _settings(service: Service, wishes: Wishes, address: str) -> dict[str, Any]:
-    bound, free = bindable(address), Allocation(service.host, wishes.port)
+def _settings(service: ServiceInstaller, wishes: InitOptions, address: str) -> dict[str, Any]:
+    bound, free = bindable(address), PortAllocator(service.host, wishes.port)
     if wishes.frontends or (wishes.frontends is None and not wishes.balancers):
         free.shared(wishes.listen or any_address(address))
 
@@ -201,7 +201,7 @@ def _address() -> str:
     return answer
 
 
-def _check_unchanged(config: BackendConfig, wishes: Wishes, path: Path) -> None:
+def _check_unchanged(config: BackendConfig, wishes: InitOptions, path: Path) -> None:
     """Values are not shown: some are passwords."""
     wanted = {
         "cluster.name": wishes.name,
@@ -231,7 +231,11 @@ def _check_unchanged(config: BackendConfig, wishes: Wishes, path: Path) -> None:
 
 
 def _start(
-    service: Service, config: BackendConfig, wishes: Wishes, restore: Restore | None, rescan_from: int | None
+    service: ServiceInstaller,
+    config: BackendConfig,
+    wishes: InitOptions,
+    restore: RestoreSource | None,
+    rescan_from: int | None,
 ) -> None:
     api = backend_at(api_of(config))
     with ExitStack() as stack:
@@ -250,7 +254,7 @@ def _start(
         for _ in range((usual if wishes.frontends is None else wishes.frontends) - len(frontends)):
             token = parse_token(api.token(role="frontend")["token"])
             is_private = is_public(config.cluster.host) and not members["balancers"]
-            asked = join.Wishes(
+            asked = join.JoinOptions(
                 address=config.cluster.host, listen=wishes.listen, port=wishes.port, is_admin_local=is_private
             )
             frontends.append(join.enrol_frontend(service.host, token, asked))
@@ -258,7 +262,7 @@ def _start(
         for each in present if restore else ():
             if each.name not in known:  # of the lost cluster, whose CA is gone
                 token = parse_token(api.token(role="frontend")["token"])
-                join.enrol_frontend(service.host, token, join.Wishes(name=each.name, port=wishes.port))
+                join.enrol_frontend(service.host, token, join.JoinOptions(name=each.name, port=wishes.port))
         for each in frontends:
             join.serve(each, stack, wishes.wait_s)
         if rescan_from is not None:
@@ -287,7 +291,7 @@ def _start(
 def _obstacle(config: BackendConfig) -> str:
     try:
         backend_at(api_of(config)).members()
-    except NobodyAnswers:
+    except BackendUnreachable:
         return "" if _other_leader(config) else not_ready(config.admin) or "its API does not answer"
     return ""
 

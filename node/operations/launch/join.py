@@ -10,11 +10,19 @@ from node.errors import ErrorCode, Refused
 from node.operations import self_check
 from node.operations.doctor.link import unreachable
 from node.operations.launch import firewall
-from node.operations.launch.enrolment import CLUSTER, Wishes, enrol, frontends_of, has_used, host_name, is_for
-from node.operations.launch.host import Host, any_address, bindable
+from node.operations.launch.enrolment import (
+    CLUSTER,
+    JoinOptions,
+    enrol,
+    frontends_of,
+    has_used,
+    host_name,
+    is_for,
+)
+from node.operations.launch.host import InstallHost, any_address, bindable
 from node.operations.launch.join_balancer import balance, enrol_balancer
-from node.operations.launch.ports import ADMIN, JOIN, LINK, PROXY, Allocation
-from node.operations.launch.service import Service, examined, not_ready, say, tell_how_to_start
+from node.operations.launch.ports import ADMIN, JOIN, LINK, PROXY, PortAllocator
+from node.operations.launch.service import ServiceInstaller, examined, not_ready, say, tell_how_to_start
 from node.runtime.addresses import join_address
 from node.runtime.config.bitcoind import with_first
 from node.runtime.config.loading import load
@@ -22,16 +30,16 @@ from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.extras import pip_install
 from node.runtime.membership import joining
 from node.runtime.membership.files import required_roster
-from node.runtime.membership.join_protocol import Ports, Token, parse_token
+from node.runtime.membership.join_protocol import JoinToken, MemberPorts, parse_token
 
-__all__ = ["CLUSTER", "Wishes", "enrol_frontend", "frontends_of", "host_name", "join", "serve"]
+__all__ = ["CLUSTER", "JoinOptions", "enrol_frontend", "frontends_of", "host_name", "join", "serve"]
 
 DRAIN_S = 30
 MAX_NAMES_TRIED = 20
 LINK_TRIES = 5
 
 
-def join(host: Host, text: str, wishes: Wishes) -> None:
+def join(host: InstallHost, text: str, wishes: JoinOptions) -> None:
     token = parse_token(text)
     if token.role == "tor":
         raise Refused("this token is for an onion service; run `lntor init TOKEN` on Tor's host")
@@ -63,7 +71,7 @@ def join(host: Host, text: str, wishes: Wishes) -> None:
     tell_how_to_start([service])
 
 
-def _guard(service: Service, wishes: Wishes) -> None:
+def _guard(service: ServiceInstaller, wishes: JoinOptions) -> None:
     """Before its ports open."""
     with service.host.acting_as(service.user):
         is_usual = required_roster(service.directory / CLUSTER).firewall_on_join
@@ -76,7 +84,7 @@ def _guard(service: Service, wishes: Wishes) -> None:
         say("warning: the cluster's hosts have firewalls, but without root and systemd this one gets none")
 
 
-def enrol_frontend(host: Host, token: Token, wishes: Wishes) -> Service:
+def enrol_frontend(host: InstallHost, token: JoinToken, wishes: JoinOptions) -> ServiceInstaller:
     present = frontends_of(host)
     if token.reusable and wishes.name:  # a further frontend of this host
         present = [each for each in present if each.name == wishes.name]
@@ -86,7 +94,7 @@ def enrol_frontend(host: Host, token: Token, wishes: Wishes) -> Service:
     if name := wishes.name or next(removed, ""):
         return _enrol_frontend(host, token, wishes, name)
     names = (f"{host_name()}-{number}" for number in itertools.count(1))
-    free = (each for each in names if not Service.frontend(host, each).config.exists())
+    free = (each for each in names if not ServiceInstaller.frontend(host, each).config.exists())
     # In an autoscaling group a host may have the name of one that has not left yet, and nobody is there to choose.
     for name in itertools.islice(free, MAX_NAMES_TRIED if token.reusable else 0):
         try:
@@ -94,16 +102,16 @@ def enrol_frontend(host: Host, token: Token, wishes: Wishes) -> Service:
         except Refused as error:
             if error.error_code is not ErrorCode.NAME_TAKEN:
                 raise
-            with host.acting_as((service := Service.frontend(host, name)).user):
+            with host.acting_as((service := ServiceInstaller.frontend(host, name)).user):
                 shutil.rmtree(service.directory)
     return _enrol_frontend(host, token, wishes, next(free))
 
 
-def _enrol_frontend(host: Host, token: Token, wishes: Wishes, name: str) -> Service:
-    service = Service.frontend(host, name)
-    bound, free = bindable(wishes.address), Allocation(host, wishes.port)
+def _enrol_frontend(host: InstallHost, token: JoinToken, wishes: JoinOptions, name: str) -> ServiceInstaller:
+    service = ServiceInstaller.frontend(host, name)
+    bound, free = bindable(wishes.address), PortAllocator(host, wishes.port)
     admin = "127.0.0.1" if wishes.is_admin_local else bound
-    ports = Ports(
+    ports = MemberPorts(
         listen=free.shared(wishes.listen or any_address(wishes.address)),
         proxy_listen=free.take(bound, PROXY),
         admin=free.take(admin, ADMIN),
@@ -119,7 +127,7 @@ def _enrol_frontend(host: Host, token: Token, wishes: Wishes, name: str) -> Serv
     return service
 
 
-def serve(service: Service, stack: ExitStack, wait_s: float) -> None:
+def serve(service: ServiceInstaller, stack: ExitStack, wait_s: float) -> None:
     """A frontend runs at least until `stack` is closed."""
     config = load(FrontendConfig, service.config, {})
     service.install()
@@ -143,16 +151,18 @@ def _await_link(config: FrontendConfig) -> None:
             return
 
 
-def _enrol_standby(host: Host, token: Token, wishes: Wishes) -> Service:
-    service = Service.backend(host, standby=True)
+def _enrol_standby(host: InstallHost, token: JoinToken, wishes: JoinOptions) -> ServiceInstaller:
+    service = ServiceInstaller.backend(host, standby=True)
     if has_used(service, token, wishes):
         return service
     if importlib.util.find_spec("psycopg") is None:
         raise Refused(
             f"a standby needs PostgreSQL's client: {pip_install('postgres')}; the token is still unused"
         )
-    bound, free = bindable(wishes.address), Allocation(host, wishes.port)
-    ports = Ports(link=free.take(bound, LINK), join=free.take(bound, JOIN), admin=free.take(bound, ADMIN))
+    bound, free = bindable(wishes.address), PortAllocator(host, wishes.port)
+    ports = MemberPorts(
+        link=free.take(bound, LINK), join=free.take(bound, JOIN), admin=free.take(bound, ADMIN)
+    )
     joined = enrol(service, token, wishes.name or host_name(), wishes, ports)
     if not service.config.exists():
         settings = {"data_dir": str(service.directory)} | joined.settings
@@ -162,7 +172,7 @@ def _enrol_standby(host: Host, token: Token, wishes: Wishes) -> Service:
     return service
 
 
-def _stand_by(service: Service, stack: ExitStack, wait_s: float) -> None:
+def _stand_by(service: ServiceInstaller, stack: ExitStack, wait_s: float) -> None:
     config = load(BackendConfig, service.config, {})
     service.install()
     examined(service, is_final=False)

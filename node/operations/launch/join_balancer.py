@@ -9,17 +9,17 @@ from pathlib import Path
 from node.errors import Refused
 from node.operations.launch import balancer
 from node.operations.launch.checked_file import read_text
-from node.operations.launch.enrolment import Wishes, enrol, has_used, host_name
-from node.operations.launch.haproxy import Haproxy
-from node.operations.launch.host import Host, bind_error, program_path, run
+from node.operations.launch.enrolment import JoinOptions, enrol, has_used, host_name
+from node.operations.launch.haproxy import HaproxyController
+from node.operations.launch.host import InstallHost, bind_error, program_path, run
 from node.operations.launch.ports import PEER
-from node.operations.launch.service import Service, say
+from node.operations.launch.service import ServiceInstaller, say
 from node.operations.render.haproxy import MAX_CONNECTIONS, METRICS_PORT
 from node.runtime.addresses import join_address
 from node.runtime.config.balancer import BalancerConfig
 from node.runtime.config.loading import load
 from node.runtime.membership.files import required_roster
-from node.runtime.membership.join_protocol import Ports, Token
+from node.runtime.membership.join_protocol import JoinToken, MemberPorts
 
 SYSTEM_CONFIG = Path("/etc/haproxy/haproxy.cfg")
 SYSTEM_SOCKET = Path("/run/lnnode-haproxy.sock")
@@ -30,8 +30,8 @@ MAX_SOCKET_PATH = 96  # bytes: HAProxy adds a suffix while it binds
 OURS = re.compile(r"\A# (From `lnnode render haproxy`|Written by `lnnode balancer`)")
 
 
-def enrol_balancer(host: Host, token: Token, wishes: Wishes) -> Service:
-    service = Service.balancer(host)
+def enrol_balancer(host: InstallHost, token: JoinToken, wishes: JoinOptions) -> ServiceInstaller:
+    service = ServiceInstaller.balancer(host)
     if has_used(service, token, wishes):
         return service
     path, socket = (
@@ -43,7 +43,7 @@ def enrol_balancer(host: Host, token: Token, wishes: Wishes) -> Service:
         _check_host(path, socket, wishes, is_new=not service.config.exists())
     except Refused as error:
         raise Refused(f"{error}; the token is still unused") from error
-    ports = Ports(listen=wishes.port, admin=METRICS_PORT + max(0, wishes.port - PEER))
+    ports = MemberPorts(listen=wishes.port, admin=METRICS_PORT + max(0, wishes.port - PEER))
     joined = enrol(service, token, wishes.name or f"{host_name()}-balancer"[-64:], wishes, ports)
     if not service.config.exists():
         everywhere = [f":{wishes.port}", *([] if bind_error("::", 0) else [f"[::]:{wishes.port} v6only"])]
@@ -60,7 +60,7 @@ def enrol_balancer(host: Host, token: Token, wishes: Wishes) -> Service:
     return service
 
 
-def _check_host(path: Path, socket: Path, wishes: Wishes, *, is_new: bool) -> None:
+def _check_host(path: Path, socket: Path, wishes: JoinOptions, *, is_new: bool) -> None:
     program_path("haproxy")
     if len(bytes(socket)) > MAX_SOCKET_PATH or re.search(r"[\s\"'#\\$]", str(socket)):
         raise Refused(f"--dir: HAProxy cannot have its socket at {socket}; use a short path without spaces")
@@ -86,7 +86,7 @@ def _max_connections() -> int:
     return min(room, MAX_CONNECTIONS)
 
 
-def balance(service: Service) -> None:
+def balance(service: ServiceInstaller) -> None:
     """The first update is made here, so that its failure is shown and ends the command."""
     config = load(BalancerConfig, service.config, {})
     frontends = balancer.frontends_in(required_roster(config.cluster.path))
@@ -97,7 +97,7 @@ def balance(service: Service) -> None:
         kept = path.with_name(f"{path.name}.before-lnnode")
         service.host.write(kept, before)
         say(f"kept the previous configuration as {kept}")
-    with closing(Haproxy(config)) as haproxy:
+    with closing(HaproxyController(config)) as haproxy:
         haproxy.update(frontends, start=True)
     if service.has_systemd:
         run("systemctl", "enable", config.unit or service.unit.name)

@@ -4,7 +4,7 @@ import errno
 from contextlib import suppress
 
 from node.errors import Refused
-from node.operations.launch.host import Host, bind_error
+from node.operations.launch.host import InstallHost, bind_error
 from node.runtime.addresses import split_address
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, FrontendConfig
@@ -13,8 +13,8 @@ PEER, LINK, JOIN, PROXY, ADMIN = 9735, 9736, 9737, 9738, 9740
 MAX_TRIED = 100
 
 
-class Allocation:
-    def __init__(self, host: Host, peer_port: int) -> None:
+class PortAllocator:
+    def __init__(self, host: InstallHost, peer_port: int) -> None:
         """All ports keep their usual distance from `peer_port`."""
         self._peer_port = peer_port
         self._shared: set[int] = set()

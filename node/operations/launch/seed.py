@@ -14,7 +14,7 @@ from node.crypto.keys import public_key
 from node.errors import Refused
 from node.operations.doctor import database as doctor_database
 from node.operations.launch import words
-from node.operations.launch.service import Service, say
+from node.operations.launch.service import ServiceInstaller, say
 from node.runtime import seed_file
 from node.runtime.config.model import BackendConfig
 from node.wire.ids import NodeId
@@ -63,7 +63,7 @@ def has_run(config: BackendConfig) -> bool:
     return any((config.directory / name).exists() for name in TRACES)
 
 
-def keep(service: Service, config: BackendConfig, given: bytes | None) -> None:
+def keep(service: ServiceInstaller, config: BackendConfig, given: bytes | None) -> None:
     """Of a host that is configured already: a seed that has gone missing is restored, never replaced by a new one."""
     is_known = given is not None or os.path.lexists(config.directory / FILE)
     if not is_known or (seed := plan(config, given)) is None:
@@ -90,7 +90,7 @@ def place_backup(config: BackendConfig, sealed: bytes) -> None:
         say(f"wrote {path}")
 
 
-def write(service: Service, directory: Path, seed: bytes) -> None:
+def write(service: ServiceInstaller, directory: Path, seed: bytes) -> None:
     """Raises Refused where another seed is there."""
     path = directory / FILE
     if os.path.lexists(path):

@@ -13,11 +13,11 @@ from typing import Any, Self
 import typer
 import yaml
 
-from node.errors import Ended, Refused
+from node.errors import FatalError, Refused
 from node.operations import units
-from node.operations.launch.host import Host, run
-from node.operations.probe import Unanswered, get, is_alive
-from node.operations.units import Unit
+from node.operations.launch.host import InstallHost, run
+from node.operations.probe import ProbeFailed, get, is_alive
+from node.operations.units import SystemdUnit
 from node.runtime.runtime import SystemRuntime
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
@@ -29,8 +29,10 @@ HEADER = "# `lnnode check-config {kind} --defaults` lists every setting. Restart
 BALANCER_HEADER = "# Restart `lnnode balancer` after a change.\n"
 
 
-class Service:
-    def __init__(self, host: Host, kind: str, unit: Unit, own_directory: Path, *options: str) -> None:
+class ServiceInstaller:
+    def __init__(
+        self, host: InstallHost, kind: str, unit: SystemdUnit, own_directory: Path, *options: str
+    ) -> None:
         """`own_directory`: where its state is when it is not installed system-wide."""
         self.host, self.kind, self.unit = host, kind, unit
         self.user, self.name = unit.user, own_directory.name
@@ -42,16 +44,16 @@ class Service:
         self._trial: subprocess.Popen[bytes] | None = None
 
     @classmethod
-    def backend(cls, host: Host, *, standby: bool) -> Self:
+    def backend(cls, host: InstallHost, *, standby: bool) -> Self:
         options = ["--standby"] if standby else []
         return cls(host, "backend", units.backend_unit(standby=standby), Path(), *options)
 
     @classmethod
-    def frontend(cls, host: Host, name: str) -> Self:
+    def frontend(cls, host: InstallHost, name: str) -> Self:
         return cls(host, "frontend", units.frontend_unit(name), Path("frontends", name))
 
     @classmethod
-    def balancer(cls, host: Host) -> Self:
+    def balancer(cls, host: InstallHost) -> Self:
         return cls(host, "balancer", units.balancer_unit(), Path("balancer"))
 
     def prepare(self) -> None:
@@ -135,17 +137,17 @@ class Service:
                 self.is_stopped = True
 
     def wait(self, obstacle: Callable[[], str], timeout_s: float) -> None:
-        """Until `obstacle` names none. Raises Ended."""
+        """Until `obstacle` names none. Raises FatalError."""
         clock = SystemRuntime(lambda *_: None).monotonic
         end_s = clock() + timeout_s
         while why := obstacle():
             if self._trial is not None and self._trial.poll() is not None:
-                raise Ended(
+                raise FatalError(
                     f"the {self.kind} exited with status {self._trial.returncode}; fix that, then repeat this command"
                 )
             if clock() > end_s:
                 log = f"see `journalctl -u {self.unit.name}`, and " if self.has_systemd else ""
-                raise Ended(
+                raise FatalError(
                     f"the {self.kind} is not ready after {timeout_s:g} s: {why}; {log}repeat this command to wait again"
                 )
             time.sleep(POLL_S)
@@ -161,7 +163,7 @@ def not_ready(admin: str) -> str:
     """What /readyz complains of; empty once it is ready."""
     try:
         get(admin, "/readyz")
-    except Unanswered as error:
+    except ProbeFailed as error:
         return str(error)
     return ""
 
@@ -170,18 +172,20 @@ def say(text: str) -> None:
     typer.echo(text)
 
 
-def examined(service: Service, *, is_final: bool = True) -> None:
-    """Raises Ended where `doctor` fails. Warnings wait for the final examination: a start removes some."""
+def examined(service: ServiceInstaller, *, is_final: bool = True) -> None:
+    """Raises FatalError where `doctor` fails. Warnings wait for the final examination: a start removes some."""
     has_passed, lines = service.examine()
     if lines and (is_final or not has_passed):
         say("\n".join(lines))
     if not has_passed:
-        raise Ended(f"`lnnode doctor {service.config}` failed; fix what it reports, then repeat this command")
+        raise FatalError(
+            f"`lnnode doctor {service.config}` failed; fix what it reports, then repeat this command"
+        )
     if is_final:
         say(f"`lnnode doctor {service.config}` passed")
 
 
-def tell_how_to_start(services: list[Service]) -> None:
+def tell_how_to_start(services: list[ServiceInstaller]) -> None:
     if stopped := [each for each in services if each.is_stopped]:
         why = "systemd is not running" if stopped[0].host.is_system else "No unit was installed"
         say(f"\n{why}, so what was started for this check is stopped again. Start it with:")

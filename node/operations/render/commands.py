@@ -8,8 +8,8 @@ from typing import Annotated
 import typer
 
 from node.errors import Refused
-from node.operations.asking import Node, asks
-from node.operations.render.membership import EXAMPLE, Membership, Rendered, checked
+from node.operations.node_options import CommandClient, with_node_options
+from node.operations.render.membership import EXAMPLE, Deployment, RenderedFiles, checked
 
 Out = Annotated[
     Path | None, typer.Option(help="Write the files into this directory instead of printing them.")
@@ -37,12 +37,12 @@ Frontends = Annotated[
 def register(app: typer.Typer) -> None:
     render = typer.Typer(no_args_is_help=True, help="Generate deployment files from the live membership.")
     for command in (haproxy, nftables, prometheus, systemd, kubernetes, compose):
-        render.command()(asks(command))
+        render.command()(with_node_options(command))
     app.add_typer(render, name="render", rich_help_panel="Setup")
 
 
 def haproxy(
-    node: Node,
+    node: CommandClient,
     bind: Annotated[
         list[str] | None, typer.Option(help="Address on which peers connect. Repeatable. By default, all.")
     ] = None,
@@ -63,7 +63,7 @@ def haproxy(
 
 
 def nftables(
-    node: Node,
+    node: CommandClient,
     host: Annotated[
         str, typer.Option(help="Render only the roles of the host with this IP address. By default, all.")
     ] = "",
@@ -95,13 +95,13 @@ def nftables(
     members: Members = None,
 ) -> None:
     """Render nftables.conf: each port of the cluster is open only to the hosts that need it."""
-    from node.operations.render.nftables import EXAMPLE_FIREWALL, Firewall, bitcoind_ports
+    from node.operations.render.nftables import EXAMPLE_FIREWALL, FirewallOptions, bitcoind_ports
     from node.operations.render.nftables import nftables as render
 
-    base = EXAMPLE_FIREWALL if example else Firewall()
+    base = EXAMPLE_FIREWALL if example else FirewallOptions()
     several = [] if example or members else node.cluster()["backend"]["bitcoinds"]
     known = bitcoind_ports([url for each in several for url in (each["url"], each["zmq"])], host)
-    wall = Firewall(
+    wall = FirewallOptions(
         host=host,
         monitoring=monitoring or base.monitoring,
         operators=operators or base.operators,
@@ -115,7 +115,7 @@ def nftables(
 
 
 def prometheus(
-    node: Node,
+    node: CommandClient,
     out: Out = None,
     example: Example = False,
     members: Members = None,
@@ -136,11 +136,11 @@ def prometheus(
     if out is None:
         files = {"prometheus.yml": files["prometheus.yml"]}
         notes += ("it loads alerts.yml from its directory; --out writes that too",)
-    _emit(Rendered(files, notes), out)
+    _emit(RenderedFiles(files, notes), out)
 
 
 def systemd(
-    node: Node,
+    node: CommandClient,
     member: Annotated[str, typer.Option(help="Render only this member's unit.")] = "",
     program: Annotated[
         Path | None, typer.Option(help="Path of `lnnode` on the target host. By default, as on this one.")
@@ -158,7 +158,7 @@ def systemd(
 
 
 def kubernetes(
-    node: Node,
+    node: CommandClient,
     image: Image = "localhost/lnnode",
     network: Network = "",
     frontends: Frontends = None,
@@ -184,7 +184,7 @@ def kubernetes(
 
 
 def compose(
-    node: Node,
+    node: CommandClient,
     image: Image = "localhost/lnnode",
     network: Network = "",
     frontends: Frontends = None,
@@ -200,7 +200,7 @@ def compose(
     _emit(render(cluster, image=image, frontends=frontends, wallet=wallet), out)
 
 
-def _membership(node: Node, example: bool, members: Path | None, network: str = "") -> Membership:
+def _membership(node: CommandClient, example: bool, members: Path | None, network: str = "") -> Deployment:
     given = [
         name for name, on in (("--example", example), ("--members", members), ("--network", network)) if on
     ]
@@ -221,7 +221,7 @@ def _membership(node: Node, example: bool, members: Path | None, network: str = 
         raise Refused(f"--members: {members}: {why}; save the output of `lnnode members --json`") from error
 
 
-def _emit(rendered: Rendered, out: Path | None) -> None:
+def _emit(rendered: RenderedFiles, out: Path | None) -> None:
     for note in rendered.notes:
         typer.echo(f"note: {note}", err=True)
     if out is not None:

@@ -4,7 +4,7 @@ import re
 
 from node.errors import Refused
 from node.operations.render.haproxy import CHECK_OPTIONS, MAX_CONNECTIONS, PEER_PORT, server
-from node.operations.render.membership import NETWORKS, Member, Membership, Rendered
+from node.operations.render.membership import NETWORKS, DeployedMember, Deployment, RenderedFiles
 from node.operations.templating import filled
 
 IMAGE = "localhost/lnnode"  # a bare name would be pulled from Docker Hub, where it is not ours
@@ -13,33 +13,35 @@ DEFAULT_FRONTENDS = 2
 
 
 def kubernetes(
-    cluster: Membership, *, image: str = IMAGE, frontends: int | None = None, wallet: str = ""
-) -> Rendered:
+    cluster: Deployment, *, image: str = IMAGE, frontends: int | None = None, wallet: str = ""
+) -> RenderedFiles:
     values = _values(cluster, image, frontends, wallet)
     backends = max(2, len(cluster.with_role("backend")))
     files = {
         f"{part}.yaml": filled(f"kubernetes-{part}.yaml", backends=backends, **values)
         for part in ("backend", "frontend")
     }
-    return Rendered(files)
+    return RenderedFiles(files)
 
 
-def kubernetes_joining(cluster: Membership, *, image: str = IMAGE, frontends: int | None = None) -> Rendered:
+def kubernetes_joining(
+    cluster: Deployment, *, image: str = IMAGE, frontends: int | None = None
+) -> RenderedFiles:
     """Frontends that join a running cluster with a reusable token."""
-    return Rendered(
+    return RenderedFiles(
         {"frontend.yaml": filled("kubernetes-joining.yaml", **_values(cluster, image, frontends))}
     )
 
 
 def compose(
-    cluster: Membership, *, image: str = IMAGE, frontends: int | None = None, wallet: str = ""
-) -> Rendered:
+    cluster: Deployment, *, image: str = IMAGE, frontends: int | None = None, wallet: str = ""
+) -> RenderedFiles:
     names = [f"frontend-{number + 1}" for number in range(_count(cluster, frontends))]
     balancer = filled(
         "haproxy.cfg",
         binds=[f":{PEER_PORT}"],
         servers=[
-            server(Member(name, "frontend", proxy_listen=f"{name}:9738", admin=f"{name}:9740"))
+            server(DeployedMember(name, "frontend", proxy_listen=f"{name}:9738", admin=f"{name}:9740"))
             for name in names
         ],
         metrics=":8404",
@@ -54,16 +56,16 @@ def compose(
     )
     has_standby = len(cluster.with_role("backend")) > 1
     notes = ("Compose runs on one host, so the standby is left out",) if has_standby else ()
-    return Rendered({"compose.yaml": text}, notes)
+    return RenderedFiles({"compose.yaml": text}, notes)
 
 
-def new_node(network: str) -> Membership:
+def new_node(network: str) -> Deployment:
     if network not in NETWORKS:
         raise Refused(f"--network: {network!r:.80} is not known; use one of {', '.join(NETWORKS)}")
-    return Membership(network, ())
+    return Deployment(network, ())
 
 
-def _count(cluster: Membership, frontends: int | None) -> int:
+def _count(cluster: Deployment, frontends: int | None) -> int:
     return frontends or len(cluster.with_role("frontend")) or DEFAULT_FRONTENDS
 
 
@@ -72,7 +74,7 @@ def _is_latest(image: str) -> bool:
     return image.endswith(":latest") or ":" not in image.rpartition("/")[2]
 
 
-def _values(cluster: Membership, image: str, frontends: int | None, wallet: str = "") -> dict[str, object]:
+def _values(cluster: Deployment, image: str, frontends: int | None, wallet: str = "") -> dict[str, object]:
     if not re.fullmatch(r"[\w ./-]{0,255}", wallet):
         raise Refused(
             f"--wallet: {wallet!r:.80} is not a wallet's name; use letters, digits, spaces and ._/-"

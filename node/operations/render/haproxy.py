@@ -3,7 +3,14 @@
 from collections.abc import Iterator, Sequence
 
 from node.errors import Refused
-from node.operations.render.membership import Member, Membership, Rendered, checked_address, host_of, port_of
+from node.operations.render.membership import (
+    DeployedMember,
+    Deployment,
+    RenderedFiles,
+    checked_address,
+    host_of,
+    port_of,
+)
 from node.operations.templating import filled
 from node.runtime.addresses import join_address
 
@@ -14,13 +21,13 @@ CHECK_OPTIONS = "inter 1s fall 2 rise 1 on-marked-down shutdown-sessions"
 
 
 def haproxy(
-    cluster: Membership,
+    cluster: Deployment,
     *,
     bind: Sequence[str] = (),
     port: int = PEER_PORT,
     metrics: str = "",
     max_connections: int = MAX_CONNECTIONS,
-) -> Rendered:
+) -> RenderedFiles:
     frontends = [each for each in cluster.with_role("frontend") if each.proxy_listen or each.listen]
     if not frontends:
         raise Refused(
@@ -41,10 +48,10 @@ def haproxy(
     notes = list(_notes(cluster, frontends, None if binds else port))
     if not metrics and _metrics_host(cluster) == "127.0.0.1":
         notes.append("HAProxy's metrics are on loopback; give this balancer's private address with --metrics")
-    return Rendered({"haproxy.cfg": text}, tuple(notes))
+    return RenderedFiles({"haproxy.cfg": text}, tuple(notes))
 
 
-def server(frontend: Member) -> str:
+def server(frontend: DeployedMember) -> str:
     """Its `server` line, without that word."""
     address = frontend.proxy_listen or frontend.listen
     words = [frontend.name, address]
@@ -57,18 +64,20 @@ def server(frontend: Member) -> str:
     return " ".join(words)
 
 
-def balancer_hosts(cluster: Membership) -> list[str]:
+def balancer_hosts(cluster: Deployment) -> list[str]:
     """Those that are one host, not a network."""
     bare = (each.removesuffix("/128" if ":" in each else "/32") for each in cluster.all_balancers)
     return [each for each in bare if "/" not in each]
 
 
-def _metrics_host(cluster: Membership) -> str:
+def _metrics_host(cluster: Deployment) -> str:
     hosts = balancer_hosts(cluster)
     return hosts[0] if len(hosts) == len(cluster.all_balancers) == 1 else "127.0.0.1"
 
 
-def _notes(cluster: Membership, frontends: Sequence[Member], wildcard_port: int | None) -> Iterator[str]:
+def _notes(
+    cluster: Deployment, frontends: Sequence[DeployedMember], wildcard_port: int | None
+) -> Iterator[str]:
     if not cluster.all_balancers:
         yield "frontends trust no balancer yet, and will refuse its connections: run `lnnode balancers --add IP`"
     taken = {join_address(host, wildcard_port) for host in balancer_hosts(cluster) if wildcard_port}

@@ -20,7 +20,7 @@ Address = Annotated[str, Meta(pattern=rf"^((\[{HOST}\]|{HOST}):[0-9]{{1,5}})?\Z"
 NETWORKS = ("mainnet", "testnet", "testnet4", "signet", "regtest")
 
 
-class Member(Struct, frozen=True):
+class DeployedMember(Struct, frozen=True):
     """`source` is the address that it calls from. An address is empty where it does not listen for others."""
 
     name: Name
@@ -34,11 +34,11 @@ class Member(Struct, frozen=True):
     admin: Address = ""
 
 
-class Membership(Struct, frozen=True):
+class Deployment(Struct, frozen=True):
     """The cluster's members and balancers, as the templates use them."""
 
     network: Annotated[str, Meta(pattern=rf"^({'|'.join(NETWORKS)})\Z")]
-    members: tuple[Member, ...]
+    members: tuple[DeployedMember, ...]
     managed: bool = True
     balancers: tuple[Annotated[str, Meta(pattern=r"^[0-9A-Fa-f.:]+(/[0-9]{1,3})?\Z")], ...] = ()
     service_discovery: bool = False
@@ -48,11 +48,11 @@ class Membership(Struct, frozen=True):
         """Those that have joined, too."""
         return tuple(dict.fromkeys((*self.balancers, *(each.source for each in self.with_role("balancer")))))
 
-    def with_role(self, role: str) -> list[Member]:
+    def with_role(self, role: str) -> list[DeployedMember]:
         return sorted((each for each in self.members if each.role == role), key=lambda each: each.name)
 
 
-class Rendered(NamedTuple):
+class RenderedFiles(NamedTuple):
     """Texts by file name, and what the operator should know about them."""
 
     files: dict[str, str]
@@ -60,27 +60,27 @@ class Rendered(NamedTuple):
 
 
 # Set up by hand: its frontends have `proxy_on_listen`.
-EXAMPLE = Membership(
+EXAMPLE = Deployment(
     network="signet",
     managed=False,
     balancers=("10.0.0.5",),
     members=(
         *(
-            Member(name, "backend", host, link=f"{host}:9736", admin=f"{host}:9740")
+            DeployedMember(name, "backend", host, link=f"{host}:9736", admin=f"{host}:9740")
             for name, host in (("main", "10.0.0.21"), ("standby", "10.0.0.22"))
         ),
         *(
-            Member(name, "frontend", host, proxy_listen=f"{host}:9735", admin=f"{host}:9740")
+            DeployedMember(name, "frontend", host, proxy_listen=f"{host}:9735", admin=f"{host}:9740")
             for name, host in (("f1", "10.0.0.11"), ("f2", "10.0.0.12"))
         ),
-        Member("tor", "tor", "10.0.0.40"),
+        DeployedMember("tor", "tor", "10.0.0.40"),
     ),
 )
 
 
-def checked(answer: object, source: str) -> Membership:
+def checked(answer: object, source: str) -> Deployment:
     try:
-        return msgspec.convert(answer, Membership)
+        return msgspec.convert(answer, Deployment)
     except msgspec.ValidationError as error:
         raise Refused(f"{source}: {error}; expected what `lnnode members --json` prints") from error
 

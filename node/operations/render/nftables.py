@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from node.errors import Refused
 from node.operations.render.haproxy import METRICS_PORT, PEER_PORT
-from node.operations.render.membership import Member, Membership, Rendered, ports_of
+from node.operations.render.membership import DeployedMember, Deployment, RenderedFiles, ports_of
 from node.operations.templating import filled
 from node.runtime.membership import join_protocol
 
@@ -16,7 +16,7 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 SSH_PORT = 22
 
 
-class Firewall(Struct, frozen=True, kw_only=True):
+class FirewallOptions(Struct, frozen=True, kw_only=True):
     """The options of `lnnode render nftables`, which add what the membership does not have."""
 
     host: str = ""
@@ -29,14 +29,14 @@ class Firewall(Struct, frozen=True, kw_only=True):
     bitcoind_ports: Sequence[int] = ()
 
 
-class Opening(Struct, frozen=True):
+class FirewallRule(Struct, frozen=True):
     """Ports, and the sources that may reach them. None means any source."""
 
     ports: Sequence[int]
     sources: Sequence[Network] | None
 
 
-EXAMPLE_FIREWALL = Firewall(
+EXAMPLE_FIREWALL = FirewallOptions(
     monitoring=("10.0.0.30",),
     operators=("10.0.0.0/24",),
     api_port=9741,
@@ -45,7 +45,7 @@ EXAMPLE_FIREWALL = Firewall(
 )
 
 
-def nftables(cluster: Membership, wall: Firewall) -> Rendered:
+def nftables(cluster: Deployment, wall: FirewallOptions) -> RenderedFiles:
     if not cluster.members:
         raise Refused("this node has no members: see `lnnode init`, or start from --example")
     chains = {
@@ -61,19 +61,19 @@ def nftables(cluster: Membership, wall: Firewall) -> Rendered:
         host=wall.host,
         followed=False,
         chains={name: _rules(found) for name, found in chains.items()},
-        ssh=_rules([Opening([SSH_PORT], _networks(wall.operators, "--operators"))]),
+        ssh=_rules([FirewallRule([SSH_PORT], _networks(wall.operators, "--operators"))]),
         guarded=_set({port for found in chains.values() for each in found for port in each.ports}),
     )
     notes = [] if wall.monitoring else ["Prometheus is not let in; give its address with --monitoring"]
     if not wall.subnet and cluster.managed and "backend" in chains:
         notes.append("a member that joins later is shut out until you render again; --subnet lets it in")
-    return Rendered({"nftables.conf": text}, tuple(notes))
+    return RenderedFiles({"nftables.conf": text}, tuple(notes))
 
 
-def followed(openings: Sequence[join_protocol.Opening]) -> str:
+def followed(openings: Sequence[join_protocol.AllowedPort]) -> str:
     """The rules of `lnnode firewall`, from what the leader has told this host's members."""
     found = [
-        Opening([each.port], None if each.sources is None else _networks(each.sources, "the roster"))
+        FirewallRule([each.port], None if each.sources is None else _networks(each.sources, "the roster"))
         for each in openings
     ]
     guarded = _set(each.port for each in openings)
@@ -90,7 +90,7 @@ def bitcoind_ports(urls: Iterable[str], host: str) -> list[int]:
     return found
 
 
-def _chains(cluster: Membership, wall: Firewall) -> dict[str, list[Opening]]:
+def _chains(cluster: Deployment, wall: FirewallOptions) -> dict[str, list[FirewallRule]]:
     """By role. Backends reach every member, for `lnnode doctor --cluster`."""
     host = _networks([wall.host] if wall.host else [], "--host")
     if host and host[0].num_addresses > 1:
@@ -107,25 +107,29 @@ def _chains(cluster: Membership, wall: Firewall) -> dict[str, list[Opening]]:
     is_balancer = any(not host or host[0].network_address in each for each in balancers)
     api = [wall.api_port] if wall.api_port and ports("backend", "link") else []
     return {
-        "balancer": [Opening([wall.port], None), Opening([METRICS_PORT], monitoring)] if is_balancer else [],
+        "balancer": [FirewallRule([wall.port], None), FirewallRule([METRICS_PORT], monitoring)]
+        if is_balancer
+        else [],
         "frontend": [
-            Opening(ports("frontend", "listen"), callers if balancers else None),
-            Opening(ports("frontend", "proxy_listen"), callers),
-            Opening(ports("frontend", "admin"), [*callers, *monitoring]),
+            FirewallRule(ports("frontend", "listen"), callers if balancers else None),
+            FirewallRule(ports("frontend", "proxy_listen"), callers),
+            FirewallRule(ports("frontend", "admin"), [*callers, *monitoring]),
         ],
         "backend": [
-            Opening(ports("backend", "link"), [*frontends, *backends, *subnet]),
-            Opening(ports("backend", "join"), [*frontends, *backends, *tors, *subnet] if subnet else None),
-            Opening(ports("backend", "admin"), [*backends, *monitoring]),
-            Opening(api, [*tors, *_networks(wall.operators, "--operators")]),
+            FirewallRule(ports("backend", "link"), [*frontends, *backends, *subnet]),
+            FirewallRule(
+                ports("backend", "join"), [*frontends, *backends, *tors, *subnet] if subnet else None
+            ),
+            FirewallRule(ports("backend", "admin"), [*backends, *monitoring]),
+            FirewallRule(api, [*tors, *_networks(wall.operators, "--operators")]),
         ],
-        "tor": [Opening(ports("tor", "admin"), [*backends, *monitoring])],
-        "database": [Opening(wall.database_ports, backends)],
-        "bitcoind": [Opening(wall.bitcoind_ports, backends)],
+        "tor": [FirewallRule(ports("tor", "admin"), [*backends, *monitoring])],
+        "database": [FirewallRule(wall.database_ports, backends)],
+        "bitcoind": [FirewallRule(wall.bitcoind_ports, backends)],
     }
 
 
-def _sources(members: Iterable[Member]) -> list[Network]:
+def _sources(members: Iterable[DeployedMember]) -> list[Network]:
     """A host name is left to the address that the member calls from: a firewall must load without DNS."""
     found = []
     for member in members:
@@ -152,7 +156,7 @@ def _networks(texts: Iterable[str], option: str) -> list[Network]:
     return found
 
 
-def _rules(openings: Iterable[Opening]) -> list[str]:
+def _rules(openings: Iterable[FirewallRule]) -> list[str]:
     rules = []
     for opening in (each for each in openings if each.ports):
         accept = f"tcp dport {_set(opening.ports)} accept"

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from node.errors import Refused
 from node.operations.render.haproxy import METRICS_PORT, balancer_hosts
-from node.operations.render.membership import Membership, Rendered, checked_address
+from node.operations.render.membership import Deployment, RenderedFiles, checked_address
 from node.operations.templating import TEMPLATES, filled
 from node.runtime.addresses import join_address
 
@@ -12,7 +12,9 @@ JOBS = {"lnnode-frontend": "frontend", "lnnode-backend": "backend", "lntor": "to
 ALERTMANAGER_PORT = 9093
 
 
-def prometheus(cluster: Membership, *, alertmanagers: Sequence[str] = (), static: bool = False) -> Rendered:
+def prometheus(
+    cluster: Deployment, *, alertmanagers: Sequence[str] = (), static: bool = False
+) -> RenderedFiles:
     """With HTTP service discovery where the backends offer it, unless `static`."""
     jobs = {job: [each.admin for each in cluster.with_role(role) if each.admin] for job, role in JOBS.items()}
     if not any(jobs.values()):
@@ -36,4 +38,6 @@ def prometheus(cluster: Membership, *, alertmanagers: Sequence[str] = (), static
         "grafana.json": (TEMPLATES / "grafana.json").read_text(),
     }
     silent = (each.name for each in cluster.members if not each.admin and each.role != "tor")
-    return Rendered(files, tuple(f"{name} is left out: its `admin` is off or on loopback" for name in silent))
+    return RenderedFiles(
+        files, tuple(f"{name} is left out: its `admin` is off or on loopback" for name in silent)
+    )

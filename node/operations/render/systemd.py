@@ -4,12 +4,12 @@ from pathlib import Path
 
 from node.errors import Refused
 from node.operations import units
-from node.operations.render.membership import Membership, Rendered
+from node.operations.render.membership import Deployment, RenderedFiles
 
 EXAMPLE_PROGRAM = Path("/opt/lnnode/bin/lnnode")
 
 
-def systemd(cluster: Membership, *, member: str = "", program: Path | None = None) -> Rendered:
+def systemd(cluster: Deployment, *, member: str = "", program: Path | None = None) -> RenderedFiles:
     """Without `member`, those of all members and of LND's API."""
     program = program or units.installed("lnnode")
     backends = cluster.with_role("backend")
@@ -29,4 +29,4 @@ def systemd(cluster: Membership, *, member: str = "", program: Path | None = Non
     else:
         lnd_api = units.lnd_api_unit(program=program.with_name("lnd-api"))
         chosen = [backend, *(of.values() if cluster.managed else [shared]), lnd_api]
-    return Rendered({unit.name: unit.text for unit in chosen})
+    return RenderedFiles({unit.name: unit.text for unit in chosen})

@@ -17,7 +17,7 @@ DEFAULT_EXPIRY_S = 7_200
 FEATURES = Features.of(optional=(Feature.BASIC_MPP,))
 
 
-class Invoice(Struct, frozen=True, kw_only=True):
+class Bolt12Invoice(Struct, frozen=True, kw_only=True):
     """Signed by `node_id`. `paths` are those that this node can use, in the payee's order."""
 
     raw: bytes
@@ -46,7 +46,7 @@ class Invoice(Struct, frozen=True, kw_only=True):
         return text.encode(text.INVOICE, self.raw)
 
 
-def read(raw: bytes) -> Invoice:
+def read(raw: bytes) -> Bolt12Invoice:
     """Raises MalformedMessage for an invoice that everybody must reject."""
     fields = decode_tlvs(InvoiceFields, raw)  # bolt12.invoice_reader.hops
     amount_msat, created_at_s = fields.invoice_amount, fields.invoice_created_at
@@ -70,7 +70,7 @@ def read(raw: bytes) -> Invoice:
         "invoice_features", fields.invoice_features, FEATURES
     )  # bolt12.invoice_reader.features
     expiry_s = DEFAULT_EXPIRY_S if fields.invoice_relative_expiry is None else fields.invoice_relative_expiry
-    return Invoice(
+    return Bolt12Invoice(
         raw=raw,
         fields=fields,
         payment_hash=payment_hash,
@@ -96,7 +96,7 @@ def _usable_paths(fields: InvoiceFields) -> tuple[tuple[BlindedPath, BlindedPayI
     return usable
 
 
-def check_answers(invoice: Invoice, asked: InvoiceRequest, sent_by: BlindedPath | None) -> None:
+def check_answers(invoice: Bolt12Invoice, asked: InvoiceRequest, sent_by: BlindedPath | None) -> None:
     """`sent_by`: the offer's path that the request took. Raises MalformedMessage."""
     if request.id_of(invoice.raw) != asked.request_id:  # bolt12.invoice_reader.copy
         raise MalformedMessage("it does not repeat the invoice request")
@@ -106,7 +106,7 @@ def check_answers(invoice: Invoice, asked: InvoiceRequest, sent_by: BlindedPath 
         raise MalformedMessage("invoice_node_id is not the end of the path that the request took")
 
 
-def check_payable(invoice: Invoice, chain_hash: bytes, now_s: float) -> None:
+def check_payable(invoice: Bolt12Invoice, chain_hash: bytes, now_s: float) -> None:
     """Raises Refused unless this node may pay it now."""
     if request.chain_of(invoice.fields) != chain_hash:  # bolt12.invoice_reader.chain
         raise Invalid("the invoice is for another network than this node's; ask for one on this network")

@@ -4,7 +4,7 @@ import re
 
 from node.errors import MalformedMessage, Refused
 from node.inputs.text import quoted
-from node.payment.bolt12.request import Rejected
+from node.payment.bolt12.request import InvoiceRequestRejected
 from node.wire.bolt12 import InvoiceError
 from node.wire.codec import decode_tlvs, encode_tlvs
 
@@ -15,7 +15,7 @@ _LONG_WORD = re.compile(rf"(?<!\w)(\w{{12}})\w{{{MAX_WORD_CHARACTERS - 11},}}")
 
 def write(error: Refused | MalformedMessage) -> bytes:
     """Encode an invoice_error. The error's message is sent to an untrusted node."""
-    field = error.field if isinstance(error, Rejected) else None
+    field = error.field if isinstance(error, InvoiceRequestRejected) else None
     return encode_tlvs(InvoiceError(erroneous_field=field, error=str(error)))  # bolt12.error_writer.text
 
 

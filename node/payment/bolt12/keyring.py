@@ -7,7 +7,7 @@ METADATA_SIZE = 16
 PATH_ID_SIZE = 16
 
 
-class Keyring:
+class OfferKeys:
     """Keys and path_ids follow from the node key and the metadata, so none is stored."""
 
     def __init__(self, node_secret: bytes) -> None:

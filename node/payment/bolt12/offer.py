@@ -16,7 +16,7 @@ MAX_DESCRIPTION_BYTES = 640
 MAX_ISSUER_BYTES = 128
 
 
-class Offer(Struct, frozen=True):
+class Bolt12Offer(Struct, frozen=True):
     raw: bytes
     fields: OfferFields
 
@@ -34,12 +34,12 @@ def id_of(stream: bytes) -> bytes:
     return sha256(records.within(stream, records.OFFER_TYPES))
 
 
-def read(raw: bytes) -> Offer:
+def read(raw: bytes) -> Bolt12Offer:
     """Raises MalformedMessage for an offer that nobody may respond to, on any chain and at any time."""
     checks.check_types(raw, records.OFFER_TYPES)  # bolt12.offer_reader.types
     fields = decode_tlvs(OfferFields, raw)  # bolt12.offer_reader.hops
     check_fields(fields)
-    return Offer(raw, fields)
+    return Bolt12Offer(raw, fields)
 
 
 def check_fields(fields: OfferFields) -> None:
@@ -69,7 +69,7 @@ def is_expired(fields: OfferFields, now_s: float) -> bool:
     return fields.offer_absolute_expiry is not None and now_s > fields.offer_absolute_expiry
 
 
-def check_usable(offer: Offer, chain_hash: bytes, now_s: float) -> None:
+def check_usable(offer: Bolt12Offer, chain_hash: bytes, now_s: float) -> None:
     """Raises Refused unless this node may request an invoice for it now."""
     if chain_hash not in (offer.fields.offer_chains or (BITCOIN,)):  # bolt12.offer_reader.chain
         raise Invalid(
@@ -90,7 +90,7 @@ def write(
     issuer: str = "",
     expires_at_s: int | None = None,
     quantity_max: int | None = None,
-) -> Offer:
+) -> Bolt12Offer:
     """`metadata` tells equal offers apart. A `quantity_max` of 0 is no limit. Raises Invalid."""
     check_text("description", description, MAX_DESCRIPTION_BYTES)
     check_text("issuer", issuer, MAX_ISSUER_BYTES)
@@ -111,7 +111,7 @@ def write(
         offer_quantity_max=quantity_max,  # bolt12.offer_writer.quantity
         offer_issuer_id=issuer_id,  # bolt12.offer_writer.issuer_id
     )
-    return Offer(encode_tlvs(fields), fields)
+    return Bolt12Offer(encode_tlvs(fields), fields)
 
 
 def check_amount(amount_msat: int, field: str = "amount_msat") -> None:

@@ -8,7 +8,7 @@ from node.payment.bolt12.request import InvoiceRequest
 MAX_TEXT_BYTES = 200  # every hop of the payer's route needs room in the same onion
 
 
-class Origin(Struct, frozen=True, array_like=True):
+class PaymentPurpose(Struct, frozen=True, array_like=True):
     """Stored with the payment: new fields come last, with defaults."""
 
     is_refund: bool
@@ -22,7 +22,7 @@ def encode(request: InvoiceRequest) -> bytes:
     fields, is_refund = request.fields, request.is_refund
     text = (fields.offer_description if is_refund else fields.invreq_payer_note) or ""
     assert fields.invreq_payer_id is not None, "`request.read` has checked it"
-    origin = Origin(
+    origin = PaymentPurpose(
         is_refund,
         request.request_id if is_refund else offer.id_of(request.raw),
         fields.invreq_payer_id,
@@ -32,6 +32,6 @@ def encode(request: InvoiceRequest) -> bytes:
     return msgpack.encode(origin)
 
 
-def decode(data: bytes) -> Origin:
+def decode(data: bytes) -> PaymentPurpose:
     """Of what `encode` has made: the path_id is authenticated."""
-    return msgpack.decode(data, type=Origin)
+    return msgpack.decode(data, type=PaymentPurpose)

@@ -4,8 +4,8 @@ from node.errors import Invalid, MalformedMessage
 from node.inputs.amounts import MSAT_PER
 from node.inputs.text import quoted
 from node.payment.bolt12 import invoice, offer, request, text
-from node.payment.bolt12.invoice import Invoice
-from node.payment.bolt12.offer import Offer
+from node.payment.bolt12.invoice import Bolt12Invoice
+from node.payment.bolt12.offer import Bolt12Offer
 from node.payment.bolt12.request import InvoiceRequest
 from node.payment.request import BOLT12_KINDS, unwrapped
 from node.wire.codec import split_tlvs
@@ -19,7 +19,7 @@ def prefix_of(pasted: str, field: str) -> str | None:
     return next((prefix for prefix in BOLT12_KINDS if start == f"{prefix}1"), None)
 
 
-def parse(pasted: str, field: str) -> Offer | InvoiceRequest | Invoice:
+def parse(pasted: str, field: str) -> Bolt12Offer | InvoiceRequest | Bolt12Invoice:
     """Raises Invalid."""
     bare = unwrapped(pasted, field, ("lno", "lightning"))[0]
     if prefix_of(bare, field) is None:
@@ -49,8 +49,8 @@ def _is_draft(prefix: str, raw: bytes) -> bool:
     return any(number == key_type and len(value) in (32, 33) for number, value in split_tlvs(raw))
 
 
-def parse_offer(pasted: str, field: str = "offer") -> Offer:
-    if not isinstance(found := parse(pasted, field), Offer):
+def parse_offer(pasted: str, field: str = "offer") -> Bolt12Offer:
+    if not isinstance(found := parse(pasted, field), Bolt12Offer):
         raise _other_kind(found, field)
     return found
 
@@ -61,13 +61,13 @@ def parse_refund(pasted: str, field: str = "refund") -> InvoiceRequest:
     return found
 
 
-def parse_invoice(pasted: str, field: str) -> Invoice:
-    if not isinstance(found := parse(pasted, field), Invoice):
+def parse_invoice(pasted: str, field: str) -> Bolt12Invoice:
+    if not isinstance(found := parse(pasted, field), Bolt12Invoice):
         raise _other_kind(found, field)
     return found
 
 
-def uri_amount_msat(pasted: str, wanted: Offer, field: str = "offer") -> int | None:
+def uri_amount_msat(pasted: str, wanted: Bolt12Offer, field: str = "offer") -> int | None:
     """What a URI around an offer asks for, unless the offer says it itself. Raises Invalid if they differ."""
     asked_msat, terms = unwrapped(pasted, field, ("lno", "lightning"))[1], wanted.fields
     if not asked_msat or terms.offer_amount is None or terms.offer_currency is not None:
@@ -80,5 +80,5 @@ def uri_amount_msat(pasted: str, wanted: Offer, field: str = "offer") -> int | N
     return None
 
 
-def _other_kind(found: Offer | InvoiceRequest | Invoice, field: str) -> Invalid:
+def _other_kind(found: Bolt12Offer | InvoiceRequest | Bolt12Invoice, field: str) -> Invalid:
     return Invalid(f"{field}: is {BOLT12_KINDS[found.text[:3]]}")

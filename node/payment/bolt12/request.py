@@ -9,10 +9,10 @@ from node.crypto.keys import public_key
 from node.errors import ErrorCode, Invalid, MalformedMessage, Refused
 from node.payment.bolt12 import checks, offer, records, text
 from node.payment.bolt12.checks import BITCOIN
-from node.payment.bolt12.offer import Offer
+from node.payment.bolt12.offer import Bolt12Offer
 from node.payment.invoice import MAX_AMOUNT_MSAT
 from node.wire.blinding import BlindedPath
-from node.wire.bolt12 import RequestFields
+from node.wire.bolt12 import InvoiceRequestFields
 from node.wire.codec import decode_tlvs, encode_tlvs
 
 NAME = "invoice_request"
@@ -22,7 +22,7 @@ OFFER_ABSOLUTE_EXPIRY, INVREQ_CHAIN, INVREQ_AMOUNT, INVREQ_QUANTITY = 14, 80, 82
 _BIP_353_PART = re.compile(rb"[0-9a-zA-Z_.-]*")
 
 
-class Rejected(Refused):
+class InvoiceRequestRejected(Refused):
     """A request that we answer with an invoice_error; `field` is the TLV type at fault."""
 
     def __init__(self, reason: str, field: int) -> None:
@@ -32,7 +32,7 @@ class Rejected(Refused):
 
 class InvoiceRequest(Struct, frozen=True):
     raw: bytes
-    fields: RequestFields
+    fields: InvoiceRequestFields
 
     @property
     def is_refund(self) -> bool:
@@ -52,14 +52,14 @@ def id_of(stream: bytes) -> bytes:
     return sha256(records.within(stream, records.REQUEST_TYPES))
 
 
-def chain_of(fields: RequestFields) -> bytes:
+def chain_of(fields: InvoiceRequestFields) -> bytes:
     return fields.invreq_chain or BITCOIN
 
 
 def read(raw: bytes) -> InvoiceRequest:
     """Raises MalformedMessage for a request that everybody must reject."""
     checks.check_types(raw, (*records.REQUEST_TYPES, records.SIGNATURE_TYPES))  # bolt12.request_reader.types
-    fields = decode_tlvs(RequestFields, raw)  # bolt12.request_reader.hops
+    fields = decode_tlvs(InvoiceRequestFields, raw)  # bolt12.request_reader.hops
     if fields.invreq_payer_id is None or fields.invreq_metadata is None:  # bolt12.request_reader.payer
         raise MalformedMessage("invreq_payer_id or invreq_metadata is missing")
     checks.check_point("invreq_payer_id", fields.invreq_payer_id)
@@ -83,7 +83,7 @@ def read(raw: bytes) -> InvoiceRequest:
     return request
 
 
-def _check_refund(fields: RequestFields) -> None:
+def _check_refund(fields: InvoiceRequestFields) -> None:
     for name in ("offer_chains", "offer_features", "offer_quantity_max"):  # bolt12.refund_reader.fields
         if getattr(fields, name) is not None:
             raise MalformedMessage(f"{name} is set without an offer")
@@ -91,14 +91,14 @@ def _check_refund(fields: RequestFields) -> None:
         raise MalformedMessage("invreq_amount is missing or zero")
 
 
-def expected_msat(fields: RequestFields) -> int | None:
+def expected_msat(fields: InvoiceRequestFields) -> int | None:
     """What the offer asks for the quantity; None without an amount, or with one in another currency."""
     if fields.offer_amount is None or fields.offer_currency is not None:
         return None
     return fields.offer_amount * (fields.invreq_quantity or 1)  # bolt12.request_reader.expected
 
 
-def asked_msat(fields: RequestFields) -> int | None:
+def asked_msat(fields: InvoiceRequestFields) -> int | None:
     """The amount that its invoice must have; None where the issuer converts a currency."""
     return expected_msat(fields) if fields.invreq_amount is None else fields.invreq_amount
 
@@ -107,19 +107,23 @@ def amount_to_invoice(request: InvoiceRequest, chain_hash: bytes, now_s: float) 
     """For a request that repeats an offer of ours. Raises InvoiceRequestRejected."""
     fields = request.fields
     if offer.is_expired(fields, now_s):
-        raise Rejected("the offer has expired", OFFER_ABSOLUTE_EXPIRY)
+        raise InvoiceRequestRejected("the offer has expired", OFFER_ABSOLUTE_EXPIRY)
     if chain_of(fields) != chain_hash:  # bolt12.request_reader.chain
-        raise Rejected("invreq_chain is not the offer's chain", INVREQ_CHAIN)
+        raise InvoiceRequestRejected("invreq_chain is not the offer's chain", INVREQ_CHAIN)
     if problem := _quantity_problem(fields.offer_quantity_max, fields.invreq_quantity):
-        raise Rejected(f"invreq_quantity {problem}", INVREQ_QUANTITY)  # bolt12.request_reader.quantity
+        raise InvoiceRequestRejected(
+            f"invreq_quantity {problem}", INVREQ_QUANTITY
+        )  # bolt12.request_reader.quantity
     amount_msat, least_msat = asked_msat(fields), expected_msat(fields) or 1
     if amount_msat is None:  # bolt12.request_reader.no_amount
-        raise Rejected("invreq_amount is required, because the offer has no amount", INVREQ_AMOUNT)
+        raise InvoiceRequestRejected(
+            "invreq_amount is required, because the offer has no amount", INVREQ_AMOUNT
+        )
     if amount_msat < least_msat:  # bolt12.request_reader.too_little
-        raise Rejected(f"invreq_amount is less than {least_msat} msat", INVREQ_AMOUNT)
+        raise InvoiceRequestRejected(f"invreq_amount is less than {least_msat} msat", INVREQ_AMOUNT)
     if amount_msat > MAX_AMOUNT_MSAT:
         field = INVREQ_QUANTITY if fields.invreq_amount is None else INVREQ_AMOUNT
-        raise Rejected(f"the amount is above {MAX_AMOUNT_MSAT} msat", field)
+        raise InvoiceRequestRejected(f"the amount is above {MAX_AMOUNT_MSAT} msat", field)
     return amount_msat
 
 
@@ -132,7 +136,7 @@ def _quantity_problem(most: int | None, quantity: int | None) -> str:
 
 
 def for_offer(
-    wanted: Offer,
+    wanted: Bolt12Offer,
     *,
     chain_hash: bytes,
     metadata: bytes,
@@ -152,7 +156,7 @@ def for_offer(
         offer.check_amount(amount_msat)
     elif terms.offer_amount is None:  # bolt12.request_writer.no_amount
         raise Invalid("amount_msat: is required, because the offer has no amount")
-    ours = RequestFields(  # bolt12.request_writer.types
+    ours = InvoiceRequestFields(  # bolt12.request_writer.types
         invreq_metadata=metadata,
         invreq_chain=None if chain_hash == BITCOIN else chain_hash,  # bolt12.request_writer.chain
         invreq_amount=amount_msat,
@@ -162,7 +166,7 @@ def for_offer(
     )
     unsigned = records.merged(wanted.raw, encode_tlvs(ours))  # bolt12.request_writer.copy
     raw = records.signed(NAME, unsigned, payer_secret)  # bolt12.request_writer.signature
-    fields = decode_tlvs(RequestFields, raw)
+    fields = decode_tlvs(InvoiceRequestFields, raw)
     if (least_msat := expected_msat(fields)) is not None:
         offer.check_amount(least_msat, "offer" if quantity is None else "quantity")
         if amount_msat is not None and amount_msat < least_msat:  # bolt12.request_writer.too_little
@@ -189,7 +193,7 @@ def refund(
     offer.check_text("issuer", issuer, offer.MAX_ISSUER_BYTES)
     if not description:  # bolt12.refund_writer.description
         raise Invalid("description: is required for a refund; say what it is for")
-    fields = RequestFields(  # bolt12.refund_writer.fields, bolt12.refund_writer.omitted
+    fields = InvoiceRequestFields(  # bolt12.refund_writer.fields, bolt12.refund_writer.omitted
         invreq_metadata=metadata,
         offer_description=description,
         offer_absolute_expiry=expires_at_s,

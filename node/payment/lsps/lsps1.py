@@ -4,7 +4,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from node.payment.lsps.rpc import Amount, Code, Json, LspsRefused, Token
+from node.payment.lsps.rpc import Amount, Json, LspsErrorCode, LspsRefused, Token
 
 CONFIRMS_WITHIN_BLOCKS = 6  # what the funding feerate is estimated for
 
@@ -54,5 +54,7 @@ def check_order(asked: CreateOrder, offered: Json) -> None:
         value, limit = int(getattr(asked, field)), int(offered[option])
         if value < limit if option.startswith("min") else value > limit:  # blip51.order.options
             raise LspsRefused(
-                Code.OPTION_MISMATCH, f"{field}: is {value}, and {option} is {limit}", property=option
+                LspsErrorCode.OPTION_MISMATCH,
+                f"{field}: is {value}, and {option} is {limit}",
+                property=option,
             )

@@ -8,12 +8,12 @@ from msgspec import Meta, Struct, msgpack
 from msgspec.structs import astuple, replace
 
 from node.crypto.hashes import hmac_sha256
-from node.payment.lsps.rpc import Amount, Code, LspsRefused, Token, time_of
+from node.payment.lsps.rpc import Amount, LspsErrorCode, LspsRefused, Token, time_of
 
 U32 = Annotated[int, Meta(ge=0, le=0xFFFF_FFFF)]
 
 
-class Quote(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class OpeningFeeParams(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """`opening_fee_params`. The client keeps it, and `promise` proves that it is ours."""
 
     min_fee_msat: Amount
@@ -29,20 +29,20 @@ class Quote(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         return opening_fee_msat(payment_msat, int(self.min_fee_msat), self.proportional)
 
 
-class GetInfo(Struct, frozen=True):
+class Lsps2GetInfoRequest(Struct, frozen=True):
     token: Token | None = None
 
 
-class Menu(Struct, frozen=True):
-    opening_fee_params_menu: list[Quote]
+class OpeningFeeParamsMenu(Struct, frozen=True):
+    opening_fee_params_menu: list[OpeningFeeParams]
 
 
-class Buy(Struct, frozen=True):
-    opening_fee_params: Quote
+class Lsps2BuyRequest(Struct, frozen=True):
+    opening_fee_params: OpeningFeeParams
     payment_size_msat: Amount | None = None
 
 
-class Bought(Struct, frozen=True):
+class Lsps2BuyResponse(Struct, frozen=True):
     jit_channel_scid: str
     lsp_cltv_expiry_delta: Annotated[int, Meta(ge=0, le=0xFFFF)]
     client_trusts_lsp: bool = False
@@ -52,32 +52,36 @@ def opening_fee_msat(amount_msat: int, min_fee_msat: int, ppm: int) -> int:
     return max(min_fee_msat, (amount_msat * ppm + 999_999) // 1_000_000)  # blip52.fee.formula
 
 
-def promised(quote: Quote, key: bytes, client: bytes) -> Quote:
+def with_promise(quote: OpeningFeeParams, key: bytes, client: bytes) -> OpeningFeeParams:
     """Add the MAC, bound to one client. It covers the time's value, since LDK reformats its text."""
     fields = astuple(replace(quote, promise="", valid_until=""))
     mac = hmac_sha256(key, msgpack.encode((client, time_of(quote.valid_until), fields)))
     return replace(quote, promise=mac.hex())
 
 
-def check_quote(quote: Quote, key: bytes, client: bytes, now_s: float) -> float:
+def check_quote(quote: OpeningFeeParams, key: bytes, client: bytes, now_s: float) -> float:
     """Until when it is valid. Raises LspsRefused."""
     until_s = time_of(quote.valid_until)
-    is_ours = hmac.compare_digest(promised(quote, key, client).promise.encode(), quote.promise.encode())
+    is_ours = hmac.compare_digest(with_promise(quote, key, client).promise.encode(), quote.promise.encode())
     if until_s is None or not is_ours:
-        raise LspsRefused(Code.INVALID_OPENING_FEE_PARAMS, "promise: does not match; copy a quote unchanged")
+        raise LspsRefused(
+            LspsErrorCode.INVALID_OPENING_FEE_PARAMS, "promise: does not match; copy a quote unchanged"
+        )
     if until_s <= now_s:
-        raise LspsRefused(Code.INVALID_OPENING_FEE_PARAMS, "valid_until: has passed; ask for a new quote")
+        raise LspsRefused(
+            LspsErrorCode.INVALID_OPENING_FEE_PARAMS, "valid_until: has passed; ask for a new quote"
+        )
     return until_s
 
 
-def size_refusal(quote: Quote, payment_msat: int) -> LspsRefused | None:
+def size_refusal(quote: OpeningFeeParams, payment_msat: int) -> LspsRefused | None:
     if payment_msat > int(quote.max_payment_size_msat):
         text = f"payment_size_msat: {payment_msat} is above {quote.max_payment_size_msat}"
-        return LspsRefused(Code.PAYMENT_SIZE_TOO_LARGE, text)
+        return LspsRefused(LspsErrorCode.PAYMENT_SIZE_TOO_LARGE, text)
     least_msat = max(int(quote.min_payment_size_msat), quote.fee_msat(payment_msat) + 1)
     if payment_msat < least_msat:
         return LspsRefused(
-            Code.PAYMENT_SIZE_TOO_SMALL, f"payment_size_msat: {payment_msat} is below {least_msat}"
+            LspsErrorCode.PAYMENT_SIZE_TOO_SMALL, f"payment_size_msat: {payment_msat} is below {least_msat}"
         )
     return None
 

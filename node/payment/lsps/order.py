@@ -6,24 +6,24 @@ from msgspec import Struct
 
 from node.crypto.hashes import sha256
 from node.payment.lsps.lsps1 import CreateOrder
-from node.payment.lsps.lsps2 import Quote
+from node.payment.lsps.lsps2 import OpeningFeeParams
 from node.wire.ids import ChannelId, NodeId
 
 
-class State(Enum):
+class ChannelOrderState(Enum):
     WAITING = "waiting"  # for a payment; there is no channel
     OPENED = "opened"  # its channel is funded, and the fee is not ours yet
     PAID = "paid"
     FAILED = "failed"  # a channel that it has is closed
 
 
-class Jit(Struct, frozen=True, tag="lsps2"):
-    quote: Quote
+class JitOrderTerms(Struct, frozen=True, tag="lsps2"):
+    quote: OpeningFeeParams
     payment_msat: int | None  # None: any amount, in one part
     cltv_delta: int
 
 
-class Prepaid(Struct, frozen=True, tag="lsps1"):
+class PrepaidOrderTerms(Struct, frozen=True, tag="lsps1"):
     asked: CreateOrder
     fee_sat: int
     preimage: bytes  # of its hold invoice
@@ -34,13 +34,13 @@ class Prepaid(Struct, frozen=True, tag="lsps1"):
         return sha256(self.preimage)
 
 
-class Order(Struct, frozen=True, kw_only=True):
+class ChannelOrder(Struct, frozen=True, kw_only=True):
     alias: int  # its channel gets this SCID alias, so whatever stores the channel stores whose it is
     node_id: NodeId
-    terms: Jit | Prepaid
+    terms: JitOrderTerms | PrepaidOrderTerms
     created_s: float
     expires_s: float
-    state: State = State.WAITING
+    state: ChannelOrderState = ChannelOrderState.WAITING
     channel_id: ChannelId | None = None
     funding_outpoint: str = ""
     capacity_sat: int = 0
@@ -57,18 +57,22 @@ class Order(Struct, frozen=True, kw_only=True):
 
     @property
     def protocol(self) -> str:
-        return "lsps2" if isinstance(self.terms, Jit) else "lsps1"
+        return "lsps2" if isinstance(self.terms, JitOrderTerms) else "lsps1"
 
     @property
     def lifetime_blocks(self) -> int:
         terms = self.terms
-        return terms.quote.min_lifetime if isinstance(terms, Jit) else terms.asked.channel_expiry_blocks
+        return (
+            terms.quote.min_lifetime
+            if isinstance(terms, JitOrderTerms)
+            else terms.asked.channel_expiry_blocks
+        )
 
     @property
     def fee_msat(self) -> int | None:
         """None until the payment says how large it is."""
         terms = self.terms
-        if isinstance(terms, Prepaid):
+        if isinstance(terms, PrepaidOrderTerms):
             return terms.fee_sat * 1_000
         return (
             (self.paid_msat or None)
@@ -78,14 +82,14 @@ class Order(Struct, frozen=True, kw_only=True):
 
     @property
     def awaits_broadcast(self) -> bool:
-        return self.state is State.OPENED and not self.is_published
+        return self.state is ChannelOrderState.OPENED and not self.is_published
 
     @property
     def is_defaulted(self) -> bool:
         """Whether the client got its channel, and never paid."""
-        return self.state is State.FAILED and self.is_published
+        return self.state is ChannelOrderState.FAILED and self.is_published
 
     @property
     def is_unpaid(self) -> bool:
         """Whether it has cost us a channel, and has not paid for it."""
-        return self.channel_id is not None and self.state is not State.PAID
+        return self.channel_id is not None and self.state is not ChannelOrderState.PAID

@@ -21,7 +21,7 @@ Token = Annotated[str, Meta(max_length=256)]
 P = TypeVar("P", bound=Struct)
 
 
-class Code(IntEnum):
+class LspsErrorCode(IntEnum):
     PARSE_ERROR = -32_700
     METHOD_NOT_FOUND = -32_601
     INVALID_PARAMS = -32_602
@@ -40,45 +40,45 @@ class Code(IntEnum):
 class LspsRefused(Refused):
     """An error to return to an LSPS client."""
 
-    def __init__(self, rpc_code: Code, message: str, **data: object) -> None:
+    def __init__(self, rpc_code: LspsErrorCode, message: str, **data: object) -> None:
         super().__init__(message)
         self.rpc_code = rpc_code
         self.data = data
 
 
-class Request(Struct, frozen=True):
+class LspsRequest(Struct, frozen=True):
     jsonrpc: Literal["2.0"]
     id: str | int
     method: str
     params: Json | list[Any] = {}
 
 
-class Error(Struct, frozen=True):
+class LspsError(Struct, frozen=True):
     code: int
     message: str = ""
 
 
-class Response(Struct, frozen=True):
+class LspsResponse(Struct, frozen=True):
     id: str | int | None = None
     result: Json | None = None
-    error: Error | None = None
+    error: LspsError | None = None
 
 
 class NoParams(Struct, frozen=True):
     pass
 
 
-def parse(payload: bytes) -> Request | Response:
+def parse(payload: bytes) -> LspsRequest | LspsResponse:
     """Raises MalformedMessage. A broken response is one without a result: two LSPs must not trade errors for ever."""
     if len(payload) > MAX_MESSAGE_BYTES:
         raise MalformedMessage(f"the message has {len(payload)} bytes, and the limit is {MAX_MESSAGE_BYTES}")
     raw: Json = {}
     try:
         raw = msgspec.json.decode(payload, type=dict[str, Any])
-        return msgspec.convert(raw, Response) if _is_response(raw) else msgspec.convert(raw, Request)
+        return msgspec.convert(raw, LspsResponse) if _is_response(raw) else msgspec.convert(raw, LspsRequest)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         if _is_response(raw):
-            return Response()
+            return LspsResponse()
         raise MalformedMessage(f"not a JSON-RPC 2.0 request: {error}") from error
 
 
@@ -86,24 +86,26 @@ def _is_response(raw: Json) -> bool:
     return "method" not in raw and ("result" in raw or "error" in raw)
 
 
-def params_of(request: Request, kind: type[P]) -> P:
+def params_of(request: LspsRequest, kind: type[P]) -> P:
     """Raises LspsRefused."""
     if not isinstance(request.params, dict):
-        raise LspsRefused(Code.INVALID_PARAMS, "params: must be an object", unrecognized=[])
+        raise LspsRefused(LspsErrorCode.INVALID_PARAMS, "params: must be an object", unrecognized=[])
     if unknown := [name for name in request.params if name not in kind.__struct_fields__]:
         # blip50.error.unrecognized
-        raise LspsRefused(Code.INVALID_PARAMS, "unrecognized parameters", unrecognized=unknown)
+        raise LspsRefused(LspsErrorCode.INVALID_PARAMS, "unrecognized parameters", unrecognized=unknown)
     try:
         return msgspec.convert(request.params, kind)
     except msgspec.ValidationError as error:
         named = re.search(r"`\$\.([\w.]+)`$", str(error)) or re.search(r"field `(\w+)`", str(error))
         field = named[1] if named else ""
         # blip51.order.fields
-        raise LspsRefused(Code.INVALID_PARAMS, str(error), unrecognized=[], property=field) from error
+        raise LspsRefused(
+            LspsErrorCode.INVALID_PARAMS, str(error), unrecognized=[], property=field
+        ) from error
 
 
 def request(request_id: str, method: str, params: Json) -> bytes:
-    return msgspec.json.encode(Request("2.0", request_id, method, params))
+    return msgspec.json.encode(LspsRequest("2.0", request_id, method, params))
 
 
 def result(request_id: str | int, value: Json) -> bytes:

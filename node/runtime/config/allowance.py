@@ -2,10 +2,10 @@
 
 from typing import Annotated
 
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 
 
-class AllowanceConfig(Section, frozen=True):
+class AllowanceConfig(ConfigSection, frozen=True):
     password: Annotated[
         str,
         about("Password that authorizes reading, invoices, and payments within these limits. If empty, off."),

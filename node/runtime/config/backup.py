@@ -2,10 +2,10 @@
 
 from typing import Annotated
 
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 
 
-class ChannelBackupConfig(Section, frozen=True):
+class ChannelBackupConfig(ConfigSection, frozen=True):
     file: Annotated[
         str,
         about(

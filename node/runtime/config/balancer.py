@@ -3,13 +3,13 @@
 from typing import Annotated
 
 from node.runtime.config.cluster import ClusterConfig
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 
 BIND = r"^[\w.:\[\]-]*:[0-9]{1,5}( v6only)?\Z"
 PATH = r"^/[^\s\"'#\\$]+\Z"  # one word in haproxy.cfg
 
 
-class BalancerConfig(Section, frozen=True, kw_only=True):
+class BalancerConfig(ConfigSection, frozen=True, kw_only=True):
     cluster: ClusterConfig
     bind: Annotated[
         tuple[Annotated[str, about("HOST:PORT, or :PORT for all of IPv4.", pattern=BIND)], ...],

@@ -4,12 +4,12 @@ from typing import Annotated, Any
 
 from node.errors import Refused
 from node.inputs.addresses import check_address, check_url
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 
 MAX_FALLBACKS = 7
 
 
-class FallbackConfig(Section, frozen=True):
+class BitcoindFallbackConfig(ConfigSection, frozen=True):
     url: Annotated[str, about("URL of the JSON-RPC interface of a further bitcoind, which needs no wallet.")]
     user: Annotated[str, about("Its RPC user. If empty, its `cookie_file` is used.")] = ""
     password: Annotated[str, about("Its RPC password.")] = ""
@@ -19,7 +19,7 @@ class FallbackConfig(Section, frozen=True):
     ] = ""
 
 
-class BitcoindConfig(Section, frozen=True):
+class BitcoindConfig(ConfigSection, frozen=True):
     url: Annotated[str, about("URL of bitcoind's JSON-RPC interface.")] = "http://127.0.0.1:18443"
     user: Annotated[str, about("RPC user. If empty, `cookie_file` is used.")] = ""
     password: Annotated[str, about("RPC password.")] = ""
@@ -40,7 +40,7 @@ class BitcoindConfig(Section, frozen=True):
         ),
     ] = None
     fallbacks: Annotated[
-        tuple[FallbackConfig, ...],
+        tuple[BitcoindFallbackConfig, ...],
         about(
             "Further bitcoinds in order of preference, each with url, user and password or cookie_file, and zmq.",
             max_length=MAX_FALLBACKS,
@@ -48,7 +48,7 @@ class BitcoindConfig(Section, frozen=True):
     ] = ()
 
     @property
-    def by_field(self) -> "dict[str, BitcoindConfig | FallbackConfig]":
+    def by_field(self) -> "dict[str, BitcoindConfig | BitcoindFallbackConfig]":
         """All in order, each by the path of its section."""
         return {"bitcoind": self} | {
             f"bitcoind.fallbacks[{n}]": each for n, each in enumerate(self.fallbacks)
@@ -73,7 +73,9 @@ def with_first(section: dict[str, Any], first: dict[str, str]) -> dict[str, Any]
     fallbacks: list[dict[str, Any]] = list(section.get("fallbacks", ()))
     for n, each in enumerate(fallbacks):
         if normal_url(each["url"]) == normal_url(first.get("url", "")):
-            own = {name: section[name] for name in FallbackConfig.__struct_fields__ if name in section}
+            own = {
+                name: section[name] for name in BitcoindFallbackConfig.__struct_fields__ if name in section
+            }
             fallbacks[n] = {"url": BitcoindConfig().url} | own
             shared = {name: value for name, value in section.items() if name not in own}
             return shared | each | first | {"fallbacks": fallbacks}

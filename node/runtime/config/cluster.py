@@ -7,7 +7,7 @@ from typing import Annotated
 
 from node.errors import Invalid, Refused
 from node.runtime.addresses import split_address
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 
 MEMBER_FILE = "member.pem"  # key and certificate together, so that one rename replaces both
 AUTHORITY_FILE = "authority.pem"
@@ -16,7 +16,7 @@ NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 HOST_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}")
 
 
-class ClusterConfig(Section, frozen=True):
+class ClusterConfig(ConfigSection, frozen=True):
     directory: Annotated[
         str,
         about(

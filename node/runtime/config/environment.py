@@ -12,12 +12,14 @@ from msgspec.inspect import CollectionType, Metadata, StrType, StructType, Type,
 
 from node.errors import Refused
 from node.inputs.yaml_files import parse_yaml
-from node.runtime.config.section import Section
+from node.runtime.config.section import ConfigSection
 
 QUOTES = ("'", '"')
 
 
-def override(raw: dict[str, Any], kind: type[Section], keys: Sequence[str], text: str, name: str) -> None:
+def override(
+    raw: dict[str, Any], kind: type[ConfigSection], keys: Sequence[str], text: str, name: str
+) -> None:
     """Set the field at this path, in what is to become a `kind`. Raises Refused, with the variable's name."""
     part: Any = raw
     for key, inner in pairwise(keys):
@@ -43,7 +45,7 @@ def _index(items: list[Any], key: str, name: str) -> int:
     return int(key)
 
 
-def _is_text(kind: type[Section], keys: Sequence[str]) -> bool:
+def _is_text(kind: type[ConfigSection], keys: Sequence[str]) -> bool:
     found: Type | None = type_info(kind)
     for key in keys:
         fields = found.fields if isinstance(found, StructType) else ()

@@ -2,10 +2,10 @@
 
 from typing import Annotated
 
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 
 
-class LimitsConfig(Section, frozen=True):
+class LimitsConfig(ConfigSection, frozen=True):
     """Of the whole node: the backend leases its frontends their parts."""
 
     handshakes: Annotated[int, about("Maximum inbound handshakes in progress.", ge=1)] = 2_000

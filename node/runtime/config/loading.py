@@ -21,19 +21,19 @@ from node.runtime.config.bitcoind import check_bitcoind, fold_list
 from node.runtime.config.cluster import check_cluster
 from node.runtime.config.environment import override
 from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, managed_tls
-from node.runtime.config.section import Section
+from node.runtime.config.section import ConfigSection
 from node.runtime.config.tor import check_announced, check_socks, check_tor
 from node.runtime.config.web import check_web
 
 ENVIRONMENT_PREFIX = "LNNODE_"
 EXAMPLE = "alias: mynode"
 ALIAS_BYTES = 32  # BOLT 7
-KINDS: dict[str, type[Section]] = {
+KINDS: dict[str, type[ConfigSection]] = {
     "backend": BackendConfig,
     "frontend": FrontendConfig,
     "standalone": StandaloneConfig,
 }
-C = TypeVar("C", bound=Section)
+C = TypeVar("C", bound=ConfigSection)
 # Fields of former releases that mean nothing any more: a node that has one must still start after an upgrade.
 RETIRED = ("accept_mainnet_without_onchain_claims",)
 
@@ -114,7 +114,7 @@ def _kind_of(raw: dict[str, Any]) -> str:
     return "frontend" if set(raw) & (frontends - backends) else "backend"
 
 
-def _check_addresses(config: Section, source: str) -> None:
+def _check_addresses(config: ConfigSection, source: str) -> None:
     """`source` ends with what precedes a field's name."""
     for name in ("link", "api", "listen", "rpc_listen", "backends", "proxy_listen", "admin"):
         for address in _addresses(config, name):
@@ -127,7 +127,7 @@ def _check_addresses(config: Section, source: str) -> None:
             check_address(address, f"{source}data_dir")
 
 
-def _check_alias(config: Section, source: str) -> None:
+def _check_alias(config: ConfigSection, source: str) -> None:
     if (
         isinstance(config, BackendConfig)
         and (size := len(config.alias.encode(errors="replace"))) > ALIAS_BYTES
@@ -137,7 +137,7 @@ def _check_alias(config: Section, source: str) -> None:
         )
 
 
-def _addresses(config: Section, name: str) -> tuple[str, ...]:
+def _addresses(config: ConfigSection, name: str) -> tuple[str, ...]:
     """Those that are set, of a field that has one or of one that has several."""
     value = getattr(config, name, "")
     if value and name == "api" and not isinstance(config, BackendConfig):  # a client of several backends
@@ -145,7 +145,7 @@ def _addresses(config: Section, name: str) -> tuple[str, ...]:
     return (value,) if value and isinstance(value, str) else tuple(value)
 
 
-def _check_database(config: Section, source: str) -> None:
+def _check_database(config: ConfigSection, source: str) -> None:
     """The URL is not shown: it may hold a password."""
     if isinstance(config, StandaloneConfig) and config.backend.database:
         raise Refused(
@@ -158,7 +158,7 @@ def _check_database(config: Section, source: str) -> None:
         raise Refused(f"{source}: database: is not a PostgreSQL URL; use postgresql://USER@HOST/NAME")
 
 
-def _check_bitcoind(config: Section, source: str) -> None:
+def _check_bitcoind(config: ConfigSection, source: str) -> None:
     """What would otherwise be found out by a node that waits in vain."""
     if not isinstance(config, BackendConfig):
         return
@@ -166,7 +166,7 @@ def _check_bitcoind(config: Section, source: str) -> None:
     check_bitcoind(config.bitcoind, source)
 
 
-def _check_tor(config: Section, source: str, listen: str) -> None:
+def _check_tor(config: ConfigSection, source: str, listen: str) -> None:
     """`listen`: where a standalone node's own frontend does."""
     if isinstance(config, BackendConfig):
         check_announced(config.announce_addresses, source)
@@ -174,7 +174,7 @@ def _check_tor(config: Section, source: str, listen: str) -> None:
         check_tor(config.tor, source, config.announce_addresses, elsewhere, listen)
 
 
-def _check_link(config: Section, source: str) -> None:
+def _check_link(config: ConfigSection, source: str) -> None:
     """Transport keys of peers go over the link: never in clear where others listen, or come in by themselves."""
     if not isinstance(config, BackendConfig | FrontendConfig):
         return
@@ -201,7 +201,7 @@ def _check_link(config: Section, source: str) -> None:
         raise Refused(f"{source}: {name}: TLS is missing for {address}; {remedy}")
 
 
-def _check_front(config: Section, source: str) -> None:
+def _check_front(config: ConfigSection, source: str) -> None:
     """Whom a frontend believes in front of it."""
     if not isinstance(config, FrontendConfig):
         return
@@ -224,7 +224,7 @@ def _check_front(config: Section, source: str) -> None:
         raise Refused(f"{source}: node_key.path: is missing; name the file")
 
 
-def _check_api(config: Section, source: str) -> None:
+def _check_api(config: ConfigSection, source: str) -> None:
     """Whoever reaches the API can spend; a socket file is its owner's alone, a port is everybody's."""
     if not isinstance(config, BackendConfig):
         return

@@ -4,12 +4,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 
 MAX_SAT = 1_000_000_000  # of a channel
 
 
-class LspConfig(Section, frozen=True):
+class LspConfig(ConfigSection, frozen=True):
     lsps1: Annotated[bool, about("Sell channels that are paid in advance by invoice (LSPS1).")] = False
     lsps2: Annotated[bool, about("Open a JIT channel when a client's first payment arrives (LSPS2).")] = False
     tokens: Annotated[

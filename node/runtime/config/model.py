@@ -7,14 +7,14 @@ import msgspec
 from msgspec import Meta
 
 from node.channel.deadlines import MIN_DELTA_BLOCKS
-from node.payment.terms import MAX_FEE
+from node.payment.routing_policy import MAX_FEE
 from node.runtime.config.allowance import AllowanceConfig
 from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.config.bitcoind import BitcoindConfig as BitcoindConfig  # noqa: PLC0414 - released here
 from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, ClusterConfig
 from node.runtime.config.limits import LimitsConfig
 from node.runtime.config.lsp import LspConfig
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 from node.runtime.config.stress import StressConfig
 from node.runtime.config.tor import TorConfig
 from node.runtime.config.wallet import WalletConfig
@@ -23,7 +23,7 @@ from node.runtime.config.web import WebConfig
 Reach = Literal["ipv4", "ipv6", "dns", "onion"]
 
 
-class LogConfig(Section, frozen=True):
+class LogConfig(ConfigSection, frozen=True):
     level: Annotated[
         str,
         about("Minimum log level: debug, info, warning or error.", pattern="^(debug|info|warning|error)$"),
@@ -33,7 +33,7 @@ class LogConfig(Section, frozen=True):
     ] = "json"
 
 
-class FeeConfig(Section, frozen=True):
+class FeeConfig(ConfigSection, frozen=True):
     """The default routing policy; `lnnode fees` overrides it."""
 
     base_msat: Annotated[int, about("Base fee of a forward.", ge=0, le=MAX_FEE)] = 1_000
@@ -46,7 +46,7 @@ class FeeConfig(Section, frozen=True):
 NodeIdText = Annotated[str, Meta(pattern="^0[23][0-9a-fA-F]{64}$")]
 
 
-class ChannelConfig(Section, frozen=True):
+class ChannelConfig(ConfigSection, frozen=True):
     minimum_depth: Annotated[
         Annotated[int, Meta(ge=1, le=144)] | None,
         about(
@@ -101,7 +101,7 @@ class ChannelConfig(Section, frozen=True):
     ] = ()
 
 
-class TlsConfig(Section, frozen=True):
+class TlsConfig(ConfigSection, frozen=True):
     certificate: Annotated[str, about("Path of this member's certificate, from `lnnode certs`.")] = ""
     key: Annotated[str, about("Path of the certificate's private key (mode 0600).")] = ""
     authority: Annotated[
@@ -133,7 +133,7 @@ def _fill_tls(config: "BackendConfig | FrontendConfig") -> None:
 Host = Annotated[str, Meta(max_length=300)]
 
 
-class NodeKeyConfig(Section, frozen=True):
+class NodeKeyConfig(ConfigSection, frozen=True):
     """Where a frontend that runs handshakes itself has the node's key from; checked against the backend's."""
 
     provider: Annotated[
@@ -148,7 +148,7 @@ class NodeKeyConfig(Section, frozen=True):
     endpoint: Annotated[str, about("For `aws-sm`, the service URL. If empty, Amazon's.")] = ""
 
 
-class BackendConfig(Section, frozen=True):
+class BackendConfig(ConfigSection, frozen=True):
     """`lnnode backend`: channels, wallet, database, graph."""
 
     data_dir: Annotated[str, about("Directory of the seed, the SQLite database and the sockets.")] = (
@@ -251,7 +251,7 @@ class BackendConfig(Section, frozen=True):
         return self.api or f"unix:{self.directory / 'api.sock'}"
 
 
-class FrontendConfig(Section, frozen=True):
+class FrontendConfig(ConfigSection, frozen=True):
     """`lnnode frontend`: connections and gossip, no keys, no state."""
 
     id: Annotated[
@@ -311,7 +311,7 @@ class FrontendConfig(Section, frozen=True):
         return (self.backend,) if isinstance(self.backend, str) else self.backend
 
 
-class StandaloneConfig(Section, frozen=True):
+class StandaloneConfig(ConfigSection, frozen=True):
     """`lnnode standalone`: a backend and one frontend in one process."""
 
     listen: Annotated[str, about("Address on which peers connect.")] = "127.0.0.1:9735"

@@ -10,7 +10,7 @@ from node.errors import Invalid, MalformedMessage, Refused
 from node.inputs.addresses import expand_home
 from node.runtime.config.model import BackendConfig
 from node.runtime.config.scope import DEFAULTS, with_values
-from node.runtime.config.stored import LeadersApi, Proposal
+from node.runtime.config.stored import LeaderApiInfo, SettingsProposal
 from node.runtime.membership.files import read_member
 
 SOLE = "this backend"  # on SQLite
@@ -28,11 +28,13 @@ def backend_name(config: BackendConfig) -> str:
     return member.name if member else config.cluster.name or "backend"
 
 
-def own_api(config: BackendConfig) -> LeadersApi:
-    return LeadersApi(socket.gethostname(), config.api_address, bool(config.api_password), config.api_tls)
+def own_api(config: BackendConfig) -> LeaderApiInfo:
+    return LeaderApiInfo(socket.gethostname(), config.api_address, bool(config.api_password), config.api_tls)
 
 
-def check_proposal(config: BackendConfig, proposal: Proposal, backend: str, backup_secret: bytes) -> None:
+def check_proposal(
+    config: BackendConfig, proposal: SettingsProposal, backend: str, backup_secret: bytes
+) -> None:
     """`config`: from this backend's file. It blocks. Raises Invalid."""
     try:
         wanted = with_values(config, proposal.values, f"on {backend}").channel_backup

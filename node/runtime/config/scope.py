@@ -15,7 +15,7 @@ from node.inputs.yaml_fields import resolve
 from node.inputs.yaml_files import parse_yaml
 from node.runtime.config.loading import checked
 from node.runtime.config.model import BackendConfig
-from node.runtime.config.section import Section
+from node.runtime.config.section import ConfigSection
 
 Values = dict[str, Any]  # by key, as JSON has them
 
@@ -37,9 +37,9 @@ OF_HOST = (
 MAX_SHOWN = 80  # characters of a value in an error
 
 
-def _fields(kind: type[Section], prefix: str = "") -> Iterator[tuple[str, Any]]:
+def _fields(kind: type[ConfigSection], prefix: str = "") -> Iterator[tuple[str, Any]]:
     for field in msgspec.structs.fields(kind):
-        if isinstance(field.default, Section):
+        if isinstance(field.default, ConfigSection):
             yield from _fields(type(field.default), f"{prefix}{field.name}.")
         else:
             yield prefix + field.name, field.type

@@ -5,7 +5,7 @@ from typing import Any
 from msgspec import Meta, Struct
 
 
-class Section(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ConfigSection(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A part of a configuration file."""
 
 

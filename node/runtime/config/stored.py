@@ -23,14 +23,14 @@ BY_COMMAND = "config set"
 T = TypeVar("T")
 
 
-class Change(Struct, frozen=True):
+class SettingsHistoryEntry(Struct, frozen=True):
     version: int
     at_s: int
     source: str
     values: Values
 
 
-class LeadersApi(Struct, frozen=True):
+class LeaderApiInfo(Struct, frozen=True):
     """The leader's API address: standbys forward calls to it, and must not bind it."""
 
     host: str
@@ -39,7 +39,7 @@ class LeadersApi(Struct, frozen=True):
     has_tls: bool = False
 
 
-class Record(Struct, frozen=True):
+class SettingsRecord(Struct, frozen=True):
     """`values`: the non-default settings. `commanded`: keys last set by `config set`, which beat files.
 
     `files`: by backend, what its file named when it was last seen.
@@ -49,17 +49,17 @@ class Record(Struct, frozen=True):
     values: Values = {}
     commanded: tuple[str, ...] = ()
     files: dict[str, Values] = {}
-    history: tuple[Change, ...] = ()
-    leaders_api: LeadersApi | None = None
+    history: tuple[SettingsHistoryEntry, ...] = ()
+    leaders_api: LeaderApiInfo | None = None
 
-    def changed(self, values: Values, source: str, now_s: float) -> "Record":
+    def changed(self, values: Values, source: str, now_s: float) -> "SettingsRecord":
         """With these keys changed; None for a key of a later release stands for its default."""
         others = [key for key in self.commanded if key not in values]
         record = replace(self, commanded=(*others, *(values if source == BY_COMMAND else ())))
         news = {key: value for key, value in values.items() if value != self.value(key)}
         if not news:
             return record
-        change = Change(self.version + 1, int(now_s), source, news)
+        change = SettingsHistoryEntry(self.version + 1, int(now_s), source, news)
         return replace(
             record,
             version=change.version,
@@ -70,7 +70,9 @@ class Record(Struct, frozen=True):
     def value(self, key: str) -> object:
         return self.values.get(key, DEFAULTS.get(key))
 
-    def with_file(self, backend: str, file: Values, now_s: float, *, overrides: bool = False) -> "Record":
+    def with_file(
+        self, backend: str, file: Values, now_s: float, *, overrides: bool = False
+    ) -> "SettingsRecord":
         """What was edited in a backend's file since it was last seen is a change, and the rest of the file is none.
 
         A file that was never seen may be old: it only adds what is not set, unless it `overrides` other files.
@@ -91,7 +93,7 @@ class Record(Struct, frozen=True):
         return [key for key in keys if file.get(key, DEFAULTS.get(key)) != self.value(key)]
 
 
-class Proposal(Struct, frozen=True):
+class SettingsProposal(Struct, frozen=True):
     """Settings that the leader asks the standbys to check before it stores them. `keys`: those that would change."""
 
     id: str
@@ -99,7 +101,7 @@ class Proposal(Struct, frozen=True):
     keys: tuple[str, ...]
 
 
-class Report(Struct, frozen=True):
+class StandbyReport(Struct, frozen=True):
     """A standby's state, and its verdict on a proposal. `epoch` is the leader's; `at_s` is a heartbeat.
 
     `alike`: its values of `ALIKE_ON_HOSTS`. `objection`: why it refuses the proposal with the id `checked`.
@@ -115,11 +117,11 @@ class Report(Struct, frozen=True):
     objection: str = ""
 
 
-class Codec:
+class SettingsCodec:
     def __init__(self, seed: bytes) -> None:
         self._secret = hkdf(seed, b"lnnode settings")
 
-    def encode(self, value: Record | Proposal | Report) -> bytes:
+    def encode(self, value: SettingsRecord | SettingsProposal | StandbyReport) -> bytes:
         return seal(self._key(type(value)), msgspec.json.encode(value))
 
     def decode(self, sealed: bytes | None, kind: type[T]) -> T | None:
@@ -128,5 +130,9 @@ class Codec:
         return None if plain is None else msgspec.json.decode(plain, type=kind)
 
     def _key(self, kind: type) -> bytes:
-        labels: dict[type, bytes] = {Record: b"record", Proposal: b"proposal", Report: b"report"}
+        labels: dict[type, bytes] = {
+            SettingsRecord: b"record",
+            SettingsProposal: b"proposal",
+            StandbyReport: b"report",
+        }
         return hkdf(self._secret, labels[kind])

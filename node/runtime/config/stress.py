@@ -2,10 +2,10 @@
 
 from typing import Annotated
 
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 
 
-class StressConfig(Section, frozen=True):
+class StressConfig(ConfigSection, frozen=True):
     sat_per_vbyte: Annotated[
         int,
         about(

@@ -9,13 +9,13 @@ from urllib.parse import parse_qs, urlsplit
 from node.errors import MalformedMessage, Refused
 from node.inputs.addresses import check_announceable, parse_address
 from node.runtime.addresses import is_loopback, kind_of, split_address
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 from node.wire.addresses import encode_address
 
 Way = Literal["direct", "proxy", "never"]
 
 
-class TorConfig(Section, frozen=True):
+class TorConfig(ConfigSection, frozen=True):
     """For all frontends: the backend sends it to them."""
 
     socks: Annotated[

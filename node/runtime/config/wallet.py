@@ -2,10 +2,10 @@
 
 from typing import Annotated
 
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 
 
-class WalletConfig(Section, frozen=True):
+class WalletConfig(ConfigSection, frozen=True):
     kind: Annotated[
         str,
         about(

@@ -5,10 +5,10 @@ from typing import Annotated
 from node.errors import Refused
 from node.inputs.addresses import check_address
 from node.runtime.addresses import is_loopback
-from node.runtime.config.section import Section, about
+from node.runtime.config.section import ConfigSection, about
 
 
-class WebConfig(Section, frozen=True):
+class WebConfig(ConfigSection, frozen=True):
     listen: Annotated[str, about("HOST:PORT of the web dashboard. If empty, off.")] = ""
     password: Annotated[str, about("Password of the dashboard; the user name is ignored.")] = ""
     controls: Annotated[

@@ -53,10 +53,12 @@ def application(
     routes = [Route("/healthz", healthy), Route("/readyz", ready), Route("/metrics", metrics)]
     if targets:
         routes.append(Route("/targets", scrape_targets))
-    return Starlette(routes=routes if check is None else [*routes, Route("/checkz", _Checks(check).answer)])
+    return Starlette(
+        routes=routes if check is None else [*routes, Route("/checkz", _SelfCheckRunner(check).answer)]
+    )
 
 
-class _Checks:
+class _SelfCheckRunner:
     """Runs one rate-limited self-check at a time. Concurrent requests share its result."""
 
     def __init__(self, check: Check) -> None:

@@ -11,28 +11,28 @@ from node.inputs.yaml_files import read_yaml
 from node.rpc import blocking
 from node.rpc.clocks import SET_THE_CLOCK, is_about_dates
 from node.rpc.errors import InvalidArgument, OutcomeUnknown, UnexpectedAnswer, Unreachable
-from node.rpc.failover import Endpoints
-from node.rpc.protocol import ANSWER_S, Api
+from node.rpc.failover import ApiEndpoints
+from node.rpc.protocol import ANSWER_S, ApiAccess
 from node.runtime.config.loading import ENVIRONMENT_PREFIX, load_backend
 from node.runtime.config.model import BackendConfig
-from node.runtime.pulse import since_boot_s
+from node.runtime.periodic_thread import since_boot_s
 from node.schema.api import BlockingApi
 
-__all__ = ["Api", "NobodyAnswers", "api_in", "api_of", "backend_at", "call", "if_known"]
+__all__ = ["ApiAccess", "BackendUnreachable", "api_in", "api_of", "backend_at", "call", "if_known"]
 
 T = TypeVar("T")
 
 
-class NobodyAnswers(Refused):
+class BackendUnreachable(Refused):
     """No backend is listening, so the call was not made."""
 
 
-def api_of(config: BackendConfig) -> Api:
+def api_of(config: BackendConfig) -> ApiAccess:
     authority = config.tls.authority if config.api_tls else ""
-    return Api(config.api_address, config.api_password, authority)
+    return ApiAccess(config.api_address, config.api_password, authority)
 
 
-def api_in(path: Path, environment: Mapping[str, str] = os.environ) -> Api:
+def api_in(path: Path, environment: Mapping[str, str] = os.environ) -> ApiAccess:
     """The API of the node that this file configures. Raises Refused.
 
     The environment may be set for another node, so it gives only what the file leaves out, and never the address.
@@ -48,15 +48,17 @@ def api_in(path: Path, environment: Mapping[str, str] = os.environ) -> Api:
     return api_of(load_backend(path, {name: text for name, text in environment.items() if is_left_out(name)}))
 
 
-def call(api: Api, name: str, /, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:
-    """The answer. Raises NobodyAnswers, and Refused where the node says no."""
+def call(api: ApiAccess, name: str, /, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:
+    """The answer. Raises BackendUnreachable, and Refused where the node says no."""
     try:
-        return blocking.Failover(Endpoints(api, "--api"), since_boot_s).call(name, arguments, answer_s)
+        return blocking.BlockingFailoverClient(ApiEndpoints(api, "--api"), since_boot_s).call(
+            name, arguments, answer_s
+        )
     except Unreachable as error:
         if error.__cause__ is None:  # a standby's answer, or the sum of several addresses
-            raise NobodyAnswers(str(error), error_code=error.error_code) from error
+            raise BackendUnreachable(str(error), error_code=error.error_code) from error
         if isinstance(cause := error.__cause__, ConnectionRefusedError | FileNotFoundError):
-            raise NobodyAnswers(
+            raise BackendUnreachable(
                 f"no backend answers at {api.address} ({cause}); name its API with --api or --config"
             ) from error
         raise Refused(f"{error}; {SET_THE_CLOCK if is_about_dates(cause) else _hint(api)}") from error
@@ -76,7 +78,7 @@ def call(api: Api, name: str, /, *, answer_s: float = ANSWER_S, **arguments: obj
         raise OutcomeUnknown(f"{error}. If no call works: {_hint(api)}") from error
 
 
-def backend_at(api: Api, answer_s: float = ANSWER_S) -> BlockingApi:
+def backend_at(api: ApiAccess, answer_s: float = ANSWER_S) -> BlockingApi:
     """The declared calls, which raise as `call` does."""
     return BlockingApi(partial(call, api, answer_s=answer_s))
 
@@ -91,7 +93,7 @@ def if_known(declared: Callable[[], T]) -> T | None:
     return None
 
 
-def _hint(api: Api) -> str:
+def _hint(api: ApiAccess) -> str:
     return (
         "check that this CA issued the API's certificate"
         if api.authority

@@ -26,7 +26,7 @@ FAILURES = (OSError, EOFError, ValueError)
 _HEAD = struct.Struct(">IB")
 
 
-class Kind(IntEnum):
+class ForwardingFrameKind(IntEnum):
     READY = 0
     CALL = 1
     HEAD = 2
@@ -35,22 +35,22 @@ class Kind(IntEnum):
     BEAT = 5
 
 
-class Call(Struct, frozen=True):
+class ForwardedRequest(Struct, frozen=True):
     rights: str
     name: str
     body: bytes
 
 
-class Head(Struct, frozen=True):
+class ResponseHead(Struct, frozen=True):
     status: int
     content_type: str
 
 
-class NoForwarding(ConnectionError):  # noqa: N818 - a fact about the leader
+class ForwardingUnsupported(ConnectionError):  # noqa: N818 - a fact about the leader
     """The leader's release takes no forwarded calls."""
 
 
-class Frames:
+class ForwardingStream:
     """Sends and receives frames. Every method raises one of FAILURES."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -58,29 +58,31 @@ class Frames:
         self._writer = writer
 
     @classmethod
-    def of(cls, transport: asyncio.Transport) -> "Frames":
+    def of(cls, transport: asyncio.Transport) -> "ForwardingStream":
         reader = asyncio.StreamReader()
         protocol = asyncio.StreamReaderProtocol(reader)
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
         return cls(reader, asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop()))
 
-    async def send(self, kind: Kind, body: bytes = b"") -> None:
+    async def send(self, kind: ForwardingFrameKind, body: bytes = b"") -> None:
         if self._writer.is_closing():
             raise ConnectionResetError("the connection has ended")
         self._writer.write(_HEAD.pack(len(body), kind) + body)
         await self._writer.drain()
 
-    async def receive(self, *kinds: Kind, silence_s: float | None = SILENCE_S) -> tuple[Kind, bytes]:
+    async def receive(
+        self, *kinds: ForwardingFrameKind, silence_s: float | None = SILENCE_S
+    ) -> tuple[ForwardingFrameKind, bytes]:
         """The next frame other than a BEAT, which must be of one of these kinds."""
         while True:
             async with asyncio.timeout(silence_s):
                 size, kind = _HEAD.unpack(await self._reader.readexactly(_HEAD.size))
-                if size > MAX_FRAME_BYTES or kind not in (*kinds, Kind.BEAT):
+                if size > MAX_FRAME_BYTES or kind not in (*kinds, ForwardingFrameKind.BEAT):
                     raise ValueError(f"an unexpected frame of kind {kind} and {size} bytes")
                 body = await self._reader.readexactly(size)
-            if kind != Kind.BEAT:
-                return Kind(kind), body
+            if kind != ForwardingFrameKind.BEAT:
+                return ForwardingFrameKind(kind), body
 
     def close(self) -> None:
         """After what was sent."""
@@ -90,23 +92,23 @@ class Frames:
         self._writer.transport.abort()
 
 
-class Dialler:
+class LeaderConnector:
     """Connects a standby to the leader, with the certificate that is now in its files."""
 
     def __init__(self, directory: Path) -> None:
         self._files = (str(directory / AUTHORITY_FILE), str(directory / MEMBER_FILE))
         self._loaded: tuple[object, ssl.SSLContext] | None = None
 
-    async def connect(self, address: str) -> Frames:
+    async def connect(self, address: str) -> ForwardingStream:
         """To a backend that leads and is READY. Raises one of FAILURES."""
         _, host, port = split_address(address)
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port, ssl=self._context())
-        frames = Frames(reader, writer)
+        frames = ForwardingStream(reader, writer)
         try:
             if writer.get_extra_info("ssl_object").selected_alpn_protocol() != FORWARDING:
-                raise NoForwarding  # noqa: TRY301 - closed like every failure
-            await frames.receive(Kind.READY, silence_s=CONNECT_TIMEOUT_S)
+                raise ForwardingUnsupported  # noqa: TRY301 - closed like every failure
+            await frames.receive(ForwardingFrameKind.READY, silence_s=CONNECT_TIMEOUT_S)
         except BaseException:
             frames.abort()
             raise

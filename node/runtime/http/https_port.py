@@ -9,45 +9,45 @@ import h11
 
 from node.errors import Refused
 from node.runtime.addresses import split_address
-from node.runtime.tls.certificates import Member
+from node.runtime.tls.certificates import MemberIdentity
 from node.runtime.tls.listener import Spawn, TlsListener, bind
-from node.runtime.tls.mutual import FORWARDING, Tls, peer_of
+from node.runtime.tls.mutual import FORWARDING, MutualTls, peer_of
 
 MAX_REQUEST_BYTES = 16_384  # head and body; a join takes about 1,000
 MAX_CONNECTIONS = 128  # beyond that, the oldest is evicted
 CONNECTION_TIMEOUT_S = 10.0
 
 
-class Request(NamedTuple):
+class HttpsRequest(NamedTuple):
     method: str
     path: str
     body: bytes
     source: str  # IP address
-    member: Member | None  # by a certificate that OpenSSL has verified
+    member: MemberIdentity | None  # by a certificate that OpenSSL has verified
 
 
-class Response(NamedTuple):
+class HttpsResponse(NamedTuple):
     status: int
     body: bytes
     content_type: str = "application/json"
 
 
-Handler = Callable[[Request], Awaitable[Response]]
-TOO_LARGE = Response(413, b'{"error": "the request is too large", "code": "invalid_argument"}')
-NOT_HTTP = Response(400, b'{"error": "the request is not valid HTTP", "code": "invalid_argument"}')
+Handler = Callable[[HttpsRequest], Awaitable[HttpsResponse]]
+TOO_LARGE = HttpsResponse(413, b'{"error": "the request is too large", "code": "invalid_argument"}')
+NOT_HTTP = HttpsResponse(400, b'{"error": "the request is not valid HTTP", "code": "invalid_argument"}')
 
 
-class HttpsPort:
-    def __init__(self, address: str, tls: Tls, handler: Handler, spawn: Spawn) -> None:
+class HttpsServer:
+    def __init__(self, address: str, tls: MutualTls, handler: Handler, spawn: Spawn) -> None:
         """Listens at once. Raises Refused."""
         self._tls = tls
         self.handler = handler
         self.spawn = spawn
         # Takes over a connection that asks for FORWARDING, with the caller's certificate.
-        self.forwarded: Callable[[asyncio.Transport, Member], None] | None = None
+        self.forwarded: Callable[[asyncio.Transport, MemberIdentity], None] | None = None
         self.connections: dict[asyncio.Transport, None] = {}  # oldest first
         _, host, port = split_address(address)
-        self._listener = TlsListener(bind(address, host, port), address, self, lambda: _Exchange(self))
+        self._listener = TlsListener(bind(address, host, port), address, self, lambda: _HttpsConnection(self))
         self._listener.start(spawn)
 
     @property
@@ -71,8 +71,8 @@ class HttpsPort:
             transport.abort()
 
 
-class _Exchange(asyncio.Protocol):
-    def __init__(self, port: HttpsPort) -> None:
+class _HttpsConnection(asyncio.Protocol):
+    def __init__(self, port: HttpsServer) -> None:
         self._port = port
         self._http = h11.Connection(h11.SERVER)
         self._received = 0
@@ -121,13 +121,13 @@ class _Exchange(asyncio.Protocol):
             self._has_asked = True
             method, path = self._head.method.decode("latin-1"), self._head.target.decode("latin-1")
             self._port.spawn(
-                self._answer(Request(method, path, self._body, self._source, self._member)), "join"
+                self._answer(HttpsRequest(method, path, self._body, self._source, self._member)), "join"
             )
 
-    async def _answer(self, request: Request) -> None:
+    async def _answer(self, request: HttpsRequest) -> None:
         self._reply(await self._port.handler(request))
 
-    def _reply(self, response: Response) -> None:
+    def _reply(self, response: HttpsResponse) -> None:
         self._has_asked = True
         if self._transport.is_closing():
             return

@@ -12,7 +12,7 @@ from node.errors import Refused
 from node.rpc.asgi import AsgiServer
 from node.runtime import logs
 from node.runtime.addresses import join_address, split_address
-from node.runtime.http.callers import MAX_CALLERS, Caller
+from node.runtime.http.connection_limits import MAX_CALLERS, LimitedHttpProtocol
 from node.runtime.private_files import stamps
 from node.runtime.socket_files import binding
 
@@ -56,7 +56,7 @@ def _ending_streams(application: Any) -> Any:
     return answering
 
 
-class _Renewed:
+class _ReloadingTlsContext:
     """Gives each TLS connection the certificate that the files hold now."""
 
     def __init__(self, certificate: str, key: str) -> None:
@@ -112,11 +112,11 @@ class HttpServer:
             ssl_keyfile=key,
             backlog=BACKLOG,
             timeout_keep_alive=idle_s,
-            http=partial(Caller, max_callers=max_callers),
+            http=partial(LimitedHttpProtocol, max_callers=max_callers),
             ws="none" if websocket is None else lambda **_: websocket(),
             proxy_headers=False,  # or any client on loopback could claim an address by X-Forwarded-For
         )
-        self._renewed = _Renewed(certificate, key) if certificate and key else None
+        self._renewed = _ReloadingTlsContext(certificate, key) if certificate and key else None
 
     async def start(self) -> None:
         """Returns once it listens. Raises OSError where it can't."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from node.errors import Refused
 from node.runtime.membership.files import make_directory
-from node.runtime.membership.join_protocol import Backup
+from node.runtime.membership.join_protocol import EncryptedBackup
 from node.runtime.private_files import write_private
 
 DIRECTORY = "backups"  # in cluster.directory
@@ -21,7 +21,7 @@ def has_backup(directory: Path, backup_id: str) -> bool:
     return any((directory / DIRECTORY).glob(f"channels-*-{backup_id}.backup"))
 
 
-def keep_backup(directory: Path, backup: Backup) -> None:
+def keep_backup(directory: Path, backup: EncryptedBackup) -> None:
     """The new file is durable before an old one goes. Raises Refused."""
     place = directory / DIRECTORY
     make_directory(place)

@@ -8,9 +8,9 @@ from node.errors import Refused
 from node.runtime.addresses import is_loopback, split_address
 from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE
 from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.membership.join_protocol import Ports, Roster
+from node.runtime.membership.join_protocol import MemberPorts, Roster
 from node.runtime.private_files import write_private
-from node.runtime.tls.certificates import Key, Member, key_pem, member_of, read_certificate
+from node.runtime.tls.certificates import Key, MemberIdentity, key_pem, member_of, read_certificate
 
 ROSTER_FILE = "cluster.json"
 FIREWALL_FAILURE = Path("/run/lnnode-firewall/failure")  # written by `lnnode firewall follow`
@@ -76,7 +76,7 @@ def scrape_targets(directory: Path) -> bytes | None:
     )
 
 
-def read_member(directory: Path) -> Member | None:
+def read_member(directory: Path) -> MemberIdentity | None:
     try:
         return member_of(read_certificate((directory / MEMBER_FILE).read_bytes(), MEMBER_FILE))
     except (OSError, Refused):
@@ -90,7 +90,7 @@ def keep_member(directory: Path, key: Key, certificate: bytes) -> None:
     write_private(directory / MEMBER_FILE, certificate + key_pem(key))
 
 
-def ports_of(config: BackendConfig | FrontendConfig) -> Ports:
+def ports_of(config: BackendConfig | FrontendConfig) -> MemberPorts:
     """As other hosts reach them: an admin listener on loopback is none, unless the whole member is there."""
     if isinstance(config, BackendConfig):
         main, ports = config.cluster.listen, {"link": config.link, "join": config.cluster.listen}
@@ -99,4 +99,4 @@ def ports_of(config: BackendConfig | FrontendConfig) -> Ports:
         ports = {"listen": config.listen, "proxy_listen": config.proxy_listen}
     if config.admin and (not is_loopback(config.admin) or (main and is_loopback(main))):
         ports["admin"] = config.admin
-    return Ports(**{name: split_address(address)[2] for name, address in ports.items() if address})
+    return MemberPorts(**{name: split_address(address)[2] for name, address in ports.items() if address})

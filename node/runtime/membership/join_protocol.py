@@ -20,7 +20,7 @@ Port = Annotated[int, Meta(ge=0, le=65_535)]
 Tag = Annotated[str, Meta(pattern=r"^[0-9a-f]{0,32}\Z")]  # becomes part of a file name
 
 
-class Token(Struct, frozen=True, omit_defaults=True):
+class JoinToken(Struct, frozen=True, omit_defaults=True):
     """`ca`: SHA-256 of each CA certificate that is trusted. `backends`: their join endpoints."""
 
     role: TokenRole
@@ -34,19 +34,19 @@ class Token(Struct, frozen=True, omit_defaults=True):
         return TOKEN_PREFIX + base64.urlsafe_b64encode(msgspec.json.encode(self)).decode().rstrip("=")
 
 
-def parse_token(text: str) -> Token:
+def parse_token(text: str) -> JoinToken:
     """Also one that a terminal or a mail program has wrapped or quoted. Raises Invalid, without showing it."""
     packed = "".join(text.split()).strip("\"'`")
     if not packed.startswith(TOKEN_PREFIX):
         raise Invalid(f"token: does not begin with {TOKEN_PREFIX}; `lnnode token` on the backend makes one")
     try:
         raw = base64.urlsafe_b64decode(packed.removeprefix(TOKEN_PREFIX) + "==")
-        return msgspec.json.decode(raw, type=Token)
+        return msgspec.json.decode(raw, type=JoinToken)
     except (ValueError, msgspec.MsgspecError) as error:
         raise Invalid("token: is incomplete or damaged; copy the whole line again") from error
 
 
-class Ports(Struct, frozen=True):
+class MemberPorts(Struct, frozen=True):
     """Where other hosts reach a member; 0 for what it does not serve."""
 
     listen: Port = 0
@@ -57,10 +57,10 @@ class Ports(Struct, frozen=True):
 
 
 DEFAULT_PORTS = {
-    "frontend": Ports(listen=9735, proxy_listen=9738, admin=9740),
-    "standby": Ports(link=9736, join=9737, admin=9740),
-    "tor": Ports(),
-    "balancer": Ports(listen=9735, admin=8404),
+    "frontend": MemberPorts(listen=9735, proxy_listen=9738, admin=9740),
+    "standby": MemberPorts(link=9736, join=9737, admin=9740),
+    "tor": MemberPorts(),
+    "balancer": MemberPorts(listen=9735, admin=8404),
 }
 
 
@@ -77,7 +77,7 @@ class FrontendEntry(Struct, frozen=True):
     admin: str = ""
 
 
-class Opening(Struct, frozen=True):
+class AllowedPort(Struct, frozen=True):
     """A port of this member, and the addresses and networks that may reach it. None: everybody."""
 
     port: Port
@@ -97,13 +97,13 @@ class Roster(Struct, frozen=True):
     frontends: tuple[FrontendEntry, ...] = ()
     proxy_from: tuple[str, ...] = ()
     limits_exempt: tuple[str, ...] = ()
-    openings: tuple[Opening, ...] | None = None  # None from a leader before 0.4.0
+    openings: tuple[AllowedPort, ...] | None = None  # None from a leader before 0.4.0
     firewall_on_join: bool = False
     targets: dict[str, tuple[str, ...]] = {}  # for backends: what Prometheus scrapes, by job
     backup_id: Tag = ""  # for frontends: the static channel backup to keep
 
 
-class Backup(Struct, frozen=True):
+class EncryptedBackup(Struct, frozen=True):
     """An encrypted static channel backup. `id` changes with its channels, `run` with each leader start."""
 
     id: Tag
@@ -117,10 +117,10 @@ class JoinRequest(Struct, frozen=True):
     name: str
     csr: str
     host: str = ""
-    ports: Ports | None = None
+    ports: MemberPorts | None = None
 
 
-class Joined(Struct, frozen=True):
+class JoinResponse(Struct, frozen=True):
     certificate: str
     roster: Roster
     settings: dict[str, Any] = {}
@@ -128,11 +128,11 @@ class Joined(Struct, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-class SyncRequest(Struct, frozen=True):
+class MemberSyncRequest(Struct, frozen=True):
     """`trusts`: fingerprints of the CAs in its file. `trouble`: why a standby could not take over now."""
 
     trusts: Annotated[tuple[str, ...], Meta(max_length=MAX_AUTHORITIES)] = ()
-    ports: Ports | None = None
+    ports: MemberPorts | None = None
     trouble: str = ""
     probe: bool = False  # a question by `doctor`, which says nothing about the member's process
     warning: str = ""  # what fails on its host while it runs: its firewall, HAProxy, keeping the backup
@@ -144,10 +144,10 @@ class RenewRequest(Struct, frozen=True):
     csr: str
 
 
-class Renewed(Struct, frozen=True):
+class RenewResponse(Struct, frozen=True):
     certificate: str
 
 
-class OnionRequest(Struct, frozen=True):
+class OnionAddressRequest(Struct, frozen=True):
     address: str = ""
     announce: bool = True

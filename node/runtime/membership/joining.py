@@ -27,15 +27,15 @@ from node.runtime.membership.files import (
 )
 from node.runtime.membership.join_protocol import (
     DEFAULT_PORTS,
-    Backup,
-    Joined,
+    EncryptedBackup,
     JoinRequest,
-    Ports,
-    Renewed,
+    JoinResponse,
+    JoinToken,
+    MemberPorts,
+    MemberSyncRequest,
     RenewRequest,
+    RenewResponse,
     Roster,
-    SyncRequest,
-    Token,
     parse_token,
 )
 from node.runtime.private_files import write_private
@@ -51,7 +51,7 @@ from node.runtime.tls.certificates import (
 )
 from node.runtime.tls.mutual import explain
 
-__all__ = ["Joined", "Ports", "frontend_backends", "join", "parse_token", "read_roster", "sync"]
+__all__ = ["JoinResponse", "MemberPorts", "frontend_backends", "join", "parse_token", "read_roster", "sync"]
 
 CONNECT_TIMEOUT_S = 3.0
 ANSWER_TIMEOUT_S = 10.0
@@ -62,16 +62,18 @@ JOINING_KEYS = "joining-*.key"
 T = TypeVar("T")
 
 
-class Unreachable(Refused):
+class JoinEndpointUnreachable(Refused):
     """A backend does not lead, or cannot be reached or trusted; another one may answer."""
 
 
-class _Failure(msgspec.Struct):
+class _ErrorResponse(msgspec.Struct):
     error: str
     code: str = ""
 
 
-def join(token: Token, directory: Path, name: str, host: str = "", ports: Ports | None = None) -> Joined:
+def join(
+    token: JoinToken, directory: Path, name: str, host: str = "", ports: MemberPorts | None = None
+) -> JoinResponse:
     """Become a member, with its files in `directory`. A join that was cut short can be repeated. Raises Refused."""
     check_name(name)
     if host:
@@ -86,7 +88,7 @@ def join(token: Token, directory: Path, name: str, host: str = "", ports: Ports 
     return replace(joined, settings=joined.settings | own)
 
 
-def _joining_key(token: Token, directory: Path) -> Key:
+def _joining_key(token: JoinToken, directory: Path) -> Key:
     """Stored before the token is used: only the same key may present it again."""
     path = directory / JOINING_KEYS.replace("*", hashlib.sha256(token.text.encode()).hexdigest()[:16])
     make_directory(directory)
@@ -105,30 +107,30 @@ def _joining_key(token: Token, directory: Path) -> Key:
     return key
 
 
-def _join_at(token: Token, request: JoinRequest, address: str) -> tuple[Joined, str]:
+def _join_at(token: JoinToken, request: JoinRequest, address: str) -> tuple[JoinResponse, str]:
     """The secret is sent only to a backend whose certificate is of a CA that the token pins."""
     unverified = _context()
     unverified.verify_mode = ssl.CERT_NONE
     try:
         offered = read_authorities(_exchange(address, unverified, "/ca", None)[0], f"{address}/ca")
-    except Unreachable:
+    except JoinEndpointUnreachable:
         raise
     except Refused as error:
-        raise Unreachable(f"{address}: is no join endpoint") from error
+        raise JoinEndpointUnreachable(f"{address}: is no join endpoint") from error
     pinned = [each for each in offered if fingerprint(each) in token.ca]
     if not pinned:
-        raise Unreachable(
+        raise JoinEndpointUnreachable(
             f"{address}: its CA is not the one in the token: it is another node, or the CA was rotated, "
             "which takes a new token"
         )
     context = _context()
     context.load_verify_locations(cadata=b"".join(map(pem_of, pinned)).decode())
     answer, local_host = _exchange(address, context, "/join", request)
-    return _decoded(answer, Joined, address), local_host
+    return _decoded(answer, JoinResponse, address), local_host
 
 
 def _own_settings(
-    token: Token, roster: Roster, directory: Path, ports: Ports, host: str, local_host: str
+    token: JoinToken, roster: Roster, directory: Path, ports: MemberPorts, host: str, local_host: str
 ) -> dict[str, Any]:
     """Only the peers' port is opened on every interface."""
     bound = host if _is_ip(host) and not ipaddress.ip_address(host).is_global else local_host
@@ -156,10 +158,10 @@ def _is_ip(host: str) -> bool:
 def sync(directory: Path) -> Roster:
     """Ask the leader whether this member is admitted; changes nothing. Raises Refused."""
     addresses = [each.join for each in required_roster(directory).backends]
-    return _first_answer(addresses, partial(_call, directory, "/sync", SyncRequest(probe=True), Roster))
+    return _first_answer(addresses, partial(_call, directory, "/sync", MemberSyncRequest(probe=True), Roster))
 
 
-def keep_up(directory: Path, report: SyncRequest, address: str) -> Roster:
+def sync_and_renew(directory: Path, report: MemberSyncRequest, address: str) -> Roster:
     """Report to this backend, store its roster, and renew the certificate if asked to. Raises Refused."""
     path = directory / AUTHORITY_FILE
     try:
@@ -172,14 +174,14 @@ def keep_up(directory: Path, report: SyncRequest, address: str) -> Roster:
         key_file.unlink(missing_ok=True)
     if roster.renew:
         key = new_key()
-        renewed = _call(directory, "/renew", RenewRequest(signing_request(key)), Renewed, address)
+        renewed = _call(directory, "/renew", RenewRequest(signing_request(key)), RenewResponse, address)
         keep_member(directory, key, renewed.certificate.encode())
     return roster
 
 
 def fetch_backup(directory: Path, address: str) -> None:
     """Store the leader's static channel backup. Raises Refused."""
-    keep_backup(directory, _call(directory, "/backup", {}, Backup, address))
+    keep_backup(directory, _call(directory, "/backup", {}, EncryptedBackup, address))
 
 
 def frontend_backends(config: FrontendConfig) -> tuple[str, ...]:
@@ -200,12 +202,14 @@ def _first_answer(addresses: Iterable[str], ask: Callable[[str], T]) -> T:
     for address in addresses:
         try:
             return ask(address)
-        except Unreachable as error:
+        except JoinEndpointUnreachable as error:
             failures.append(str(error))
             dated = error if is_about_dates(error.__cause__) else dated
     if dated is not None:  # that backend answers, so neither it nor the firewall is the cause
         raise dated
-    raise Unreachable(f"no backend answers ({'; '.join(failures)}); check that one runs, and the firewall")
+    raise JoinEndpointUnreachable(
+        f"no backend answers ({'; '.join(failures)}); check that one runs, and the firewall"
+    )
 
 
 def _context() -> ssl.SSLContext:
@@ -241,12 +245,12 @@ def _exchange(address: str, context: ssl.SSLContext, path: str, request: object)
         finally:
             connection.close()
     except (OSError, ValueError, http.client.HTTPException) as error:
-        raise Unreachable(f"{address}: {explain(error)}") from error
+        raise JoinEndpointUnreachable(f"{address}: {explain(error)}") from error
     if response.status == http.HTTPStatus.OK:
         return answer, local_host
-    failure = _decoded(answer, _Failure, address)
+    failure = _decoded(answer, _ErrorResponse, address)
     if response.status == http.HTTPStatus.SERVICE_UNAVAILABLE and context.verify_mode != ssl.CERT_NONE:
-        raise Unreachable(f"{address}: {failure.error}")
+        raise JoinEndpointUnreachable(f"{address}: {failure.error}")
     raise Refused(failure.error, error_code=ErrorCode.parse(failure.code))
 
 
@@ -254,4 +258,4 @@ def _decoded(answer: bytes, kind: type[T], address: str) -> T:
     try:
         return msgspec.json.decode(answer, type=kind)
     except msgspec.MsgspecError as error:
-        raise Unreachable(f"{address}: is no join endpoint") from error
+        raise JoinEndpointUnreachable(f"{address}: is no join endpoint") from error

@@ -10,8 +10,8 @@ from node.runtime import logs
 from node.runtime.membership import join_protocol
 from node.runtime.membership.backups import has_backup
 from node.runtime.membership.files import firewall_failure, required_roster
-from node.runtime.membership.join_protocol import Ports, Roster, SyncRequest
-from node.runtime.membership.joining import Unreachable, fetch_backup, keep_up
+from node.runtime.membership.join_protocol import MemberPorts, MemberSyncRequest, Roster
+from node.runtime.membership.joining import JoinEndpointUnreachable, fetch_backup, sync_and_renew
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
 
@@ -19,7 +19,7 @@ log = logs.get("cluster")
 
 
 class MemberSync:
-    def __init__(self, runtime: Runtime, directory: Path, ports: Ports) -> None:
+    def __init__(self, runtime: Runtime, directory: Path, ports: MemberPorts) -> None:
         """Raises Refused on a host that has not joined."""
         self._runtime = runtime
         self._directory = directory
@@ -48,7 +48,7 @@ class MemberSync:
             ask = partial(self._keep_up, trouble, address)
             try:
                 self.roster = await self._runtime.run_blocking("cluster", ask)
-            except (Unreachable, OSError) as error:
+            except (JoinEndpointUnreachable, OSError) as error:
                 failures.append(str(error))
                 continue
             except Refused as error:
@@ -66,14 +66,14 @@ class MemberSync:
     def _keep_up(self, trouble: str, address: str) -> Roster:
         """Blocks. Raises Refused."""
         known = self.roster.backup_id
-        report = SyncRequest(
+        report = MemberSyncRequest(
             version=release(),
             ports=self._ports,
             trouble=trouble,
             warning="; ".join(filter(None, (self.warning, self._backup_failure, firewall_failure()))),
             backup_id=known if known and has_backup(self._directory, known) else "",
         )
-        roster, failure = keep_up(self._directory, report, address), ""
+        roster, failure = sync_and_renew(self._directory, report, address), ""
         if roster.backup_id and not has_backup(self._directory, roster.backup_id):
             try:
                 fetch_backup(self._directory, address)

@@ -35,7 +35,7 @@ USAGES = {
 }
 
 
-class Role(Enum):
+class MemberRole(Enum):
     BACKEND = "backend"
     FRONTEND = "frontend"
     SHARED = "shared"
@@ -43,11 +43,11 @@ class Role(Enum):
     BALANCER = "balancer"
 
 
-class Member(Struct, frozen=True):
+class MemberIdentity(Struct, frozen=True):
     """The name, role, serial number and validity in a member's certificate."""
 
     name: str
-    role: Role
+    role: MemberRole
     serial: int
     issuer: str = ""  # the subject of its CA
     issued_s: int = 0
@@ -55,17 +55,17 @@ class Member(Struct, frozen=True):
 
     def speaks_for(self, name: str) -> bool:
         """Whether a frontend may use this id: that of its certificate, unless the certificate is shared."""
-        return self.role is Role.SHARED or name == self.name
+        return self.role is MemberRole.SHARED or name == self.name
 
 
-class Issued(Struct, frozen=True):
+class IssuedCertificate(Struct, frozen=True):
     """A certificate and its key, as PEM files hold them."""
 
     certificate: bytes
     key: bytes
 
 
-def new_authority(now: dt.datetime, days: int) -> Issued:
+def new_authority(now: dt.datetime, days: int) -> IssuedCertificate:
     key = new_key()
     # OpenSSL finds an issuer by its name, and during a rotation two CAs are trusted.
     name = _subject(f"authority {secrets.token_hex(8)}", "authority")
@@ -75,28 +75,30 @@ def new_authority(now: dt.datetime, days: int) -> Issued:
     return _signed(builder.add_extension(_key_usage(authority=True), critical=True), key, key)
 
 
-def new_shared(now: dt.datetime, days: int) -> Issued:
+def new_shared(now: dt.datetime, days: int) -> IssuedCertificate:
     """One certificate for everybody, signed by itself."""
     key = new_key()
-    name = _subject("shared", Role.SHARED.value)
-    return _signed(_leaf(_builder(name, name, key.public_key(), now, days), Role.SHARED), key, key)
+    name = _subject("shared", MemberRole.SHARED.value)
+    return _signed(_leaf(_builder(name, name, key.public_key(), now, days), MemberRole.SHARED), key, key)
 
 
-def issue(authority: Issued, name: str, role: Role, now: dt.datetime, days: int) -> Issued:
+def issue(
+    authority: IssuedCertificate, name: str, role: MemberRole, now: dt.datetime, days: int
+) -> IssuedCertificate:
     """A member's certificate. Raises Refused for a name that no certificate can carry."""
     if not 1 <= len(name) <= MAX_NAME or not name.isprintable() or set(name) & set("/\\ "):
         raise Refused(
             f'"{name}" is not a valid member name; use 1 to {MAX_NAME} letters, no spaces, no slashes'
         )
     key = new_key()
-    return Issued(certify(authority, key.public_key(), name, role, now, days), key_pem(key))
+    return IssuedCertificate(certify(authority, key.public_key(), name, role, now, days), key_pem(key))
 
 
 def certify(
-    authority: Issued,
+    authority: IssuedCertificate,
     key: PublicKey,
     name: str,
-    role: Role,
+    role: MemberRole,
     now: dt.datetime,
     days: int,
     serial: int | None = None,
@@ -151,7 +153,7 @@ def requested_key(csr: str) -> PublicKey:
     return key
 
 
-def revocations(authority: Issued, serials: dict[int, dt.datetime], now: dt.datetime) -> bytes:
+def revocations(authority: IssuedCertificate, serials: dict[int, dt.datetime], now: dt.datetime) -> bytes:
     """A signed certificate revocation list (CRL) of these serial numbers."""
     issuer = read_certificate(authority.certificate, "the authority")
     builder = (
@@ -167,16 +169,16 @@ def revocations(authority: Issued, serials: dict[int, dt.datetime], now: dt.date
     return signed.public_bytes(serialization.Encoding.PEM)
 
 
-def member_of(certificate: x509.Certificate) -> Member:
+def member_of(certificate: x509.Certificate) -> MemberIdentity:
     """Raises Refused for a certificate that is not in our format."""
     subject = certificate.subject
     names = [str(each.value) for each in subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
     roles = [str(each.value) for each in subject.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)]
     if len(names) != 1 or len(roles) != 1 or roles[0] not in USAGES:
         raise Refused("the certificate names no member and no role; `lnnode certs issue` makes one that does")
-    return Member(
+    return MemberIdentity(
         names[0],
-        Role(roles[0]),
+        MemberRole(roles[0]),
         certificate.serial_number,
         certificate.issuer.rfc4514_string(),
         issued_s=int((certificate.not_valid_before_utc + CLOCK_SKEW).timestamp()),
@@ -264,7 +266,7 @@ def _builder(
 
 
 def _leaf(
-    builder: x509.CertificateBuilder, role: Role, *, is_client: bool = False
+    builder: x509.CertificateBuilder, role: MemberRole, *, is_client: bool = False
 ) -> x509.CertificateBuilder:
     usages = dict.fromkeys((*USAGES[role.value], *(USAGES["frontend"] if is_client else ())))
     return (
@@ -288,5 +290,5 @@ def _key_usage(*, authority: bool) -> x509.KeyUsage:
     )
 
 
-def _signed(builder: x509.CertificateBuilder, key: Key, signer: Key) -> Issued:
-    return Issued(pem_of(builder.sign(signer, hashes.SHA256())), key_pem(key))
+def _signed(builder: x509.CertificateBuilder, key: Key, signer: Key) -> IssuedCertificate:
+    return IssuedCertificate(pem_of(builder.sign(signer, hashes.SHA256())), key_pem(key))

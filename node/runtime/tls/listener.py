@@ -11,7 +11,7 @@ from typing import Any
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.addresses import join_address
-from node.runtime.tls.mutual import Admitting, Gate, ProtocolFactory, explain
+from node.runtime.tls.mutual import CertificateCheckProtocol, ProtocolFactory, TlsAuthenticator, explain
 
 HANDSHAKE_TIMEOUT_S = 5.0  # a member's takes milliseconds
 MAX_HANDSHAKES = 64  # unauthenticated connections at once; each holds a socket and a buffer
@@ -24,7 +24,9 @@ log = logs.get("tls")
 
 
 class TlsListener:
-    def __init__(self, place: socket.socket, address: str, tls: Admitting, factory: ProtocolFactory) -> None:
+    def __init__(
+        self, place: socket.socket, address: str, tls: TlsAuthenticator, factory: ProtocolFactory
+    ) -> None:
         self.address = address
         self._socket = place
         self._tls = tls
@@ -75,7 +77,7 @@ class TlsListener:
     async def _shake(self, connection: socket.socket, address: str) -> None:
         self._unopened.remove(connection)
         loop = asyncio.get_running_loop()
-        gate = Gate(self._tls, self._factory)
+        gate = CertificateCheckProtocol(self._tls, self._factory)
         try:
             await loop.connect_accepted_socket(
                 lambda: gate,

@@ -21,8 +21,8 @@ from node.runtime import logs
 from node.runtime.config.model import TlsConfig
 from node.runtime.private_files import stamps
 from node.runtime.tls.certificates import (
-    Member,
-    Role,
+    MemberIdentity,
+    MemberRole,
     member_of,
     read_authorities,
     read_certificate,
@@ -40,10 +40,10 @@ log = logs.get("tls")
 ProtocolFactory = Callable[[], asyncio.Protocol]
 
 
-class Material:
+class TlsCredentials:
     """An immutable snapshot of the certificate, key and CA files."""
 
-    def __init__(self, config: TlsConfig, role: Role, now_s: float) -> None:
+    def __init__(self, config: TlsConfig, role: MemberRole, now_s: float) -> None:
         """Raises Refused with file, field and remedy."""
         certificate = read_certificate(
             _read(config.certificate, "certificate"), _named(config, "certificate")
@@ -66,7 +66,7 @@ class Material:
             self.member = member_of(certificate)
         except Refused as error:
             raise Refused(f"{_named(config, 'certificate')}: {error}") from error
-        if self.member.role not in (role, Role.SHARED):
+        if self.member.role not in (role, MemberRole.SHARED):
             raise Refused(
                 f"{_named(config, 'certificate')}: is that of a {self.member.role.value}, this is a {role.value}; "
                 f"`lnnode certs issue NAME --role {role.value}`"
@@ -93,29 +93,29 @@ def _context(protocol: Any, config: TlsConfig, verify_mode: ssl.VerifyMode) -> s
     return context
 
 
-class Tls:
+class MutualTls:
     """A process's TLS state: its credentials, reloaded when the files change, and its open connections."""
 
-    def __init__(self, config: TlsConfig, role: Role, now: Callable[[], float]) -> None:
+    def __init__(self, config: TlsConfig, role: MemberRole, now: Callable[[], float]) -> None:
         """Raises Refused."""
         self._config = config
         self._role = role
         self._now = now
         self._stamp = stamps(config.certificate, config.key, config.authority, config.revoked)
-        self._material = Material(config, role, now())
+        self._material = TlsCredentials(config, role, now())
         self.revoked = _revoked(config, self._material.authorities)
         self.files_trouble = ""  # why the changed certificate, key or CA file is not in use
         self.list_trouble = ""  # why nobody is admitted
-        self.check_member: Callable[[Member], None] = lambda _: (
+        self.check_member: Callable[[MemberIdentity], None] = lambda _: (
             None
         )  # raises Refused for one that may not link
         self._list_read_s = now()
         self._warned_s = 0.0
-        self._live: dict[asyncio.Transport, Member] = {}
+        self._live: dict[asyncio.Transport, MemberIdentity] = {}
         self._warn_of_expiry()
 
     @property
-    def member(self) -> Member:
+    def member(self) -> MemberIdentity:
         return self._material.member
 
     @property
@@ -136,14 +136,14 @@ class Tls:
     def client_context(self) -> ssl.SSLContext:
         return self._material.client
 
-    def admit(self, transport: asyncio.Transport) -> Member:
+    def admit(self, transport: asyncio.Transport) -> MemberIdentity:
         """The member at the other end. Raises Refused if OpenSSL accepted it and our own checks do not."""
         self._reread()
         member = peer_of(transport)
         if member is None:
             raise Refused("it showed no certificate")
-        wanted = Role.FRONTEND if self._role is Role.BACKEND else Role.BACKEND
-        if member.role not in (wanted, Role.SHARED):
+        wanted = MemberRole.FRONTEND if self._role is MemberRole.BACKEND else MemberRole.BACKEND
+        if member.role not in (wanted, MemberRole.SHARED):
             raise Refused(f'"{member.name}" is a {member.role.value}, not a {wanted.value}')
         if since := self.revoked.get(member.serial):
             raise Refused(
@@ -162,7 +162,7 @@ class Tls:
         is_blind = bool(self.list_trouble) and self._now() - self._list_read_s > UNREADABLE_LIST_GRACE_S
         self.cut(lambda member: is_blind or member.serial in self.revoked)
 
-    def cut(self, is_revoked: Callable[[Member], bool]) -> None:
+    def cut(self, is_revoked: Callable[[MemberIdentity], bool]) -> None:
         """End these members' links now."""
         for transport, member in list(self._live.items()):
             if transport.is_closing():
@@ -183,7 +183,7 @@ class Tls:
         self._stamp = stamp
         self.files_trouble = self.list_trouble = ""
         try:
-            self._material = Material(config, self._role, self._now())
+            self._material = TlsCredentials(config, self._role, self._now())
         except Refused as error:  # half written, perhaps: what was read before stays in force
             self.files_trouble = str(error)
         try:  # whatever became of our own certificate
@@ -206,7 +206,7 @@ class Tls:
             log.warning("certificate_expires_soon", member=self.member.name, days=days)
 
 
-class Admitting(Protocol):
+class TlsAuthenticator(Protocol):
     """Authenticates the clients of a TLS port."""
 
     @property
@@ -216,10 +216,10 @@ class Admitting(Protocol):
         ...
 
 
-class Gate(asyncio.Protocol):
+class CertificateCheckProtocol(asyncio.Protocol):
     """Checks the other end's certificate, and only then creates the application's protocol."""
 
-    def __init__(self, tls: Admitting, factory: ProtocolFactory) -> None:
+    def __init__(self, tls: TlsAuthenticator, factory: ProtocolFactory) -> None:
         self._tls = tls
         self._factory = factory
         self.inner: asyncio.Protocol | None = None
@@ -237,14 +237,14 @@ class Gate(asyncio.Protocol):
         self.inner.connection_made(transport)
 
 
-def load(config: TlsConfig, role: Role, now: Callable[[], float]) -> Tls | None:
+def load(config: TlsConfig, role: MemberRole, now: Callable[[], float]) -> MutualTls | None:
     """None where nothing is configured. Raises Refused."""
-    return Tls(config, role, now) if config.configured else None
+    return MutualTls(config, role, now) if config.configured else None
 
 
-def check(config: TlsConfig, role: Role) -> None:
+def check(config: TlsConfig, role: MemberRole) -> None:
     """Raises Refused if a process with this configuration would not start, or could not link."""
-    material = Material(config, role, time.time())
+    material = TlsCredentials(config, role, time.time())
     if since := _revoked(config, material.authorities).get(material.member.serial):
         raise Refused(f"{_named(config, 'certificate')}: is revoked since {since:%Y-%m-%d}; issue a new one")
     certificate = read_certificate(_read(config.certificate, "certificate"), _named(config, "certificate"))
@@ -252,7 +252,7 @@ def check(config: TlsConfig, role: Role) -> None:
         raise Refused(f"{_named(config, 'certificate')}: was not issued by a CA in {_path(config.authority)}")
 
 
-def peer_of(transport: asyncio.Transport) -> Member | None:
+def peer_of(transport: asyncio.Transport) -> MemberIdentity | None:
     """The member at the other end of a TLS connection; None where there is no TLS. Raises Refused."""
     link = transport.get_extra_info("ssl_object")
     raw = None if link is None else link.getpeercert(binary_form=True)

@@ -12,22 +12,22 @@ from node.channel.onchain.claim_fees import (
     fee_sat,
     paced,
 )
-from node.channel.onchain.claims import Claim
-from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, Utxo
+from node.channel.onchain.claims import ClaimableOutput
+from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, CandidateUtxo
 from node.errors import Refused
-from node.wallet.planner.model import Bump, Commitment, Htlc, Request
+from node.wallet.planner.model import CommitmentFeeRequest, FeeRequest, HtlcFeeRequest, PlannedBump
 
 # Where only our balance waits, CPFP saves time and nothing else:
-CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT = 5, 10_000
+NO_DEADLINE_BUDGET_PERCENT, MAX_NO_DEADLINE_FEE_SAT = 5, 10_000
 
 
-def commitment_cap_sat(commitment: Commitment) -> int:
+def commitment_cap_sat(commitment: CommitmentFeeRequest) -> int:
     """The cap on a commitment's CPFP fee. Zero after a data loss, since the stakes are unknown."""
-    calm_sat = min(commitment.balance_sat * CALM_BUDGET_PERCENT // 100, MAX_CALM_FEE_SAT)
+    calm_sat = min(commitment.balance_sat * NO_DEADLINE_BUDGET_PERCENT // 100, MAX_NO_DEADLINE_FEE_SAT)
     return max(calm_sat, sum(each.sat for each in commitment.stakes) * BUDGET_PERCENT // 100)
 
 
-def htlcs_cap_sat(htlcs: Iterable[Htlc], height: int) -> int:
+def htlcs_cap_sat(htlcs: Iterable[HtlcFeeRequest], height: int) -> int:
     hundredths = 0
     for each in htlcs:
         hundredths += each.sat * _percent(each.deadline_height, height, is_wished=each.wished_per_kw > 0)
@@ -39,7 +39,7 @@ def _percent(deadline_height: int | None, height: int, *, is_wished: bool) -> in
     return LAST_BUDGET_PERCENT if is_last or is_wished else BUDGET_PERCENT
 
 
-def ceiling_per_kw(requests: Iterable[Request], estimates: Mapping[int, int]) -> int:
+def ceiling_per_kw(requests: Iterable[FeeRequest], estimates: Mapping[int, int]) -> int:
     """The highest package feerate. It starts near the estimate, and grows with each missed block."""
     last = max(requests, key=lambda each: each.last_per_kw)
     return paced(
@@ -48,7 +48,11 @@ def ceiling_per_kw(requests: Iterable[Request], estimates: Mapping[int, int]) ->
 
 
 def check(
-    bump: Bump, inputs: Sequence[Utxo], change_sat: int, height: int, estimates: Mapping[int, int]
+    bump: PlannedBump,
+    inputs: Sequence[CandidateUtxo],
+    change_sat: int,
+    height: int,
+    estimates: Mapping[int, int],
 ) -> None:
     """Raises Refused where a transaction with these wallet inputs and this much change costs more than a cap.
 
@@ -76,7 +80,7 @@ def check(
     _check(paid_sat, cap_sat)
 
 
-def check_sweep(claims: Sequence[Claim], paid_sat: int, height: int, *, is_wished: bool) -> None:
+def check_sweep(claims: Sequence[ClaimableOutput], paid_sat: int, height: int, *, is_wished: bool) -> None:
     """As `check`, for a sweep that pays its fee out of what it claims."""
     hundredths = sum(
         each.sat * _percent(each.deadline_height, height, is_wished=is_wished) for each in claims

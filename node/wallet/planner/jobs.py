@@ -9,19 +9,19 @@ from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.onchain.claim_fees import (
     BARE_WEIGHT,
     BUDGET_PERCENT,
-    FIRST_BID_FACTOR,
+    FIRST_FEERATE_FACTOR,
     LAST_BLOCKS,
     LAST_BUDGET_PERCENT,
+    MAX_BATCH_SIZE,
     MAX_FEERATE_PER_KW,
-    MAX_TOGETHER,
     TARGETS,
     URGENT_BLOCKS,
+    cpfp_estimate_per_kw,
+    cpfp_feerate_per_kw,
     curve_per_kw,
     fee_sat,
-    htlc_market_per_kw,
+    htlc_estimate_per_kw,
     is_urgent,
-    push_feerate_per_kw,
-    push_market_per_kw,
 )
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.wallet.planner import caps
@@ -31,13 +31,13 @@ from node.wallet.planner.model import (
     HTLC_TX_WEIGHT,
     HTLC_WEIGHT,
     WALLET_WEIGHT,
-    Commitment,
-    Htlc,
-    Obstacle,
-    Pending,
-    Plan,
-    Request,
-    Situation,
+    BumpObstacle,
+    CommitmentFeeRequest,
+    FeePlan,
+    FeeRequest,
+    HtlcFeeRequest,
+    PlannerInput,
+    ReplaceableTx,
 )
 
 MAX_VALUE_RATIO = 8  # within a batch: small HTLCs neither pay a large one's feerate nor hold it down
@@ -45,12 +45,12 @@ REACHED_PERCENT = 98  # of the goal; the rest is rounding
 NEAR_BLOCKS = 144  # a later deadline leaves time for a deposit, and ranks below all nearer ones
 
 
-class Job(Struct, kw_only=True, gc=False):
+class BumpJob(Struct, kw_only=True, gc=False):
     """One transaction. Without a `request` it cannot be broadcast yet, and the wallet saves for it."""
 
-    request: Request | None = None  # the commitment, or the largest HTLC
-    htlcs: tuple[Htlc, ...] = ()  # the largest first
-    bid: Pending | None = None  # ours, in the mempool
+    request: FeeRequest | None = None  # the commitment, or the largest HTLC
+    htlcs: tuple[HtlcFeeRequest, ...] = ()  # the largest first
+    bid: ReplaceableTx | None = None  # ours, in the mempool
     value_sat: int
     deadline_height: int | None
     weight: int  # with one UTXO and change, and a child's with its commitment
@@ -65,7 +65,7 @@ class Job(Struct, kw_only=True, gc=False):
     later_weight: int = 0  # of the HTLC transaction that has to follow a child; its fee is in `need_sat`
     later_sat: int = 0  # that fee
     value_per_fee: float
-    after: "Job | None" = None  # useless unless that is paid for
+    after: "BumpJob | None" = None  # useless unless that is paid for
     granted_sat: int = 0
 
     def is_last(self, height: int) -> bool:
@@ -81,12 +81,12 @@ class Job(Struct, kw_only=True, gc=False):
         return feerate_per_kw * 100 >= self.goal_per_kw * REACHED_PERCENT
 
 
-def jobs_of(situation: Situation, plan: Plan) -> tuple[list[Job], list[Job]]:
+def jobs_of(situation: PlannerInput, plan: FeePlan) -> tuple[list[BumpJob], list[BumpJob]]:
     """Those with a deadline and those without, each in the order in which they get the wallet."""
     found = [job for each in situation.commitments for job in _of_commitment(each, situation)]
     found += [of_htlcs(each, situation) for each in _batches(situation, plan)]
     found.sort(key=attrgetter("value_per_fee"), reverse=True)
-    near, far, calm = list[Job](), list[Job](), list[Job]()
+    near, far, calm = list[BumpJob](), list[BumpJob](), list[BumpJob]()
     for job in found:
         if job.deadline_height is None:
             calm.append(job)
@@ -98,27 +98,27 @@ def jobs_of(situation: Situation, plan: Plan) -> tuple[list[Job], list[Job]]:
     return near + far, calm
 
 
-def wanted_per_kw(job: Job, situation: Situation, ancestor_weight: int = 0) -> int:
+def wanted_per_kw(job: BumpJob, situation: PlannerInput, ancestor_weight: int = 0) -> int:
     """The goal, and more as the deadline nears. The rise spends the cap, so slow ancestors flatten it."""
     request, height, estimates = job.request, situation.height, situation.estimates
     assert request is not None, "only what can be broadcast has a feerate"
     deadline, weight = job.deadline_height, job.weight + ancestor_weight
-    if isinstance(request, Commitment):
-        rate = push_feerate_per_kw(job.value_sat, deadline, weight, height, estimates)
+    if isinstance(request, CommitmentFeeRequest):
+        rate = cpfp_feerate_per_kw(job.value_sat, deadline, weight, height, estimates)
     else:
         most = min(job.cap_sat * 1_000 // weight, MAX_FEERATE_PER_KW)
         rate = job.goal_per_kw if deadline is None else curve_per_kw(job.goal_per_kw, most, deadline - height)
         if request.pending is None:  # an eviction must not reset the feerate
             rate = max(rate, min(most, request.last_per_kw))
-    if rate > FIRST_BID_FACTOR * estimates[TARGETS[0]]:
+    if rate > FIRST_FEERATE_FACTOR * estimates[TARGETS[0]]:
         rate = min(rate, caps.ceiling_per_kw(job.htlcs or (request,), estimates))
     return max(rate, job.goal_per_kw)
 
 
-def _of_commitment(commitment: Commitment, situation: Situation) -> Iterator[Job]:
+def _of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) -> Iterator[BumpJob]:
     """Its child with the claim of its largest HTLC, and then what is saved for the other HTLCs."""
     deadline = min((each.deadline_height for each in commitment.stakes), default=None)
-    market = push_market_per_kw(deadline, situation.height, situation.estimates)
+    market = cpfp_estimate_per_kw(deadline, situation.height, situation.estimates)
     weight, paid_sat = commitment.weight + CHILD_WEIGHT, commitment.fee_sat + ANCHOR_SAT
     wished, cap_sat = commitment.wished_per_kw, caps.commitment_cap_sat(commitment)
     goal = max(wished, min(market, (cap_sat + paid_sat) * 1_000 // weight))
@@ -136,7 +136,7 @@ def _of_commitment(commitment: Commitment, situation: Situation) -> Iterator[Job
         (value_sat or commitment.balance_sat) / (1 + need_sat + len(others) * each_sat),
         max(worth, default=0) / (1 + need_sat),
     )
-    child = Job(
+    child = BumpJob(
         request=commitment,
         bid=commitment.pending,
         parent_weight=commitment.weight,
@@ -156,7 +156,7 @@ def _of_commitment(commitment: Commitment, situation: Situation) -> Iterator[Job
     )
     yield child
     if others:
-        yield Job(
+        yield BumpJob(
             value_sat=sum(others),
             deadline_height=deadline,
             weight=len(others) * HTLC_WEIGHT,
@@ -168,7 +168,7 @@ def _of_commitment(commitment: Commitment, situation: Situation) -> Iterator[Job
         )
 
 
-def of_htlcs(htlcs: Sequence[Htlc], situation: Situation) -> Job:
+def of_htlcs(htlcs: Sequence[HtlcFeeRequest], situation: PlannerInput) -> BumpJob:
     first, height = htlcs[0], situation.height
     value_sat, weight, wished, deadline = 0, BARE_WEIGHT + WALLET_WEIGHT, 0, None
     for each in htlcs:
@@ -179,13 +179,13 @@ def of_htlcs(htlcs: Sequence[Htlc], situation: Situation) -> Job:
             deadline = each.deadline_height
     cap_sat = caps.htlcs_cap_sat(htlcs, height)
     goal = min(
-        max(wished, htlc_market_per_kw(deadline, height, situation.estimates)), cap_sat * 1_000 // weight
+        max(wished, htlc_estimate_per_kw(deadline, height, situation.estimates)), cap_sat * 1_000 // weight
     )
     need_sat = fee_sat(goal, weight)
     bid = None if first.pending is None or first.pending.is_rival else first.pending
     if bid is not None:
         need_sat = max(need_sat, min(cap_sat, bid.fee_sat))
-    return Job(
+    return BumpJob(
         request=first if first.locktime <= height else None,
         htlcs=tuple(htlcs),
         bid=bid,
@@ -202,9 +202,9 @@ def of_htlcs(htlcs: Sequence[Htlc], situation: Situation) -> Job:
     )
 
 
-def _batches(situation: Situation, plan: Plan) -> list[list[Htlc]]:
+def _batches(situation: PlannerInput, plan: FeePlan) -> list[list[HtlcFeeRequest]]:
     """The peer signed one input and one output of each, so HTLCs with the same locktime can share a transaction."""
-    batches, last = list[list[Htlc]](), dict[Hashable, list[Htlc]]()
+    batches, last = list[list[HtlcFeeRequest]](), dict[Hashable, list[HtlcFeeRequest]]()
     key: Hashable
     markets: dict[int | None, int] = {}
     for htlc in sorted(situation.htlcs, key=attrgetter("sat"), reverse=True):
@@ -213,12 +213,12 @@ def _batches(situation: Situation, plan: Plan) -> list[list[Htlc]]:
             batch = last.get(key := pending.txid)
         else:
             if deadline not in markets:
-                markets[deadline] = htlc_market_per_kw(deadline, situation.height, situation.estimates)
+                markets[deadline] = htlc_estimate_per_kw(deadline, situation.height, situation.estimates)
             if not _is_worth_claiming(htlc, markets[deadline], situation.height):
-                plan.obstacles[htlc.outpoint] = Obstacle.TOO_EXPENSIVE
+                plan.obstacles[htlc.outpoint] = BumpObstacle.TOO_EXPENSIVE
                 continue
             batch = last.get(key := _kind(htlc, situation.height))
-            if batch and (len(batch) >= MAX_TOGETHER or htlc.sat * MAX_VALUE_RATIO < batch[0].sat):
+            if batch and (len(batch) >= MAX_BATCH_SIZE or htlc.sat * MAX_VALUE_RATIO < batch[0].sat):
                 batch = None
         if batch is None:
             batches.append(batch := [])
@@ -227,7 +227,7 @@ def _batches(situation: Situation, plan: Plan) -> list[list[Htlc]]:
     return batches
 
 
-def _is_worth_claiming(htlc: Htlc, market_per_kw: int, height: int) -> bool:
+def _is_worth_claiming(htlc: HtlcFeeRequest, market_per_kw: int, height: int) -> bool:
     """Whether to claim it. Near the deadline we try below the estimate, which may be wrong."""
     weight = BARE_WEIGHT + htlc.weight + WALLET_WEIGHT
     if market_per_kw * weight <= htlc.sat * BUDGET_PERCENT * 10:
@@ -236,7 +236,7 @@ def _is_worth_claiming(htlc: Htlc, market_per_kw: int, height: int) -> bool:
     return is_pressing and fee_sat(MIN_FEERATE_PER_KW, weight) <= caps.htlcs_cap_sat((htlc,), height)
 
 
-def _kind(htlc: Htlc, height: int) -> Hashable:
+def _kind(htlc: HtlcFeeRequest, height: int) -> Hashable:
     """The batching key. A peer can evict a batch by spending one input, so contested HTLCs stay apart."""
     if htlc.pending is not None:
         return htlc.outpoint

@@ -6,7 +6,12 @@ from enum import Enum
 from msgspec import Struct
 
 from node.channel.onchain.claim_fees import BARE_WEIGHT
-from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, P2WPKH_INPUT_WEIGHT, Selection, Utxo
+from node.channel.onchain.fee_inputs import (
+    CHANGE_WEIGHT,
+    P2WPKH_INPUT_WEIGHT,
+    CandidateUtxo,
+    FeeInputSelection,
+)
 
 Outpoint = tuple[bytes, int]
 
@@ -17,19 +22,19 @@ HTLC_WEIGHT = 664  # that an HTLC-success adds to a transaction; an HTLC-timeout
 HTLC_TX_WEIGHT = BARE_WEIGHT + HTLC_WEIGHT + WALLET_WEIGHT
 
 
-class Coin(Struct, frozen=True, gc=False):
+class PlannerUtxo(Struct, frozen=True, gc=False):
     """A UTXO of either wallet."""
 
-    utxo: Utxo
+    utxo: CandidateUtxo
     ancestors: int = 0  # in the mempool, with its own transaction
     ancestor_txids: frozenset[bytes] = frozenset()  # of those: its own, and at least all fee bumps
 
 
-class Pending(Struct, frozen=True, kw_only=True):
+class ReplaceableTx(Struct, frozen=True, kw_only=True):
     """An unconfirmed transaction that a fee bump may have to replace."""
 
     txid: bytes
-    inputs: tuple[Coin, ...] = ()  # the wallet's
+    inputs: tuple[PlannerUtxo, ...] = ()  # the wallet's
     fee_sat: int = 0
     weight: int = 0  # 0: the mempool lacks it, or did not say
     descendant_fee_sat: int = 0  # with its own
@@ -38,11 +43,11 @@ class Pending(Struct, frozen=True, kw_only=True):
     is_doubted: bool = False  # reported by a fallback bitcoind, which is not trusted
 
 
-class Request(Struct, frozen=True, kw_only=True):
+class FeeRequest(Struct, frozen=True, kw_only=True):
     """Something that needs a fee from the wallet."""
 
     outpoint: Outpoint  # of our anchor, or of the HTLC
-    pending: Pending | None = None  # spends that in the mempool
+    pending: ReplaceableTx | None = None  # spends that in the mempool
     wished_per_kw: int = 0  # the operator's `bump`
     last_per_kw: int = 0  # the last feerate that we tried, accepted or not
     is_passed_over: bool = False  # a block has been mined without it
@@ -50,22 +55,22 @@ class Request(Struct, frozen=True, kw_only=True):
     is_blocked: bool = False  # nothing can be broadcast for it now, whatever the inputs
 
 
-class Stake(Struct, frozen=True):
+class HtlcAtStake(Struct, frozen=True):
     """An HTLC with a deadline in an unconfirmed commitment. Never a dust HTLC, which has no output."""
 
     sat: int
     deadline_height: int
 
 
-class Commitment(Request, frozen=True, kw_only=True):
+class CommitmentFeeRequest(FeeRequest, frozen=True, kw_only=True):
     """An unconfirmed commitment with an anchor of ours."""
 
     weight: int
     fee_sat: int
     is_ours: bool  # then each HTLC needs a fee from the wallet too
     balance_sat: int  # ours, with the HTLCs that we offered
-    stakes: tuple[Stake, ...] = ()
-    funding: Utxo | None = None  # while the mempool has it: a miner has to take it too
+    stakes: tuple[HtlcAtStake, ...] = ()
+    funding: CandidateUtxo | None = None  # while the mempool has it: a miner has to take it too
 
     @property
     def feerate_per_kw(self) -> int:
@@ -77,7 +82,7 @@ class Commitment(Request, frozen=True, kw_only=True):
         return min(alone, fee_sat * 1_000 // (self.weight + self.funding.ancestor_weight))
 
 
-class Htlc(Request, frozen=True, kw_only=True):
+class HtlcFeeRequest(FeeRequest, frozen=True, kw_only=True):
     """An output of our confirmed commitment, for an HTLC-success or HTLC-timeout."""
 
     sat: int
@@ -87,40 +92,40 @@ class Htlc(Request, frozen=True, kw_only=True):
     is_rejected: bool = False  # the mempool rejected its last transaction
 
 
-class Exposure(Struct, frozen=True):
+class ChannelExposure(Struct, frozen=True):
     """A channel's HTLCs that may yet need a force close, or a claim once their preimage comes."""
 
     sat: int
     weight: int  # of all that the wallet would pay for
 
 
-class Situation(Struct, frozen=True, kw_only=True):
+class PlannerInput(Struct, frozen=True, kw_only=True):
     height: int
     estimates: Mapping[int, int]  # sat/kw for each of `claim_fees.TARGETS`
-    coins: Sequence[Coin]  # that nothing spends
-    commitments: Sequence[Commitment] = ()
-    htlcs: Sequence[Htlc] = ()
-    exposures: Sequence[Exposure] = ()
+    coins: Sequence[PlannerUtxo]  # that nothing spends
+    commitments: Sequence[CommitmentFeeRequest] = ()
+    htlcs: Sequence[HtlcFeeRequest] = ()
+    exposures: Sequence[ChannelExposure] = ()
     reserve_sat: int = 0  # the anchor reserve of the channels that are still open
-    withdrawals: Sequence[Pending] = ()  # unconfirmed; replaced as a last resort
+    withdrawals: Sequence[ReplaceableTx] = ()  # unconfirmed; replaced as a last resort
 
 
-class Bump(Struct, frozen=True, kw_only=True, gc=False):
+class PlannedBump(Struct, frozen=True, kw_only=True, gc=False):
     """A transaction to broadcast: the CPFP child of `commitment`, or else one for all `htlcs`."""
 
     name: bytes  # stands for its txid where a later bump spends its change: (name, index in `change_sat`)
-    commitment: Commitment | None = None
-    htlcs: tuple[Htlc, ...] = ()
+    commitment: CommitmentFeeRequest | None = None
+    htlcs: tuple[HtlcFeeRequest, ...] = ()
     is_release: bool = False  # not the child yet: a payment to ourselves that frees or confirms a UTXO for it
-    selection: Selection
-    replaces: tuple[Pending, ...] = ()
+    selection: FeeInputSelection
+    replaces: tuple[ReplaceableTx, ...] = ()
 
     @property
-    def requests(self) -> tuple[Request, ...]:
+    def requests(self) -> tuple[FeeRequest, ...]:
         return self.htlcs if self.commitment is None else (self.commitment,)
 
 
-class Obstacle(Enum):
+class BumpObstacle(Enum):
     """Why a request gets less than the estimate, or nothing. The value is for people."""
 
     NO_FUNDS = "the wallet has no UTXO to pay its fee"
@@ -129,9 +134,9 @@ class Obstacle(Enum):
     RESERVED = "the wallet's UTXOs are kept for HTLCs with a deadline; a deposit would pay for it"
 
 
-class Plan(Struct, kw_only=True):
-    bumps: list[Bump] = []  # parents first
-    obstacles: dict[Outpoint, Obstacle] = {}
+class FeePlan(Struct, kw_only=True):
+    bumps: list[PlannedBump] = []  # parents first
+    obstacles: dict[Outpoint, BumpObstacle] = {}
     needed_sat: int = 0  # for all that has a deadline, at the estimates, with one confirmed UTXO each
     lacking_sat: int = 0  # the fees of those that the wallet cannot pay in full
     is_partial: bool = False  # its replacements evict other bumps or free UTXOs: plan again afterwards

@@ -10,15 +10,15 @@ from collections.abc import Sequence
 
 from node.channel.onchain.claim_fees import (
     BUDGET_PERCENT,
-    FIRST_BID_FACTOR,
+    FIRST_FEERATE_FACTOR,
     INCREMENT_PER_KW,
     TARGETS,
     fee_sat,
 )
 from node.channel.onchain.fee_inputs import net_sat
-from node.wallet.planner.bidding import Bidding
-from node.wallet.planner.jobs import NEAR_BLOCKS, Job, jobs_of
-from node.wallet.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, Obstacle, Plan, Situation
+from node.wallet.planner.bump_builder import BumpBuilder
+from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, jobs_of
+from node.wallet.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, BumpObstacle, FeePlan, PlannerInput
 
 # A wallet that cannot pay the estimate for a job:
 SHARED_PERCENT = 90  # of its share is spent; the rest pays for one last replacement
@@ -29,24 +29,24 @@ MAX_KEPT_UTXOS = 4
 CLOSE_WEIGHT = 1_296 + CHILD_WEIGHT + HTLC_TX_WEIGHT  # a commitment with one HTLC, and what follows it
 
 
-def plan(situation: Situation) -> Plan:
-    return _Budgets(situation).run()
+def plan(situation: PlannerInput) -> FeePlan:
+    return _FeeAllocator(situation).run()
 
 
-class _Budgets:
-    def __init__(self, situation: Situation) -> None:
+class _FeeAllocator:
+    def __init__(self, situation: PlannerInput) -> None:
         self._situation, self._height = situation, situation.height
         self._next_block_per_kw = situation.estimates[TARGETS[0]]
-        self._headroom_per_kw = max(HEADROOM_PER_KW, FIRST_BID_FACTOR * self._next_block_per_kw)
-        self._plan = Plan()
-        self._timed, self._calm = jobs_of(situation, self._plan)
-        self._bidding = Bidding(situation, (*self._timed, *self._calm), self._plan)
+        self._headroom_per_kw = max(HEADROOM_PER_KW, FIRST_FEERATE_FACTOR * self._next_block_per_kw)
+        self._plan = FeePlan()
+        self._timed, self._untimed = jobs_of(situation, self._plan)
+        self._bidding = BumpBuilder(situation, (*self._timed, *self._untimed), self._plan)
         self._kept_sat = self._kept_utxos = 0  # from what has no deadline
 
-    def run(self) -> Plan:
+    def run(self) -> FeePlan:
         self._plan_timed()
-        if self._calm:
-            self._plan_calm()
+        if self._untimed:
+            self._plan_untimed()
         return self._plan
 
     # with a deadline
@@ -72,10 +72,10 @@ class _Budgets:
                 spare_sat = max(0, spare_sat + own_sat - paid_sat)
             elif job.granted_sat < job.need_sat and job.deadline_height - self._height <= NEAR_BLOCKS:
                 self._plan.lacking_sat += job.need_sat
-            if self._calm:
+            if self._untimed:
                 self._keep_for(job, inputs_sat)
 
-    def _keep_for(self, job: Job, inputs_sat: int) -> None:
+    def _keep_for(self, job: BumpJob, inputs_sat: int) -> None:
         """Reserve what its later bumps may need, besides the inputs that it has."""
         most_sat = min(job.value_sat, fee_sat(self._headroom_per_kw, job.weight + job.later_weight))
         if most_sat > inputs_sat:
@@ -111,7 +111,7 @@ class _Budgets:
         return left_sat
 
     def _serve_timed(
-        self, job: Job, own_sat: int, share_sat: int, spare_sat: int, *, is_last: bool
+        self, job: BumpJob, own_sat: int, share_sat: int, spare_sat: int, *, is_last: bool
     ) -> tuple[int, int]:
         if not job.granted_sat and is_last:
             share_sat = spare_sat
@@ -128,35 +128,37 @@ class _Budgets:
 
     # without one
 
-    def _plan_calm(self) -> None:
+    def _plan_untimed(self) -> None:
         bidding, pool = self._bidding, self._bidding.pool
         for each in self._situation.exposures:
             self._kept_sat += min(
                 each.sat * BUDGET_PERCENT // 100, fee_sat(self._headroom_per_kw, each.weight)
             )
             self._kept_utxos += 1
-        bidding.waiting += sum(job.bid is None for job in self._calm)
+        bidding.waiting += sum(job.bid is None for job in self._untimed)
         bidding.shortage = (
-            Obstacle.RESERVED if self._kept_sat or self._situation.reserve_sat else Obstacle.NO_FUNDS
+            BumpObstacle.RESERVED if self._kept_sat or self._situation.reserve_sat else BumpObstacle.NO_FUNDS
         )
         kept = pool.covering(self._kept_sat, min(self._kept_utxos, MAX_KEPT_UTXOS))
         for utxo in kept or ():
             pool.take(utxo.outpoint)
-        jobs = [job for job in self._calm if job.request is not None]
+        jobs = [job for job in self._untimed if job.request is not None]
         # the operator's feerate was checked against the anchor reserve when it was given
-        self._serve_calm([job for job in jobs if job.wished_per_kw], None if kept is None else pool.sat)
+        self._serve_untimed([job for job in jobs if job.wished_per_kw], None if kept is None else pool.sat)
         reserve_sat = max(0, self._situation.reserve_sat - sum(each.sat for each in kept or ()))
         free_sat, reserve = pool.sat - reserve_sat, pool.covering(reserve_sat, 0) or []
         if len(reserve) < pool.count:  # else its change is split, and the next HTLC may replace the fee bump
             for utxo in reserve:
                 pool.take(utxo.outpoint)
-        self._serve_calm([job for job in jobs if not job.wished_per_kw], None if kept is None else free_sat)
+        self._serve_untimed(
+            [job for job in jobs if not job.wished_per_kw], None if kept is None else free_sat
+        )
 
-    def _serve_calm(self, jobs: Sequence[Job], free_sat: int | None) -> None:
+    def _serve_untimed(self, jobs: Sequence[BumpJob], free_sat: int | None) -> None:
         """`free_sat`: None where the HTLCs may need all that there is."""
         reserve_sat = self._situation.reserve_sat
         # CPFP only saves time, so it also leaves enough for an HTLC that is yet to come
-        next_close_sat = reserve_sat and fee_sat(FIRST_BID_FACTOR * self._next_block_per_kw, CLOSE_WEIGHT)
+        next_close_sat = reserve_sat and fee_sat(FIRST_FEERATE_FACTOR * self._next_block_per_kw, CLOSE_WEIGHT)
         for job in jobs:
             before_sat = job.bid.fee_sat if job.bid else 0
             kept_sat = 0 if job.htlcs or job.wished_per_kw else max(0, next_close_sat - reserve_sat)

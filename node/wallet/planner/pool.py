@@ -4,19 +4,19 @@ from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 
-from node.channel.onchain.fee_inputs import MAX_INPUTS, Utxo, ancestors_lack_sat, net_sat
-from node.wallet.planner.model import ANCHOR_SAT, Bump, Coin, Outpoint, Pending
+from node.channel.onchain.fee_inputs import MAX_INPUTS, CandidateUtxo, ancestor_deficit_sat, net_sat
+from node.wallet.planner.model import ANCHOR_SAT, Outpoint, PlannedBump, PlannerUtxo, ReplaceableTx
 
 # Transactions in a mempool chain, which Bitcoin Core limits to 25: near a deadline, with one, and without
-MAX_URGENT_CHAIN, MAX_CHAIN, MAX_CALM_CHAIN = 25, 18, 10
-CHAIN_LIMITS = MAX_URGENT_CHAIN, MAX_CHAIN, MAX_CALM_CHAIN
+MAX_URGENT_CHAIN, MAX_CHAIN, MAX_NO_DEADLINE_CHAIN = 25, 18, 10
+CHAIN_LIMITS = MAX_URGENT_CHAIN, MAX_CHAIN, MAX_NO_DEADLINE_CHAIN
 CHANGE_SCRIPT = b"\x00\x14" + bytes(20)  # of planned change, which is P2WPKH
 MAX_UNCONFIRMED_OFFERED = 6  # to one transaction
 MAX_UNCONFIRMED_SCANNED = 64  # for those, by value
 _NONE = frozenset[bytes]()
 
 
-def ancestry(coins: Iterable[Coin]) -> frozenset[bytes]:
+def ancestry(coins: Iterable[PlannerUtxo]) -> frozenset[bytes]:
     found = _NONE
     for each in coins:
         if each.ancestors:
@@ -24,14 +24,14 @@ def ancestry(coins: Iterable[Coin]) -> frozenset[bytes]:
     return found
 
 
-def payable_sat(coins: Iterable[Utxo], feerate_per_kw: int) -> int:
+def payable_sat(coins: Iterable[CandidateUtxo], feerate_per_kw: int) -> int:
     """What is left of them for fee bumps at this feerate, once their unconfirmed ancestors are paid for.
 
     A UTXO that cannot pay for those and for its own input counts for nothing.
     """
     total_sat, parents = 0, set[bytes]()
     for each in sorted(coins, key=lambda each: -each.sat):
-        lack_sat = ancestors_lack_sat(each, feerate_per_kw)
+        lack_sat = ancestor_deficit_sat(each, feerate_per_kw)
         if each.outpoint[0] in parents:
             total_sat += each.sat if net_sat(each, feerate_per_kw) + lack_sat > 0 else 0
         elif net_sat(each, feerate_per_kw) > 0:
@@ -40,16 +40,18 @@ def payable_sat(coins: Iterable[Utxo], feerate_per_kw: int) -> int:
     return total_sat
 
 
-class Pool:
+class UtxoPool:
     """Mutable, within one plan. Unconfirmed UTXOs are sorted only once a job asks for one: most never do."""
 
-    def __init__(self, coins: Sequence[Coin], pendings: Iterable[Pending], feerate_per_kw: int) -> None:
+    def __init__(
+        self, coins: Sequence[PlannerUtxo], pendings: Iterable[ReplaceableTx], feerate_per_kw: int
+    ) -> None:
         self._feerate_per_kw = feerate_per_kw
         self._coins = {each.utxo.outpoint: each for each in coins if not each.ancestors}
         self._confirmed = sorted([(each.utxo.sat, outpoint) for outpoint, each in self._coins.items()])
         self._unsorted = [each for each in coins if each.ancestors]
         self._planned: list[
-            tuple[Bump, Sequence[Coin]]
+            tuple[PlannedBump, Sequence[PlannerUtxo]]
         ] = []  # with their inputs; their change is no PlannerUtxo yet
         self._unconfirmed: dict[int, list[tuple[int, Outpoint]]] = {each: [] for each in CHAIN_LIMITS}
         self._descendants = Counter([name for each in pendings for name in ancestry(each.inputs)])
@@ -77,19 +79,19 @@ class Pool:
         """True only if it has nothing for a job with this limit."""
         return not (self._confirmed or self._unconfirmed[max_chain] or self._planned or self._unsorted)
 
-    def confirmed(self, fee_sat: int) -> list[Utxo]:
+    def confirmed(self, fee_sat: int) -> list[CandidateUtxo]:
         """The smallest that has this much, which leaves the large ones to others; or else the largest."""
         at = bisect_left(self._confirmed, (fee_sat,))
         return [self._coins[self._confirmed[at][1]].utxo] if at < len(self._confirmed) else self.largest()
 
-    def largest(self) -> list[Utxo]:
+    def largest(self) -> list[CandidateUtxo]:
         """Of the confirmed ones, as many as a transaction may have."""
         return [self._coins[outpoint].utxo for _, outpoint in self._confirmed[-MAX_INPUTS:]]
 
-    def unconfirmed(self, max_chain: int, avoided: Collection[bytes]) -> list[Utxo]:
+    def unconfirmed(self, max_chain: int, avoided: Collection[bytes]) -> list[CandidateUtxo]:
         """The best that do not descend from `avoided`, and whose chains have room."""
         self.sort()
-        entries, found, at = self._unconfirmed[max_chain], list[Utxo](), 0
+        entries, found, at = self._unconfirmed[max_chain], list[CandidateUtxo](), 0
         while at < len(entries) and at < MAX_UNCONFIRMED_SCANNED and len(found) < MAX_UNCONFIRMED_OFFERED:
             coin = self._coins.get(entries[at][1])
             if coin is None or not self._has_room(coin, max_chain):  # nor will it later in this plan
@@ -100,27 +102,27 @@ class Pool:
             at += 1
         return found
 
-    def _has_room(self, coin: Coin, max_chain: int) -> bool:
+    def _has_room(self, coin: PlannerUtxo, max_chain: int) -> bool:
         if coin.ancestors + 2 > max_chain or not coin.ancestor_txids.isdisjoint(self.evicted):
             return False  # a child brings its commitment
         return max(map(self._descendants.__getitem__, coin.ancestor_txids), default=0) + 2 <= max_chain
 
-    def take(self, outpoint: Outpoint) -> Coin:
+    def take(self, outpoint: Outpoint) -> PlannerUtxo:
         coin = self._coins.pop(outpoint)
         self.count -= 1
         if not coin.ancestors:
             del self._confirmed[bisect_left(self._confirmed, (coin.utxo.sat, outpoint))]
         return coin
 
-    def add(self, bump: Bump, inputs: Sequence[Coin], ancestor_txids: Iterable[bytes]) -> None:
+    def add(self, bump: PlannedBump, inputs: Sequence[PlannerUtxo], ancestor_txids: Iterable[bytes]) -> None:
         for name in ancestor_txids:
             self._descendants[name] += 1
         self._planned.append((bump, inputs))
         self.count += len(bump.selection.change_sat)
 
-    def covering(self, sat: int, count: int) -> list[Utxo] | None:
+    def covering(self, sat: int, count: int) -> list[CandidateUtxo] | None:
         """At least `count` confirmed UTXOs with this much in all; None where there are not enough."""
-        left, found = list(self._confirmed), list[Utxo]()
+        left, found = list(self._confirmed), list[CandidateUtxo]()
         while sat > 0 or len(found) < count:
             if not left:
                 return None
@@ -131,7 +133,7 @@ class Pool:
         return found
 
 
-def _change(bump: Bump, inputs: Sequence[Coin]) -> list[Coin]:
+def _change(bump: PlannedBump, inputs: Sequence[PlannerUtxo]) -> list[PlannerUtxo]:
     chosen, parent = bump.selection, None if bump.is_release else bump.commitment
     weight, paid_sat, ancestors = chosen.weight, chosen.fee_sat, 1
     if parent is not None:
@@ -141,6 +143,6 @@ def _change(bump: Bump, inputs: Sequence[Coin]) -> list[Coin]:
         ancestors += coin.ancestors
     names = ancestry(inputs) | {bump.name}
     return [
-        Coin(Utxo((bump.name, n), sat, CHANGE_SCRIPT, weight, paid_sat), ancestors, names)
+        PlannerUtxo(CandidateUtxo((bump.name, n), sat, CHANGE_SCRIPT, weight, paid_sat), ancestors, names)
         for n, sat in enumerate(chosen.change_sat)
     ]

@@ -12,7 +12,7 @@ from processes import Child, until
 from programs import find, ours
 
 from lnsim.peers.foreign.bitcoind import cli_for, command
-from lnsim.peers.foreign.driver import BitcoindAt
+from lnsim.peers.foreign.driver import BitcoindAccess
 
 USER, PASSWORD = "alice", "secret"
 START_S = 30
@@ -34,7 +34,7 @@ class Bitcoin:
         self.url = f"http://{HOST}:{self.port}"
         self.rpc = JsonRpc(f"{self.url}/wallet/miner", USER, PASSWORD)
         self.name = "bitcoind" if self.bitcoind else "lnsim chain"
-        self.place = BitcoindAt(
+        self.place = BitcoindAccess(
             port=self.port,
             user=USER,
             password=PASSWORD,

@@ -8,15 +8,18 @@ from bitcoin import Bitcoin
 from processes import Child, until
 from programs import VARIABLES, find
 
-from lnsim.peers.foreign.core_lightning import CoreLightning
-from lnsim.peers.foreign.driver import COINS, Driver
-from lnsim.peers.foreign.eclair import Eclair
+from lnsim.peers.foreign.core_lightning import CoreLightningDriver
+from lnsim.peers.foreign.driver import COINS, NodeDriver
+from lnsim.peers.foreign.eclair import EclairDriver
 from lnsim.peers.foreign.lnd import Lnd
-from lnsim.peers.foreign.native_ldk import LdkNode
+from lnsim.peers.foreign.native_ldk import LdkNodeDriver
 
 SYNC_S = 240  # Core Lightning starts two processes for a block
-NEIGHBOURS = {"lnd": Lnd, "core-lightning": CoreLightning, "eclair": Eclair}
-KINDS = {**NEIGHBOURS, "ldk-node": LdkNode}  # it does not show its HTLCs, which the general stories ask for
+NEIGHBOURS = {"lnd": Lnd, "core-lightning": CoreLightningDriver, "eclair": EclairDriver}
+KINDS = {
+    **NEIGHBOURS,
+    "ldk-node": LdkNodeDriver,
+}  # it does not show its HTLCs, which the general stories ask for
 
 
 def needs(*names: str):
@@ -34,7 +37,7 @@ def installed(*names: str):
 class Neighbour:
     """`async with Neighbour(Lnd, chain, "lnd") as friend`; whatever its driver can be told, it can be told here."""
 
-    def __init__(self, kind: type[Driver], bitcoin: Bitcoin, name: str, *settings: str) -> None:
+    def __init__(self, kind: type[NodeDriver], bitcoin: Bitcoin, name: str, *settings: str) -> None:
         self.bitcoin = bitcoin
         self.child = Child(name)
         self.driver = kind(find(kind.program), name, self.child.directory, bitcoin.place)

@@ -13,7 +13,7 @@ from programs import VARIABLES, find
 from scenes import attach, pays
 
 from node.bitcoin.block import serialize_transaction
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 MISSING = pytest.mark.skipif(not find("bitcoind"), reason=f"no bitcoind in PATH or {VARIABLES['bitcoind']}")
@@ -65,7 +65,7 @@ async def test_a_channel_outlives_bitcoinds_restart_and_a_reorganisation(chain, 
     await chain.mine_until(closed, CLAIM_S, "both channels are closed", ours, east)
 
 
-async def test_after_a_force_close_each_takes_what_is_theirs(chain, pair):
+async def test_both_sides_sweep_their_outputs_after_a_force_close(chain, pair):
     """HTLCs both ways, one of each kind paid out by its preimage, the other given back by time."""
     ours, east = pair
     before_sat = await worth(chain, ours, east)
@@ -143,9 +143,9 @@ async def fill(chain: Bitcoin) -> None:
         return
     await chain.pay(*[await chain.rpc.call("getnewaddress", "", "bech32") for _ in range(2 * COINS)])
     for coin in await chain.rpc.call("listunspent", 1):
-        spent = Input(bytes.fromhex(coin["txid"])[::-1], coin["vout"])
-        outputs = [Output(DUST_SAT, ANYONES)] * OUTPUTS
-        outputs.append(Output(round(coin["amount"] * 1e8) - OUTPUTS * DUST_SAT - BIG_FEE_SAT, ANYONES))
+        spent = TxIn(bytes.fromhex(coin["txid"])[::-1], coin["vout"])
+        outputs = [TxOut(DUST_SAT, ANYONES)] * OUTPUTS
+        outputs.append(TxOut(round(coin["amount"] * 1e8) - OUTPUTS * DUST_SAT - BIG_FEE_SAT, ANYONES))
         bare = serialize_transaction(2, [spent], outputs, 0)
         signed = await chain.rpc.call("signrawtransactionwithwallet", bare.hex())
         with contextlib.suppress(RpcFailed):  # "mempool full"

@@ -19,7 +19,7 @@ from scenes import (
     session_of,
 )
 
-from lnsim.peers.foreign.core_lightning import CoreLightning
+from lnsim.peers.foreign.core_lightning import CoreLightningDriver
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 with_lnd = pytest.mark.parametrize("friend", [installed("lnd")], indirect=True)
@@ -103,7 +103,7 @@ async def test_we_forward_to_an_invoice_with_a_final_cltv_of_ten(chain, friend, 
     await pays(payer, bolt11)
 
 
-class WithFeeLimits(CoreLightning):
+class WithFeeLimits(CoreLightningDriver):
     """As on mainnet; on regtest it checks no feerate."""
 
     async def command(self):

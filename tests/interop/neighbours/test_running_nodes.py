@@ -20,7 +20,7 @@ from processes import until
 from programs import find, ours
 from scenes import GRAPH_S, OPEN_S, open_channel
 
-from lnsim.peers.foreign.core_lightning import CoreLightning
+from lnsim.peers.foreign.core_lightning import CoreLightningDriver
 from lnsim.peers.foreign.eclair import PASSWORD
 from lnsim.peers.foreign.lnd import Lnd
 from lnsim.peers.foreign.running.core_lightning import CoreLightningClient
@@ -181,7 +181,7 @@ async def test_two_lnds_and_a_core_lightning_pay_each_other_from_a_sim_ln_file(
             for each in (
                 Neighbour(LndWithMacaroons, chain, "alice"),
                 Neighbour(
-                    CoreLightning,
+                    CoreLightningDriver,
                     chain,
                     "carol",
                     *grpc_plugin(),

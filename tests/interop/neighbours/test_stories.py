@@ -81,7 +81,7 @@ async def test_each_relays_for_the_other_and_obeys_new_fees(chain, friend, clust
     await at_rest(node)
 
 
-async def test_payments_in_parts_without_invoice_and_held(chain, friend, cluster):
+async def test_mpp_keysend_and_hold_invoice_payments(chain, friend, cluster):
     node = await cluster()
     await open_channel(chain, node, friend, by_us=True)
     await open_channel(chain, node, friend, by_us=False)
@@ -139,7 +139,7 @@ async def try_to_pay(node, friend) -> None:
             await pay_both_ways(node, friend, amount_msat=1_000_000)
 
 
-async def test_a_neighbour_that_learned_channels_out_of_order_stays_connected(chain, friend, cluster):
+async def test_a_peer_that_lists_channels_out_of_order_stays_connected(chain, friend, cluster):
     """It hears of an older channel last; on the next connection we ask it for all that it knows."""
     node, west, east = await cluster(), await cluster("west", 1), await cluster("east", 1)
     await attach(chain, west, east)

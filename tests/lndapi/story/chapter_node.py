@@ -77,7 +77,7 @@ async def address_signatures(story):
 
 
 async def gateway(story):
-    """What is not in the declarations: how URLs are matched, which unknown keys count, and WebSockets."""
+    """What is not in the declarations: how URLs are matched, which unknown keys count, and WebSocketServer."""
     made = await story.me.call("AddInvoice", value=21)
     name = base64.urlsafe_b64encode(base64.b64decode(made["r_hash"])).decode()
     requests = {

@@ -13,7 +13,7 @@ import grpc
 from google.protobuf import descriptor_pool, json_format
 from google.protobuf.message_factory import GetMessageClass
 
-from lndapi.codec.plain import to_plain
+from lndapi.codec.json_mapping import to_plain
 from lndapi.protos import options_pb2
 from lndapi.table import CALLS
 
@@ -22,7 +22,7 @@ SERVICES = {call.service.rpartition(".")[2]: call.service for call in CALLS}
 
 
 def declared(name: str):
-    """Of "GetInfo" or "WalletKit.ListUnspent". A bare name is Lightning's, if Lightning has it."""
+    """Of "Lsps2GetInfoRequest" or "WalletKit.ListUnspent". A bare name is Lightning's, if Lightning has it."""
     service, _, method = name.rpartition(".")
     for each in [service] if service else ["Lightning", *SERVICES]:
         with suppress(KeyError):

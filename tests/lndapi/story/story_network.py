@@ -10,10 +10,10 @@ from pathlib import Path
 import aiohttp
 from story.story_client import Client, Stream
 
-from lnsim.peers.foreign.bitcoind import Bitcoind
-from lnsim.peers.hub import Hub, Purse, bitcoind_config
+from lnsim.peers.foreign.bitcoind import BitcoindProcess
+from lnsim.peers.hub import InitialUtxos, NodeUnderTest, bitcoind_config
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import Program, command
+from lnsim.process.process import ExternalProgram, command
 from lnsim.process.waiting import wait_until
 
 WAIT_S = 120
@@ -34,7 +34,7 @@ class Story:
         self.subject = subject
         self.steps = {}  # the answers, by the step's label
         self.names = {}  # of what differs from one network to the next
-        self.hub = Hub(directory, 0, lambda *_: None)  # for its chain: `hub.chain`, `hub.miner`
+        self.hub = NodeUnderTest(directory, 0, lambda *_: None)  # for its chain: `hub.chain`, `hub.miner`
         self._ports = []
         self.nodes = self.me, self.alice, self.bob = [self._client(name) for name in ("me", "alice", "bob")]
 
@@ -146,8 +146,8 @@ class Story:
 
     async def _start(self):
         self.hub.directory.mkdir()
-        self.hub.chain_program = Bitcoind(shutil.which("bitcoind"))
-        await self.hub.start_chain({"me": Purse(coins=0)})
+        self.hub.chain_program = BitcoindProcess(shutil.which("bitcoind"))
+        await self.hub.start_chain({"me": InitialUtxos(coins=0)})
         subject = self._start_lnd if self.subject == "lnd" else self._start_ours
         await asyncio.gather(subject(self.me), self._start_lnd(self.alice), self._start_lnd(self.bob))
         outputs = []
@@ -179,7 +179,9 @@ class Story:
             except (OSError, aiohttp.ClientError):
                 return False
 
-        await self.hub.supervisor.look_after(Program(node.name, argv, self.hub.directory, is_ready, WAIT_S))
+        await self.hub.supervisor.supervise(
+            ExternalProgram(node.name, argv, self.hub.directory, is_ready, WAIT_S)
+        )
 
     async def _start_ours(self, node):
         backend = {

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from lnsim.chain.embedded import EmbeddedNode
-from lnsim.chain.funding import FundingOptions, fund
-from lnsim.chain.wallet import Wallet, WalletCoin
+from lnsim.chain.embedded import EmbeddedBitcoind
+from lnsim.chain.funding import FundRawOptions, fund
+from lnsim.chain.wallet import EmbeddedWallet, EmbeddedWalletUtxo
 from node.bitcoin.block import ChainTransaction, parse_transaction, serialize_transaction
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 
 START_S = 1_700_000_000.0
 
@@ -28,48 +28,48 @@ class Bench:
 
     def __init__(self) -> None:
         self.clock = Clock()
-        self.node = EmbeddedNode(self.clock)
+        self.node = EmbeddedBitcoind(self.clock)
         self.chain = self.node.chain
-        self.wallet: Wallet = self.node.wallets.loaded[""]
+        self.wallet: EmbeddedWallet = self.node.wallets.loaded[""]
 
     def script(self) -> bytes:
         return self.wallet.keys.new_script(change=False)
 
-    def coins(self) -> list[WalletCoin]:
+    def coins(self) -> list[EmbeddedWalletUtxo]:
         return self.wallet.spendable()
 
     def spend(
         self,
         outpoints,
-        *outputs: Output,
+        *outputs: TxOut,
         version: int = 2,
         locktime: int = 0,
         sequence: int = 0xFFFFFFFD,
         known=None,
     ) -> ChainTransaction:
         """Exactly these inputs and outputs, signed."""
-        inputs = [Input(txid, vout, sequence) for txid, vout in outpoints]
+        inputs = [TxIn(txid, vout, sequence) for txid, vout in outpoints]
         raw = serialize_transaction(version, inputs, outputs, locktime)
         return parse_transaction(self.wallet.sign(raw, known or {}))
 
-    def simple(self, fee_sat: int, coin: WalletCoin | None = None, **kwargs) -> ChainTransaction:
+    def simple(self, fee_sat: int, coin: EmbeddedWalletUtxo | None = None, **kwargs) -> ChainTransaction:
         """One coin to ourselves, less the fee."""
         coin = coin or self.coins()[0]
-        return self.spend([coin.outpoint], Output(coin.coin.sat - fee_sat, self.script()), **kwargs)
+        return self.spend([coin.outpoint], TxOut(coin.coin.sat - fee_sat, self.script()), **kwargs)
 
     def child(self, parent: ChainTransaction, fee_sat: int, vout: int = 0, **kwargs) -> ChainTransaction:
         """Spends a wallet output of a transaction that need not be known to the chain."""
-        from lnsim.chain.model import Coin
+        from lnsim.chain.model import ChainUtxo
 
         output = parent.outputs[vout]
-        known = {(parent.txid, vout): Coin(output.sat, output.script, None)}
+        known = {(parent.txid, vout): ChainUtxo(output.sat, output.script, None)}
         return self.spend(
-            [(parent.txid, vout)], Output(output.sat - fee_sat, self.script()), known=known, **kwargs
+            [(parent.txid, vout)], TxOut(output.sat - fee_sat, self.script()), known=known, **kwargs
         )
 
     def pay(self, script: bytes, sat: int, feerate: int = 2000) -> ChainTransaction:
         funded = fund(
-            self.wallet, 2, (), [Output(sat, script)], 0, FundingOptions(feerate_sat_per_kvb=feerate)
+            self.wallet, 2, (), [TxOut(sat, script)], 0, FundRawOptions(feerate_sat_per_kvb=feerate)
         )
         tx = parse_transaction(self.wallet.sign(funded.raw, {}))
         self.chain.submit(tx.raw)

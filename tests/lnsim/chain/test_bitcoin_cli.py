@@ -10,7 +10,7 @@ import pytest
 
 from lnsim.chain.bitcoin_cli import JSON_ARGUMENTS
 from lnsim.chain.rpc.protocol import METHODS
-from lnsim.chain.server import ChainServer, ServerOptions
+from lnsim.chain.server import ChainServer, ChainServerOptions
 
 START_S = 1_700_000_000.0
 
@@ -19,7 +19,7 @@ START_S = 1_700_000_000.0
 async def cli(tmp_path):
     """`await cli("getblockhash", "0")`: exit status, stdout, stderr."""
 
-    async with ChainServer(lambda: START_S, ServerOptions(user="alice", password="secret")) as server:
+    async with ChainServer(lambda: START_S, ChainServerOptions(user="alice", password="secret")) as server:
 
         async def call(*arguments: str, password: str = "secret") -> tuple[int, str, str]:
             port = f"-rpcport={server.endpoint.rpc_port}"

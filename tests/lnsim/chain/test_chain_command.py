@@ -10,7 +10,7 @@ from lnsim.commands.cli import app
 
 
 @pytest.mark.parametrize("option", ["--rpc-port", "--zmq-port"])
-def test_a_port_in_use_is_told(option: str, tmp_path: Path) -> None:
+def test_a_port_in_use_is_reported(option: str, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
         result = CliRunner().invoke(app, ["chain", "--datadir", str(tmp_path), option, port])
@@ -19,5 +19,5 @@ def test_a_port_in_use_is_told(option: str, tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [], "what it made is gone"
 
 
-def test_no_port_at_all_is_told() -> None:
+def test_an_invalid_port_is_reported() -> None:
     assert CliRunner().invoke(app, ["chain", "--rpc-port", "70000"]).exit_code == 2

@@ -2,11 +2,11 @@
 
 import pytest
 
-from lnsim.chain.chain_control import ChainControl, embedded, nobody, over_rpc
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.chain_control import ChainControl, burn_address, embedded, over_rpc
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.chain.model import COIN
 from lnsim.chain.server import ChainServer
-from lnsim.process.api_client import CallFailed, ChainRpc
+from lnsim.process.api_client import CallFailed, ChainRpcClient
 
 START_S = 1_700_000_000.0
 BLOCKS = 110
@@ -26,13 +26,13 @@ class OverRpc:
         end = server.endpoint
         self.node = server.node
         self.chain = over_rpc(end.rpc_url, end.user, end.password)
-        self.call = ChainRpc(end.rpc_url, end.user, end.password, "").call
+        self.call = ChainRpcClient(end.rpc_url, end.user, end.password, "").call
 
 
 @pytest.fixture(params=["in process", "over rpc"])
 async def place(request):
     if request.param == "in process":
-        node = EmbeddedNode(lambda: START_S)
+        node = EmbeddedBitcoind(lambda: START_S)
         yield InProcess(node)
         node.close()
     else:
@@ -96,7 +96,7 @@ async def test_a_reorg_is_of_blocks_that_there_are(place):
             await place.chain.reorg(depth)
 
 
-async def test_estimates_are_set_and_given_back(place):
+async def test_fee_estimates_are_set_and_restored(place):
     chain, embedded_chain = place.chain, place.node.chain
     await place.call("setfeeestimate", 6, "0.00002")
     before = [embedded_chain.fee_estimate(target) for target in range(1, 200)]
@@ -107,12 +107,12 @@ async def test_estimates_are_set_and_given_back(place):
     assert [embedded_chain.fee_estimate(target) for target in range(1, 200)] == before
 
 
-async def test_what_the_chain_says_no_to(place):
+async def test_rpc_errors_raise_call_failed(place):
     with pytest.raises(CallFailed, match="wallet does not exist"):
         await place.chain.wallet_msat("nobody's")
 
 
-async def test_a_bitcoind_can_not_be_told_its_estimates():
+async def test_fee_estimates_cannot_be_set_on_a_real_bitcoind():
     async def bitcoind(wallet, method, *params):
         if method == "estimatesmartfee":
             return {"errors": ["Insufficient data or no feerate found"], "blocks": 0}
@@ -122,6 +122,6 @@ async def test_a_bitcoind_can_not_be_told_its_estimates():
         await ChainControl(bitcoind).set_feerate(1_000)
 
 
-def test_nobody_has_an_address_for_every_lost_tip():
-    assert nobody(b"\1" * 32) == nobody(b"\1" * 32) != nobody(b"\2" * 32)
-    assert nobody(b"\1" * 32).startswith("bcrt1q")
+def test_the_burn_address_differs_for_every_lost_tip():
+    assert burn_address(b"\1" * 32) == burn_address(b"\1" * 32) != burn_address(b"\2" * 32)
+    assert burn_address(b"\1" * 32).startswith("bcrt1q")

@@ -12,8 +12,8 @@ import aiohttp
 import msgspec
 import pytest
 
-from lnsim.chain.server import ChainServer, ServerOptions
-from node.runtime.zmq_client import ZmqHints
+from lnsim.chain.server import ChainServer, ChainServerOptions
+from node.runtime.zmq_client import ZmqSubscriber
 
 START_S = 1_700_000_000.0
 
@@ -252,7 +252,7 @@ async def test_absurd_fees_need_consent(rpc):
 
 
 async def test_cookie_file(tmp_path):
-    options = ServerOptions(datadir=tmp_path, blocks=1)
+    options = ChainServerOptions(datadir=tmp_path, blocks=1)
     async with ChainServer(lambda: START_S, options) as server, aiohttp.ClientSession() as http:
         user, _, password = (tmp_path / ".cookie").read_text().partition(":")
         assert user == "__cookie__"
@@ -271,7 +271,7 @@ async def test_the_command_runs_mines_and_stops_cleanly(tmp_path):
         endpoint = msgspec.json.decode(await process.stdout.readline())
         async with aiohttp.ClientSession() as http:
             client = Client(http, endpoint["rpc_url"], "u", "p")
-            hints = ZmqHints(endpoint["zmq"])
+            hints = ZmqSubscriber(endpoint["zmq"])
             while await hints.next() is not None:
                 pass  # a coinbase; None is the block itself
             hints.close()

@@ -3,9 +3,9 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from lnsim.chain.model import Rejected
+from lnsim.chain.model import ValidationRejected
 from lnsim.chain.template import subsidy_sat
-from node.bitcoin.transaction import Output
+from node.bitcoin.transaction import TxOut
 
 action = st.tuples(
     st.sampled_from(["spend", "spend", "spend", "replace", "chain", "package", "mine", "reorg"]),
@@ -32,7 +32,7 @@ def attempt(bench, kind, pick, fee_sat, sequence, locktime, version):
             victim = waiting[pick % len(waiting)].tx.inputs[0].outpoint
             coin = chain.gate.coin(victim)
             return chain.submit(
-                bench.spend([victim], Output(coin.sat - 2 * fee_sat, bench.script()), **options).raw
+                bench.spend([victim], TxOut(coin.sat - 2 * fee_sat, bench.script()), **options).raw
             )
         case "chain" if waiting:
             return chain.submit(bench.child(waiting[pick % len(waiting)].tx, fee_sat, **options).raw)
@@ -52,7 +52,7 @@ def test_everything_accepted_can_be_mined(new_bench, actions):
         for each in actions:
             try:
                 attempt(bench, *each)
-            except Rejected:
+            except ValidationRejected:
                 continue
         check(bench)
     finally:

@@ -3,7 +3,7 @@
 import pytest
 import wallycore as wally
 
-from lnsim.chain.rpc.errors import RpcError
+from lnsim.chain.rpc.errors import RpcMethodError
 from lnsim.chain.rpc.protocol import call
 from lnsim.chain.rpc.values import show
 
@@ -59,11 +59,11 @@ def test_a_replaced_transaction_can_be_abandoned_until_its_coin_is_gone(rpc, ben
 
 
 def refused(rpc, tx, why: str) -> None:
-    with pytest.raises(RpcError, match="not eligible for abandonment") as caught:
+    with pytest.raises(RpcMethodError, match="not eligible for abandonment") as caught:
         rpc("abandontransaction", show(tx.txid))
     assert caught.value.code == -5, why
 
 
 def test_only_the_wallets_own_transactions_can_be_abandoned(rpc):
-    with pytest.raises(RpcError, match="Invalid or non-wallet transaction id"):
+    with pytest.raises(RpcMethodError, match="Invalid or non-wallet transaction id"):
         rpc("abandontransaction", "11" * 32)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from lnsim.chain.model import Rejected
+from lnsim.chain.model import ValidationRejected
 from node.bitcoin.block import parse_transaction, serialize_transaction
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 from node.errors import MalformedMessage
 
 P2WSH = b"\x00\x20" + bytes(32)
@@ -12,7 +12,7 @@ P2WSH = b"\x00\x20" + bytes(32)
 
 def refused(bench, tx, reason: str) -> str:
     before = set(bench.chain.mempool.entries)
-    with pytest.raises(Rejected) as caught:
+    with pytest.raises(ValidationRejected) as caught:
         bench.chain.submit(tx.raw)
     assert caught.value.reason == reason
     assert set(bench.chain.mempool.entries) == before
@@ -36,26 +36,26 @@ def test_zero_fee_alone_is_refused(bench):
 
 def test_dust_is_refused(bench):
     coin = bench.coins()[0]
-    change = Output(coin.coin.sat - 10_000, bench.script())
-    refused(bench, bench.spend([coin.outpoint], change, Output(329, P2WSH)), "dust")
-    bench.chain.submit(bench.spend([coin.outpoint], change, Output(330, P2WSH)).raw)
+    change = TxOut(coin.coin.sat - 10_000, bench.script())
+    refused(bench, bench.spend([coin.outpoint], change, TxOut(329, P2WSH)), "dust")
+    bench.chain.submit(bench.spend([coin.outpoint], change, TxOut(330, P2WSH)).raw)
 
 
 def test_nonstandard_outputs_and_versions_are_refused(bench):
     coin = bench.coins()[0]
-    refused(bench, bench.spend([coin.outpoint], Output(10_000, b"\x51\x52\x53")), "scriptpubkey")
+    refused(bench, bench.spend([coin.outpoint], TxOut(10_000, b"\x51\x52\x53")), "scriptpubkey")
     refused(bench, bench.simple(1000, version=4), "version")
     data = b"\x6a\x01\x01"
-    two = bench.spend([coin.outpoint], Output(0, data), Output(0, data), Output(10_000, P2WSH))
+    two = bench.spend([coin.outpoint], TxOut(0, data), TxOut(0, data), TxOut(10_000, P2WSH))
     refused(bench, two, "multi-op-return")
 
 
 def test_missing_and_overspent_inputs(bench):
     coin = bench.coins()[0]
     refused(bench, bench.simple(-1, coin), "bad-txns-in-belowout")
-    ghost = bench.spend([(b"\x11" * 32, 0)], Output(10_000, bench.script()))
+    ghost = bench.spend([(b"\x11" * 32, 0)], TxOut(10_000, bench.script()))
     refused(bench, ghost, "bad-txns-inputs-missingorspent")
-    twice = bench.spend([coin.outpoint, coin.outpoint], Output(10_000, bench.script()))
+    twice = bench.spend([coin.outpoint, coin.outpoint], TxOut(10_000, bench.script()))
     refused(bench, twice, "bad-txns-inputs-duplicate")
 
 
@@ -80,7 +80,7 @@ def test_a_bad_signature_is_refused_by_the_engine(bench):
     tx = bench.simple(1000)
     signature, key = tx.inputs[0].witness
     broken = signature[:10] + bytes([signature[10] ^ 1]) + signature[11:]
-    spent = Input(tx.inputs[0].txid, tx.inputs[0].vout, tx.inputs[0].sequence, b"", (broken, key))
+    spent = TxIn(tx.inputs[0].txid, tx.inputs[0].vout, tx.inputs[0].sequence, b"", (broken, key))
     raw = serialize_transaction(2, [spent], tx.outputs, 0)
     reason = "mandatory-script-verify-flag-failed (script of input 0 does not hold)"
     refused(bench, parse_transaction(raw), reason)
@@ -97,8 +97,8 @@ def test_a_high_s_signature_is_refused(bench):
     r = compact[:32].lstrip(b"\x00")
     body = b"\x02" + bytes([len(r)]) + r + b"\x02\x21\x00" + high
     der = b"\x30" + bytes([len(body)]) + body + signature[-1:]
-    spent = Input(tx.inputs[0].txid, tx.inputs[0].vout, tx.inputs[0].sequence, b"", (der, key))
-    with pytest.raises(Rejected, match="S value is unnecessarily high"):
+    spent = TxIn(tx.inputs[0].txid, tx.inputs[0].vout, tx.inputs[0].sequence, b"", (der, key))
+    with pytest.raises(ValidationRejected, match="S value is unnecessarily high"):
         bench.chain.submit(serialize_transaction(2, [spent], tx.outputs, 0))
 
 
@@ -172,5 +172,5 @@ def test_version_3_allows_one_parent_with_one_small_child(bench):
 
 @pytest.mark.parametrize("raw", [b"", b"\x02", bytes(60), b"\xff" * 100], ids=len)
 def test_bytes_that_are_no_transaction(bench, raw):
-    with pytest.raises((MalformedMessage, Rejected)):
+    with pytest.raises((MalformedMessage, ValidationRejected)):
         bench.chain.submit(raw)

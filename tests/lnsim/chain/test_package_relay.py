@@ -2,8 +2,8 @@
 
 import pytest
 
-from lnsim.chain.model import Coin, Rejected
-from node.bitcoin.transaction import Output
+from lnsim.chain.model import ChainUtxo, ValidationRejected
+from node.bitcoin.transaction import TxOut
 
 ANCHOR = bytes.fromhex("51024e73")
 
@@ -11,7 +11,7 @@ ANCHOR = bytes.fromhex("51024e73")
 def test_a_child_pays_for_its_parent(bench):
     parent = bench.simple(0, version=3)
     child = bench.child(parent, 1000, version=3)
-    with pytest.raises(Rejected, match="min relay fee not met"):
+    with pytest.raises(ValidationRejected, match="min relay fee not met"):
         bench.chain.submit(parent.raw)
     result = bench.chain.submit_package([parent.raw, child.raw])
     assert result.message == "success"
@@ -60,7 +60,7 @@ def test_a_child_lifts_a_parent_over_the_mempools_floor_but_not_over_the_relays(
     """As a commitment with anchors is to be: its own fee is small, and never nothing."""
     bench.chain.mempool.min_sat_per_kvb = 5_000
     parent = bench.simple(200)
-    with pytest.raises(Rejected, match="mempool min fee not met"):
+    with pytest.raises(ValidationRejected, match="mempool min fee not met"):
         bench.chain.submit(parent.raw)
     assert bench.chain.submit_package([parent.raw, bench.child(parent, 3_000).raw]).message == "success"
     free = bench.simple(0)
@@ -72,10 +72,10 @@ def test_the_childs_other_coins_are_in_blocks(bench):
     """Core before version 30 insists on it."""
     parent, other = (bench.simple(1_000, coin) for coin in bench.coins()[:2])
     bench.chain.submit(other.raw)
-    known = {(parent.txid, 0): Coin(parent.outputs[0].sat, parent.outputs[0].script, None)}
-    paid = Output(other.outputs[0].sat, bench.script())
+    known = {(parent.txid, 0): ChainUtxo(parent.outputs[0].sat, parent.outputs[0].script, None)}
+    paid = TxOut(other.outputs[0].sat, bench.script())
     child = bench.spend([(parent.txid, 0), (other.txid, 0)], paid, known=known)
-    with pytest.raises(Rejected, match="package-not-child-with-unconfirmed-parents"):
+    with pytest.raises(ValidationRejected, match="package-not-child-with-unconfirmed-parents"):
         bench.chain.submit_package([parent.raw, child.raw])
 
 
@@ -95,22 +95,22 @@ def test_a_child_enters_though_a_block_has_its_parent(bench):
 def test_the_form_of_a_package(bench, order, reason):
     parent = bench.simple(1000)
     txs = [parent, bench.child(parent, 1000)]
-    with pytest.raises(Rejected, match=reason):
+    with pytest.raises(ValidationRejected, match=reason):
         bench.chain.test_package([txs[n].raw for n in order])
 
 
-def test_strangers_are_no_package(bench):
+def test_unrelated_transactions_are_no_package(bench):
     first, second = (bench.simple(1000, coin) for coin in bench.coins()[:2])
-    with pytest.raises(Rejected, match="package-not-child-with-parents"):
+    with pytest.raises(ValidationRejected, match="package-not-child-with-parents"):
         bench.chain.submit_package([first.raw, second.raw])
 
 
 def test_a_pay_to_anchor_output_is_standard(bench):
     coin = bench.coins()[0]
-    outputs = [Output(coin.coin.sat - 1000 - 240, bench.script()), Output(240, ANCHOR)]
+    outputs = [TxOut(coin.coin.sat - 1000 - 240, bench.script()), TxOut(240, ANCHOR)]
     tx = bench.spend([coin.outpoint], *outputs)
     bench.chain.submit(tx.raw)
-    spend = bench.spend([(tx.txid, 0), (tx.txid, 1)], Output(outputs[0].sat - 1000, bench.script()))
+    spend = bench.spend([(tx.txid, 0), (tx.txid, 1)], TxOut(outputs[0].sat - 1000, bench.script()))
     assert spend.inputs[1].witness == ()
     bench.chain.submit(spend.raw)
     bench.mine()

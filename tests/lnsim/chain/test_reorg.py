@@ -2,7 +2,7 @@
 
 import pytest
 
-from lnsim.chain.model import BlockConnected, BlockDisconnected, Rejected, TipChanged
+from lnsim.chain.model import BlockAdded, BlockRemoved, TipChanged, ValidationRejected
 from lnsim.chain.template import assemble, coinbase, subsidy_sat
 from node.bitcoin.block import parse_transaction
 
@@ -28,7 +28,7 @@ def test_invalidate_returns_transactions_and_reconsider_takes_them_back(bench):
     chain.invalidate(block_hash)
     assert chain.height == 110
     assert list(chain.mempool.entries) == [tx.txid, child.txid]
-    assert [type(e) for e in events if not hasattr(e, "tx")] == [BlockDisconnected, TipChanged]
+    assert [type(e) for e in events if not hasattr(e, "tx")] == [BlockRemoved, TipChanged]
 
     chain.reconsider(block_hash)
     assert chain.tip.hash == block_hash
@@ -51,10 +51,10 @@ def test_a_longer_branch_wins_in_order(bench):
     assert chain.tip.hash == other[1]
     steps = [(type(e), e.block.height) for e in events if not isinstance(e, TipChanged)]
     assert steps == [
-        (BlockDisconnected, 112),
-        (BlockDisconnected, 111),
-        (BlockConnected, 111),
-        (BlockConnected, 112),
+        (BlockRemoved, 112),
+        (BlockRemoved, 111),
+        (BlockAdded, 111),
+        (BlockAdded, 112),
     ]
 
 
@@ -99,7 +99,7 @@ def test_the_engine_refuses_a_block_that_pays_too_much(bench):
     good = chain.template(bench.script())
     assert subsidy_sat(111).to_bytes(8, "little") in good
     bad = good.replace(subsidy_sat(111).to_bytes(8, "little"), (subsidy_sat(111) + 1).to_bytes(8, "little"))
-    with pytest.raises(Rejected):
+    with pytest.raises(ValidationRejected):
         chain.submit_block(bad)
     assert chain.height == 110
     chain.submit_block(good)
@@ -109,10 +109,10 @@ def test_the_engine_refuses_a_block_that_pays_too_much(bench):
 def test_the_engine_refuses_a_block_with_a_bad_transaction(bench):
     chain = bench.chain
     overspent = bench.simple(-1)
-    with pytest.raises(Rejected):
+    with pytest.raises(ValidationRejected):
         chain.mine(bench.script(), raws=[overspent.raw])
     early = bench.simple(1000, locktime=400)
-    with pytest.raises(Rejected):
+    with pytest.raises(ValidationRejected):
         chain.mine(bench.script(), raws=[early.raw])
     assert chain.height == 110
     bench.mine()
@@ -120,9 +120,9 @@ def test_the_engine_refuses_a_block_with_a_bad_transaction(bench):
 
 
 def test_same_clock_same_chain(bench):
-    from lnsim.chain.embedded import EmbeddedNode
+    from lnsim.chain.embedded import EmbeddedBitcoind
 
-    twin = EmbeddedNode(bench.clock)
+    twin = EmbeddedBitcoind(bench.clock)
     try:
         assert twin.chain.tip.hash == bench.chain.tip.hash
     finally:

@@ -2,12 +2,12 @@
 
 import pytest
 
-from lnsim.chain.model import Rejected, TransactionAdded, TransactionRemoved
-from node.bitcoin.transaction import Output
+from lnsim.chain.model import TransactionAdded, TransactionRemoved, ValidationRejected
+from node.bitcoin.transaction import TxOut
 
 
-def refused(bench, tx) -> Rejected:
-    with pytest.raises(Rejected) as caught:
+def refused(bench, tx) -> ValidationRejected:
+    with pytest.raises(ValidationRejected) as caught:
         bench.chain.submit(tx.raw)
     return caught.value
 
@@ -50,7 +50,7 @@ def test_a_replacement_may_not_rest_on_new_unconfirmed_coins(bench):
     bench.chain.submit(bench.simple(1000, coin).raw)
     unconfirmed = bench.simple(1000, other)
     bench.chain.submit(unconfirmed.raw)
-    output = Output(coin.coin.sat, bench.script())
+    output = TxOut(coin.coin.sat, bench.script())
     greedy = bench.spend([coin.outpoint, (unconfirmed.txid, 0)], output)
     assert refused(bench, greedy).reason == "replacement-adds-unconfirmed"
 
@@ -59,7 +59,7 @@ def test_a_replacement_may_not_spend_what_it_replaces(bench):
     coin = bench.coins()[0]
     parent = bench.simple(1000, coin)
     bench.chain.submit(parent.raw)
-    both = bench.spend([coin.outpoint, (parent.txid, 0)], Output(coin.coin.sat, bench.script()))
+    both = bench.spend([coin.outpoint, (parent.txid, 0)], TxOut(coin.coin.sat, bench.script()))
     assert refused(bench, both).reason == "bad-txns-spends-conflicting-tx"
 
 

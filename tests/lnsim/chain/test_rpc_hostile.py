@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.chain.rpc import answer
 from lnsim.chain.rpc.protocol import METHODS
 
@@ -42,7 +42,7 @@ value = st.recursive(
 
 @pytest.fixture(scope="module")
 def node():
-    node = EmbeddedNode(lambda: 1_700_000_000.0, blocks=101)
+    node = EmbeddedBitcoind(lambda: 1_700_000_000.0, blocks=101)
     node.wallets.create("other")
     yield node
     node.close()

@@ -13,9 +13,9 @@ from typer.testing import CliRunner
 
 from lnsim.commands.bench.command import _show, app
 from lnsim.commands.bench.internal import fee_market, onion_replay
-from lnsim.commands.bench.measure import MIN_ROUNDS, Timed, compare, percentile
-from lnsim.commands.bench.plan import Load, Plan
-from lnsim.commands.bench.registry import BENCHMARKS, Goal
+from lnsim.commands.bench.measure import MIN_ROUNDS, TimedRound, compare, percentile
+from lnsim.commands.bench.plan import BenchmarkPlan, RelayLoad
+from lnsim.commands.bench.registry import BENCHMARKS, BenchmarkGoal
 from lnsim.commands.bench.relay import relays
 from lnsim.process.process import command
 from node.errors import Refused
@@ -49,7 +49,7 @@ WITH_PROCESSES = ("graph_load", "graph_dump", "link", "idle_peer", "closes")
 def plan():
     """As little as possible, in a short path: sockets live in it."""
     with tempfile.TemporaryDirectory(prefix="t") as directory:
-        yield Plan(
+        yield BenchmarkPlan(
             directory=Path(directory),
             seconds=0.05,
             channels=200,
@@ -147,7 +147,7 @@ def test_filtered_pages(plan):
 
 
 @pytest.mark.e2e
-def test_a_long_life(plan):
+def test_the_long_history_benchmark(plan):
     figures = BENCHMARKS["history"].run(plan)
     assert figures.keys() == {"empty", "full"}
     for found in figures.values():
@@ -163,7 +163,7 @@ def test_fees_and_losses_stand_beside_the_oracles(plan, monkeypatch):
     assert figures["lost_sat"] == figures["oracle_lost_sat"] == 0
 
 
-def test_a_crowd(plan, monkeypatch):
+def test_the_idle_peers_benchmark(plan, monkeypatch):
     monkeypatch.setattr("lnsim.commands.bench.crowd.FRONTENDS", 2)
     figures = BENCHMARKS["crowd"].run(plan)
     assert figures.pop("late") == 0
@@ -171,7 +171,7 @@ def test_a_crowd(plan, monkeypatch):
     assert all(found["rss_mb"] > 0 for found in figures.values())
 
 
-def test_a_crowd_that_this_machine_has_no_files_for_is_refused(plan):
+def test_more_idle_peers_than_the_file_limit_allows_are_refused(plan):
     with pytest.raises(Refused, match="and a frontend needs 250001000: `ulimit -n 250001000` first"):
         BENCHMARKS["crowd"].run(replace(plan, crowd=1_000_000_000))
 
@@ -212,7 +212,7 @@ def test_postgresql_over_tls_against_sqlite(plan, monkeypatch):
 
 @pytest.mark.e2e
 def test_relay(plan):
-    figures = BENCHMARKS["relay"].run(replace(plan, seconds=0.2, loads=(Load(1, 1), Load(2, 21))))
+    figures = BENCHMARKS["relay"].run(replace(plan, seconds=0.2, loads=(RelayLoad(1, 1), RelayLoad(2, 21))))
     assert figures.keys() == {"lnsim"}
     found = figures["lnsim"]
     assert found["failed"] == 0
@@ -330,7 +330,7 @@ def test_rounds_alternate_and_the_median_decides():
     def round_of(name, seconds):
         def run():
             calls.append(name)
-            return Timed(10, next(seconds))
+            return TimedRound(10, next(seconds))
 
         return run
 
@@ -347,8 +347,8 @@ def test_percentile():
 
 
 def test_goals_show_in_the_table(plan, capsys):
-    assert Goal(("s",), at_most=3.0).met(2.9)
-    assert not Goal(("ratio",), at_least=0.7).met(0.69)
+    assert BenchmarkGoal(("s",), at_most=3.0).met(2.9)
+    assert not BenchmarkGoal(("ratio",), at_least=0.7).met(0.69)
     _show({"graph_load": {"s": 1.25, "rss_mb": 180.0}}, plan)
     text = capsys.readouterr().out
     assert "1.25" in text

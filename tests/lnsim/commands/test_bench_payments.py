@@ -10,9 +10,9 @@ from typer.testing import CliRunner
 from lnsim.commands.bench.command import app
 from lnsim.commands.bench.payments import network as networks
 from lnsim.commands.bench.payments.comparison import misses
-from lnsim.commands.bench.payments.oracle import Hidden, Oracle, Order
-from lnsim.commands.bench.payments.ours import Ours
-from lnsim.commands.bench.payments.reference import Baseline, Omniscient
+from lnsim.commands.bench.payments.oracle import HiddenState, PaymentTask, SimulatedNetwork
+from lnsim.commands.bench.payments.ours import NodeSender
+from lnsim.commands.bench.payments.reference import BaselineSender, OmniscientSender
 from node.errors import Refused
 
 PEER, PAYEE = 0, 1
@@ -22,15 +22,17 @@ def row(one, two, capacity_sat, ppm):
     return [one, two, capacity_sat, *[1, 1, capacity_sat * 1000, 0, ppm, 40] * 2]
 
 
-def payer(channels, offline=(), sender=Ours):
+def payer(channels, offline=(), sender=NodeSender):
     """Of (from, to, capacity, balance, ppm) in sat: a function by which one payer pays PAYEE through PEER."""
-    network = networks.Network(np.array([row(one, two, sat, ppm) for one, two, sat, _, ppm in channels]))
+    network = networks.BenchmarkGraph(
+        np.array([row(one, two, sat, ppm) for one, two, sat, _, ppm in channels])
+    )
     sides = [(has, sat - has) if one < two else (sat - has, has) for one, two, sat, has, _ in channels]
-    hidden = Hidden(np.array(sides).ravel() * 1000, np.isin(range(network.nodes), offline))
+    hidden = HiddenState(np.array(sides).ravel() * 1000, np.isin(range(network.nodes), offline))
     paying = sender(network)
 
     def pay(amount_sat, at_s=0):
-        oracle = Oracle(network, hidden, Order([PEER], PAYEE, amount_sat * 1000), 1e6 + at_s)
+        oracle = SimulatedNetwork(network, hidden, PaymentTask([PEER], PAYEE, amount_sat * 1000), 1e6 + at_s)
         paying.pay(oracle)
         oracle.end()
         return oracle.is_paid, oracle.sent
@@ -57,8 +59,8 @@ def test_a_payment_that_depends_on_an_offline_hub_ends_soon():
 
 def test_the_reference_senders_differ_in_what_they_know():
     channels = [*WAYS_TO_HUB, wide(2, PAYEE), wide(PEER, 3), wide(3, PAYEE, 1_000)]
-    assert payer(channels, [2], Baseline)(100_000) == (False, 60)
-    assert payer(channels, [2], Omniscient)(100_000) == (True, 1)
+    assert payer(channels, [2], BaselineSender)(100_000) == (False, 60)
+    assert payer(channels, [2], OmniscientSender)(100_000) == (True, 1)
 
 
 def test_channels_that_refuse_are_asked_for_less_until_the_parts_fit():

@@ -4,11 +4,11 @@ import random
 
 import pytest
 
-from lnsim.commands.record.history import Forward
+from lnsim.commands.record.history import RecordedForward
 from lnsim.commands.record.replay import MAX_MOVED_SAT, scenario_of
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
-from lnsim.run.runner import Origin
+from lnsim.run.runner import RunInvocation
 from lnsim.scenario.load import dump, load
 from node.errors import Refused
 
@@ -23,7 +23,7 @@ def evening(count=900, sat=50_000, seed=1):
     forwards = []
     for at_s in times:
         pair = channels[:2] if draw.random() < 0.6 else draw.sample(channels, 2)
-        forwards.append(Forward(at_s, *pair, round(sat * 1_000 * draw.lognormvariate(0, 1))))
+        forwards.append(RecordedForward(at_s, *pair, round(sat * 1_000 * draw.lognormvariate(0, 1))))
     return forwards
 
 
@@ -37,7 +37,10 @@ def written(tmp_path, scenario):
 def test_a_replay_runs_and_is_like_what_was(tmp_path):
     forwards = evening(count=300)
     result = run_world(
-        load(written(tmp_path, scenario_of(forwards, 20.0))), 1, Origin("world", "", ""), Quiet()
+        load(written(tmp_path, scenario_of(forwards, 20.0))),
+        1,
+        RunInvocation("world", "", ""),
+        QuietDisplay(),
     )
     assert result.holds, result
     assert result.metrics["payments.settled"] == pytest.approx(300, rel=0.25)
@@ -58,7 +61,7 @@ def test_pairs_rates_and_amounts_are_kept_and_blurred(tmp_path):
     assert not any(channel in text for each in forwards for channel in (each.in_channel, each.out_channel))
 
 
-def test_what_no_chain_could_carry_is_made_smaller(tmp_path):
+def test_very_large_amounts_are_scaled_down(tmp_path):
     scenario = load(written(tmp_path, scenario_of(evening(sat=5_000_000))))
     assert max(spec.channels.capacity_sat for spec in scenario.topology.peers.values()) <= 4 * MAX_MOVED_SAT
 

@@ -32,7 +32,7 @@ def lnsim_run(tmp_path):
     return lambda *options: CliRunner().invoke(app, [str(file), "--world", "--seed", "1", *map(str, options)])
 
 
-def test_a_run_that_falls_short_is_written_all_the_same(lnsim_run, tmp_path):
+def test_a_failed_run_still_writes_its_report(lnsim_run, tmp_path):
     done = lnsim_run(
         "--out",
         tmp_path / "junit.xml",
@@ -48,7 +48,7 @@ def test_a_run_that_falls_short_is_written_all_the_same(lnsim_run, tmp_path):
     assert ",settled,shops1,shops2," in (tmp_path / "payments.csv").read_text()
 
 
-def test_a_run_that_is_stopped_tells_what_it_has_measured(tmp_path):
+def test_a_stopped_run_reports_what_it_has_measured(tmp_path):
     file, out = tmp_path / "shops.yaml", tmp_path / "results.csv"
     file.write_text(SHOPS.replace("duration_s: 3", "duration_s: 3000"))
     argv = (sys.executable, "-m", "lnsim.commands.cli", "run", file, "--world", "--out", out)

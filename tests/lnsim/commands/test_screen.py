@@ -5,15 +5,15 @@ from types import SimpleNamespace
 import pytest
 from rich.cells import cell_len
 
-from lnsim.commands.run.show import Screen
+from lnsim.commands.run.show import ScreenDisplay
 from lnsim.commands.view.view import render
-from lnsim.metrics.recorder import Recorder
-from lnsim.report.time_left import TimeLeft, spoken
-from lnsim.run.judge import Judge
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.report.time_left import TimeLeftEstimator, format_duration
+from lnsim.run.expectations import ExpectationChecker
 from lnsim.scenario.model import Scenario
 
 
-class HalfTime(TimeLeft):
+class HalfTime(TimeLeftEstimator):
     """A quarter of the run took half a minute."""
 
     passed_s = 30.0
@@ -23,7 +23,7 @@ class HalfTime(TimeLeft):
 def test_a_screen_says_how_the_run_stands(width, height):
     expect = ("payments.failed == 0", "payments.settled >= 5", "ping.late < 3")
     scenario = Scenario(duration_s=20, name="shops", claim="Shops pay.", expect=expect)
-    recorder = Recorder(lambda: 5.0)
+    recorder = MetricsRecorder(lambda: 5.0)
     for name, count in (("attempted", 3), ("settled", 2), ("failed", 1), ("shed", 7)):
         recorder.count(f"payments.{name}", count)
     for name, value in (("f1.sessions", 41), ("f1.rss_mb", 67), ("swarm.phones.connected", 40)):
@@ -33,9 +33,9 @@ def test_a_screen_says_how_the_run_stands(width, height):
         scenario=scenario, recorder=recorder, seed=1, hub=True, frontends=("f1", "f2"), is_up="f2".__ne__
     )
     run = SimpleNamespace(
-        stage=stage, phase="running", now_s=5.0, judge=Judge(scenario, recorder), context=None
+        stage=stage, phase="running", now_s=5.0, judge=ExpectationChecker(scenario, recorder), context=None
     )
-    screen = Screen()
+    screen = ScreenDisplay()
     screen.say("info", "4 peers connected")
     text = render(screen.scene(run), width, height).plain
     assert len(text.splitlines()) == height
@@ -58,7 +58,12 @@ def test_a_screen_says_how_the_run_stands(width, height):
         assert words in text
 
 
-def test_time_is_told_as_people_say_it():
-    assert [spoken(seconds) for seconds in (0.4, 59, 600, 7_200)] == ["0 s", "59 s", "10 min", "2.0 h"]
-    assert TimeLeft(0.3).told(0.3) == ""
+def test_time_left_is_formatted_for_people():
+    assert [format_duration(seconds) for seconds in (0.4, 59, 600, 7_200)] == [
+        "0 s",
+        "59 s",
+        "10 min",
+        "2.0 h",
+    ]
+    assert TimeLeftEstimator(0.3).told(0.3) == ""
     assert HalfTime().told(0.25) == ", 90 s left"

@@ -12,11 +12,11 @@ from stand_in import Server, measure, paying, scenario_of
 from typer.testing import CliRunner
 
 from lnsim.commands.cli import app
-from lnsim.commands.run.execute import Where, execute
-from lnsim.commands.run.invocation import Source
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.execute import RunModeOptions, execute
+from lnsim.commands.run.invocation import ScenarioSource
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.run.workloads.capacities import lognormal_msat
-from lnsim.run.workloads.payments import Plan
+from lnsim.run.workloads.payments import PaymentGenerator
 from lnsim.scenario.load import load
 from node.errors import Refused
 
@@ -64,7 +64,7 @@ def flow(source, destination, **fields):
 def read(tmp_path):
     def read(content, *overrides, name="sim.json"):
         (tmp_path / name).write_text(json.dumps(content))
-        source = Source.read(tmp_path / name)
+        source = ScenarioSource.read(tmp_path / name)
         return source.load(overrides), source.text
 
     return read
@@ -72,7 +72,7 @@ def read(tmp_path):
 
 def simulate(scenario):
     log = []
-    return execute(scenario, 1, Where(world=True), "", Quiet(), log.append), log
+    return execute(scenario, 1, RunModeOptions(world=True), "", QuietDisplay(), log.append), log
 
 
 @pytest.mark.exploration
@@ -128,7 +128,7 @@ def test_limits_are_kept_per_direction_or_reported(read):
     assert "1 directions have a lower max_htlc_count" in read(parallel)[1]
 
 
-def test_no_key_is_ignored_without_a_word(read):
+def test_no_key_is_silently_ignored(read):
     network = line("ann", "me", ann_me={"colour": "red"}) | {
         "activity": [flow("ann", "me", cuont=3)],
         "seed": 1,
@@ -200,14 +200,14 @@ def test_a_polar_network_is_read_from_its_export_or_its_directory(tmp_path):
     (tmp_path / "1" / "volumes").mkdir(parents=True)
     (tmp_path / "networks.json").write_text(json.dumps({"networks": [network]}))
     for root in (tmp_path / "net.zip", tmp_path / "1"):
-        source = Source.read(root)
+        source = ScenarioSource.read(root)
         (alice, bob), (workload,) = source.load().topology.nodes.values(), source.load().workloads
         assert (alice.address, alice.macaroon) == ("127.0.0.1:10001", f"{root}/volumes/lnd/alice/a")
         assert (bob.address, workload.payers, workload.rate_per_s) == ("http://127.0.0.1:8282", ("bob",), 0.2)
         assert 'Left out: "old"' in source.text
     (tmp_path / "net.zip").write_text("no zip")
     with pytest.raises(Refused, match="is not a Polar network"):
-        Source.read(tmp_path / "net.zip")
+        ScenarioSource.read(tmp_path / "net.zip")
 
 
 def test_intervals_begin_at_the_start_and_stay_within_their_range():
@@ -223,7 +223,7 @@ def test_intervals_begin_at_the_start_and_stay_within_their_range():
 
 def test_random_activity_follows_capacity():
     draw, names = random.Random(1), ["large", "small", "other", "none"]
-    plan = Plan(paying(pairs="capacity"), names, names, draw)
+    plan = PaymentGenerator(paying(pairs="capacity"), names, names, draw)
     plan.capacities_msat = {"large": 8, "small": 1, "other": 1}
     pairs = Counter((each.payer, each.payee) for each in (plan.next() for _ in range(2_000)))
     assert set(pairs) == {(one, other) for one in names[:3] for other in names[:3] if one != other}

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from lnsim.commands.cli import app
 from lnsim.commands.sweep.plan import plan
 from lnsim.report import directory
-from lnsim.report.noise import estimate
+from lnsim.report.statistics import estimate
 
 SCENARIO = """\
 duration_s: 2

@@ -8,14 +8,14 @@ from msgspec.structs import replace
 from rich.cells import cell_len
 from rich.console import Console
 
-from lnsim.commands.view.scene import Health, Note, Scene
+from lnsim.commands.view.scene import EventLine, ProcessHealth, ViewSnapshot
 from lnsim.commands.view.view import render
 
-ONIONS = [by_onion(health) for health in Health]
+ONIONS = [by_onion(health) for health in ProcessHealth]
 SIZES = [(80, 24), (100, 30), (140, 45), (240, 70)]
 
 
-def drawn(scene: Scene, width: int, height: int) -> str:
+def drawn(scene: ViewSnapshot, width: int, height: int) -> str:
     console = Console(width=width, height=height, file=io.StringIO(), record=True)
     console.print(render(scene, width, height), end="")
     return console.export_text()
@@ -23,16 +23,16 @@ def drawn(scene: Scene, width: int, height: int) -> str:
 
 @pytest.mark.parametrize(("width", "height"), SIZES)
 @pytest.mark.parametrize(
-    "scene", [running(), running(killed=True), running(peers=8), Scene(seed=1), robbed(), *ONIONS]
+    "scene", [running(), running(killed=True), running(peers=8), ViewSnapshot(seed=1), robbed(), *ONIONS]
 )
-def test_fills_the_screen_exactly(scene: Scene, width: int, height: int) -> None:
+def test_fills_the_screen_exactly(scene: ViewSnapshot, width: int, height: int) -> None:
     lines = drawn(scene, width, height).split("\n")
     assert len(lines) == height
     assert max(cell_len(line) for line in lines) <= width
 
 
 @pytest.mark.parametrize(("width", "height"), SIZES)
-def test_says_what_a_person_wants_to_know(width: int, height: int) -> None:
+def test_the_view_shows_the_key_figures(width: int, height: int) -> None:
     text = drawn(running(), width, height)
     for word in (
         "alice", "erin", "f1", "f2", "backend", "chain", "117", "p50", "p99", "2,466 settled", "seed 42",
@@ -56,10 +56,10 @@ def test_the_onion_service_is_seen(width: int, height: int) -> None:
     ):
         assert word in text or (word == "t restart tor" and "t tor" in text), word
     assert (ONION in text) == (height >= 28)
-    away = drawn(by_onion(Health.DOWN), width, height)
+    away = drawn(by_onion(ProcessHealth.DOWN), width, height)
     assert "restarting …" in away
     assert "down" in away
-    assert "building a private" in drawn(by_onion(Health.STARTING), width, height)
+    assert "building a private" in drawn(by_onion(ProcessHealth.STARTING), width, height)
     assert "tor" not in drawn(running(), width, height)
 
 
@@ -80,7 +80,7 @@ def test_a_killed_frontend_is_seen() -> None:
 
 
 @pytest.mark.parametrize(("width", "height"), SIZES)
-def test_a_theft_and_its_penalty_are_seen(width: int, height: int) -> None:
+def test_a_breach_and_its_penalty_are_shown(width: int, height: int) -> None:
     thief = next(line for line in drawn(robbed(), width, height).split("\n") if "cheats" in line)
     assert "bob" in thief
     assert "612k" in thief
@@ -91,7 +91,7 @@ def test_a_theft_and_its_penalty_are_seen(width: int, height: int) -> None:
 def test_a_killed_backend_is_seen() -> None:
     scene = running()
     backend, *others = scene.processes
-    dead = replace(scene, processes=(replace(backend, health=Health.DOWN), *others))
+    dead = replace(scene, processes=(replace(backend, health=ProcessHealth.DOWN), *others))
     assert "│    down   │" in drawn(dead, 100, 30)
     assert "↯ 37/s" in drawn(scene, 100, 30)
     assert "↯ 37/s" not in drawn(dead, 100, 30)
@@ -103,7 +103,7 @@ def test_the_address_is_whole_from_100_columns() -> None:
 
 def test_equal_failures_are_one_line_and_leave_the_kill_in_sight() -> None:
     failures = tuple(
-        Note(61.5 + tick / 2, "bad", reason, failed=3)
+        EventLine(61.5 + tick / 2, "bad", reason, failed=3)
         for tick in range(7)
         for reason in ("no usable channel", "backend not reachable")
     )
@@ -117,7 +117,7 @@ def test_equal_failures_are_one_line_and_leave_the_kill_in_sight() -> None:
 
 
 def test_failures_far_apart_stay_apart() -> None:
-    notes = (Note(1, "bad", "no way", failed=1), Note(61, "bad", "no way", failed=2))
+    notes = (EventLine(1, "bad", "no way", failed=1), EventLine(61, "bad", "no way", failed=2))
     text = drawn(replace(running(), notes=notes), 100, 30)
     assert "00:01 ✗ 1 payment failed: no way" in text
     assert "01:01 ✗ 2 payments failed: no way" in text
@@ -136,7 +136,7 @@ def test_credentials_are_no_password() -> None:
     assert "RPC credentials: lnsim demo address" in drawn(running(), 140, 45)
 
 
-def test_a_small_terminal_is_told() -> None:
+def test_a_small_terminal_gets_a_notice() -> None:
     assert "needs 80x24" in drawn(running(), 60, 20)
 
 

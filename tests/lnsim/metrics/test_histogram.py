@@ -38,7 +38,7 @@ def test_a_percentile_is_within_two_percent(values, share):
 
 @settings(max_examples=60)
 @given(VALUES)
-def test_it_travels_as_json(values):
+def test_a_histogram_round_trips_through_json(values):
     histogram = observed(values)
     plain = json.loads(json.dumps(msgspec.to_builtins(histogram, str_keys=True)))
     assert msgspec.convert(plain, Histogram, str_keys=True) == histogram
@@ -47,7 +47,7 @@ def test_it_travels_as_json(values):
 
 @settings(max_examples=60)
 @given(VALUES, VALUES)
-def test_what_came_since_is_told_apart(before, after):
+def test_since_subtracts_an_earlier_copy(before, after):
     histogram = observed(before)
     earlier = histogram.copy()
     for value in after:
@@ -58,16 +58,16 @@ def test_what_came_since_is_told_apart(before, after):
     assert earlier == observed(before)
 
 
-def test_nothing_observed_is_nothing():
+def test_an_empty_histogram_reports_zero():
     assert (Histogram().percentile(0.99), Histogram().mean, Histogram().bars()) == (0.0, 0.0, [])
 
 
-def test_a_clock_a_hair_behind_counts_as_nothing():
+def test_a_slightly_negative_value_counts_as_zero():
     histogram = observed([-1e-7, 0.0, 2.0])
     assert (histogram.minimum, histogram.percentile(0.5), histogram.maximum) == (0.0, 0.0, 2.0)
 
 
-def test_what_is_no_number_is_our_own_bug():
+def test_nan_fails_an_assertion():
     with pytest.raises(AssertionError, match="nan is no measurement"):
         Histogram().observe(math.nan)
 

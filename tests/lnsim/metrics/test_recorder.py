@@ -7,11 +7,11 @@ from lnsim.metrics.recorder import (
     MAX_MARKS,
     MAX_POINTS,
     MAX_REASONS,
-    Mark,
-    Measured,
-    Recorder,
-    Snapshot,
-    Window,
+    MetricsRecorder,
+    MetricsSnapshot,
+    TimelineMark,
+    TimeWindow,
+    UnitHistogram,
     failures,
 )
 
@@ -31,7 +31,7 @@ def clock():
 
 @pytest.fixture
 def recorder(clock):
-    return Recorder(clock)
+    return MetricsRecorder(clock)
 
 
 def test_counters_histograms_and_series_become_one_flat_table(recorder, clock):
@@ -54,7 +54,7 @@ def test_counters_histograms_and_series_become_one_flat_table(recorder, clock):
     assert list(metrics) == sorted(metrics)
 
 
-def test_frontends_are_also_told_of_together(recorder):
+def test_frontend_series_are_also_reported_together(recorder):
     recorder.sample("f1.rss_mb", 40)
     recorder.sample("f12.rss_mb", 60)
     recorder.sample("f12.rss_mb", 50)
@@ -67,17 +67,17 @@ def test_frontends_are_also_told_of_together(recorder):
 
 
 def test_another_process_is_merged_from_json(recorder, clock):
-    other = Recorder(clock)
+    other = MetricsRecorder(clock)
     for each, value in ((recorder, 1.0), (other, 3.0)):
         each.observe("handshake", value)
         each.count("rude.refused")
     plain = json.loads(json.dumps(other.snapshot().to_plain()))
-    recorder.merge(Snapshot.from_plain(plain))
+    recorder.merge(MetricsSnapshot.from_plain(plain))
     metrics = recorder.metrics()
     assert (metrics["handshake.count"], metrics["handshake.max_s"], metrics["rude.refused"]) == (2, 3.0, 2)
 
 
-def test_a_snapshot_stands_still(recorder):
+def test_a_snapshot_is_unaffected_by_later_records(recorder):
     recorder.observe("ping", 1.0)
     snapshot = recorder.snapshot()
     recorder.observe("ping", 2.0)
@@ -101,7 +101,7 @@ def test_a_long_series_is_thinned_but_keeps_its_peak_and_its_figures(recorder, c
 def test_marks_carry_their_time_and_are_bounded(recorder, clock):
     clock.at_s = 20.0
     recorder.mark("fault", "kill f1", until_s=22.5)
-    assert recorder.marks == [Mark("fault", "kill f1", 20.0, 22.5)]
+    assert recorder.marks == [TimelineMark("fault", "kill f1", 20.0, 22.5)]
     for _ in range(MAX_MARKS):
         recorder.mark("info", "block")
     assert len(recorder.marks) == MAX_MARKS
@@ -113,7 +113,7 @@ def test_one_name_has_one_unit(recorder):
         recorder.observe("sync", 1.0, unit="ms")
 
 
-def test_any_percentile_is_there_for_the_asking(recorder):
+def test_any_percentile_can_be_requested(recorder):
     for number in range(1, 1_001):
         recorder.observe("ping", number / 1_000)
     assert recorder.figure("ping.p95_s") == pytest.approx(0.95, rel=0.02)
@@ -123,13 +123,13 @@ def test_any_percentile_is_there_for_the_asking(recorder):
 
 
 def test_a_window_has_what_belongs_to_its_time(recorder, clock):
-    window = recorder.within(Window(10.0, 20.0))
+    window = recorder.within(TimeWindow(10.0, 20.0))
     for clock.at_s in (5.0, 10.0, 15.0, 20.0):
         recorder.count("payments.settled")
         recorder.observe("payments", clock.at_s)
         recorder.sample("f1.rss_mb", clock.at_s)
     recorder.count("payments.settled", at_s=12.0)  # it ended late, and belongs to its beginning
-    other = Recorder(clock)
+    other = MetricsRecorder(clock)
     other.count("ping.answered")
     other.observe("ping", 1.0)
     clock.at_s = 16.0
@@ -155,7 +155,7 @@ def test_failures_are_counted_by_reason_however_each_is_worded(recorder):
 
 
 def test_a_histogram_without_samples_has_no_percentiles():
-    recorder = Recorder(lambda: 0.0)
-    recorder.merge(Snapshot({}, {"ping": Measured("s", Histogram())}))
+    recorder = MetricsRecorder(lambda: 0.0)
+    recorder.merge(MetricsSnapshot({}, {"ping": UnitHistogram("s", Histogram())}))
     assert recorder.metrics() == {"ping.count": 0}
     assert recorder.figure("ping.p95_s") is None

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from lnsim.metrics.recorder import Recorder
+from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.peers import gauges as cluster_gauges
-from lnsim.peers.gauges import Gauges, answered
+from lnsim.peers.gauges import ProcessSampler, answer_or_none
 from lnsim.process.api_client import CallFailed
-from lnsim.process.process import Usage
+from lnsim.process.process import ResourceUsage
 
 
 class Alive:
@@ -16,15 +16,15 @@ class Alive:
 
     pid, restarts, rss_mb, log_kb = 1, 0, 60.0, 0.0
 
-    def usage(self) -> Usage:
-        return Usage(0.0, self.rss_mb, self.log_kb)
+    def usage(self) -> ResourceUsage:
+        return ResourceUsage(0.0, self.rss_mb, self.log_kb)
 
 
 class Bench:
     def __init__(self):
         self.now_s = 0.0
-        self.recorder = Recorder(self.now)
-        self.gauges = Gauges(self.recorder, self.now)
+        self.recorder = MetricsRecorder(self.now)
+        self.gauges = ProcessSampler(self.recorder, self.now)
 
     def now(self) -> float:
         return self.now_s
@@ -79,14 +79,14 @@ def test_a_frontend_without_link_has_no_sessions_and_no_rates(bench):
 
 
 def test_what_workers_measure_goes_in_once_and_second_by_second(bench):
-    theirs = Recorder(bench.now)
+    theirs = MetricsRecorder(bench.now)
 
     def look(connected: int) -> None:
         crowd = {"connected": connected, "ready": connected - 1}
         answer = {"swarms": {"crowd": crowd}, "snapshot": theirs.snapshot().to_plain()}
         bench.gauges.workers({"worker1": answer, "worker2": {"swarms": {}, "snapshot": empty}})
 
-    empty = Recorder(bench.now).snapshot().to_plain()
+    empty = MetricsRecorder(bench.now).snapshot().to_plain()
     theirs.count("pings", 3)
     theirs.observe("gossip.propagation", 0.1)
     look(5)
@@ -113,7 +113,7 @@ def test_a_session_costs_what_the_frontend_grew_by_for_the_most_it_held(bench):
     assert bench.values("f1.kib_per_session") == pytest.approx([10, 10])
 
 
-async def test_no_answer_is_no_figure(monkeypatch):
+async def test_a_process_that_does_not_answer_has_no_sample(monkeypatch):
     async def fails() -> int:
         raise CallFailed("gone")
 
@@ -121,6 +121,6 @@ async def test_no_answer_is_no_figure(monkeypatch):
         return 3
 
     monkeypatch.setattr(cluster_gauges, "PATIENCE_S", 0.01)
-    assert await answered(works()) == 3
-    assert await answered(fails()) is None
-    assert await answered(asyncio.Event().wait()) is None
+    assert await answer_or_none(works()) == 3
+    assert await answer_or_none(fails()) is None
+    assert await answer_or_none(asyncio.Event().wait()) is None

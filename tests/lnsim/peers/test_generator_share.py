@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.gauges import GeneratorGauge, limit
-from lnsim.process.process import Usage
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.gauges import LoadGeneratorSampler, generator_bottleneck
+from lnsim.process.process import ResourceUsage
 
 CORES = os.cpu_count() or 1
 
@@ -17,15 +17,15 @@ class Worker:
     def __init__(self) -> None:
         self.cpu_s = 5.0  # from before the run
 
-    def usage(self) -> Usage:
-        return Usage(self.cpu_s)
+    def usage(self) -> ResourceUsage:
+        return ResourceUsage(self.cpu_s)
 
 
 def shares(*, here: bool) -> dict[str, float]:
     """Of ten seconds in which one worker was busy for nine of them, and another for one."""
     now_s = 0.0
-    recorder = Recorder(lambda: now_s)
-    gauge = GeneratorGauge(recorder, lambda: now_s)
+    recorder = MetricsRecorder(lambda: now_s)
+    gauge = LoadGeneratorSampler(recorder, lambda: now_s)
     busy, idle = Worker(), Worker()
     gauge.sample([busy, idle], here=here)
     gauge.sample([busy, idle], here=here)  # too soon to tell
@@ -56,10 +56,10 @@ def test_workers_on_other_machines_take_nothing_of_this_one():
         (0.5, 0.6, 0.5, ""),
     ],
 )
-def test_a_generator_that_limits_is_told(busiest, machine, share, told):
+def test_a_saturated_load_generator_is_reported(busiest, machine, share, told):
     names = ("generator.busiest_share", "machine.busy_share", "generator.machine_share")
     metrics = {f"{name}.mean": value for name, value in zip(names, (busiest, machine, share), strict=True)}
-    warning = limit(metrics)
+    warning = generator_bottleneck(metrics)
     assert told in warning
     assert bool(warning) == bool(told)
-    assert not limit({})
+    assert not generator_bottleneck({})

@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from lnsim.process import process as cluster_process
-from lnsim.process.process import Child, ProcessFailed, Supervisor
+from lnsim.process.process import ChildProcess, ProcessFailed, Supervisor
 from lnsim.process.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
@@ -32,7 +32,7 @@ def alive(pid: int) -> bool:
 
 
 async def test_a_child_says_when_it_is_ready_and_what_it_costs(tmp_path: Path) -> None:
-    child = Child("x", WAITING, tmp_path)
+    child = ChildProcess("x", WAITING, tmp_path)
     ready = await child.start()
     assert ready["pid"] == child.pid
     assert child.usage().rss_mb > 1
@@ -43,7 +43,7 @@ async def test_a_child_says_when_it_is_ready_and_what_it_costs(tmp_path: Path) -
 
 
 async def test_lines_go_both_ways(tmp_path: Path) -> None:
-    child = Child("x", ECHO, tmp_path)
+    child = ChildProcess("x", ECHO, tmp_path)
     heard: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
     child.on_line = heard.set_result
     await child.start()
@@ -54,11 +54,11 @@ async def test_lines_go_both_ways(tmp_path: Path) -> None:
 
 async def test_one_that_ends_early_is_told_with_its_own_words(tmp_path: Path) -> None:
     with pytest.raises(ProcessFailed, match="the disk is full"):
-        await Child("x", BROKEN, tmp_path).start()
+        await ChildProcess("x", BROKEN, tmp_path).start()
 
 
 async def test_one_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
-    child = Child("x", DEAF, tmp_path)
+    child = ChildProcess("x", DEAF, tmp_path)
     pid = (await child.start())["pid"]
     await child.stop(grace_s=0.05)
     assert not alive(pid)
@@ -104,7 +104,7 @@ async def test_a_restart_of_what_was_killed_waits_for_it(tmp_path: Path) -> None
 
 
 async def test_a_paused_child_stands_still_and_goes_on(tmp_path: Path) -> None:
-    child = Child("x", WAITING, tmp_path)
+    child = ChildProcess("x", WAITING, tmp_path)
     await child.start()
     process = psutil.Process(child.pid)
     pausing = asyncio.create_task(child.pause(3600))
@@ -135,9 +135,9 @@ async def test_stop_during_the_pause_before_a_restart(tmp_path: Path) -> None:
 PARENT = """
 import asyncio, sys
 from pathlib import Path
-from lnsim.process.process import Child
+from lnsim.process.process import ChildProcess
 async def main():
-    child = Child("x", [sys.executable, "-c", %r], Path(sys.argv[1]))
+    child = ChildProcess("x", [sys.executable, "-c", %r], Path(sys.argv[1]))
     await child.start()
     print(child.pid, flush=True)
     await asyncio.Event().wait()
@@ -159,7 +159,7 @@ def test_children_end_with_a_parent_that_is_killed(tmp_path: Path) -> None:
 
 
 async def test_a_start_that_is_cancelled_half_way_leaves_a_process_that_stop_ends(tmp_path: Path) -> None:
-    child = Child("half", [sys.executable, "-c", "import signal; signal.pause()"], tmp_path)
+    child = ChildProcess("half", [sys.executable, "-c", "import signal; signal.pause()"], tmp_path)
     starting = asyncio.create_task(child.start())
     for _ in range(3):  # into the middle of spawning
         await asyncio.sleep(0)

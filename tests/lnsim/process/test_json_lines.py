@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from lnsim.process.api_client import CallFailed
-from lnsim.process.json_lines import Remote, serve
+from lnsim.process.json_lines import RemoteProcess, serve
 from lnsim.process.process import ProcessFailed, Supervisor
 
 pytestmark = pytest.mark.e2e
@@ -39,12 +39,12 @@ async def supervisor(tmp_path):
 
 @pytest.fixture
 async def remote(supervisor):
-    made = Remote("x", greeter, "hello")
+    made = RemoteProcess("x", greeter, "hello")
     await made.spawn(supervisor)
     return made
 
 
-async def test_each_question_gets_its_own_answer_and_a_stop_fails_what_is_left(supervisor, remote):
+async def test_each_request_gets_its_own_response_and_a_stop_fails_the_rest(supervisor, remote):
     never = asyncio.create_task(remote.call("", "never", {}))
     answers = await asyncio.gather(*(remote.call("you", "greet", {"times": times}) for times in (500_000, 1)))
     assert answers == ["hello you" * 500_000, "hello you"]
@@ -57,7 +57,7 @@ async def test_each_question_gets_its_own_answer_and_a_stop_fails_what_is_left(s
     assert not supervisor.given_up
 
 
-async def test_one_that_dies_with_a_question_unread_fails_it(supervisor, remote):
+async def test_a_process_that_dies_fails_its_pending_request(supervisor, remote):
     child = supervisor.children["x"]
     os.kill(child.pid, signal.SIGSTOP)
     question = asyncio.create_task(remote.call("", "never", {}))
@@ -69,7 +69,7 @@ async def test_one_that_dies_with_a_question_unread_fails_it(supervisor, remote)
     assert supervisor.given_up == ["x"]
 
 
-async def test_a_fault_of_ours_ends_it_and_is_in_its_log(supervisor, remote):
+async def test_an_internal_error_ends_the_process_and_is_logged(supervisor, remote):
     with pytest.raises(CallFailed, match="x ended with status 1"):
         await remote.call("you", "greet", {})
     assert "KeyError" in (supervisor.directory / "x.log").read_text()
@@ -77,12 +77,12 @@ async def test_a_fault_of_ours_ends_it_and_is_in_its_log(supervisor, remote):
 
 async def test_one_that_ends_early_is_told_with_its_own_words(supervisor):
     with pytest.raises(ProcessFailed, match="missing 1 required positional argument"):
-        await Remote("x", greeter).spawn(supervisor)
+        await RemoteProcess("x", greeter).spawn(supervisor)
 
 
 UNGUARDED = """
 import signal
-from lnsim.process.spawn import Process
+from lnsim.process.spawn import SpawnedProcess
 
 def busy(connection):
     import signal
@@ -92,7 +92,7 @@ def busy(connection):
 
 print("once", flush=True)
 signal.signal(signal.SIGINT, signal.default_int_handler)
-connection = Process(busy).open()
+connection = SpawnedProcess(busy).open()
 try:
     print(connection.recv(), flush=True)
     connection.recv()

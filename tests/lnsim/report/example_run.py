@@ -3,7 +3,7 @@
 import math
 from random import Random
 
-from lnsim.metrics.recorder import Recorder
+from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.report.result import Check, RunResult
 
 DURATION_S = 60
@@ -13,7 +13,7 @@ PEERS = 40
 
 def example_run(seed=4711, *, slower=1.0, **changes):
     draw, now_s = Random(seed), [0.0]
-    recorder = Recorder(lambda: now_s[0])
+    recorder = MetricsRecorder(lambda: now_s[0])
     for second in range(1, DURATION_S + 1):
         now_s[0] = float(second)
         away = KILLED_S < second <= BACK_S + 1

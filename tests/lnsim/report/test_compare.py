@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from lnsim.commands import report as command
 from lnsim.report import compare_page, compare_table, directory
-from lnsim.report.compare import Condition, compare, headline, notable, regressions
+from lnsim.report.compare import SetupDifference, compare, headline, notable, regressions
 from lnsim.report.compare_table import sign
 from lnsim.report.result import Check, RunResult
 from lnsim.scenario.load import dump, load
@@ -63,7 +63,7 @@ def test_a_change_in_words(one, two, words, judgement):
     assert (sign(found), found.judgement) == (words, judgement)
 
 
-def test_what_was_not_the_same_is_named():
+def test_differing_conditions_are_listed():
     other = example_run(
         5, versions={"lnsim": "0.2.0"}, machine={"processors": "8"}, name="smoke", mode="world"
     )
@@ -77,15 +77,15 @@ def test_what_was_not_the_same_is_named():
     assert compare([example_run()], [example_run()]).conditions == []
 
 
-def test_what_was_set_otherwise_is_named():
+def test_differing_settings_are_listed():
     texts = (
         f"duration_s: 9\ntopology: {{peers: {{a: {{count: {count}}}}}}}\nworkloads: [{{run: mine, start_s: {start_s}}}]"
         for count, start_s in ((3, 0), (5, 1))
     )
     one, two = (example_run(scenario=text) for text in texts)
     assert compare([one], [two]).conditions == [
-        Condition("topology.peers.a.count", "3", "5"),
-        Condition("workloads[0].start_s", "default", "1.0"),
+        SetupDifference("topology.peers.a.count", "3", "5"),
+        SetupDifference("workloads[0].start_s", "default", "1.0"),
     ]
 
 
@@ -98,7 +98,7 @@ def test_a_file_and_its_dump_differ_only_in_what_was_set(tmp_path):
     )
     texts = file.read_text(), dump(load(file, ["workloads[0].users=3"]))
     one, two = ([replace(BARE, scenario=text)] for text in texts)
-    assert compare(one, two).conditions == [Condition("workloads[0].users", "2", "3")]
+    assert compare(one, two).conditions == [SetupDifference("workloads[0].users", "2", "3")]
 
 
 def test_runs_that_are_not_independent_repeats_are_named():
@@ -193,7 +193,7 @@ def test_a_busy_machine_is_named():
         {"machine.busy_share.mean": share, "payments.p50_s": at_s} for share, at_s in ((0.1, 1.0), (0.9, 5.0))
     )
     comparison = compare([example_run(metrics=quiet)], [example_run(metrics=busy)])
-    assert comparison.conditions[-1] == Condition(
+    assert comparison.conditions[-1] == SetupDifference(
         "CPU used by other programs; timings are unreliable", "10%", "90%"
     )
 

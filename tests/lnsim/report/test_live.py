@@ -11,15 +11,15 @@ from missing import installed
 from prometheus_client.parser import text_string_to_metric_families
 from stand_in import paying, scenario_of
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.report.live import Watched, serving
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.report.live import WatchedRun, serving
 from node.errors import Refused
 
 
 @pytest.fixture
 def served(monkeypatch):
     monkeypatch.setattr("lnsim.report.live.LAST_SCRAPE_S", 0)
-    recorder = Recorder(lambda: 0.0)
+    recorder = MetricsRecorder(lambda: 0.0)
     for name, value in {"payments.attempted": 5, "payments.shed": 1, "warmup.payments.settled": 9}.items():
         recorder.count(name, value)
     for latency_s in (0.004, 0.04, 400):
@@ -31,7 +31,7 @@ def served(monkeypatch):
         recorder.sample(name, 2)
     with serving("0") as live:
         live.watch(
-            Watched(
+            WatchedRun(
                 scenario_of(paying(rate_per_s=1, name="burst"), duration_s=9, name="s"),
                 "cluster",
                 1,

@@ -8,7 +8,7 @@ import pytest
 from example_run import example_run
 from prometheus_client.parser import text_string_to_metric_families
 
-from lnsim.report.outputs import Output
+from lnsim.report.outputs import OutputFile
 from lnsim.report.result import Check
 from node.errors import Refused
 
@@ -20,7 +20,7 @@ FAILED = example_run(
 
 
 def written(text, result=FAILED):
-    output = Output.parse(str(text))
+    output = OutputFile.parse(str(text))
     output.write(result)
     return output.file
 
@@ -73,5 +73,5 @@ def test_json_is_the_result(tmp_path):
 )
 def test_a_file_that_can_not_be_written_is_refused_before_the_run(text, words):
     with pytest.raises(Refused) as refused:
-        Output.parse(text)
+        OutputFile.parse(text)
     assert str(refused.value).startswith(words)

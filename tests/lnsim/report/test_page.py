@@ -9,7 +9,7 @@ from report_pages import data_of, without_plotly
 from rich.console import Console
 
 from lnsim.metrics.histogram import Histogram
-from lnsim.metrics.recorder import Mark, Series, Window
+from lnsim.metrics.recorder import TimelineMark, TimeSeries, TimeWindow
 from lnsim.report import html, verdict
 from lnsim.report.panels import bars, distributions, line, over_time, role
 from lnsim.report.result import Check
@@ -24,7 +24,7 @@ def terminal(renderable, width=100):
     return capture.get()
 
 
-def test_the_page_holds_everything_and_asks_for_nothing():
+def test_the_page_is_self_contained():
     page = html.render(example_run())
     own = without_plotly(page)
     assert len(page) > 4_000_000
@@ -42,13 +42,13 @@ def test_what_the_scenario_says_stays_text():
         claim=HOSTILE,
         command=HOSTILE,
         scenario=HOSTILE,
-        scopes={HOSTILE: Window(0.0, 1.0)},
+        scopes={HOSTILE: TimeWindow(0.0, 1.0)},
         versions={HOSTILE: HOSTILE},
-        marks=[Mark("fault", HOSTILE, 3.0)],
+        marks=[TimelineMark("fault", HOSTILE, 3.0)],
         complaints=[HOSTILE],
         expectations=[Check(HOSTILE, False, HOSTILE)],
         metrics={HOSTILE: 1.0, f"failures.{HOSTILE}": 2.0},
-        series={f"swarm.{HOSTILE}.connected": Series([1.0, 2.0], [1.0, 2.0])},
+        series={f"swarm.{HOSTILE}.connected": TimeSeries([1.0, 2.0], [1.0, 2.0])},
         histograms={},
     )
     page = without_plotly(html.render(run))
@@ -78,7 +78,7 @@ def test_faults_are_on_the_axis_of_every_plot():
 
 def test_panels_without_data_are_left_out():
     run = example_run(
-        series={"f1.sessions": Series([1.0], [4.0]), "f2.sessions": Series([], [])}, histograms={}
+        series={"f1.sessions": TimeSeries([1.0], [4.0]), "f2.sessions": TimeSeries([], [])}, histograms={}
     )
     (panel,) = over_time(run)
     assert [trace.name for trace in panel.traces] == ["f1"]
@@ -99,7 +99,7 @@ def test_one_process_has_one_colour_everywhere():
 
 
 def test_a_line_breaks_where_nothing_was_measured():
-    series = Series([1.0, 2.0, 3.0, 9.0, 10.0], [5.0, 5.0, 5.0, 6.0, 6.0])
+    series = TimeSeries([1.0, 2.0, 3.0, 9.0, 10.0], [5.0, 5.0, 5.0, 6.0, 6.0])
     assert line("f1", "blue", series).y == [5.0, 5.0, 5.0, None, 6.0, 6.0]
     assert line("f1", "blue", series).x == [1.0, 2.0, 3.0, 3.0, 9.0, 10.0]
 

@@ -3,7 +3,7 @@ import pytest
 from example_run import example_run
 
 from lnsim.report import directory
-from lnsim.report.quantity import Direction, direction, told
+from lnsim.report.quantity import BetterDirection, direction, format_metric
 from lnsim.report.result import Check, RunResult
 from node.errors import Refused
 
@@ -16,7 +16,7 @@ def test_a_run_comes_back_from_its_directory_as_it_was(tmp_path):
     assert directory.read(tmp_path / "new" / "run" / "result.json") == run
 
 
-def test_a_run_holds_only_as_a_whole():
+def test_a_run_passes_only_if_all_checks_do():
     assert example_run().holds
     assert not example_run(expectations=[Check("reconnect.p99_s < 5", False, 9.0)]).holds
     assert not example_run(invariants=[Check("graphs agree", False)]).holds
@@ -84,24 +84,24 @@ def test_an_empty_run_is_a_result_too(tmp_path):
         ("reconnect.p50_s", 0.0, "0 s"),
     ],
 )
-def test_a_figure_is_told_with_its_unit(metric, value, words):
-    assert told(metric, value) == words
+def test_a_metric_is_formatted_with_its_unit(metric, value, words):
+    assert format_metric(metric, value) == words
 
 
 @pytest.mark.parametrize(
     ("metric", "way"),
     [
-        ("payments.success_ratio", Direction.UP),
-        ("payments.settled_per_s.mean", Direction.UP),
-        ("swarm.idle.connected.min", Direction.UP),
-        ("payments.failed", Direction.DOWN),
-        ("frontend.rss_mb.max", Direction.DOWN),
-        ("reconnect.p99_s", Direction.DOWN),
-        ("payments.p99_s.max", Direction.DOWN),
-        ("backend.cpu_share.mean", Direction.DOWN),
-        ("chain.height.max", Direction.NEITHER),
-        ("reconnect.count", Direction.NEITHER),
+        ("payments.success_ratio", BetterDirection.UP),
+        ("payments.settled_per_s.mean", BetterDirection.UP),
+        ("swarm.idle.connected.min", BetterDirection.UP),
+        ("payments.failed", BetterDirection.DOWN),
+        ("frontend.rss_mb.max", BetterDirection.DOWN),
+        ("reconnect.p99_s", BetterDirection.DOWN),
+        ("payments.p99_s.max", BetterDirection.DOWN),
+        ("backend.cpu_share.mean", BetterDirection.DOWN),
+        ("chain.height.max", BetterDirection.NEITHER),
+        ("reconnect.count", BetterDirection.NEITHER),
     ],
 )
-def test_which_way_is_good_is_known_or_said_to_be_unknown(metric, way):
+def test_the_better_direction_of_a_metric_is_known_or_neither(metric, way):
     assert direction(metric) is way

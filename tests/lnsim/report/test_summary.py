@@ -11,7 +11,7 @@ from stand_in import Server, measure, paying, scenario_of
 
 from lnsim.report import verdict
 from lnsim.report.html import render
-from lnsim.report.quantity import told
+from lnsim.report.quantity import format_metric
 from lnsim.run.caveats import caveats
 from lnsim.scenario.metrics import uncounted
 from lnsim.scenario.scopes import scopes
@@ -28,7 +28,9 @@ def test_the_latency_is_that_after_the_warm_up():
     result = replace(measure(Server(100, stall=(3, 5)), scenario), scopes=scopes(scenario))
     text = printed(result)
     assert re.search(r"10/s offered, .*/s settled, 100 % succeeded, after a warm-up of\s+2 s", text), text
-    assert re.search(rf"payments +40 .* {told('p95_s', result.metrics['payments.p95_s'])} ", text), text
+    assert re.search(rf"payments +40 .* {format_metric('p95_s', result.metrics['payments.p95_s'])} ", text), (
+        text
+    )
     assert re.search(r"measured +2 s to 6 s", text), text
 
 
@@ -91,4 +93,4 @@ def test_the_command_is_one_line_in_a_narrow_terminal():
     ],
 )
 def test_no_figure_has_two_readings(metric, value, words):
-    assert told(metric, value) == words
+    assert format_metric(metric, value) == words

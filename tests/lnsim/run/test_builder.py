@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 from lnsim.process.api_client import CallFailed
-from lnsim.run.builder import Builder
+from lnsim.run.builder import NetworkBuilder
 from lnsim.scenario.model import ChannelsSpec, PeersSpec, Scenario, Topology
 from lnsim.stages.world.loop import run
 
@@ -50,7 +50,7 @@ class Visitor:
         return {}
 
 
-def test_a_stranger_is_asked_for_one_channel_at_a_time_and_given_the_blocks_that_it_wants():
+def test_an_external_node_opens_one_channel_at_a_time_and_gets_its_confirmations():
     async def story() -> tuple[int, float]:
         stranger = Stranger(blocks=8)
         visitors = [Visitor(f"visitors{n}", stranger) for n in range(1, 11)]
@@ -64,7 +64,7 @@ def test_a_stranger_is_asked_for_one_channel_at_a_time_and_given_the_blocks_that
             chain=stranger,
             scenario=Scenario(duration_s=1, topology=Topology(peers={"visitors": spec})),
         )
-        await Builder(stage, lambda _kind, _text: None).build()
+        await NetworkBuilder(stage, lambda _kind, _text: None).build()
         return len(stranger.funded_at), asyncio.get_running_loop().time()
 
     funded, took_s = run(story())

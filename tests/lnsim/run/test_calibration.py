@@ -3,9 +3,9 @@
 import pytest
 from stand_in import Server, measure, paying, scenario_of
 
-from lnsim.metrics.recorder import Recorder, Series
+from lnsim.metrics.recorder import MetricsRecorder, TimeSeries
 from lnsim.run.caveats import caveats
-from lnsim.run.figures import Rates
+from lnsim.run.derived_metrics import PaymentRateSampler
 from lnsim.scenario.workloads import RateStage, Script
 
 
@@ -111,8 +111,8 @@ def test_a_late_sample_is_divided_by_the_time_that_passed():
             return self.at_s
 
     clock = Clock()
-    recorder = Recorder(clock.now_s)
-    rates = Rates(recorder, clock)
+    recorder = MetricsRecorder(clock.now_s)
+    rates = PaymentRateSampler(recorder, clock)
     recorder.count("payments.settled", 40)
     clock.at_s = 4.0
     rates.sample()
@@ -129,7 +129,7 @@ def test_warm_up_is_counted_apart():
 
 
 @pytest.mark.parametrize("load", [{"rate_per_s": 10}, {"users": 3}], ids=str)
-def test_a_count_is_offered_exactly_or_missed_aloud(load):
+def test_a_count_is_offered_exactly_or_the_shortfall_is_reported(load):
     enough, short = (
         measure(Server(10), scenario_of(paying(count=count, arrivals="poisson", **load), duration_s=10))
         for count in (25, 500)
@@ -181,5 +181,5 @@ def test_only_counters_that_the_script_names_start_at_zero(tmp_path):
     ("sessions", "is_told"), [((4, 0), True), ((90, 10), True), ((3, 1), False), ((1, 0), False)]
 )
 def test_peers_that_crowd_on_one_frontend_are_reported(sessions, is_told):
-    series = {f"f{number}.sessions": Series([1.0], [count]) for number, count in enumerate(sessions, 1)}
+    series = {f"f{number}.sessions": TimeSeries([1.0], [count]) for number, count in enumerate(sessions, 1)}
     assert bool(list(caveats(scenario_of(duration_s=1), {}, series))) is is_told

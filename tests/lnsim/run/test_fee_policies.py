@@ -2,10 +2,10 @@
 
 import pytest
 
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
 from lnsim.report.html import render
-from lnsim.run.runner import Origin
+from lnsim.run.runner import RunInvocation
 from lnsim.scenario.load import load
 from lnsim.scenario.policies import ends
 from node.errors import Refused
@@ -38,7 +38,7 @@ def loaded(tmp_path):
 
 
 def run(scenario, log=None):
-    result = run_world(scenario, 5, Origin("world", "", "", log), Quiet())
+    result = run_world(scenario, 5, RunInvocation("world", "", "", log), QuietDisplay())
     assert result.holds, (result.complaints, result.expectations)
     return result
 

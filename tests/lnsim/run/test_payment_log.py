@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 from stand_in import Server, measure, paying, scenario_of
 
-from lnsim.run.payment_log import Line, payment_log
+from lnsim.run.payment_log import PaymentLogLine, payment_log
 from node.errors import Refused
 
 
@@ -37,4 +37,4 @@ def test_another_format_is_refused_before_the_run(tmp_path):
 def test_a_full_disk_is_reported_after_the_run(tmp_path):
     (path := tmp_path / "full.jsonl").symlink_to("/dev/full")
     with pytest.raises(Refused, match="the file is incomplete"), payment_log(path) as log:
-        log(Line(at_s=0.0, workload="", outcome="dropped"))
+        log(PaymentLogLine(at_s=0.0, workload="", outcome="dropped"))

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
-from lnsim.run.runner import Origin
+from lnsim.run.runner import RunInvocation
 from lnsim.scenario.load import dump, load
 from node.errors import Refused
 
@@ -24,7 +24,7 @@ def example(tmp_path, code):
 @pytest.mark.exploration
 def test_the_example_runs():
     scenario = load(EXAMPLE, ["duration_s=5", "expect=[shopping.gave_up == 0, shopping.payments.p95_s < 5]"])
-    result = run_world(scenario, 1, Origin("world", "", ""), Quiet())
+    result = run_world(scenario, 1, RunInvocation("world", "", ""), QuietDisplay())
     assert result.holds, result
     assert result.metrics["shopping.tour.count"] > 5
     assert result.metrics["shopping.payments.settled"] == result.metrics["payments.settled"] > 30
@@ -44,14 +44,14 @@ def test_the_example_runs():
 )
 def test_an_error_ends_the_run_and_is_told_with_its_line(tmp_path, line, words):
     scenario = example(tmp_path, f"async def user(me):\n    {line}\n")
-    result = run_world(scenario, 1, Origin("world", "", ""), Quiet())
+    result = run_world(scenario, 1, RunInvocation("world", "", ""), QuietDisplay())
     assert result.complaints[0].startswith(f"running: shopping.py, line 2: {words}")
     assert result.duration_s < 3
 
 
-def test_a_user_who_does_nothing_is_in_nobodys_way(tmp_path):
+def test_an_idle_script_does_not_starve_others(tmp_path):
     scenario = example(tmp_path, "async def user(me):\n    me.count('turns')\n")
-    result = run_world(scenario, 1, Origin("world", "", ""), Quiet())
+    result = run_world(scenario, 1, RunInvocation("world", "", ""), QuietDisplay())
     assert result.holds, result
     assert result.metrics["shopping.turns"] == pytest.approx(12 * 300, rel=0.1)
 

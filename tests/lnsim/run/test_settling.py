@@ -3,13 +3,13 @@
 import pytest
 from planting import planted
 
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
 from lnsim.run.checks import afterwards
-from lnsim.run.runner import Origin
+from lnsim.run.runner import RunInvocation
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
-from node.backend.payments.sending import Sending
+from node.backend.payments.sending import PaymentSender
 
 pytestmark = pytest.mark.exploration
 
@@ -20,7 +20,7 @@ def complaints(*workloads):
         peers={"shops": PeersSpec(count=1, channels=ChannelsSpec())},
     )
     scenario = Scenario(duration_s=3, topology=topology, workloads=workloads)
-    return run_world(scenario, 1, Origin("world", "", ""), Quiet(), settling_s=200).complaints
+    return run_world(scenario, 1, RunInvocation("world", "", ""), QuietDisplay(), settling_s=200).complaints
 
 
 HELD = wl.Hodl(
@@ -47,5 +47,5 @@ def test_users_whose_payments_are_in_a_closed_channel_get_their_blocks():
 
 def test_a_payment_that_never_ends_is_a_finding(monkeypatch):
     monkeypatch.setattr(afterwards, "END_TIMEOUT_S", 5.0)
-    with planted(Sending, "part_fulfilled", lambda *_: True):
+    with planted(PaymentSender, "part_fulfilled", lambda *_: True):
         assert complaints()[-1].endswith("has no end after 5 s")

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from lnsim.run.timing import Clock, Slope, ramped, sloping
+from lnsim.run.timing import RateRamp, ScenarioClock, ramped, ramped_arrivals
 from lnsim.stages.world.loop import run
 
 
@@ -12,15 +12,15 @@ def arrivals(*slopes, seed=1):
     draw = None if seed is None else random.Random(seed)
 
     async def collect():
-        clock = Clock()
-        return [clock.now_s() async for _ in sloping(clock, slopes, draw)] + [clock.now_s()]
+        clock = ScenarioClock()
+        return [clock.now_s() async for _ in ramped_arrivals(clock, slopes, draw)] + [clock.now_s()]
 
     *times, end_s = run(collect())
     return times, end_s
 
 
 def test_a_rate_rises_stays_and_falls():
-    times, end_s = arrivals(Slope(0, 100, 20), Slope(100, 100, 10), Slope(100, 0, 20))
+    times, end_s = arrivals(RateRamp(0, 100, 20), RateRamp(100, 100, 10), RateRamp(100, 0, 20))
     assert end_s == pytest.approx(50)
     assert times == sorted(times)
     counts = [sum(low <= at_s < low + 10 for at_s in times) for low in range(0, 50, 10)]
@@ -29,7 +29,7 @@ def test_a_rate_rises_stays_and_falls():
 
 def test_a_rate_jumps_and_rests():
     times, end_s = arrivals(
-        Slope(0, 0, 5), Slope(0, 50, 0), Slope(50, 50, 5), Slope(50, 0, 0), Slope(0, 0, 5)
+        RateRamp(0, 0, 5), RateRamp(0, 50, 0), RateRamp(50, 50, 5), RateRamp(50, 0, 0), RateRamp(0, 0, 5)
     )
     assert end_s == pytest.approx(15)
     assert min(times) >= 5
@@ -49,4 +49,4 @@ def test_arrivals_follow_the_integral_of_the_rate(rate_per_s, ramp_s, lasts_s, i
 
 
 def test_fixed_arrivals_are_evenly_spaced():
-    assert arrivals(Slope(2, 2, 2), seed=None)[0] == pytest.approx([0.25, 0.75, 1.25, 1.75])
+    assert arrivals(RateRamp(2, 2, 2), seed=None)[0] == pytest.approx([0.25, 0.75, 1.25, 1.75])

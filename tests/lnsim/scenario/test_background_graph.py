@@ -2,7 +2,7 @@
 
 import pytest
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.scenario.background_graph import (
     DAY_S,
     WEEK_S,
@@ -10,7 +10,7 @@ from lnsim.scenario.background_graph import (
     deltas,
     newest_s,
     node_count,
-    plant,
+    preload_graph,
     shape_of,
 )
 from lnsim.scenario.graph_generator import REGTEST, generate, message_of, node_secret
@@ -20,8 +20,8 @@ from node.backend.store.sqlite_store import SqliteStore
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.gossip import raw as gossip
-from node.gossip.graph import ChannelAdded, ChannelUpdated, Graph
-from node.gossip.validation import Verdict, check
+from node.gossip.graph import ChannelAdded, ChannelUpdated, NetworkGraph
+from node.gossip.validation import GossipVerdict, check
 from node.runtime.config.model import BackendConfig, BitcoindConfig
 from node.runtime.runtime import SystemRuntime
 
@@ -48,10 +48,10 @@ def spec(request):
 
 
 @pytest.mark.parametrize("later_s", [0, 3 * DAY_S, WEEK_S - DAY_S])
-def test_whenever_it_is_used_all_of_it_is_valid_and_none_of_it_stale(spec, tmp_path, later_s):
-    graph, now_s = Graph(REGTEST), NOW_S + later_s
+def test_the_graph_is_valid_and_fresh_at_any_time(spec, tmp_path, later_s):
+    graph, now_s = NetworkGraph(REGTEST), NOW_S + later_s
     for delta in deltas(spec, SEED, now_s, tmp_path):
-        assert check(graph, message_of(delta), int(now_s)) is Verdict.ACCEPTED
+        assert check(graph, message_of(delta), int(now_s)) is GossipVerdict.ACCEPTED
         assert graph.apply(delta)
     assert (len(graph.channels), len(graph.nodes)) == (30, 12)
     assert graph.stale(int(now_s + DAY_S), b"") == []
@@ -84,8 +84,8 @@ def test_nothing_is_signed_twice_in_a_week(tmp_path):
     assert len(list(tmp_path.iterdir())) == 1, "last week's is gone"
 
 
-def test_who_speaks_for_a_node_has_its_key(spec, tmp_path):
-    drawn, graph = shape_of(spec, SEED), Graph(REGTEST)
+def test_generated_node_keys_sign_for_their_nodes(spec, tmp_path):
+    drawn, graph = shape_of(spec, SEED), NetworkGraph(REGTEST)
     for delta in deltas(spec, SEED, NOW_S, tmp_path):
         graph.apply(delta)
     for index, short_channel_id in enumerate(drawn.short_channel_id.tolist()):
@@ -108,10 +108,10 @@ async def test_a_backend_starts_on_it_and_keeps_it(tmp_path, monkeypatch):
     path, told = tmp_path / "db.sqlite", list(deltas(SPEC, SEED, NOW_S))
     assert len(list(cache_directory().iterdir())) == 1
     store = SqliteStore(path)
-    planted = plant(store, told)
+    planted = preload_graph(store, told)
     store.close()
     assert (planted.channels, planted.updates, planted.nodes) == (30, 60, 12)
-    chain = EmbeddedNode(lambda: NOW_S)
+    chain = EmbeddedBitcoind(lambda: NOW_S)
     runtime = AtThatTime(lambda name, error: pytest.fail(f"{name}: {error}"))
     config = BackendConfig(
         data_dir=str(tmp_path),
@@ -147,7 +147,7 @@ def test_as_many_nodes_as_the_real_graph_has():
         (None, "name a file"),
     ],
 )
-def test_a_file_that_is_none(tmp_path, content, words):
+def test_an_invalid_graph_file_is_refused(tmp_path, content, words):
     if content is not None:
         (tmp_path / "f").write_bytes(content)
     with pytest.raises(Refused, match=words):

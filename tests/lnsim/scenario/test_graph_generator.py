@@ -13,8 +13,8 @@ from lnsim.scenario.graph_generator import (
     shape,
 )
 from node.crypto.keys import public_key
-from node.gossip.graph import ChannelAdded, ChannelUpdated, Graph, NodeAnnounced
-from node.gossip.validation import Verdict, check
+from node.gossip.graph import ChannelAdded, ChannelUpdated, NetworkGraph, NodeAnnounced
+from node.gossip.validation import GossipVerdict, check
 
 
 def test_the_full_size_has_the_shape_of_the_real_graph():
@@ -47,9 +47,9 @@ def test_any_size_is_connected(channels, nodes):
 
 def test_messages_are_valid_and_in_an_order_that_a_graph_takes(tmp_path):
     deltas = list(generate(2, channels=12, nodes=6, cache=tmp_path))
-    graph = Graph(bytes.fromhex("06226e46111a0b59caaf126043eb5bbf28c34f3a5e332a1fc7b2b73cf188910f"))
+    graph = NetworkGraph(bytes.fromhex("06226e46111a0b59caaf126043eb5bbf28c34f3a5e332a1fc7b2b73cf188910f"))
     for delta in deltas:
-        assert check(graph, message_of(delta), TIMESTAMP) is Verdict.ACCEPTED
+        assert check(graph, message_of(delta), TIMESTAMP) is GossipVerdict.ACCEPTED
         assert graph.apply(delta)
     kinds = [type(delta) for delta in deltas]
     assert kinds == [ChannelAdded, ChannelUpdated, ChannelUpdated] * 12 + [NodeAnnounced] * 6

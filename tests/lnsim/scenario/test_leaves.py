@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from lnsim.peers.foreign.neighbourhood import Neighbourhood
-from lnsim.run.workloads.payments import Plan
+from lnsim.peers.foreign.external_nodes import ExternalNodes
+from lnsim.run.workloads.payments import PaymentGenerator
 from lnsim.scenario.foreign import for_leaf, leaves
 from lnsim.scenario.load import dump, load
 from lnsim.scenario.model import ChannelsSpec
@@ -55,13 +55,13 @@ def path(tmp_path):
         ("workloads[1].group", "far", "pay another group"),
     ],
 )
-def test_what_it_can_not_do_is_refused_with_field_and_remedy(path, field, value, remedy):
+def test_what_electrum_cannot_do_is_refused_with_field_and_remedy(path, field, value, remedy):
     with pytest.raises(Refused, match=remedy) as refused:
         load(path, [f"{field}={value}"])
     assert str(refused.value).startswith(f"{path}: {field}: ")
 
 
-def test_its_channels_are_not_closed_by_force(path):
+def test_electrum_channels_cannot_be_force_closed(path):
     with pytest.raises(Refused, match=r"workloads\[1\]\.group: .*name another group"):
         load(path, ["workloads[1].run=force_close"])
 
@@ -85,7 +85,9 @@ def test_its_channels_are_private_and_begin_with_whole_satoshis():
 def test_it_gets_invoices_of_whole_satoshis_and_others_go_on_as_ever(path):
     scenario = load(path)
     payers, payees = ["near1", "shops1"], ["far1", "hub"]
-    plan = Plan(scenario.workloads[0], payers, payees, random.Random(1), leaves(scenario.topology))
+    plan = PaymentGenerator(
+        scenario.workloads[0], payers, payees, random.Random(1), leaves(scenario.topology)
+    )
     payments = [plan.next() for _ in range(200)]
     assert {(p.payer, p.payee) for p in payments if p.kind == "keysend"} == {("shops1", "hub")}
     assert {p.amount_msat for p in payments if p.payee == "far1"} == {2_000, 3_000, 4_000}
@@ -98,4 +100,4 @@ def test_a_missing_electrum_is_refused_with_the_remedy(path, monkeypatch):
     with pytest.raises(
         Refused, match=r"near\.implementation: there is no electrum in PATH.*ELECTRUM=/path/to"
     ):
-        Neighbourhood(load(path).topology)
+        ExternalNodes(load(path).topology)

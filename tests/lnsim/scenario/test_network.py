@@ -85,7 +85,7 @@ def scenario(tmp_path):
     return read
 
 
-def test_whoever_has_channels_is_a_whole_node_and_need_not_say_so(scenario):
+def test_peers_with_channels_are_full_nodes_by_default(scenario):
     read = scenario(CHAIN)
     assert read.topology.peers["people"].channels == ChannelsSpec(each=0)
     assert read.topology.peers["crowd"].channels is None
@@ -145,7 +145,7 @@ def test_whoever_has_channels_is_a_whole_node_and_need_not_say_so(scenario):
         ),
     ],
 )
-def test_what_is_wrong_with_a_network(scenario, old, new, words):
+def test_an_invalid_network_is_refused(scenario, old, new, words):
     assert old in CHAIN
     text = CHAIN.replace(old, new, 1)
     if "2,000" in words:

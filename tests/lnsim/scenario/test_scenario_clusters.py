@@ -22,7 +22,7 @@ PAIR = "{cluster: {standby: true}}"
         ("{peers: {banks: {count: 17, frontends: 1, channels: {}}}}", "", "at most 16"),
     ],
 )
-def test_what_can_not_be_is_refused_with_the_remedy(tmp_path, topology, workload, words):
+def test_an_invalid_cluster_is_refused_with_the_remedy(tmp_path, topology, workload, words):
     path = tmp_path / "wrong.yaml"
     path.write_text(f"# A claim.\nduration_s: 5\ntopology: {topology}\nworkloads: [{workload}]\n")
     with pytest.raises(Refused, match=words):

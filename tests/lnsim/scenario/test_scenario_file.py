@@ -181,7 +181,7 @@ def test_a_wrong_override_is_named(tmp_path, override, words):
     assert refusal(tmp_path, GOOD, override).startswith(words)
 
 
-def test_all_that_does_not_fit_is_told_at_once(tmp_path):
+def test_all_validation_errors_are_reported_at_once(tmp_path):
     text = GOOD.replace("what: frontend", "what: f9").replace("0.99", "soon")
     paths = [line.partition(":")[0] for line in refusal(tmp_path, text).splitlines()]
     assert paths == ["workloads[1].what", "expect[0]"]
@@ -277,6 +277,6 @@ def test_an_onion_service_and_what_happens_to_it(tmp_path):
         ("check: {fall: 3}", "checks: {}", "topology.cluster.tor: Object contains unknown field `checks`"),
     ],
 )
-def test_what_is_wrong_with_an_onion_service(tmp_path, old, new, words):
+def test_an_invalid_onion_service_is_refused(tmp_path, old, new, words):
     assert old in ONION
     assert refusal(tmp_path, ONION.replace(old, new, 1)).startswith(words)

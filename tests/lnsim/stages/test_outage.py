@@ -2,12 +2,12 @@
 
 import pytest
 
-from lnsim.stages.outage import Outage
-from node.backend.store.store import StoreAway
+from lnsim.stages.outage import DatabaseOutage
+from node.backend.store.store import StoreUnavailable
 
 
 def test_the_first_transaction_is_taken_and_not_answered_and_the_others_do_not_arrive() -> None:
-    outage, taken = Outage(), list[int]()
+    outage, taken = DatabaseOutage(), list[int]()
 
     def commit(number: int, *, is_away: bool) -> None:
         with outage.around(is_away=is_away):
@@ -15,10 +15,10 @@ def test_the_first_transaction_is_taken_and_not_answered_and_the_others_do_not_a
 
     commit(1, is_away=False)
     for _ in range(3):
-        with pytest.raises(StoreAway):
+        with pytest.raises(StoreUnavailable):
             commit(2, is_away=True)
     commit(2, is_away=False)
     assert taken == [1, 2, 2]
-    with pytest.raises(StoreAway):
+    with pytest.raises(StoreUnavailable):
         commit(3, is_away=True)
     assert taken == [1, 2, 2, 3]

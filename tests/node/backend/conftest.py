@@ -11,7 +11,7 @@ from core_node import CoreNode
 from databases import PostgresPlace, SqlitePlace
 from ledgers import CoreLedger, EmbeddedLedger
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.peers.foreign.driver import find
 
 
@@ -62,7 +62,7 @@ def chain(request, tmp_path_factory):
     if getattr(request, "param", "embedded") == "core":
         node = CoreNode(started_core(tmp_path_factory.mktemp("chain")))
     else:
-        node = EmbeddedNode(lambda: 1_760_000_000.0, blocks=130)
+        node = EmbeddedBitcoind(lambda: 1_760_000_000.0, blocks=130)
         node.txindex = False
     yield node
     node.close()

@@ -10,7 +10,7 @@ from node.bitcoin.transaction import parse, txid
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.commitments import published
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.channel.onchain.claims import claims
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS, SETTLED_BLOCKS
 from node.wire.features import ChannelType
@@ -45,7 +45,7 @@ async def test_our_balance_comes_back_after_the_delay_and_not_a_block_earlier(be
     await mine(bench, 2)
     assert left(record) == []
     await mine(bench, IRREVOCABLE_BLOCKS)
-    assert record.channel.phase is Phase.CLOSED
+    assert record.channel.phase is ChannelLifecycle.CLOSED
 
 
 async def test_what_a_peers_commitment_leaves_us_needs_no_delay(bench) -> None:

@@ -13,21 +13,21 @@ from force_closes import close, mine, rest, seen, send, spending
 from road import AMOUNT_MSAT, Road
 from wallets import ON_BOTH_WALLETS, ON_BUILTIN, ONLY_BITCOIND
 
-from node.backend.chain.bitcoind.chain_client import RpcError
-from node.backend.store.store import StoreAway
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError
+from node.backend.store.store import StoreUnavailable
 from node.bitcoin.scripts import p2wsh
-from node.bitcoin.transaction import Input, Output, Transaction, parse, txid
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid
 from node.channel import deadlines
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.commitments import published
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.channel.onchain.claim_witness import signed
 from node.channel.onchain.claims import anchor
 from node.channel.onchain.spends import SETTLED_BLOCKS
 from node.crypto.hashes import sha256
 from node.runtime.config.model import BitcoindConfig
-from node.wallet.planner.caps import CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT
+from node.wallet.planner.caps import MAX_NO_DEADLINE_FEE_SAT, NO_DEADLINE_BUDGET_PERCENT
 
 pytestmark = [ON_BOTH_CHAINS, ON_BUILTIN]
 
@@ -65,7 +65,7 @@ async def test_a_stuck_close_takes_no_second_channel_with_it(road):
     assert not alice.told(fx.HtlcFailed)
     await empty(road, 1)
     assert alice.told(fx.HtlcFailed)
-    assert road.channel(alice).phase is Phase.NORMAL
+    assert road.channel(alice).phase is ChannelLifecycle.NORMAL
 
     assert bench.backend.books.totals.sum.lost_sat == 0
     ours = published(road.channel(bob), bench.record(bob).keys)
@@ -73,7 +73,7 @@ async def test_a_stuck_close_takes_no_second_channel_with_it(road):
     bob.do(bob.half, ev.Fulfill(0, SECRET))
     await block(road, spending(bob.half, seen(bob.half, ours, road.height)["success"]))
     assert bench.backend.books.totals.sum.lost_sat == AMOUNT_MSAT // 1_000
-    assert road.channel(alice).phase is Phase.NORMAL
+    assert road.channel(alice).phase is ChannelLifecycle.NORMAL
 
 
 async def test_an_htlc_that_no_commitment_has_an_output_for_waits_for_none(road):
@@ -104,7 +104,11 @@ async def test_where_only_our_balance_waits_little_is_paid_for_haste(road, dear)
     ours = published(road.channel(road.bob), road.bench.record(road.bob).keys)
     balance_sat = road.channel(road.bob).local_msat // 1_000
     pushed = child_of(road, ours)
-    assert 0 < pushed.fee_sat <= min(balance_sat * CALM_BUDGET_PERCENT // 100, MAX_CALM_FEE_SAT) + 100
+    assert (
+        0
+        < pushed.fee_sat
+        <= min(balance_sat * NO_DEADLINE_BUDGET_PERCENT // 100, MAX_NO_DEADLINE_FEE_SAT) + 100
+    )
 
 
 async def test_a_commitment_that_pays_enough_is_pushed_by_nobody(road):
@@ -186,7 +190,7 @@ async def test_a_replaced_time_out_is_back_before_the_next_block(road):
     await bench.chain.client("").send_raw_transaction(claim)
     await bench.until(lambda: bool(road.alice.told(fx.HtlcFulfilled)))
     await vanished()
-    assert road.channel(road.alice).phase is Phase.NORMAL
+    assert road.channel(road.alice).phase is ChannelLifecycle.NORMAL
 
 
 async def test_a_peer_that_fills_the_family_of_its_commitment_does_not_shut_us_out(road, dear):
@@ -200,17 +204,17 @@ async def test_a_peer_that_fills_the_family_of_its_commitment_does_not_shut_us_o
     await bench.chain.client("").send_raw_transaction(theirs)
     hook = anchor(road.bob.channel, theirs)
     inputs = (
-        Input(hook.txid, hook.output_index),
-        Input(txid(funded.tx), funded.output_index, witness=(b"\x51",)),
+        TxIn(hook.txid, hook.output_index),
+        TxIn(txid(funded.tx), funded.output_index, witness=(b"\x51",)),
     )
     left_sat = 99_000
-    bare = Transaction(2, inputs, (Output(left_sat, open_to_all),), 0).serialize()
+    bare = Transaction(2, inputs, (TxOut(left_sat, open_to_all),), 0).serialize()
     last = first = signed(road.bob.channel, road.bob.half.keys, hook, bare, 0)
     for _ in range(24):
         await bench.chain.client("").send_raw_transaction(last)
         left_sat -= 200
-        spent = Input(txid(last), 0, witness=(b"\x51",))
-        last = Transaction(2, (spent,), (Output(left_sat, open_to_all),), 0).serialize()
+        spent = TxIn(txid(last), 0, witness=(b"\x51",))
+        last = Transaction(2, (spent,), (TxOut(left_sat, open_to_all),), 0).serialize()
     await rest(bench)
     bench.backend.chain.sweeper.look()
     await rest(bench)
@@ -253,7 +257,7 @@ async def test_bitcoind_is_away_in_the_middle_of_a_close(road):
     await rest(bench)
     await road.mine(SETTLED_BLOCKS + 1)
     assert road.alice.told(fx.HtlcFailed)
-    assert road.channel(road.alice).phase is Phase.NORMAL
+    assert road.channel(road.alice).phase is ChannelLifecycle.NORMAL
 
 
 async def test_a_cheater_was_faster_while_we_were_down_and_the_loss_is_told(road):
@@ -309,7 +313,7 @@ class DyingStore(FastStore):
 
     def commit(self, statements):
         if self.is_dead:
-            raise StoreAway("too late")
+            raise StoreUnavailable("too late")
         return super().commit(statements)
 
 
@@ -434,7 +438,7 @@ async def test_a_commitment_that_the_mempool_would_not_have_comes_in_with_its_ch
     ours = published(road.channel(road.bob), road.bench.record(road.bob).keys)
     mempool.min_sat_per_kvb = 8_000
     try:
-        with pytest.raises(RpcError, match="min fee not met"):
+        with pytest.raises(BitcoindRpcError, match="min fee not met"):
             await road.bench.chain.client("").send_raw_transaction(ours)
         await close(road.bench, road.bob)
         await road.bench.until(lambda: txid(ours) in mempool)

@@ -111,7 +111,7 @@ async def test_an_htlc_that_is_asked_about_again_is_not_forwarded_again(chain, s
     record = bench.record(story.alice)
     for htlc in record.channel.received.values():
         onion = next(effect.onion for effect in story.adds if effect.payment_hash == htlc.payment_hash)
-        again = fx.HtlcReady(msgspec.structs.replace(htlc, onion=onion))
+        again = fx.HtlcLockedIn(msgspec.structs.replace(htlc, onion=onion))
         bench.backend.htlcs.htlc_ready(record, again)
     await bench.settle()
     received = [payment_hash for _, payment_hash in story.bob.receives]

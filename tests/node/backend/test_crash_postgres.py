@@ -7,7 +7,7 @@ import pytest
 from backend_bench import Bench
 from crash_story import Doomed, Story, told
 
-from node.backend.store.lease import Lease
+from node.backend.store.lease import LeaderLease
 from node.backend.store.postgres_store import PostgresStore, prepare
 
 pytestmark = pytest.mark.exploration
@@ -21,7 +21,7 @@ class DoomedPostgres(Doomed, PostgresStore):
 
 def opened(url, kind=PostgresStore):
     prepare(url)
-    lease = Lease(url, LEASE_S)
+    lease = LeaderLease(url, LEASE_S)
     assert lease.attempt() is None
     return kind(url, lease)
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from node.backend.health import complaints
+from node.backend.health import readiness_problems
 
 
 def backend(running=True, failure="", lease_left_s=None):
@@ -14,18 +14,18 @@ def backend(running=True, failure="", lease_left_s=None):
 
 
 @pytest.mark.parametrize("lease_left_s", [None, 0.5])  # SQLite knows no lease
-def test_one_that_leads_and_follows_the_chain_is_ready(lease_left_s):
-    assert complaints(backend(lease_left_s=lease_left_s)) == []
+def test_a_synced_leader_is_ready(lease_left_s):
+    assert readiness_problems(backend(lease_left_s=lease_left_s)) == []
 
 
 def test_one_whose_lease_ran_out_is_not_ready_although_nobody_has_told_it_of_another():
-    (said,) = complaints(backend(lease_left_s=0.0))
+    (said,) = readiness_problems(backend(lease_left_s=0.0))
     assert "lease" in said
 
 
-def test_one_without_a_chain_is_not_ready():
-    assert complaints(backend(failure="refused")) == ["the chain can't be followed: refused"]
+def test_a_backend_without_a_chain_is_not_ready():
+    assert readiness_problems(backend(failure="refused")) == ["the chain can't be followed: refused"]
 
 
-def test_one_that_is_not_running_says_only_that():
-    assert len(complaints(backend(running=False, failure="refused", lease_left_s=0.0))) == 1
+def test_a_stopped_backend_reports_only_that():
+    assert len(readiness_problems(backend(running=False, failure="refused", lease_left_s=0.0))) == 1

@@ -6,15 +6,15 @@ from contextlib import aclosing
 import pytest
 from chain_rig import Rig
 
-from lndapi.backend import Backend
+from lndapi.backend import BackendClient
+from lndapi.events import EventFanout
 from lndapi.handlers import channel_events, channels, invoices, peers
 from lndapi.handlers.channel_stages import point_of
-from lndapi.news import News
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos import lightning_pb2 as ln
 from node.backend.api.server import ApiServer
 from node.backend.peers.dialler import MAX_PAUSE_S
-from node.link.messages import Dial, DialFailed, Status, Traffic
+from node.link.messages import DialFailed, DialPeer, FrontendStatus, SessionTraffic
 from node.runtime.http.server import HttpServer
 from node.wire.bolt2 import ACCOUNTABLE_TYPE
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
 Update = ln.ChannelEventUpdate
 
 
-class Recording(Backend):
+class Recording(BackendClient):
     """Knows which calls the node has answered, so that a test can wait until a subscription has begun."""
 
     answered = ()
@@ -49,7 +49,7 @@ async def node(rig, tmp_path):
     )
     await server.start()
     async with Recording(server.address) as backend:
-        yield Node(backend, News(backend))
+        yield HandlerContext(backend, EventFanout(backend))
     await server.stop()
 
 
@@ -65,7 +65,7 @@ async def test_only_a_permanent_peer_is_redialled_until_it_is_disconnected(rig, 
     carol, dialler, frontends = rig.bench.peer("carol"), rig.bench.backend.dialler, rig.bench.frontends
 
     def dials():
-        return [(each, dial) for each in frontends for dial in each.heard(Dial)]
+        return [(each, dial) for each in frontends for dial in each.heard(DialPeer)]
 
     async def refused_dials():
         """How many there have been, after the longest pause."""
@@ -108,7 +108,11 @@ async def test_a_custom_message_reaches_a_subscriber(rig, node):
 
 async def test_peers_have_the_traffic_that_their_frontend_reports(rig, node):
     frontend, session = rig.alice.place
-    frontend.tell(Status(1, 0, 0, 0, 0, 0, traffic=(Traffic(session, 700, 900, 1_500), Traffic(999, 1, 1))))
+    frontend.tell(
+        FrontendStatus(
+            1, 0, 0, 0, 0, 0, traffic=(SessionTraffic(session, 700, 900, 1_500), SessionTraffic(999, 1, 1))
+        )
+    )
     listed = (await done(rig, peers.list_peers(node, ln.ListPeersRequest()))).peers
     assert {each.pub_key: (each.bytes_recv, each.bytes_sent, each.ping_time) for each in listed} == {
         rig.alice.node_id.hex(): (700, 900, 1_500),

@@ -8,9 +8,9 @@ from backend_bench import Bench, FastStore
 from channel_updates import update
 from held_sessions import lost, present
 
-from node.backend.store.store import Position
+from node.backend.store.store import CommitPosition
 from node.backend.store.watermark import Watermark
-from node.channel.model import Link, Phase
+from node.channel.model import ChannelLifecycle, PeerConnectivity
 from node.errors import Refused
 from node.link import messages as lm
 from node.wire import bolt1
@@ -19,12 +19,17 @@ NODE_ID = bytes(33)
 
 
 def test_the_watermark_knows_an_older_copy_of_any_age(tmp_path):
-    Watermark(tmp_path).check(Position(0, 0))
-    Watermark(tmp_path).note(NODE_ID, Position(3, 700))
-    for newer in (Position(3, 700), Position(3, 701), Position(4, 701)):
+    Watermark(tmp_path).check(CommitPosition(0, 0))
+    Watermark(tmp_path).note(NODE_ID, CommitPosition(3, 700))
+    for newer in (CommitPosition(3, 700), CommitPosition(3, 701), CommitPosition(4, 701)):
         Watermark(tmp_path).check(newer)
     # also one on which terms have begun since, without anything in them
-    for older in (Position(3, 699), Position(2, 9_999), Position(0, 0), Position(9, 699)):
+    for older in (
+        CommitPosition(3, 699),
+        CommitPosition(2, 9_999),
+        CommitPosition(0, 0),
+        CommitPosition(9, 699),
+    ):
         with pytest.raises(Refused, match=r"older copy.*--accept-older-database"):
             Watermark(tmp_path).check(older)
 
@@ -32,7 +37,7 @@ def test_the_watermark_knows_an_older_copy_of_any_age(tmp_path):
 def test_a_watermark_that_is_none_is_refused_with_the_way_out(tmp_path):
     (tmp_path / "watermark").write_text("{")
     with pytest.raises(Refused, match="remove it if"):
-        Watermark(tmp_path).check(Position(9, 9))
+        Watermark(tmp_path).check(CommitPosition(9, 9))
 
 
 def as_snapshot(copy):
@@ -128,7 +133,7 @@ async def test_accepted_nothing_is_published_and_the_peer_that_knows_more_is_ask
     await bench.connect(alice, bench.frontend())
     await bench.settle()
 
-    assert restored.channel.phase is Phase.DATA_LOSS
+    assert restored.channel.phase is ChannelLifecycle.DATA_LOSS
     assert restored.published() == []
     assert any(isinstance(m, bolt1.Error) and b"please close" in m.data for m in alice.heard)
 
@@ -161,10 +166,10 @@ async def test_accepted_no_session_goes_on_and_the_peer_has_to_show_where_it_sta
         await bench.start()
 
     assert bench.backend.store.rows("SELECT * FROM sessions") == []
-    assert (held.channel.link, held.channel.restart.is_old_copy) == (Link.OFFLINE, True)
+    assert (held.channel.link, held.channel.restart.is_old_copy) == (PeerConnectivity.OFFLINE, True)
     frontend = await present(held)
     assert [each.cause for each in frontend.heard(lm.CloseSession)] == ["not held"]
-    assert not frontend.heard(lm.Adopted)
+    assert not frontend.heard(lm.SessionsAdopted)
     await bench.drop()
 
 
@@ -179,7 +184,7 @@ async def test_accepted_a_command_to_close_by_force_leaves_that_to_the_peer(rest
     )
     await bench.until(closing.done)
 
-    assert restored.channel.phase is Phase.DATA_LOSS
+    assert restored.channel.phase is ChannelLifecycle.DATA_LOSS
     assert restored.published() == []
 
 
@@ -192,7 +197,7 @@ async def test_accepted_a_peer_that_knows_no_more_goes_on_as_before(restored):
 
     await bench.connect(alice, bench.frontend())
     await bench.settle()
-    assert restored.channel.phase is Phase.NORMAL
+    assert restored.channel.phase is ChannelLifecycle.NORMAL
     assert not restored.channel.restart.is_old_copy
     await update(bench, alice, 3)
     await bench.drop()

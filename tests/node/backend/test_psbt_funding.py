@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from node.backend.channels.external_funding import MAX_WAITING
 from node.bitcoin.transaction import parse
 from node.channel import effects as fx
-from node.channel.model import Phase
-from node.errors import Invalid, Missing, Refused
+from node.channel.model import ChannelLifecycle
+from node.errors import DoesNotExist, Invalid, Refused
 from node.operations import psbt as commands
 from node.schema.opening import ChannelRequest
 from node.wire import bolt2
@@ -137,7 +137,7 @@ async def test_an_open_that_ended_leaves_nothing_and_publishes_nothing(bench, le
         await fund(bench, opened, signed(ledger, opened))
     await bench.settle()
     assert not bench.backend.channels.by_id
-    assert {peer.channel.phase for peer in bench.peers} == {Phase.FORGOTTEN}
+    assert {peer.channel.phase for peer in bench.peers} == {ChannelLifecycle.FORGOTTEN}
     assert not ledger.rpc("getrawmempool")
 
 
@@ -153,7 +153,7 @@ async def test_nothing_is_published_before_every_peer_has_signed(rig, bench, led
     await rig.restart()
     assert not bench.backend.channels.by_id
     assert not ledger.rpc("getrawmempool")
-    with pytest.raises(Missing, match="never broadcast"):
+    with pytest.raises(DoesNotExist, match="never broadcast"):
         await fund(bench, opened, psbt)
 
 

@@ -11,11 +11,11 @@ from node.backend.store.tables import META
 from node.channel import events as ev
 from node.channel.static_backup import unpack
 from node.errors import ErrorCode, Invalid, Refused
-from node.link.messages import REDIALS, NewDialling
+from node.link.messages import REDIALS, DialPolicyChanged
 from node.runtime.config import scope
 from node.runtime.config.bitcoind import BitcoindConfig
 from node.runtime.config.model import FeeConfig
-from node.runtime.config.stored import BY_COMMAND, MAX_HISTORY, RECORD, Codec, Record
+from node.runtime.config.stored import BY_COMMAND, MAX_HISTORY, RECORD, SettingsCodec, SettingsRecord
 from node.wire.addresses import encode_address
 from node.wire.bolt7 import ChannelUpdate, NodeAnnouncement
 
@@ -71,7 +71,7 @@ async def test_peers_hear_of_new_fees_and_a_new_address_at_once(bench):
     await bench.connect(public := bench.peer("public"), bench.frontends[0])
     await bench.open_from(public, announce=True)
     await road.mine(5)
-    public.do(public.half, ev.Block(road.height))
+    public.do(public.half, ev.NewBlock(road.height))
     await bench.settle()
     await road.ask(
         "setconfig", values={"announce_addresses": "[2001:db8::1]:9735, 203.0.113.8:9", "fees.ppm": 9}
@@ -99,7 +99,10 @@ async def test_frontends_that_understand_it_are_told_of_a_new_proxy(bench):
     new.link.capabilities = (REDIALS,)
     await set_values(bench, {"tor.socks": "10.0.0.31:9050"})
     await bench.settle()
-    assert (new.last(NewDialling).dialling.socks, old.heard(NewDialling)) == ("10.0.0.31:9050", [])
+    assert (new.last(DialPolicyChanged).dialling.socks, old.heard(DialPolicyChanged)) == (
+        "10.0.0.31:9050",
+        [],
+    )
 
 
 async def test_new_channels_get_new_parameters(bench):
@@ -157,7 +160,7 @@ async def test_the_database_alone_neither_shows_nor_sets_a_command(bench):
     await set_values(bench, {"channel_backup.command": "true my-secret"})
     store = bench.backend.store
     assert b"my-secret" not in store.meta(RECORD)
-    forged = Codec(bytes(32)).encode(Record(values={"channel_backup.command": "false"}))
+    forged = SettingsCodec(bytes(32)).encode(SettingsRecord(values={"channel_backup.command": "false"}))
     store.commit([(META.put, [(RECORD, forged)])])
     with pytest.raises(Refused, match="were changed without the seed"):
         await restarted(bench)
@@ -165,7 +168,7 @@ async def test_the_database_alone_neither_shows_nor_sets_a_command(bench):
 
 def test_an_old_file_of_another_backend_changes_nothing_and_is_reported():
     joined = {"alias": "old"}
-    record = Record().with_file("one", joined, 0).with_file("one", {"alias": "new", "fees.ppm": 1}, 0)
+    record = SettingsRecord().with_file("one", joined, 0).with_file("one", {"alias": "new", "fees.ppm": 1}, 0)
     record = record.with_file("two", joined, 0).with_file("two", joined, 0)
     assert record.values == {"alias": "new", "fees.ppm": 1}
     assert record.differences(joined) == ["alias", "fees.ppm"]
@@ -173,7 +176,7 @@ def test_an_old_file_of_another_backend_changes_nothing_and_is_reported():
 
 
 def test_a_key_of_a_later_release_is_kept_and_the_history_is_bounded():
-    record = Record(values={"later.key": 1})
+    record = SettingsRecord(values={"later.key": 1})
     for number in range(MAX_HISTORY + 5):
         record = record.changed({"fees.ppm": number}, BY_COMMAND, 0)
     assert (record.values["later.key"], len(record.history)) == (1, MAX_HISTORY)

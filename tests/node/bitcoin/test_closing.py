@@ -6,9 +6,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.bitcoin.closing import (
+    ClosingPayout,
     ClosingTransaction,
     ClosingVariant,
-    Payout,
     accepted_variant,
     closing_transaction,
     closing_weight,
@@ -16,11 +16,11 @@ from node.bitcoin.closing import (
     signed_closing,
     simple_closing_transaction,
 )
-from node.bitcoin.commitment import Side
+from node.bitcoin.commitment import CommitmentParams
 from node.bitcoin.fees import script_dust_sat
 from node.bitcoin.formats import ANCHORS
 from node.bitcoin.scripts import funding_script, p2wsh
-from node.bitcoin.transaction import Output, parse, weight
+from node.bitcoin.transaction import TxOut, parse, weight
 from node.crypto.keys import public_key, sign
 from node.errors import PeerFault
 
@@ -33,8 +33,8 @@ CLOSER_ONLY = ClosingVariant.CLOSER_OUTPUT_ONLY
 CLOSEE_ONLY = ClosingVariant.CLOSEE_OUTPUT_ONLY
 
 
-def side(holder_is_opener: bool = True, dust_limit_sat: int = 354) -> Side:
-    return Side(
+def side(holder_is_opener: bool = True, dust_limit_sat: int = 354) -> CommitmentParams:
+    return CommitmentParams(
         form=ANCHORS,
         funding_txid=bytes([7] * 32),
         funding_output_index=1,
@@ -50,11 +50,15 @@ def side(holder_is_opener: bool = True, dust_limit_sat: int = 354) -> Side:
     )
 
 
-def payouts(first_sat: int, first: bytes = P2WPKH, second: bytes = P2WSH) -> tuple[Payout, Payout]:
-    return Payout(first, first_sat * 1000 + 1), Payout(second, (FUNDING_SAT - first_sat) * 1000 - 1)
+def payouts(
+    first_sat: int, first: bytes = P2WPKH, second: bytes = P2WSH
+) -> tuple[ClosingPayout, ClosingPayout]:
+    return ClosingPayout(first, first_sat * 1000 + 1), ClosingPayout(
+        second, (FUNDING_SAT - first_sat) * 1000 - 1
+    )
 
 
-def outputs(closing: ClosingTransaction) -> tuple[Output, ...]:
+def outputs(closing: ClosingTransaction) -> tuple[TxOut, ...]:
     """The outputs, once the engine has accepted the signed transaction."""
     of = side()
     tx = signed_closing(closing, of, sign(HOLDER, closing.sighash), sign(OTHER, closing.sighash))
@@ -73,27 +77,27 @@ def parse_txid(tx: bytes) -> bytes:
 
 @pytest.mark.parametrize("holder_is_opener", [False, True])
 # bolt3.legacy_close.opener_pays, bolt3.legacy_close.whole_satoshis
-def test_the_opener_pays_the_older_close(holder_is_opener: bool) -> None:
+def test_the_opener_pays_the_legacy_closing_fee(holder_is_opener: bool) -> None:
     holder, other = payouts(400_000)
     closing = closing_transaction(side(holder_is_opener), holder, other, 1000)
     paid = (399_000, 599_999) if holder_is_opener else (400_000, 598_999)
-    assert outputs(closing) == (Output(paid[0], P2WPKH), Output(paid[1], P2WSH))
+    assert outputs(closing) == (TxOut(paid[0], P2WPKH), TxOut(paid[1], P2WSH))
     parsed = parse(closing.tx)
     assert (parsed.version, parsed.locktime, parsed.inputs[0].sequence) == (2, 0, 0xFFFFFFFF)
 
 
-def test_the_older_close_drops_dust_and_what_the_holder_gives_up() -> None:  # bolt3.legacy_close.dust
+def test_the_legacy_close_drops_dust_and_the_holders_waived_output() -> None:  # bolt3.legacy_close.dust
     of = side(dust_limit_sat=400)
     holder, other = payouts(1399)
-    assert outputs(closing_transaction(of, holder, other, 1000)) == (Output(998_600, P2WSH),)
+    assert outputs(closing_transaction(of, holder, other, 1000)) == (TxOut(998_600, P2WSH),)
     holder, other = payouts(1400)
     assert len(outputs(closing_transaction(of, holder, other, 1000))) == 2
     assert outputs(closing_transaction(of, holder, other, 1000, holder_output=False)) == (
-        Output(998_599, P2WSH),
+        TxOut(998_599, P2WSH),
     )
 
 
-def test_a_fee_that_its_payer_does_not_have() -> None:
+def test_an_unaffordable_closing_fee_is_a_fault() -> None:
     holder, other = payouts(999)
     with pytest.raises(PeerFault):
         closing_transaction(side(), holder, other, 1000)
@@ -106,13 +110,13 @@ def test_a_fee_that_its_payer_does_not_have() -> None:
 @pytest.mark.parametrize(
     ("variant", "expected"),
     [
-        (CLOSER_ONLY, (Output(299_000, P2WPKH),)),
-        (CLOSEE_ONLY, (Output(699_999, P2WSH),)),
-        (BOTH, (Output(299_000, P2WPKH), Output(699_999, P2WSH))),
+        (CLOSER_ONLY, (TxOut(299_000, P2WPKH),)),
+        (CLOSEE_ONLY, (TxOut(699_999, P2WSH),)),
+        (BOTH, (TxOut(299_000, P2WPKH), TxOut(699_999, P2WSH))),
     ],
 )
 # bolt3.simple_close.closer_pays, bolt3.simple_close.whole_satoshis
-def test_the_closer_pays_the_simple_close(variant: ClosingVariant, expected: tuple[Output, ...]) -> None:
+def test_the_closer_pays_the_simple_close(variant: ClosingVariant, expected: tuple[TxOut, ...]) -> None:
     closing = simple_closing_transaction(side(False), variant, *payouts(300_000), fee_sat=1000, locktime=123)
     assert outputs(closing) == expected
     parsed = parse(closing.tx)
@@ -123,13 +127,13 @@ def test_the_closer_pays_the_simple_close(variant: ClosingVariant, expected: tup
 def test_an_op_return_gets_nothing() -> None:  # bolt2.closing_complete.unspendable
     closer, closee = payouts(2000, first=OP_RETURN)
     closing = simple_closing_transaction(side(), BOTH, closer, closee, fee_sat=2000, locktime=0)
-    assert outputs(closing) == (Output(0, OP_RETURN), Output(997_999, P2WSH))
+    assert outputs(closing) == (TxOut(0, OP_RETURN), TxOut(997_999, P2WSH))
     closing = simple_closing_transaction(side(), BOTH, closee, closer, fee_sat=2000, locktime=0)
-    assert outputs(closing) == (Output(0, OP_RETURN), Output(995_999, P2WSH))
+    assert outputs(closing) == (TxOut(0, OP_RETURN), TxOut(995_999, P2WSH))
 
 
 def test_equal_amounts_are_ordered_by_script() -> None:
-    closer, closee = Payout(P2TR, 500_000_000), Payout(P2WSH, 499_000_000)
+    closer, closee = ClosingPayout(P2TR, 500_000_000), ClosingPayout(P2WSH, 499_000_000)
     closing = simple_closing_transaction(side(), BOTH, closer, closee, fee_sat=1000, locktime=0)
     assert [output.script for output in outputs(closing)] == [P2WSH, P2TR]
 
@@ -148,7 +152,9 @@ def test_equal_amounts_are_ordered_by_script() -> None:
         (FUNDING_SAT - 10, 1000, P2WPKH, OP_RETURN, {CLOSER_ONLY, BOTH}, BOTH),
     ],
 )
-def test_who_may_leave_out_what(closer_sat, fee_sat, closer_script, closee_script, offered, accepted) -> None:
+def test_which_closing_variants_are_offered(
+    closer_sat, fee_sat, closer_script, closee_script, offered, accepted
+) -> None:
     closer, closee = payouts(closer_sat, closer_script, closee_script)
     assert set(offered_variants(closer, closee, fee_sat)) == offered
     assert accepted_variant(closee, offered) == accepted

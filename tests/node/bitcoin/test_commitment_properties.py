@@ -8,11 +8,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.bitcoin.commitment import (
-    Commitment,
-    CommitmentPoints,
+    CommitmentKeys,
+    CommitmentParams,
+    CommitmentTransaction,
     HtlcOutput,
     HtlcTransaction,
-    Side,
     build_commitment,
     holder_htlc_sighash,
     signed_commitment,
@@ -22,9 +22,9 @@ from node.bitcoin.fees import commitment_fee_sat, is_trimmed, untrimmed_count
 from node.bitcoin.formats import ANCHORS, STATIC_REMOTEKEY, CommitmentFormat
 from node.bitcoin.scripts import funding_script, p2wsh
 from node.bitcoin.transaction import (
-    Input,
-    Output,
     Transaction,
+    TxIn,
+    TxOut,
     parse,
     sighash,
     txid,
@@ -38,11 +38,11 @@ FUNDING_SAT = 10_000_000
 HOLDER, OTHER, HOLDER_HTLC, OTHER_HTLC, DELAYED, REVOCATION, OPENER, ACCEPTER = (
     bytes([n] * 32) for n in range(1, 9)
 )
-POINTS = CommitmentPoints(
+POINTS = CommitmentKeys(
     public_key(HOLDER_HTLC), public_key(OTHER_HTLC), public_key(DELAYED), public_key(REVOCATION)
 )
 sides = st.builds(
-    Side,
+    CommitmentParams,
     form=st.sampled_from((STATIC_REMOTEKEY, ANCHORS)),
     funding_txid=st.binary(min_size=32, max_size=32),
     funding_output_index=st.integers(0, 300),
@@ -72,7 +72,7 @@ feerates = st.integers(0, 3000) | st.integers(0, 10_000_000)
 
 
 @st.composite
-def commitments(draw: st.DrawFn) -> tuple[Side, int, list[HtlcOutput], Commitment]:
+def commitments(draw: st.DrawFn) -> tuple[CommitmentParams, int, list[HtlcOutput], CommitmentTransaction]:
     side, htlcs, feerate = draw(sides), draw(htlcs_), draw(feerates)
     left_msat = FUNDING_SAT * 1000 - sum(htlc.amount_msat for htlc in htlcs)
     opener_msat = draw(st.integers(2 * ANCHORS.anchor_sat * 1000, left_msat))
@@ -82,14 +82,16 @@ def commitments(draw: st.DrawFn) -> tuple[Side, int, list[HtlcOutput], Commitmen
     return side, feerate, htlcs, built
 
 
-def engine_accepts(output: Output, tx: bytes) -> bool:
+def engine_accepts(output: TxOut, tx: bytes) -> bool:
     script = pbk.ScriptPubkey(output.script)
     return script.verify(output.sat, pbk.Transaction(tx), None, 0, FLAGS)
 
 
 @settings(max_examples=100, deadline=None)
 @given(commitments())
-def test_no_satoshi_is_made_or_lost(built: tuple[Side, int, list[HtlcOutput], Commitment]) -> None:
+def test_no_satoshi_is_made_or_lost(
+    built: tuple[CommitmentParams, int, list[HtlcOutput], CommitmentTransaction],
+) -> None:
     side, feerate, htlcs, commitment = built
     outputs = parse(commitment.tx).outputs
     assert sum(output.sat for output in outputs) + commitment.fee_sat == FUNDING_SAT
@@ -108,8 +110,8 @@ def test_no_satoshi_is_made_or_lost(built: tuple[Side, int, list[HtlcOutput], Co
 
 @settings(max_examples=60, deadline=None)
 @given(commitments())
-def test_anchors_stand_beside_what_they_protect(
-    built: tuple[Side, int, list[HtlcOutput], Commitment],
+def test_an_anchor_exists_only_with_something_to_protect(
+    built: tuple[CommitmentParams, int, list[HtlcOutput], CommitmentTransaction],
 ) -> None:
     side, _, _, commitment = built
     others = len(commitment.htlcs) + bool(commitment.holder_sat) + bool(commitment.other_sat)
@@ -126,7 +128,9 @@ def test_anchors_stand_beside_what_they_protect(
 
 @settings(max_examples=60, deadline=None)
 @given(commitments())
-def test_every_byte_and_hash_is_libwallys(built: tuple[Side, int, list[HtlcOutput], Commitment]) -> None:
+def test_every_byte_and_hash_is_libwallys(
+    built: tuple[CommitmentParams, int, list[HtlcOutput], CommitmentTransaction],
+) -> None:
     side, _, htlcs, commitment = built
     parsed = parse(commitment.tx)
     if parsed.outputs:  # libwally refuses to write what nobody could spend
@@ -142,7 +146,7 @@ def test_every_byte_and_hash_is_libwallys(built: tuple[Side, int, list[HtlcOutpu
         assert parsed.outputs[htlc.output_index].script == p2wsh(htlc.script)
         (paid,) = parse(htlc.tx).outputs
         assert paid.sat <= amount_sat
-        spent = Input(commitment.txid, htlc.output_index, sequence=side.form.delay_blocks)
+        spent = TxIn(commitment.txid, htlc.output_index, sequence=side.form.delay_blocks)
         locktime = given_.cltv_expiry if given_.offered else 0
         assert htlc.tx == Transaction(2, (spent,), (paid,), locktime).serialize()
         assert htlc.sighash == sighash(htlc.tx, 0, htlc.script, amount_sat, kind)
@@ -150,14 +154,16 @@ def test_every_byte_and_hash_is_libwallys(built: tuple[Side, int, list[HtlcOutpu
 
 @settings(max_examples=30, deadline=None)
 @given(commitments())
-def test_bitcoin_core_accepts_what_is_signed(built: tuple[Side, int, list[HtlcOutput], Commitment]) -> None:
+def test_bitcoin_core_accepts_what_is_signed(
+    built: tuple[CommitmentParams, int, list[HtlcOutput], CommitmentTransaction],
+) -> None:
     side, _, htlcs, commitment = built
     outputs = parse(commitment.tx).outputs
     if not outputs:
         return
     local, remote = sign(HOLDER, commitment.sighash), sign(OTHER, commitment.sighash)
     script = p2wsh(funding_script(side.holder_funding_point, side.other_funding_point))
-    assert engine_accepts(Output(FUNDING_SAT, script), signed_commitment(commitment, side, local, remote))
+    assert engine_accepts(TxOut(FUNDING_SAT, script), signed_commitment(commitment, side, local, remote))
     for htlc in commitment.htlcs:
         given_, spent = htlcs[htlc.htlc_index], outputs[htlc.output_index]
         preimage = b"" if given_.offered else preimage_of(given_)
@@ -172,7 +178,7 @@ def preimage_of(htlc: HtlcOutput) -> bytes:
     return next(bytes([n] * 32) for n in range(6) if sha256(bytes([n] * 32)).digest() == htlc.payment_hash)
 
 
-def signed_by_both(htlc: HtlcTransaction, side: Side, amount_sat: int, preimage: bytes) -> bytes:
+def signed_by_both(htlc: HtlcTransaction, side: CommitmentParams, amount_sat: int, preimage: bytes) -> bytes:
     local = sign(HOLDER_HTLC, holder_htlc_sighash(htlc, side, amount_sat))
     return signed_htlc(htlc, side, local, sign(OTHER_HTLC, htlc.sighash), preimage)
 
@@ -192,7 +198,7 @@ def test_a_full_commitment(form: CommitmentFormat) -> None:
     signed = signed_commitment(commitment, side, local, remote)
     assert weight(signed) <= 400_000
     script = p2wsh(funding_script(side.holder_funding_point, side.other_funding_point))
-    assert engine_accepts(Output(FUNDING_SAT, script), signed)
+    assert engine_accepts(TxOut(FUNDING_SAT, script), signed)
     assert [htlc.output_index for htlc in commitment.htlcs] == sorted(
         h.output_index for h in commitment.htlcs
     )
@@ -204,7 +210,7 @@ def test_a_balance_below_the_dust_limit_has_no_output() -> None:  # bolt3.commit
         assert build_commitment(full_side(ANCHORS), POINTS, 1, 253, *balances, []).other_sat == paid_sat
 
 
-def test_more_than_the_channel_holds_is_our_bug() -> None:
+def test_balances_above_the_capacity_fail_an_assertion() -> None:
     with pytest.raises(AssertionError):
         build_commitment(full_side(ANCHORS), POINTS, 1, 253, FUNDING_SAT * 1000, 1, [])
 
@@ -215,8 +221,8 @@ def test_an_opener_that_cannot_pay_the_anchors_is_at_fault() -> None:
         build_commitment(full_side(ANCHORS), POINTS, 1, 0, 0, FUNDING_SAT * 1000, [])
 
 
-def full_side(form: CommitmentFormat) -> Side:
-    return Side(
+def full_side(form: CommitmentFormat) -> CommitmentParams:
+    return CommitmentParams(
         form=form,
         funding_txid=bytes(32),
         funding_output_index=0,

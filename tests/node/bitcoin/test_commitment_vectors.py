@@ -9,9 +9,9 @@ import wallycore
 
 from node.bitcoin import formats
 from node.bitcoin.commitment import (
-    Commitment,
+    CommitmentParams,
+    CommitmentTransaction,
     HtlcOutput,
-    Side,
     build_commitment,
     commitment_points,
     holder_htlc_sighash,
@@ -40,8 +40,8 @@ DERIVED = commitment_points(
 )
 
 
-def side(form: CommitmentFormat, dust_limit_sat: int = PARAMETERS["dust_limit_sat"]) -> Side:
-    return Side(
+def side(form: CommitmentFormat, dust_limit_sat: int = PARAMETERS["dust_limit_sat"]) -> CommitmentParams:
+    return CommitmentParams(
         form=form,
         funding_txid=bytes.fromhex(PARAMETERS["funding_txid"])[::-1],
         funding_output_index=PARAMETERS["funding_output_index"],
@@ -63,7 +63,7 @@ def htlc_output(index: int) -> HtlcOutput:
     return HtlcOutput(htlc["offered"], htlc["amount_msat"], payment_hash, htlc["cltv_expiry"])
 
 
-def build(case: dict, of: Side) -> Commitment:
+def build(case: dict, of: CommitmentParams) -> CommitmentTransaction:
     return build_commitment(
         of,
         DERIVED,
@@ -79,7 +79,7 @@ def compact(der: str) -> bytes:
     return bytes(wallycore.ec_sig_from_der(bytes.fromhex(der)))
 
 
-def check_transactions(case: dict, of: Side) -> Commitment:
+def check_transactions(case: dict, of: CommitmentParams) -> CommitmentTransaction:
     """Sign as both sides and compare every byte of what could be published."""
     commitment = build(case, of)
     remote = sign(SECRETS["remote_funding_secret"], commitment.sighash)
@@ -93,7 +93,7 @@ def check_transactions(case: dict, of: Side) -> Commitment:
     return commitment
 
 
-def check_htlc(case: dict, of: Side, htlc) -> str:
+def check_htlc(case: dict, of: CommitmentParams, htlc) -> str:
     given = HTLCS[case["htlcs"][htlc.htlc_index]]
     preimage = b"" if given["offered"] else bytes.fromhex(given["preimage"])
     remote = sign(SECRETS["remote_htlc_secret"], htlc.sighash)

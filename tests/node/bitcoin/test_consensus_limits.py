@@ -9,16 +9,16 @@ from node.bitcoin.block import (
     parse_transaction,
     serialize_transaction,
 )
-from node.bitcoin.transaction import Input, Output, parse, txid, weight
+from node.bitcoin.transaction import TxIn, TxOut, parse, txid, weight
 from node.errors import MalformedMessage
 
-COIN, PAID = Input(b"c" * 32, 0), Output(1_000, b"\0\x14" + bytes(20))
+COIN, PAID = TxIn(b"c" * 32, 0), TxOut(1_000, b"\0\x14" + bytes(20))
 MAX_BLOCK_WEIGHT = 4_000_000
 MAX_MONEY_SAT = 21 * 10**14
 
 
 def witnessed(*items):
-    return Input(b"w" * 32, 1, witness=items)
+    return TxIn(b"w" * 32, 1, witness=items)
 
 
 EXTREMES = {
@@ -27,14 +27,14 @@ EXTREMES = {
     "items around each CompactSize step": lambda: (
         (2, [witnessed(*map(bytes, (252, 253, 65_535, 65_536)))], [PAID], 0)
     ),
-    "a block full of inputs": lambda: (2, [Input(b"c" * 32, n) for n in range(24_000)], [PAID], 0),
-    "a block full of empty outputs": lambda: (2, [COIN], [Output(0, b"")] * 110_000, 0),
-    "a block full of one script": lambda: (2, [COIN], [Output(0, b"\x6a" * 990_000)], 0),
-    "a script that ends within a push": lambda: (2, [COIN], [Output(MAX_MONEY_SAT, b"\x4e\xff")], 0),
+    "a block full of inputs": lambda: (2, [TxIn(b"c" * 32, n) for n in range(24_000)], [PAID], 0),
+    "a block full of empty outputs": lambda: (2, [COIN], [TxOut(0, b"")] * 110_000, 0),
+    "a block full of one script": lambda: (2, [COIN], [TxOut(0, b"\x6a" * 990_000)], 0),
+    "a script that ends within a push": lambda: (2, [COIN], [TxOut(MAX_MONEY_SAT, b"\x4e\xff")], 0),
     "inputs with and without witness": lambda: (0, [COIN, witnessed(b"", b"\x50annex")], [PAID], 0),
     "a coinbase": lambda: (
         2**32 - 1,
-        [Input(bytes(32), 2**32 - 1, 0, b"\1\1", (bytes(32),))],
+        [TxIn(bytes(32), 2**32 - 1, 0, b"\1\1", (bytes(32),))],
         [PAID],
         2**32 - 1,
     ),

@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from node.bitcoin.headers import CONSENSUS, Consensus, extend, first_header, target_of
+from node.bitcoin.headers import CONSENSUS, ConsensusParams, extend, first_header, target_of
 from node.crypto.hashes import hash256
 from node.errors import MalformedMessage
 
@@ -14,7 +14,7 @@ GENESIS = bytes.fromhex(
     + "3ba3edfd7a7b12b27ac72c3e67768f617fc81bc3888a51323a9fb8aa4b1e5e4a29ab5f49ffff001d1dac2b7c"
 )
 EASIEST, HALF, EIGHTH = 0x207FFFFF, 0x203FFFFF, 0x200FFFFF
-STRICT = Consensus(EASIEST)
+STRICT = ConsensusParams(EASIEST)
 
 
 def mined(previous, bits):
@@ -42,7 +42,7 @@ def test_mainnet_takes_no_header_without_its_work(raw):
         (100, EIGHTH + 1, STRICT, False),
         (2_016, 0x201FFFFF, STRICT, True),
         (2_016, EASIEST, STRICT, False),
-        (100, EASIEST, Consensus(EASIEST, allows_easiest=True), True),
+        (100, EASIEST, ConsensusParams(EASIEST, allows_easiest=True), True),
     ],
 )
 def test_difficulty_changes_only_at_a_retarget_and_by_at_most_four(height, bits, consensus, is_valid):

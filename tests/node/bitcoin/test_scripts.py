@@ -75,5 +75,5 @@ def test_shutdown_scripts(script: bytes, when: str) -> None:
 
 @settings(max_examples=100)
 @given(st.binary(max_size=90))
-def test_any_bytes_have_an_answer(script: bytes) -> None:
+def test_script_checks_accept_any_bytes(script: bytes) -> None:
     assert is_standard_shutdown_script(script, any_segwit=True, simple_close=True) in {True, False}

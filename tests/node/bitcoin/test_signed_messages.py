@@ -36,5 +36,5 @@ def test_the_header_says_whether_the_key_is_compressed():
 
 
 @pytest.mark.parametrize("signature", ["", "é", SIGNATURE[4:], with_header(12), "H" + "w" + "A" * 85 + "="])
-def test_what_is_no_signature_has_no_signer(signature):
+def test_a_malformed_signature_has_no_signer(signature):
     assert signed_messages.signer(MESSAGE, signature) is None

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.bitcoin.scripts import funding_script, p2wpkh, p2wsh
-from node.bitcoin.transaction import Input, Output, Transaction, parse, script_signature, txid, weight
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, script_signature, txid, weight
 from node.crypto.hashes import hash256
 from node.crypto.keys import public_key, sign
 from node.errors import MalformedMessage
@@ -19,7 +19,7 @@ transactions = st.builds(
     version=st.integers(1, 3),
     inputs=st.lists(
         st.builds(
-            Input,
+            TxIn,
             txid=st.binary(min_size=32, max_size=32),
             vout=st.integers(0, 1000),
             sequence=st.integers(0, 0xFFFFFFFF),
@@ -30,7 +30,7 @@ transactions = st.builds(
         max_size=4,
     ).map(tuple),
     outputs=st.lists(
-        st.builds(Output, sat=st.integers(0, 5 * 10**14), script=st.binary(min_size=1, max_size=60)),
+        st.builds(TxOut, sat=st.integers(0, 5 * 10**14), script=st.binary(min_size=1, max_size=60)),
         min_size=1,
         max_size=4,
     ).map(tuple),
@@ -45,18 +45,18 @@ def test_the_funding_transaction_vector() -> None:
     script = funding_script(*points)
     assert script.hex() == FUNDING["funding_script"]
     outputs = (
-        Output(FUNDING["funding_sat"], p2wsh(script)),
-        Output(FUNDING["change_sat"], p2wpkh(public_key(secret))),
+        TxOut(FUNDING["funding_sat"], p2wsh(script)),
+        TxOut(FUNDING["change_sat"], p2wpkh(public_key(secret))),
     )
     coin = bytes.fromhex(FUNDING["input_txid"])[::-1]
     assert txid(bytes.fromhex(FUNDING["coinbase_tx"])) == coin
-    tx = Transaction(2, (Input(coin, 0, script_sig=script_sig(coin, outputs, secret)),), outputs, 0)
+    tx = Transaction(2, (TxIn(coin, 0, script_sig=script_sig(coin, outputs, secret)),), outputs, 0)
     assert tx.serialize().hex() == FUNDING["tx"]
     assert txid(tx.serialize())[::-1].hex() == FUNDING["txid"]
 
 
-def script_sig(coin: bytes, outputs: tuple[Output, ...], secret: bytes) -> bytes:
-    unsigned = Transaction(2, (Input(coin, 0),), outputs, 0).serialize()
+def script_sig(coin: bytes, outputs: tuple[TxOut, ...], secret: bytes) -> bytes:
+    unsigned = Transaction(2, (TxIn(coin, 0),), outputs, 0).serialize()
     p2pkh = b"\x76\xa9\x14" + p2wpkh(public_key(secret))[2:] + b"\x88\xac"
     raw = wallycore.tx_from_bytes(unsigned, 0)
     digest = bytes(wallycore.tx_get_btc_signature_hash(raw, 0, p2pkh, 0, wallycore.WALLY_SIGHASH_ALL, 0))
@@ -71,7 +71,7 @@ def test_what_is_written_reads_back(tx: Transaction) -> None:
     assert parse(data) == tx
     stripped = Transaction(
         tx.version,
-        tuple(Input(i.txid, i.vout, i.sequence, i.script_sig) for i in tx.inputs),
+        tuple(TxIn(i.txid, i.vout, i.sequence, i.script_sig) for i in tx.inputs),
         tx.outputs,
         tx.locktime,
     ).serialize()

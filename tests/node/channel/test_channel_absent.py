@@ -5,7 +5,7 @@ from channel_pair import ANCHORS, HEIGHT, Pair
 
 from node.channel import commitments
 from node.channel import effects as fx
-from node.channel.events import Block, FundingSpent, Sign
+from node.channel.events import FundingSpent, NewBlock, SignCommitment
 
 MINED = HEIGHT + 10
 COMMITTED, TRIMMED, SIGNED, UNSIGNED = range(4)
@@ -20,7 +20,7 @@ def pair():
     pair.settle()
     pair.old = commitments.published(pair.bob.channel, pair.bob.keys)
     pair.add(pair.alice, 10_000_000, SIGNED)
-    pair.alice.do(Sign())
+    pair.alice.do(SignCommitment())
     while pair.alice.outbox:
         pair.deliver(pair.alice)
     pair.add(pair.alice, 10_000_000, UNSIGNED)
@@ -40,10 +40,10 @@ def test_what_the_commitment_on_the_chain_has_no_output_for(pair, whose, absent)
     }[whose]()
     alice.do(FundingSpent(tx, MINED))
     assert alice.told(fx.HtlcDropped) == [fx.HtlcDropped(UNSIGNED)]
-    alice.do(Block(MINED + 4))
+    alice.do(NewBlock(MINED + 4))
     assert alice.told(fx.HtlcFailed) == [fx.HtlcFailed(TRIMMED, b"")], (
         "in no commitment at all; for the others another one may still take its place"
     )
     for height in (MINED + 5, MINED + 6):
-        alice.do(Block(height))
+        alice.do(NewBlock(height))
     assert alice.told(fx.HtlcFailed) == [fx.HtlcFailed(htlc_id, b"") for htlc_id in absent]

@@ -10,22 +10,22 @@ from node.channel.chain import COINBASE_MATURITY, commitment_number
 from node.channel.commitments import published
 from node.channel.events import (
     Add,
-    Block,
     ForceClose,
     FundingConfirmed,
     FundingSpent,
     FundingUnconfirmed,
     FundingUnspent,
-    Shutdown,
+    NewBlock,
+    StartMutualClose,
 )
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.channel.opening import output_script
 from node.channel.step import step
 from node.wire import bolt2
 
 
 def published_by(effects) -> list[bytes]:
-    return [effect.tx for effect in effects if isinstance(effect, fx.Publish)]
+    return [effect.tx for effect in effects if isinstance(effect, fx.PublishTx)]
 
 
 def funding_at(channel, height, tx_index=7):
@@ -37,14 +37,14 @@ def test_a_channel_whose_funding_is_gone_moves_nothing_until_it_is_deep_again():
     pair = Pair().ready(ANCHORS)
     bob = pair.bob
     bob.do(FundingUnconfirmed())
-    bob.do(Block(HEIGHT + 2_500))
-    assert bob.channel.phase is Phase.NORMAL
+    bob.do(NewBlock(HEIGHT + 2_500))
+    assert bob.channel.phase is ChannelLifecycle.NORMAL
     assert not bob.channel.is_usable
     (reply,) = bob.do(Add(7, 1_000_000, bytes(32), HEIGHT + 2_600, bytes(1_366)))
     assert "funding output" in reply.error
     bob.do(funding_at(bob.channel, HEIGHT + 2_500))
     assert not bob.channel.is_usable
-    bob.do(Block(HEIGHT + 2_502))
+    bob.do(NewBlock(HEIGHT + 2_502))
     assert bob.channel.is_usable
 
 
@@ -53,10 +53,10 @@ def test_a_channel_announced_at_another_place_is_announced_anew():
     for end in pair.ends:
         end.do(FundingUnconfirmed())
         end.do(funding_at(end.channel, HEIGHT + 3, tx_index=9))
-        end.do(Block(HEIGHT + 8))
+        end.do(NewBlock(HEIGHT + 8))
     pair.settle()
     for end in pair.ends:
-        announcement = end.told(fx.Announce)[-1].message
+        announcement = end.told(fx.AnnounceChannel)[-1].message
         assert announcement.short_channel_id == (HEIGHT + 3) << 40 | 9 << 16
 
 
@@ -65,11 +65,11 @@ def test_a_funding_that_is_a_coinbase_matures_first():
     pair.settle()
     for end in pair.ends:
         end.do(funding_at(end.channel, HEIGHT + 1, tx_index=0))
-        end.do(Block(HEIGHT + COINBASE_MATURITY - 1))
+        end.do(NewBlock(HEIGHT + COINBASE_MATURITY - 1))
     pair.settle()
-    assert pair.bob.channel.phase is Phase.FUNDING_CONFIRMED
+    assert pair.bob.channel.phase is ChannelLifecycle.FUNDING_CONFIRMED
     for end in pair.ends:
-        end.do(Block(HEIGHT + COINBASE_MATURITY))
+        end.do(NewBlock(HEIGHT + COINBASE_MATURITY))
     pair.settle()
     assert pair.bob.channel.is_usable
 
@@ -78,8 +78,8 @@ def test_a_commitment_in_the_mempool_ends_nothing_and_may_leave_again():
     pair = Pair().ready(ANCHORS)
     alice = pair.alice
     effects = alice.do(FundingSpent(published(pair.bob.channel, pair.bob.keys)))
-    assert effects == (fx.Store(),)
-    assert alice.channel.phase is Phase.NORMAL
+    assert effects == (fx.StoreChannel(),)
+    assert alice.channel.phase is ChannelLifecycle.NORMAL
     assert not alice.channel.is_usable
     alice.do(FundingUnspent())
     assert alice.channel.is_usable
@@ -91,7 +91,7 @@ def test_while_the_peers_commitment_waits_for_a_block_we_can_publish_ours():
     alice.do(FundingSpent(published(pair.bob.channel, pair.bob.keys)))
     effects = alice.do(ForceClose(7, "the operator asked for it"))
     assert [txid(tx) for tx in published_by(effects)] == [alice.channel.local_commit.txid]
-    assert effects[-1] == fx.Reply(7)
+    assert effects[-1] == fx.CommandReply(7)
 
 
 # bolt5.general.reorganisation, bolt5.general.funding_spent
@@ -100,10 +100,10 @@ def test_a_close_that_left_its_block_and_the_mempool_is_made_by_us():
     alice = pair.alice
     theirs = published(pair.bob.channel, pair.bob.keys)
     alice.do(FundingSpent(theirs, HEIGHT + 9))
-    assert alice.channel.phase is Phase.FORCE_CLOSED
+    assert alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
     assert alice.do(ForceClose(7, "please"))[-1].error
     alice.do(FundingSpent(theirs))
-    assert not alice.told(fx.Publish)[1:], "it is still on its way"
+    assert not alice.told(fx.PublishTx)[1:], "it is still on its way"
     ours = [alice.channel.local_commit.txid]
     assert [txid(tx) for tx in published_by(alice.do(FundingUnspent()))] == ours
     assert [txid(tx) for tx in published_by(alice.do(ForceClose(8, "once more")))] == ours
@@ -114,9 +114,9 @@ def test_a_channel_that_holds_nothing_of_ours_is_kept_until_the_chain_has_its_en
     bob = pair.bob
     bob.do(ForceClose(7, "nobody publishes it"))
     assert bob.channel.local_msat == 0
-    bob.do(Block(HEIGHT + 50_000))
-    assert bob.channel.phase is Phase.FORCE_CLOSED
-    assert not bob.told(fx.Closed)
+    bob.do(NewBlock(HEIGHT + 50_000))
+    assert bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
+    assert not bob.told(fx.ChannelFullyClosed)
 
 
 def test_what_is_published_was_never_revoked():  # bolt5.revoked.own
@@ -135,7 +135,7 @@ def test_what_may_be_revoked_is_not_published_for_a_close_that_is_gone():
     alice = pair.alice
     alice.do(FundingSpent(published(pair.bob.channel, pair.bob.keys), HEIGHT + 9))
     alice.channel = replace(alice.channel, restart=replace(alice.channel.restart, is_old_copy=True))
-    assert alice.do(FundingUnspent()) == (fx.Store(),)
+    assert alice.do(FundingUnspent()) == (fx.StoreChannel(),)
     assert alice.do(ForceClose(7, "please"))[-1].error
 
 
@@ -143,10 +143,10 @@ def test_what_may_be_revoked_is_not_published_for_a_close_that_is_gone():
 def test_a_mutual_close_that_the_peer_kept_to_itself_is_published_by_us_too(height):
     pair = Pair().ready(ANCHORS)
     alice, bob = pair.ends
-    alice.do(Shutdown(5, b"", FEERATES))
+    alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle(until=lambda: bool(published_by(bob.log)))
     tx = published_by(bob.log)[-1]
     assert published_by(alice.do(FundingSpent(tx, height))) == [tx]
-    assert alice.channel.phase is Phase.CLOSING
+    assert alice.channel.phase is ChannelLifecycle.CLOSING
     assert published_by(alice.do(FundingUnspent())) == [tx]
     assert alice.channel.spent is None

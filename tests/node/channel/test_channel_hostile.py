@@ -6,8 +6,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.channel import effects as fx
-from node.channel.events import Connected, Disconnected, FailMalformed, Received, Shutdown, Sign, UpdateFee
-from node.channel.model import ENDED, OPENING, Phase, decode, encode
+from node.channel.events import (
+    FailMalformed,
+    MessageReceived,
+    PeerConnected,
+    PeerDisconnected,
+    ProposeFeerate,
+    SignCommitment,
+    StartMutualClose,
+)
+from node.channel.model import ENDED, OPENING, ChannelLifecycle, decode, encode
 from node.channel.step import step
 from node.wire import codec
 
@@ -49,20 +57,20 @@ def live(pair, states, messages):
     pair.settle()
     ids = [pair.add(pair.alice, seed=1), pair.add(pair.alice, seed=2), pair.add(pair.alice, 200_000, 3)]
     pair.add(pair.bob)
-    pair.alice.do(UpdateFee(3_000))
+    pair.alice.do(ProposeFeerate(3_000))
     pair.settle()
     pair.fulfill(pair.bob, ids[0], 1)
     pair.fail(pair.bob, ids[1])
-    pair.alice.do(Sign())
+    pair.alice.do(SignCommitment())
     pair.disconnect()
     pair.reconnect()
     pair.settle()
     pair.fulfill(pair.bob, ids[2], 3)
-    pair.alice.do(Shutdown(5, b"", FEERATES))
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
     pair.alice.do(FailMalformed(0, bytes(32), 0xC005))
     pair.settle()
-    assert pair.alice.channel.phase is Phase.CLOSING
+    assert pair.alice.channel.phase is ChannelLifecycle.CLOSING
 
 
 STATES, MESSAGES = record()
@@ -101,17 +109,17 @@ def mutated(draw, name, value):
 def test_no_message_raises_and_every_answer_is_orderly(state, messages):
     ch, keys, policy = state
     for message in messages:
-        after, effects = step(ch, Received(message), keys, policy)
+        after, effects = step(ch, MessageReceived(message), keys, policy)
         assert decode(encode(after)) == after
         kinds = [type(effect) for effect in effects]
-        if after.phase is Phase.FORCE_CLOSED and ch.phase not in ENDED:
+        if after.phase is ChannelLifecycle.FORCE_CLOSED and ch.phase not in ENDED:
             assert ch.phase not in OPENING
-            assert kinds.index(fx.Store) < kinds.index(fx.Publish)
+            assert kinds.index(fx.StoreChannel) < kinds.index(fx.PublishTx)
         for effect in effects:
-            if isinstance(effect, fx.Send):
+            if isinstance(effect, fx.SendMessage):
                 codec.encode(effect.message)
         ch = after
-    for event in (Disconnected(), Connected(FEATURES)):
+    for event in (PeerDisconnected(), PeerConnected(FEATURES)):
         ch, _ = step(ch, event, keys, policy)
 
 

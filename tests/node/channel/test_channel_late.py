@@ -3,25 +3,25 @@
 import pytest
 from channel_pair import ANCHORS, FEERATES, HEIGHT, ONION, Pair, assert_agree, preimage
 
-from node.bitcoin.transaction import Input, Output, Transaction
+from node.bitcoin.transaction import Transaction, TxIn, TxOut
 from node.channel import effects as fx
 from node.channel.balance import expected_claims
 from node.channel.commitments import published
 from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.events import (
-    Block,
-    Disconnected,
     ForceClose,
     FundingConfirmed,
     FundingSpent,
+    MessageReceived,
+    NewBlock,
+    NodeStarted,
     OutputSpent,
     OutputUnspent,
-    Received,
-    Shutdown,
-    Sign,
-    Started,
+    PeerDisconnected,
+    SignCommitment,
+    StartMutualClose,
 )
-from node.channel.model import Fulfilled, Phase, decode
+from node.channel.model import ChannelLifecycle, FulfillResolution, decode
 from node.channel.onchain.received import outcomes
 from node.channel.onchain.spends import watched_outputs
 from node.channel.opening import output_script
@@ -36,8 +36,8 @@ def test_a_preimage_that_crosses_our_forced_close_is_told():
     pair.fulfill(bob, htlc_id)
     alice.do(ForceClose(7, "the operator, a block, or an error of the peer"))
     pair.deliver(bob)
-    assert alice.log[-2:] == [fx.Store(), fx.HtlcFulfilled(htlc_id, preimage(1))]
-    assert decode(alice.stored).offered[htlc_id].resolution == Fulfilled(preimage(1))
+    assert alice.log[-2:] == [fx.StoreChannel(), fx.HtlcFulfilled(htlc_id, preimage(1))]
+    assert decode(alice.stored).offered[htlc_id].resolution == FulfillResolution(preimage(1))
 
 
 def test_a_preimage_outweighs_a_failure_that_was_not_final():
@@ -49,7 +49,7 @@ def test_a_preimage_outweighs_a_failure_that_was_not_final():
     pair.settle(until=lambda: bool(alice.sent(bolt2.RevokeAndAck)[1:]))
     alice.do(ForceClose(7, "before the failure is final"))
     late = bolt2.UpdateFulfillHtlc(alice.channel.channel_id, htlc_id, preimage(1))
-    alice.do(Received(late))
+    alice.do(MessageReceived(late))
     assert alice.told(fx.HtlcFulfilled) == [fx.HtlcFulfilled(htlc_id, preimage(1))]
     assert not alice.told(fx.HtlcFailed)
 
@@ -60,7 +60,7 @@ def test_a_wrong_preimage_after_the_end_tells_nothing():
     pair.settle()
     pair.alice.do(ForceClose(7, "now"))
     wrong = bolt2.UpdateFulfillHtlc(pair.alice.channel.channel_id, htlc_id, preimage(2))
-    assert pair.alice.do(Received(wrong)) == ()
+    assert pair.alice.do(MessageReceived(wrong)) == ()
 
 
 @pytest.mark.parametrize("height", [None, 0, HEIGHT + 9], ids=["unspent", "in the mempool", "in a block"])
@@ -71,11 +71,11 @@ def test_the_error_is_repeated_only_to_a_peer_that_asks_for_the_channel(height):
     alice.do(ForceClose(7, "now"))
     if height is not None:
         alice.do(FundingSpent(published(alice.channel, alice.keys), height))
-    alice.do(Disconnected())
+    alice.do(PeerDisconnected())
     sent = len(alice.sent(bolt1.Error))
     pair.reconnect()
     assert len(alice.sent(bolt1.Error)) - sent == 0
-    alice.do(Received(bob.sent(bolt2.ChannelReestablish)[-1]))
+    alice.do(MessageReceived(bob.sent(bolt2.ChannelReestablish)[-1]))
     assert len(alice.sent(bolt1.Error)) - sent == 1
 
 
@@ -90,8 +90,8 @@ def closed_with_htlcs(count):
 
 
 def spend(*witnesses, txid=bytes(32)):
-    inputs = tuple(Input(txid, index, witness=witness) for index, witness in enumerate(witnesses))
-    return Transaction(2, inputs, (Output(1_000, b"\0\x14" + bytes(20)),), 0).serialize()
+    inputs = tuple(TxIn(txid, index, witness=witness) for index, witness in enumerate(witnesses))
+    return Transaction(2, inputs, (TxOut(1_000, b"\0\x14" + bytes(20)),), 0).serialize()
 
 
 def test_one_transaction_shows_the_preimages_of_all_that_it_takes():
@@ -120,7 +120,7 @@ def test_a_preimage_in_the_mempool_does_not_disturb_a_channel_in_use():
     assert alice.told(fx.HtlcFulfilled) == [fx.HtlcFulfilled(htlc_id, preimage(1))]
     pair.fulfill(bob, htlc_id)
     pair.settle()
-    assert alice.channel.phase is Phase.NORMAL
+    assert alice.channel.phase is ChannelLifecycle.NORMAL
     assert_agree(pair)
 
 
@@ -134,7 +134,7 @@ def test_a_failure_on_its_way_goes_its_way_whatever_the_mempool_shows():
     shown(alice)
     assert alice.told(fx.HtlcFulfilled) == [fx.HtlcFulfilled(htlc_id, preimage(1))]
     pair.settle()
-    assert alice.channel.phase is Phase.NORMAL
+    assert alice.channel.phase is ChannelLifecycle.NORMAL
     assert_agree(pair)
 
 
@@ -144,7 +144,7 @@ def test_outputs_are_watched_until_their_spends_are_final():  # bolt5.general.wa
     assert set(watched.values()) == {HEIGHT + 9}
     alice.do(OutputSpent(min(watched), spend((b"sig", b"", b"script")), HEIGHT + 20))
     assert watched_outputs(alice.channel)[min(watched)] == HEIGHT + 20
-    alice.do(Block(HEIGHT + 120))
+    alice.do(NewBlock(HEIGHT + 120))
     assert watched_outputs(alice.channel).keys() == watched.keys() - {min(watched)}, "its spend is final"
     alice.do(OutputUnspent(min(watched)))
     assert watched_outputs(alice.channel) == watched
@@ -162,16 +162,16 @@ def test_an_htlc_added_after_our_closing_signature_is_no_evidence_of_a_stale_dat
     """The peer holds a signed close, reconnects without a shutdown, adds an HTLC and broadcasts the close."""
     pair = Pair().ready(ANCHORS)
     alice, bob = pair.ends
-    alice.do(Shutdown(5, b"", FEERATES))
-    pair.settle(until=lambda: bool(bob.told(fx.Publish)))
+    alice.do(StartMutualClose(5, b"", FEERATES))
+    pair.settle(until=lambda: bool(bob.told(fx.PublishTx)))
     pair.disconnect()
     pair.reconnect()
     pair.deliver(bob)
     add = bolt2.UpdateAddHtlc(alice.channel.channel_id, 0, 10_000_000, preimage(1), HEIGHT + 200, ONION)
-    alice.do(Received(add))
+    alice.do(MessageReceived(add))
     assert alice.channel.received
-    alice.do(FundingSpent(bob.told(fx.Publish)[0].tx, HEIGHT + 9))
-    assert (alice.channel.phase, alice.told(fx.DataLost)) == (Phase.CLOSING, [])
+    alice.do(FundingSpent(bob.told(fx.PublishTx)[0].tx, HEIGHT + 9))
+    assert (alice.channel.phase, alice.told(fx.DataLossDetected)) == (ChannelLifecycle.CLOSING, [])
 
 
 @pytest.mark.parametrize("is_funded", [True, False])
@@ -179,13 +179,13 @@ def test_after_a_start_an_error_does_not_forget_a_pending_channel_before_the_res
     pair = Pair().open()
     pair.settle()
     bob = pair.bob
-    bob.do(Started(HEIGHT + 500))
-    bob.do(Received(bolt1.Error(bob.channel.channel_id, b"the channel is closed")))
-    assert not bob.told(fx.Forget)
+    bob.do(NodeStarted(HEIGHT + 500))
+    bob.do(MessageReceived(bolt1.Error(bob.channel.channel_id, b"the channel is closed")))
+    assert not bob.told(fx.ForgetChannel)
     if is_funded:
         bob.do(FundingConfirmed(HEIGHT + 1, 7, output_script(bob.channel), bob.channel.funding_sat))
-    bob.do(Block(HEIGHT + 500 + DOUBT_BLOCKS))
-    assert bob.channel.phase is (Phase.FORCE_CLOSED if is_funded else Phase.FORGOTTEN)
+    bob.do(NewBlock(HEIGHT + 500 + DOUBT_BLOCKS))
+    assert bob.channel.phase is (ChannelLifecycle.FORCE_CLOSED if is_funded else ChannelLifecycle.FORGOTTEN)
 
 
 def test_an_htlc_that_the_confirmed_commitment_has_in_our_balance_has_paid_us():
@@ -209,7 +209,7 @@ def test_a_revocation_changes_what_the_peers_commitment_in_the_mempool_is(is_the
     older = published(bob.channel, bob.keys)
     pair.auto_sign = False
     pair.add(alice)
-    alice.do(Sign())
+    alice.do(SignCommitment())
     pair.deliver(alice)
     pair.deliver(alice)
     alice.do(FundingSpent(published(bob.channel, bob.keys) if is_the_newer else older))

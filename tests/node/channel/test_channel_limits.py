@@ -9,12 +9,20 @@ from node.bitcoin.transaction import parse
 from node.channel import effects as fx
 from node.channel import limits, views
 from node.channel.commitments import published
-from node.channel.events import Add, Fail, FailMalformed, Fulfill, Received, Sign, UpdateFee
-from node.channel.feerates import follow_chain
-from node.channel.model import Phase, RevokedHtlc, State
+from node.channel.events import (
+    Add,
+    Fail,
+    FailMalformed,
+    Fulfill,
+    MessageReceived,
+    ProposeFeerate,
+    SignCommitment,
+)
+from node.channel.feerates import with_recent_feerates
+from node.channel.model import ChannelLifecycle, RevokedHtlc, UpdateState
 from node.channel.normal import receive_add
-from node.channel.onchain.revoked import held_by
-from node.channel.parameters import Policy, format_of
+from node.channel.onchain.revoked import htlcs_of_commitment
+from node.channel.parameters import ChannelAcceptanceLimits, format_of
 from node.crypto.hashes import ripemd160, sha256
 from node.wire import bolt2
 
@@ -100,54 +108,54 @@ def test_spendable_is_what_can_be_offered(amount_msat):
 
 
 def test_dust_is_bounded_when_offered_and_to_be_failed_when_received():
-    pair = Pair(alice=End("alice", Policy(max_dust_exposure_msat=500_000))).ready()
+    pair = Pair(alice=End("alice", ChannelAcceptanceLimits(max_dust_exposure_msat=500_000))).ready()
     pair.add(pair.alice, 300_000)
     assert "dust" in refused(pair.alice, replace(GOOD, amount_msat=300_000))  # bolt2.dust.offered
     pair.add(pair.bob, 300_000)
     pair.add(pair.bob, 350_000)
     pair.add(pair.bob, 400_000_000 // 2)
     pair.settle()
-    ready = [effect.htlc.must_fail for effect in pair.alice.told(fx.HtlcReady)]
+    ready = [effect.htlc.must_fail for effect in pair.alice.told(fx.HtlcLockedIn)]
     assert ready == [True, True, False]  # bolt2.dust.received
 
 
 def test_a_fee_rate_that_turns_too_much_into_dust_is_not_asked_for_and_not_accepted():
-    careful = Policy(max_dust_exposure_msat=5_000_000)
+    careful = ChannelAcceptanceLimits(max_dust_exposure_msat=5_000_000)
     pair = Pair(alice=End("alice", careful), bob=End("bob", careful)).ready(STATIC)
     for seed in range(4):
         pair.add(pair.alice, 5_000_000, seed)
     pair.settle()
-    assert pair.alice.do(UpdateFee(20_000)) == ()
-    pair.bob.do(Received(bolt2.UpdateFee(pair.bob.channel.channel_id, 20_000)))
-    assert pair.bob.told(fx.Disconnect)
-    assert pair.bob.channel.phase is Phase.NORMAL
+    assert pair.alice.do(ProposeFeerate(20_000)) == ()
+    pair.bob.do(MessageReceived(bolt2.UpdateFee(pair.bob.channel.channel_id, 20_000)))
+    assert pair.bob.told(fx.DisconnectPeer)
+    assert pair.bob.channel.phase is ChannelLifecycle.NORMAL
 
 
 def test_dust_that_the_opener_cannot_know_of_is_not_held_against_it():
-    careful = Policy(max_dust_exposure_msat=5_500_000)
+    careful = ChannelAcceptanceLimits(max_dust_exposure_msat=5_500_000)
     pair = Pair(alice=End("alice", careful), bob=End("bob", careful)).ready(STATIC)
     pair.add(pair.alice, 5_000_000)
     pair.settle()
     pair.auto_sign = False
     pair.add(pair.bob, 1_000_000)
-    pair.alice.do(UpdateFee(9_000))
+    pair.alice.do(ProposeFeerate(9_000))
     pair.deliver(pair.alice)
-    assert pair.bob.channel.phase is Phase.NORMAL
-    assert pair.bob.channel.feerates[State.ADD_SENT] == 9_000
+    assert pair.bob.channel.phase is ChannelLifecycle.NORMAL
+    assert pair.bob.channel.feerates[UpdateState.ADD_SENT] == 9_000
 
 
 def test_a_fee_rate_that_cannot_be_paid_is_not_asked_for():
     pair = Pair().ready(push_msat=980_000_000)
-    assert pair.alice.do(UpdateFee(90_000)) == ()
-    assert pair.bob.do(UpdateFee(3_000)) == ()  # bolt2.update_fee.our_side
+    assert pair.alice.do(ProposeFeerate(90_000)) == ()
+    assert pair.bob.do(ProposeFeerate(3_000)) == ()  # bolt2.update_fee.our_side
 
 
 def faults(pair, message, *, at="bob"):
     end = getattr(pair, at)
-    effects = end.do(Received(message))
-    assert end.channel.phase is Phase.FORCE_CLOSED
+    effects = end.do(MessageReceived(message))
+    assert end.channel.phase is ChannelLifecycle.FORCE_CLOSED
     # bolt1.error.our_use, bolt1.error.our_end
-    assert [type(e) for e in effects[:3]] == [fx.Store, fx.Send, fx.Publish]
+    assert [type(e) for e in effects[:3]] == [fx.StoreChannel, fx.SendMessage, fx.PublishTx]
     return end.channel.failure
 
 
@@ -160,7 +168,9 @@ def add_message(pair, **changes):
 @pytest.mark.parametrize(("signal", "kept"), [(b"\7", 7), (None, None), (b"", None), (b"too long", None)])
 def test_an_accountable_signal_of_the_wrong_length_is_ignored(signal, kept):
     pair = Pair().ready()
-    channel, _ = receive_add(pair.bob.channel, add_message(pair, accountable=signal), Policy())
+    channel, _ = receive_add(
+        pair.bob.channel, add_message(pair, accountable=signal), ChannelAcceptanceLimits()
+    )
     assert channel.received[0].accountable == kept
 
 
@@ -187,14 +197,14 @@ def test_an_htlc_that_the_peer_cannot_afford_fails_the_channel():  # bolt2.updat
     most_msat = (600_000 - 10_000 - cost_sat) * 1_000
     assert "afford" in faults(pair, add_message(pair, amount_msat=most_msat + 1))
     other = Pair().ready()
-    other.bob.do(Received(add_message(other, amount_msat=most_msat)))
-    assert other.bob.channel.phase is Phase.NORMAL
+    other.bob.do(MessageReceived(add_message(other, amount_msat=most_msat)))
+    assert other.bob.channel.phase is ChannelLifecycle.NORMAL
 
 
 def test_one_htlc_too_many_fails_the_channel():  # bolt2.update_add_htlc.count
     pair = Pair().ready(bob=params("bob", max_accepted_htlcs=2))
     for htlc_id in range(2):
-        pair.bob.do(Received(add_message(pair, id=htlc_id)))
+        pair.bob.do(MessageReceived(add_message(pair, id=htlc_id)))
     assert "more HTLCs" in faults(pair, add_message(pair, id=2))
 
 
@@ -218,7 +228,7 @@ def test_removing_what_is_not_there_fails_the_channel():  # bolt2.removal.id
 def test_removing_what_is_not_committed_fails_the_channel():
     pair = Pair().ready()
     pair.add(pair.alice)
-    pair.alice.do(Sign())
+    pair.alice.do(SignCommitment())
     faults(pair, bolt2.UpdateFailHtlc(pair.alice.channel.channel_id, 0, b""), at="alice")
 
 
@@ -229,7 +239,7 @@ def test_a_malformed_failure_without_badonion_fails_the_channel():  # bolt2.remo
 
 def test_failing_after_fulfilling_fails_the_channel_and_the_preimage_stays():
     pair, channel_id = committed()
-    pair.alice.do(Received(bolt2.UpdateFulfillHtlc(channel_id, 0, preimage(1))))
+    pair.alice.do(MessageReceived(bolt2.UpdateFulfillHtlc(channel_id, 0, preimage(1))))
     faults(pair, bolt2.UpdateFailHtlc(channel_id, 0, b""), at="alice")
     assert pair.alice.channel.offered[0].resolution.preimage == preimage(1)
     assert len(pair.alice.told(fx.HtlcFulfilled)) == 1
@@ -238,9 +248,9 @@ def test_failing_after_fulfilling_fails_the_channel_and_the_preimage_stays():
 def test_a_settlement_said_twice_counts_once():
     pair, channel_id = committed()
     for _ in range(2):
-        pair.alice.do(Received(bolt2.UpdateFulfillHtlc(channel_id, 0, preimage(1))))
+        pair.alice.do(MessageReceived(bolt2.UpdateFulfillHtlc(channel_id, 0, preimage(1))))
     assert len(pair.alice.told(fx.HtlcFulfilled)) == 1
-    assert pair.alice.channel.phase is Phase.NORMAL
+    assert pair.alice.channel.phase is ChannelLifecycle.NORMAL
 
 
 def test_our_own_decisions_are_idempotent_and_checked():
@@ -275,7 +285,7 @@ def test_a_malformed_onion_is_reported_as_such():
 
 def test_a_huge_failure_reason_is_cut():  # bolt4.errors.truncate
     pair, channel_id = committed()
-    pair.alice.do(Received(bolt2.UpdateFailHtlc(channel_id, 0, bytes(60_000))))
+    pair.alice.do(MessageReceived(bolt2.UpdateFailHtlc(channel_id, 0, bytes(60_000))))
     assert pair.alice.channel.offered[0].resolution.reason == bytes(32_768)
 
 
@@ -301,13 +311,13 @@ def warned(pair, feerate_per_kw):
     """Whether Bob minds this rate; whatever Alice sent with it does not fail the channel."""
     pair.auto_sign = False
     alice, bob = pair.ends
-    alice.policy = Policy(max_fee_ppm=1_000_000)
-    alice.do(UpdateFee(feerate_per_kw))
-    alice.do(Sign())
+    alice.policy = ChannelAcceptanceLimits(max_fee_ppm=1_000_000)
+    alice.do(ProposeFeerate(feerate_per_kw))
+    alice.do(SignCommitment())
     while alice.outbox:
         pair.deliver(alice)
-    assert bob.channel.phase is Phase.NORMAL
-    return bool(bob.told(fx.Disconnect))
+    assert bob.channel.phase is ChannelLifecycle.NORMAL
+    return bool(bob.told(fx.DisconnectPeer))
 
 
 @pytest.mark.parametrize(
@@ -323,8 +333,8 @@ def warned(pair, feerate_per_kw):
 )
 # bolt2.update_fee.rate
 def test_what_the_chain_asks_for_bounds_the_fee_rate(kind, chain_per_kw, feerate_per_kw, expected):
-    bob = End("bob", follow_chain(Policy(), [chain_per_kw]))
-    bob.policy, policy = Policy(), bob.policy
+    bob = End("bob", with_recent_feerates(ChannelAcceptanceLimits(), [chain_per_kw]))
+    bob.policy, policy = ChannelAcceptanceLimits(), bob.policy
     pair = Pair(bob=bob).ready(kind, push_msat=0)
     bob.policy = policy
     assert warned(pair, feerate_per_kw) is expected
@@ -335,31 +345,33 @@ def test_a_peer_burns_no_channel_that_may_be_ours_once_it_cheats(chain_per_kw, e
     """What an old commitment gives to miners no penalty brings back, and the miner may be the peer."""
     bob = End("bob")
     pair = Pair(bob=bob).ready(ANCHORS, funding_sat=500_000, push_msat=0)
-    bob.policy = follow_chain(Policy(), [chain_per_kw])
+    bob.policy = with_recent_feerates(ChannelAcceptanceLimits(), [chain_per_kw])
     assert warned(pair, 150_000) is expected
 
 
 def burning(**more):
     """A channel whose opener, Alice, chose a rate that is just no fifth of it while there are no HTLCs."""
     pair = Pair().ready(ANCHORS, funding_sat=1_000_000, **more)
-    pair.alice.policy = Policy(max_fee_ppm=1_000_000, usual_feerate_per_kw=1_000_000, fee_spike_factor=1)
-    pair.alice.do(UpdateFee(90_000))
+    pair.alice.policy = ChannelAcceptanceLimits(
+        max_fee_ppm=1_000_000, usual_feerate_per_kw=1_000_000, fee_spike_factor=1
+    )
+    pair.alice.do(ProposeFeerate(90_000))
     pair.settle()
-    assert pair.bob.channel.feerates[State.COMMITTED] == 90_000
+    assert pair.bob.channel.feerates[UpdateState.COMMITTED] == 90_000
     return pair
 
 
-def test_nor_does_a_peer_burn_it_with_htlcs(monkeypatch):
+def test_a_peers_htlcs_cannot_exceed_the_fee_exposure_limit(monkeypatch):
     """Each adds to the weight, and so to what miners get."""
     # or Alice would stop by herself
     monkeypatch.setattr("node.channel.limits.MAX_FEE_EXPOSURE_SAT", 1_000_000)
     pair = burning(push_msat=0)
     for seed in range(30):
-        if pair.bob.told(fx.Disconnect):
+        if pair.bob.told(fx.DisconnectPeer):
             break
         pair.add(pair.alice, 1_000_000, seed)
         pair.settle()
-    assert pair.bob.told(fx.Disconnect)
+    assert pair.bob.told(fx.DisconnectPeer)
     held = pair.bob.channel.remote_commit
     assert held.local_msat + held.remote_msat > 500_000_000
     assert len(pair.bob.channel.received) < 30
@@ -376,14 +388,14 @@ def test_nor_do_we_help_a_peer_with_that():
 
 
 def test_a_fee_rate_is_judged_by_the_estimates_of_the_last_blocks():
-    policy = follow_chain(Policy(), [2_500, 150_000])
+    policy = with_recent_feerates(ChannelAcceptanceLimits(), [2_500, 150_000])
     assert (policy.min_feerate_per_kw, policy.max_feerate_per_kw) == (253, 1_500_000)
     assert policy.close_feerate_per_kw == 150_000
 
 
 def test_at_an_extreme_estimate_most_of_the_channel_is_not_for_miners():
-    pair = Pair(bob=End("bob", Policy(max_feerate_per_kw=10**9))).ready(STATIC, push_msat=0)
-    pair.alice.do(UpdateFee(1_250_000))
+    pair = Pair(bob=End("bob", ChannelAcceptanceLimits(max_feerate_per_kw=10**9))).ready(STATIC, push_msat=0)
+    pair.alice.do(ProposeFeerate(1_250_000))
     pair.settle()
     outputs = parse(published(pair.bob.channel, pair.bob.keys)).outputs
     assert 800_000 <= sum(output.sat for output in outputs) < 801_000
@@ -398,7 +410,7 @@ def test_the_accepter_must_not_set_the_fee_rate():  # bolt2.update_fee.side
 def test_a_commitment_that_is_not_fully_signed_fails_the_channel(broken):
     pair = Pair().ready()
     pair.add(pair.alice)
-    pair.alice.do(Sign())
+    pair.alice.do(SignCommitment())
     pair.deliver(pair.alice)
     signed = pair.alice.sent(bolt2.CommitmentSigned)[0]
     other = signed.signature
@@ -414,7 +426,7 @@ def test_a_high_s_signature_is_not_accepted():
     order = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
     pair = Pair().ready()
     pair.add(pair.alice, 300_000)
-    pair.alice.do(Sign())
+    pair.alice.do(SignCommitment())
     pair.deliver(pair.alice)
     signed = pair.alice.sent(bolt2.CommitmentSigned)[0]
     high = order - int.from_bytes(signed.signature[32:], "big")
@@ -426,7 +438,7 @@ def test_a_high_s_signature_is_not_accepted():
 def test_a_revocation_that_reveals_nothing_fails_the_channel(field):
     pair = Pair().ready()
     pair.add(pair.alice)
-    pair.alice.do(Sign())
+    pair.alice.do(SignCommitment())
     pair.deliver(pair.alice)
     pair.deliver(pair.alice)
     revocation = pair.bob.sent(bolt2.RevokeAndAck)[0]
@@ -441,22 +453,22 @@ def test_a_revocation_that_nobody_owes_fails_the_channel():
 
 def test_an_htlc_leaves_what_a_penalty_needs_once_and_when_it_goes():
     pair, _ = committed()
-    assert not pair.alice.told(fx.StoreGone), "it is pending: the channel has it"
+    assert not pair.alice.told(fx.StoreRevocationLog), "it is pending: the channel has it"
     pair.fulfill(pair.bob, 0)
     pair.settle()
-    (kept,) = pair.alice.told(fx.StoreGone)
+    (kept,) = pair.alice.told(fx.StoreRevocationLog)
     assert (kept.first_number, kept.last_number) == (1, 1)
-    (htlc,) = held_by(pair.alice.channel, 1, [kept.data])
+    (htlc,) = htlcs_of_commitment(pair.alice.channel, 1, [kept.data])
     assert (htlc.offered, htlc.cltv_expiry) == (True, HEIGHT + 200)
     assert htlc.payment_hash160 == ripemd160(sha256(preimage(1)))
-    assert held_by(pair.alice.channel, 0, [kept.data]) == ()
+    assert htlcs_of_commitment(pair.alice.channel, 0, [kept.data]) == ()
 
 
 def test_rows_of_release_0_1_0_are_understood():
     """One for each commitment, with all HTLCs that it held."""
     row = msgspec.msgpack.encode((7, bytes(32), 253, 1, 2, ((False, 5_000, sha256(preimage(1)), HEIGHT),)))
     channel = Pair().ready().alice.channel
-    (htlc,) = held_by(channel, 7, [], row)
+    (htlc,) = htlcs_of_commitment(channel, 7, [], row)
     assert htlc == RevokedHtlc(False, ripemd160(sha256(preimage(1))), HEIGHT)
 
 
@@ -465,7 +477,7 @@ def test_the_running_sums_are_those_of_a_recount():
     for seed in range(6):
         pair.add(pair.alice, 400_000 * (seed + 1), seed)
         pair.add(pair.bob, 700_000 * (seed + 1), seed)
-    pair.alice.do(UpdateFee(1_000))
+    pair.alice.do(ProposeFeerate(1_000))
     pair.settle()
     for end in pair.ends:
         for local in (True, False):
@@ -475,4 +487,4 @@ def test_the_running_sums_are_those_of_a_recount():
             offered, received = views.select(end.channel, views.NEXT, local=local)
             assert view.offered_msat == sum(h.amount_msat for h in offered)
             assert view.received_count == len(received)
-    assert pair.alice.channel.feerates == {State.COMMITTED: 1_000}
+    assert pair.alice.channel.feerates == {UpdateState.COMMITTED: 1_000}

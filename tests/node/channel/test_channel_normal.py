@@ -4,8 +4,8 @@ import pytest
 from channel_pair import ANCHORS, STATIC, Pair, assert_agree, preimage
 
 from node.channel import effects as fx
-from node.channel.events import Sign, UpdateFee
-from node.channel.model import Phase, State
+from node.channel.events import ProposeFeerate, SignCommitment
+from node.channel.model import ChannelLifecycle, UpdateState
 from node.wire import bolt2
 
 
@@ -19,13 +19,13 @@ def test_a_payment_goes_through_and_leaves_nothing_behind(pair):
     alice, bob = pair.ends
     htlc_id = pair.add(alice, 10_000_000)
     pair.settle()
-    assert [effect.htlc.id for effect in bob.told(fx.HtlcReady)] == [htlc_id]
-    assert alice.channel.offered[htlc_id].state is State.COMMITTED
-    assert bob.channel.received[htlc_id].state is State.COMMITTED
+    assert [effect.htlc.id for effect in bob.told(fx.HtlcLockedIn)] == [htlc_id]
+    assert alice.channel.offered[htlc_id].state is UpdateState.COMMITTED
+    assert bob.channel.received[htlc_id].state is UpdateState.COMMITTED
     pair.fulfill(bob, htlc_id)
     pair.settle()
     assert alice.told(fx.HtlcFulfilled) == [fx.HtlcFulfilled(htlc_id, preimage(1))]
-    assert bob.told(fx.HtlcSettled) == [fx.HtlcSettled(htlc_id, fulfilled=True)]
+    assert bob.told(fx.ReceivedHtlcRemoved) == [fx.ReceivedHtlcRemoved(htlc_id, fulfilled=True)]
     assert not alice.channel.offered
     assert not bob.channel.received
     assert alice.channel.local_msat == 590_000_000
@@ -61,9 +61,9 @@ def test_the_dance_is_that_of_the_bolt(pair):
 def test_an_htlc_is_told_only_once_it_cannot_be_undone(pair):  # bolt2.forwarding.committed
     pair.add(pair.alice)
     pair.settle(until=lambda: pair.transcript[-1] == "bob: CommitmentSigned")
-    assert not pair.bob.told(fx.HtlcReady)
+    assert not pair.bob.told(fx.HtlcLockedIn)
     pair.settle()
-    assert pair.bob.told(fx.HtlcReady)
+    assert pair.bob.told(fx.HtlcLockedIn)
 
 
 # bolt2.update_add_htlc.same_hash, bolt2.update_add_htlc.our_id
@@ -106,7 +106,7 @@ def test_both_add_at_once(pair):
         pair.add(alice, 1_000_000 + seed, seed)
         pair.add(bob, 2_000_000 + seed, seed)
     pair.settle()
-    assert len(alice.told(fx.HtlcReady)) == len(bob.told(fx.HtlcReady)) == 5
+    assert len(alice.told(fx.HtlcLockedIn)) == len(bob.told(fx.HtlcLockedIn)) == 5
     assert_agree(pair)
     for seed in range(5):
         pair.fulfill(bob, seed, seed)
@@ -119,23 +119,23 @@ def test_both_add_at_once(pair):
 def test_the_opener_changes_the_fee_rate_and_an_unsigned_one_is_replaced(pair):
     pair.auto_sign = False
     for rate in (3_000, 3_500, 4_000):
-        pair.alice.do(UpdateFee(rate))
-    assert pair.alice.channel.feerates[State.ADD_SENT] == 4_000
+        pair.alice.do(ProposeFeerate(rate))
+    assert pair.alice.channel.feerates[UpdateState.ADD_SENT] == 4_000
     pair.auto_sign = True
     pair.settle()
-    assert [end.channel.feerates for end in pair.ends] == [{State.COMMITTED: 4_000}] * 2
+    assert [end.channel.feerates for end in pair.ends] == [{UpdateState.COMMITTED: 4_000}] * 2
     assert_agree(pair)
 
 
 def test_sign_without_changes_sends_nothing(pair):  # bolt2.commitment_signed.our_changes
-    assert pair.alice.do(Sign()) == ()
+    assert pair.alice.do(SignCommitment()) == ()
     pair.add(pair.alice)
-    pair.alice.do(Sign())
+    pair.alice.do(SignCommitment())
     assert not pair.alice.channel.wants_to_sign
-    assert pair.alice.do(Sign()) == ()
+    assert pair.alice.do(SignCommitment()) == ()
 
 
 def test_after_all_the_channel_is_normal_and_quiet(pair):
-    assert all(end.channel.is_quiet and end.channel.phase is Phase.NORMAL for end in pair.ends)
+    assert all(end.channel.is_quiet and end.channel.phase is ChannelLifecycle.NORMAL for end in pair.ends)
     pair.add(pair.alice)
     assert not pair.alice.channel.is_quiet

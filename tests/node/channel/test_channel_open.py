@@ -10,22 +10,22 @@ from node.bitcoin.scripts import p2wpkh, p2wsh
 from node.channel import effects as fx
 from node.channel.commitments import published
 from node.channel.events import (
-    Abandon,
-    Block,
-    Disconnected,
-    Funded,
+    AbandonOpening,
     FundingConfirmed,
+    FundingTxBuilt,
     FundingUnconfirmed,
-    Received,
-    Shutdown,
+    MessageReceived,
+    NewBlock,
+    PeerDisconnected,
+    StartMutualClose,
 )
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.channel.opening import channel_id_of, open_incoming, open_outgoing, output_script
-from node.channel.parameters import OpenRequest, Policy, negotiated
+from node.channel.parameters import ChannelAcceptanceLimits, OpenRequest, negotiated
 from node.crypto.derivation import per_commitment_point
 from node.crypto.keys import is_valid_point, public_key
-from node.gossip.graph import Graph
-from node.gossip.validation import Verdict, check
+from node.gossip.graph import NetworkGraph
+from node.gossip.validation import GossipVerdict, check
 from node.wire import bolt1, bolt2, codec
 from node.wire.bolt7 import AnnouncementSignatures
 from node.wire.features import ChannelType, Feature, Features
@@ -49,8 +49,8 @@ def test_the_flow_is_that_of_the_bolt():
         "bob: AnnouncementSignatures",
         "bob: ChannelReady",
     ]
-    assert fx.Reply(1, value=pair.alice.channel.channel_id) in pair.alice.log
-    assert pair.alice.told(fx.Announce) == pair.bob.told(fx.Announce) != []
+    assert fx.CommandReply(1, value=pair.alice.channel.channel_id) in pair.alice.log
+    assert pair.alice.told(fx.AnnounceChannel) == pair.bob.told(fx.AnnounceChannel) != []
     assert pair.alice.channel.short_channel_id == (HEIGHT + 1) << 40 | 7 << 16
     assert pair.alice.channel.ready.remote_alias == pair.bob.channel.alias  # bolt2.channel_ready.our_alias
     assert pair.alice.channel.local_msat == 600_000_000
@@ -71,13 +71,13 @@ def test_whatever_we_do_not_trim_is_relayed():  # bolt2.open_channel.our_dust_li
 def test_the_funding_is_published_only_once_the_peer_has_signed_our_way_out():
     pair = Pair().open()
     pair.settle(until=lambda: pair.transcript[-1:] == ["alice: FundingCreated"])
-    assert not pair.alice.told(fx.Publish)  # bolt2.funding_created.our_silence
+    assert not pair.alice.told(fx.PublishTx)  # bolt2.funding_created.our_silence
     assert pair.alice.stored is None
     pair.settle()
     log = pair.alice.log
-    store = log.index(fx.Store())
+    store = log.index(fx.StoreChannel())
     # bolt2.funding_signed.publish
-    assert store < next(i for i, e in enumerate(log) if isinstance(e, fx.Publish))
+    assert store < next(i for i, e in enumerate(log) if isinstance(e, fx.PublishTx))
 
 
 @pytest.mark.parametrize("scid_alias", [False, True])
@@ -128,12 +128,12 @@ def test_a_request_that_cannot_become_a_channel_is_refused(changes, why):
 
 def test_a_type_that_the_peer_does_not_support_is_not_asked_for():  # bolt2.open_channel.our_negotiated_type
     pair = Pair(features=replace(FEATURES, anchors=False)).open(ANCHORS)
-    assert pair.alice.log == [fx.Reply(1, "the peer does not support this type of channel")]
+    assert pair.alice.log == [fx.CommandReply(1, "the peer does not support this type of channel")]
 
 
 def test_more_than_the_policy_allows_is_not_pushed():
     """Whoever answers in the peer's place keeps it."""
-    careful = End("alice", Policy(max_push_ppm=10_000))
+    careful = End("alice", ChannelAcceptanceLimits(max_push_ppm=10_000))
     assert Pair(careful).ready(push_msat=10_000_000).bob.channel.local_msat == 10_000_000
     pair = Pair(End("alice", careful.policy)).open(push_msat=10_000_001)
     assert pair.alice.channel is None
@@ -158,7 +158,7 @@ def opened(*, features=FEATURES, bobs=None, **changes):
 
 def test_what_open_channel_and_accept_channel_say():
     alices, bobs = params("alice", dust_limit_sat=1_500), params("bob", dust_limit_sat=600, minimum_depth=5)
-    pair = Pair(bob=End("bob", Policy(max_dust_limit_sat=1_500))).open(
+    pair = Pair(bob=End("bob", ChannelAcceptanceLimits(max_dust_limit_sat=1_500))).open(
         funding_sat=20_000, push_msat=9_000_000, announce=True, alice=alices, bob=bobs
     )
     (opening,) = pair.alice.sent(bolt2.OpenChannel)
@@ -297,19 +297,22 @@ def test_an_accept_channel_out_of_bounds_forgets_the_channel(changes, why):
     pair = Pair().open()
     pair.settle(until=lambda: pair.transcript == ["alice: OpenChannel"])
     accept = pair.bob.sent(bolt2.AcceptChannel)[0]
-    effects = pair.alice.do(Received(replace(accept, **changes)))
-    assert pair.alice.channel.phase is Phase.FORGOTTEN
-    assert [type(effect) for effect in effects] == [fx.Forget, fx.Send, fx.Reply]
+    effects = pair.alice.do(MessageReceived(replace(accept, **changes)))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORGOTTEN
+    assert [type(effect) for effect in effects] == [fx.ForgetChannel, fx.SendMessage, fx.CommandReply]
     assert effects[1].message.channel_id == accept.temporary_channel_id  # bolt1.error.our_temporary_id
     assert why in effects[-1].error
 
 
 def test_a_dust_limit_above_the_reserve_that_we_ask_for_is_not_accepted():  # bolt2.accept_channel.dust_limit
-    for dust_limit_sat, phase in ((10_000, Phase.FUNDING_SIGNED), (10_001, Phase.FORGOTTEN)):
-        pair = Pair(alice=End("alice", Policy(max_dust_limit_sat=20_000))).open()
+    for dust_limit_sat, phase in (
+        (10_000, ChannelLifecycle.FUNDING_SIGNED),
+        (10_001, ChannelLifecycle.FORGOTTEN),
+    ):
+        pair = Pair(alice=End("alice", ChannelAcceptanceLimits(max_dust_limit_sat=20_000))).open()
         pair.settle(until=lambda pair=pair: pair.transcript == ["alice: OpenChannel"])
         accept = pair.bob.sent(bolt2.AcceptChannel)[0]
-        pair.alice.do(Received(replace(accept, dust_limit_satoshis=dust_limit_sat)))
+        pair.alice.do(MessageReceived(replace(accept, dust_limit_satoshis=dust_limit_sat)))
         assert pair.alice.channel.phase is phase
 
 
@@ -317,8 +320,8 @@ def test_a_peer_that_gives_our_own_funding_key_is_refused():
     pair = Pair().open()
     pair.settle(until=lambda: pair.transcript == ["alice: OpenChannel"])
     accept = pair.bob.sent(bolt2.AcceptChannel)[0]
-    pair.alice.do(Received(replace(accept, funding_pubkey=pair.alice.channel.local.funding_pubkey)))
-    assert pair.alice.channel.phase is Phase.FORGOTTEN
+    pair.alice.do(MessageReceived(replace(accept, funding_pubkey=pair.alice.channel.local.funding_pubkey)))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORGOTTEN
 
 
 @pytest.mark.parametrize("field", ["signature", "funding_txid"])  # bolt2.funding_created.signature
@@ -326,8 +329,8 @@ def test_a_funding_created_that_does_not_fit_forgets_the_channel(field):
     pair = Pair().open()
     pair.settle(until=lambda: pair.transcript[-1:] == ["bob: AcceptChannel"])
     created = pair.alice.sent(bolt2.FundingCreated)[0]
-    pair.bob.do(Received(replace(created, **{field: bytes(len(getattr(created, field)))})))
-    assert pair.bob.channel.phase is Phase.FORGOTTEN
+    pair.bob.do(MessageReceived(replace(created, **{field: bytes(len(getattr(created, field)))})))
+    assert pair.bob.channel.phase is ChannelLifecycle.FORGOTTEN
     assert pair.bob.sent(bolt1.Error)[0].channel_id == created.temporary_channel_id
     assert pair.bob.stored is None
 
@@ -336,19 +339,19 @@ def test_a_funding_signed_with_a_wrong_signature_costs_nothing():  # bolt2.fundi
     pair = Pair().open()
     pair.settle(until=lambda: pair.transcript[-1:] == ["alice: FundingCreated"])
     signed = pair.bob.sent(bolt2.FundingSigned)[0]
-    pair.alice.do(Received(replace(signed, signature=b"\1" * 64)))
-    assert pair.alice.channel.phase is Phase.FORGOTTEN
+    pair.alice.do(MessageReceived(replace(signed, signature=b"\1" * 64)))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORGOTTEN
     assert pair.alice.told(fx.ReleaseFunding)
-    assert not pair.alice.told(fx.Publish)
+    assert not pair.alice.told(fx.PublishTx)
 
 
 def test_the_channel_id_is_told_before_anything_else():
     pair = Pair().open()
     pair.settle()
     for end in pair.ends:
-        (identify,) = end.told(fx.Identify)
+        (identify,) = end.told(fx.AssignChannelId)
         assert identify.channel_id == end.channel.channel_id != identify.temporary_channel_id
-    assert pair.bob.log.index(pair.bob.told(fx.Identify)[0]) < pair.bob.log.index(fx.Store())
+    assert pair.bob.log.index(pair.bob.told(fx.AssignChannelId)[0]) < pair.bob.log.index(fx.StoreChannel())
 
 
 @pytest.mark.parametrize(
@@ -361,16 +364,16 @@ def test_a_wallet_that_makes_another_transaction_is_not_trusted(witness, sat):
     pair.settle(until=lambda: pair.transcript == ["alice: OpenChannel"])
     accept = pair.bob.sent(bolt2.AcceptChannel)[0]
     pair.alice.take = pair.alice.log.extend
-    pair.alice.do(Received(accept))
+    pair.alice.do(MessageReceived(accept))
     before = pair.alice.channel
-    assert before.phase is Phase.FUNDING_TX
-    spent = transaction.Input(b"i" * 32, 0, witness=witness)
-    output = transaction.Output(sat, output_script(before))
+    assert before.phase is ChannelLifecycle.FUNDING_TX
+    spent = transaction.TxIn(b"i" * 32, 0, witness=witness)
+    output = transaction.TxOut(sat, output_script(before))
     wrong = transaction.Transaction(2, (spent,), (output,), 0).serialize()
-    assert pair.alice.do(Funded(wrong, 0)) == ()
+    assert pair.alice.do(FundingTxBuilt(wrong, 0)) == ()
     assert pair.alice.channel == before
-    effects = pair.alice.do(Abandon("no coins"))
-    assert effects[-1] == fx.Reply(1, "no coins")
+    effects = pair.alice.do(AbandonOpening("no coins"))
+    assert effects[-1] == fx.CommandReply(1, "no coins")
 
 
 # bolt2.channel_ready.our_funding
@@ -381,7 +384,7 @@ def test_a_funding_output_that_is_not_what_was_agreed_ends_the_channel(changes):
     bob = pair.bob.channel
     fact = FundingConfirmed(HEIGHT + 1, 1, output_script(bob), bob.funding_sat)
     effects = pair.bob.do(replace(fact, **changes))
-    assert pair.bob.channel.phase is Phase.FORGOTTEN
+    assert pair.bob.channel.phase is ChannelLifecycle.FORGOTTEN
     assert isinstance(effects[1].message, bolt1.Error)
 
 
@@ -389,11 +392,11 @@ def test_the_accepter_forgets_what_is_never_funded_and_the_opener_does_not():  #
     pair = Pair().open()
     pair.settle()
     for end in pair.ends:
-        end.do(Block(HEIGHT + 2_015))
-        assert end.channel.phase is Phase.FUNDING_CONFIRMED
-        end.do(Block(HEIGHT + 2_016))
-    assert pair.alice.channel.phase is Phase.FUNDING_CONFIRMED
-    assert pair.bob.channel.phase is Phase.FORGOTTEN
+        end.do(NewBlock(HEIGHT + 2_015))
+        assert end.channel.phase is ChannelLifecycle.FUNDING_CONFIRMED
+        end.do(NewBlock(HEIGHT + 2_016))
+    assert pair.alice.channel.phase is ChannelLifecycle.FUNDING_CONFIRMED
+    assert pair.bob.channel.phase is ChannelLifecycle.FORGOTTEN
     assert pair.bob.stored is None
 
 
@@ -401,10 +404,10 @@ def test_the_accepter_forgets_what_its_opener_gave_up_and_publishes_nothing():
     """The connection was lost while funding_signed was on its way: the opener has forgotten the channel."""
     pair = Pair().open()
     pair.settle()
-    effects = pair.bob.do(Received(bolt1.Error(pair.bob.channel.channel_id, b"unknown channel")))
-    assert pair.bob.channel.phase is Phase.FORGOTTEN
+    effects = pair.bob.do(MessageReceived(bolt1.Error(pair.bob.channel.channel_id, b"unknown channel")))
+    assert pair.bob.channel.phase is ChannelLifecycle.FORGOTTEN
     assert pair.bob.stored is None
-    assert not any(isinstance(effect, fx.Publish) for effect in effects)
+    assert not any(isinstance(effect, fx.PublishTx) for effect in effects)
 
 
 def test_once_its_funding_is_in_a_block_an_error_closes_it():
@@ -412,8 +415,8 @@ def test_once_its_funding_is_in_a_block_an_error_closes_it():
     pair.settle()
     bob = pair.bob
     bob.do(FundingConfirmed(HEIGHT + 1, 1, output_script(bob.channel), bob.channel.funding_sat))
-    bob.do(Received(bolt1.Error(bob.channel.channel_id, b"unknown channel")))
-    assert bob.channel.phase is Phase.FORCE_CLOSED
+    bob.do(MessageReceived(bolt1.Error(bob.channel.channel_id, b"unknown channel")))
+    assert bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 def test_ready_waits_for_the_depth_and_a_reorganisation_begins_anew():  # bolt2.channel_ready.our_depth
@@ -422,13 +425,13 @@ def test_ready_waits_for_the_depth_and_a_reorganisation_begins_anew():  # bolt2.
     bob = pair.bob
     fact = FundingConfirmed(HEIGHT + 1, 1, output_script(bob.channel), bob.channel.funding_sat)
     bob.do(fact)
-    bob.do(Block(HEIGHT + 2))
+    bob.do(NewBlock(HEIGHT + 2))
     assert not bob.sent(bolt2.ChannelReady)
     bob.do(FundingUnconfirmed())
-    bob.do(Block(HEIGHT + 3))
+    bob.do(NewBlock(HEIGHT + 3))
     assert not bob.sent(bolt2.ChannelReady)
     bob.do(replace(fact, height=HEIGHT + 3))
-    bob.do(Block(HEIGHT + 5))
+    bob.do(NewBlock(HEIGHT + 5))
     assert len(bob.sent(bolt2.ChannelReady)) == 1
 
 
@@ -440,7 +443,7 @@ def test_ready_is_said_after_a_reconnection_when_the_depth_came_offline():
     assert not pair.alice.sent(bolt2.ChannelReady)
     pair.reconnect()
     pair.settle()
-    assert [end.channel.phase for end in pair.ends] == [Phase.NORMAL] * 2
+    assert [end.channel.phase for end in pair.ends] == [ChannelLifecycle.NORMAL] * 2
     assert len(pair.alice.sent(bolt2.ChannelReady)) == 1
 
 
@@ -461,11 +464,11 @@ def test_a_channel_ready_before_channel_reestablish_is_taken(is_first):
     early = bolt2.ChannelReady(
         bob.channel.channel_id, per_commitment_point(bob.keys.commitment_seed, 1), short_channel_id=77
     )
-    effects = alice.do(Received(early))
-    assert not any(isinstance(effect, fx.Disconnect) for effect in effects)
+    effects = alice.do(MessageReceived(early))
+    assert not any(isinstance(effect, fx.DisconnectPeer) for effect in effects)
     assert alice.channel.ready.remote_alias == 77
     pair.settle()
-    assert [end.channel.phase for end in pair.ends] == [Phase.NORMAL] * 2
+    assert [end.channel.phase for end in pair.ends] == [ChannelLifecycle.NORMAL] * 2
     pair.add(alice)
     pair.settle()
     assert_agree(pair)
@@ -475,7 +478,7 @@ def test_a_redundant_channel_ready_counts_for_its_alias_only():  # bolt2.channel
     pair = Pair().ready()
     before = pair.alice.channel
     message = bolt2.ChannelReady(before.channel_id, pair.bob.node_id, short_channel_id=77)
-    pair.alice.do(Received(message))
+    pair.alice.do(MessageReceived(message))
     assert pair.alice.channel == replace(before, ready=replace(before.ready, remote_alias=77))
 
 
@@ -483,9 +486,9 @@ def test_htlcs_before_channel_ready_are_a_fault():
     pair = Pair().open()
     pair.settle()
     add = bolt2.UpdateAddHtlc(pair.bob.channel.channel_id, 0, 1_000_000, bytes(32), HEIGHT + 9, bytes(1366))
-    pair.bob.do(Received(add))
-    assert pair.bob.channel.phase is Phase.FORGOTTEN
-    assert not pair.bob.told(fx.Publish)  # nothing is there yet that a commitment could spend
+    pair.bob.do(MessageReceived(add))
+    assert pair.bob.channel.phase is ChannelLifecycle.FORGOTTEN
+    assert not pair.bob.told(fx.PublishTx)  # nothing is there yet that a commitment could spend
 
 
 def test_announcement_signatures_that_do_not_verify_are_warned_of():  # bolt7.announcement_signatures.wrong
@@ -495,7 +498,7 @@ def test_announcement_signatures_that_do_not_verify_are_warned_of():  # bolt7.an
     honest = pair.bob.sent(AnnouncementSignatures)[0]
     for changes in ({"node_signature": bytes(64)}, {"bitcoin_signature": bytes(64)}, {"short_channel_id": 1}):
         alice.channel = before
-        effects = alice.do(Received(replace(honest, **changes)))
+        effects = alice.do(MessageReceived(replace(honest, **changes)))
         assert isinstance(effects[0].message, bolt1.Warning)
         assert alice.channel.announcement.remote_signatures is None
 
@@ -507,26 +510,26 @@ def test_announcement_signatures_of_a_peer_that_saw_the_blocks_first_are_kept():
     for end in pair.ends:
         channel = end.channel
         end.do(FundingConfirmed(HEIGHT + 1, 7, output_script(channel), channel.funding_sat))
-        end.do(Block(HEIGHT + 5))
+        end.do(NewBlock(HEIGHT + 5))
     pair.settle()
     alice, bob = pair.ends
-    alice.do(Block(HEIGHT + 6))
+    alice.do(NewBlock(HEIGHT + 6))
     pair.settle()
     assert alice.sent(AnnouncementSignatures)
-    assert not bob.told(fx.Announce)
-    bob.do(Block(HEIGHT + 6))
+    assert not bob.told(fx.AnnounceChannel)
+    bob.do(NewBlock(HEIGHT + 6))
     pair.settle()
-    assert [len(end.told(fx.Announce)) for end in pair.ends] == [1, 1]
+    assert [len(end.told(fx.AnnounceChannel)) for end in pair.ends] == [1, 1]
 
 
 # bolt7.announcement_signatures.announce, bolt7.channel_announcement.origin
 def test_what_is_announced_is_what_others_accept():
     pair = Pair().ready(announce=True)
-    ours, theirs = (end.told(fx.Announce)[0].message for end in pair.ends)
+    ours, theirs = (end.told(fx.AnnounceChannel)[0].message for end in pair.ends)
     assert ours == theirs
     assert ours.short_channel_id == pair.alice.channel.short_channel_id
     assert ours.features == b""
-    assert check(Graph(CHAIN), codec.encode(ours), 0) is Verdict.ACCEPTED
+    assert check(NetworkGraph(CHAIN), codec.encode(ours), 0) is GossipVerdict.ACCEPTED
 
 
 # bolt7.announcement_signatures.again
@@ -535,11 +538,11 @@ def test_signatures_of_an_announcement_are_said_again_until_the_peers_are_there(
     pair.settle()
     pair.confirm()
     alice, bob = pair.ends
-    pair.settle(until=lambda: bool(alice.told(fx.Announce) or bob.told(fx.Announce)))
+    pair.settle(until=lambda: bool(alice.told(fx.AnnounceChannel) or bob.told(fx.AnnounceChannel)))
     pair.disconnect()  # one side has them all
     pair.reconnect()
     pair.settle()
-    assert [len(end.told(fx.Announce)) for end in pair.ends] == [1, 1]
+    assert [len(end.told(fx.AnnounceChannel)) for end in pair.ends] == [1, 1]
     pair.disconnect()
     before = len(alice.sent(AnnouncementSignatures))
     pair.reconnect()
@@ -554,32 +557,32 @@ def test_a_channel_that_is_not_to_be_announced(closes):  # bolt7.announcement_si
     pair.confirm(depth=5)
     pair.settle()
     if closes:
-        pair.alice.do(Shutdown(5, b"", FEERATES))
+        pair.alice.do(StartMutualClose(5, b"", FEERATES))
     for end in pair.ends:
-        end.do(Block(HEIGHT + 6))
+        end.do(NewBlock(HEIGHT + 6))
     pair.settle()
     assert not pair.alice.sent(AnnouncementSignatures)
 
 
 def test_an_unfunded_channel_is_forgotten_with_its_connection():
     pair = Pair().open()
-    effects = pair.alice.do(Disconnected())
-    assert effects == (fx.Forget(), fx.Reply(1, "the connection was lost"))
-    assert pair.alice.channel.phase is Phase.FORGOTTEN
+    effects = pair.alice.do(PeerDisconnected())
+    assert effects == (fx.ForgetChannel(), fx.CommandReply(1, "the connection was lost"))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORGOTTEN
 
 
 def test_every_error_leaves_a_plain_answer_to_a_later_connection():
     pair = Pair().ready()
-    pair.alice.do(Received(bolt2.UpdateFee(pair.alice.channel.channel_id, 1_000)))
-    assert pair.alice.channel.phase is Phase.FORCE_CLOSED  # only the opener sets the fee rate
+    pair.alice.do(MessageReceived(bolt2.UpdateFee(pair.alice.channel.channel_id, 1_000)))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED  # only the opener sets the fee rate
     pair.disconnect()
     pair.reconnect()
-    (send,) = pair.alice.do(Received(pair.bob.sent(bolt2.ChannelReestablish)[-1]))
+    (send,) = pair.alice.do(MessageReceived(pair.bob.sent(bolt2.ChannelReestablish)[-1]))
     assert b"update_fee" in send.message.data
 
 
 def test_the_policy_bounds_what_is_accepted():
-    pair = Pair(bob=End("bob", Policy(max_funding_sat=500_000))).open()
+    pair = Pair(bob=End("bob", ChannelAcceptanceLimits(max_funding_sat=500_000))).open()
     pair.settle()
-    assert pair.alice.channel.phase is Phase.FORGOTTEN
+    assert pair.alice.channel.phase is ChannelLifecycle.FORGOTTEN
     assert pair.alice.channel.chain_hash == CHAIN

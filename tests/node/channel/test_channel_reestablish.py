@@ -6,19 +6,19 @@ from channel_pair import ANCHORS, HEIGHT, STATIC, Pair, assert_agree, preimage
 
 from node.channel import effects as fx
 from node.channel.events import (
-    Block,
-    Connected,
-    Disconnected,
+    DatabaseRestored,
     Fail,
     ForceClose,
     Fulfill,
-    Received,
-    Restored,
-    Sign,
-    Taken,
-    UpdateFee,
+    HtlcsProcessed,
+    MessageReceived,
+    NewBlock,
+    PeerConnected,
+    PeerDisconnected,
+    ProposeFeerate,
+    SignCommitment,
 )
-from node.channel.model import Link, Phase, State, decode
+from node.channel.model import ChannelLifecycle, PeerConnectivity, UpdateState, decode
 from node.crypto.derivation import per_commitment_point, per_commitment_secret
 from node.crypto.hashes import sha256
 from node.wire import bolt1, bolt2, codec
@@ -38,7 +38,7 @@ class Busy(Pair):
     def begin(self):
         for end in self.ends:
             self.todo[end.name] = list(enumerate(PLAN[end.name]))
-        self.alice.do(UpdateFee(3_000))
+        self.alice.do(ProposeFeerate(3_000))
         self.act()
 
     def act(self):
@@ -47,8 +47,8 @@ class Busy(Pair):
             new, self.seen[end.name] = end.log[self.seen[end.name] :], len(end.log)
             for effect in new:
                 match effect:
-                    case fx.HtlcReady(htlc):
-                        end.do(Taken((htlc.id,)))
+                    case fx.HtlcLockedIn(htlc):
+                        end.do(HtlcsProcessed((htlc.id,)))
                         self.decide(end, htlc)
                     case fx.HtlcDropped(htlc_id):
                         seed = self.ids[end.name].pop(htlc_id)
@@ -68,7 +68,7 @@ class Busy(Pair):
         while True:
             self.act()
             for end in self.ends:
-                end.do(Sign())
+                end.do(SignCommitment())
             senders = [end for end in self.ends if end.outbox]
             if delivered == cut_after:
                 delivered += 1
@@ -113,10 +113,10 @@ def outcome(pair):
         (
             end.channel.local_msat,
             end.channel.phase,
-            end.channel.feerates[State.COMMITTED],
+            end.channel.feerates[UpdateState.COMMITTED],
             sorted(effect.preimage for effect in end.told(fx.HtlcFulfilled)),
             len(end.told(fx.HtlcFailed)),
-            sorted(effect.fulfilled for effect in end.told(fx.HtlcSettled)),
+            sorted(effect.fulfilled for effect in end.told(fx.ReceivedHtlcRemoved)),
         )
         for end in pair.ends
     ]
@@ -175,7 +175,7 @@ def test_it_breaks_while_the_channel_opens(cut_after):
     pair.disconnect()
     alice, bob = pair.alice.channel, pair.bob.channel
     if cut_after < 4:  # the opener never saw funding_signed
-        assert alice.phase is Phase.FORGOTTEN
+        assert alice.phase is ChannelLifecycle.FORGOTTEN
         assert pair.alice.stored is None
         if cut_after == 3:
             assert pair.alice.told(fx.ReleaseFunding)
@@ -185,10 +185,10 @@ def test_it_breaks_while_the_channel_opens(cut_after):
     if bob.funding.height == 0:
         pair.confirm()
         pair.settle()
-    assert pair.alice.channel.phase is Phase.NORMAL, pair.transcript
-    assert pair.bob.channel.phase is Phase.NORMAL
-    assert len(pair.alice.told(fx.Announce)) == 1
-    assert pair.alice.told(fx.Announce) == pair.bob.told(fx.Announce)
+    assert pair.alice.channel.phase is ChannelLifecycle.NORMAL, pair.transcript
+    assert pair.bob.channel.phase is ChannelLifecycle.NORMAL
+    assert len(pair.alice.told(fx.AnnounceChannel)) == 1
+    assert pair.alice.told(fx.AnnounceChannel) == pair.bob.told(fx.AnnounceChannel)
     assert_agree(pair)
 
 
@@ -198,12 +198,12 @@ def test_revocation_and_signature_are_repeated_in_their_original_order():
     alice, bob = pair.ends
     pair.auto_sign = False
     pair.add(alice)
-    alice.do(Sign())
+    alice.do(SignCommitment())
     pair.settle()  # bob has revoked, and owes a signature
-    bob.do(Sign())
+    bob.do(SignCommitment())
     pair.deliver(bob)  # alice has revoked; that is lost
     pair.add(alice)
-    alice.do(Sign())  # and then this too
+    alice.do(SignCommitment())  # and then this too
     pair.disconnect()
     pair.transcript.clear()
     pair.reconnect()
@@ -225,9 +225,9 @@ def test_a_signature_sent_before_the_revocation_is_repeated_before_it():  # bolt
     alice, bob = pair.ends
     pair.auto_sign = False
     pair.add(bob)
-    bob.do(Sign())
+    bob.do(SignCommitment())
     pair.add(alice)
-    alice.do(Sign())
+    alice.do(SignCommitment())
     lost = list(alice.outbox)
     pair.deliver(bob)
     pair.deliver(bob)  # alice revokes after she signed
@@ -247,7 +247,7 @@ def test_the_repeated_signature_is_the_same_one():  # bolt2.channel_reestablish.
     pair = Pair().ready()
     pair.auto_sign = False
     pair.add(pair.alice)
-    pair.alice.do(Sign())
+    pair.alice.do(SignCommitment())
     first = pair.alice.sent(bolt2.CommitmentSigned)[-1]
     pair.disconnect()
     pair.reconnect()
@@ -334,7 +334,7 @@ def behind(pair, end):
         pair.settle()
     pair.disconnect()
     end.channel = decode(backup)
-    end.do(Disconnected())
+    end.do(PeerDisconnected())
 
 
 @pytest.mark.parametrize("name", ["alice", "bob"])
@@ -344,12 +344,12 @@ def test_who_lost_data_does_not_publish_and_the_other_does(name):
     behind(pair, late)
     pair.reconnect()
     pair.settle()
-    assert late.channel.phase is Phase.DATA_LOSS
+    assert late.channel.phase is ChannelLifecycle.DATA_LOSS
     # bolt2.revoke_and_ack.our_old, bolt2.channel_reestablish.late
-    assert not [e for e in late.told(fx.Publish) if e.why == "commitment"]
+    assert not [e for e in late.told(fx.PublishTx) if e.why == "commitment"]
     other = pair.other(late)
-    assert other.channel.phase is Phase.FORCE_CLOSED
-    assert [e for e in other.told(fx.Publish) if e.why == "commitment"]
+    assert other.channel.phase is ChannelLifecycle.FORCE_CLOSED
+    assert [e for e in other.told(fx.PublishTx) if e.why == "commitment"]
 
 
 def reestablish_of(pair, **changes):
@@ -359,20 +359,20 @@ def reestablish_of(pair, **changes):
     pair.disconnect()
     pair.reconnect()
     honest = pair.bob.sent(bolt2.ChannelReestablish)[-1]
-    return pair.alice.do(Received(msgspec.structs.replace(honest, **changes)))
+    return pair.alice.do(MessageReceived(msgspec.structs.replace(honest, **changes)))
 
 
 def test_you_are_late_is_not_believed_without_the_secret():
     pair = Pair().ready()
     reestablish_of(pair, next_commitment_number=50, next_revocation_number=40)
-    assert pair.alice.channel.phase is Phase.FORCE_CLOSED
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 def test_you_are_late_is_believed_with_the_secret():
     pair = Pair().ready()
     secret = per_commitment_secret(pair.alice.keys.commitment_seed, 39)
     reestablish_of(pair, next_revocation_number=40, your_last_per_commitment_secret=secret)
-    assert pair.alice.channel.phase is Phase.DATA_LOSS
+    assert pair.alice.channel.phase is ChannelLifecycle.DATA_LOSS
     assert pair.alice.sent(bolt1.Error)
 
 
@@ -391,9 +391,9 @@ def test_you_are_late_is_believed_with_the_secret():
 def test_an_impossible_account_closes_the_channel(changes):
     pair = Pair().ready()
     effects = reestablish_of(pair, **changes)
-    assert pair.alice.channel.phase is Phase.FORCE_CLOSED
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
     kinds = [type(e) for e in effects]
-    assert kinds.index(fx.Store) < kinds.index(fx.Send) < kinds.index(fx.Publish)
+    assert kinds.index(fx.StoreChannel) < kinds.index(fx.SendMessage) < kinds.index(fx.PublishTx)
 
 
 def test_a_revocation_from_long_ago_is_not_repeated():  # bolt2.channel_reestablish.next_revocation
@@ -404,7 +404,7 @@ def test_a_revocation_from_long_ago_is_not_repeated():  # bolt2.channel_reestabl
     pair.settle()
     assert pair.alice.channel.local_commit.number == 2
     reestablish_of(pair, next_revocation_number=0, your_last_per_commitment_secret=bytes(32))
-    assert pair.alice.channel.phase is Phase.FORCE_CLOSED
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 def test_a_failed_channel_repeats_its_error_to_a_peer_that_comes_back():  # bolt2.channel_reestablish.failed
@@ -413,9 +413,9 @@ def test_a_failed_channel_repeats_its_error_to_a_peer_that_comes_back():  # bolt
     # bolt2.channel_reestablish.no_commitment
     assert pair.alice.channel.failure == "the peer has lost all data of this channel"
     pair.disconnect()
-    pair.alice.do(Connected(pair.features))
-    effects = pair.alice.do(Received(pair.bob.sent(bolt2.ChannelReestablish)[-1]))
-    assert [e.message.data for e in effects if isinstance(e, fx.Send)] == [
+    pair.alice.do(PeerConnected(pair.features))
+    effects = pair.alice.do(MessageReceived(pair.bob.sent(bolt2.ChannelReestablish)[-1]))
+    assert [e.message.data for e in effects if isinstance(e, fx.SendMessage)] == [
         pair.alice.channel.failure.encode()
     ]
 
@@ -425,9 +425,9 @@ def test_nothing_but_channel_reestablish_may_come_first():
     pair.disconnect()
     pair.reconnect()
     before = pair.alice.channel
-    effects = pair.alice.do(Received(bolt2.UpdateFee(before.channel_id, 1_000)))
-    assert any(isinstance(e, fx.Disconnect) for e in effects)
-    assert pair.alice.channel == msgspec.structs.replace(before, link=Link.OFFLINE)
+    effects = pair.alice.do(MessageReceived(bolt2.UpdateFee(before.channel_id, 1_000)))
+    assert any(isinstance(e, fx.DisconnectPeer) for e in effects)
+    assert pair.alice.channel == msgspec.structs.replace(before, link=PeerConnectivity.OFFLINE)
 
 
 def test_until_the_peer_has_said_where_it_is_nothing_else_is_said():  # bolt2.channel_reestablish.our_turn
@@ -478,13 +478,13 @@ def test_a_restart_brings_back_what_nobody_has_decided():
     pair.settle()
     pair.bob.log.clear()
     pair.bob.restart()
-    assert [e.htlc.id for e in pair.bob.told(fx.HtlcReady)] == [htlc_id]
-    pair.bob.do(Taken((htlc_id,)))
+    assert [e.htlc.id for e in pair.bob.told(fx.HtlcLockedIn)] == [htlc_id]
+    pair.bob.do(HtlcsProcessed((htlc_id,)))
     assert pair.bob.channel.received[htlc_id].onion == b""
 
 
 def commitments_published(end):
-    return [effect for effect in end.told(fx.Publish) if effect.why == "commitment"]
+    return [effect for effect in end.told(fx.PublishTx) if effect.why == "commitment"]
 
 
 def restored_with_an_htlc():
@@ -493,17 +493,17 @@ def restored_with_an_htlc():
     pair.add(pair.alice, expiry=HEIGHT + 100)
     pair.settle()
     pair.disconnect()
-    assert isinstance(pair.alice.do(Restored())[0], fx.Store)
-    pair.alice.do(Block(HEIGHT + 200))
+    assert isinstance(pair.alice.do(DatabaseRestored())[0], fx.StoreChannel)
+    pair.alice.do(NewBlock(HEIGHT + 200))
     return pair
 
 
 # bolt5.failing.outdated
 def test_a_restored_state_is_not_published_before_the_peer_has_shown_where_it_stands():
     pair = restored_with_an_htlc()
-    assert pair.alice.channel.phase is Phase.NORMAL
+    assert pair.alice.channel.phase is ChannelLifecycle.NORMAL
     pair.alice.do(ForceClose(9, "asked for"))
-    assert pair.alice.channel.phase is Phase.DATA_LOSS
+    assert pair.alice.channel.phase is ChannelLifecycle.DATA_LOSS
     assert not commitments_published(pair.alice)
 
 
@@ -512,26 +512,26 @@ def test_a_restored_state_that_the_peer_confirms_is_as_good_as_any():
     pair.reconnect()
     pair.settle()
     assert not pair.alice.channel.restart.is_old_copy
-    pair.alice.do(Block(HEIGHT + 201))
-    assert pair.alice.channel.phase is Phase.FORCE_CLOSED
+    pair.alice.do(NewBlock(HEIGHT + 201))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
     assert commitments_published(pair.alice)
 
 
 def test_an_account_that_cannot_be_is_no_reason_to_publish_a_restored_state():
     pair = Pair().ready()
-    pair.alice.do(Restored())
+    pair.alice.do(DatabaseRestored())
     reestablish_of(pair, next_commitment_number=50, next_revocation_number=40)
-    assert pair.alice.channel.phase is Phase.DATA_LOSS
+    assert pair.alice.channel.phase is ChannelLifecycle.DATA_LOSS
     assert not commitments_published(pair.alice)
 
 
 def test_what_a_start_would_do_by_itself_is_not_written():
     """A frontend that is lost takes thousands of peers with it."""
     pair = Pair().ready()
-    assert pair.alice.do(Disconnected()) == ()
+    assert pair.alice.do(PeerDisconnected()) == ()
     pair = Pair().ready()
     pair.add(pair.alice, 1_000_000, 1)
-    assert [type(effect) for effect in pair.alice.do(Disconnected())] == [fx.Store, fx.HtlcDropped]
+    assert [type(effect) for effect in pair.alice.do(PeerDisconnected())] == [fx.StoreChannel, fx.HtlcDropped]
 
 
 def test_an_unsigned_failure_is_forgotten_with_its_attribution():

@@ -3,15 +3,15 @@
 import pytest
 from channel_pair import HEIGHT, Pair
 
-from node.channel.events import Block, FundingConfirmed
-from node.channel.model import Link, Phase
+from node.channel.events import FundingConfirmed, NewBlock
+from node.channel.model import ChannelLifecycle, PeerConnectivity
 from node.channel.opening import output_script
 from node.wire import bolt1, bolt2, bolt7, codec
 
 
 def confirm(end) -> None:
     end.do(FundingConfirmed(HEIGHT + 1, 7, output_script(end.channel), end.channel.funding_sat))
-    end.do(Block(HEIGHT + 6))
+    end.do(NewBlock(HEIGHT + 6))
 
 
 def on_its_way(end) -> list[type]:
@@ -45,7 +45,7 @@ def test_the_channel_opens_whoever_sees_the_confirmation_first(we_open, first, a
     lnd.outbox.append(withheld)
     pair.settle()
     for end in pair.ends:
-        assert (end.channel.phase, end.channel.link) == (Phase.NORMAL, Link.ONLINE)
+        assert (end.channel.phase, end.channel.link) == (ChannelLifecycle.NORMAL, PeerConnectivity.ONLINE)
         assert (end.channel.announcement.remote_signatures is not None) is announce
         assert not end.sent(bolt1.Warning)
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import ZERO_CONF_BLOCKS, Phase
+from node.channel.model import ZERO_CONF_BLOCKS, ChannelLifecycle
 from node.channel.opening import output_script
 from node.wire import bolt1, bolt2, codec
 from node.wire.features import ChannelType
@@ -55,13 +55,13 @@ def test_a_peer_that_is_not_listed_is_refused():
     pair = opened(trusting=())
     assert pair.bob.channel is None  # bolt2.open_channel.zeroconf
     assert b"listed peers only" in pair.bob.sent(bolt1.Error)[0].data
-    assert not pair.alice.told(fx.Fund)
+    assert not pair.alice.told(fx.BuildFundingTx)
 
 
 @pytest.mark.parametrize(
     ("trusting", "is_usable"), [(("alice", "bob"), True), (("bob",), False), (("alice",), False)]
 )
-def test_without_the_type_it_takes_both_sides(trusting, is_usable):
+def test_without_option_zeroconf_both_sides_must_trust(trusting, is_usable):
     pair = opened(PLAIN, trusting)
     assert [end.channel.is_usable for end in pair.ends] == [is_usable] * 2
 
@@ -69,8 +69,8 @@ def test_without_the_type_it_takes_both_sides(trusting, is_usable):
 def test_a_peer_that_takes_the_type_and_asks_for_a_depth_is_not_funded():
     pair = Trusting("bob").open(ZERO_CONF)
     pair.deliver(pair.alice)
-    pair.alice.do(ev.Received(replace(codec.decode(pair.bob.outbox.popleft()), minimum_depth=1)))
-    assert (pair.alice.channel.phase, pair.alice.told(fx.Fund)) == (Phase.FORGOTTEN, [])
+    pair.alice.do(ev.MessageReceived(replace(codec.decode(pair.bob.outbox.popleft()), minimum_depth=1)))
+    assert (pair.alice.channel.phase, pair.alice.told(fx.BuildFundingTx)) == (ChannelLifecycle.FORGOTTEN, [])
 
 
 def test_channel_ready_may_overtake_a_funding_signed_that_waits_for_its_batch():
@@ -86,18 +86,18 @@ def test_channel_ready_may_overtake_a_funding_signed_that_waits_for_its_batch():
 def test_an_open_whose_funding_signed_was_lost_is_forgotten_without_a_close():
     pair = Trusting("bob").open(ZERO_CONF)
     pair.settle(until=lambda: bool(pair.bob.sent(bolt2.FundingSigned)))
-    pair.bob.do(ev.Received(bolt1.Error(pair.bob.channel.channel_id, b"unknown channel")))
-    assert (pair.bob.stored, pair.bob.told(fx.Publish)) == (None, [])
+    pair.bob.do(ev.MessageReceived(bolt1.Error(pair.bob.channel.channel_id, b"unknown channel")))
+    assert (pair.bob.stored, pair.bob.told(fx.PublishTx)) == (None, [])
 
 
 def test_an_overdue_funding_lets_the_accepter_spend_and_receive_no_more_until_it_confirms():
     pair, late = opened(), HEIGHT + ZERO_CONF_BLOCKS
-    pair.bob.do(ev.Block(late))
+    pair.bob.do(ev.NewBlock(late))
     pair.add(pair.alice, expiry=late + 100)
     pair.add(pair.bob, expiry=late + 100)
     pair.settle()
-    assert [end.told(fx.HtlcReady)[0].htlc.must_fail for end in pair.ends] == [False, True]
-    pair.alice.do(ev.Block(late))
+    assert [end.told(fx.HtlcLockedIn)[0].htlc.must_fail for end in pair.ends] == [False, True]
+    pair.alice.do(ev.NewBlock(late))
     (reply,) = pair.alice.do(ev.Add(1, 1_000_000, bytes(32), late + 100, ONION))
     assert "unconfirmed after 144 blocks" in reply.error
 
@@ -105,15 +105,17 @@ def test_an_overdue_funding_lets_the_accepter_spend_and_receive_no_more_until_it
         end.do(ev.FundingConfirmed(late + 1, 7, output_script(end.channel), end.channel.funding_sat))
     pair.add(pair.alice, expiry=late + 100)
     pair.settle()
-    assert not pair.bob.told(fx.HtlcReady)[-1].htlc.must_fail
+    assert not pair.bob.told(fx.HtlcLockedIn)[-1].htlc.must_fail
 
 
-@pytest.mark.parametrize(("push_msat", "phase"), [(0, Phase.FORGOTTEN), (1_000, Phase.NORMAL)])
+@pytest.mark.parametrize(
+    ("push_msat", "phase"), [(0, ChannelLifecycle.FORGOTTEN), (1_000, ChannelLifecycle.NORMAL)]
+)
 def test_a_funding_that_never_confirms_is_forgotten_only_where_nothing_is_ours(push_msat, phase):
     pair = opened(push_msat=push_msat)
     for end in pair.ends:
-        end.do(ev.Block(HEIGHT + 2_016))
-    assert [end.channel.phase for end in pair.ends] == [Phase.NORMAL, phase]
+        end.do(ev.NewBlock(HEIGHT + 2_016))
+    assert [end.channel.phase for end in pair.ends] == [ChannelLifecycle.NORMAL, phase]
 
 
 def test_a_funding_that_confirms_with_another_amount_ends_every_htlc():
@@ -121,8 +123,8 @@ def test_a_funding_that_confirms_with_another_amount_ends_every_htlc():
     offered, received = pair.add(pair.bob), pair.add(pair.alice, seed=2)
     pair.settle()
     effects = pair.bob.do(ev.FundingConfirmed(HEIGHT + 1, 7, output_script(pair.bob.channel), 999))
-    assert pair.bob.channel.phase is Phase.FORGOTTEN
-    assert effects[-2:] == (fx.HtlcFailed(offered, b""), fx.HtlcSettled(received, False))
+    assert pair.bob.channel.phase is ChannelLifecycle.FORGOTTEN
+    assert effects[-2:] == (fx.HtlcFailed(offered, b""), fx.ReceivedHtlcRemoved(received, False))
 
 
 def test_a_coinbase_funding_is_not_used_until_it_is_mature():

@@ -3,12 +3,12 @@
 import pytest
 from channel_pair import FEATURES, HEIGHT, Pair
 
-from node.backend.wait_table import Wait
+from node.backend.wait_table import WaitKind
 from node.backend.waits.channel_waits import channel_waits
 from node.channel import effects as fx
 from node.channel.deadlines import DOUBT_BLOCKS
-from node.channel.events import Block, Connected, ForceClose, Received, Started
-from node.channel.model import Phase
+from node.channel.events import ForceClose, MessageReceived, NewBlock, NodeStarted, PeerConnected
+from node.channel.model import ChannelLifecycle
 from node.wire import bolt1, bolt2
 
 START_HEIGHT = HEIGHT + 6
@@ -19,13 +19,15 @@ def restarted(*, is_funded: bool) -> Pair:
     pair.settle()
     pair.disconnect()
     pair.bob.restart()
-    pair.bob.do(Started(START_HEIGHT))
+    pair.bob.do(NodeStarted(START_HEIGHT))
     return pair
 
 
 def answer_with_an_error(end) -> None:
-    end.do(Connected(FEATURES))
-    end.do(Received(bolt1.Error(end.channel.channel_id, b"Unknown channel for WIRE_CHANNEL_REESTABLISH")))
+    end.do(PeerConnected(FEATURES))
+    end.do(
+        MessageReceived(bolt1.Error(end.channel.channel_id, b"Unknown channel for WIRE_CHANNEL_REESTABLISH"))
+    )
     end.restart()
 
 
@@ -33,12 +35,12 @@ def answer_with_an_error(end) -> None:
 def test_no_channel_reestablish_follows_at_which_core_lightning_would_hang_up_again(is_funded):
     bob = restarted(is_funded=is_funded).bob
     answer_with_an_error(bob)
-    assert bob.do(Connected(FEATURES)) == ()
+    assert bob.do(PeerConnected(FEATURES)) == ()
     waits = [each.wait for each in channel_waits(bob.channel)]
-    assert waits[0] is Wait.DEFERRED_FORCE_CLOSE
+    assert waits[0] is WaitKind.DEFERRED_FORCE_CLOSE
     assert not [wait for wait in waits if wait.row.reconnects]
-    bob.do(Block(START_HEIGHT + DOUBT_BLOCKS))
-    assert bob.channel.phase is (Phase.FORCE_CLOSED if is_funded else Phase.FORGOTTEN)
+    bob.do(NewBlock(START_HEIGHT + DOUBT_BLOCKS))
+    assert bob.channel.phase is (ChannelLifecycle.FORCE_CLOSED if is_funded else ChannelLifecycle.FORGOTTEN)
 
 
 def test_its_own_channel_reestablish_still_ends_the_wait():
@@ -46,11 +48,11 @@ def test_its_own_channel_reestablish_still_ends_the_wait():
     answer_with_an_error(pair.bob)
     pair.reconnect()
     pair.deliver(pair.alice)
-    assert pair.bob.told(fx.Publish)
+    assert pair.bob.told(fx.PublishTx)
 
 
 def test_a_force_close_of_our_own_still_asks_the_peer():
     bob = restarted(is_funded=True).bob
     bob.do(ForceClose(5, "closed by the operator"))
-    bob.do(Connected(FEATURES))
+    bob.do(PeerConnected(FEATURES))
     assert bob.sent(bolt2.ChannelReestablish)

@@ -7,17 +7,17 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.commitments import published
 from node.channel.deadlines import DOUBT_BLOCKS
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.channel.onchain.claims import claims
 from node.channel.static_backup import (
     MAX_BLOB_SIZE,
-    Remains,
+    ChannelBackup,
     StaticBackup,
-    lost_channel,
+    backup_of,
     needs_peer,
     pack,
     pack_for_peer,
-    remains,
+    recovered_channel,
     unpack,
 )
 from node.errors import MalformedMessage
@@ -35,11 +35,11 @@ KEPT = (
 )
 
 
-def lose(pair: Pair) -> Remains:
+def lose(pair: Pair) -> ChannelBackup:
     """Alice has nothing left but the seed and the backup."""
-    kept = remains(pair.alice.channel, 0, "alice:9735")
+    kept = backup_of(pair.alice.channel, 0, "alice:9735")
     pair.disconnect()
-    pair.alice.channel = lost_channel(kept, HEIGHT, pair.alice.keys, pair.alice.node_id, CHAIN)
+    pair.alice.channel = recovered_channel(kept, HEIGHT, pair.alice.keys, pair.alice.node_id, CHAIN)
     return kept
 
 
@@ -68,8 +68,8 @@ def test_the_peer_closes_and_its_commitment_pays_us(kind, updates) -> None:
     pair.reconnect()
     pair.settle()
 
-    (commitment,) = [effect.tx for effect in pair.bob.told(fx.Publish) if effect.why == "commitment"]
-    assert not pair.alice.told(fx.Publish)[1:], "nothing but the funding, long ago"
+    (commitment,) = [effect.tx for effect in pair.bob.told(fx.PublishTx) if effect.why == "commitment"]
+    assert not pair.alice.told(fx.PublishTx)[1:], "nothing but the funding, long ago"
     pair.alice.do(ev.FundingSpent(commitment, HEIGHT + 10))
     assert (pair.alice.channel.spent.kind, needs_peer(pair.alice.channel)) == ("future", False)
     (claim,) = claims(pair.alice.channel, pair.alice.keys)
@@ -92,44 +92,44 @@ def test_a_peer_that_has_just_started_closes_once_it_may() -> None:
     pair = Pair().ready()
     update(pair, 2)
     lose(pair)
-    pair.bob.do(ev.Started(HEIGHT + 6))
+    pair.bob.do(ev.NodeStarted(HEIGHT + 6))
     pair.reconnect()
     pair.settle()
-    assert pair.bob.channel.phase is Phase.NORMAL
-    pair.bob.do(ev.Block(HEIGHT + 12))
-    assert pair.bob.channel.phase is Phase.FORCE_CLOSED
+    assert pair.bob.channel.phase is ChannelLifecycle.NORMAL
+    pair.bob.do(ev.NewBlock(HEIGHT + 12))
+    assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 def test_a_peer_that_does_not_close_is_asked_with_every_block() -> None:
     pair = Pair().ready()
     lose(pair)
-    pair.alice.do(ev.Block(HEIGHT + 7))
+    pair.alice.do(ev.NewBlock(HEIGHT + 7))
     assert not pair.alice.sent(Error), "nobody hears it"
-    pair.alice.do(ev.Connected(pair.features))
+    pair.alice.do(ev.PeerConnected(pair.features))
     for height in (HEIGHT + 8, HEIGHT + 9):
-        pair.alice.do(ev.Block(height))
+        pair.alice.do(ev.NewBlock(height))
     assert len(pair.alice.sent(Error)) == 2
     pair.alice.do(ev.FundingSpent(published(pair.bob.channel, pair.bob.keys), HEIGHT + 10))
-    pair.alice.do(ev.Block(HEIGHT + 10))
+    pair.alice.do(ev.NewBlock(HEIGHT + 10))
     assert len(pair.alice.sent(Error)) == 2
 
 
 def test_only_what_holds_money_is_kept() -> None:
     pair = Pair().open()
-    assert remains(pair.alice.channel, 0, "") is None
+    assert backup_of(pair.alice.channel, 0, "") is None
     pair.settle()
-    assert remains(pair.alice.channel, 0, "").funding_height == 0
-    assert remains(pair.bob.channel, 0, "") is None, "whoever opens may never publish the funding"
+    assert backup_of(pair.alice.channel, 0, "").funding_height == 0
+    assert backup_of(pair.bob.channel, 0, "") is None, "whoever opens may never publish the funding"
     pair.confirm()
     pair.settle()
-    kept = remains(pair.bob.channel, 0, "")
+    kept = backup_of(pair.bob.channel, 0, "")
     assert (kept.channel_id, kept.funding_height) == (pair.bob.channel.channel_id, HEIGHT + 1)
 
 
-def many(count: int) -> list[Remains]:
+def many(count: int) -> list[ChannelBackup]:
     kept = lose(Pair().ready())
     return [
-        Remains(
+        ChannelBackup(
             *(n, bytes([2, *n.to_bytes(32, "big")]), *(getattr(kept, f) for f in kept.__struct_fields__[2:]))
         )
         for n in range(count)
@@ -162,7 +162,7 @@ def test_what_peers_keep_has_one_size_and_together_they_have_all() -> None:  # b
 
 def test_a_backup_of_this_release_can_always_be_read() -> None:
     """Known answer: what operators have in their drawers."""
-    kept = Remains(1, b"\2" * 33, "a:1", b"\3" * 32, 1, 9, 5, 0, True, True, 144, b"\2" * 165)
+    kept = ChannelBackup(1, b"\2" * 33, "a:1", b"\3" * 32, 1, 9, 5, 0, True, True, 144, b"\2" * 165)
     assert unpack(SECRET, bytes.fromhex(KEPT)) == StaticBackup(1, 7, (kept,))
 
 
@@ -171,17 +171,17 @@ def test_a_pending_channel_is_not_forgotten_before_the_rescan_after_a_start() ->
     pair = Pair().open()
     pair.settle()
     late = HEIGHT + pair.bob.policy.forget_after_blocks + 10
-    pair.bob.do(ev.Started(late))
-    pair.bob.do(ev.Block(late))
+    pair.bob.do(ev.NodeStarted(late))
+    pair.bob.do(ev.NewBlock(late))
     assert pair.bob.channel.is_pending_inbound
-    pair.bob.do(ev.Block(late + DOUBT_BLOCKS))
-    assert pair.bob.channel.phase is Phase.FORGOTTEN
+    pair.bob.do(ev.NewBlock(late + DOUBT_BLOCKS))
+    assert pair.bob.channel.phase is ChannelLifecycle.FORGOTTEN
 
 
 def test_a_channel_that_is_pending_in_an_older_copy_is_left_to_the_peer_to_close() -> None:
     pair = Pair().open()
     pair.settle()
-    pair.bob.do(ev.Restored())
-    pair.bob.do(ev.Received(Error(pair.bob.channel.channel_id, b"sync error")))
-    assert pair.bob.channel.phase is Phase.DATA_LOSS
-    assert remains(pair.bob.channel, 0, "") is not None
+    pair.bob.do(ev.DatabaseRestored())
+    pair.bob.do(ev.MessageReceived(Error(pair.bob.channel.channel_id, b"sync error")))
+    assert pair.bob.channel.phase is ChannelLifecycle.DATA_LOSS
+    assert backup_of(pair.bob.channel, 0, "") is not None

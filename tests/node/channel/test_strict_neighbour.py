@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant
 from msgspec.structs import replace
 
-from lnsim.conformance.listener import Asked, Forwards, Neighbour
+from lnsim.conformance.listener import ConformanceChecker, ForwardChecker, ForwardingPolicy
 from node.link import frames
 from node.link.messages import CloseSession, Hello
 from node.wire import bolt2
@@ -22,7 +22,7 @@ class Talkative(End):
     def __init__(self, forwards) -> None:
         super().__init__("alice")
         self.complaints: list[str] = []
-        self.neighbour = Neighbour(self.complaints.append, forwards)
+        self.neighbour = ConformanceChecker(self.complaints.append, forwards)
         self.connection = ("f1", 0)
         self.heard = 0
 
@@ -36,7 +36,7 @@ class Talkative(End):
 
     def take(self, effects):
         for effect in effects:
-            if isinstance(effect, fx.Send):
+            if isinstance(effect, fx.SendMessage):
                 self.neighbour.said(self.connection, codec.encode(effect.message))
         super().take(effects)
 
@@ -99,7 +99,7 @@ def test_what_comes_late_in_a_session_that_the_node_has_closed_breaks_no_rule(is
     [(100_000, True, False), (100_000, False, True), (10_000_000, True, True)],
 )
 def test_of_paid_forwards_only_dust_of_an_ended_channel_may_be_failed(amount_msat, has_ended, is_wrong):
-    forwards = Forwards(Asked(0, 0, 0), lambda _: has_ended)
+    forwards = ForwardChecker(ForwardingPolicy(0, 0, 0), lambda _: has_ended)
     upstream, downstream = Overheard(forwards).ready(), Overheard(forwards).ready()
     came = upstream.add(upstream.bob, amount_msat)
     upstream.settle()

@@ -13,9 +13,9 @@ from few_commands import FewCommands
 from lnsim import client as ln
 from lnsim.client import AsyncClient, Client, ErrorCode
 from node.backend.api.server import ApiServer
-from node.errors import Already, Refused
+from node.errors import AlreadyDone, Refused
 from node.runtime.http.server import HttpServer
-from node.runtime.tls.certificates import Role, issue, new_authority
+from node.runtime.tls.certificates import MemberRole, issue, new_authority
 
 BALANCE = {"confirmed_sat": 4, "unconfirmed_sat": 3, "kept_for_closes_sat": 2, "free_sat": 1}
 KEEPALIVE = {"kind": "missed", "events": 0}
@@ -109,9 +109,13 @@ async def test_only_the_given_arguments_are_sent(client):
     [
         (Refused("no", error_code=ErrorCode.NO_ROUTE), ln.ApiError, ErrorCode.NO_ROUTE),
         (Refused("no", error_code=ErrorCode.CHANNEL_NOT_FOUND), ln.NotFound, ErrorCode.CHANNEL_NOT_FOUND),
-        (Already("no", error_code=ErrorCode.ALREADY_PAID), ln.AlreadyExists, ErrorCode.ALREADY_PAID),
-        (Already("no", error_code=ErrorCode.OUTCOME_UNKNOWN), ln.OutcomeUnknown, ErrorCode.OUTCOME_UNKNOWN),
-        (Already("no", error_code="of_a_later_release"), ln.AlreadyExists, "of_a_later_release"),
+        (AlreadyDone("no", error_code=ErrorCode.ALREADY_PAID), ln.AlreadyExists, ErrorCode.ALREADY_PAID),
+        (
+            AlreadyDone("no", error_code=ErrorCode.OUTCOME_UNKNOWN),
+            ln.OutcomeUnknown,
+            ErrorCode.OUTCOME_UNKNOWN,
+        ),
+        (AlreadyDone("no", error_code="of_a_later_release"), ln.AlreadyExists, "of_a_later_release"),
     ],
 )
 async def test_an_error_has_a_class_and_the_code(client, node, raised, kind_of_error, code):
@@ -223,7 +227,7 @@ async def test_within_async_with_calls_share_a_connection(node):
 async def test_a_configuration_gives_address_password_and_ca(kind, node, tmp_path):
     now = dt.datetime.now(dt.UTC)
     authority = new_authority(now, 1)
-    backend = issue(authority, "main", Role.BACKEND, now, 1)
+    backend = issue(authority, "main", MemberRole.BACKEND, now, 1)
     files = {name: tmp_path / name for name in ("authority", "certificate", "key")}
     files["authority"].write_bytes(new_authority(now, 1).certificate)
     files["certificate"].write_bytes(backend.certificate)

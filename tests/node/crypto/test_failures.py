@@ -56,7 +56,7 @@ def test_the_origin_learns_who_failed_and_why(  # bolt4.errors.padding
 
 @settings(max_examples=30, deadline=None)
 @given(st.binary(max_size=400), secrets_)
-def test_hostile_packets_are_nobodys(packet: bytes, secrets: list[bytes]) -> None:
+def test_invalid_failure_packets_are_attributed_to_no_hop(packet: bytes, secrets: list[bytes]) -> None:
     assert unwrap_failure(secrets, packet) is None
 
 

@@ -49,7 +49,7 @@ def test_signs_as_other_libraries_do(secret: bytes, digest: bytes) -> None:  # b
 
 @settings(max_examples=25)
 @given(scalars, digests, st.integers(0, 63), st.integers(1, 255))
-def test_a_changed_signature_is_none(secret: bytes, digest: bytes, at: int, flip: int) -> None:
+def test_a_modified_signature_is_invalid(secret: bytes, digest: bytes, at: int, flip: int) -> None:
     changed = bytearray(sign(secret, digest))
     changed[at] ^= flip
     assert not verify(public_key(secret), digest, bytes(changed))
@@ -67,7 +67,7 @@ def test_high_s_is_refused() -> None:
     st.binary(max_size=40),
     st.binary(max_size=80) | st.binary(min_size=64, max_size=65),
 )
-def test_garbage_is_an_answer_not_an_exception(point: bytes, digest: bytes, signature: bytes) -> None:
+def test_malformed_input_returns_false(point: bytes, digest: bytes, signature: bytes) -> None:
     assert not verify(point, digest, signature)
     assert not verify_once(point, digest, signature)
     assert not verify(public_key(bytes([1] * 32)), digest, signature)
@@ -78,7 +78,7 @@ def test_garbage_is_an_answer_not_an_exception(point: bytes, digest: bytes, sign
 @pytest.mark.parametrize(
     "point", [bytes(33), b"\x02" + b"\xff" * 32, b"\x05" + bytes(32), b"", b"\x04" + bytes(64), b"\x02" * 32]
 )
-def test_no_points(point: bytes) -> None:
+def test_invalid_points(point: bytes) -> None:
     assert not is_valid_point(point)
     for use in (
         ecdh,
@@ -90,7 +90,7 @@ def test_no_points(point: bytes) -> None:
 
 
 @pytest.mark.parametrize("secret", [bytes(32), ORDER.to_bytes(32, "big"), b"\xff" * 32, b"\x01" * 31])
-def test_no_secrets(secret: bytes) -> None:
+def test_invalid_secrets(secret: bytes) -> None:
     assert not is_valid_secret(secret)
     for use in (public_key, lambda s: sign(s, bytes(32)), lambda s: ecdh(s, public_key(bytes([1] * 32)))):
         with pytest.raises(ValueError, match="invalid point"):
@@ -110,7 +110,7 @@ def test_tweaks_of_points_and_secrets_agree(a: bytes, b: bytes, c: bytes) -> Non
         assert tweak_mul_point(total, c) == public_key(add_secrets(mul_secrets(a, c), mul_secrets(b, c)))
 
 
-def test_a_sum_of_nothing_is_our_bug() -> None:
+def test_a_sum_at_infinity_raises_value_error() -> None:
     secret = bytes([7] * 32)
     with pytest.raises(ValueError, match="invalid"):
         add_secrets(secret, negated(secret))

@@ -2,7 +2,7 @@
 
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
-from node.crypto.signmessage import sign_text, speaker
+from node.crypto.signmessage import recover_signer, sign_node_message
 
 SECRET = sha256(b"a node")
 # Of Core Lightning's manual for checkmessage: lightning-checkmessage(7).
@@ -13,17 +13,17 @@ SIGNATURE = (
 )
 
 
-def test_what_another_node_signed():
-    assert speaker(TEXT, SIGNATURE) == bytes.fromhex(NODE_ID)
+def test_another_nodes_signature_is_verified():
+    assert recover_signer(TEXT, SIGNATURE) == bytes.fromhex(NODE_ID)
 
 
-def test_what_we_sign_names_us():
-    signature = sign_text(SECRET, "pay me ä")
+def test_our_signature_recovers_our_node_id():
+    signature = sign_node_message(SECRET, "pay me ä")
     assert len(signature) == 104
-    assert speaker("pay me ä", signature) == public_key(SECRET)
-    assert speaker("pay him", signature) != public_key(SECRET)
+    assert recover_signer("pay me ä", signature) == public_key(SECRET)
+    assert recover_signer("pay him", signature) != public_key(SECRET)
 
 
-def test_what_is_no_signature_names_nobody():
-    for wrong in ("", "y" * 104, "0" * 104, "ä" * 104, sign_text(SECRET, "a")[:-1]):
-        assert speaker("a", wrong) is None
+def test_a_malformed_signature_recovers_no_node_id():
+    for wrong in ("", "y" * 104, "0" * 104, "ä" * 104, sign_node_message(SECRET, "a")[:-1]):
+        assert recover_signer("a", wrong) is None

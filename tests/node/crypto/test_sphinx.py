@@ -15,7 +15,7 @@ from node.crypto.sphinx import (
     INVALID_ONION_VERSION,
     ONION_LENGTH,
     BadOnion,
-    Peeled,
+    PeeledLayer,
     build,
     peel,
 )
@@ -30,8 +30,8 @@ def hop_secret(index: int) -> bytes:
     return (index + 1000).to_bytes(32, "big")
 
 
-def peel_all(onion: bytes, secrets: list[bytes], data: bytes) -> list[Peeled]:
-    layers: list[Peeled] = []
+def peel_all(onion: bytes, secrets: list[bytes], data: bytes) -> list[PeeledLayer]:
+    layers: list[PeeledLayer] = []
     for secret in secrets:
         layers.append(peel(secret, onion, data))
         onion = layers[-1].next_onion or b""

@@ -9,7 +9,7 @@ from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP
 from node.frontend.connection import PeerConnection
 from node.frontend.frontend import Frontend
 from node.link import frames
-from node.link.messages import Established, Welcome
+from node.link.messages import HandshakeEstablished, Welcome
 from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import SystemRuntime
 
@@ -79,5 +79,5 @@ def lone_connection(frontend: Frontend) -> tuple[PeerConnection, LoneTransport]:
     connection, socket = PeerConnection(frontend), LoneTransport()
     connection.connection_made(socket)  # type: ignore[arg-type]  # as above
     key = bytes(32)
-    connection.established(Established(connection.number, b"\3" * 33, key, key, key))
+    connection.established(HandshakeEstablished(connection.number, b"\3" * 33, key, key, key))
     return connection, socket

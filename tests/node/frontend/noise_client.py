@@ -9,9 +9,9 @@ from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.frontend.frontend import Frontend
-from node.link.messages import Known, SessionReady
+from node.link.messages import PeerHasChannels, SessionReady
 from node.peer.connection import NoiseConnection
-from node.peer.handshake import Initiator, Responder
+from node.peer.handshake import HandshakeInitiator, HandshakeResponder
 from node.runtime.addresses import split_address
 from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import SystemRuntime
@@ -36,9 +36,9 @@ class NoiseClient(asyncio.Protocol):
         self.node_id = public_key(self.secret)
         ephemeral = sha256(b"ephemeral " + name.encode())
         self.noise = NoiseConnection(
-            Initiator(self.secret, ephemeral, responder_id)
+            HandshakeInitiator(self.secret, ephemeral, responder_id)
             if responder_id
-            else Responder(self.secret, ephemeral)
+            else HandshakeResponder(self.secret, ephemeral)
         )
         self.heard = Heard()
         self.transport: asyncio.Transport | None = None
@@ -162,7 +162,7 @@ class Site:
     async def friend(self, name: str) -> tuple[NoiseClient, SessionReady]:
         """A peer that has channels."""
         client, ready = await self.peer(name)
-        self.backend.send(Known(ready.session))
+        self.backend.send(PeerHasChannels(ready.session))
         await client.pinged()
         return client, ready
 

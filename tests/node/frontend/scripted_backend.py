@@ -10,28 +10,28 @@ from node.gossip.graph import Delta
 from node.link import frames
 from node.link.graph_records import encode_delta
 from node.link.messages import (
-    Acks,
-    Act,
-    Adopted,
-    Control,
-    Dial,
-    Dialling,
-    Established,
-    GraphCurrent,
-    GraphWanted,
+    ControlMessage,
+    DialPeer,
+    DialPolicy,
+    GossipVerdicts,
+    GraphRequest,
+    GraphSynced,
+    HandshakeAct,
+    HandshakeEstablished,
     HandshakeRefused,
     HandshakeStarted,
     HeldSession,
+    HeldSessions,
     Hello,
-    Limits,
-    Present,
+    SessionAcks,
     SessionEnded,
     SessionReady,
-    Verdicts,
+    SessionsAdopted,
+    SessionSettings,
     Welcome,
 )
-from node.peer.handshake import HandshakeFailed, Initiator, Responder
-from node.runtime.runtime import Listener, SystemRuntime
+from node.peer.handshake import HandshakeFailed, HandshakeInitiator, HandshakeResponder
+from node.runtime.runtime import BoundListener, SystemRuntime
 from node.wire.features import Feature, Features
 
 FEATURES = Features.of(
@@ -89,21 +89,21 @@ class ScriptedBackend(asyncio.Protocol):
         self.secret = b"\x11" * 32
         self.node_id = public_key(self.secret)
         self.frontend_handshakes = False
-        self.limits = Limits()
-        self.dialling = Dialling()
+        self.limits = SessionSettings()
+        self.dialling = DialPolicy()
         self.epoch = 1
         self.protocol = 2
         self.graph: list[Delta] = []
         self.sequence = 0
-        self.welcomes: Control | None = None  # what to answer to a Hello instead of a Welcome
+        self.welcomes: ControlMessage | None = None  # what to answer to a Hello instead of a Welcome
         self.welcoming = self.feeding = self.acking = self.shaking = self.adopting = True
         self.heard = Heard()
         self.transport: asyncio.Transport | None = None
-        self._handshakes: dict[int, Responder | Initiator] = {}
-        self._dials: dict[int, Initiator] = {}
+        self._handshakes: dict[int, HandshakeResponder | HandshakeInitiator] = {}
+        self._dials: dict[int, HandshakeInitiator] = {}
         self._sent: dict[int, int] = {}
         self._reader = frames.FrameReader()
-        self._listener: Listener | None = None
+        self._listener: BoundListener | None = None
 
     async def start(self) -> None:
         self._listener = await self._runtime.listen(self.address, lambda: self)
@@ -142,18 +142,18 @@ class ScriptedBackend(asyncio.Protocol):
                 self._control(message)
                 self.heard.add(message)
 
-    def _control(self, message: Control) -> None:
+    def _control(self, message: ControlMessage) -> None:
         match message:
             case Hello() if self.welcoming:
                 self.send(self.welcomes or self.welcome())
-            case GraphWanted(after) if self.feeding:
+            case GraphRequest(after) if self.feeding:
                 self.feed(after)
-            case Present(sessions) if self.adopting:
+            case HeldSessions(sessions) if self.adopting:
                 self.adopt(*sessions)
             case HandshakeStarted(session, _, act) if self.shaking:
-                self._handshakes[session] = Responder(self.secret, self._runtime.entropy(32))
+                self._handshakes[session] = HandshakeResponder(self.secret, self._runtime.entropy(32))
                 self._shake(session, act)
-            case Act(session, act, dial) if self.shaking:
+            case HandshakeAct(session, act, dial) if self.shaking:
                 if dial in self._dials:
                     self._handshakes[session] = self._dials.pop(dial)
                 self._shake(session, act)
@@ -166,10 +166,10 @@ class ScriptedBackend(asyncio.Protocol):
             self.send(HandshakeRefused(session, error.cause))
             return
         if (result := handshake.result) is None:
-            self.send(Act(session, reply))
+            self.send(HandshakeAct(session, reply))
         else:
             keys = (result.send_key, result.receive_key, result.chaining_key)
-            self.send(Established(session, result.remote_static, *keys, act=reply))
+            self.send(HandshakeEstablished(session, result.remote_static, *keys, act=reply))
 
     # what a test has it say
 
@@ -177,9 +177,9 @@ class ScriptedBackend(asyncio.Protocol):
         """All of them, as if everything that was not acknowledged had been lost."""
         self._sent |= {held.number: held.received for held in sessions}
         if sessions:
-            self.send(Adopted(tuple((held.number, held.acked) for held in sessions)))
+            self.send(SessionsAdopted(tuple((held.number, held.acked) for held in sessions)))
 
-    def send(self, *messages: Control) -> None:
+    def send(self, *messages: ControlMessage) -> None:
         self.write(b"".join(map(frames.control, messages)))
 
     def write(self, data: bytes) -> None:
@@ -205,9 +205,9 @@ class ScriptedBackend(asyncio.Protocol):
         if after < 0:
             if self.graph:
                 self.write(frames.graph(0, b"".join(map(encode_delta, self.graph))))
-            self.send(GraphCurrent(self.sequence))
+            self.send(GraphSynced(self.sequence))
         else:
-            self.send(GraphCurrent(after))
+            self.send(GraphSynced(after))
             missing = self.graph[len(self.graph) - (self.sequence - after) :]
             if missing:
                 self.write(frames.graph(after + 1, b"".join(map(encode_delta, missing))))
@@ -224,7 +224,7 @@ class ScriptedBackend(asyncio.Protocol):
         self.sequence += len(deltas)
 
     def ack(self, session: int, sequence: int) -> None:
-        self.send(Acks(((session, sequence),)))
+        self.send(SessionAcks(((session, sequence),)))
 
     def message(self, session: int, *raws: bytes) -> None:
         """For the peer of this session."""
@@ -233,12 +233,12 @@ class ScriptedBackend(asyncio.Protocol):
             self.write(frames.peer(session, self._sent[session], raw))
 
     def verdict(self, offer: int, verdict: int) -> None:
-        self.send(Verdicts(((offer, verdict),)))
+        self.send(GossipVerdicts(((offer, verdict),)))
 
     def dial(self, number: int, node_id: bytes, address: str, timeout_s: float = PATIENCE_S) -> None:
-        initiator = Initiator(self.secret, self._runtime.entropy(32), node_id)
+        initiator = HandshakeInitiator(self.secret, self._runtime.entropy(32), node_id)
         self._dials[number] = initiator
-        self.send(Dial(number, node_id, address, initiator.act_one(), timeout_s))
+        self.send(DialPeer(number, node_id, address, initiator.act_one(), timeout_s))
 
     # what a test waits for
 

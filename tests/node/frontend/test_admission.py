@@ -3,19 +3,28 @@
 import pytest
 from msgspec.structs import replace
 
-from node.frontend.admission import MAX_TRACKED, UNLIMITED, Admission, GossipBudget, Networks, site
-from node.link.messages import Shares
+from node.frontend.admission import (
+    MAX_TRACKED,
+    UNLIMITED,
+    ConnectionLimiter,
+    GossipReplyLimiter,
+    IpNetworks,
+    site,
+)
+from node.link.messages import LimitShares
 
 
-def limits(**those) -> Shares:
+def limits(**those) -> LimitShares:
     return replace(UNLIMITED, **those)
 
 
 LIMITS = limits(handshakes_per_address=2, connections_per_address=5, connections_per_s_per_address=4)
 
 
-def admission(shares: Shares = LIMITS, exempt: tuple[str, ...] = (), most: int = 1_000) -> Admission:
-    made = Admission(exempt, most, 0.0)
+def admission(
+    shares: LimitShares = LIMITS, exempt: tuple[str, ...] = (), most: int = 1_000
+) -> ConnectionLimiter:
+    made = ConnectionLimiter(exempt, most, 0.0)
     made.share(shares)
     return made
 
@@ -42,7 +51,7 @@ def test_handshakes_of_one_address_are_bounded_until_they_are_through() -> None:
     assert [door.enter("192.0.2.1:1", 0), door.enter("192.0.2.1:2", 0)] == ["", ""]
     assert door.enter("192.0.2.1:3", 0) == "address_handshakes"
     assert door.enter("192.0.2.2:3", 0) == ""
-    door.shaken("192.0.2.1:1")
+    door.handshake_completed("192.0.2.1:1")
     assert door.enter("192.0.2.1:4", 0) == ""
     door.leave("192.0.2.1:4", shaking=True)
     assert door.enter("192.0.2.1:5", 0) == ""
@@ -53,7 +62,7 @@ def test_connections_of_one_address_are_bounded_and_come_back() -> None:
     door = admission()
     for port in range(5):
         assert door.enter(f"192.0.2.1:{port}", port) == ""
-        door.shaken(f"192.0.2.1:{port}")
+        door.handshake_completed(f"192.0.2.1:{port}")
 
     assert door.enter("192.0.2.1:9", 9) == "address_connections"
     door.leave("192.0.2.1:0", shaking=False)
@@ -85,18 +94,18 @@ def test_exempt_addresses_have_no_limit_of_their_own() -> None:
 
 def test_shares_of_the_node_hold_for_all_addresses_together() -> None:
     door = admission(UNLIMITED)
-    door.share(Shares(1, 2, 3, 10.0, 1e6))
+    door.share(LimitShares(1, 2, 3, 10.0, 1e6))
 
     assert [door.enter(f"10.0.0.{host}:1", 0) for host in range(3)] == ["", "", "node_handshakes"]
-    door.shaken("10.0.0.0:1")
-    door.shaken("10.0.0.1:1")
+    door.handshake_completed("10.0.0.0:1")
+    door.handshake_completed("10.0.0.1:1")
     assert [door.enter(f"10.0.1.{host}:1", 0) for host in range(2)] == ["", "node_connections"]
     assert door.shares == 1
 
 
 def test_new_connections_keep_to_the_share_a_second() -> None:
     door = admission(UNLIMITED)
-    door.share(Shares(1, 99, 99, 3.0, 1e6))
+    door.share(LimitShares(1, 99, 99, 3.0, 1e6))
 
     assert [door.enter("10.0.0.1:1", 0) for _ in range(4)] == ["", "", "", "node_connection_rate"]
     assert [door.enter("10.0.0.1:1", 1) for _ in range(4)] == ["", "", "", "node_connection_rate"]
@@ -121,8 +130,8 @@ def test_addresses_that_are_gone_are_forgotten_and_never_too_many_kept(monkeypat
     assert MAX_TRACKED == 100_000
 
 
-def test_a_network_that_is_none_is_nowhere() -> None:
-    networks = Networks(["10.0.0.0/8", "2001:db8::/32"])
+def test_an_invalid_address_is_in_no_network() -> None:
+    networks = IpNetworks(["10.0.0.0/8", "2001:db8::/32"])
 
     assert "10.2.3.4:5" in networks
     assert "[2001:db8::5]:1" in networks
@@ -131,7 +140,7 @@ def test_a_network_that_is_none_is_nowhere() -> None:
 
 
 def test_a_peer_has_its_burst_then_its_rate_also_after_a_reconnect() -> None:
-    budget = GossipBudget(0.0)
+    budget = GossipReplyLimiter(0.0)
     budget.share(limits(gossip_bytes_per_s_per_peer=100, gossip_burst_per_peer=1_000))
 
     assert budget.allows(b"a", 0)
@@ -146,8 +155,8 @@ def test_a_peer_has_its_burst_then_its_rate_also_after_a_reconnect() -> None:
 
 
 def test_all_peers_together_keep_to_the_share() -> None:
-    budget = GossipBudget(0.0)
-    budget.share(Shares(1, 1, 1, 1.0, 1_000.0))
+    budget = GossipReplyLimiter(0.0)
+    budget.share(LimitShares(1, 1, 1, 1.0, 1_000.0))
     budget.spend(b"a", 1_500, 0)
 
     assert not budget.allows(b"b", 1)
@@ -155,7 +164,7 @@ def test_all_peers_together_keep_to_the_share() -> None:
 
 
 def test_without_limits_everything_is_allowed() -> None:
-    budget = GossipBudget(0.0)
+    budget = GossipReplyLimiter(0.0)
     budget.spend(b"a", 1 << 40, 0)
 
     assert budget.allows(b"a", 0)

@@ -7,14 +7,14 @@ from hypothesis import strategies as st
 from noise_client import Site
 from scripted_backend import PATIENCE_S
 
-from node.frontend.draining import Draining
-from node.frontend.health import complaints
-from node.link.messages import DRAINS, Drain, Hello, Status
+from node.frontend.draining import DrainSchedule
+from node.frontend.health import readiness_problems
+from node.link.messages import DRAINS, DrainFrontend, FrontendStatus, Hello
 
 
 @given(st.integers(0, 5_000), st.floats(0.5, 3_600))
-def test_as_many_go_each_second_and_nobody_is_left(count: int, over_s: float):
-    draining, left, most = Draining(100.0, over_s, count), count, 0
+def test_a_drain_disconnects_peers_evenly_until_none_is_left(count: int, over_s: float):
+    draining, left, most = DrainSchedule(100.0, over_s, count), count, 0
     for second in range(int(over_s) + 2):
         due = draining.due(100.0 + second, left)
         most, left = max(most, due), left - due
@@ -22,8 +22,8 @@ def test_as_many_go_each_second_and_nobody_is_left(count: int, over_s: float):
     assert most <= count / max(over_s, 1.0) + 2 or over_s < 2
 
 
-def test_who_went_by_himself_counts():
-    draining = Draining(0.0, 10.0, 100)
+def test_peers_that_leave_count_towards_the_drain():
+    draining = DrainSchedule(0.0, 10.0, 100)
     assert draining.due(5.0, 100) == 50
     assert draining.due(5.0, 40) == 0
 
@@ -34,17 +34,17 @@ async def test_a_drained_frontend_lets_its_peers_go_and_nobody_in(site: Site):
     _, first = await site.peer("first")
     _, second = await site.peer("second")
     address = frontend.address
-    site.backend.send(Drain(0.1))
+    site.backend.send(DrainFrontend(0.1))
 
     assert await site.backend.ended(first.session) == "drained"
     assert await site.backend.ended(second.session) == "drained"
     assert await site.refuses(address)
-    assert complaints(frontend) == ["draining, 0 sessions are left"]
-    await site.backend.heard.until(lambda: [s for s in site.backend.heard.of(Status) if s.draining])
+    assert readiness_problems(frontend) == ["draining, 0 sessions are left"]
+    await site.backend.heard.until(lambda: [s for s in site.backend.heard.of(FrontendStatus) if s.draining])
 
-    site.backend.send(Drain(None))
+    site.backend.send(DrainFrontend(None))
     await asyncio.wait_for(frontend.listening.wait(), PATIENCE_S)
-    assert complaints(frontend) == []
+    assert readiness_problems(frontend) == []
     await site.peer("third")
 
 

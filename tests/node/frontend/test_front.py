@@ -8,7 +8,7 @@ from noise_client import INIT, NoiseClient, Site
 from lnsim.scenario.graph_generator import REGTEST
 from node.crypto.keys import public_key
 from node.errors import Refused
-from node.link.messages import HandshakeDone, HandshakeStarted, SessionReady, Shares, Status
+from node.link.messages import FrontendStatus, HandshakeStarted, LimitShares, LocalHandshakeDone, SessionReady
 from node.runtime.addresses import split_address
 from node.runtime.config.model import NodeKeyConfig
 from node.wire import bolt1, bolt7
@@ -67,7 +67,7 @@ async def test_a_health_check_of_the_balancer_is_no_peer(site: Site) -> None:
     client.close()
 
 
-async def test_who_is_not_listed_is_not_believed(site: Site) -> None:
+async def test_proxy_headers_from_unlisted_addresses_are_refused(site: Site) -> None:
     frontend = await site.open(proxy_listen="127.0.0.1:0", proxy_on_listen=True, proxy_from=("192.0.2.0/24",))
     client = await through(site, frontend.proxy_address, FROM)
     await client.closed()
@@ -98,9 +98,9 @@ async def test_a_balancer_may_come_to_the_ordinary_port(site: Site) -> None:
 
 async def test_limits_are_those_of_the_peers_own_address(site: Site) -> None:
     frontend = await site.open(proxy_listen="127.0.0.1:0", proxy_from=HERE)
-    site.backend.send(Shares(1, 99, 99, 99.0, 1e6, connections_per_address=2))
+    site.backend.send(LimitShares(1, 99, 99, 99.0, 1e6, connections_per_address=2))
     await site.backend.heard.until(
-        lambda: [each for each in site.backend.heard.of(Status) if each.shares == 1]
+        lambda: [each for each in site.backend.heard.of(FrontendStatus) if each.shares == 1]
     )
     clients = [await through(site, frontend.proxy_address, FROM, f"p{each}") for each in range(3)]
 
@@ -113,11 +113,11 @@ async def test_limits_are_those_of_the_peers_own_address(site: Site) -> None:
     assert len(site.backend.heard.of(HandshakeStarted)) == 3  # the backend hears nothing of who is refused
 
 
-async def test_whoever_goes_makes_room(site: Site) -> None:
+async def test_a_closed_connection_frees_its_slot(site: Site) -> None:
     frontend = await site.open(limits_exempt=())
-    site.backend.send(Shares(1, 1, 1, 99.0, 1e6))
+    site.backend.send(LimitShares(1, 1, 1, 99.0, 1e6))
     await site.backend.heard.until(
-        lambda: [each for each in site.backend.heard.of(Status) if each.shares == 1]
+        lambda: [each for each in site.backend.heard.of(FrontendStatus) if each.shares == 1]
     )
     first, ready = await site.peer("alice")
     second = await site.connect("bob")
@@ -141,7 +141,7 @@ async def test_with_the_key_a_frontend_runs_handshakes_itself(site: Site, tmp_pa
     await site.listening()
     client, ready = await site.peer("alice")
 
-    (done,) = site.backend.heard.of(HandshakeDone)
+    (done,) = site.backend.heard.of(LocalHandshakeDone)
     assert (done.session, done.node_id) == (ready.session, client.node_id)
     assert not site.backend.heard.of(HandshakeStarted)
     await client.pinged()
@@ -155,17 +155,17 @@ async def test_a_wrong_act_ends_there(site: Site, tmp_path) -> None:
     await site.runtime.connect(frontend.address, lambda: client)
     await client.closed()
 
-    assert not site.backend.heard.of(HandshakeDone)
+    assert not site.backend.heard.of(LocalHandshakeDone)
     assert not frontend._local._running
 
 
-async def test_without_the_backends_leave_the_backend_runs_them(site: Site, tmp_path) -> None:
+async def test_the_backend_runs_handshakes_unless_it_allows_local_ones(site: Site, tmp_path) -> None:
     await open_with_key(site, tmp_path, agreed=False)
     await site.listening()
     await site.peer("alice")
 
     assert site.backend.heard.of(HandshakeStarted)
-    assert not site.backend.heard.of(HandshakeDone)
+    assert not site.backend.heard.of(LocalHandshakeDone)
     assert site.backend.heard.of(SessionReady)
 
 
@@ -180,7 +180,7 @@ async def test_another_nodes_key_ends_the_process(site: Site, tmp_path) -> None:
 
 
 @pytest.mark.parametrize("field", ["proxy_from", "limits_exempt"])
-def test_a_network_that_is_none_is_named(field: str, tmp_path) -> None:
+def test_an_invalid_network_is_reported(field: str, tmp_path) -> None:
     from node.runtime.config.loading import load
     from node.runtime.config.model import FrontendConfig
 
@@ -193,10 +193,10 @@ def test_a_network_that_is_none_is_named(field: str, tmp_path) -> None:
 async def test_a_peer_that_has_had_its_share_of_gossip_waits_for_more(site: Site, small) -> None:
     site.backend.knows(small)
     frontend = await site.open()
-    share = Shares(1, 99, 99, 99.0, 0.0, gossip_bytes_per_s_per_peer=1, gossip_burst_per_peer=100)
+    share = LimitShares(1, 99, 99, 99.0, 0.0, gossip_bytes_per_s_per_peer=1, gossip_burst_per_peer=100)
     site.backend.send(share)
     await site.backend.heard.until(
-        lambda: [each for each in site.backend.heard.of(Status) if each.shares == 1]
+        lambda: [each for each in site.backend.heard.of(FrontendStatus) if each.shares == 1]
     )
     client, ready = await site.peer("alice")
     everything = encode(bolt7.GossipTimestampFilter(REGTEST, 0, 0xFFFF_FFFF))
@@ -208,6 +208,6 @@ async def test_a_peer_that_has_had_its_share_of_gossip_waits_for_more(site: Site
     connection = frontend.connections[ready.session]
     assert connection.starved
     assert len(await client.of_type(bolt7.NodeAnnouncement.number)) == 4
-    site.backend.send(Shares(2, 99, 99, 99.0, 0.0))
+    site.backend.send(LimitShares(2, 99, 99, 99.0, 0.0))
     await client.of_type(bolt7.NodeAnnouncement.number, 8)
     assert not connection.starved

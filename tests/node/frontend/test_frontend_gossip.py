@@ -8,13 +8,13 @@ from scripted_backend import OfferFrame
 from lnsim.scenario.graph_generator import REGTEST, message_of, node_secret
 from node.crypto.hashes import hash256
 from node.crypto.keys import public_key, sign
-from node.gossip import repairs, sync
+from node.gossip import missed_gossip, sync
 from node.gossip.graph import ChannelUpdated, NodeAnnounced
 from node.gossip.queries import decode_ids, encode_ids
-from node.gossip.renewals import MAX_AT_ONCE
-from node.gossip.validation import Verdict
+from node.gossip.rate_limit import MAX_AT_ONCE
+from node.gossip.validation import GossipVerdict
 from node.link import frames
-from node.link.messages import GraphWanted, StartSync
+from node.link.messages import GraphRequest, StartGossipSync
 from node.wire import bolt1, bolt7
 from node.wire.addresses import encode_address
 from node.wire.codec import decode, encode, message_type
@@ -43,7 +43,7 @@ async def test_an_announcement_of_two_peers_is_offered_once_and_both_are_answere
     assert [connection.unanswered for connection in connections] == [1, 1]
     (offer,) = site.backend.heard.of(OfferFrame)
     assert (offer.session, offer.raw) == (a.session, raw)
-    site.backend.verdict(offer.number, Verdict.NOT_ON_CHAIN)
+    site.backend.verdict(offer.number, GossipVerdict.NOT_ON_CHAIN)
     await site.peer("cyd")
     assert [connection.unanswered for connection in connections] == [0, 0]
 
@@ -74,9 +74,7 @@ async def test_a_newer_announcement_of_a_known_node_is_offered_and_an_older_is_n
     assert [offer.raw for offer in site.backend.heard.of(OfferFrame)] == [newer]
 
 
-async def test_whoever_renews_without_end_costs_the_backend_a_few_and_its_last_word_counts(
-    lively: Site, small
-):
+async def test_frequent_updates_are_rate_limited_and_the_newest_counts(lively: Site, small):
     """One public channel is enough to sign thousands of good updates a second."""
     lively.backend.limits = replace(lively.backend.limits, flush_interval_s=3_600.0)
     lively.backend.knows(small)
@@ -109,7 +107,7 @@ async def test_a_gap_in_the_changes_is_refilled(site: Site, small):
     site.backend.graph += small[3:6]
     site.backend.sequence += 2
     site.backend.write(frames.graph(5, b""))
-    (_, wanted) = await site.backend.heard.first(GraphWanted, 2)
+    (_, wanted) = await site.backend.heard.first(GraphRequest, 2)
     assert wanted.after == 3
     await site.peer("ann")
     assert frontend.gossip.current
@@ -148,7 +146,7 @@ async def test_a_stranger_that_invents_channels_is_not_read_for_a_while(
     client.send(*channels)
     await client.pinged()
     for offer in await site.backend.heard.first(OfferFrame, len(channels)):
-        site.backend.verdict(offer.number, Verdict.NOT_ON_CHAIN)
+        site.backend.verdict(offer.number, GossipVerdict.NOT_ON_CHAIN)
     await site.peer("bob")
     assert bool(frontend.connections[ready.session]._holds) != has_channels
 
@@ -184,7 +182,7 @@ async def test_queries_are_answered_from_the_copy(site: Site, small):
 
 
 # bolt7.channel_announcement.keep
-async def test_news_reaches_others_and_never_its_origin(lively: Site, small):
+async def test_new_gossip_is_relayed_to_all_but_its_sender(lively: Site, small):
     await lively.open()
     ann, _ = await lively.peer("ann")
     bob, _ = await lively.peer("bob")
@@ -197,11 +195,11 @@ async def test_news_reaches_others_and_never_its_origin(lively: Site, small):
     ann.send(update)  # early: held until the channel's verdict
     await ann.pinged()
     assert len(lively.backend.heard.of(OfferFrame)) == 1
-    lively.backend.verdict(offer.number, Verdict.ACCEPTED)
+    lively.backend.verdict(offer.number, GossipVerdict.ACCEPTED)
     lively.backend.change(small[0])
     (_, second) = await lively.backend.heard.first(OfferFrame, 2)
     assert second.raw == update
-    lively.backend.verdict(second.number, Verdict.ACCEPTED)
+    lively.backend.verdict(second.number, GossipVerdict.ACCEPTED)
     lively.backend.change(small[1])
     await bob.gets(update)
     assert raw in bob.messages
@@ -226,10 +224,10 @@ async def test_announcements_of_this_node_ignore_filters_and_wait_for_init(livel
     await early.gets(message_of(small[0]))
 
 
-async def test_a_sync_asks_for_what_there_is_then_for_what_is_missing_then_for_news(site: Site, small):
+async def test_a_sync_queries_the_range_then_missing_ids_then_sets_a_filter(site: Site, small):
     await site.open()
     client, ready = await site.peer("ann")
-    site.backend.send(StartSync(ready.session))
+    site.backend.send(StartGossipSync(ready.session))
     (asked,) = await client.of_type(263)
     assert decode(asked).chain_hash == REGTEST
     scid = decode(message_of(small[0])).short_channel_id
@@ -245,7 +243,7 @@ async def test_updates_wait_for_a_channel_whose_block_is_not_deep_enough(site: S
     ann, ready = await site.peer("ann")
     ann.send(message_of(small[0]))
     (offer,) = await site.backend.heard.first(OfferFrame)
-    site.backend.verdict(offer.number, Verdict.UNCONFIRMED)
+    site.backend.verdict(offer.number, GossipVerdict.UNCONFIRMED)
     ann.send(message_of(small[1]))
     await ann.pinged()
     site.backend.hang_up()  # the next backend has to know of it, too
@@ -258,13 +256,13 @@ async def test_updates_wait_for_a_channel_whose_block_is_not_deep_enough(site: S
     assert update.raw == message_of(small[1])
 
 
-async def test_what_the_backend_had_no_time_for_is_asked_for_again(site: Site, small, monkeypatch):
-    monkeypatch.setattr(repairs, "FIRST_PAUSE_S", 0.0)
+async def test_gossip_that_the_backend_dropped_is_requested_again(site: Site, small, monkeypatch):
+    monkeypatch.setattr(missed_gossip, "FIRST_PAUSE_S", 0.0)
     await site.open()
     ann, _ = await site.peer("ann")
     ann.send(message_of(small[0]))
     (offer,) = await site.backend.heard.first(OfferFrame)
-    site.backend.verdict(offer.number, Verdict.BUSY)
+    site.backend.verdict(offer.number, GossipVerdict.BUSY)
     (asked,) = await ann.of_type(263)
     assert decode(asked).first_blocknum == decode(message_of(small[0])).short_channel_id >> 40
 
@@ -274,10 +272,10 @@ async def test_a_peer_that_left_a_query_open_is_asked_no_other(site: Site, small
     monkeypatch.setattr(sync, "REPLY_TIMEOUT_S", 0.0)
     frontend = await site.open()
     client, ready = await site.peer("ann")
-    site.backend.send(StartSync(ready.session))
+    site.backend.send(StartGossipSync(ready.session))
     await client.of_type(265)  # given up
     assert [each.ignores_queries for each in frontend.status().traffic] == [True]
-    site.backend.send(StartSync(ready.session))
+    site.backend.send(StartGossipSync(ready.session))
     site.backend.message(ready.session, message_of(small[0]))
     await client.gets(message_of(small[0]))
     assert len(await client.of_type(263)) == 1
@@ -287,7 +285,7 @@ async def test_a_peer_that_offers_no_queries_is_not_asked(site: Site, small):  #
     await site.open()
     features = Features(FEATURES.bits & ~(3 << Feature.GOSSIP_QUERIES))
     client, ready = await site.peer("ann", encode(bolt1.Init(b"", features.to_bytes())))
-    site.backend.send(StartSync(ready.session))
+    site.backend.send(StartGossipSync(ready.session))
     site.backend.message(ready.session, message_of(small[0]))
     await client.gets(message_of(small[0]))
     assert not [raw for raw in client.messages if message_type(raw) == bolt7.QueryChannelRange.number]
@@ -296,7 +294,7 @@ async def test_a_peer_that_offers_no_queries_is_not_asked(site: Site, small):  #
 async def test_an_answer_that_can_not_be_understood_ends_the_sync_and_not_the_session(site: Site):
     await site.open()
     client, ready = await site.peer("ann")
-    site.backend.send(StartSync(ready.session))
+    site.backend.send(StartGossipSync(ready.session))
     await client.of_type(263)
     client.send(encode(bolt7.ReplyChannelRange(REGTEST, 0, 0xFFFF_FFFF, 1, b"\x01compressed")))
     (news,) = await client.of_type(265)
@@ -304,7 +302,7 @@ async def test_an_answer_that_can_not_be_understood_ends_the_sync_and_not_the_se
     await client.pinged()
 
 
-async def test_a_question_left_open_by_one_backend_is_put_to_the_next(site: Site, small):
+async def test_pending_verdicts_are_requested_from_the_next_backend(site: Site, small):
     await site.open()
     ann, _ = await site.peer("ann")
     ann.send(message_of(small[0]))

@@ -12,10 +12,10 @@ from noise_client import INIT, NoiseClient, Site
 from scripted_backend import PeerFrame
 
 from lnsim.scenario.graph_generator import REGTEST
-from node.frontend.connection import Hold
-from node.link.messages import Act, HandshakeStarted
+from node.frontend.connection import PauseReason
+from node.link.messages import HandshakeAct, HandshakeStarted
 from node.peer.handshake import HandshakeResult
-from node.peer.transport import Transport
+from node.peer.transport import NoiseTransport
 from node.wire import bolt1, bolt7
 from node.wire.codec import encode
 
@@ -71,7 +71,7 @@ async def test_garbage_as_act_three_ends_the_session(site: Site):
     await site.runtime.connect(frontend.address, lambda: client)
     (started,) = await site.backend.heard.first(HandshakeStarted)
     await ends(site, client, started.session)
-    assert len(site.backend.heard.of(Act)) == 2
+    assert len(site.backend.heard.of(HandshakeAct)) == 2
 
 
 async def test_bytes_that_do_not_decrypt_end_the_session(site: Site):
@@ -141,7 +141,7 @@ async def test_without_credit_a_peer_is_not_read_and_with_it_goes_on(site: Site)
     for number in range(1, 6):
         client.send(ERROR)
         await site.backend.messages(ready.session, number)
-    assert connection._holds == {Hold.CREDIT}
+    assert connection._holds == {PauseReason.CREDIT}
     client.send(ERROR)
     bystander, _ = await site.peer("bob")
     await bystander.pinged()
@@ -159,7 +159,7 @@ async def test_private_updates_count_against_the_credit_too(site: Site):
     client, ready = await site.friend("ann")
     client.send(PRIVATE, PRIVATE, PRIVATE)
     await site.backend.messages(ready.session, 3)
-    assert frontend.connections[ready.session]._holds == {Hold.CREDIT}
+    assert frontend.connections[ready.session]._holds == {PauseReason.CREDIT}
 
 
 async def test_peers_that_do_not_read_take_nobodys_turn(site: Site, small, monkeypatch):
@@ -196,7 +196,7 @@ def test_random_messages_close_the_connection_at_worst(messages, initialized):
     async def run() -> None:
         frontend, _ = lone_frontend()
         connection, socket = lone_connection(frontend)
-        peer = Transport(connection_keys(connection.node_id))
+        peer = NoiseTransport(connection_keys(connection.node_id))
         if initialized:
             connection.data_received(peer.encrypt([INIT]))
         for message in messages:

@@ -9,13 +9,13 @@ from msgspec.structs import replace
 from noise_client import Site
 
 from lnsim.scenario.graph_generator import REGTEST
-from node.frontend import answers as answering
 from node.frontend import frontend as frontend_module
-from node.frontend.admission import GossipBudget
-from node.frontend.answers import MAX_QUEUED, SLICE_BYTES, Answers
-from node.frontend.pending_handshakes import Shaking
-from node.frontend.strangers import BURST, DEAR_COST, SITE_BURST, Strangers
-from node.link.messages import Known, SessionEnded, Shares
+from node.frontend import query_replies as answering
+from node.frontend.admission import GossipReplyLimiter
+from node.frontend.pending_handshakes import PendingHandshakes
+from node.frontend.query_replies import MAX_QUEUED, SLICE_BYTES, QueryReplyQueue
+from node.frontend.strangers import BURST, DEAR_COST, SITE_BURST, StrangerRateLimiter
+from node.link.messages import LimitShares, PeerHasChannels, SessionEnded
 from node.runtime.addresses import split_address
 from node.wire import bolt1, bolt2, bolt7
 from node.wire.bolt2 import OpenChannel
@@ -42,7 +42,7 @@ async def test_what_means_nothing_to_us_is_no_free_talk_either(site: Site, kind:
     assert await site.backend.ended(ready.session) == "flood"
 
 
-async def test_what_a_stranger_opens_a_channel_with_gets_through(site: Site) -> None:
+async def test_a_strangers_channel_open_gets_through(site: Site) -> None:
     await site.open()
     client, ready = await site.peer("ann")
     client.send(*[SENSELESS] * 20)
@@ -52,7 +52,7 @@ async def test_what_a_stranger_opens_a_channel_with_gets_through(site: Site) -> 
 async def test_a_peer_with_channels_has_credit_instead(site: Site) -> None:
     frontend = await site.open()
     client, ready = await site.peer("ann")
-    site.backend.send(Known(ready.session))
+    site.backend.send(PeerHasChannels(ready.session))
     connection = frontend.connections[ready.session]
     await client.pinged()
     assert not connection.is_stranger
@@ -69,35 +69,35 @@ async def test_onion_messages_beyond_the_budget_are_lost_and_nothing_else(site: 
 
 
 def test_one_address_is_one_stranger_however_many_sessions_it_has() -> None:
-    strangers = Strangers(0.0, lambda _: False)
+    strangers = StrangerRateLimiter(0.0, lambda _: False)
     for port in range(20):
         allowance = strangers.allowance(0.0)
         for _ in range(int(SITE_BURST) // 20):
             assert strangers.spend(allowance, f"192.0.2.1:{port}", SENSELESS, 0.0)
-    assert not strangers.may_go_on("192.0.2.1:99", 0.0)
-    assert strangers.may_go_on("192.0.2.2:99", 0.0)
-    assert strangers.may_go_on("192.0.2.1:99", 1.0)
+    assert not strangers.may_resume("192.0.2.1:99", 0.0)
+    assert strangers.may_resume("192.0.2.2:99", 0.0)
+    assert strangers.may_resume("192.0.2.1:99", 1.0)
 
 
 def test_a_flood_of_others_keeps_nobody_from_being_read() -> None:
     """Least of all who comes by tor, or through a proxy, and shares an address with many."""
-    strangers = Strangers(0.0, lambda address: address.startswith("127."))
+    strangers = StrangerRateLimiter(0.0, lambda address: address.startswith("127."))
     for host in range(250):
         allowance = strangers.allowance(0.0)
         while strangers.spend(allowance, f"198.51.100.{host}:1", SENSELESS, 0.0):
             pass
-    assert strangers.may_go_on("127.0.0.1:1", 0.0)
-    assert strangers.may_go_on("192.0.2.1:1", 0.0)
+    assert strangers.may_resume("127.0.0.1:1", 0.0)
+    assert strangers.may_resume("192.0.2.1:1", 0.0)
 
 
 def test_a_large_message_counts_as_several() -> None:
-    strangers = Strangers(0.0, lambda _: False)
+    strangers = StrangerRateLimiter(0.0, lambda _: False)
     allowance = strangers.allowance(0.0)
     assert strangers.spend(allowance, "192.0.2.1:1", bytes(65_000), 0.0)
     assert not strangers.spend(allowance, "192.0.2.1:1", bytes(65_000), 0.0)
 
 
-async def test_a_stranger_may_bring_back_what_it_kept_for_us_but_leaves_nothing_here(site: Site) -> None:
+async def test_a_stranger_may_return_our_peer_storage_but_not_store_its_own(site: Site) -> None:
     await site.open()
     client, ready = await site.peer("ann")
     kept = encode(bolt1.PeerStorageRetrieval(bytes(65_531)))
@@ -106,32 +106,32 @@ async def test_a_stranger_may_bring_back_what_it_kept_for_us_but_leaves_nothing_
 
 
 def test_what_costs_the_backend_keys_and_signatures_costs_a_stranger_more() -> None:
-    strangers = Strangers(0.0, lambda _: False)
+    strangers = StrangerRateLimiter(0.0, lambda _: False)
     offer = OpenChannel.number.to_bytes(2, "big") + bytes(300)
     allowance = strangers.allowance(0.0)
     offers = sum(strangers.spend(allowance, "192.0.2.1:1", offer, 0.0) for _ in range(int(BURST)))
     assert offers == BURST // DEAR_COST
 
 
-def test_the_most_crowded_network_gives_up_its_oldest_place() -> None:
-    shaking: Shaking[str] = Shaking()
+def test_the_busiest_subnet_loses_its_oldest_handshake() -> None:
+    shaking: PendingHandshakes[str] = PendingHandshakes()
     shaking.enter("honest", "192.0.2.1:5")
     for number in range(3):
         shaking.enter(f"mallory {number}", f"198.51.100.{number}:5")
     shaking.enter("mallory's other", "[2001:db8:1:2::3]:5")
-    assert shaking.least_worthy() == "mallory 0"
+    assert shaking.eviction_candidate() == "mallory 0"
     for number in range(3):
         shaking.leave(f"mallory {number}", f"198.51.100.{number}:5")
     shaking.leave("honest", "192.0.2.1:5")
-    assert shaking.least_worthy() == "mallory's other"
+    assert shaking.eviction_candidate() == "mallory's other"
     shaking.leave("mallory's other", "[2001:db8:1:2::3]:5")
-    assert shaking.least_worthy() is None
+    assert shaking.eviction_candidate() is None
 
 
 async def test_idle_sockets_keep_nobody_out(site: Site) -> None:
     """Half-open connections take every place for a handshake; who comes then gets one of theirs."""
     frontend = await site.open()
-    site.backend.send(Shares(1, 4, 1_000, 1e9, 1e9))
+    site.backend.send(LimitShares(1, 4, 1_000, 1e9, 1e9))
     _, host, port = split_address(frontend.address)
     idle = [await asyncio.open_connection(host, port) for _ in range(4)]
     client, _ = await site.peer("ann")
@@ -164,8 +164,8 @@ class Clock:
 
 
 @pytest.fixture
-def served() -> Answers:
-    return Answers(Clock(), GossipBudget(0.0))
+def served() -> QueryReplyQueue:
+    return QueryReplyQueue(Clock(), GossipReplyLimiter(0.0))
 
 
 async def turns(count: int) -> None:
@@ -192,7 +192,7 @@ async def test_peers_with_channels_are_served_first(served) -> None:
     assert (len(known.got), len(stranger.got)) == (5, 0)
 
 
-async def test_who_does_not_read_waits_and_costs_a_slice(served) -> None:
+async def test_a_peer_that_does_not_read_holds_only_one_slice(served) -> None:
     asker = Asker("slow")
     asker.writable = False
     served.add(asker, repeat(b"x", 3))
@@ -272,7 +272,7 @@ async def test_a_session_that_lost_messages_for_want_of_memory_does_not_go_on() 
     assert socket.aborted
 
 
-async def test_news_of_channels_that_we_lack_does_not_make_a_stranger_a_flood(site: Site) -> None:
+async def test_gossip_of_unknown_channels_is_no_flood(site: Site) -> None:
     await site.open()
     client, ready = await site.peer("ann")
     unknown = bolt7.ChannelUpdate(bytes(64), REGTEST, 1 << 40, 1, 1, 0, 40, 1, 1, 1, 1)

@@ -17,14 +17,14 @@ from node.gossip.graph import ChannelRemoved
 from node.link import frames
 from node.link.messages import (
     CloseSession,
-    Dial,
-    Established,
-    GraphCurrent,
-    GraphWanted,
+    DialPeer,
+    GossipVerdicts,
+    GraphRequest,
+    GraphSynced,
+    HandshakeEstablished,
     HandshakeStarted,
     Hello,
-    Rejected,
-    Verdicts,
+    LinkRejected,
 )
 from node.wire import bolt1
 from node.wire.codec import encode
@@ -34,7 +34,7 @@ async def test_the_port_opens_only_once_the_graph_is_current(site: Site, small):
     site.backend.knows(small)
     site.backend.feeding = False
     frontend = await site.start()
-    (wanted,) = await site.backend.heard.first(GraphWanted)
+    (wanted,) = await site.backend.heard.first(GraphRequest)
     assert wanted.after == -1
     assert frontend.address == ""
     site.backend.feed()
@@ -60,29 +60,29 @@ async def test_the_port_and_all_sessions_close_with_the_link_of_a_backend_of_a_r
 async def test_a_graph_whose_channels_are_all_gone_is_current_too(site: Site):
     site.backend.sequence = 5
     await site.open()
-    assert len(site.backend.heard.of(GraphWanted)) == 1
+    assert len(site.backend.heard.of(GraphRequest)) == 1
 
 
 async def test_a_copy_that_is_current_is_not_sent_again(site: Site, small):
     site.backend.knows(small)
     frontend = await site.open()
     site.backend.hang_up()
-    (_, wanted) = await site.backend.heard.first(GraphWanted, 2)
+    (_, wanted) = await site.backend.heard.first(GraphRequest, 2)
     assert wanted.after == len(small)
     await site.listening()
     assert len(frontend.gossip.graph.channels) == 6
 
 
-async def test_a_backend_of_another_term_counts_anew_so_its_graph_is_fetched_whole(site: Site, small):
+async def test_a_new_epoch_fetches_the_whole_graph(site: Site, small):
     site.backend.knows(small)
     await site.open()
     site.backend.epoch = 2
     site.backend.hang_up()
-    (_, wanted) = await site.backend.heard.first(GraphWanted, 2)
+    (_, wanted) = await site.backend.heard.first(GraphRequest, 2)
     assert wanted.after == -1
 
 
-async def test_a_backend_whose_term_is_over_is_not_obeyed(site: Site):
+async def test_a_backend_with_an_old_epoch_is_fenced(site: Site):
     site.backend.epoch = 7
     frontend = await site.open()
     site.backend.epoch = 6
@@ -90,13 +90,13 @@ async def test_a_backend_whose_term_is_over_is_not_obeyed(site: Site):
     hellos = await site.backend.heard.first(Hello, 3)
     assert [hello.highest_epoch for hello in hellos] == [0, 7, 7]
     assert not frontend.uplink.is_up
-    assert len(site.backend.heard.of(GraphWanted)) == 1
+    assert len(site.backend.heard.of(GraphRequest)) == 1
     site.backend.epoch = 8
-    await site.backend.heard.first(GraphWanted, 2)
+    await site.backend.heard.first(GraphRequest, 2)
 
 
 async def test_a_rejected_frontend_keeps_asking_and_gets_in_later(site: Site):
-    site.backend.welcomes = Rejected("not you")
+    site.backend.welcomes = LinkRejected("not you")
     frontend = await site.start()
     await site.backend.heard.first(Hello, 3)
     assert frontend.uplink.rejected == "not you"
@@ -114,7 +114,7 @@ async def test_a_protocol_that_was_not_offered_is_refused(site: Site):
 
 
 async def test_nothing_is_obeyed_before_the_welcome(site: Site):
-    site.backend.welcomes = Dial(1, bytes(33), "127.0.0.1:1", bytes(50))
+    site.backend.welcomes = DialPeer(1, bytes(33), "127.0.0.1:1", bytes(50))
     await site.start()
     await site.backend.heard.first(Hello, 2)
     assert site.backend.heard.count("lost") >= 1
@@ -164,7 +164,7 @@ async def test_the_backend_hears_at_once_that_a_slow_peer_has_caught_up(site: Si
 
 
 UNFIT = {
-    "keys that are no keys": Established(1, bytes(33), b"short", bytes(32), bytes(32)),
+    "keys that are no keys": HandshakeEstablished(1, bytes(33), b"short", bytes(32), bytes(32)),
     "a last message longer than any": CloseSession(1, "x", bytes(65_536)),
     "a peer message longer than any": frames.peer(1, 1, bytes(65_536)),
     "a frame longer than any": struct.pack(">IB", frames.MAX_FRAME + 1, frames.CONTROL),
@@ -192,7 +192,7 @@ async def test_a_backend_gone_wrong_loses_the_link(site: Site, what: str):
 
 async def test_a_verdict_that_only_a_later_release_knows_counts_as_a_refusal(site: Site):
     frontend = await site.open()
-    site.backend.send(Verdicts(((1, 200),)))
+    site.backend.send(GossipVerdicts(((1, 200),)))
     _, ready = await site.peer("ann")
     assert frontend.connections[ready.session].node_id
 
@@ -274,11 +274,11 @@ def test_random_frames_end_the_link_and_raise_nothing(bodies):
 
 
 async def test_a_stray_act_for_an_established_session_changes_nothing(site: Site):
-    from node.link.messages import Act
+    from node.link.messages import HandshakeAct
 
     await site.open()
     client, ready = await site.peer("ann", INIT)
-    site.backend.send(Act(ready.session, bytes(50)), GraphCurrent(0))
+    site.backend.send(HandshakeAct(ready.session, bytes(50)), GraphSynced(0))
     await client.pinged()
 
 

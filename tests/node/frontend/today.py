@@ -6,7 +6,7 @@ from typing import Any
 from link_recording import ALICE, BOB, BOBS_DOOR, StillRuntime
 from noise_client import NoiseClient
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.scenario.graph_generator import TIMESTAMP
 from node.backend.backend import Backend
 from node.frontend.frontend import Frontend
@@ -17,9 +17,9 @@ LINK = "unix:link.sock"
 FLUSH_INTERVAL_S = 0.05
 
 
-async def backend_of_today(runtime: StillRuntime) -> tuple[Backend, EmbeddedNode]:
+async def backend_of_today(runtime: StillRuntime) -> tuple[Backend, EmbeddedBitcoind]:
     """In the current directory. It believes in channels that a generator made."""
-    chain = EmbeddedNode(lambda: TIMESTAMP)
+    chain = EmbeddedBitcoind(lambda: TIMESTAMP)
     config = BackendConfig(
         data_dir="data",
         link=LINK,

@@ -9,46 +9,46 @@ from hypothesis import strategies as st
 
 from lnsim.scenario.graph_generator import REGTEST
 from node.gossip import dedupe
-from node.gossip.dedupe import Aggregation, Answer, Pending
-from node.gossip.graph import Graph
-from node.gossip.validation import Verdict, check
+from node.gossip.dedupe import GossipDeduplicator, GossipStash, SubmitResult
+from node.gossip.graph import NetworkGraph
+from node.gossip.validation import GossipVerdict, check
 
 SCID = 600_000 << 40 | 1 << 16
 
 
-def test_one_question_for_all_who_send_the_same():
-    table = Aggregation()
-    assert table.submit(b"m", 1, 0) is Answer.FORWARD
-    assert table.submit(b"m", 2, 0) is Answer.JOINED
-    assert table.submit(b"m", 2, 0) is Answer.DONE
-    assert table.submit(b"other", 2, 0) is Answer.FORWARD
+def test_duplicate_gossip_is_offered_to_the_backend_once():
+    table = GossipDeduplicator()
+    assert table.submit(b"m", 1, 0) is SubmitResult.FORWARD
+    assert table.submit(b"m", 2, 0) is SubmitResult.JOINED
+    assert table.submit(b"m", 2, 0) is SubmitResult.DONE
+    assert table.submit(b"other", 2, 0) is SubmitResult.FORWARD
     assert table.knows(b"m")
     assert not table.knows(b"unheard of")
     assert table.settle(b"m", True, 1) == {1, 2}
     assert table.knows(b"m")
     assert table.settle(b"m", True, 1) == frozenset()
-    assert table.submit(b"m", 3, 2) is Answer.DONE
+    assert table.submit(b"m", 3, 2) is SubmitResult.DONE
     # whoever sent it before it became part of the graph must not get it back
     assert table.origins(b"m") == {1, 2, 3}
     assert table.origins(b"m") == frozenset()
 
 
 def test_the_change_of_the_graph_may_overtake_the_verdict():
-    table = Aggregation()
+    table = GossipDeduplicator()
     table.submit(b"m", 1, 0)
     assert table.origins(b"m") == {1}
     assert table.settle(b"m", True, 1) == {1}
 
 
 def test_a_refused_message_may_come_again():
-    table = Aggregation()
+    table = GossipDeduplicator()
     table.submit(b"m", 1, 0)
     assert table.settle(b"m", False, 1) == {1}
-    assert table.submit(b"m", 1, 2) is Answer.FORWARD
+    assert table.submit(b"m", 1, 2) is SubmitResult.FORWARD
 
 
 def test_an_overdue_verdict_releases_its_origins():
-    table = Aggregation()
+    table = GossipDeduplicator()
     table.submit(b"m", 1, 0)
     table.submit(b"n", 2, 30)
     assert table.expire(59) == ()
@@ -59,42 +59,42 @@ def test_an_overdue_verdict_releases_its_origins():
 
 
 def test_an_accepted_message_that_never_becomes_part_of_the_graph_is_forgotten():
-    table = Aggregation()
+    table = GossipDeduplicator()
     table.submit(b"m", 1, 0)
     table.settle(b"m", True, 1)
     table.expire(1 + dedupe.ACCEPTED_FOR_S)
-    assert table.submit(b"m", 2, 200) is Answer.FORWARD
+    assert table.submit(b"m", 2, 200) is SubmitResult.FORWARD
 
 
 def test_one_peer_fills_only_its_share(monkeypatch):
     monkeypatch.setattr(dedupe, "MAX_PER_ORIGIN", 3)
-    table = Aggregation()
+    table = GossipDeduplicator()
     answers = [table.submit(bytes((n,)), 1, 0) for n in range(5)]
-    assert answers == [Answer.FORWARD] * 3 + [Answer.FULL] * 2
-    assert table.submit(b"\x03", 2, 0) is Answer.FORWARD
+    assert answers == [SubmitResult.FORWARD] * 3 + [SubmitResult.FULL] * 2
+    assert table.submit(b"\x03", 2, 0) is SubmitResult.FORWARD
     table.settle(b"\x00", False, 0)
-    assert table.submit(b"\x04", 1, 0) is Answer.FORWARD
+    assert table.submit(b"\x04", 1, 0) is SubmitResult.FORWARD
 
 
 def test_the_table_is_bounded(monkeypatch):
     monkeypatch.setattr(dedupe, "MAX_PROCESSING", 3)
-    table = Aggregation()
+    table = GossipDeduplicator()
     answers = [table.submit(bytes((n,)), n, 0) for n in range(4)]
-    assert answers == [Answer.FORWARD] * 3 + [Answer.FULL]
-    assert table.submit(b"\x00", 9, 0) is Answer.JOINED
+    assert answers == [SubmitResult.FORWARD] * 3 + [SubmitResult.FULL]
+    assert table.submit(b"\x00", 9, 0) is SubmitResult.JOINED
 
 
 @settings(max_examples=60, deadline=None)
 @given(st.randoms(use_true_random=False))
 def test_every_submission_is_answered_exactly_once(rng: random.Random):
-    table, submitted, answered, gone, now_s = Aggregation(), Counter(), Counter(), set(), 0.0
+    table, submitted, answered, gone, now_s = GossipDeduplicator(), Counter(), Counter(), set(), 0.0
     for _ in range(rng.randrange(120)):
         now_s += rng.choice((0, 1, 25))
         raw, origin = bytes((rng.randrange(4),)), rng.randrange(5)
         match rng.randrange(6):
             case 0 | 1 | 2 if origin not in gone:
                 submitted[origin] += 1
-                if table.submit(raw, origin, now_s) in (Answer.DONE, Answer.FULL):
+                if table.submit(raw, origin, now_s) in (SubmitResult.DONE, SubmitResult.FULL):
                     answered[origin] += 1
             case 3:
                 answered.update(table.settle(raw, rng.random() < 0.5, now_s))
@@ -115,15 +115,15 @@ def test_every_submission_is_answered_exactly_once(rng: random.Random):
 
 @pytest.fixture
 def awaited(pen):
-    pending = Pending()
+    pending = GossipStash()
     pending.expect(pen.channel(SCID, "a", "b"), 0)
     return pending
 
 
 def test_an_update_waits_for_its_channel(pen, awaited):
-    graph, (one, _) = Graph(REGTEST), pen.ordered("a", "b")
+    graph, (one, _) = NetworkGraph(REGTEST), pen.ordered("a", "b")
     update, node = pen.update(SCID, one, 0), pen.announce("b")
-    assert check(graph, update, pen.now_s) is Verdict.UNKNOWN_CHANNEL
+    assert check(graph, update, pen.now_s) is GossipVerdict.UNKNOWN_CHANNEL
     assert awaited.hold(graph, update, 7, pen.now_s)
     assert awaited.hold(graph, node, 8, pen.now_s)
     released = awaited.release(pen.channel(SCID, "a", "b"))
@@ -133,8 +133,8 @@ def test_an_update_waits_for_its_channel(pen, awaited):
     assert not awaited.hold(graph, node, 8, pen.now_s)
 
 
-def test_nobody_else_can_use_up_a_channels_places(pen, awaited):
-    graph, (one, two) = Graph(REGTEST), pen.ordered("a", "b")
+def test_only_the_announced_nodes_can_fill_a_channels_stash(pen, awaited):
+    graph, (one, two) = NetworkGraph(REGTEST), pen.ordered("a", "b")
     for n in range(20):
         assert not awaited.hold(graph, pen.update(SCID, "stranger", 0, ppm=n), 1, pen.now_s)
         assert not awaited.hold(graph, pen.update(SCID, one, 1, ppm=n), 1, pen.now_s)
@@ -148,7 +148,7 @@ def test_nobody_else_can_use_up_a_channels_places(pen, awaited):
 
 def test_what_is_held_too_long_is_released(pen, awaited):
     update = pen.update(SCID, pen.ordered("a", "b")[0], 0)
-    awaited.hold(Graph(REGTEST), update, 7, pen.now_s)
+    awaited.hold(NetworkGraph(REGTEST), update, 7, pen.now_s)
     assert awaited.expire(59) == ()
     assert [held.origin for held in awaited.expire(60)] == [7]
     assert awaited.expire(1000) == ()
@@ -159,7 +159,7 @@ def test_what_waits_for_a_block_may_take_an_hour_and_outlives_the_backend(pen, a
     assert awaited.early == []
     awaited.postpone(announcement, 0)
     assert awaited.early == [announcement]
-    assert awaited.hold(Graph(REGTEST), update, 7, pen.now_s)
+    assert awaited.hold(NetworkGraph(REGTEST), update, 7, pen.now_s)
     assert awaited.expire(3_599) == ()
     assert [held.raw for held in awaited.expire(3_600)] == [update]
     assert awaited.early == []
@@ -167,9 +167,9 @@ def test_what_waits_for_a_block_may_take_an_hour_and_outlives_the_backend(pen, a
 
 def test_awaited_channels_are_bounded(pen, monkeypatch):
     monkeypatch.setattr(dedupe, "MAX_AWAITED_CHANNELS", 2)
-    pending = Pending()
+    pending = GossipStash()
     for n in range(3):
         pending.expect(pen.channel(SCID + n, "a", "b"), 0)
     one = pen.ordered("a", "b")[0]
-    held = [pending.hold(Graph(REGTEST), pen.update(SCID + n, one, 0), 1, pen.now_s) for n in range(3)]
+    held = [pending.hold(NetworkGraph(REGTEST), pen.update(SCID + n, one, 0), 1, pen.now_s) for n in range(3)]
     assert held == [True, True, False]

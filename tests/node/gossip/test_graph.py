@@ -15,7 +15,7 @@ from node.gossip.graph import (
     ChannelRemoved,
     ChannelSpent,
     ChannelUpdated,
-    Graph,
+    NetworkGraph,
     NodeAnnounced,
 )
 from node.wire import codec
@@ -70,7 +70,7 @@ def test_the_checksum_leaves_out_signature_and_timestamp(pen):
 
 
 def test_only_newer_messages_of_known_channels_and_nodes_are_kept(pen):
-    graph = Graph(REGTEST)
+    graph = NetworkGraph(REGTEST)
     one, _ = pen.ordered("a", "b")
     old, new = pen.update(SCID, one, 0, timestamp=10), pen.update(SCID, one, 0, timestamp=11)
     assert not graph.add_update(old)
@@ -89,7 +89,7 @@ def test_only_newer_messages_of_known_channels_and_nodes_are_kept(pen):
 
 
 def test_a_node_goes_with_its_last_channel(pen):
-    graph = Graph(REGTEST)
+    graph = NetworkGraph(REGTEST)
     graph.add_channel(pen.channel(SCID, "a", "b"), 5000)
     graph.add_channel(pen.channel(SCID + 1, "a", "c"), 5000)
     graph.add_node(pen.announce("a"))
@@ -102,7 +102,7 @@ def test_a_node_goes_with_its_last_channel(pen):
 
 
 def test_the_older_update_decides_what_is_stale(pen):
-    graph = Graph(REGTEST)
+    graph = NetworkGraph(REGTEST)
     one, two = pen.ordered("a", "b")
     for scid in range(SCID, SCID + 3):
         graph.add_channel(pen.channel(scid, "a", "b"), 5000)
@@ -115,7 +115,7 @@ def test_the_older_update_decides_what_is_stale(pen):
 
 
 def test_a_spent_channel_is_buried_after_72_blocks(pen):
-    graph = Graph(REGTEST)
+    graph = NetworkGraph(REGTEST)
     graph.add_channel(pen.channel(SCID, "a", "b"), 5000)
     assert graph.apply(ChannelSpent(SCID, 700_000))
     assert graph.buried(700_070) == []
@@ -136,7 +136,7 @@ def test_ranges_are_whole_blocks_in_order(graph):
 
 def test_a_snapshot_leads_to_the_same_graph_in_any_order_of_delivery(graph):
     graph.mark_spent(next(iter(graph.channels)), 9)
-    copy = Graph(REGTEST)
+    copy = NetworkGraph(REGTEST)
     for delta in graph.snapshot(slice_size=7):
         copy.apply(delta)
         copy.apply(delta)
@@ -148,7 +148,7 @@ def test_a_snapshot_leads_to_the_same_graph_in_any_order_of_delivery(graph):
 def test_a_snapshot_read_while_the_graph_changes_misses_nothing(rng: random.Random):
     """Slices of a snapshot, and deltas as they happen, in the order in which a link would carry them."""
     deltas = list(generate(3, channels=30, nodes=10, signed=False))
-    graph, copy = Graph(REGTEST), Graph(REGTEST)
+    graph, copy = NetworkGraph(REGTEST), NetworkGraph(REGTEST)
     split = rng.randrange(len(deltas))
     for delta in deltas[:split]:
         graph.apply(delta)

@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 
 from node.errors import MalformedMessage
 from node.gossip import raw as gossip
-from node.gossip.dedupe import Aggregation, Pending
-from node.gossip.graph import Graph
+from node.gossip.dedupe import GossipDeduplicator, GossipStash
+from node.gossip.graph import NetworkGraph
 from node.gossip.queries import (
     answer_ids,
     answer_range,
@@ -17,7 +17,7 @@ from node.gossip.queries import (
     decode_timestamps,
     matching,
 )
-from node.gossip.validation import Verdict, check
+from node.gossip.validation import GossipVerdict, check
 from node.wire.bolt7 import EncodedArray, GossipTimestampFilter, QueryChannelRange, QueryShortChannelIds
 from node.wire.codec import decode
 
@@ -38,12 +38,12 @@ TYPED = st.builds(
 
 @given(st.one_of(TYPED, st.binary(max_size=40)))
 def test_any_bytes_get_a_verdict(raw):
-    graph, pending = Graph(CHAIN), Pending()
+    graph, pending = NetworkGraph(CHAIN), GossipStash()
     verdict = check(graph, raw, NOW_S)
-    assert verdict in Verdict
-    if verdict is Verdict.UNKNOWN_CHANNEL:
+    assert verdict in GossipVerdict
+    if verdict is GossipVerdict.UNKNOWN_CHANNEL:
         assert not pending.hold(graph, raw, 1, NOW_S)
-    Aggregation().submit(raw, 1, NOW_S)
+    GossipDeduplicator().submit(raw, 1, NOW_S)
     with suppress(MalformedMessage):
         gossip.check_size(raw)
         decode(raw)
@@ -59,7 +59,7 @@ def test_any_encoded_array_is_read_or_malformed(data, encoding):
 
 @given(U32, U32, st.one_of(st.none(), st.integers(0, 2**64 - 1)), st.binary(max_size=60), st.booleans())
 def test_any_query_of_an_empty_graph_gets_a_bounded_answer(first, number, option, ids, ours):
-    graph, chain = Graph(CHAIN), CHAIN if ours else bytes(32)
+    graph, chain = NetworkGraph(CHAIN), CHAIN if ours else bytes(32)
     assert len(list(answer_range(graph, QueryChannelRange(chain, first, number, query_option=option)))) == 1
     assert not any(matching(graph, GossipTimestampFilter(chain, first, number)))
     with suppress(MalformedMessage):

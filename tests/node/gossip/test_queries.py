@@ -12,7 +12,7 @@ from lnsim.scenario.graph_generator import REGTEST, generate
 from node.errors import MalformedMessage
 from node.gossip import queries
 from node.gossip import raw as gossip
-from node.gossip.graph import Graph
+from node.gossip.graph import NetworkGraph
 from node.wire import codec
 from node.wire.bolt7 import (
     EncodedArray,
@@ -104,7 +104,7 @@ def test_flags_of_more_than_one_byte_are_bigsizes():
 def test_replies_cover_the_range_in_order_whatever_the_chunking(most, first, number, blocks):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(queries, "MAX_EXTENDED_IDS_PER_REPLY", most)
-        graph = Graph(REGTEST)
+        graph = NetworkGraph(REGTEST)
         template = next(d for d in generate(1, 3, 3, signed=False)).announcement
         for index, block in enumerate(blocks):
             key = (block << 40 | index << 16).to_bytes(8, "big")
@@ -128,7 +128,7 @@ def test_replies_cover_the_range_in_order_whatever_the_chunking(most, first, num
 
 
 def test_a_full_reply_fits_into_a_message():
-    graph = Graph(REGTEST)
+    graph = NetworkGraph(REGTEST)
     template = next(d for d in generate(1, 3, 3, signed=False)).announcement
     for index in range(9000):
         graph.add_channel(template[:292] + (5 << 40 | index).to_bytes(8, "big") + template[300:], 1)
@@ -241,7 +241,7 @@ def test_from_now_on_costs_no_walk_through_the_graph(graph, pen):
 
 
 def test_an_announcement_without_updates_is_not_streamed(pen):  # bolt7.filter.no_update
-    graph = Graph(REGTEST)
+    graph = NetworkGraph(REGTEST)
     graph.add_channel(pen.channel(5 << 40, "a", "b"), 1)
     assert list(streamed(graph, GossipTimestampFilter(REGTEST, 0, 2**32 - 1))) == []
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from lnsim.scenario.graph_generator import REGTEST
 from node.gossip import raw as gossip
 from node.gossip import rebroadcast
-from node.gossip.rebroadcast import Rebroadcast
+from node.gossip.rebroadcast import RebroadcastLog
 from node.wire.bolt7 import GossipTimestampFilter
 
 SCID = 600_000 << 40 | 1 << 16
@@ -16,7 +16,7 @@ EVERYTHING = GossipTimestampFilter(REGTEST, 0, 0xFFFF_FFFF)
 
 
 def listening(*peers, wanted=EVERYTHING):
-    log = Rebroadcast()
+    log = RebroadcastLog()
     for peer in peers:
         log.join(peer, 0, 0)
         log.set_filter(peer, wanted)
@@ -38,7 +38,7 @@ def test_an_announcement_waits_for_its_first_update(pen):  # bolt7.filter.no_upd
     assert sent(log, 1) == [pen.update(SCID, "b", 1)]
 
 
-def test_nothing_goes_back_to_who_sent_it(pen):
+def test_gossip_is_not_relayed_to_its_sender(pen):
     log = listening(1, 2, 3)
     node = pen.announce("a")
     log.add(node, frozenset({1}))
@@ -64,7 +64,7 @@ def test_a_filter_lets_through_its_times_and_our_own(pen):  # bolt7.filter.news,
     assert sent(log, 1) == [*names, pen.announce("own", timestamp=7)]
 
 
-def test_what_was_on_its_way_when_a_peer_asked_for_news_is_no_hole_in_its_graph(pen):
+def test_gossip_in_transit_when_a_filter_is_set_is_not_lost(pen):
     """LND asks from this second on, once it has our graph; an update signed a second before may come a second after."""
     log = listening(1, wanted=GossipTimestampFilter(REGTEST, pen.now_s, 0xFFFF_FFFF))
     late = pen.update(SCID, "a", 0, timestamp=pen.now_s - 1)
@@ -108,7 +108,7 @@ def test_what_is_being_closed_is_not_relayed(pen):  # bolt7.channel_announcement
 
 
 def test_flushes_are_an_interval_apart_and_staggered(pen):  # bolt7.relay.staggered
-    log = Rebroadcast(interval_s=60)
+    log = RebroadcastLog(interval_s=60)
     log.join(1, 0, 10)
     log.join(2, 0, 40)
     assert log.due(9) == ()
@@ -172,7 +172,7 @@ def test_the_log_is_bounded_even_for_a_peer_that_never_takes_anything(pen, monke
 @given(st.randoms(use_true_random=False))
 def test_no_echo_no_repeat_no_gap(rng: random.Random):
     """Against a model that keeps a queue per peer."""
-    log, peers, queues, taken = Rebroadcast(), {}, {}, {}
+    log, peers, queues, taken = RebroadcastLog(), {}, {}, {}
     template = bytes(2 + 64) + bytes(2)
     for serial in range(1, rng.randrange(2, 120)):
         match rng.randrange(5):

@@ -11,9 +11,19 @@ from msgspec.structs import replace
 from lnsim.scenario.graph_generator import REGTEST, generate
 from node.gossip import queries, sync
 from node.gossip import raw as gossip
-from node.gossip.graph import ChannelAdded, Graph
-from node.gossip.sync import Abandon, Finished, Phase, Received, Send, Start, Sync, Tick, step
-from node.gossip.validation import Verdict, check
+from node.gossip.graph import ChannelAdded, NetworkGraph
+from node.gossip.sync import (
+    GossipSync,
+    ReplyReceived,
+    SendQuery,
+    StartQueries,
+    SyncAbandoned,
+    SyncFinished,
+    SyncPhase,
+    SyncTick,
+    step,
+)
+from node.gossip.validation import GossipVerdict, check
 from node.wire import codec
 from node.wire.bolt7 import (
     EncodedArray,
@@ -29,7 +39,7 @@ EVERYTHING = 0xFFFF_FFFF
 
 
 def filled(deltas):
-    graph = Graph(REGTEST)
+    graph = NetworkGraph(REGTEST)
     for delta in deltas:
         graph.apply(delta)
     return graph
@@ -38,7 +48,7 @@ def filled(deltas):
 def take(graph, raw, capacities):
     """What a frontend and its backend do with gossip, the chain being always right."""
     verdict = check(graph, raw, NOW_S)
-    assert verdict in (Verdict.ACCEPTED, Verdict.DUPLICATE)
+    assert verdict in (GossipVerdict.ACCEPTED, GossipVerdict.DUPLICATE)
     match gossip.check_size(raw):
         case gossip.CHANNEL_ANNOUNCEMENT:
             graph.add_channel(raw, capacities[gossip.channel_fields(raw).short_channel_id])
@@ -50,12 +60,12 @@ def take(graph, raw, capacities):
 
 def run(asker, answerer, graph, capacities):
     """Pass messages, encoded, until the sync ends; returns how many queries it took."""
-    state, effects = step(asker, Start(), graph, NOW_S)
+    state, effects = step(asker, StartQueries(), graph, NOW_S)
     queue, sent = list(effects), 0
     while queue:
         effect = queue.pop(0)
-        if not isinstance(effect, Send):
-            assert effect == Finished()
+        if not isinstance(effect, SendQuery):
+            assert effect == SyncFinished()
             break
         sent += 1
         message = codec.decode(codec.encode(effect.message))
@@ -70,9 +80,9 @@ def run(asker, answerer, graph, capacities):
             if codec.message_type(raw) <= gossip.CHANNEL_UPDATE:
                 take(graph, raw, capacities)
             else:
-                state, effects = step(state, Received(codec.decode(raw)), graph, NOW_S)
+                state, effects = step(state, ReplyReceived(codec.decode(raw)), graph, NOW_S)
                 queue += effects
-    assert state.phase is Phase.DONE
+    assert state.phase is SyncPhase.DONE
     return sent
 
 
@@ -103,7 +113,7 @@ def test_two_graphs_converge_whatever_the_chunking(rng: random.Random, per_reply
         patch.setattr(queries, "MAX_EXTENDED_IDS_PER_REPLY", per_reply)
         patch.setattr(queries, "MAX_IDS_PER_REPLY", per_reply)
         patch.setattr(sync, "IDS_PER_QUERY", per_query)
-        asker = Sync(chain_hash=REGTEST, extended=extended)
+        asker = GossipSync(chain_hash=REGTEST, extended=extended)
         run(asker, answerer, graph, capacities)
         assert graph.channels == answerer.channels
         again = run(asker, answerer, graph, capacities)
@@ -113,62 +123,66 @@ def test_two_graphs_converge_whatever_the_chunking(rng: random.Random, per_reply
 def test_newer_updates_are_asked_for_only_where_they_differ(pen):
     scid = 600_000 << 40
     one, two = pen.ordered("a", "b")
-    ours, theirs = Graph(REGTEST), Graph(REGTEST)
+    ours, theirs = NetworkGraph(REGTEST), NetworkGraph(REGTEST)
     for graph in (ours, theirs):
         graph.add_channel(pen.channel(scid, "a", "b"), 10**6)
         graph.add_update(pen.update(scid, one, 0, timestamp=NOW_S - 100))
         graph.add_update(pen.update(scid, two, 1, timestamp=NOW_S - 100))
     theirs.add_update(pen.update(scid, one, 0, timestamp=NOW_S - 50))
     theirs.add_update(pen.update(scid, two, 1, timestamp=NOW_S - 50, ppm=7))
-    state, _ = step(Sync(chain_hash=REGTEST, extended=True), Start(), ours, NOW_S)
+    state, _ = step(GossipSync(chain_hash=REGTEST, extended=True), StartQueries(), ours, NOW_S)
     reply = next(queries.answer_range(theirs, QueryChannelRange(REGTEST, 0, EVERYTHING, 3)))
-    _, (send,) = step(state, Received(reply), ours, NOW_S)
+    _, (send,) = step(state, ReplyReceived(reply), ours, NOW_S)
     assert queries.decode_flags(send.message.query_flags) == [queries.WANT_UPDATE_2]
     # no checksums: the time alone tells
-    _, (send,) = step(state, Received(replace(reply, checksums=None)), ours, NOW_S)
+    _, (send,) = step(state, ReplyReceived(replace(reply, checksums=None)), ours, NOW_S)
     both = queries.WANT_UPDATE_1 | queries.WANT_UPDATE_2
     assert queries.decode_flags(send.message.query_flags) == [both]
     # a week later the renewal counts too, lest we prune a living channel
-    _, (send,) = step(state, Received(reply), ours, NOW_S + 8 * 24 * 3600)
+    _, (send,) = step(state, ReplyReceived(reply), ours, NOW_S + 8 * 24 * 3600)
     assert queries.decode_flags(send.message.query_flags) == [both]
 
 
 def test_channels_that_we_would_prune_at_once_are_not_asked_for(pen):
-    state, _ = step(Sync(chain_hash=REGTEST, extended=True), Start(), Graph(REGTEST), NOW_S)
+    state, _ = step(
+        GossipSync(chain_hash=REGTEST, extended=True), StartQueries(), NetworkGraph(REGTEST), NOW_S
+    )
     old, fresh = NOW_S - 15 * 24 * 3600, NOW_S
     times = b"".join(t.to_bytes(4, "big") for t in (old, fresh, fresh, 0, 0, 0))
     reply = ReplyChannelRange(
         REGTEST, 0, EVERYTHING, 1, queries.encode_ids([1, 2, 3]), EncodedArray(0, times)
     )
-    _, (send,) = step(state, Received(reply), Graph(REGTEST), NOW_S)
+    _, (send,) = step(state, ReplyReceived(reply), NetworkGraph(REGTEST), NOW_S)
     assert queries.decode_ids(send.message.encoded_short_ids) == (2, 3)
 
 
-def test_news_is_asked_for_from_before_the_sync_began():  # bolt7.filter.chain
-    state, _ = step(Sync(chain_hash=REGTEST, extended=False), Start(), Graph(REGTEST), NOW_S)
+def test_the_filter_starts_before_the_sync_began():  # bolt7.filter.chain
+    state, _ = step(
+        GossipSync(chain_hash=REGTEST, extended=False), StartQueries(), NetworkGraph(REGTEST), NOW_S
+    )
     empty = ReplyChannelRange(REGTEST, 0, EVERYTHING, 1, b"\0")
-    _, (send, finished) = step(state, Received(empty), Graph(REGTEST), NOW_S + 50)
+    _, (send, finished) = step(state, ReplyReceived(empty), NetworkGraph(REGTEST), NOW_S + 50)
     assert send.message.first_timestamp == NOW_S - 600
     assert send.message.first_timestamp + send.message.timestamp_range == EVERYTHING
-    assert finished == Finished()
+    assert finished == SyncFinished()
 
 
-def test_what_was_missed_is_asked_for_without_a_second_stream_of_news():
-    graph = Graph(REGTEST)
-    again = Sync(chain_hash=REGTEST, extended=False, first_block=700_000, wants_news=False)
-    state, (send,) = step(again, Start(), graph, NOW_S)
+def test_a_resync_sets_no_second_filter():
+    graph = NetworkGraph(REGTEST)
+    again = GossipSync(chain_hash=REGTEST, extended=False, first_block=700_000, wants_news=False)
+    state, (send,) = step(again, StartQueries(), graph, NOW_S)
     assert (send.message.first_blocknum, send.message.number_of_blocks) == (700_000, EVERYTHING - 700_000)
-    _, effects = step(state, Received(reply(700_000, EVERYTHING - 700_000, 1)), graph, NOW_S)
-    assert effects == (Finished(),)
-    _, effects = step(state, Tick(), graph, NOW_S + 60)
-    assert effects == (Abandon("no reply in time"),)
+    _, effects = step(state, ReplyReceived(reply(700_000, EVERYTHING - 700_000, 1)), graph, NOW_S)
+    assert effects == (SyncFinished(),)
+    _, effects = step(state, SyncTick(), graph, NOW_S + 60)
+    assert effects == (SyncAbandoned("no reply in time"),)
 
 
 def test_a_known_channel_without_any_update_is_asked_for_also_where_no_time_is_told(pen):
-    scid, graph = 600_000 << 40, Graph(REGTEST)
+    scid, graph = 600_000 << 40, NetworkGraph(REGTEST)
     graph.add_channel(pen.channel(scid, "a", "b"), 10**6)
-    state, _ = step(Sync(chain_hash=REGTEST, extended=False), Start(), graph, NOW_S)
-    _, (send,) = step(state, Received(reply(complete=1, ids=(scid,))), graph, NOW_S)
+    state, _ = step(GossipSync(chain_hash=REGTEST, extended=False), StartQueries(), graph, NOW_S)
+    _, (send,) = step(state, ReplyReceived(reply(complete=1, ids=(scid,))), graph, NOW_S)
     assert queries.decode_ids(send.message.encoded_short_ids) == (scid,)
 
 
@@ -178,15 +192,15 @@ def reply(first=0, number=EVERYTHING, complete=0, ids=(), **tlvs):
 
 def test_channels_may_come_in_any_order_in_ranges_that_overlap():
     """Core Lightning splits what it learned in this order where it splits: the next range begins with the next id."""
-    graph = Graph(REGTEST)
+    graph = NetworkGraph(REGTEST)
     named = [[900 << 40, 7 << 40], [800 << 40 | 2, 800 << 40 | 1], [850 << 40, 7 << 40, 1 << 40]]
-    state, _ = step(Sync(chain_hash=REGTEST, extended=True), Start(), graph, NOW_S)
+    state, _ = step(GossipSync(chain_hash=REGTEST, extended=True), StartQueries(), graph, NOW_S)
     first, left = 0, EVERYTHING
     for ids, following in pairwise([*named, None]):
         number = left if following is None else ((following[0] >> 40) - first) % 2**32
         fresh = EncodedArray(0, NOW_S.to_bytes(4, "big") * 2 * len(ids))
         message = reply(first, number, following is None, ids, timestamps=fresh)
-        state, effects = step(state, Received(message), graph, NOW_S)
+        state, effects = step(state, ReplyReceived(message), graph, NOW_S)
         first, left = (first + number) % 2**32, (left - number) % 2**32
     (send,) = effects
     assert queries.decode_ids(send.message.encoded_short_ids) == tuple(
@@ -204,36 +218,36 @@ def test_channels_may_come_in_any_order_in_ranges_that_overlap():
         ReplyChannelRange(REGTEST, 0, EVERYTHING, 1, b"\0odd"),
     ],
 )
-def test_what_can_not_be_understood_ends_the_sync_and_news_comes_all_the_same(message):
-    graph = Graph(REGTEST)
-    state, _ = step(Sync(chain_hash=REGTEST, extended=True), Start(), graph, NOW_S)
-    assert_given_up(*step(state, Received(message), graph, NOW_S))
+def test_an_invalid_reply_ends_the_sync_and_still_sets_the_filter(message):
+    graph = NetworkGraph(REGTEST)
+    state, _ = step(GossipSync(chain_hash=REGTEST, extended=True), StartQueries(), graph, NOW_S)
+    assert_given_up(*step(state, ReplyReceived(message), graph, NOW_S))
 
 
 def assert_given_up(state, effects, reason=""):
     everything, abandon = effects
-    assert everything == Send(GossipTimestampFilter(REGTEST, 0, EVERYTHING))
-    assert isinstance(abandon, Abandon)
+    assert everything == SendQuery(GossipTimestampFilter(REGTEST, 0, EVERYTHING))
+    assert isinstance(abandon, SyncAbandoned)
     assert reason in abandon.reason
-    assert state.phase is Phase.FAILED
+    assert state.phase is SyncPhase.FAILED
 
 
 def test_replies_that_never_end_are_cut_off():
-    graph = Graph(REGTEST)
-    state, _ = step(Sync(chain_hash=REGTEST, extended=False), Start(), graph, NOW_S)
+    graph = NetworkGraph(REGTEST)
+    state, _ = step(GossipSync(chain_hash=REGTEST, extended=False), StartQueries(), graph, NOW_S)
     for _ in range(sync.MAX_REPLIES):
-        state, effects = step(state, Received(reply()), graph, NOW_S)
+        state, effects = step(state, ReplyReceived(reply()), graph, NOW_S)
         assert effects == ()
-    assert_given_up(*step(state, Received(reply()), graph, NOW_S), "never ends")
+    assert_given_up(*step(state, ReplyReceived(reply()), graph, NOW_S), "never ends")
 
 
 def test_more_channels_than_there_can_be_are_refused():
-    graph = Graph(REGTEST)
-    state, _ = step(Sync(chain_hash=REGTEST, extended=False), Start(), graph, NOW_S)
+    graph = NetworkGraph(REGTEST)
+    state, _ = step(GossipSync(chain_hash=REGTEST, extended=False), StartQueries(), graph, NOW_S)
     for start in range(0, sync.MAX_IDS, 5_000):
-        state, _ = step(state, Received(reply(ids=range(start, start + 5_000))), graph, NOW_S)
+        state, _ = step(state, ReplyReceived(reply(ids=range(start, start + 5_000))), graph, NOW_S)
     assert len(state.wanted_ids) == sync.MAX_IDS * queries.ID_SIZE
-    assert_given_up(*step(state, Received(reply(ids=(sync.MAX_IDS,))), graph, NOW_S), "names more")
+    assert_given_up(*step(state, ReplyReceived(reply(ids=(sync.MAX_IDS,))), graph, NOW_S), "names more")
 
 
 @pytest.mark.parametrize(
@@ -244,33 +258,35 @@ def test_more_channels_than_there_can_be_are_refused():
     ],
 )
 def test_unsolicited_and_foreign_replies_change_nothing(message):
-    state, _ = step(Sync(chain_hash=REGTEST, extended=False), Start(), Graph(REGTEST), NOW_S)
-    assert step(state, Received(message), Graph(REGTEST), NOW_S) == (state, ())
+    state, _ = step(
+        GossipSync(chain_hash=REGTEST, extended=False), StartQueries(), NetworkGraph(REGTEST), NOW_S
+    )
+    assert step(state, ReplyReceived(message), NetworkGraph(REGTEST), NOW_S) == (state, ())
 
 
 def test_one_query_is_in_flight_at_a_time():  # bolt7.queries.one
-    graph = Graph(REGTEST)
-    state, _ = step(Sync(chain_hash=REGTEST, extended=False), Start(), graph, NOW_S)
-    assert step(state, Start(), graph, NOW_S) == (state, ())
-    state, (second,) = step(state, Received(reply(complete=1, ids=range(2_500))), graph, NOW_S)
+    graph = NetworkGraph(REGTEST)
+    state, _ = step(GossipSync(chain_hash=REGTEST, extended=False), StartQueries(), graph, NOW_S)
+    assert step(state, StartQueries(), graph, NOW_S) == (state, ())
+    state, (second,) = step(state, ReplyReceived(reply(complete=1, ids=range(2_500))), graph, NOW_S)
     assert len(queries.decode_ids(second.message.encoded_short_ids)) == sync.IDS_PER_QUERY
     assert second.message.query_flags is None
     sizes = []
     for _ in range(3):
-        state, effects = step(state, Received(ReplyShortChannelIdsEnd(REGTEST, 1)), graph, NOW_S)
+        state, effects = step(state, ReplyReceived(ReplyShortChannelIdsEnd(REGTEST, 1)), graph, NOW_S)
         sizes.append(len(effects))
     assert sizes == [1, 1, 2]
-    assert state.phase is Phase.DONE
-    assert step(state, Received(ReplyShortChannelIdsEnd(REGTEST, 1)), graph, NOW_S) == (state, ())
+    assert state.phase is SyncPhase.DONE
+    assert step(state, ReplyReceived(ReplyShortChannelIdsEnd(REGTEST, 1)), graph, NOW_S) == (state, ())
 
 
 @pytest.mark.parametrize("replied", [False, True])
-def test_silence_is_given_up_and_everything_asked_for_by_a_filter(replied):
-    graph = Graph(REGTEST)
-    state, _ = step(Sync(chain_hash=REGTEST, extended=False), Start(), graph, NOW_S)
+def test_a_sync_that_times_out_falls_back_to_a_filter(replied):
+    graph = NetworkGraph(REGTEST)
+    state, _ = step(GossipSync(chain_hash=REGTEST, extended=False), StartQueries(), graph, NOW_S)
     if replied:
-        state, _ = step(state, Received(reply(complete=1, ids=(1,))), graph, NOW_S)
-    assert step(state, Tick(), graph, NOW_S + 59) == (state, ())
-    state, effects = step(state, Tick(), graph, NOW_S + 60)
+        state, _ = step(state, ReplyReceived(reply(complete=1, ids=(1,))), graph, NOW_S)
+    assert step(state, SyncTick(), graph, NOW_S + 59) == (state, ())
+    state, effects = step(state, SyncTick(), graph, NOW_S + 60)
     assert_given_up(state, effects, "no reply in time")
-    assert step(state, Tick(), graph, NOW_S + 600) == (state, ())
+    assert step(state, SyncTick(), graph, NOW_S + 600) == (state, ())

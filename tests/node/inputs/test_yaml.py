@@ -15,7 +15,7 @@ from node.inputs.yaml_files import parse_yaml
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig
 
-REFUSED = (Refused, tor.errors.Refused)
+REFUSED = (Refused, tor.errors.PermanentError)
 SAMPLES = {
     "lnnode": "alias: café ⚡\nbitcoind: {user: u}\n",
     "lnd-api": "directory: /srv/café\n",
@@ -24,7 +24,7 @@ SAMPLES = {
 }
 READERS = {
     "lnnode": lambda path: load(BackendConfig, path, {}),
-    "lnd-api": lambda path: load(lndapi.config.Config, path, {}),
+    "lnd-api": lambda path: load(lndapi.config.LndApiConfig, path, {}),
     "lntor": tor.config.load,
     "lnsim": load_scenario,
 }

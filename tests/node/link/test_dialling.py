@@ -13,7 +13,7 @@ WELCOME = m.Welcome(
     KEY,
     b"\x80",
     42,
-    dialling=m.Dialling("127.0.0.1:9050", "never", "proxy", "proxy", "proxy", isolate=False, only=True),
+    dialling=m.DialPolicy("127.0.0.1:9050", "never", "proxy", "proxy", "proxy", isolate=False, only=True),
 )
 GOLDEN = (
     "87a5736f636b73ae3132372e302e302e313a39303530a56f6e696f6ea56e65766572a469707634a570726f7879a469707636a570726f7879"

@@ -19,43 +19,43 @@ GOLDEN = [VECTORS / "link_golden.json", VECTORS / "link_golden_2.json"]
 KEY, POINT = bytes(range(32)), b"\x02" + bytes(range(32))
 
 # One of each message, every field set to something that is not its default.
-SAMPLES: dict[str, m.Control] = {
+SAMPLES: dict[str, m.ControlMessage] = {
     type(sample).__name__: sample
     for sample in (
         m.Hello(1, 2, "f1", "0.1.0", 7, ("ipv4", "tor"), ("1.2.3.4:9735",)),
-        m.Welcome(1, 7, POINT, KEY, b"\x80", 42, m.Limits(session_window_bytes=1)),
-        m.Rejected("epoch 1 is over"),
-        m.Beat(3, 2),
-        m.Status(1, 2, 3, 4, 5, 6),
-        m.Acks(((1, 2), (3, 4))),
+        m.Welcome(1, 7, POINT, KEY, b"\x80", 42, m.SessionSettings(session_window_bytes=1)),
+        m.LinkRejected("epoch 1 is over"),
+        m.Heartbeat(3, 2),
+        m.FrontendStatus(1, 2, 3, 4, 5, 6),
+        m.SessionAcks(((1, 2), (3, 4))),
         m.HandshakeStarted(1, "1.2.3.4:5", bytes(50)),
-        m.HandshakeDone(1, "1.2.3.4:5", POINT),
-        m.Act(1, bytes(66), 9),
-        m.Established(1, POINT, KEY, KEY, KEY, bytes(66)),
+        m.LocalHandshakeDone(1, "1.2.3.4:5", POINT),
+        m.HandshakeAct(1, bytes(66), 9),
+        m.HandshakeEstablished(1, POINT, KEY, KEY, KEY, bytes(66)),
         m.HandshakeRefused(1, "bad_mac"),
-        m.Dial(1, POINT, "[::1]:9735", bytes(50), 5.0),
+        m.DialPeer(1, POINT, "[::1]:9735", bytes(50), 5.0),
         m.DialFailed(1, "refused"),
         m.SessionReady(1, b"\x00\x10", "1.2.3.4:5"),
         m.SessionEnded(1, "ping_flood"),
         m.CloseSession(1, "replaced", b"\x00\x01"),
-        m.Present((m.HeldSession(1, POINT, b"\x00\x10", "1.2.3.4:5", 3, 2, 5, 1.5, False),), True),
-        m.Adopted(((1, 2), (3, 4))),
-        m.Leaving(False),
-        m.StartSync(1),
-        m.Known(1),
-        m.NewDialling(m.Dialling("10.0.0.31:9050")),
-        m.Drain(60.0),
-        m.GraphWanted(-1),
-        m.GraphCurrent(42),
-        m.Verdicts(((1, 0), (2, 4))),
-        m.Shares(3, 10, 100, 5.5, 1e6, 1, 2, 3, 4, 5),
+        m.HeldSessions((m.HeldSession(1, POINT, b"\x00\x10", "1.2.3.4:5", 3, 2, 5, 1.5, False),), True),
+        m.SessionsAdopted(((1, 2), (3, 4))),
+        m.BackendStopping(False),
+        m.StartGossipSync(1),
+        m.PeerHasChannels(1),
+        m.DialPolicyChanged(m.DialPolicy("10.0.0.31:9050")),
+        m.DrainFrontend(60.0),
+        m.GraphRequest(-1),
+        m.GraphSynced(42),
+        m.GossipVerdicts(((1, 0), (2, 4))),
+        m.LimitShares(3, 10, 100, 5.5, 1e6, 1, 2, 3, 4, 5),
     )
 }
 TO_BACKEND, TO_FRONTEND = ({cls.__name__ for cls in get_args(union)} for union in (m.ToBackend, m.ToFrontend))
 
 
-def decoded(name: str, body: bytes) -> list[m.Control]:
-    found: list[m.Control] = []
+def decoded(name: str, body: bytes) -> list[m.ControlMessage]:
+    found: list[m.ControlMessage] = []
     if name in TO_BACKEND:
         found.append(frames.decode_to_backend(body))
     if name in TO_FRONTEND:

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 import yaml
 
-from node.runtime.config.model import BackendConfig, FrontendConfig, Section
+from node.runtime.config.model import BackendConfig, ConfigSection, FrontendConfig
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 
@@ -27,7 +27,7 @@ def embedded(name: str, key: str) -> dict:
 @pytest.mark.parametrize(
     ("name", "kind"), [("backend", BackendConfig), ("frontend", FrontendConfig)], ids=["backend", "frontend"]
 )
-def test_kubernetes_configurations_have_fields_that_there_are(name: str, kind: type[Section]):
+def test_kubernetes_configurations_have_fields_that_there_are(name: str, kind: type[ConfigSection]):
     config = msgspec.convert(embedded(f"{name}.yaml", f"{name}.yaml"), kind)
     assert config.admin.endswith(":9740")
 
@@ -69,7 +69,7 @@ def test_panels_of_the_dashboard_do_not_overlap():
         taken |= cells
 
 
-def test_the_base_is_young_and_small():
+def test_the_base_install_has_few_dependencies_and_runs_on_python_3_11():
     """Python 3.11 to 3.13; a frontend's host installs neither the simulator nor anything that only it needs."""
     project = tomllib.loads((DEPLOY.parent / "pyproject.toml").read_text())["project"]
     assert project["requires-python"] == ">=3.11,<3.14"

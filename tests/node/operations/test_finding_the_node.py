@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 from node.cli import app
 from node.errors import Invalid
 from node.inputs.console import reporting
-from node.runtime.http.api_client import Api, NobodyAnswers, api_in, call
+from node.runtime.http.api_client import ApiAccess, BackendUnreachable, api_in, call
 
 
 @pytest.fixture(params=["backend", "standalone"])
@@ -23,7 +23,7 @@ def asked(file, *words):
     """The refusal names the socket at which nobody answered."""
     environment = {"LNNODE_API": f"unix:{file.parent}/environment.sock"}
     error = CliRunner().invoke(app, list(map(str, words)), env=environment).exception
-    assert isinstance(error, NobodyAnswers), error
+    assert isinstance(error, BackendUnreachable), error
     return str(error)
 
 
@@ -42,11 +42,11 @@ def test_the_environment_gives_only_a_password_that_the_file_lacks(tmp_path):
 
 def test_what_a_socket_cannot_take_is_refused(tmp_path):
     address = f"unix:{tmp_path}/api.sock"
-    with pytest.raises(NobodyAnswers):
-        call(Api(address), "getinfo", answer_s=float("inf"))
+    with pytest.raises(BackendUnreachable):
+        call(ApiAccess(address), "getinfo", answer_s=float("inf"))
     for api, says in (
-        (Api(address, "\udcff"), "password: is not UTF-8"),
-        (Api(address + "x" * 99), "107 bytes"),
+        (ApiAccess(address, "\udcff"), "password: is not UTF-8"),
+        (ApiAccess(address + "x" * 99), "107 bytes"),
     ):
         with pytest.raises(Invalid, match=says):
             call(api, "getinfo")

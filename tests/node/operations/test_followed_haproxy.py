@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from ports import HOST, free_port
 
 from node.errors import Refused
-from node.operations.launch.haproxy import Haproxy
-from node.operations.render.membership import Member
+from node.operations.launch.haproxy import HaproxyController
+from node.operations.render.membership import DeployedMember
 from node.runtime.config.balancer import BalancerConfig
 from node.runtime.config.cluster import ClusterConfig
 
@@ -30,12 +30,12 @@ def config(tmp_path_factory):
     )
 
 
-def frontend(name: str, port: int, admin: str = "") -> Member:
-    return Member(name, "frontend", proxy_listen=f"{HOST}:{port}", admin=admin)
+def frontend(name: str, port: int, admin: str = "") -> DeployedMember:
+    return DeployedMember(name, "frontend", proxy_listen=f"{HOST}:{port}", admin=admin)
 
 
 def test_servers_change_in_the_running_process_and_in_its_file(config):
-    with closing(Haproxy(config)) as haproxy, socket.create_server((HOST, 0)) as server:
+    with closing(HaproxyController(config)) as haproxy, socket.create_server((HOST, 0)) as server:
         server.settimeout(30)
         assert haproxy.update([]), "a balancer may join before any frontend"
         pid, port = haproxy._pid(), server.getsockname()[1]
@@ -59,7 +59,7 @@ def test_servers_change_in_the_running_process_and_in_its_file(config):
 
 def test_a_file_that_is_invalid_or_does_not_load_leaves_the_old_one(config):
     path = Path(config.haproxy_config)
-    with closing(Haproxy(config)) as haproxy:
+    with closing(HaproxyController(config)) as haproxy:
         haproxy.update([frontend("f1", free_port())])
         before, servers = path.read_text(), haproxy.servers()
         with pytest.raises(Refused, match="haproxy -c"):
@@ -67,7 +67,7 @@ def test_a_file_that_is_invalid_or_does_not_load_leaves_the_old_one(config):
         assert (path.read_text(), haproxy.servers()) == (before, servers)
     with socket.create_server((HOST, 0)) as taken:
         other = replace(config, bind=(f"{HOST}:{taken.getsockname()[1]}",))
-        with closing(Haproxy(other)) as haproxy, pytest.raises(Refused, match="did not load"):
+        with closing(HaproxyController(other)) as haproxy, pytest.raises(Refused, match="did not load"):
             haproxy.update([])
     assert path.read_text() == before
     assert not list(path.parent.glob(".*.new"))

@@ -3,8 +3,8 @@
 import pytest
 
 from node.errors import ErrorCode, Refused
-from node.operations.asking import Node
 from node.operations.daily import pay
+from node.operations.node_options import CommandClient
 
 INVOICE = {"amount_msat": 1_000, "description": "", "node_id": "02", "payment_hash": "ab"}
 
@@ -24,4 +24,4 @@ def test_only_a_running_payment_is_said_to_be_under_way(code, status, says):
         return {"decode": INVOICE, "payment": {"status": status}}[name]
 
     with pytest.raises(Refused, match=says):
-        pay(Node(node), "lnbcrt1", yes=True)
+        pay(CommandClient(node), "lnbcrt1", yes=True)

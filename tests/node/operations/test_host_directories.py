@@ -6,14 +6,14 @@ import pwd
 import pytest
 
 from node.errors import Refused
-from node.operations.launch.host import Host
+from node.operations.launch.host import InstallHost
 
 USER = pwd.getpwuid(os.geteuid()).pw_name
 
 
 @pytest.fixture
 def host(tmp_path):
-    made = Host(tmp_path)
+    made = InstallHost(tmp_path)
     made.is_system = True
     return made
 

@@ -13,7 +13,7 @@ from node.errors import Refused
 from node.operations.launch.firewall import HostFirewall
 from node.operations.launch.host import run
 from node.runtime.membership.files import keep_roster
-from node.runtime.membership.join_protocol import Opening, Roster
+from node.runtime.membership.join_protocol import AllowedPort, Roster
 
 
 def test_the_rules_follow_and_a_failure_leaves_the_last_ones(tmp_path):
@@ -37,22 +37,22 @@ def follow(directory: Path) -> None:
     (directory / "frontend-f1.yaml").write_text(yaml.safe_dump(settings))
     firewall = HostFirewall(directory, rules)
 
-    def told(*openings: Opening) -> str:
+    def told(*openings: AllowedPort) -> str:
         keep_roster(member, Roster("f1", "frontend", "", "regtest", "", (), openings=openings))
         firewall.update()
         return run("nft", "list", "ruleset")
 
-    listed = told(Opening(9735, None), Opening(9738, ("10.0.0.5",)), Opening(22, ()))
+    listed = told(AllowedPort(9735, None), AllowedPort(9738, ("10.0.0.5",)), AllowedPort(22, ()))
     assert "ip saddr 10.0.0.5 tcp dport 9738 accept" in listed
     assert "tcp dport { 9735, 9738 } drop" in listed, "and not SSH, which is no port of this member"
-    listed, saved = told(Opening(9738, ("10.0.0.6", "fd00::6"))), rules.read_text()
+    listed, saved = told(AllowedPort(9738, ("10.0.0.6", "fd00::6"))), rules.read_text()
     assert ("10.0.0.5" in listed, "fd00::6" in listed) == (False, True)
     assert not firewall.update(verify=True)
 
     run("nft", "flush", "ruleset")
     assert firewall.update(verify=True)
     with pytest.raises(Refused, match="is not valid"):
-        told(Opening(9738, ("not an address",)))
+        told(AllowedPort(9738, ("not an address",)))
     assert (run("nft", "list", "ruleset"), rules.read_text()) == (listed, saved)
     run("nft", "flush", "ruleset")
     run("nft", "-f", str(rules))  # as at boot

@@ -215,7 +215,7 @@ def test_systemd_accepts_every_unit(render, tmp_path):
         assert "lnnode" not in check("systemd-analyze", "verify", "--man=no", *paths)
 
 
-def settings(unit: units.Unit) -> dict[str, str]:
+def settings(unit: units.SystemdUnit) -> dict[str, str]:
     return dict(re.findall(r"^(\w+)=(.*)$", unit.text, re.MULTILINE))
 
 

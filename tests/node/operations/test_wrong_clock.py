@@ -12,8 +12,8 @@ from node.runtime.config.cluster import MEMBER_FILE
 from node.runtime.membership.files import keep_roster
 from node.runtime.membership.join_protocol import BackendEntry, Roster
 from node.runtime.membership.joining import sync
-from node.runtime.tls.certificates import Role, issue, new_authority
-from tor.errors import Unavailable
+from node.runtime.tls.certificates import MemberRole, issue, new_authority
+from tor.errors import TransientError
 from tor.joining import _context, _request
 
 
@@ -21,8 +21,8 @@ from tor.joining import _context, _request
 async def test_the_clock_is_named(tmp_path, leaders_clock_days):
     now = dt.datetime.now(dt.UTC)
     authority = new_authority(now - dt.timedelta(days=200), 1_000)
-    backend = issue(authority, "one", Role.BACKEND, now + dt.timedelta(days=leaders_clock_days), 90)
-    frontend = issue(authority, "front", Role.FRONTEND, now, 90)
+    backend = issue(authority, "one", MemberRole.BACKEND, now + dt.timedelta(days=leaders_clock_days), 90)
+    frontend = issue(authority, "front", MemberRole.FRONTEND, now, 90)
     (tmp_path / "backend.pem").write_bytes(backend.certificate + backend.key)
     (tmp_path / MEMBER_FILE).write_bytes(frontend.certificate + frontend.key)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -39,5 +39,5 @@ async def test_the_clock_is_named(tmp_path, leaders_clock_days):
             await asyncio.to_thread(sync, tmp_path)
         assert "firewall" not in str(caught.value)
         assert "clock" in (await asyncio.to_thread(membership, tmp_path)).mend
-        with pytest.raises(Unavailable, match="compare the clocks"):
+        with pytest.raises(TransientError, match="compare the clocks"):
             await asyncio.to_thread(_request, address, _context(pem), "GET", "ca", None)

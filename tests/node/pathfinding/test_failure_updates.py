@@ -3,10 +3,10 @@
 import pytest
 
 from lnsim.scenario.graph_generator import REGTEST
-from node.gossip.graph import Graph
+from node.gossip.graph import NetworkGraph
 from node.pathfinding import failure_updates
-from node.pathfinding.failure_updates import Claims
-from node.pathfinding.topology import Topology
+from node.pathfinding.failure_updates import FailureUpdates
+from node.pathfinding.topology import RoutingGraph
 from node.pathfinding.work import finish
 
 SCID, PRIVATE = 600_000 << 40, 77
@@ -14,7 +14,7 @@ SCID, PRIVATE = 600_000 << 40, 77
 
 @pytest.fixture
 def graph(pen):
-    graph = Graph(REGTEST)
+    graph = NetworkGraph(REGTEST)
     graph.add_channel(pen.channel(SCID, "A", "B"), 1_000)
     graph.add_update(update(pen, timestamp=5, base_msat=1))
     return graph
@@ -22,7 +22,7 @@ def graph(pen):
 
 @pytest.fixture
 def topology(graph):
-    return Topology(graph)
+    return RoutingGraph(graph)
 
 
 def side(pen, a="A", b="B"):
@@ -37,15 +37,17 @@ def fee(pen, topology):
     return topology.base_msat[topology.edges_of(SCID)[side(pen)]]
 
 
-def test_our_routes_know_it_and_the_graph_does_not(pen, graph, topology):  # bolt4.blame.update
-    heard, known = Claims(graph, topology), graph.channels[SCID]
+def test_a_failure_update_is_used_for_routes_and_not_added_to_the_graph(
+    pen, graph, topology
+):  # bolt4.blame.update
+    heard, known = FailureUpdates(graph, topology), graph.channels[SCID]
     heard.hear(update(pen, timestamp=6, base_msat=2), pen.node("A"))
     assert fee(pen, topology) == 2
     assert graph.channels[SCID] == known
 
 
-def test_it_outlives_the_topology_and_yields_to_newer_gossip(pen, graph, topology):
-    heard = Claims(graph, topology)
+def test_a_failure_update_survives_a_rebuild_and_yields_to_newer_gossip(pen, graph, topology):
+    heard = FailureUpdates(graph, topology)
     heard.hear(update(pen, timestamp=6, base_msat=2), pen.node("A"))
     topology.expire()
     finish(heard.refreshing(0.0))
@@ -56,8 +58,8 @@ def test_it_outlives_the_topology_and_yields_to_newer_gossip(pen, graph, topolog
     assert fee(pen, topology) == 3
 
 
-def test_what_is_not_believed(pen, graph, topology):
-    heard, a, b = Claims(graph, topology), pen.node("A"), pen.node("B")
+def test_invalid_failure_updates_are_ignored(pen, graph, topology):
+    heard, a, b = FailureUpdates(graph, topology), pen.node("A"), pen.node("B")
     heard.hear(update(pen, timestamp=4, base_msat=2), a)  # older than the graph's
     heard.hear(update(pen, timestamp=6, base_msat=2, signer="B"), a)
     heard.hear(update(pen, timestamp=6, base_msat=2, signer="B"), b)  # not hers to say
@@ -68,7 +70,7 @@ def test_what_is_not_believed(pen, graph, topology):
 
 def test_terms_of_a_channel_that_only_a_route_hint_names(pen, graph, topology, monkeypatch):
     monkeypatch.setattr(failure_updates, "MAX_CLAIMS", 2)
-    heard, a, b = Claims(graph, topology), pen.node("A"), pen.node("B")
+    heard, a, b = FailureUpdates(graph, topology), pen.node("A"), pen.node("B")
     heard.hear(update(pen, PRIVATE, base_msat=9), a)
     assert heard.terms(PRIVATE, a, b).fee_base_msat == 9
     assert heard.terms(PRIVATE, b, a) is None

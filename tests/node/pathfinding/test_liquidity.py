@@ -4,10 +4,16 @@ import numpy as np
 import pytest
 from small_graph import BLOCK, CAPACITY_SAT
 
-from node.pathfinding.liquidity import HALF_LIFE_S, OFFLINE, Liquidity
-from node.pathfinding.observations import ChannelDirection, HoldTime, Observation, Outage, Settlement
+from node.pathfinding.liquidity import HALF_LIFE_S, OFFLINE, LiquidityScorer
+from node.pathfinding.observations import (
+    ChannelDirection,
+    ChannelOutage,
+    HoldTime,
+    LiquidityObservation,
+    SettledAmount,
+)
 from node.pathfinding.routes import find_routes
-from node.pathfinding.topology import Topology
+from node.pathfinding.topology import RoutingGraph
 
 CAPACITY_MSAT = CAPACITY_SAT * 1000
 TENTH = CAPACITY_MSAT // 10
@@ -15,7 +21,7 @@ TENTH = CAPACITY_MSAT // 10
 
 class Scorer:
     def __init__(self, net):
-        self.net, self.topology, self.liquidity = net, Topology(net.graph), Liquidity()
+        self.net, self.topology, self.liquidity = net, RoutingGraph(net.graph), LiquidityScorer()
 
     def channel(self, ends, scid=None):
         one, two = map(self.net.pen.node, ends)
@@ -51,7 +57,9 @@ def test_balances_are_expected_near_the_ends_of_a_channel(scorer):
 def test_bounds_narrow_the_chances_and_fade(scorer):
     channel = scorer.channel("BC")
     before = [scorer.chance(channel, tenths * TENTH) for tenths in (2, 4, 6)]
-    scorer.learn(Observation(channel, 2 * TENTH, True), Observation(channel, 6 * TENTH, False))
+    scorer.learn(
+        LiquidityObservation(channel, 2 * TENTH, True), LiquidityObservation(channel, 6 * TENTH, False)
+    )
     now = [scorer.chance(channel, tenths * TENTH) for tenths in (2, 4, 6)]
     assert now == pytest.approx([1, 0.45, 0], abs=0.03)
     later = [scorer.chance(channel, tenths * TENTH, 20 * HALF_LIFE_S) for tenths in (2, 4, 6)]
@@ -60,25 +68,27 @@ def test_bounds_narrow_the_chances_and_fade(scorer):
 
 def test_the_newer_of_two_contradicting_bounds_holds(scorer):
     channel = scorer.channel("BC")
-    scorer.learn(Observation(channel, 6 * TENTH, True), Observation(channel, 2 * TENTH, False))
+    scorer.learn(
+        LiquidityObservation(channel, 6 * TENTH, True), LiquidityObservation(channel, 2 * TENTH, False)
+    )
     assert scorer.chance(channel, 2 * TENTH) < 0.01 < scorer.chance(channel, TENTH) < 0.5
-    scorer.learn(Observation(channel, 5 * TENTH, True))
+    scorer.learn(LiquidityObservation(channel, 5 * TENTH, True))
     assert scorer.chance(channel, 6 * TENTH) > 0.5
 
 
 def test_a_settled_payment_moves_the_balance(scorer):
     forth, back = scorer.channel("BC"), scorer.channel("CB")
-    scorer.learn(Settlement(forth, 6 * TENTH))
+    scorer.learn(SettledAmount(forth, 6 * TENTH))
     assert scorer.chance(forth, 6 * TENTH) < 0.01
     assert 0.5 < scorer.chance(forth, TENTH) < 1
     assert scorer.chance(back, 6 * TENTH) == 1
-    scorer.learn(Observation(forth, 6 * TENTH, True))
+    scorer.learn(LiquidityObservation(forth, 6 * TENTH, True))
     assert scorer.chance(forth, 7 * TENTH) > 0.5, "others have refilled it"
 
 
 def test_what_htlcs_hold_counts_against_the_balance(scorer):
     channel = scorer.channel("BC")
-    scorer.learn(Observation(channel, 2 * TENTH, False, held_msat=3 * TENTH))
+    scorer.learn(LiquidityObservation(channel, 2 * TENTH, False, held_msat=3 * TENTH))
     assert scorer.chance(channel, 2 * TENTH, held_msat=3 * TENTH) < 0.01 < scorer.chance(channel, 4 * TENTH)
 
 
@@ -88,17 +98,17 @@ def test_a_failure_bounds_parallel_channels_that_ask_no_more(net):
         net.graph.add_channel(net.pen.channel(scid, "B", "C"), CAPACITY_SAT)
         net.terms("B", "C", scid=scid, ppm=ppm, maximum_msat=CAPACITY_MSAT)
     scorer = Scorer(net)
-    scorer.learn(Observation(scorer.channel("BC", tried), TENTH, False))
+    scorer.learn(LiquidityObservation(scorer.channel("BC", tried), TENTH, False))
     assert scorer.chance(scorer.channel("BC", same), TENTH) < 0.01
     assert scorer.chance(scorer.channel("BC", dearer), TENTH) > 0.5
 
 
-def test_a_node_is_doubted_until_it_is_seen_or_time_has_passed(scorer):
+def test_a_failed_node_is_penalized_until_it_is_seen_or_time_has_passed(scorer):
     node = scorer.net.pen.node("B")
-    scorer.learn(Outage(scorer.channel("CB"), node))
+    scorer.learn(ChannelOutage(scorer.channel("CB"), node))
     assert scorer.liquidity.online(node, 0) < 0.2
     assert scorer.liquidity.online(node, 20 * HALF_LIFE_S) == pytest.approx(1 - OFFLINE, abs=0.001)
-    scorer.learn(Observation(scorer.channel("AB"), 1, True))
+    scorer.learn(LiquidityObservation(scorer.channel("AB"), 1, True))
     assert scorer.liquidity.online(node, 0) > 0.99
 
 
@@ -110,8 +120,8 @@ def test_a_node_that_holds_htlcs_long_is_avoided(scorer):
     assert (scorer.peer(), scorer.peer(20 * HALF_LIFE_S)) == ("D", "B")
 
 
-def test_the_only_way_is_tried_whatever_was_learned(scorer):
-    scorer.learn(Outage(scorer.channel("BC"), scorer.net.pen.node("C")))
+def test_the_only_route_is_tried_whatever_was_learned(scorer):
+    scorer.learn(ChannelOutage(scorer.channel("BC"), scorer.net.pen.node("C")))
     assert find_routes(scorer.topology, scorer.liquidity, scorer.net.request("C", 50_000, "B"), 0.0)
 
 
@@ -119,9 +129,9 @@ def test_the_oldest_entries_make_room(diamond, monkeypatch):
     monkeypatch.setattr("node.pathfinding.liquidity.MAX_ENTRIES", 100)
     scorer = Scorer(diamond)
     channel = scorer.channel("BC")
-    scorer.learn(Observation(channel, TENTH, False))
+    scorer.learn(LiquidityObservation(channel, TENTH, False))
     for alias in range(100):
         assert scorer.chance(channel, TENTH) < 0.01
-        scorer.learn(Observation(ChannelDirection((1 << 64) - 1 - alias, 0), 5, False))
+        scorer.learn(LiquidityObservation(ChannelDirection((1 << 64) - 1 - alias, 0), 5, False))
     assert len(scorer.liquidity) == 100
     assert scorer.chance(channel, TENTH) > 0.5

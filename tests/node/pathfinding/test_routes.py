@@ -11,20 +11,20 @@ from small_graph import NOW_S, Net
 
 from lnsim.scenario.graph_generator import REGTEST, generate
 from node.gossip import raw as gossip
-from node.gossip.graph import ChannelAdded, ChannelRemoved, ChannelUpdated, Graph
-from node.pathfinding.liquidity import HALF_LIFE_S, Liquidity
+from node.gossip.graph import ChannelAdded, ChannelRemoved, ChannelUpdated, NetworkGraph
+from node.pathfinding.liquidity import HALF_LIFE_S, LiquidityScorer
 from node.pathfinding.routes import (
     MAX_FIRST_HOPS,
-    Hop,
     LocalChannel,
-    Request,
+    PathHop,
+    RouteRequest,
     fee_msat,
     find_routes,
     finding_routes,
 )
-from node.pathfinding.topology import REBUILD_INTERVAL_S, Topology
+from node.pathfinding.topology import REBUILD_INTERVAL_S, RoutingGraph
 from node.pathfinding.work import finish
-from node.payment.invoice_fields import HintHop
+from node.payment.invoice_fields import Bolt11RouteHintHop
 
 
 def test_the_example_of_bolt_7(diamond):
@@ -32,22 +32,22 @@ def test_the_example_of_bolt_7(diamond):
     # expiry 18 of the payee, and 42 as a shadow route
     request = diamond.request("C", 4_999_999, "B", "D", final_expiry_delta=60)
     assert diamond.find(request) == (
-        (Hop(node("B"), scids["AB"], 5_010_198, 80), Hop(node("C"), scids["BC"], 4_999_999, 60)),
+        (PathHop(node("B"), scids["AB"], 5_010_198, 80), PathHop(node("C"), scids["BC"], 4_999_999, 60)),
     )
     request = diamond.request("C", 4_999_999, "D", final_expiry_delta=60)
     assert diamond.find(request) == (
-        (Hop(node("D"), scids["AD"], 5_020_398, 100), Hop(node("C"), scids["DC"], 4_999_999, 60)),
+        (PathHop(node("D"), scids["AD"], 5_020_398, 100), PathHop(node("C"), scids["DC"], 4_999_999, 60)),
     )
 
 
 def test_a_payment_to_a_peer_costs_nothing(diamond):
     request = diamond.request("B", 4_999_999, "B", "D", max_fee_msat=0)
-    assert diamond.find(request) == ((Hop(diamond.pen.node("B"), diamond.scids["AB"], 4_999_999, 18),),)
+    assert diamond.find(request) == ((PathHop(diamond.pen.node("B"), diamond.scids["AB"], 4_999_999, 18),),)
 
 
 def test_a_peer_outside_the_public_graph_can_be_paid(diamond):
     request = diamond.request("private", 1_000, "private")
-    assert diamond.find(request) == ((Hop(diamond.pen.node("private"), 1, 1_000, 18),),)
+    assert diamond.find(request) == ((PathHop(diamond.pen.node("private"), 1, 1_000, 18),),)
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,7 @@ def test_no_route_beyond_the_limits(diamond, changed):
     assert diamond.find(replace(request, **changed)) == ()
 
 
-def test_nowhere_to_go(diamond):
+def test_no_route_to_an_unreachable_payee(diamond):
     assert diamond.find(diamond.request("nobody", 1_000, "B")) == ()
     assert diamond.find(diamond.request("C", 1_000)) == ()
     assert diamond.find(diamond.request("A", 1_000, "B")) == ()
@@ -162,7 +162,9 @@ def test_a_route_may_not_lead_through_ourselves(net):
 
 
 def hints(pen, *hops):
-    return tuple(HintHop(pen.node(name), scid, base, 1000, delta) for name, scid, base, delta in hops)
+    return tuple(
+        Bolt11RouteHintHop(pen.node(name), scid, base, 1000, delta) for name, scid, base, delta in hops
+    )
 
 
 def test_route_hints_lead_to_private_payees(diamond):
@@ -243,8 +245,8 @@ def test_more_hops_than_an_onion_holds_are_no_route(net):
 
 
 def test_failures_steer_away_and_fade(diamond):  # bolt4.blame.restored
-    liquidity, node = Liquidity(), diamond.pen.node
-    request, topology = diamond.request("C", 4_999_999, "B", "D"), Topology(diamond.graph)
+    liquidity, node = LiquidityScorer(), diamond.pen.node
+    request, topology = diamond.request("C", 4_999_999, "B", "D"), RoutingGraph(diamond.graph)
     scid, direction = diamond.scids["BC"], int(node("B") > node("C"))
 
     def takes_d(now_s):
@@ -271,7 +273,7 @@ def test_a_large_payment_is_split_over_what_can_carry_it(diamond):  # bolt4.part
 
 
 def test_the_topology_follows_the_graph(diamond):  # bolt7.relay.topology
-    graph, topology, node = diamond.graph, Topology(diamond.graph), diamond.pen.node
+    graph, topology, node = diamond.graph, RoutingGraph(diamond.graph), diamond.pen.node
     edge = topology.edges_of(diamond.scids["BC"])[int(node("B") > node("C"))]
     topology.apply(ChannelUpdated(diamond.terms("B", "C", timestamp=9, base_msat=7, ppm=8, delta=9)))
     assert (topology.base_msat[edge], topology.ppm[edge], topology.delta[edge]) == (7, 8, 9)
@@ -308,10 +310,10 @@ def check_route(graph, request, route):
         assert before.expiry_delta - after.expiry_delta == terms.cltv_expiry_delta
 
 
-GENERATED = Graph(REGTEST)
+GENERATED = NetworkGraph(REGTEST)
 for _delta in generate(5, channels=400, nodes=80, signed=False):
     GENERATED.apply(_delta)
-TOPOLOGY = Topology(GENERATED)
+TOPOLOGY = RoutingGraph(GENERATED)
 
 
 @settings(max_examples=120, deadline=None)
@@ -326,7 +328,7 @@ def test_every_route_can_be_walked_forward(rng: random.Random, amount_msat, max_
     channels = tuple(
         LocalChannel(peer, index + 1, rng.randrange(1, 3 * amount_msat)) for index, peer in enumerate(peers)
     )
-    request = Request(
+    request = RouteRequest(
         source=source,
         destination=destination,
         amount_msat=amount_msat,
@@ -337,7 +339,7 @@ def test_every_route_can_be_walked_forward(rng: random.Random, amount_msat, max_
         max_expiry_delta=rng.choice((200, 1000, 2016)),
         excluded_nodes=frozenset(rng.sample(nodes, 3)),
     )
-    routes = find_routes(TOPOLOGY, Liquidity(), request, NOW_S)
+    routes = find_routes(TOPOLOGY, LiquidityScorer(), request, NOW_S)
     if not routes:
         return
     assert len(routes) <= max_parts
@@ -356,10 +358,10 @@ def test_every_route_can_be_walked_forward(rng: random.Random, amount_msat, max_
 
 
 def test_a_rebuild_in_slices_misses_nothing_and_disturbs_no_search(diamond):
-    topology, scids = Topology(diamond.graph), diamond.scids
+    topology, scids = RoutingGraph(diamond.graph), diamond.scids
     request = diamond.request("C", 4_999_999, "B", "D")
     before = diamond.find(request)
-    search = finding_routes(topology, Liquidity(), request, NOW_S)
+    search = finding_routes(topology, LiquidityScorer(), request, NOW_S)
     next(search)
     for name in "UVWXYZ":
         topology.apply(ChannelAdded(diamond.graph.channels[diamond.join("B", name)].announcement, 5))
@@ -378,7 +380,9 @@ def test_no_step_of_a_search_grows_with_the_number_of_our_channels(diamond):
     others = (LocalChannel(diamond.pen.node("D"), alias, alias) for alias in range(1, 5 * MAX_FIRST_HOPS))
     many = replace(request, channels=(*others, *request.channels))
     assert diamond.find(many) == diamond.find(request)
-    assert max(finding_routes(Topology(diamond.graph), Liquidity(), many, NOW_S)) <= 2 * MAX_FIRST_HOPS
+    assert (
+        max(finding_routes(RoutingGraph(diamond.graph), LiquidityScorer(), many, NOW_S)) <= 2 * MAX_FIRST_HOPS
+    )
 
 
 def test_parts_in_flight_count_against_a_channel(diamond):

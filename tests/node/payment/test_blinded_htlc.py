@@ -15,7 +15,7 @@ from node.payment import relay
 from node.payment.blinded_htlc import MAX_DUMMY_HOPS
 from node.payment.blinded_path import make_path
 from node.payment.htlc import HtlcKey
-from node.payment.terms import Fees
+from node.payment.routing_policy import RoutingFees
 from node.wire.blinding import EncryptedData, PaymentConstraints, PaymentRelay
 from node.wire.bolt4 import HopPayload, InvalidOnionBlinding, PaymentData
 from node.wire.codec import encode_tlvs
@@ -87,7 +87,10 @@ def test_a_payload_that_does_not_decode_is_refused_alike():
 def test_a_path_key_in_both_places_is_refused():
     path = make_path(HASH, [(public_key(OURS), FINAL)])
     path = replace(path, first_node_id=path.hops[0].blinded_node_id)
-    for current_path_key, kind in ((None, relay.Opened), (path.first_path_key, relay.FailMalformed)):
+    for current_path_key, kind in (
+        (None, relay.DecodedOnion),
+        (path.first_path_key, relay.FailMalformedDecision),
+    ):
         onion, _ = blinded_onion(path, HASH, 1, 1, first={"current_path_key": current_path_key})
         assert isinstance(opened_by(OURS, ev.Add(0, 1, HASH, 1, onion, path.first_path_key)), kind)
 
@@ -108,10 +111,10 @@ def test_rounding_never_fails_a_path_that_grants_our_fee_and_lets_no_less_pass(a
         cltv_expiry=500,
         onion=add.onion,
     )
-    for more_msat, kind in ((0, relay.Forward), (2, relay.Fail)):
+    for more_msat, kind in ((0, relay.ForwardDecision), (2, relay.FailDecision)):
         channel = relay.OutgoingChannel(
             channel_id=HASH,
-            fees=Fees(base_msat=base_msat + more_msat, ppm=ppm),
+            fees=RoutingFees(base_msat=base_msat + more_msat, ppm=ppm),
             cltv_expiry_delta=40,
             htlc_minimum_msat=1,
             htlc_maximum_msat=10**10,

@@ -19,7 +19,7 @@ from node.payment.blinded_path import (
     unblind,
 )
 from node.wire.blinding import BlindedPath, EncryptedData, PaymentConstraints, PaymentRelay, sciddir
-from node.wire.codec import Repeated, decode_record, decode_tlvs, encode_record, encode_tlvs
+from node.wire.codec import RepeatedField, decode_record, decode_tlvs, encode_record, encode_tlvs
 
 VECTOR = json.loads((Path(__file__).parents[2] / "vectors" / "bolt4_route_blinding.json").read_bytes())
 SECRETS = [bytes([n]) * 32 for n in (1, 2, 3)]
@@ -97,7 +97,7 @@ def test_wrong_keys_are_malformed():
 
 def test_paths_travel_with_a_node_id_or_a_channel():
     paths = PATH, replace(PATH, first_node_id=sciddir(1 << 40, 1))
-    field = Repeated(BlindedPath)
+    field = RepeatedField(BlindedPath)
     assert field.decode(field.encode(paths), 0)[0] == paths
     assert [path.first_channel for path in paths] == [None, (1 << 40, 1)]
     assert all(map(is_valid, paths))

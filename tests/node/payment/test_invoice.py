@@ -16,9 +16,9 @@ from node.errors import MalformedMessage, Refused
 from node.payment.invoice import (
     MAX_AMOUNT_MSAT,
     TIMESTAMP_SIZE,
-    Fallback,
-    HintHop,
-    Invoice,
+    Bolt11Invoice,
+    Bolt11RouteHintHop,
+    InvoiceFallback,
     decode,
     encode,
 )
@@ -72,7 +72,7 @@ def test_an_independent_reader_agrees(vector):
     assert ours.node_id.hex() == theirs.payee
 
 
-def shown(invoice: Invoice, name: str):
+def shown(invoice: Bolt11Invoice, name: str):
     """A field in the notation of the vectors."""
     match name:
         case "address":
@@ -98,7 +98,7 @@ def scid(number: int) -> str:
     return f"{number >> 40}x{number >> 16 & 0xFFFFFF}x{number & 0xFFFF}"
 
 
-def address(fallback: Fallback, network: str) -> str:
+def address(fallback: InvoiceFallback, network: str) -> str:
     if fallback.version <= 16:
         script = (
             bytes((0x50 + fallback.version if fallback.version else 0, len(fallback.program)))
@@ -115,7 +115,7 @@ def address(fallback: Fallback, network: str) -> str:
 
 points = st.integers(1, 1 << 64).map(lambda n: keys.public_key(n.to_bytes(32, "big")))
 hops = st.builds(
-    HintHop,
+    Bolt11RouteHintHop,
     points,
     st.integers(0, (1 << 64) - 1),
     st.integers(0, (1 << 32) - 1),
@@ -123,7 +123,7 @@ hops = st.builds(
     st.integers(0, (1 << 16) - 1),
 )
 invoices = st.builds(
-    Invoice,
+    Bolt11Invoice,
     network=st.sampled_from(("bitcoin", "testnet", "signet", "regtest")),
     amount_msat=st.none() | st.integers(1, MAX_AMOUNT_MSAT),
     timestamp_s=st.integers(0, (1 << 35) - 1),
@@ -133,8 +133,8 @@ invoices = st.builds(
     expiry_s=st.integers(0, (1 << 60) - 1),
     min_final_cltv_expiry_delta=st.integers(0, 2016),
     fallbacks=st.lists(
-        st.builds(Fallback, st.sampled_from((0, 17, 18)), st.binary(min_size=20, max_size=20))
-        | st.builds(Fallback, st.integers(1, 16), st.binary(min_size=2, max_size=40)),
+        st.builds(InvoiceFallback, st.sampled_from((0, 17, 18)), st.binary(min_size=20, max_size=20))
+        | st.builds(InvoiceFallback, st.integers(1, 16), st.binary(min_size=2, max_size=40)),
         max_size=3,
     ).map(tuple),
     route_hints=st.lists(st.lists(hops, min_size=1, max_size=4).map(tuple), max_size=2).map(tuple),
@@ -174,7 +174,7 @@ def test_the_hash_of_a_description():
     ],
     ids=str,
 )
-def test_what_must_not_be_paid(changes):  # bolt11.reading.description
+def test_invalid_fields_fail_decoding(changes):  # bolt11.reading.description
     text = encode(replace(decode(VECTORS["valid"][0]["invoice"]), **changes), SECRET)
     with pytest.raises(MalformedMessage):
         decode(text)
@@ -206,10 +206,10 @@ def test_of_several_hashes_the_first_counts():  # bolt11.reading.first_hash
 
 @pytest.mark.parametrize(
     "changes",
-    [{"description": "x" * 640}, {"fallbacks": (Fallback(1, bytes(40)),) * 100}],
+    [{"description": "x" * 640}, {"fallbacks": (InvoiceFallback(1, bytes(40)),) * 100}],
     ids=("one field", "the whole"),
 )
-def test_what_does_not_fit(changes):
+def test_oversized_fields_fail_encoding(changes):
     with pytest.raises(Refused):
         encode(replace(decode(VECTORS["valid"][0]["invoice"]), **changes), SECRET)
 
@@ -265,7 +265,7 @@ def survives(text: str) -> None:
     assert keys.is_valid_point(found.node_id)
 
 
-def plain() -> Invoice:
+def plain() -> Bolt11Invoice:
     return replace(decode(BOLT_ORDER[0]["invoice"]), node_id=NODE_ID)
 
 

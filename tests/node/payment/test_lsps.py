@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from node.errors import MalformedMessage
 from node.payment.lsps import lsps1, lsps2, rpc
 
-KINDS = (lsps2.GetInfo, lsps2.Buy, lsps1.CreateOrder, lsps1.GetOrder)
+KINDS = (lsps2.Lsps2GetInfoRequest, lsps2.Lsps2BuyRequest, lsps1.CreateOrder, lsps1.GetOrder)
 NAMES = st.sampled_from(
-    [name for kind in (*KINDS, lsps2.Quote, rpc.Response) for name in kind.__struct_fields__]
+    [name for kind in (*KINDS, lsps2.OpeningFeeParams, rpc.LspsResponse) for name in kind.__struct_fields__]
 )
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text(max_size=8),
@@ -47,7 +47,7 @@ def test_the_whole_fee_is_withheld_and_every_part_keeps_the_minimum(amounts_msat
 @given(st.binary(max_size=40) | VALUES.map(msgspec.json.encode))
 def test_any_payload_is_a_message_or_malformed(payload):
     with suppress(MalformedMessage):
-        assert isinstance(rpc.parse(payload), rpc.Request | rpc.Response)
+        assert isinstance(rpc.parse(payload), rpc.LspsRequest | rpc.LspsResponse)
 
 
 @given(st.dictionaries(NAMES, VALUES, max_size=3), st.sampled_from(KINDS))
@@ -57,4 +57,4 @@ def test_any_parameters_are_taken_or_get_an_error_that_can_be_sent(params, kind)
     except rpc.LspsRefused as refusal:
         answer = rpc.error(1, refusal)
     response = rpc.parse(answer)
-    assert response.result or response.error.code == rpc.Code.INVALID_PARAMS
+    assert response.result or response.error.code == rpc.LspsErrorCode.INVALID_PARAMS

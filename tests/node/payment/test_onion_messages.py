@@ -10,7 +10,14 @@ from node.crypto import sphinx
 from node.crypto.keys import public_key
 from node.errors import MalformedMessage, Refused
 from node.payment.blinded_path import make_path
-from node.payment.onion_messages import Delivered, Onward, build_message, extended, open_message, path_over
+from node.payment.onion_messages import (
+    OnionMessageToRelay,
+    ReceivedOnionMessage,
+    build_message,
+    extended,
+    open_message,
+    path_over,
+)
 from node.wire.blinding import BlindedHop, BlindedPath, EncryptedData
 from node.wire.bolt4 import OnionMessage
 from node.wire.codec import decode_as, encode
@@ -125,4 +132,4 @@ def test_any_records_are_opened_or_malformed(before, after, is_final):
         opened = open_message(SECRETS[0], crafted(NEXT, before, after, is_final=is_final))
     except MalformedMessage:
         return
-    assert isinstance(opened, Delivered if is_final else Onward)
+    assert isinstance(opened, ReceivedOnionMessage if is_final else OnionMessageToRelay)

@@ -8,7 +8,7 @@ from node.crypto.keys import public_key
 from node.errors import Invalid
 from node.payment.bolt12 import text
 from node.payment.bolt12.pasted import parse as parse_bolt12
-from node.payment.invoice import Invoice, encode
+from node.payment.invoice import Bolt11Invoice, encode
 from node.payment.request import invoice_text, onchain_address, parse_invoice, peer_text
 from node.wire.features import Features
 
@@ -17,7 +17,7 @@ ADDRESS = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080"
 
 
 def made(**fields):
-    invoice = Invoice(
+    invoice = Bolt11Invoice(
         network="regtest",
         timestamp_s=1_760_000_000,
         node_id=public_key(SECRET),

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 from node.crypto.failures import build_failure, wrap_failure
 from node.crypto.keys import public_key
 from node.errors import ErrorCode, MalformedMessage, Refused
-from node.payment import blinded, invoice, order, send
+from node.payment import blinded, builders, invoice, send
 from node.payment.blinded import PAYEE, without_own_hop
-from node.payment.blinded_order import with_usable_paths
 from node.payment.blinded_path import aggregate, amount_to_forward, make_path
 from node.payment.invoice_paths import decode_path, encode_path
-from node.payment.payment_path import PaymentPath
-from node.payment.route import Hop
+from node.payment.payment_path import BlindedPaymentPath
+from node.payment.route import PathHop
+from node.payment.usable_paths import with_usable_paths
 from node.wire import bolt4
 from node.wire.blinding import BlindedHop, BlindedPath, BlindedPayInfo, EncryptedData, PaymentRelay, sciddir
 from node.wire.features import Features
@@ -42,7 +42,7 @@ class Names:
 
 def path(first=INTRO, key=9, *, channel=8, relay=RELAY, **terms):
     hops = [(first, EncryptedData(short_channel_id=channel, payment_relay=relay)), (END, EncryptedData())]
-    return PaymentPath(make_path(bytes([key]) * 32, hops), replace(INFO, **terms))
+    return BlindedPaymentPath(make_path(bytes([key]) * 32, hops), replace(INFO, **terms))
 
 
 def named(found, first_node_id):
@@ -51,7 +51,7 @@ def named(found, first_node_id):
 
 def ordered(*paths, **changes):
     limits = {"max_fee_msat": 5_000, "max_parts": 4, "now_s": 0.0, "deadline_s": 60.0}
-    payment = order.pay_blinded(
+    payment = builders.pay_blinded(
         paths, source=US, destination=END, payment_hash=bytes(32), amount_msat=AMOUNT_MSAT, **limits
     )
     return with_usable_paths(replace(payment, **changes), SECRETS[0], Names())
@@ -64,12 +64,14 @@ def test_the_onion_of_the_bolts_vector():
     hops = tuple(
         BlindedHop(unhex(h["blinded_node_id"]), unhex(h["encrypted_data"])) for h in given_path["hops"]
     )
-    found = PaymentPath(BlindedPath(unhex(bob["pubkey"]), unhex(given_path["first_path_key"]), hops), INFO)
+    found = BlindedPaymentPath(
+        BlindedPath(unhex(bob["pubkey"]), unhex(given_path["first_path_key"]), hops), INFO
+    )
     onward, final = alice["tlvs"], vector["full_route"]["hops"][-1]["tlvs"]
     route = (
-        Hop(unhex(alice["pubkey"]), 1, 0, 0),
-        Hop(unhex(bob["pubkey"]), 10, onward["amt_to_forward"], onward["outgoing_cltv_value"]),
-        Hop(PAYEE, found.short_channel_id, final["amt_to_forward"], final["outgoing_cltv_value"]),
+        PathHop(unhex(alice["pubkey"]), 1, 0, 0),
+        PathHop(unhex(bob["pubkey"]), 10, onward["amt_to_forward"], onward["outgoing_cltv_value"]),
+        PathHop(PAYEE, found.short_channel_id, final["amt_to_forward"], final["outgoing_cltv_value"]),
     )
 
     onion = blinded.build_onion(
@@ -101,15 +103,17 @@ def test_the_invoice_of_blip_39():
 def test_an_invoice_with_paths_is_paid_over_them_alone():
     features = Features(1 << 262 | 1 << 17)
     fields = {"payment_hash": bytes(32), "payment_secret": b"", "description": "", "features": features}
-    made = invoice.Invoice(network="regtest", timestamp_s=0, node_id=END, blinded_paths=(path(),), **fields)
+    made = invoice.Bolt11Invoice(
+        network="regtest", timestamp_s=0, node_id=END, blinded_paths=(path(),), **fields
+    )
     terms = {"max_fee_msat": 0, "max_parts": 3, "extra_expiry_delta": 99, "now_s": 0, "deadline_s": 9}
 
     read = invoice.decode(invoice.encode(made, SECRETS[3]))
-    payment = order.pay_invoice(read, source=US, network="regtest", amount_msat=5, **terms)
+    payment = builders.pay_invoice(read, source=US, network="regtest", amount_msat=5, **terms)
 
     assert (payment.payment_secret, payment.final_expiry_delta, payment.max_parts) == (None, 0, 3)
     assert payment.blinded_paths == read.blinded_paths
-    hinted = replace(made, route_hints=((invoice.HintHop(PEER, 1, 0, 0, 0),),))
+    hinted = replace(made, route_hints=((invoice.Bolt11RouteHintHop(PEER, 1, 0, 0, 0),),))
     with pytest.raises(MalformedMessage, match="both blinded paths and route hints"):
         invoice.decode(invoice.encode(hinted, SECRETS[3]))
 
@@ -124,8 +128,8 @@ def test_a_damaged_path_field_is_read_or_malformed(at, junk, is_cut):
     assert decode_path(encode_path(found)) == found
 
 
-ENDS_HERE = PaymentPath(make_path(SECRETS[1], [(US, EncryptedData())]), INFO)
-TOO_LONG = PaymentPath(make_path(SECRETS[1], [(END, EncryptedData(path_id=bytes(1_300)))]), INFO)
+ENDS_HERE = BlindedPaymentPath(make_path(SECRETS[1], [(US, EncryptedData())]), INFO)
+TOO_LONG = BlindedPaymentPath(make_path(SECRETS[1], [(END, EncryptedData(path_id=bytes(1_300)))]), INFO)
 
 
 @pytest.mark.parametrize(
@@ -186,14 +190,16 @@ def sent(payment, request, which=0):
     """The whole amount over one of the hints that the search was given."""
     ((hint,),) = request.route_hints[which : which + 1]
     route = (
-        Hop(PEER, 1, 1_002_000, 99),
-        Hop(hint.node_id, 2, 1_001_500, 59),
-        Hop(PAYEE, hint.short_channel_id, AMOUNT_MSAT, 1),
+        PathHop(PEER, 1, 1_002_000, 99),
+        PathHop(hint.node_id, 2, 1_001_500, 59),
+        PathHop(PAYEE, hint.short_channel_id, AMOUNT_MSAT, 1),
     )
     payment, _ = send.step(
         payment, send.RoutesFound(routes=(route,), height=100, entropy=bytes(32), now_s=1.0)
     )
-    return msgspec.msgpack.decode(msgspec.msgpack.encode(payment), type=send.Payment)  # as after a restart
+    return msgspec.msgpack.decode(
+        msgspec.msgpack.encode(payment), type=send.OutgoingPayment
+    )  # as after a restart
 
 
 def failed(payment, hop, failure):
@@ -213,7 +219,7 @@ def failed(payment, hop, failure):
     ],
 )
 def test_any_failure_inside_a_path_counts_against_that_path_alone(hop, failure):
-    payment, (request,) = send.step(ordered(path(key=1), path(key=2)), send.Start(0.0))
+    payment, (request,) = send.step(ordered(path(key=1), path(key=2)), send.StartPayment(0.0))
     assert payment.parts == ()
 
     payment, effects = failed(sent(payment, request), hop, failure)
@@ -228,7 +234,7 @@ def test_any_failure_inside_a_path_counts_against_that_path_alone(hop, failure):
 
 
 def test_a_failure_before_the_path_is_judged_as_usual():
-    payment, (request,) = send.step(ordered(path()), send.Start(0.0))
+    payment, (request,) = send.step(ordered(path()), send.StartPayment(0.0))
 
     _, effects = failed(sent(payment, request), 0, bolt4.UnknownNextPeer())
 
@@ -236,9 +242,12 @@ def test_a_failure_before_the_path_is_judged_as_usual():
 
 
 def test_a_payee_that_is_its_own_introduction_node_can_refuse_for_good():
-    alone = PaymentPath(make_path(SECRETS[1], [(INTRO, EncryptedData())]), INFO)
-    payment, (request,) = send.step(ordered(alone), send.Start(0.0))
+    alone = BlindedPaymentPath(make_path(SECRETS[1], [(INTRO, EncryptedData())]), INFO)
+    payment, (request,) = send.step(ordered(alone), send.StartPayment(0.0))
 
     payment, _ = failed(sent(payment, request), 1, bolt4.IncorrectOrUnknownPaymentDetails(1, 1))
 
-    assert (payment.phase, payment.failure_code) == (send.Phase.FAILED, ErrorCode.INCORRECT_PAYMENT_DETAILS)
+    assert (payment.phase, payment.failure_code) == (
+        send.OutgoingPhase.FAILED,
+        ErrorCode.INCORRECT_PAYMENT_DETAILS,
+    )

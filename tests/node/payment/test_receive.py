@@ -12,15 +12,15 @@ from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc
 from node.payment.receive import (
-    Cancel,
+    CancelInvoice,
+    CheckTimeouts,
+    IncomingPayment,
+    IncomingPhase,
+    InvoiceTerms,
     PartArrived,
-    PaymentIn,
-    Phase,
-    Promise,
-    Settle,
-    StorePayment,
+    SettleHoldInvoice,
+    StoreIncomingPayment,
     StorePaymentReceived,
-    Tick,
     step,
 )
 from node.payment.relay import IncomingHtlc
@@ -38,16 +38,16 @@ PREIMAGE = b"\x07" * 32
 HASH = sha256(PREIMAGE)
 SECRET = b"\x08" * 32
 SHARED = b"\x09" * 32
-PROMISE = Promise(
+PROMISE = InvoiceTerms(
     preimage=PREIMAGE,
     payment_secret=SECRET,
     amount_msat=1_000,
     expires_at_s=5_000,
     min_final_cltv_expiry_delta=40,
 )
-INVOICED = PaymentIn(payment_hash=HASH, promise=PROMISE)
+INVOICED = IncomingPayment(payment_hash=HASH, promise=PROMISE)
 HOLDING = replace(INVOICED, promise=replace(PROMISE, hold=True, preimage=None))
-NOTHING = PaymentIn(payment_hash=HASH)
+NOTHING = IncomingPayment(payment_hash=HASH)
 
 
 def key(number: int) -> HtlcKey:
@@ -68,7 +68,7 @@ def part(number=0, amount=1_000, *, total=1_000, secret=SECRET, expiry=HEIGHT + 
 
 
 def tick(now_s=0.0, height=HEIGHT):
-    return Tick(now_s, height)
+    return CheckTimeouts(now_s, height)
 
 
 def said(effect):
@@ -79,7 +79,7 @@ def said(effect):
 def run(payment, *events):
     effects = []
     for event in events:
-        payment, more = step(msgpack.decode(msgpack.encode(payment), type=PaymentIn), event)
+        payment, more = step(msgpack.decode(msgpack.encode(payment), type=IncomingPayment), event)
         effects += more
     return payment, effects
 
@@ -117,7 +117,7 @@ def test_an_open_amount():
     ],
     ids=["secret", "no secret", "too little", "too much", "too soon", "expired", "metadata", "keysend"],
 )
-def test_one_answer_to_all_that_is_wrong(event):
+def test_every_mismatch_gives_incorrect_or_unknown_payment_details(event):
     payment, effects = run(INVOICED, event)
     assert payment == INVOICED
     assert [said(e) for e in effects] == [IncorrectOrUnknownPaymentDetails(event.htlc.amount_msat, HEIGHT)]
@@ -147,12 +147,12 @@ class TestParts:
         _, effects = run(INVOICED, part(0, 500), part(1, 500))
         assert effects[1:] == [SettleHtlc(key(0), PREIMAGE), SettleHtlc(key(1), PREIMAGE)]
 
-    def test_the_same_part_again_is_one(self):
+    def test_a_repeated_part_counts_once(self):
         payment, effects = run(INVOICED, part(0, 500), part(0, 500))
         assert effects == []
         assert len(payment.parts) == 1
 
-    def test_time_runs_out(self):  # bolt4.set.timeout
+    def test_an_incomplete_set_fails_with_mpp_timeout(self):  # bolt4.set.timeout
         waiting, _ = run(INVOICED, part(0, 400), part(1, 400, now_s=4_030.0))
         assert run(waiting, tick(4_059.9))[1] == []
         payment, effects = run(waiting, tick(4_060.0))
@@ -176,7 +176,7 @@ class TestParts:
         assert [type(e) for e in effects] == [FailHtlc, StorePaymentReceived, SettleHtlc, SettleHtlc]
         assert effects[0].key == key(1)
 
-    def test_there_is_a_most(self):
+    def test_the_number_of_parts_is_limited(self):
         payment, _ = run(INVOICED, *(part(n, 1) for n in range(100)))
         assert said(run(payment, part(100, 1))[1][0]) == TemporaryNodeFailure()
 
@@ -192,7 +192,7 @@ class TestPaidAlready:
     def test_the_same_part_is_claimed_again(self):
         assert run(self.paid, part(0))[1] == [SettleHtlc(key(0), PREIMAGE)]
 
-    def test_time_does_not_undo_it(self):
+    def test_a_paid_invoice_does_not_expire(self):
         assert run(self.paid, tick(1e9)) == (self.paid, [])
 
 
@@ -202,48 +202,48 @@ class TestHold:
 
     def test_a_complete_set_is_stored_and_kept(self):
         payment, effects = run(HOLDING, part(0, 400), part(1, 600))
-        assert effects == [StorePayment()]
+        assert effects == [StoreIncomingPayment()]
         assert (payment.status, payment.amount_msat) == ("held", 1_000)
         assert run(payment, tick(1e9), part(0, 400), part(1, 600)) == (payment, [])
 
     def test_settle(self):
-        payment, effects = run(self.held, Settle(PREIMAGE, HEIGHT))
+        payment, effects = run(self.held, SettleHoldInvoice(PREIMAGE, HEIGHT))
         assert effects == [stored(1_000), SettleHtlc(key(0), PREIMAGE), SettleHtlc(key(1), PREIMAGE)]
         assert payment.status == "settled"
-        assert run(payment, Settle(PREIMAGE, HEIGHT), tick(1e9, 1_000)) == (payment, [])
+        assert run(payment, SettleHoldInvoice(PREIMAGE, HEIGHT), tick(1e9, 1_000)) == (payment, [])
         with pytest.raises(Refused, match="paid"):
-            step(payment, Cancel(HEIGHT))
+            step(payment, CancelInvoice(HEIGHT))
 
     def test_cancel(self):
-        payment, effects = run(self.held, Cancel(HEIGHT + 3))
-        assert effects[0] == StorePayment()
+        payment, effects = run(self.held, CancelInvoice(HEIGHT + 3))
+        assert effects[0] == StoreIncomingPayment()
         assert [said(e) for e in effects[1:]] == [
             IncorrectOrUnknownPaymentDetails(amount, HEIGHT + 3) for amount in (400, 600)
         ]
-        assert payment.phase is Phase.CANCELLED
-        assert run(payment, Cancel(HEIGHT)) == (payment, [])
+        assert payment.phase is IncomingPhase.CANCELLED
+        assert run(payment, CancelInvoice(HEIGHT)) == (payment, [])
         assert isinstance(said(run(payment, part(2))[1][0]), IncorrectOrUnknownPaymentDetails)
         with pytest.raises(Refused, match="cancelled"):
-            step(payment, Settle(PREIMAGE, HEIGHT))
+            step(payment, SettleHoldInvoice(PREIMAGE, HEIGHT))
 
     def test_nothing_is_settled_before_it_is_complete(self):
         with pytest.raises(Refused, match="open"):
-            run(HOLDING, part(0, 400), Settle(PREIMAGE, HEIGHT))
+            run(HOLDING, part(0, 400), SettleHoldInvoice(PREIMAGE, HEIGHT))
 
     def test_an_incomplete_set_times_out_as_any(self):
         payment, effects = run(HOLDING, part(0, 400), tick(4_060.0))
         assert (payment, [said(e) for e in effects]) == (HOLDING, [MppTimeout()])
 
-    def test_it_goes_back_before_its_first_expiry(self):  # bolt2.removal.our_expiry
+    def test_is_cancelled_before_its_first_htlc_expires(self):  # bolt2.removal.our_expiry
         assert run(self.held, tick(1e9, self.release_height - 1)) == (self.held, [])
         payment, effects = run(self.held, tick(0, self.release_height))
-        assert payment.phase is Phase.CANCELLED
-        assert [type(e) for e in effects] == [StorePayment, FailHtlc, FailHtlc]
+        assert payment.phase is IncomingPhase.CANCELLED
+        assert [type(e) for e in effects] == [StoreIncomingPayment, FailHtlc, FailHtlc]
 
     def test_settling_can_come_too_late(self):
-        assert run(self.held, Settle(PREIMAGE, self.release_height - 1))[0].preimage == PREIMAGE
+        assert run(self.held, SettleHoldInvoice(PREIMAGE, self.release_height - 1))[0].preimage == PREIMAGE
         with pytest.raises(Refused, match="late"):
-            step(self.held, Settle(PREIMAGE, self.release_height))
+            step(self.held, SettleHoldInvoice(PREIMAGE, self.release_height))
 
     def test_another_part_is_refused(self):
         payment, effects = run(self.held, part(2, 300))
@@ -251,7 +251,7 @@ class TestHold:
         assert isinstance(said(effects[0]), IncorrectOrUnknownPaymentDetails)
 
     def test_an_ordinary_invoice_can_be_cancelled_too(self):
-        payment, effects = run(INVOICED, part(0, 400), Cancel(HEIGHT))
+        payment, effects = run(INVOICED, part(0, 400), CancelInvoice(HEIGHT))
         assert payment.status == "cancelled"
         assert [e.key for e in effects[1:]] == [key(0)]
 
@@ -287,15 +287,17 @@ events = st.lists(
         secret=st.sampled_from((SECRET, SECRET, SECRET, b"\x00" * 32, None)),
     )
     | st.builds(tick, st.sampled_from((4_010.0, 4_070.0)), st.sampled_from((HEIGHT, HEIGHT, HEIGHT + 10)))
-    | st.builds(Settle, st.just(PREIMAGE), st.sampled_from((HEIGHT, HEIGHT + 10)))
-    | st.sampled_from((Cancel(HEIGHT), *[tick()] * 3)),
+    | st.builds(SettleHoldInvoice, st.just(PREIMAGE), st.sampled_from((HEIGHT, HEIGHT + 10)))
+    | st.sampled_from((CancelInvoice(HEIGHT), *[tick()] * 3)),
     max_size=20,
 )
 
 
 @settings(max_examples=200, deadline=None)
 @given(st.sampled_from((INVOICED, HOLDING)), events)
-def test_all_or_nothing(payment, drawn):  # bolt4.set.incomplete, bolt4.set.complete
+def test_a_set_of_parts_is_settled_or_failed_as_a_whole(
+    payment, drawn
+):  # bolt4.set.incomplete, bolt4.set.complete
     """Claimed sets reach the invoice's amount, and no HTLC is both claimed and failed after it joined."""
     claimed, failed_then, holds = set(), set(), payment is HOLDING
     for event in drawn:
@@ -308,11 +310,11 @@ def test_all_or_nothing(payment, drawn):  # bolt4.set.incomplete, bolt4.set.comp
         assert not settled & failed
         assert not failed & claimed
         assert len(settled) + len(failed) == sum(isinstance(e, SettleHtlc | FailHtlc) for e in effects)
-        assert not settled or not holds or isinstance(event, Settle | PartArrived)
+        assert not settled or not holds or isinstance(event, SettleHoldInvoice | PartArrived)
         claimed |= settled
         failed_then |= failed
         if payment.status == "held":
-            assert effects == () or StorePayment() in effects or isinstance(event, PartArrived)
+            assert effects == () or StoreIncomingPayment() in effects or isinstance(event, PartArrived)
             assert not claimed
             assert sum(p.amount_msat for p in payment.parts) >= 1_000
         if payment.status == "cancelled":

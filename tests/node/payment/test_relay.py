@@ -14,18 +14,18 @@ from node.crypto.failures import unwrap_failure
 from node.crypto.hashes import sha256
 from node.payment.htlc import HtlcKey
 from node.payment.relay import (
-    Fail,
-    FailMalformed,
-    Final,
-    Forward,
+    DecodedOnion,
+    FailDecision,
+    FailMalformedDecision,
+    FinalHopDecision,
+    ForwardDecision,
     IncomingHtlc,
-    Opened,
     OutgoingChannel,
     decide,
     peel,
     refuse,
 )
-from node.payment.terms import Fees
+from node.payment.routing_policy import RoutingFees
 from node.wire import bolt4
 from node.wire.bolt4 import HopPayload, PaymentData, decode_failure
 from node.wire.codec import decode_tlvs, encode_tlvs
@@ -44,7 +44,7 @@ HTLC = IncomingHtlc(
 )
 CHANNEL = OutgoingChannel(
     channel_id=b"\x0b" * 32,
-    fees=Fees(base_msat=1_000, ppm=100),
+    fees=RoutingFees(base_msat=1_000, ppm=100),
     cltv_expiry_delta=40,
     htlc_minimum_msat=1_000,
     htlc_maximum_msat=50_000_000,
@@ -56,7 +56,7 @@ CHANNEL = OutgoingChannel(
 
 
 def opened(payload=PAYLOAD, next_onion=b"next"):
-    return Opened(payload, next_onion, SHARED)
+    return DecodedOnion(payload, next_onion, SHARED)
 
 
 def decided(htlc=HTLC, payload=PAYLOAD, channels=(CHANNEL,), height=HEIGHT, next_onion=b"next"):
@@ -69,14 +69,14 @@ def decided(htlc=HTLC, payload=PAYLOAD, channels=(CHANNEL,), height=HEIGHT, next
 
 def said(decision):
     """The failure as the origin reads it out of the packet."""
-    assert isinstance(decision, Fail)
+    assert isinstance(decision, FailDecision)
     _, message = unwrap_failure((SHARED,), decision.reason)
     assert decode_failure(message) == decision.failure
     return decision.failure
 
 
 def test_forwards_what_pays_exactly_enough():  # bolt7.fees.accepted
-    assert decided() == Forward(
+    assert decided() == ForwardDecision(
         channel_id=CHANNEL.channel_id,
         amount_msat=1_000_000,
         cltv_expiry=HEIGHT + 100,
@@ -124,7 +124,7 @@ def test_forwards_what_pays_exactly_enough():  # bolt7.fees.accepted
         # bolt4.codes.update
         ({}, {"short_channel_id": ALIAS}, {"enabled": False}, bolt4.ChannelDisabled(0, b"")),
     ],
-    ids=lambda value: type(value).__name__ if isinstance(value, bolt4.Failure) else "",
+    ids=lambda value: type(value).__name__ if isinstance(value, bolt4.FailureMessage) else "",
 )
 def test_refuses(htlc, payload, channel, failure):  # bolt4.codes.place
     decision = decided(replace(HTLC, **htlc), replace(PAYLOAD, **payload), (replace(CHANNEL, **channel),))
@@ -139,40 +139,40 @@ def test_an_atomic_multi_path_payment_is_unknown_here_and_nobody_s_fault():
 
 
 def test_former_fees_are_as_good_as_the_present_ones():  # bolt7.fees.former
-    dear = replace(CHANNEL, fees=Fees(base_msat=9_000, ppm=100))
+    dear = replace(CHANNEL, fees=RoutingFees(base_msat=9_000, ppm=100))
     assert said(decided(channels=(dear,))) == bolt4.FeeInsufficient(HTLC.amount_msat, UPDATE)
-    assert isinstance(decided(channels=(replace(dear, former_fees=(CHANNEL.fees,)),)), Forward)
-    assert isinstance(decided(channels=(replace(CHANNEL, former_fees=(dear.fees,)),)), Forward)
+    assert isinstance(decided(channels=(replace(dear, former_fees=(CHANNEL.fees,)),)), ForwardDecision)
+    assert isinstance(decided(channels=(replace(CHANNEL, former_fees=(dear.fees,)),)), ForwardDecision)
 
 
 def test_a_discount_for_the_incoming_channel_is_taken_off_the_fee():
     """bLIP 18: of the amount with the outgoing fee, and never more than that fee."""
     asked_msat = HTLC.amount_msat - PAYLOAD.amt_to_forward
-    cheaper = replace(CHANNEL, discounts=(Fees(0, 0), Fees(base_msat=100, ppm=500)))
+    cheaper = replace(CHANNEL, discounts=(RoutingFees(0, 0), RoutingFees(base_msat=100, ppm=500)))
     off_msat = 100 + HTLC.amount_msat * 500 // 1_000_000
     assert cheaper.fee_msat(PAYLOAD.amt_to_forward) == asked_msat - off_msat
     assert isinstance(
-        decided(replace(HTLC, amount_msat=HTLC.amount_msat - off_msat), channels=(cheaper,)), Forward
+        decided(replace(HTLC, amount_msat=HTLC.amount_msat - off_msat), channels=(cheaper,)), ForwardDecision
     )
     short = replace(HTLC, amount_msat=HTLC.amount_msat - off_msat - 1)
     assert said(decided(short, channels=(cheaper,))) == bolt4.FeeInsufficient(short.amount_msat, UPDATE)
-    free = replace(CHANNEL, discounts=(Fees(1_000_000, 0),))
+    free = replace(CHANNEL, discounts=(RoutingFees(1_000_000, 0),))
     assert free.fee_msat(PAYLOAD.amt_to_forward) == 0, "we never pay for a forward"
 
 
 @pytest.mark.parametrize("expiry", [HEIGHT + 2016, HEIGHT + 140])
 def test_the_furthest_and_nearest_expiry(expiry):
     payload = replace(PAYLOAD, outgoing_cltv_value=expiry - 40)
-    assert isinstance(decided(replace(HTLC, cltv_expiry=expiry), payload), Forward)
+    assert isinstance(decided(replace(HTLC, cltv_expiry=expiry), payload), ForwardDecision)
     soon = replace(PAYLOAD, outgoing_cltv_value=HEIGHT + MIN_OFFERED_BLOCKS)
-    assert isinstance(decided(HTLC, soon), Forward)
+    assert isinstance(decided(HTLC, soon), ForwardDecision)
 
 
 class TestNonStrictForwarding:
     empty = replace(CHANNEL, spendable_msat=5)
     small = replace(CHANNEL, channel_id=b"\x0e" * 32, spendable_msat=1_000_000)
     large = replace(CHANNEL, channel_id=b"\x0f" * 32)
-    dear = replace(CHANNEL, channel_id=b"\x10" * 32, fees=Fees(5_000, 100), spendable_msat=1_000_000)
+    dear = replace(CHANNEL, channel_id=b"\x10" * 32, fees=RoutingFees(5_000, 100), spendable_msat=1_000_000)
 
     def test_the_named_channel_comes_first(self):
         assert decided(channels=(self.large, self.small)).channel_id == self.large.channel_id
@@ -183,7 +183,7 @@ class TestNonStrictForwarding:
             == self.small.channel_id
         )
 
-    def test_the_named_one_explains_the_failure(self):
+    def test_the_failure_is_that_of_the_requested_channel(self):
         assert said(decided(channels=(self.empty, self.dear))) == bolt4.TemporaryChannelFailure(UPDATE)
 
 
@@ -194,20 +194,20 @@ class TestFinal:
     htlc = replace(HTLC, amount_msat=1_000, cltv_expiry=HEIGHT + 18)
 
     def test_goes_to_the_receiver(self):  # bolt4.codes.place
-        assert decided(self.htlc, self.payload, next_onion=None) == Final(self.payload, SHARED)
+        assert decided(self.htlc, self.payload, next_onion=None) == FinalHopDecision(self.payload, SHARED)
 
-    def test_amount_was_taken(self):  # bolt4.final.amount
+    def test_a_short_amount_gives_final_incorrect_htlc_amount(self):  # bolt4.final.amount
         short = replace(self.htlc, amount_msat=999)
         assert said(decided(short, self.payload, next_onion=None)) == bolt4.FinalIncorrectHtlcAmount(999)
 
-    def test_blocks_were_taken(self):  # bolt4.final.expiry
+    def test_a_short_expiry_gives_final_incorrect_cltv_expiry(self):  # bolt4.final.expiry
         late = replace(self.htlc, cltv_expiry=HEIGHT + 17)
         assert said(decided(late, self.payload, next_onion=None)) == bolt4.FinalIncorrectCltvExpiry(
             HEIGHT + 17
         )
 
 
-def test_refuse_says_nothing_of_our_place():
+def test_a_refusal_does_not_reveal_whether_we_are_the_payee():
     assert said(refuse(opened())) == bolt4.TemporaryNodeFailure()
 
 
@@ -219,7 +219,7 @@ def onion_for(payload: bytes) -> bytes:
 class TestPeel:
     def test_opens(self):
         found = peel(replace(HTLC, onion=onion_for(encode_tlvs(PAYLOAD))), NODE)
-        assert isinstance(found, Opened)
+        assert isinstance(found, DecodedOnion)
         assert found.payload == PAYLOAD
         assert found.next_onion is not None
 
@@ -233,12 +233,14 @@ class TestPeel:
     )
     def test_answers_malformed_onions(self, onion, code):
         # bolt2.update_add_htlc.bad_onion
-        assert peel(replace(HTLC, onion=onion), NODE) == FailMalformed(sha256(onion), code)
+        assert peel(replace(HTLC, onion=onion), NODE) == FailMalformedDecision(sha256(onion), code)
 
     def test_an_onion_of_another_payment(self):
         onion = onion_for(encode_tlvs(PAYLOAD))
         replayed = replace(HTLC, onion=onion, payment_hash=b"\x0d" * 32)
-        assert peel(replayed, NODE) == FailMalformed(sha256(onion), 0xC005)  # bolt2.update_add_htlc.onion
+        assert peel(replayed, NODE) == FailMalformedDecision(
+            sha256(onion), 0xC005
+        )  # bolt2.update_add_htlc.onion
 
     @pytest.mark.parametrize(
         "payload",
@@ -252,11 +254,11 @@ class TestPeel:
     )
     def test_answers_unreadable_payloads(self, payload):
         found = peel(replace(HTLC, onion=onion_for(payload)), NODE)
-        assert isinstance(found, Fail)
+        assert isinstance(found, FailDecision)
         assert found.failure == bolt4.InvalidOnionPayload(0, 0)
 
     def test_takes_no_part_in_blinded_paths(self):  # bolt4.blinded.refused, bolt2.removal.our_path_key
-        assert peel(replace(HTLC, path_key=keys.public_key(NODE)), NODE) == FailMalformed(
+        assert peel(replace(HTLC, path_key=keys.public_key(NODE)), NODE) == FailMalformedDecision(
             sha256(HTLC.onion), 0xC018
         )
 
@@ -268,7 +270,7 @@ def test_the_route_of_the_specification():
     seen = []
     for secret in vector["decode"]:
         found = peel(replace(HTLC, onion=onion, payment_hash=hash_), bytes.fromhex(secret))
-        assert isinstance(found, Opened)
+        assert isinstance(found, DecodedOnion)
         seen.append(
             (found.payload.amt_to_forward, found.payload.outgoing_cltv_value, found.payload.short_channel_id)
         )
@@ -288,10 +290,10 @@ def test_the_route_of_the_specification():
 def test_any_payload_gets_an_answer(payload):
     htlc = replace(HTLC, onion=onion_for(payload))
     found = peel(htlc, NODE)
-    if isinstance(found, Opened):
-        assert isinstance(decide(htlc, found, HEIGHT, lambda _: (CHANNEL,)), Forward | Fail)
+    if isinstance(found, DecodedOnion):
+        assert isinstance(decide(htlc, found, HEIGHT, lambda _: (CHANNEL,)), ForwardDecision | FailDecision)
     else:
-        assert isinstance(found, Fail)
+        assert isinstance(found, FailDecision)
 
 
 @settings(max_examples=200, deadline=None)
@@ -306,7 +308,7 @@ def test_a_forward_is_never_to_our_harm(amount_in, amount_out, expiry_in, expiry
     htlc = replace(HTLC, amount_msat=amount_in, cltv_expiry=expiry_in)
     payload = replace(PAYLOAD, amt_to_forward=amount_out, outgoing_cltv_value=expiry_out)
     decision = decided(htlc, payload, (replace(CHANNEL, spendable_msat=spendable),))
-    if isinstance(decision, Forward):
+    if isinstance(decision, ForwardDecision):
         assert amount_in >= amount_out + CHANNEL.fee_msat(amount_out)
         assert expiry_in >= expiry_out + CHANNEL.cltv_expiry_delta
         assert HEIGHT < expiry_out <= expiry_in <= HEIGHT + 2016

@@ -8,30 +8,30 @@ from sent_payment import BOB, CAROL, DAVE, PAYMENT, PREIMAGE, US, fails, found, 
 
 from node.crypto.hashes import sha256
 from node.errors import Refused
-from node.pathfinding.observations import NodeFailure, Outage, Settlement
+from node.pathfinding.observations import ChannelOutage, NodeFailure, SettledAmount
 from node.payment.attempts import MAX_MISSES
-from node.payment.blame import ChannelDirection, Observation
-from node.payment.invoice import Invoice
-from node.payment.order import pay_invoice, pay_keysend
-from node.payment.route import Hop
+from node.payment.builders import pay_invoice, pay_keysend
+from node.payment.failure_analysis import ChannelDirection, LiquidityObservation
+from node.payment.invoice import Bolt11Invoice
+from node.payment.route import PathHop
 from node.payment.send import (
     MAX_SHORTFALLS,
-    Failed,
+    ApplyChannelUpdate,
+    CheckDeadline,
+    FailedResult,
     FindRoutes,
-    Learn,
     LocalRefusal,
     MalformedOnion,
-    NoRoute,
+    NoRouteFound,
+    OutgoingPhase,
     PartFailed,
     PartFulfilled,
-    Phase,
-    Report,
+    RecordObservations,
+    ReportResult,
     ReturnPacket,
     SendPart,
-    Settled,
-    Start,
-    Timeout,
-    UpdateChannel,
+    SettledResult,
+    StartPayment,
 )
 from node.wire import bolt4
 from node.wire.features import Feature, Features
@@ -45,7 +45,7 @@ ONE, TWO, THREE = on(1, US, BOB), on(2, BOB, CAROL), on(3, CAROL, DAVE)
 
 
 def test_a_payment_in_one_part():
-    payment, (search,) = run(PAYMENT, Start(0.0))
+    payment, (search,) = run(PAYMENT, StartPayment(0.0))
     assert search == FindRoutes(
         destination=DAVE,
         amount_msat=1_000,
@@ -60,36 +60,38 @@ def test_a_payment_in_one_part():
     assert (sent.part_id, sent.short_channel_id, sent.amount_msat, sent.cltv_expiry) == (0, 1, 1_020, 620)
     assert len(sent.onion) == 1366
     payment, (learn, report) = run(payment, PartFulfilled(0, PREIMAGE))
-    assert learn == Learn((Settlement(ONE, 1_020), Settlement(TWO, 1_010), Settlement(THREE, 1_000)))
-    assert report == Report(Settled(PREIMAGE, 20))
-    assert payment.phase is Phase.SETTLED
+    assert learn == RecordObservations(
+        (SettledAmount(ONE, 1_020), SettledAmount(TWO, 1_010), SettledAmount(THREE, 1_000))
+    )
+    assert report == ReportResult(SettledResult(PREIMAGE, 20))
+    assert payment.phase is OutgoingPhase.SETTLED
     assert run(payment, PartFulfilled(0, PREIMAGE))[1] == ()
 
 
 def test_several_parts():  # bolt4.parts.at_once
-    payment, sent = run(PAYMENT, Start(0.0), found(path(600), path(400, first=9)))
+    payment, sent = run(PAYMENT, StartPayment(0.0), found(path(600), path(400, first=9)))
     assert [s.part_id for s in sent] == [0, 1]
     assert sent[0].onion != sent[1].onion
     assert payment.missing_msat == 0
     payment, (_, report) = run(payment, PartFulfilled(1, PREIMAGE))
-    assert report == Report(Settled(PREIMAGE, 40))
+    assert report == ReportResult(SettledResult(PREIMAGE, 40))
     payment, effects = run(payment, PartFulfilled(0, PREIMAGE))
-    assert [type(e) for e in effects] == [Learn]
+    assert [type(e) for e in effects] == [RecordObservations]
     assert (payment.settled_msat, payment.parts) == (1_000, ())
 
 
 def test_a_failed_part_alone_is_replaced():  # bolt4.parts.retry, bolt4.blame.retry
-    payment, _ = run(PAYMENT, Start(0.0), found(path(600), path(400, first=9)))
+    payment, _ = run(PAYMENT, StartPayment(0.0), found(path(600), path(400, first=9)))
     payment, effects = fails(payment, (1, bolt4.TemporaryChannelFailure(b"update")), part_id=1)
     assert effects[:2] == (
-        Learn(
+        RecordObservations(
             (
-                Observation(on(9, US, BOB), 420, True),
-                Observation(TWO, 410, True),
-                Observation(THREE, 400, False, held_msat=600),
+                LiquidityObservation(on(9, US, BOB), 420, True),
+                LiquidityObservation(TWO, 410, True),
+                LiquidityObservation(THREE, 400, False, held_msat=600),
             )
         ),
-        UpdateChannel(b"update", CAROL),
+        ApplyChannelUpdate(b"update", CAROL),
     )
     assert (effects[2].amount_msat, effects[2].max_fee_msat, effects[2].max_parts) == (400, 30, 3)
     payment, (sent,) = run(payment, found(path(400, first=10)))
@@ -97,7 +99,7 @@ def test_a_failed_part_alone_is_replaced():  # bolt4.parts.retry, bolt4.blame.re
 
 
 class TestBlame:
-    sent = run(PAYMENT, Start(0.0), found(path()))[0]
+    sent = run(PAYMENT, StartPayment(0.0), found(path()))[0]
 
     def search_after(self, *failures):
         payment = self.sent
@@ -133,32 +135,34 @@ class TestBlame:
             (LocalRefusal("offline"), (ONE,), ()),
         ],
     )
-    def test_once(self, failure, channels, nodes):
+    def test_exclusions_after_one_failure(self, failure, channels, nodes):
         assert self.search_after(failure) == (channels, nodes)
 
-    def test_twice(self):
+    def test_a_second_fee_failure_excludes_the_channel(self):
         failure = (0, bolt4.FeeInsufficient(1, b""))
         assert self.search_after(failure, failure) == ((TWO,), ())
 
-    def test_what_was_too_much_is_asked_for_less(self):
+    def test_a_liquidity_failure_allows_smaller_parts(self):
         """A channel without the balance stays in use for smaller parts, though not for ever."""
         failure = (0, bolt4.TemporaryChannelFailure(b""))
         assert self.search_after(*[failure] * (MAX_SHORTFALLS - 1)) == ((), ())
         assert self.search_after(*[failure] * MAX_SHORTFALLS) == ((TWO,), ())
         _, effects = fails(self.sent, failure)
         (search,) = (e for e in effects if isinstance(e, FindRoutes))
-        assert search.shortfalls == (Observation(TWO, 1_010, False),)
+        assert search.shortfalls == (LiquidityObservation(TWO, 1_010, False),)
 
     @pytest.mark.parametrize(
         ("failure", "lesson"),
         [
-            (bolt4.UnknownNextPeer(), Outage(TWO, CAROL)),
-            (bolt4.ChannelDisabled(0, b""), Outage(TWO)),
+            (bolt4.UnknownNextPeer(), ChannelOutage(TWO, CAROL)),
+            (bolt4.ChannelDisabled(0, b""), ChannelOutage(TWO)),
             (bolt4.TemporaryNodeFailure(), NodeFailure(BOB)),
         ],
     )
     def test_later_payments_hear_of_outages(self, failure, lesson):
-        assert fails(self.sent, (0, failure))[1][0] == Learn((Observation(ONE, 1_020, True), lesson))
+        assert fails(self.sent, (0, failure))[1][0] == RecordObservations(
+            (LiquidityObservation(ONE, 1_020, True), lesson)
+        )
 
     def test_a_node_that_nobody_reaches_is_avoided(self):
         missed, passed = (0, bolt4.UnknownNextPeer()), (1, bolt4.TemporaryChannelFailure(b""))
@@ -171,13 +175,13 @@ class TestBlame:
         for part_id in range(MAX_MISSES):
             payment, effects = fails(payment, (1, bolt4.UnknownNextPeer()), part_id)
             payment, _ = run(payment, found(path()))
-        assert effects[-1] == Report(
-            Failed("the payee seems to be offline (last: hop 2: UnknownNextPeer 0x400a)")
+        assert effects[-1] == ReportResult(
+            FailedResult("the payee seems to be offline (last: hop 2: UnknownNextPeer 0x400a)")
         )
 
     def test_what_follows_the_data_of_a_failure_is_ignored(self):  # bolt4.blame.extra_bytes
         failure = bolt4.encode_failure(bolt4.TemporaryChannelFailure(b"update")) + b"and more"
-        assert UpdateChannel(b"update", BOB) in fails(self.sent, (0, failure))[1]
+        assert ApplyChannelUpdate(b"update", BOB) in fails(self.sent, (0, failure))[1]
 
     def test_the_payee_is_not_worn_out(self):
         failure = (2, bolt4.MppTimeout())
@@ -185,25 +189,25 @@ class TestBlame:
 
     def test_the_payee_refuses(self):  # bolt4.errors.kept, bolt4.blame.payee
         payment, effects = fails(self.sent, (2, bolt4.IncorrectOrUnknownPaymentDetails(1_000, 500)))
-        assert effects[-1] == Report(Failed("payee: IncorrectOrUnknownPaymentDetails 0x400f"))
-        assert payment.phase is Phase.FAILED
+        assert effects[-1] == ReportResult(FailedResult("payee: IncorrectOrUnknownPaymentDetails 0x400f"))
+        assert payment.phase is OutgoingPhase.FAILED
 
 
 def test_refused_while_another_part_is_out():
     """The payee took one part and refused another: no failure is reported that a preimage could belie."""
-    payment, _ = run(PAYMENT, Start(0.0), found(path(600), path(400, first=9)))
+    payment, _ = run(PAYMENT, StartPayment(0.0), found(path(600), path(400, first=9)))
     payment, effects = fails(payment, (2, bolt4.IncorrectOrUnknownPaymentDetails(1, 1)), part_id=1)
-    assert [type(e) for e in effects] == [Learn]
+    assert [type(e) for e in effects] == [RecordObservations]
     settled, effects = run(payment, PartFulfilled(0, PREIMAGE))
-    assert effects[-1] == Report(Settled(PREIMAGE, 20))
-    assert settled.phase is Phase.SETTLED
+    assert effects[-1] == ReportResult(SettledResult(PREIMAGE, 20))
+    assert settled.phase is OutgoingPhase.SETTLED
     failed, effects = fails(payment, (0, bolt4.TemporaryChannelFailure(b"")), part_id=0)
-    assert effects[-1] == Report(Failed("payee: IncorrectOrUnknownPaymentDetails 0x400f"))
-    assert failed.phase is Phase.FAILED
+    assert effects[-1] == ReportResult(FailedResult("payee: IncorrectOrUnknownPaymentDetails 0x400f"))
+    assert failed.phase is OutgoingPhase.FAILED
 
 
 class TestLimits:
-    searching = run(PAYMENT, Start(0.0))[0]
+    searching = run(PAYMENT, StartPayment(0.0))[0]
 
     @pytest.mark.parametrize(
         ("routes", "reason"),
@@ -211,14 +215,14 @@ class TestLimits:
             ((), "no route"),
             ((path(1_001),), "routes for more than is missing"),  # bolt4.parts.no_more
             ((path(200),) * 5, "routes above the fee limit"),
-            (tuple((Hop(DAVE, n, 200, 40),) for n in range(5)), "more routes than parts"),
-            (tuple((Hop(DAVE, n, 200, 40),) for n in range(4)), "routes for less than is missing"),
-            (((Hop(DAVE, 1, 1_000, 2_017),),), "routes above the expiry limit"),
+            (tuple((PathHop(DAVE, n, 200, 40),) for n in range(5)), "more routes than parts"),
+            (tuple((PathHop(DAVE, n, 200, 40),) for n in range(4)), "routes for less than is missing"),
+            (((PathHop(DAVE, 1, 1_000, 2_017),),), "routes above the expiry limit"),
         ],
     )
-    def test_hold_whatever_found_the_routes(self, routes, reason):  # bolt11.payment.limits
+    def test_routes_beyond_the_limits_fail_the_payment(self, routes, reason):  # bolt11.payment.limits
         _, effects = run(self.searching, found(*routes))
-        assert effects == (Report(Failed(reason)),)
+        assert effects == (ReportResult(FailedResult(reason)),)
 
     def test_what_is_still_missing_is_searched_for(self):  # bolt4.parts.enough
         _, (sent, search) = run(self.searching, found(path(700)))
@@ -226,68 +230,74 @@ class TestLimits:
         assert (search.amount_msat, search.max_fee_msat, search.max_parts) == (300, 30, 3)
 
     def test_no_route(self):
-        assert run(self.searching, NoRoute("no path"))[1] == (Report(Failed("no path")),)
+        assert run(self.searching, NoRouteFound("no path"))[1] == (ReportResult(FailedResult("no path")),)
 
     def test_no_route_is_not_final_while_a_part_may_still_make_room(self):
-        payment, effects = run(self.searching, found(path(700)), NoRoute("no path"))
+        payment, effects = run(self.searching, found(path(700)), NoRouteFound("no path"))
         assert effects == ()
         search = fails(payment, (0, bolt4.UnknownNextPeer()))[1][-1]
         assert (search.amount_msat, search.pending) == (1_000, ())
         given_back = fails(payment, (2, bolt4.MppTimeout()))[1][-1]
-        assert given_back == Report(Failed("no path (last: payee: MppTimeout 0x0017)"))
-        late, _ = run(payment, Timeout(100.0))
-        assert fails(late, (2, bolt4.MppTimeout()), now_s=101.0)[1][-1] == Report(Failed("no path"))
+        assert given_back == ReportResult(FailedResult("no path (last: payee: MppTimeout 0x0017)"))
+        late, _ = run(payment, CheckDeadline(100.0))
+        assert fails(late, (2, bolt4.MppTimeout()), now_s=101.0)[1][-1] == ReportResult(
+            FailedResult("no path")
+        )
 
     def test_the_last_reason_is_told(self):
         payment, _ = run(self.searching, found(path()))
         payment, _ = fails(payment, LocalRefusal("offline"))
-        assert run(payment, NoRoute("no path"))[1] == (Report(Failed("no path (last: offline)")),)
+        assert run(payment, NoRouteFound("no path"))[1] == (
+            ReportResult(FailedResult("no path (last: offline)")),
+        )
 
-    def test_time(self):
-        assert run(self.searching, Timeout(99.0))[1] == ()
-        assert run(self.searching, Timeout(100.0))[1] == (Report(Failed("timed out")),)
-        assert run(self.searching, found(path(), now_s=100.0))[1] == (Report(Failed("timed out")),)
+    def test_the_timeout_fails_the_payment(self):
+        assert run(self.searching, CheckDeadline(99.0))[1] == ()
+        assert run(self.searching, CheckDeadline(100.0))[1] == (ReportResult(FailedResult("timed out")),)
+        assert run(self.searching, found(path(), now_s=100.0))[1] == (
+            ReportResult(FailedResult("timed out")),
+        )
 
     def test_time_with_a_part_out(self):
-        payment, effects = run(self.searching, found(path()), Timeout(100.0))
-        assert (effects, payment.phase) == ((), Phase.RUNNING)
-        assert fails(payment, LocalRefusal("x"), now_s=101.0)[1] == (Report(Failed("timed out")),)
-        assert run(payment, PartFulfilled(0, PREIMAGE))[1][-1] == Report(Settled(PREIMAGE, 20))
+        payment, effects = run(self.searching, found(path()), CheckDeadline(100.0))
+        assert (effects, payment.phase) == ((), OutgoingPhase.RUNNING)
+        assert fails(payment, LocalRefusal("x"), now_s=101.0)[1] == (ReportResult(FailedResult("timed out")),)
+        assert run(payment, PartFulfilled(0, PREIMAGE))[1][-1] == ReportResult(SettledResult(PREIMAGE, 20))
 
     def test_a_late_answer_to_a_search(self):
-        payment, _ = run(self.searching, Timeout(100.0))
+        payment, _ = run(self.searching, CheckDeadline(100.0))
         assert run(payment, found(path())) == (replace(payment, searching=False), ())
 
-    def test_tries(self):
+    def test_attempts_are_limited(self):
         payment, tries = self.searching, 0
-        while payment.phase is Phase.RUNNING:
+        while payment.phase is OutgoingPhase.RUNNING:
             payment, (sent,) = run(payment, found(path()))
             payment, effects = fails(payment, (2, bolt4.MppTimeout()), sent.part_id)
             tries += 1
         assert tries == 60
-        assert effects[-1] == Report(Failed("too many parts (last: payee: MppTimeout 0x0017)"))
+        assert effects[-1] == ReportResult(FailedResult("too many parts (last: payee: MppTimeout 0x0017)"))
 
     def test_metadata_that_leaves_no_room(self):  # bolt4.payload.metadata
         payment = replace(self.searching, payment_metadata=bytes(1_250))
         assert run(payment, found(path()))[1] == (
-            Report(Failed("the route's payloads do not fit into an onion")),
+            ReportResult(FailedResult("the route's payloads do not fit into an onion")),
         )
 
 
 def test_after_a_restart():
-    payment, _ = run(PAYMENT, Start(0.0), found(path(600), path(400, first=9)))
-    assert run(payment, Start(50.0))[1] == ()
+    payment, _ = run(PAYMENT, StartPayment(0.0), found(path(600), path(400, first=9)))
+    assert run(payment, StartPayment(50.0))[1] == ()
     searching, _ = fails(payment, LocalRefusal("never added"))
-    assert isinstance(run(searching, Start(50.0))[1][0], FindRoutes)
+    assert isinstance(run(searching, StartPayment(50.0))[1][0], FindRoutes)
 
 
 def test_answers_may_be_repeated():
-    payment, _ = run(PAYMENT, Start(0.0), found(path()))
+    payment, _ = run(PAYMENT, StartPayment(0.0), found(path()))
     again, _ = fails(payment, LocalRefusal("x"))
     assert run(again, PartFailed(0, LocalRefusal("x"), 2.0)) == (again, ())
 
 
-INVOICE = Invoice(
+INVOICE = Bolt11Invoice(
     network="regtest",
     amount_msat=1_000,
     timestamp_s=1_000,
@@ -361,21 +371,21 @@ class TestOrders:
 @given(st.data())
 def test_never_more_than_the_amount_and_one_report(data):  # bolt4.parts.no_more
     """Whatever fails and succeeds in any order: never more out than asked, one report, no failure with parts out."""
-    payment, effects = run(PAYMENT, Start(0.0))
+    payment, effects = run(PAYMENT, StartPayment(0.0))
     reports, now_s = [], 1.0
     for serial in range(40):
-        reports += [e for e in effects if isinstance(e, Report)]
+        reports += [e for e in effects if isinstance(e, ReportResult)]
         assert payment.missing_msat >= 0
         assert payment.fee_msat <= payment.max_fee_msat
-        assert len(reports) == (payment.phase is not Phase.RUNNING)
-        if payment.phase is Phase.FAILED:
+        assert len(reports) == (payment.phase is not OutgoingPhase.RUNNING)
+        if payment.phase is OutgoingPhase.FAILED:
             assert payment.parts == ()
             assert payment.preimage is None
         now_s += data.draw(st.sampled_from((0.1, 0.1, 20.0)))
         choices = ["timeout"] + ["part"] * 3 * bool(payment.parts) + ["routes"] * 3 * payment.searching
         match data.draw(st.sampled_from(choices)):
             case "timeout":
-                event = Timeout(now_s)
+                event = CheckDeadline(now_s)
             case "part":
                 part_id = data.draw(st.sampled_from(payment.parts)).part_id
                 bad = (

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from node.crypto.keys import public_key
 from node.errors import MalformedMessage
 from node.peer.connection import MAX_EARLY_BYTES, ActBuffer, NoiseConnection
-from node.peer.handshake import HandshakeFailed, HandshakeResult, Initiator, Responder
-from node.peer.transport import HEADER_SIZE, MAX_MESSAGE_SIZE, MAX_PACKET_SIZE, Transport
-from node.runtime.handshakes import Handshakes
+from node.peer.handshake import HandshakeFailed, HandshakeInitiator, HandshakeResponder, HandshakeResult
+from node.peer.transport import HEADER_SIZE, MAX_MESSAGE_SIZE, MAX_PACKET_SIZE, NoiseTransport
+from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import SystemRuntime
 
 ALICE, BOB = bytes([0x11]) * 32, bytes([0x21]) * 32
@@ -19,16 +19,16 @@ RESULT = HandshakeResult(b"", bytes([1]) * 32, bytes([2]) * 32, bytes([3]) * 32)
 MIRRORED = HandshakeResult(b"", RESULT.receive_key, RESULT.send_key, RESULT.chaining_key)
 
 
-def initiator() -> Initiator:
-    return Initiator(ALICE, bytes([0x12]) * 32, public_key(BOB))
+def initiator() -> HandshakeInitiator:
+    return HandshakeInitiator(ALICE, bytes([0x12]) * 32, public_key(BOB))
 
 
-def responder() -> Responder:
-    return Responder(BOB, bytes([0x22]) * 32)
+def responder() -> HandshakeResponder:
+    return HandshakeResponder(BOB, bytes([0x22]) * 32)
 
 
-def transports() -> tuple[Transport, Transport]:
-    return Transport(RESULT), Transport(MIRRORED)
+def transports() -> tuple[NoiseTransport, NoiseTransport]:
+    return NoiseTransport(RESULT), NoiseTransport(MIRRORED)
 
 
 def established() -> tuple[NoiseConnection, NoiseConnection]:
@@ -61,8 +61,8 @@ def test_the_first_messages_may_come_with_the_last_act() -> None:
     assert bob.receive(alice.data_to_send()) == [b"init"]
 
 
-def test_who_does_not_know_the_node_id_gets_nothing() -> None:  # bolt8.handshake.mac
-    stranger = Initiator(ALICE, bytes([0x12]) * 32, public_key(ALICE))
+def test_a_handshake_without_our_node_id_fails() -> None:  # bolt8.handshake.mac
+    stranger = HandshakeInitiator(ALICE, bytes([0x12]) * 32, public_key(ALICE))
     bob = NoiseConnection(responder())
     with pytest.raises(HandshakeFailed, match="act 1: bad_mac"):
         bob.receive(stranger.act_one())
@@ -70,7 +70,7 @@ def test_who_does_not_know_the_node_id_gets_nothing() -> None:  # bolt8.handshak
 
 
 def test_each_handshake_has_a_key_of_its_own() -> None:  # bolt8.handshake.ephemeral
-    handshakes = Handshakes(SystemRuntime(lambda *_: None), BOB, per_s=10)
+    handshakes = HandshakeWorker(SystemRuntime(lambda *_: None), BOB, per_s=10)
     act = initiator().act_one()
     assert len({handshakes.initiator(public_key(ALICE)).act_one() for _ in range(3)}) == 3
     assert len({handshakes.responder().act_one(act) for _ in range(3)}) == 3
@@ -78,7 +78,7 @@ def test_each_handshake_has_a_key_of_its_own() -> None:  # bolt8.handshake.ephem
 
 def test_a_node_id_that_is_no_point_is_refused() -> None:
     with pytest.raises(HandshakeFailed, match="act 1: bad_key"):
-        Initiator(ALICE, BOB, b"\x02" + bytes(32)).act_one()
+        HandshakeInitiator(ALICE, BOB, b"\x02" + bytes(32)).act_one()
 
 
 def test_an_act_of_another_size_is_refused() -> None:
@@ -86,7 +86,7 @@ def test_an_act_of_another_size_is_refused() -> None:
         responder().act_one(initiator().act_one() + b"\0")
 
 
-def test_acts_out_of_order_are_our_own_bug() -> None:
+def test_acts_out_of_order_fail_an_assertion() -> None:
     with pytest.raises(AssertionError):
         responder().act_three(bytes(66))
     failed = responder()
@@ -175,15 +175,19 @@ def test_any_chunking_gives_the_same_messages(data: st.DataObject) -> None:
 
 
 @settings(max_examples=60, deadline=None)
-@given(st.lists(st.binary(max_size=200), max_size=8), st.sampled_from([Initiator, Responder]), st.booleans())
+@given(
+    st.lists(st.binary(max_size=200), max_size=8),
+    st.sampled_from([HandshakeInitiator, HandshakeResponder]),
+    st.booleans(),
+)
 def test_garbage_only_ever_raises_malformed_message(
-    chunks: list[bytes], role: type[Initiator | Responder], after_the_handshake: bool
+    chunks: list[bytes], role: type[HandshakeInitiator | HandshakeResponder], after_the_handshake: bool
 ) -> None:
     if after_the_handshake:
         alice, bob = established()
-        peer = alice if role is Initiator else bob
+        peer = alice if role is HandshakeInitiator else bob
     else:
-        peer = NoiseConnection(initiator() if role is Initiator else responder())
+        peer = NoiseConnection(initiator() if role is HandshakeInitiator else responder())
     for chunk in chunks:
         try:
             assert peer.receive(chunk) == []
@@ -212,10 +216,10 @@ def test_a_changed_handshake_never_establishes(position: int, change: int) -> No
 
 
 def test_an_idle_transport_is_small() -> None:
-    packets = Transport(RESULT).encrypt([bytes(60_000)] * 2)
+    packets = NoiseTransport(RESULT).encrypt([bytes(60_000)] * 2)
     tracemalloc.start()
     before = tracemalloc.get_traced_memory()[0]
-    idle = [Transport(MIRRORED) for _ in range(50)]
+    idle = [NoiseTransport(MIRRORED) for _ in range(50)]
     for transport in idle:
         for start in range(0, len(packets), 1_000):
             transport.receive(packets[start : start + 1_000])

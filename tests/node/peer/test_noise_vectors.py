@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from node.peer.connection import NoiseConnection
-from node.peer.handshake import HandshakeFailed, HandshakeResult, Initiator, Responder
-from node.peer.transport import Transport
+from node.peer.handshake import HandshakeFailed, HandshakeInitiator, HandshakeResponder, HandshakeResult
+from node.peer.transport import NoiseTransport
 
 VECTORS = json.loads((Path(__file__).parents[2] / "vectors" / "bolt8_transport.json").read_text())
 CAUSES = {
@@ -23,8 +23,8 @@ whole_and_in_pieces = pytest.mark.parametrize("chunk", [1 << 16, 7, 1])
 def connection(vector: dict[str, Any]) -> NoiseConnection:
     static, ephemeral = bytes.fromhex(vector["ls.priv"]), bytes.fromhex(vector["e.priv"])
     if "rs.pub" in vector:
-        return NoiseConnection(Initiator(static, ephemeral, bytes.fromhex(vector["rs.pub"])))
-    return NoiseConnection(Responder(static, ephemeral))
+        return NoiseConnection(HandshakeInitiator(static, ephemeral, bytes.fromhex(vector["rs.pub"])))
+    return NoiseConnection(HandshakeResponder(static, ephemeral))
 
 
 def pieces(data: bytes, chunk: int) -> list[bytes]:
@@ -73,10 +73,10 @@ def test_key_rotation(chunk: int) -> None:  # bolt8.messages.nonce
     keys = (bytes.fromhex(vector[name]) for name in ("sk", "rk", "ck"))
     initiator = HandshakeResult(b"", *keys)
     responder = HandshakeResult(b"", initiator.receive_key, initiator.send_key, initiator.chaining_key)
-    sender, receiver = Transport(initiator), Transport(responder)
+    sender, receiver = NoiseTransport(initiator), NoiseTransport(responder)
     packets = [sender.encrypt([b"hello"]) for _ in range(1002)]
     for index, packet in vector["outputs"].items():
         assert packets[int(index)].hex() == packet
-    assert Transport(initiator).encrypt([b"hello"] * 1002) == b"".join(packets)
+    assert NoiseTransport(initiator).encrypt([b"hello"] * 1002) == b"".join(packets)
     received = [m for piece in pieces(b"".join(packets), chunk) for m in receiver.receive(piece)]
     assert received == [b"hello"] * 1002

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.errors import MalformedMessage
-from node.peer.proxy import MAX_V1, MAX_V2_BODY, SIGNATURE, Proxied, ProxyHeader
+from node.peer.proxy import MAX_V1, MAX_V2_BODY, SIGNATURE, ParsedProxyHeader, ProxyHeaderParser
 
 REST = b"\x00 act one"
 FAMILIES = {4: 1, 6: 2}
@@ -65,17 +65,17 @@ BAD = {
 }
 
 
-def fed(pieces: list[bytes]) -> Proxied | None:
+def fed(pieces: list[bytes]) -> ParsedProxyHeader | None:
     """What a reader makes of these; bytes that come later belong to the peer."""
-    reader = ProxyHeader()
+    reader = ProxyHeaderParser()
     for at, piece in enumerate(pieces):
         if (found := reader.receive(piece)) is not None:
-            return Proxied(found.address, found.rest + b"".join(pieces[at + 1 :]))
+            return ParsedProxyHeader(found.address, found.rest + b"".join(pieces[at + 1 :]))
     return None
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_every_split_gives_the_same(name: str) -> None:
+def test_a_header_parses_at_every_split(name: str) -> None:
     header, address = GOOD[name]
     data = header + REST
     whole = fed([data])
@@ -114,7 +114,7 @@ def test_what_is_no_header_is_refused_in_whatever_pieces(name: str) -> None:
 )
 def test_garbage_is_refused_or_waited_for(garbage: bytes, start: bytes) -> None:
     with contextlib.suppress(MalformedMessage):
-        ProxyHeader().receive(start + garbage)
+        ProxyHeaderParser().receive(start + garbage)
 
 
 @given(st.ip_addresses(), st.integers(0, 65_535), st.binary(max_size=200))

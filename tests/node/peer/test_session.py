@@ -6,8 +6,15 @@ from hypothesis import strategies as st
 
 from node.errors import MalformedMessage
 from node.peer.notice import MAX_NOTICE_CHARACTERS, notice, printable, warning
-from node.peer.routing import Route
-from node.peer.session import MAX_PING_BURST, NO_PONG, PING_SPACING_S, Session, SessionFault, SessionRules
+from node.peer.routing import MessageDestination
+from node.peer.session import (
+    MAX_PING_BURST,
+    NO_PONG,
+    PING_SPACING_S,
+    PeerSession,
+    SessionFault,
+    SessionParams,
+)
 from node.wire import bolt1
 from node.wire.codec import BY_NUMBER, decode, encode
 from node.wire.features import Feature, Features
@@ -16,7 +23,7 @@ CHAIN, OTHER_CHAIN = bytes([6]) * 32, bytes([7]) * 32
 FEATURES = Features.of(
     optional=(Feature.GOSSIP_QUERIES, Feature.OPTION_ANCHORS), compulsory=(Feature.OPTION_STATIC_REMOTEKEY,)
 )
-RULES = SessionRules(
+RULES = SessionParams(
     features=FEATURES,
     chain_hash=CHAIN,
     init_timeout_s=15,
@@ -33,15 +40,15 @@ def init(features: Features = FEATURES, **fields: bytes) -> bytes:
     return encode(bolt1.Init(b"", features.to_bytes(), **fields))
 
 
-def fresh(spread: float = 0.0) -> Session:
-    session = Session(RULES, START_S, spread)
+def fresh(spread: float = 0.0) -> PeerSession:
+    session = PeerSession(RULES, START_S, spread)
     session.messages_to_send()
     return session
 
 
-def ready(spread: float = 0.0) -> Session:
+def ready(spread: float = 0.0) -> PeerSession:
     session = fresh(spread)
-    assert session.receive(init(), START_S) is Route.SESSION
+    assert session.receive(init(), START_S) is MessageDestination.SESSION
     return session
 
 
@@ -53,14 +60,14 @@ def pong(size: int) -> bytes:
     return encode(bolt1.Pong(bytes(size)))
 
 
-def ends(session: Session, message: bytes, now_s: float = START_S) -> str:
+def ends(session: PeerSession, message: bytes, now_s: float = START_S) -> str:
     with pytest.raises(SessionFault) as fault:
         session.receive(message, now_s)
     return fault.value.cause
 
 
 def test_our_init_goes_out_first_and_once() -> None:
-    session = Session(RULES, START_S, 0.0, remote_addr=b"\x01\x01\x02\x03\x04\x26\x07")
+    session = PeerSession(RULES, START_S, 0.0, remote_addr=b"\x01\x01\x02\x03\x04\x26\x07")
     (message,) = session.messages_to_send()  # bolt1.init.our_turn
     assert decode(message) == bolt1.Init(
         # bolt1.init.our_features, bolt1.init.our_chain
@@ -77,7 +84,7 @@ def test_their_init_makes_it_ready() -> None:
     session = fresh()
     features = Features.of(optional=(Feature.OPTION_ANCHORS, Feature.OPTION_SPLICE))
     message = init(features, networks=OTHER_CHAIN + CHAIN, remote_addr=b"\x01\x01\x02\x03\x04\x26\x07")
-    assert session.receive(message, START_S) is Route.SESSION
+    assert session.receive(message, START_S) is MessageDestination.SESSION
     assert session.ready
     assert session.features == features
     assert session.remote_addr == b"\x01\x01\x02\x03\x04\x26\x07"
@@ -133,7 +140,7 @@ def test_features_that_end_the_session(features: Features) -> None:
     ],
     ids=["none", "unknown odd", "assumed", "dependency assumed"],
 )
-def test_features_that_do_not(features: Features) -> None:
+def test_features_that_keep_the_session(features: Features) -> None:
     session = fresh()
     session.receive(init(features), START_S)
     assert session.ready
@@ -157,10 +164,10 @@ def test_init_comes_only_once() -> None:
 
 def test_routes_of_a_ready_session() -> None:
     session = ready()
-    assert session.receive(GOSSIP, START_S) is Route.GOSSIP
-    assert session.receive(b"\0\x85", START_S) is Route.BACKEND
-    assert session.receive(encode(bolt1.Error(bytes(32), b"")), START_S) is Route.BACKEND
-    assert session.receive(b"\x7f\xff", START_S) is Route.IGNORE
+    assert session.receive(GOSSIP, START_S) is MessageDestination.GOSSIP
+    assert session.receive(b"\0\x85", START_S) is MessageDestination.BACKEND
+    assert session.receive(encode(bolt1.Error(bytes(32), b"")), START_S) is MessageDestination.BACKEND
+    assert session.receive(b"\x7f\xff", START_S) is MessageDestination.IGNORE
     assert session.messages_to_send() == []
 
 
@@ -171,7 +178,7 @@ def test_unknown_even_messages_end_the_session() -> None:  # bolt1.messages.even
 @pytest.mark.parametrize("size", [0, 1, NO_PONG - 1])
 def test_a_ping_is_answered_with_the_size_asked_for(size: int) -> None:  # bolt1.ping.answer
     session = ready()
-    assert session.receive(ping(size), START_S) is Route.SESSION
+    assert session.receive(ping(size), START_S) is MessageDestination.SESSION
     assert session.messages_to_send() == [pong(size)]
 
 
@@ -209,7 +216,7 @@ def test_steady_pings_are_no_flood() -> None:
     assert len(session.messages_to_send()) == 100
 
 
-def test_silence_is_asked_and_then_ended() -> None:
+def test_a_silent_peer_is_pinged_and_then_disconnected() -> None:
     session = ready()
     assert session.next_deadline() == START_S + 30
     session.check(START_S + 29.9, PONG_SIZE)
@@ -261,7 +268,7 @@ def test_a_pong_of_another_size_is_warned_of_once() -> None:
     assert session.latency_s is None
 
 
-def test_sessions_of_one_moment_ping_at_different_ones() -> None:
+def test_pings_of_simultaneous_sessions_are_staggered() -> None:
     assert ready(0.0).next_deadline() == START_S + 30
     assert ready(0.5).next_deadline() == START_S + 35
 
@@ -287,7 +294,7 @@ def test_no_init_in_time_ends_the_session() -> None:
     ),
     st.booleans(),
 )
-def test_whatever_comes_a_session_only_ends_or_answers(messages: list[bytes], greeted: bool) -> None:
+def test_any_input_gives_a_reply_or_ends_the_session(messages: list[bytes], greeted: bool) -> None:
     session = ready() if greeted else fresh()
     for message in messages:
         try:

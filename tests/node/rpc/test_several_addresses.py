@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from lndapi.backend import Backend
+from lndapi.backend import BackendClient
 from node.backend.api.commands import READS
 from node.client import AsyncClient, Client
 from node.rpc import failover
@@ -111,7 +111,7 @@ async def test_streams_and_lnd_api_find_the_leader_too(backends):
     addresses, _ = await backends([], [STANDS_BY], [OK])
     assert await asyncio.to_thread(list, Client(addresses).stream("events")) == [OK[1]]
     assert [line async for line in AsyncClient(addresses).stream("events")] == [OK[1]]
-    async with Backend(",".join(addresses)) as backend:
+    async with BackendClient(",".join(addresses)) as backend:
         assert await backend("getinfo") == OK[1]
 
 

@@ -2,7 +2,7 @@
 
 import resource
 
-from node.runtime.files import SPARE_FILES, raise_file_limit, room_for
+from node.runtime.files import SPARE_FILES, cap_by_file_limit, raise_file_limit
 
 
 def test_the_soft_limit_becomes_the_hard_one():
@@ -11,7 +11,7 @@ def test_the_soft_limit_becomes_the_hard_one():
     try:
         assert raise_file_limit() == hard
         assert resource.getrlimit(resource.RLIMIT_NOFILE) == (hard, hard)
-        assert room_for(10) == 10
-        assert room_for(hard) == hard - SPARE_FILES
+        assert cap_by_file_limit(10) == 10
+        assert cap_by_file_limit(hard) == hard - SPARE_FILES
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

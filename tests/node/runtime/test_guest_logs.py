@@ -6,7 +6,7 @@ from node.runtime import logs
 from node.runtime.config.model import LogConfig
 
 
-def test_a_guest_leaves_logging_as_it_was():
+def test_temporary_logging_setup_is_restored():
     before = structlog.get_config()
     log = logs.get("test")
     with logs.for_a_while(LogConfig(level="error")), structlog.testing.capture_logs() as quiet:

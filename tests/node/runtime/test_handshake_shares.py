@@ -1,7 +1,7 @@
 """Handshakes are bounded for the node, and no frontend can use up those of another."""
 
 from node.peer.handshake import HandshakeFailed
-from node.runtime.handshakes import Handshakes
+from node.runtime.handshakes import HandshakeWorker
 
 
 class StillRuntime:
@@ -14,7 +14,7 @@ class StillRuntime:
         return b"\1" * size
 
 
-def begun(handshakes: Handshakes, frontend: str, asked: int) -> int:
+def begun(handshakes: HandshakeWorker, frontend: str, asked: int) -> int:
     count = 0
     for _ in range(asked):
         try:
@@ -25,15 +25,15 @@ def begun(handshakes: Handshakes, frontend: str, asked: int) -> int:
     return count
 
 
-def test_one_frontend_alone_has_all_of_them() -> None:
-    handshakes = Handshakes(StillRuntime(), b"\2" * 32, 100)
+def test_a_single_frontend_gets_the_whole_handshake_rate() -> None:
+    handshakes = HandshakeWorker(StillRuntime(), b"\2" * 32, 100)
     assert begun(handshakes, "f1", 1_000) == 100
     assert handshakes.refused == 900
 
 
-def test_one_that_asks_without_end_leaves_the_others_theirs() -> None:
+def test_a_flooding_frontend_leaves_the_others_their_handshake_shares() -> None:
     runtime = StillRuntime()
-    handshakes = Handshakes(runtime, b"\2" * 32, 100)
+    handshakes = HandshakeWorker(runtime, b"\2" * 32, 100)
     begun(handshakes, "good", 1)
     for second in range(1, 5):
         runtime.now_s = float(second)

@@ -20,19 +20,19 @@ def written(path: Path, text: str, mode: int = 0o600) -> str:
     return str(path)
 
 
-def test_a_file(tmp_path: Path) -> None:
+def test_the_key_is_read_from_a_file(tmp_path: Path) -> None:
     path = written(tmp_path / "key", KEY.hex() + "\n")
 
     assert load(NodeKeyConfig(provider="file", path=path), {}) == KEY
 
 
-def test_the_backends_own_seed(tmp_path: Path) -> None:
+def test_the_key_is_derived_from_the_backends_seed(tmp_path: Path) -> None:
     path = written(tmp_path / "seed", KEY.hex() + "\n")
 
     assert load(NodeKeyConfig(provider="seed", path=path), {}) == node_secret(KEY)
 
 
-def test_the_environment() -> None:
+def test_the_key_is_read_from_the_environment() -> None:
     assert load(NodeKeyConfig(provider="env"), {"NODE_PRIV_KEY": KEY.hex()}) == KEY
     assert load(NodeKeyConfig(provider="env", variable="X"), {"X": KEY.hex()}) == KEY
 

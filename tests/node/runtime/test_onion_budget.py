@@ -1,4 +1,4 @@
-from node.runtime.onion_budget import PEER_BURST_S, TOTAL_BURST_S, OnionBudget
+from node.runtime.onion_budget import PEER_BURST_S, TOTAL_BURST_S, OnionMessageBudget
 
 SIZE = 1_403
 
@@ -8,14 +8,14 @@ def passed(budget, peer, count, now_s, *, size=SIZE, is_stranger=False):
 
 
 def test_a_peer_has_a_burst_and_then_a_rate():
-    budget = OnionBudget(1_000, 10, 0.0)
+    budget = OnionMessageBudget(1_000, 10, 0.0)
     assert passed(budget, b"a", 500, 0.0) == 10 * PEER_BURST_S
     assert passed(budget, b"a", 500, 1.0) == 10
     assert passed(budget, b"b", 5, 1.0) == 5
 
 
 def test_a_large_message_passes_and_counts_as_several():
-    budget = OnionBudget(1_000, 1, 0.0)
+    budget = OnionMessageBudget(1_000, 1, 0.0)
     assert passed(budget, b"a", 5, 0.0, size=32_871) == 2
     assert passed(budget, b"a", 5, 1.0, size=65_535) == 1
     assert passed(budget, b"a", 5, 4.0) == 0
@@ -23,7 +23,7 @@ def test_a_large_message_passes_and_counts_as_several():
 
 
 def test_a_flood_of_many_keeps_to_the_total_and_leaves_room_for_a_quiet_peer():
-    budget, total, quiet = OnionBudget(100, 25, 0.0), 0, 0
+    budget, total, quiet = OnionMessageBudget(100, 25, 0.0), 0, 0
     for tick in range(200):
         total += sum(passed(budget, bytes([n]), 10, tick / 10, is_stranger=n % 2 == 0) for n in range(30))
         if tick >= 20 and tick % 5 == 0:
@@ -33,6 +33,6 @@ def test_a_flood_of_many_keeps_to_the_total_and_leaves_room_for_a_quiet_peer():
 
 
 def test_ever_new_strangers_leave_room_for_a_peer_with_channels():
-    budget = OnionBudget(100, 25, 0.0)
+    budget = OnionMessageBudget(100, 25, 0.0)
     assert sum(passed(budget, n.to_bytes(2), 1, 0.0, is_stranger=True) for n in range(1_000)) < 200
     assert passed(budget, b"customer", 10, 0.0) == 10

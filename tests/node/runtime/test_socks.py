@@ -7,7 +7,7 @@ from socks_server import GRANTED, Asked, SocksServer, reply
 
 from node.errors import Refused
 from node.runtime.runtime import SystemRuntime
-from node.runtime.socks import REASONS, Proxy
+from node.runtime.socks import REASONS, SocksProxy
 
 ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion"
 SHORT_S = 0.3
@@ -35,7 +35,7 @@ def runtime():
 
 async def connect(runtime, server, address, user="", password="") -> End:
     end = End()
-    await runtime.connect(address, lambda: end, proxy=Proxy(server.address, user, password))
+    await runtime.connect(address, lambda: end, proxy=SocksProxy(server.address, user, password))
     return end
 
 
@@ -73,7 +73,7 @@ async def test_the_proxy_resolves_names(runtime, address, kind, host):
 
 
 @pytest.mark.parametrize("code", REASONS)
-async def test_every_error_is_told_in_words(runtime, code):
+async def test_every_socks_error_has_a_message(runtime, code):
     async with SocksServer(reply(code)) as server:
         with pytest.raises(ConnectionRefusedError) as refused:
             await connect(runtime, server, f"{ONION}:9735")
@@ -81,7 +81,7 @@ async def test_every_error_is_told_in_words(runtime, code):
 
 
 @pytest.mark.parametrize("code", [0x09, 0x7F, 0xEF, 0xF8, 0xFF])
-async def test_an_error_that_nobody_knows_is_told_by_its_number(runtime, code):
+async def test_an_unknown_socks_error_is_reported_by_its_number(runtime, code):
     async with SocksServer(reply(code)) as server:
         with pytest.raises(ConnectionRefusedError, match=f"error 0x{code:02x}"):
             await connect(runtime, server, f"{ONION}:9735")
@@ -128,7 +128,7 @@ async def test_a_proxy_that_closes_is_an_answer(runtime, answer):
 
 
 @pytest.mark.parametrize("answer", [b"", b"\x05\x00\x00"])
-async def test_a_proxy_that_hangs_is_left_by_the_clock_and_nothing_stays_open(runtime, answer):
+async def test_a_hanging_proxy_times_out_and_nothing_stays_open(runtime, answer):
     async with SocksServer(answer) as server:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(SHORT_S):
@@ -136,7 +136,7 @@ async def test_a_proxy_that_hangs_is_left_by_the_clock_and_nothing_stays_open(ru
         await asyncio.wait_for(server.closed.wait(), 10)
 
 
-async def test_no_proxy_there_is_told_with_its_address(runtime):
+async def test_an_unreachable_proxy_is_reported_with_its_address(runtime):
     async with SocksServer() as server:
         pass
     with pytest.raises(ConnectionRefusedError, match=f"no SOCKS proxy answers at {server.address}"):

@@ -22,7 +22,7 @@ def test_an_event_without_end_is_told_now_and_then(capsys) -> None:
     assert told.count("force_closed") == 301
 
 
-def test_hashes_are_told_in_hex(capsys) -> None:
+def test_hashes_are_logged_in_hex(capsys) -> None:
     with logs.for_a_while(LogConfig(level="debug")):
         structlog.get_logger().debug("forwarded", payment_hash=b"\xab" * 32)
     assert json.loads(capsys.readouterr().err)["payment_hash"] == "ab" * 32

@@ -13,7 +13,7 @@ from node.channel import deadlines, open_checks
 from node.channel import limits as channel_limits
 from node.client import AsyncClient, Client
 from node.client.calls import Calls, ObjectCall
-from node.payment import invoice, order, terms
+from node.payment import builders, invoice, routing_policy
 from node.schema import limits
 from node.schema.api import CALLS, SUBJECTS, AsyncApi, BlockingApi, calls_of
 from node.schema.call import Stream
@@ -42,11 +42,11 @@ def test_the_limits_are_those_of_the_core():
     assert limits.MAX_MSAT == invoice.MAX_AMOUNT_MSAT
     assert limits.MAX_ACCEPTED_HTLCS == open_checks.MAX_ACCEPTED_HTLCS
     assert limits.MIN_DUST_LIMIT_SAT == open_checks.MIN_DUST_LIMIT_SAT
-    assert limits.MAX_FEE == terms.MAX_FEE
+    assert limits.MAX_FEE == routing_policy.MAX_FEE
     assert limits.MAX_EXPIRY_BLOCKS == deadlines.MAX_EXPIRY_BLOCKS
     assert limits.MAX_CLTV_EXPIRY == channel_limits.MAX_CLTV_EXPIRY
-    assert limits.KEYSEND_EXPIRY_DELTA == order.KEYSEND_EXPIRY_DELTA
-    assert limits.BLOCK_MARGIN == order.BLOCK_MARGIN
+    assert limits.KEYSEND_EXPIRY_DELTA == builders.KEYSEND_EXPIRY_DELTA
+    assert limits.BLOCK_MARGIN == builders.BLOCK_MARGIN
 
 
 def same_fields(kind: mi.Type, declared: mi.Type) -> bool:

@@ -5,9 +5,9 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from node.channel.onchain.fee_inputs import Utxo
-from node.wallet.forecast import Close, Due, Wallet, forecast
-from node.wallet.planner.model import Coin
+from node.channel.onchain.fee_inputs import CandidateUtxo
+from node.wallet.forecast import ForecastClose, ForecastHtlc, ForecastWallet, forecast
+from node.wallet.planner.model import PlannerUtxo
 from node.wallet.planner.pool import CHANGE_SCRIPT
 
 HEIGHT = 800_000
@@ -22,13 +22,13 @@ def finished(work):
 
 
 def coins(*amounts_sat):
-    return [Coin(Utxo((b"coin", n), sat, CHANGE_SCRIPT)) for n, sat in enumerate(amounts_sat)]
+    return [PlannerUtxo(CandidateUtxo((b"coin", n), sat, CHANGE_SCRIPT)) for n, sat in enumerate(amounts_sat)]
 
 
 def close(rng, number, count):
     expiries = [(HEIGHT + rng.randrange(25, 400), rng.random() < 0.5) for _ in range(count)]
     htlcs = [
-        Due(
+        ForecastHtlc(
             payment=(number, n),
             sat=int(10 ** rng.uniform(3.5, 6.5)),
             deadline_height=expiry + 56 * is_offered,
@@ -37,7 +37,7 @@ def close(rng, number, count):
         for n, (expiry, is_offered) in enumerate(expiries)
     ]
     weight = 1_124 + 172 * count
-    return Close(
+    return ForecastClose(
         channel_id=b"%d" % number,
         is_ours=rng.random() < 0.7,
         has_anchor=True,
@@ -54,21 +54,26 @@ def test_the_deposit_prevents_what_can_be_prevented(seed):
     closes = [close(rng, n, rng.randrange(6)) for n in range(rng.randrange(1, 12))]
     amounts = [int(10 ** rng.uniform(3, 6.3)) for _ in range(rng.randrange(5))]
     rate = rng.choice([5_000, 25_000, 50_000, 150_000])
-    found = finished(forecast(closes, Wallet(coins=coins(*amounts)), HEIGHT, rate))
+    found = finished(forecast(closes, ForecastWallet(coins=coins(*amounts)), HEIGHT, rate))
     assert sum(each.wallet_sat for each in found.costs.values()) <= sum(amounts)
     assert found.unavoidable_sat <= found.lost_sat <= sum(h.sat for each in closes for h in each.htlcs)
     assert bool(found.deposit_sat) == (found.lost_sat > found.unavoidable_sat)
     if found.deposit_sat:
-        after = finished(forecast(closes, Wallet(coins=coins(*amounts, found.deposit_sat)), HEIGHT, rate))
+        after = finished(
+            forecast(closes, ForecastWallet(coins=coins(*amounts, found.deposit_sat)), HEIGHT, rate)
+        )
         assert after.lost_sat <= found.unavoidable_sat
 
 
 def test_a_utxo_whose_parent_pays_too_little_is_worth_less():
-    due = Due(payment=1, sat=900_000, deadline_height=HEIGHT + 100)
+    due = ForecastHtlc(payment=1, sat=900_000, deadline_height=HEIGHT + 100)
     closes = [replace(close(Random(0), 0, 1), is_ours=True, htlcs=(due,))]
     (coin,) = coins(200_000)
-    child = Coin(replace(coin.utxo, ancestor_weight=4_000, ancestor_fee_sat=1_000), 1, frozenset([b"coin"]))
+    child = PlannerUtxo(
+        replace(coin.utxo, ancestor_weight=4_000, ancestor_fee_sat=1_000), 1, frozenset([b"coin"])
+    )
     lost = [
-        finished(forecast(closes, Wallet(coins=[each]), HEIGHT, 50_000)).lost_sat for each in (coin, child)
+        finished(forecast(closes, ForecastWallet(coins=[each]), HEIGHT, 50_000)).lost_sat
+        for each in (coin, child)
     ]
     assert lost == [0, 900_000]

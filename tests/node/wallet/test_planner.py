@@ -8,19 +8,19 @@ import pytest
 from msgspec.structs import replace
 
 from node.channel.onchain.claim_fees import TARGETS
-from node.channel.onchain.fee_inputs import Utxo
+from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.errors import Refused
 from node.wallet.planner import caps
 from node.wallet.planner.model import (
     ANCHOR_SAT,
-    Coin,
-    Commitment,
-    Exposure,
-    Htlc,
-    Obstacle,
-    Pending,
-    Situation,
-    Stake,
+    BumpObstacle,
+    ChannelExposure,
+    CommitmentFeeRequest,
+    HtlcAtStake,
+    HtlcFeeRequest,
+    PlannerInput,
+    PlannerUtxo,
+    ReplaceableTx,
 )
 from node.wallet.planner.plan import plan
 from node.wallet.planner.pool import payable_sat
@@ -37,23 +37,23 @@ def txid():
 def coin(sat, parent_vbytes=0):
     """Unconfirmed if it has a parent, which pays 1 sat/vB."""
     name = txid()
-    utxo = Utxo((name, 0), sat, SCRIPT, 4 * parent_vbytes, parent_vbytes)
-    return Coin(utxo, 1, frozenset([name])) if parent_vbytes else Coin(utxo)
+    utxo = CandidateUtxo((name, 0), sat, SCRIPT, 4 * parent_vbytes, parent_vbytes)
+    return PlannerUtxo(utxo, 1, frozenset([name])) if parent_vbytes else PlannerUtxo(utxo)
 
 
 def commitment(*stakes_sat, left=28, **more):
     more = {"is_ours": True, "balance_sat": 400_000, "fee_sat": 300} | more
-    stakes = tuple(Stake(sat, HEIGHT + left) for sat in stakes_sat)
-    return Commitment(outpoint=(txid(), 0), weight=1_124 + 172 * len(stakes), stakes=stakes, **more)
+    stakes = tuple(HtlcAtStake(sat, HEIGHT + left) for sat in stakes_sat)
+    return CommitmentFeeRequest(outpoint=(txid(), 0), weight=1_124 + 172 * len(stakes), stakes=stakes, **more)
 
 
 def htlc(sat, left=28, **more):
-    return Htlc(outpoint=(txid(), 2), sat=sat, deadline_height=left and HEIGHT + left, **more)
+    return HtlcFeeRequest(outpoint=(txid(), 2), sat=sat, deadline_height=left and HEIGHT + left, **more)
 
 
 def at(sat_per_vbyte, *coins, **more):
     estimates = dict.fromkeys(TARGETS, 250 * sat_per_vbyte)
-    return Situation(height=HEIGHT, estimates=estimates, coins=coins, **more)
+    return PlannerInput(height=HEIGHT, estimates=estimates, coins=coins, **more)
 
 
 def spent(bump):
@@ -84,7 +84,7 @@ def broadcast(situation, planned):
         ancestors = frozenset().union(*(each.ancestor_txids for each in inputs))
         for each in ancestors & bids.keys():
             bids[each] = replace(bids[each], descendant_fee_sat=bids[each].descendant_fee_sat + fee_sat)
-        bids[name] = Pending(
+        bids[name] = ReplaceableTx(
             txid=name,
             inputs=inputs,
             fee_sat=fee_sat,
@@ -96,23 +96,25 @@ def broadcast(situation, planned):
         fee_sat += sum(each.utxo.ancestor_fee_sat for each in parents) + (parent.fee_sat if parent else 0)
         for n, sat in enumerate(chosen.change_sat):
             depth = (2 if parent else 1) + sum(each.ancestors for each in parents)
-            coins[name, n] = Coin(Utxo((name, n), sat, SCRIPT, weight, fee_sat), depth, ancestors | {name})
+            coins[name, n] = PlannerUtxo(
+                CandidateUtxo((name, n), sat, SCRIPT, weight, fee_sat), depth, ancestors | {name}
+            )
         for each in () if bump.is_release else bump.requests:
             requests[each.outpoint] = replace(each, pending=bids[name], last_per_kw=chosen.feerate_per_kw)
     now = [replace(each, pending=each.pending and bids.get(each.pending.txid)) for each in requests.values()]
     return replace(
         situation,
         coins=tuple(coins.values()),
-        commitments=[each for each in now if isinstance(each, Commitment)],
-        htlcs=[each for each in now if isinstance(each, Htlc)],
+        commitments=[each for each in now if isinstance(each, CommitmentFeeRequest)],
+        htlcs=[each for each in now if isinstance(each, HtlcFeeRequest)],
         withdrawals=[each for each in situation.withdrawals if each.txid in bids],
     )
 
 
 def test_what_has_no_deadline_leaves_the_only_utxo_to_htlcs_in_flight():
     idle = commitment()
-    planned = plan(at(40, coin(100_000_000), commitments=[idle], exposures=[Exposure(900_000, 3_000)]))
-    assert (planned.bumps, planned.obstacles) == ([], {idle.outpoint: Obstacle.RESERVED})
+    planned = plan(at(40, coin(100_000_000), commitments=[idle], exposures=[ChannelExposure(900_000, 3_000)]))
+    assert (planned.bumps, planned.obstacles) == ([], {idle.outpoint: BumpObstacle.RESERVED})
     assert plan(at(40, coin(100_000_000), commitments=[idle])).bumps
 
 
@@ -166,14 +168,14 @@ def test_a_short_wallet_pays_the_estimate_for_the_most_value():
     planned = plan(at(20, coin(20_000), commitments=[small, large]))
     assert planned.bumps[0].commitment == large
     assert planned.bumps[0].selection.feerate_per_kw >= 5_000
-    assert planned.obstacles == {small.outpoint: Obstacle.NO_FUNDS}
+    assert planned.obstacles == {small.outpoint: BumpObstacle.NO_FUNDS}
 
 
 @pytest.mark.parametrize(
     ("left", "weight", "is_replaced"), [(13, 8_400, False), (12, 8_400, True), (99, 0, True)]
 )
 def test_a_withdrawal_is_replaced_in_the_last_blocks_or_once_it_is_evicted(left, weight, is_replaced):
-    sent = Pending(
+    sent = ReplaceableTx(
         txid=txid(),
         inputs=(coin(300_000),),
         fee_sat=weight // 4,
@@ -203,17 +205,19 @@ def test_an_htlc_in_its_last_blocks_gets_what_is_saved_for_a_later_one():
 def test_a_bid_that_its_ancestors_keep_below_the_estimate_stays_cheap_to_replace():
     before = at(80, coin(8_900_000, 2_100), htlcs=[htlc(287_000)])
     planned = plan(before)
-    assert list(planned.obstacles.values()) == [Obstacle.NO_FUNDS]
+    assert list(planned.obstacles.values()) == [BumpObstacle.NO_FUNDS]
     after = broadcast(before, planned)
     (bump,) = plan(replace(after, coins=(*after.coins, coin(1_000_000)))).bumps
     assert (bump.selection.feerate_per_kw >= 20_000, bump.selection.fee_sat < 60_000) == (True, True)
 
 
 def test_the_rise_on_slow_ancestors_leaves_room_to_replace_the_withdrawal():
-    sent = Pending(
+    sent = ReplaceableTx(
         txid=txid(), inputs=(coin(300_000),), fee_sat=2_100, weight=8_400, descendant_fee_sat=2_100
     )
-    change = Coin(Utxo((sent.txid, 0), 8_900_000, SCRIPT, 8_400, 2_100), 1, frozenset([sent.txid]))
+    change = PlannerUtxo(
+        CandidateUtxo((sent.txid, 0), 8_900_000, SCRIPT, 8_400, 2_100), 1, frozenset([sent.txid])
+    )
     before = at(20, change, commitments=[commitment(287_000, left=1, last_per_kw=10**6)], withdrawals=[sent])
     after = broadcast(before, plan(before))
     after = replace(after, estimates=dict.fromkeys(TARGETS, 20_000))
@@ -223,7 +227,7 @@ def test_the_rise_on_slow_ancestors_leaves_room_to_replace_the_withdrawal():
 
 
 def rival(fee_sat):
-    return Pending(txid=txid(), fee_sat=fee_sat, weight=560, descendant_fee_sat=fee_sat, is_rival=True)
+    return ReplaceableTx(txid=txid(), fee_sat=fee_sat, weight=560, descendant_fee_sat=fee_sat, is_rival=True)
 
 
 @pytest.mark.parametrize("wallet_sat", [[25_000, 10**8], [25_000] * 8])
@@ -315,13 +319,13 @@ def drawn(draw, *, is_rich=False):
         *coins,
         commitments=commitments,
         htlcs=htlcs,
-        exposures=[Exposure(amount(4, 7), 3_000) for _ in range(draw.choice([0, 0, 2]))],
+        exposures=[ChannelExposure(amount(4, 7), 3_000) for _ in range(draw.choice([0, 0, 2]))],
         reserve_sat=draw.choice([0, 20_000]),
     )
 
 
 def has_deadline(request):
-    return bool(request.stakes if isinstance(request, Commitment) else request.deadline_height)
+    return bool(request.stakes if isinstance(request, CommitmentFeeRequest) else request.deadline_height)
 
 
 def spike(seed, **how):

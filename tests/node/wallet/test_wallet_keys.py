@@ -4,7 +4,7 @@ import pytest
 
 from node.errors import Refused
 from node.wallet import addresses
-from node.wallet.addresses import CHANGE_WINDOW, GAP_LIMIT, Addresses
+from node.wallet.addresses import CHANGE_WINDOW, GAP_LIMIT, AddressPool
 from node.wallet.keys import Keychain, KeyPath
 
 ABANDON = bytes(16)  # the entropy of the BIPs' twelve words
@@ -32,7 +32,7 @@ def test_only_private_descriptors_have_secrets():
 
 
 def test_change_stays_in_a_window_above_the_last_confirmed_address():
-    book = Addresses(Keychain(ABANDON, "regtest"))
+    book = AddressPool(Keychain(ABANDON, "regtest"))
     assert [book.change().number for _ in range(CHANGE_WINDOW)] == list(range(CHANGE_WINDOW))
     book.paid(book.keys.script(KeyPath("bech32", True, 9)), is_confirmed=False)
     assert {book.change().number for _ in range(30)} == set(range(9)), "unpaid ones again"
@@ -42,7 +42,7 @@ def test_change_stays_in_a_window_above_the_last_confirmed_address():
 
 def test_receive_addresses_end_where_a_recovery_would(monkeypatch):
     monkeypatch.setattr(addresses, "MAX_GAP", 25)
-    book = Addresses(Keychain(ABANDON, "regtest"))
+    book = AddressPool(Keychain(ABANDON, "regtest"))
     given = [book.receive("bech32") for _ in range(25)]
     assert [each.number for each in given] == list(range(25))
     with pytest.raises(Refused, match="25 addresses in a row are unpaid"):
@@ -52,7 +52,7 @@ def test_receive_addresses_end_where_a_recovery_would(monkeypatch):
 
 
 def test_restores_skip_addresses_but_never_the_gap_limit():
-    book = Addresses(Keychain(ABANDON, "regtest"))
+    book = AddressPool(Keychain(ABANDON, "regtest"))
     book.paid(book.keys.script(KeyPath("bech32", False, 2)), is_confirmed=True)
     for _ in range(4):
         book.skip_lost()

@@ -5,25 +5,27 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.bitcoin.block import parse_transaction
-from node.bitcoin.transaction import Output
-from node.channel.onchain.fee_inputs import Utxo
+from node.bitcoin.transaction import TxOut
+from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.errors import Refused
 from node.wallet import signing
-from node.wallet.addresses import Addresses
+from node.wallet.addresses import AddressPool
 from node.wallet.keys import Keychain, KeyPath
-from node.wallet.selection import Order, select
+from node.wallet.selection import SpendRequest, select
 
-BOOK = Addresses(Keychain(bytes(32), "regtest"))
+BOOK = AddressPool(Keychain(bytes(32), "regtest"))
 SCRIPTS = [BOOK.keys.script(KeyPath(kind, False, 0)) for kind in ("bech32", "bech32m")]
 PAYEE = b"\0\x20" + bytes(32)
 
 
 def utxos(*amounts_sat):
-    return [Utxo((n.to_bytes(32, "big"), 0), sat, SCRIPTS[n % 2]) for n, sat in enumerate(amounts_sat, 1)]
+    return [
+        CandidateUtxo((n.to_bytes(32, "big"), 0), sat, SCRIPTS[n % 2]) for n, sat in enumerate(amounts_sat, 1)
+    ]
 
 
 def order(sat, feerate_per_kw=1_000, **options):
-    return Order(outputs=(Output(sat, PAYEE),), feerate_per_kw=feerate_per_kw, **options)
+    return SpendRequest(outputs=(TxOut(sat, PAYEE),), feerate_per_kw=feerate_per_kw, **options)
 
 
 @settings(max_examples=100, deadline=None)
@@ -46,7 +48,7 @@ def test_the_signed_transaction_pays_the_order_at_the_feerate(
         return
     bare = signing.unsigned(plan, SCRIPTS[:1] * len(plan.change_sat), 0, lambda places: places - 1)
     tx = parse_transaction(
-        signing.sign(BOOK, bare, {u.outpoint: Output(u.sat, u.script) for u in plan.inputs})
+        signing.sign(BOOK, bare, {u.outpoint: TxOut(u.sat, u.script) for u in plan.inputs})
     )
     assert sum(each.sat for each in plan.inputs) - sum(each.sat for each in tx.outputs) == plan.fee_sat
     slack_sat = (
@@ -67,9 +69,9 @@ def test_the_reserve_is_spent_last_and_made_anew_from_change():
 
 
 def test_an_unconfirmed_utxo_is_spent_only_if_needed_and_pays_for_its_parent():
-    (confirmed,), slow = utxos(100_000), Utxo((bytes(32), 1), 900_000, SCRIPTS[0], 1_000, 253)
+    (confirmed,), slow = utxos(100_000), CandidateUtxo((bytes(32), 1), 900_000, SCRIPTS[0], 1_000, 253)
     assert select(order(50_000), [slow, confirmed]).inputs == (confirmed,)
-    alone = select(order(500_000), [Utxo(slow.outpoint, slow.sat, slow.script)])
+    alone = select(order(500_000), [CandidateUtxo(slow.outpoint, slow.sat, slow.script)])
     assert select(order(500_000), [slow, confirmed]).fee_sat == alone.fee_sat + 1_000 - 253
 
 

@@ -4,19 +4,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.bitcoin.block import Block, parse_transaction, serialize_transaction
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 from node.wallet import funds, tracker
-from node.wallet.addresses import Addresses
+from node.wallet.addresses import AddressPool
 from node.wallet.keys import Keychain, KeyPath
-from node.wallet.tracker import Tracker
+from node.wallet.tracker import UtxoTracker
 
 KEYS = Keychain(bytes(32), "regtest")
 OURS, THEIRS = KEYS.script(KeyPath("bech32", False, 0)), b"\0\x14" + bytes(20)
 
 
 def transaction(outpoints, *outputs):
-    inputs = [Input(*each) for each in outpoints]
-    return parse_transaction(serialize_transaction(2, inputs, [Output(*each) for each in outputs], 0))
+    inputs = [TxIn(*each) for each in outpoints]
+    return parse_transaction(serialize_transaction(2, inputs, [TxOut(*each) for each in outputs], 0))
 
 
 def block(*txs):
@@ -30,7 +30,7 @@ def held(book):
 @settings(max_examples=40, deadline=None)
 @given(st.randoms(use_true_random=False))
 def test_reorgs_restarts_and_rescans_come_to_the_same_utxos(draw):
-    book, chain = Tracker(Addresses(KEYS)), []
+    book, chain = UtxoTracker(AddressPool(KEYS)), []
 
     def utxos():
         found = {(bytes([n]) * 32, 0): (THEIRS, 0) for n in range(1, 4)}
@@ -53,7 +53,7 @@ def test_reorgs_restarts_and_rescans_come_to_the_same_utxos(draw):
                 del chain[draw.randint(0, len(chain)) :]
                 book.disconnect(len(chain))
             case "restart":
-                book = Tracker(Addresses(KEYS), draw.sample(list(book.known.values()), len(book.known)))
+                book = UtxoTracker(AddressPool(KEYS), draw.sample(list(book.known.values()), len(book.known)))
             case "rescan":
                 for height, each in enumerate(chain, 1):
                     book.connect(block(each), height, 0)
@@ -65,7 +65,7 @@ def test_reorgs_restarts_and_rescans_come_to_the_same_utxos(draw):
 
 def test_a_withdrawal_keeps_its_inputs_until_a_block_rules_it_out():
     """Its other input is a deposit that the sender replaces."""
-    book, senders = Tracker(Addresses(KEYS)), (b"s" * 32, 0)
+    book, senders = UtxoTracker(AddressPool(KEYS)), (b"s" * 32, 0)
     coin, deposit = transaction([(b"c" * 32, 0)], (50_000, OURS)), transaction([senders], (9_000, OURS))
     sent = transaction([(coin.txid, 0), (deposit.txid, 0)], (58_000, THEIRS))
     book.connect(block(coin), 1, 0)
@@ -81,9 +81,9 @@ def test_a_withdrawal_keeps_its_inputs_until_a_block_rules_it_out():
 
 def test_replaced_deposits_are_not_kept_without_limit(monkeypatch):
     monkeypatch.setattr(tracker, "MAX_INACTIVE", 3)
-    book = Tracker(Addresses(KEYS))
+    book = UtxoTracker(AddressPool(KEYS))
     for sat in range(9_000, 9_010):
         book.add(newest := transaction([(b"s" * 32, 0)], (sat, OURS)), sat)
         book.set_mempool([newest.txid])
         book.prune()
-    assert (len(book.known), funds.balance(book, 1)) == (4, funds.Balance(0, 9_009, 0))
+    assert (len(book.known), funds.balance(book, 1)) == (4, funds.WalletFunds(0, 9_009, 0))

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from node.errors import MalformedMessage
 from node.wire.addresses import (
     MAX_ADDRESSES,
-    Address,
+    NodeAddress,
     decode_addresses,
     encode_address,
     onion_key,
@@ -16,19 +16,19 @@ from node.wire.addresses import (
 
 ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion"  # torproject.org's
 ALL = (
-    Address("1.2.3.4", 9735),
-    Address("2001:db8::1", 9736),
-    Address(ONION, 9737),
-    Address("node.example", 9738),
+    NodeAddress("1.2.3.4", 9735),
+    NodeAddress("2001:db8::1", 9736),
+    NodeAddress(ONION, 9737),
+    NodeAddress("node.example", 9738),
 )
 KINDS = (1, 2, 4, 5)
 
 
-def encoded(*addresses: Address) -> bytes:
+def encoded(*addresses: NodeAddress) -> bytes:
     return b"".join(encode_address(*each) for each in addresses)
 
 
-def test_each_kind_comes_back():
+def test_each_address_type_round_trips():
     assert decode_addresses(encoded(*ALL)) == ALL
     assert tuple(encode_address(*each)[0] for each in ALL) == KINDS
     assert encode_address("1.2.3.4", 9735).hex() == "01010203042607"
@@ -50,7 +50,7 @@ def test_what_follows_an_unknown_type_is_unknown():  # bolt7.node_announcement.u
     assert decode_addresses(encoded(ALL[0]) + b"\x09" + encoded(*ALL)) == ALL[:1]
 
 
-def test_strangers_do_not_fill_our_memory():
+def test_the_number_of_addresses_is_bounded():
     assert len(decode_addresses(encoded(ALL[0]) * 1_000)) == MAX_ADDRESSES
 
 

@@ -119,20 +119,20 @@ def test_decoding_is_total_and_a_fix_point(number: int, payload: bytes) -> None:
     assert codec.decode(codec.encode(decoded)) == decoded
 
 
-def value_of(field: fields.Field) -> st.SearchStrategy[object]:
+def value_of(field: fields.FieldCodec) -> st.SearchStrategy[object]:
     """Whatever a field of this kind may hold."""
     match field:
         case fields.Uint():
             return st.integers(0, 256**field.size - 1)
-        case fields.Truncated():
+        case fields.TruncatedUint():
             return st.integers(0, 256**field.most - 1)
         case fields.BigSize():
             return st.integers(0, 2**64 - 1)
-        case fields.Fixed():
+        case fields.FixedBytes():
             return st.binary(min_size=field.size, max_size=field.size)
-        case fields.Counted() | fields.Rest():
+        case fields.LengthPrefixedBytes() | fields.RemainingBytes():
             return st.binary(max_size=40)
-        case fields.CountedItems():
+        case fields.CountedArray():
             return st.lists(st.binary(min_size=field.item, max_size=field.item), max_size=3).map(tuple)
         case codec._RecordField():
             return value_of_class(field.cls)

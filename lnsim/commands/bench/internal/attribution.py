@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from lnsim.commands.bench import forwards
 from lnsim.commands.bench.busy import DEPTH, FEW, IN_FLIGHT
 from lnsim.commands.bench.fixtures.busy_cluster import busy_cluster
-from lnsim.commands.bench.fixtures.channels import Pair, Us
-from lnsim.commands.bench.plan import Figures, Plan
-from node.backend.relay.answers import Answers
+from lnsim.commands.bench.fixtures.channels import ChannelPair, LocalNodeSecrets
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
+from node.backend.relay.answers import HtlcResponder
 from node.channel import events as ev
-from node.channel.model import Channel, Htlc, State
+from node.channel.model import Channel, Htlc, UpdateState
 from node.crypto.hashes import sha256
 from node.crypto.sphinx import ONION_LENGTH
 from node.payment import relay
@@ -28,25 +28,27 @@ TURNS = 8  # of each kind of peer
 ROUNDS, FORWARDS_A_ROUND = 9, 200
 
 
-class _Upstream:
+class _StubUpstream:
     """A channel with one HTLC, which answers leave as it is. Implements `answers.Htlcs`."""
 
     def __init__(self) -> None:
-        channel = Pair(Us(SECRET, SECRET), 0, 0).live(0)
+        channel = ChannelPair(LocalNodeSecrets(SECRET, SECRET), 0, 0).live(0)
         self._channel = replace(
             channel,
             features=replace(channel.features, attribution=False),
-            received={0: Htlc(0, forwards.AMOUNT_MSAT, SECRET, 0, State.COMMITTED)},
+            received={0: Htlc(0, forwards.AMOUNT_MSAT, SECRET, 0, UpdateState.COMMITTED)},
         )
 
     def channel_of(self, key: HtlcKey) -> Channel | None:
         return self._channel
 
-    def answer(self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed | ev.Release) -> None:
+    def answer(
+        self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed | ev.SendWithheldFailure
+    ) -> None:
         """Every forward has this step, so it is left out."""
 
 
-async def run(plan: Plan) -> Figures:
+async def run(plan: BenchmarkPlan) -> Figures:
     """One cluster, loaded in turns over four channels whose peers use attribution data and four whose peers do not.
 
     `attributed` is the relay's CPU for a forward of the first kind over one of the second, the median of the pairs of
@@ -74,10 +76,10 @@ async def run(plan: Plan) -> Figures:
 
 def _answer_ms() -> float:
     """Noting when an HTLC came and whether it is blinded, and looking that up for its fulfill."""
-    answers = Answers(_Upstream(), process_time, SECRET)
+    answers = HtlcResponder(_StubUpstream(), process_time, SECRET)
     key = HtlcKey(ChannelId(SECRET), False, 0)
     htlc = relay.IncomingHtlc(key=key, amount_msat=1, payment_hash=SECRET, cltv_expiry=0, onion=b"")
-    opened, settle = relay.Opened(HopPayload(), b"", SECRET), SettleHtlc(key, SECRET)
+    opened, settle = relay.DecodedOnion(HopPayload(), b"", SECRET), SettleHtlc(key, SECRET)
 
     def answer() -> None:
         answers.arrived(key, SECRET, relay.blinded_onion_hash(htlc, opened))

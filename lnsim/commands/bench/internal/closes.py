@@ -10,10 +10,16 @@ import msgspec
 
 from lnsim.chain.keys import address_of
 from lnsim.chain.model import COIN
-from lnsim.commands.bench.fixtures.channels import CAPACITY_SAT, FUNDING_DEPTH, Closing, Pair, Us
-from lnsim.commands.bench.fixtures.watched_backend import Watch
-from lnsim.commands.bench.plan import Figures, Plan
-from lnsim.peers.hub import HUB, MAX_OUTPUTS, Hub, Purse, bitcoind_config
+from lnsim.commands.bench.fixtures.channels import (
+    CAPACITY_SAT,
+    FUNDING_DEPTH,
+    ChannelPair,
+    LocalNodeSecrets,
+    PreparedClose,
+)
+from lnsim.commands.bench.fixtures.watched_backend import LoopStallMonitor
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
+from lnsim.peers.hub import HUB, MAX_OUTPUTS, InitialUtxos, NodeUnderTest, bitcoind_config
 from lnsim.process.loop import new_runtime
 from lnsim.process.waiting import wait_until
 from node.backend.backend import Backend
@@ -22,10 +28,10 @@ from node.backend.store import identity
 from node.backend.store.tables import CHANNELS
 from node.bitcoin.transaction import parse
 from node.crypto.derivation import node_secret
-from node.runtime import collector, logs
+from node.runtime import gc_freeze, logs
 from node.runtime.config.model import BackendConfig, LogConfig
 from node.runtime.release import release
-from node.runtime.zmq_client import ZmqHints
+from node.runtime.zmq_client import ZmqSubscriber
 from node.standalone import chain_client, open_store
 
 CHEATS_EVERY = 4  # one peer in so many publishes a revoked commitment
@@ -34,7 +40,7 @@ POLL_S = 0.25  # more often, the question would be part of the load
 ASKED_AT_ONCE = 100
 
 
-async def run(plan: Plan) -> Figures:
+async def run(plan: BenchmarkPlan) -> Figures:
     """A backend with SQLite on disk and a chain in a process of its own; 1,000 peers close their channels in one block.
 
     Each channel holds one HTLC of ours and two of the peer's, whose preimages we know; every fourth peer
@@ -48,11 +54,11 @@ async def run(plan: Plan) -> Figures:
         return await _run(plan)
 
 
-async def _run(plan: Plan) -> Figures:
-    hub = Hub(plan.scratch("closes"), 0, _ignore)
+async def _run(plan: BenchmarkPlan) -> Figures:
+    hub = NodeUnderTest(plan.scratch("closes"), 0, _ignore)
     try:
         coins = plan.closes * CAPACITY_SAT // COIN + 2
-        await hub.start_chain({HUB: Purse(coins=coins)})
+        await hub.start_chain({HUB: InitialUtxos(coins=coins)})
         config = BackendConfig(
             data_dir=str(hub.directory / HUB),
             reconnect=False,
@@ -62,12 +68,12 @@ async def _run(plan: Plan) -> Figures:
         store = open_store(config)
         store.commit([(CHANNELS.put, [closing.row for closing in closings])])
         client, http = chain_client(config.bitcoind)
-        hints = ZmqHints(config.bitcoind.zmq)
+        hints = ZmqSubscriber(config.bitcoind.zmq)
         others = asyncio.all_tasks()
         backend = Backend(new_runtime(), config, client, store, release(), hints)
         try:
             await backend.start()
-            collector.spare()  # as `lnnode backend` does
+            gc_freeze.freeze_gc()  # as `lnnode backend` does
             return await _measure(hub, backend, client, closings)
         finally:
             await backend.stop()
@@ -85,12 +91,12 @@ def _ignore(kind: str, text: str) -> None:
     """Whatever goes wrong shows in the figures' absence."""
 
 
-async def _channels(hub: Hub, directory: Path, count: int) -> list[Closing]:
+async def _channels(hub: NodeUnderTest, directory: Path, count: int) -> list[PreparedClose]:
     """All funded by few transactions, in one block."""
     seed = identity.load_seed(directory, secrets.token_bytes(identity.SEED_SIZE), first=True)
-    us = Us(node_secret(seed), identity.channel_seed(seed))
+    us = LocalNodeSecrets(node_secret(seed), identity.channel_seed(seed))
     height: int = await hub.chain.call("getblockcount")
-    pairs = {pair.script: pair for pair in (Pair(us, number, height) for number in range(count))}
+    pairs = {pair.script: pair for pair in (ChannelPair(us, number, height) for number in range(count))}
     scripts, txs = list(pairs), []
     for start in range(0, count, MAX_OUTPUTS):
         amounts = {address_of(script): CAPACITY_SAT / COIN for script in scripts[start : start + MAX_OUTPUTS]}
@@ -104,8 +110,10 @@ async def _channels(hub: Hub, directory: Path, count: int) -> list[Closing]:
     return [pair.use(cheats=number % CHEATS_EVERY == 0) for number, pair in enumerate(pairs.values())]
 
 
-async def _measure(hub: Hub, backend: Backend, client: ChainClient, closings: Sequence[Closing]) -> Figures:
-    watch = Watch()
+async def _measure(
+    hub: NodeUnderTest, backend: Backend, client: ChainClient, closings: Sequence[PreparedClose]
+) -> Figures:
+    watch = LoopStallMonitor()
 
     async def wait_for_bids(outpoints: Iterable[frozenset[Outpoint]]) -> None:
         missing = [outpoint for each in outpoints for outpoint in sorted(each)]

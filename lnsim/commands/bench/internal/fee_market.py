@@ -4,10 +4,10 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from lnsim.commands.bench.plan import Figures, Plan
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
-from lnsim.run.runner import Origin
+from lnsim.run.runner import RunInvocation
 from lnsim.scenario.library import find
 from lnsim.scenario.load import load
 from lnsim.scenario.metrics import COUNTS
@@ -24,7 +24,7 @@ TRACES = {
 }
 
 
-def run(plan: Plan) -> Figures:
+def run(plan: BenchmarkPlan) -> Figures:
     """Means over some seeds, which draw the HTLCs' values and the estimates' errors. Raises Refused."""
     scenario = load(find(Path(SCENARIO)))
     return {name: measure(scenario, name, plan.market_seeds) for name in TRACES}
@@ -36,7 +36,9 @@ def measure(scenario: Scenario, trace: str, seeds: int) -> Figures:
         replace(w, trace=TRACES[trace]) if isinstance(w, FeeMarket) else w for w in scenario.workloads
     )
     scenario = replace(scenario, workloads=tuple(workloads), expect=())
-    results = [run_world(scenario, seed, Origin("world", "", ""), Quiet()) for seed in range(seeds)]
+    results = [
+        run_world(scenario, seed, RunInvocation("world", "", ""), QuietDisplay()) for seed in range(seeds)
+    ]
     for result in results:
         if result.complaints:
             raise Refused(f"fee_market, trace {trace}, seed {result.seed}: {result.complaints[0]}")

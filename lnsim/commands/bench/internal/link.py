@@ -5,11 +5,11 @@ from typing import cast
 
 from multiprocess.connection import Connection
 
-from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.process.loop import new_runtime
 from lnsim.process.loop import run as run_loop
 from lnsim.process.process import READY_TIMEOUT_S
-from lnsim.process.spawn import Process
+from lnsim.process.spawn import SpawnedProcess
 from node.link import frames
 from node.link.flow import ReceiveWindow, SendWindow
 from node.runtime.addresses import split_address
@@ -20,7 +20,7 @@ PER_TURN = 100  # frames written in one turn of the loop
 WARM_UP_S = 0.2
 
 
-class Receiver(asyncio.Protocol):
+class FrameReceiver(asyncio.Protocol):
     """Reads frames and checks their sequence numbers, as both ends of a real link do."""
 
     def __init__(self) -> None:
@@ -47,16 +47,16 @@ class Receiver(asyncio.Protocol):
             self._transport.abort()
 
 
-async def run(plan: Plan) -> Figures:
+async def run(plan: BenchmarkPlan) -> Figures:
     """200-byte peer messages per second, one way, each written as a frame of its own and checked on arrival.
 
     Wall clock; the sender is a process of its own and waits whenever its socket is full.
     """
     directory = plan.scratch("link")
-    receiver = Receiver()
+    receiver = FrameReceiver()
     runtime = new_runtime()
     listener = await runtime.listen(f"unix:{directory / 'link.sock'}", lambda: receiver)
-    sender = Process(_send, listener.address)
+    sender = SpawnedProcess(_send, listener.address)
     sender.open().close()
     try:
         await asyncio.wait_for(receiver.connected.wait(), READY_TIMEOUT_S)

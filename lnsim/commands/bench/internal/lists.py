@@ -13,14 +13,14 @@ from msgspec.structs import replace
 
 from lnsim.commands.bench import forwards
 from lnsim.commands.bench.internal import scale
-from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.peers.hub import HUB
 from lnsim.process.api_client import calls
-from lnsim.run.context import Context
+from lnsim.run.context import RunContext
 from lnsim.scenario.workloads import BACKEND
 from node.backend.api.formats import format_scid
 from node.backend.books.numbers import PER_S
-from node.backend.payments.receiving import Received, invoice_row
+from node.backend.payments.receiving import InvoiceRecord, invoice_row
 from node.backend.payments.sending import payment_row
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.tables import FORWARDED, INVOICES, PAYMENTS, EndedForwardRow, Parameters
@@ -33,10 +33,10 @@ ROWS_AT_ONCE = 50_000
 BUSY_CHANNEL, QUIET_CHANNEL = 700_000 << 40, 800_000 << 40
 
 
-async def run(plan: Plan) -> Figures:
+async def run(plan: BenchmarkPlan) -> Figures:
     """What each filter matches is among the oldest rows or spread thinly, so a scan would read the whole table."""
 
-    async def measure(context: Context, found: Figures) -> None:
+    async def measure(context: RunContext, found: Figures) -> None:
         cluster, count = forwards.cluster_of(context), plan.past_forwards
         await calls(cluster.api).keysend(
             node_id=context.stage.groups["payee"].nodes[0].node_id, amount_msat=1_000
@@ -75,8 +75,8 @@ def _fill(path: Path, count: int, first_s: int) -> None:
     """Copies of the node's own invoice and payment, one of each a second."""
     store = SqliteStore(path)
     try:
-        invoice = msgspec.msgpack.decode(INVOICES.all.read(store)[0].data, type=Received)
-        payment = msgspec.msgpack.decode(PAYMENTS.all.read(store)[0].data, type=send.Payment)
+        invoice = msgspec.msgpack.decode(INVOICES.all.read(store)[0].data, type=InvoiceRecord)
+        payment = msgspec.msgpack.decode(PAYMENTS.all.read(store)[0].data, type=send.OutgoingPayment)
         times = range(first_s, first_s + count)
         for sql, rows in (
             (INVOICES.put, _invoices(invoice, times)),
@@ -97,7 +97,7 @@ def _hashes(times: range) -> Iterator[tuple[int, bytes]]:
     )
 
 
-def _invoices(model: Received, times: range) -> Iterator[Parameters]:
+def _invoices(model: InvoiceRecord, times: range) -> Iterator[Parameters]:
     assert model.state.promise is not None
     for time_s, payment_hash in _hashes(times):
         promise = replace(model.state.promise, expires_at_s=time_s + 1, payment_secret=payment_hash)
@@ -106,7 +106,7 @@ def _invoices(model: Received, times: range) -> Iterator[Parameters]:
             model, payment_hash=payment_hash, state=state, created_s=float(time_s), made=time_s * PER_S
         )
         if time_s - times.start < PAGE:
-            yield invoice_row(replace(row, state=replace(state, phase=receive.Phase.CANCELLED)))
+            yield invoice_row(replace(row, state=replace(state, phase=receive.IncomingPhase.CANCELLED)))
         elif time_s - times.start < 2 * PAGE:
             yield invoice_row(replace(row, is_expired=True))
         else:
@@ -114,8 +114,8 @@ def _invoices(model: Received, times: range) -> Iterator[Parameters]:
             yield invoice_row(replace(row, state=paid, paid=row.made, received_msat=1_000))
 
 
-def _payments(model: send.Payment, times: range) -> Iterator[Parameters]:
-    failed = replace(model, phase=send.Phase.FAILED, preimage=None)
+def _payments(model: send.OutgoingPayment, times: range) -> Iterator[Parameters]:
+    failed = replace(model, phase=send.OutgoingPhase.FAILED, preimage=None)
     for time_s, payment_hash in _hashes(times):
         kind = model if time_s - times.start < PAGE else failed
         yield payment_row(replace(kind, payment_hash=payment_hash, index=time_s * PER_S), time_s * PER_S)

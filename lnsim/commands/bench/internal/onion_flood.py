@@ -6,10 +6,10 @@ from contextlib import suppress
 from statistics import fmean, median
 
 from lnsim.commands.bench import forwards
-from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.peers.peer_socket import PeerSocket
 from lnsim.process.api_client import calls
-from lnsim.run.context import Context
+from lnsim.run.context import RunContext
 from node.errors import Refused
 from node.payment.onion_messages import build_message, path_over
 from node.peer.routing import ONION_MESSAGE
@@ -26,7 +26,7 @@ TURNS = 6  # of each kind
 INIT = bolt1.Init(b"", Features.of(optional=(Feature.OPTION_ONION_MESSAGES,)).to_bytes())
 
 
-class Flood:
+class OnionMessageRing:
     """Peers that each have the node relay valid onion messages to the next, which is the costliest kind."""
 
     def __init__(self, sockets: list[PeerSocket], node_id: bytes) -> None:
@@ -57,20 +57,20 @@ class Flood:
                         socket.send(bolt1.Pong(bytes(ping.num_pong_bytes)))
 
 
-async def run(plan: Plan) -> Figures:
+async def run(plan: BenchmarkPlan) -> Figures:
     """The cluster of `forwards` with 100 payments in flight, with and without a flood, in turns.
 
     The flood is ten times the node's default limit. The limits' bursts fill up between turns, so more is relayed than
     in a steady flood. `slowdown` is the share of the throughput that is lost, the median over the pairs of turns.
     """
 
-    async def measure(context: Context) -> Figures:
+    async def measure(context: RunContext) -> Figures:
         cluster = forwards.cluster_of(context)
         node_id = bytes.fromhex((await calls(cluster.api).getinfo())["node_id"])
         sockets = [await PeerSocket.open(cluster.address, node_id) for _ in range(FLOODERS)]
         for socket in sockets:
             await socket.greet(INIT)
-        flood = Flood(sockets, node_id)
+        flood = OnionMessageRing(sockets, node_id)
         tasks = [asyncio.create_task(each) for each in (flood.send(), *map(flood.read, sockets))]
         try:
             return await _in_turns(context, flood, plan.seconds)
@@ -83,7 +83,7 @@ async def run(plan: Plan) -> Figures:
     return await forwards.on_a_cluster(plan, "onion_flood", measure)
 
 
-async def _in_turns(context: Context, flood: Flood, seconds: float) -> Figures:
+async def _in_turns(context: RunContext, flood: OnionMessageRing, seconds: float) -> Figures:
     loads: dict[bool, list[Figures]] = {False: [], True: []}
     flooded_s = 0.0
     for turn in range(2 * TURNS):

@@ -8,7 +8,7 @@ from statistics import median
 from time import process_time
 
 from lnsim.commands.bench import forwards
-from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.process.loop import new_runtime
 from node.backend.relay.replay_log import ReplayLog
 from node.backend.store.journal import Journal
@@ -16,7 +16,7 @@ from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.tables import META
 from node.crypto.sphinx import ONION_LENGTH
 from node.payment.htlc import HtlcKey
-from node.payment.relay import IncomingHtlc, Opened
+from node.payment.relay import DecodedOnion, IncomingHtlc
 from node.wire.bolt4 import HopPayload
 from node.wire.ids import ChannelId
 
@@ -28,7 +28,7 @@ ROUNDS = 7
 ONIONS_A_ROUND = ONIONS_A_BLOCK  # so every round pays for one block's expiries
 
 
-async def run(plan: Plan) -> Figures:
+async def run(plan: BenchmarkPlan) -> Figures:
     """For each number of payments in flight: a forward's CPU time with replay protection, over the same without.
 
     The difference is smaller than the noise between two clusters, so it is measured by itself: transactions on SQLite with
@@ -38,7 +38,7 @@ async def run(plan: Plan) -> Figures:
     return await beside(plan, await forwards.run(plan))
 
 
-async def beside(plan: Plan, of_forwards: Figures) -> Figures:
+async def beside(plan: BenchmarkPlan, of_forwards: Figures) -> Figures:
     figures = {}
     for in_flight, whole in of_forwards.items():
         batch = max(1, round(1 / whole["fsyncs"]))
@@ -83,7 +83,7 @@ async def _added_ms(directory: Path, batch: int, filled: int) -> float:
     return median(added_s) / (batch * transactions) * 1_000
 
 
-def _onions() -> Iterator[tuple[IncomingHtlc, Opened, int]]:
+def _onions() -> Iterator[tuple[IncomingHtlc, DecodedOnion, int]]:
     """Each with the height at which it arrives. The log looks at an onion's HMAC and expiry alone."""
     draw = random.Random(0)
     for number in count():
@@ -96,4 +96,4 @@ def _onions() -> Iterator[tuple[IncomingHtlc, Opened, int]]:
             cltv_expiry=expiry_height,
             onion=draw.randbytes(32).rjust(ONION_LENGTH),
         )
-        yield htlc, Opened(HopPayload(outgoing_cltv_value=expiry_height), b"", bytes(32)), height
+        yield htlc, DecodedOnion(HopPayload(outgoing_cltv_value=expiry_height), b"", bytes(32)), height

@@ -6,11 +6,19 @@ import time
 
 from msgspec.structs import replace
 
-from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from node.channel.onchain.claim_fees import TARGETS
-from node.channel.onchain.fee_inputs import Utxo
+from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.crypto.hashes import sha256
-from node.wallet.planner.model import Bump, Coin, Commitment, Htlc, Pending, Situation, Stake
+from node.wallet.planner.model import (
+    CommitmentFeeRequest,
+    HtlcAtStake,
+    HtlcFeeRequest,
+    PlannedBump,
+    PlannerInput,
+    PlannerUtxo,
+    ReplaceableTx,
+)
 from node.wallet.planner.plan import plan as plan_fees
 from node.wallet.planner.pool import CHANGE_SCRIPT
 
@@ -20,7 +28,7 @@ REPEATS = 7
 WALLETS = {"many_utxos": (1_500, 2_000_000), "one_utxo": (1, 10**9), "short": (20, 250_000)}  # count, sat
 
 
-def run(plan: Plan) -> Figures:
+def run(plan: BenchmarkPlan) -> Figures:
     """200 channels with 2,000 HTLCs at 200 sat/vB: half are claimed with a preimage, half time out at distinct heights.
 
     For each of three wallets, the median CPU time of a plan for the commitments, of one for the HTLC transactions, and
@@ -31,8 +39,10 @@ def run(plan: Plan) -> Figures:
     commitments, htlcs = _closes(draw, plan.planned_closes)
     found: Figures = {}
     for name, (count, sat) in WALLETS.items():
-        coins = [Coin(Utxo((draw.randbytes(32), 0), sat + n, CHANGE_SCRIPT)) for n in range(count)]
-        empty = Situation(height=HEIGHT, estimates=dict.fromkeys(TARGETS, FEERATE_PER_KW), coins=coins)
+        coins = [
+            PlannerUtxo(CandidateUtxo((draw.randbytes(32), 0), sat + n, CHANGE_SCRIPT)) for n in range(count)
+        ]
+        empty = PlannerInput(height=HEIGHT, estimates=dict.fromkeys(TARGETS, FEERATE_PER_KW), coins=coins)
         claiming = replace(empty, htlcs=htlcs)
         bumps = plan_fees(claiming).bumps
         found[name] = {
@@ -45,15 +55,15 @@ def run(plan: Plan) -> Figures:
     return {"channels": len(commitments), "htlcs": len(htlcs), "cpu_ms": slowest} | found
 
 
-def _closes(draw: random.Random, channels: int) -> tuple[list[Commitment], list[Htlc]]:
-    commitments, htlcs = list[Commitment](), list[Htlc]()
+def _closes(draw: random.Random, channels: int) -> tuple[list[CommitmentFeeRequest], list[HtlcFeeRequest]]:
+    commitments, htlcs = list[CommitmentFeeRequest](), list[HtlcFeeRequest]()
     for _ in range(channels):
         name, stakes = draw.randbytes(32), []
         for n in range(HTLCS_PER_CHANNEL):
             sat, locktime = int(10 ** draw.uniform(5.2, 6.7)), HEIGHT - n if n % 2 else 0
-            stakes.append(Stake(sat, locktime + 56 if locktime else HEIGHT + 20 + n))
+            stakes.append(HtlcAtStake(sat, locktime + 56 if locktime else HEIGHT + 20 + n))
             htlcs.append(
-                Htlc(
+                HtlcFeeRequest(
                     outpoint=(name, 2 + n),
                     sat=sat,
                     deadline_height=stakes[-1].deadline_height,
@@ -62,7 +72,7 @@ def _closes(draw: random.Random, channels: int) -> tuple[list[Commitment], list[
             )
         weight = 1_124 + 172 * HTLCS_PER_CHANNEL
         commitments.append(
-            Commitment(
+            CommitmentFeeRequest(
                 outpoint=(name, 0),
                 weight=weight,
                 fee_sat=7_000,
@@ -74,7 +84,7 @@ def _closes(draw: random.Random, channels: int) -> tuple[list[Commitment], list[
     return commitments, htlcs
 
 
-def _next_block(situation: Situation, bumps: list[Bump]) -> Situation:
+def _next_block(situation: PlannerInput, bumps: list[PlannedBump]) -> PlannerInput:
     """The mempool has these, and no block."""
     coins = {each.utxo.outpoint: each for each in situation.coins}
     htlcs = {each.outpoint: each for each in situation.htlcs}
@@ -83,9 +93,9 @@ def _next_block(situation: Situation, bumps: list[Bump]) -> Situation:
         inputs = tuple(coins.pop(each.outpoint) for each in chosen.inputs)
         names = frozenset([txid]).union(*(each.ancestor_txids for each in inputs))
         for n, sat in enumerate(chosen.change_sat):
-            utxo = Utxo((txid, n), sat, CHANGE_SCRIPT, chosen.weight, chosen.fee_sat)
-            coins[bump.name, n] = Coin(utxo, len(names), names)
-        pending = Pending(
+            utxo = CandidateUtxo((txid, n), sat, CHANGE_SCRIPT, chosen.weight, chosen.fee_sat)
+            coins[bump.name, n] = PlannerUtxo(utxo, len(names), names)
+        pending = ReplaceableTx(
             txid=txid,
             inputs=inputs,
             fee_sat=chosen.fee_sat,
@@ -106,7 +116,7 @@ def _next_block(situation: Situation, bumps: list[Bump]) -> Situation:
     )
 
 
-def _cpu_ms(situation: Situation) -> float:
+def _cpu_ms(situation: PlannerInput) -> float:
     times = []
     for _ in range(REPEATS):
         start = time.thread_time()

@@ -10,21 +10,21 @@ from coincurve._libsecp256k1 import ffi, lib
 from coincurve.context import GLOBAL_CONTEXT
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from lnsim.commands.bench.measure import Timed, compare, cpu_s, timed
-from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.bench.measure import TimedRound, compare, cpu_s, timed
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP, generate, message_of
 from node.crypto.hashes import hash256
 from node.crypto.keys import public_key
 from node.gossip import raw as gossip
-from node.gossip.graph import ChannelAdded, Graph
-from node.gossip.validation import Verdict, check
-from node.peer.handshake import HandshakeResult, Initiator, Responder
-from node.peer.transport import Transport
+from node.gossip.graph import ChannelAdded, NetworkGraph
+from node.gossip.validation import GossipVerdict, check
+from node.peer.handshake import HandshakeInitiator, HandshakeResponder, HandshakeResult
+from node.peer.transport import NoiseTransport
 
 HANDSHAKES_PER_ROUND = 20
 
 
-class Secrets(NamedTuple):
+class HandshakeSecrets(NamedTuple):
     """The keys of one handshake. None is reused, so caches help no more than with real peers."""
 
     initiator: bytes
@@ -32,7 +32,7 @@ class Secrets(NamedTuple):
     responder_ephemeral: bytes
 
 
-def handshakes(plan: Plan) -> Figures:
+def handshakes(plan: BenchmarkPlan) -> Figures:
     """Responder handshakes per second: act one in, act two out, act three in, keys out.
 
     The baseline is a responder's curve operations as bare calls of libsecp256k1: three ECDHs, each with a
@@ -45,16 +45,18 @@ def handshakes(plan: Plan) -> Figures:
     return {"per_s": result.per_s, "limit_per_s": result.limit_per_s, "ratio": result.ratio}
 
 
-def _draw() -> Sequence[Secrets]:
-    return [Secrets(*(secrets.token_bytes(32) for _ in range(3))) for _ in range(HANDSHAKES_PER_ROUND)]
+def _draw() -> Sequence[HandshakeSecrets]:
+    return [
+        HandshakeSecrets(*(secrets.token_bytes(32) for _ in range(3))) for _ in range(HANDSHAKES_PER_ROUND)
+    ]
 
 
-def _respond(node: bytes, node_id: bytes) -> Timed:
+def _respond(node: bytes, node_id: bytes) -> TimedRound:
     drawn = _draw()
-    initiators = [Initiator(each.initiator, each.initiator_ephemeral, node_id) for each in drawn]
+    initiators = [HandshakeInitiator(each.initiator, each.initiator_ephemeral, node_id) for each in drawn]
     acts_one = [initiator.act_one() for initiator in initiators]
     began_s = cpu_s()
-    responders = [Responder(node, each.responder_ephemeral) for each in drawn]
+    responders = [HandshakeResponder(node, each.responder_ephemeral) for each in drawn]
     acts_two = [responder.act_one(act) for responder, act in zip(responders, acts_one, strict=True)]
     first_s = cpu_s() - began_s
     acts_three = [initiator.act_two(act) for initiator, act in zip(initiators, acts_two, strict=True)]
@@ -63,10 +65,10 @@ def _respond(node: bytes, node_id: bytes) -> Timed:
         responder.act_three(act)
     spent_s = first_s + cpu_s() - began_s
     assert all(responder.result for responder in responders)
-    return Timed(HANDSHAKES_PER_ROUND, spent_s)
+    return TimedRound(HANDSHAKES_PER_ROUND, spent_s)
 
 
-def _bare_curve(node: bytes) -> Timed:
+def _bare_curve(node: bytes) -> TimedRound:
     context, null = GLOBAL_CONTEXT.ctx, ffi.NULL
     key, point, out = (
         ffi.new("secp256k1_pubkey *"),
@@ -88,7 +90,7 @@ def _bare_curve(node: bytes) -> Timed:
         for remote, secret in ((ephemeral, node), (ephemeral, own), (static, own)):
             parse(context, point, remote, 33)
             ecdh(context, out, point, secret, null, null)
-    return Timed(HANDSHAKES_PER_ROUND, cpu_s() - began_s)
+    return TimedRound(HANDSHAKES_PER_ROUND, cpu_s() - began_s)
 
 
 # BOLT 8 transport: messages encrypted on one core.
@@ -98,21 +100,21 @@ PER_WRITE = 1_000  # what a frontend encrypts for one write while it serves a ba
 WRITES_PER_ROUND = 10
 
 
-def transport(plan: Plan) -> Figures:
-    """138-byte messages per second through `Transport.encrypt`, a thousand to a write, keys rotated as BOLT 8 says.
+def transport(plan: BenchmarkPlan) -> Figures:
+    """138-byte messages per second through `NoiseTransport.encrypt`, a thousand to a write, keys rotated as BOLT 8 says.
 
     The limit is the two AEAD calls that each message needs (its length, its body) with everything prepared and the
     results thrown away. Time is CPU time of the one thread.
     """
     key = bytes(range(32))
-    transport = Transport(HandshakeResult(bytes(33), key, key, key))
+    transport = NoiseTransport(HandshakeResult(bytes(33), key, key, key))
     messages = [bytes([number % 256]) * MESSAGE_SIZE for number in range(PER_WRITE)]
     count = PER_WRITE * WRITES_PER_ROUND
 
-    def ours() -> Timed:
+    def ours() -> TimedRound:
         return timed(count, lambda: [transport.encrypt(messages) for _ in range(WRITES_PER_ROUND)])
 
-    def limit() -> Timed:
+    def limit() -> TimedRound:
         return timed(count, lambda: _bare_aead(key, messages))
 
     result = compare(ours, limit, plan.seconds)
@@ -140,14 +142,14 @@ SEED = 1
 GOSSIP_PER_ROUND = 200  # messages; about twice as many signatures
 
 
-class Candidate(NamedTuple):
+class UnseenGossip(NamedTuple):
     """A gossip message, and a graph that lacks it, so that it is validated in full."""
 
-    graph: Graph
+    graph: NetworkGraph
     raw: bytes
 
 
-class Signature(NamedTuple):
+class VerifyArguments(NamedTuple):
     """The arguments of one signature verification."""
 
     point: bytes
@@ -155,7 +157,7 @@ class Signature(NamedTuple):
     signature: bytes
 
 
-def gossip_verify(plan: Plan) -> Figures:
+def gossip_verify(plan: BenchmarkPlan) -> Figures:
     """Messages per second through `check`: the mix of a whole graph, in random order, signatures all good.
 
     The limit is libsecp256k1 on the same signatures, key and signature given as bytes (so: two parses and one
@@ -169,11 +171,11 @@ def gossip_verify(plan: Plan) -> Figures:
     # both go over the same messages, one round after the other
     ours, limit = cycle(rounds), cycle(list(zip(rounds, signatures, strict=True)))
 
-    def check_round() -> Timed:
+    def check_round() -> TimedRound:
         round_ = next(ours)
         return timed(len(round_), lambda: _check(round_))
 
-    def verify_round() -> Timed:
+    def verify_round() -> TimedRound:
         round_, raw = next(limit)
         return timed(len(round_), lambda: _verify(raw))
 
@@ -181,28 +183,28 @@ def gossip_verify(plan: Plan) -> Figures:
     return {"messages_per_s": result.per_s, "limit_per_s": result.limit_per_s, "ratio": result.ratio}
 
 
-def _candidates(channels: int) -> list[Candidate]:
+def _candidates(channels: int) -> list[UnseenGossip]:
     deltas = list(generate(SEED, channels, max(2, channels // 3)))
-    nothing, announced = Graph(REGTEST), Graph(REGTEST)
+    nothing, announced = NetworkGraph(REGTEST), NetworkGraph(REGTEST)
     for delta in deltas:
         if isinstance(delta, ChannelAdded):
             announced.apply(delta)
     candidates = [
-        Candidate(nothing if isinstance(delta, ChannelAdded) else announced, message_of(delta))
+        UnseenGossip(nothing if isinstance(delta, ChannelAdded) else announced, message_of(delta))
         for delta in deltas
     ]
     random.Random(SEED).shuffle(candidates)
     return candidates
 
 
-def _signatures(candidate: Candidate) -> list[Signature]:
+def _signatures(candidate: UnseenGossip) -> list[VerifyArguments]:
     raw = candidate.raw
     match int.from_bytes(raw[:2], "big"):
         case gossip.CHANNEL_ANNOUNCEMENT:
             digest = hash256(raw[gossip.SIGNATURES_END :])
             points = gossip.channel_fields(raw)[2:]
             return [
-                Signature(point, digest, raw[at : at + 64])
+                VerifyArguments(point, digest, raw[at : at + 64])
                 for point, at in zip(points, (2, 66, 130, 194), strict=True)
             ]
         case gossip.CHANNEL_UPDATE:
@@ -210,16 +212,16 @@ def _signatures(candidate: Candidate) -> list[Signature]:
             point = channel.node_id(gossip.update_direction(raw))
         case _:
             point = gossip.node_id(raw)
-    return [Signature(point, hash256(raw[gossip.SIGNATURE_END :]), raw[2 : gossip.SIGNATURE_END])]
+    return [VerifyArguments(point, hash256(raw[gossip.SIGNATURE_END :]), raw[2 : gossip.SIGNATURE_END])]
 
 
-def _check(candidates: list[Candidate]) -> None:
+def _check(candidates: list[UnseenGossip]) -> None:
     for graph, raw in candidates:
         verdict = check(graph, raw, TIMESTAMP)
-        assert verdict is Verdict.ACCEPTED, verdict
+        assert verdict is GossipVerdict.ACCEPTED, verdict
 
 
-def _verify(signatures: list[Signature]) -> None:
+def _verify(signatures: list[VerifyArguments]) -> None:
     context = GLOBAL_CONTEXT.ctx
     key, parsed = ffi.new("secp256k1_pubkey *"), ffi.new("secp256k1_ecdsa_signature *")
     parse_key, parse = lib.secp256k1_ec_pubkey_parse, lib.secp256k1_ecdsa_signature_parse_compact

@@ -5,12 +5,12 @@ import random
 import time
 
 from lnsim.commands.bench.measure import percentile
-from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.scenario.graph_generator import REGTEST, generate
-from node.gossip.graph import Graph, KnownChannel
-from node.pathfinding.liquidity import Liquidity
-from node.pathfinding.routes import LocalChannel, Request, find_routes
-from node.pathfinding.topology import Topology
+from node.gossip.graph import AnnouncedChannel, NetworkGraph
+from node.pathfinding.liquidity import LiquidityScorer
+from node.pathfinding.routes import LocalChannel, RouteRequest, find_routes
+from node.pathfinding.topology import RoutingGraph
 
 SEED = 1
 OBSERVATIONS = 2_000  # what a node knows of balances after some payments
@@ -19,15 +19,15 @@ MIN_CHANNELS = 5  # of the paying node; with fewer there is little to choose fro
 FEE_SHARE = 0.01
 
 
-def run(plan: Plan) -> Figures:
+def run(plan: BenchmarkPlan) -> Figures:
     """Milliseconds for one `find_routes`: payer, payee and amount (1 sat to 0.01 bitcoin) drawn at random, one part.
 
     Payers have five channels or more; no route within 1 percent of fees counts as an answer too. Wall clock.
     """
-    graph = Graph(REGTEST)
+    graph = NetworkGraph(REGTEST)
     for delta in generate(SEED, plan.channels, plan.nodes, signed=False):
         graph.apply(delta)
-    topology, liquidity, draw = Topology(graph), Liquidity(), random.Random(SEED)
+    topology, liquidity, draw = RoutingGraph(graph), LiquidityScorer(), random.Random(SEED)
     _observe(graph, liquidity, draw)
     requests = _requests(graph, draw, plan.routes)
     find_routes(topology, liquidity, requests[0], 0.0)
@@ -41,7 +41,7 @@ def run(plan: Plan) -> Figures:
     return {"p50_ms": percentile(spent_ms, 0.5), "p99_ms": percentile(spent_ms, 0.99)}
 
 
-def _observe(graph: Graph, liquidity: Liquidity, draw: random.Random) -> None:
+def _observe(graph: NetworkGraph, liquidity: LiquidityScorer, draw: random.Random) -> None:
     channels = list(graph.channels.values())
     for _ in range(OBSERVATIONS):
         channel = draw.choice(channels)
@@ -50,8 +50,8 @@ def _observe(graph: Graph, liquidity: Liquidity, draw: random.Random) -> None:
         liquidity.observe(channel.short_channel_id, direction, amount_msat, 0.0, succeeded=succeeded)
 
 
-def _requests(graph: Graph, draw: random.Random, count: int) -> list[Request]:
-    of_node: dict[bytes, list[KnownChannel]] = {}
+def _requests(graph: NetworkGraph, draw: random.Random, count: int) -> list[RouteRequest]:
+    of_node: dict[bytes, list[AnnouncedChannel]] = {}
     for channel in graph.channels.values():
         of_node.setdefault(channel.node_id_1, []).append(channel)
         of_node.setdefault(channel.node_id_2, []).append(channel)
@@ -61,8 +61,8 @@ def _requests(graph: Graph, draw: random.Random, count: int) -> list[Request]:
 
 
 def _request(
-    of_node: dict[bytes, list[KnownChannel]], payer: bytes, payee: bytes, draw: random.Random
-) -> Request:
+    of_node: dict[bytes, list[AnnouncedChannel]], payer: bytes, payee: bytes, draw: random.Random
+) -> RouteRequest:
     amount_msat = round(math.exp(draw.uniform(math.log(MIN_AMOUNT_MSAT), math.log(MAX_AMOUNT_MSAT))))
     channels = tuple(
         LocalChannel(
@@ -72,7 +72,7 @@ def _request(
         )
         for channel in of_node[payer]
     )
-    return Request(
+    return RouteRequest(
         source=payer,
         destination=payee,
         amount_msat=amount_msat,

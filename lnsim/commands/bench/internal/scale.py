@@ -11,29 +11,31 @@ from statistics import median
 from lnsim.commands.bench import forwards
 from lnsim.commands.bench.fixtures import watched_backend
 from lnsim.commands.bench.fixtures.channels import add_stored
-from lnsim.commands.bench.plan import Figures, Plan
-from lnsim.peers.hub import HUB, Hub
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
+from lnsim.peers.hub import HUB, NodeUnderTest
 from lnsim.process.api_client import calls
-from lnsim.process.process import Child
+from lnsim.process.process import ChildProcess
 from lnsim.process.waiting import wait_until
-from lnsim.run.context import Context
-from lnsim.run.judge import EndedEarly
+from lnsim.run.context import RunContext
+from lnsim.run.expectations import EndedEarly
 from lnsim.scenario.workloads import BACKEND
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
-from node.backend.store.tables import FORWARDED, GONE_HTLCS, EndedForwardRow, GoneHtlcRow, Parameters
+from node.backend.store.tables import FORWARDED, REVOCATION_LOG, EndedForwardRow, Parameters, RevocationLogRow
 from node.channel.model import RevokedHtlc
-from node.channel.onchain.revoked import GoneHtlc, encode
+from node.channel.onchain.revoked import RevocationLogEntry, encode
 from node.wire.ids import ChannelId
 
 START_TIMEOUT_S = 900.0
 IN_FLIGHT = 50
 
 
-async def unchecked(plan: Plan, name: str, measure: Callable[[Context, Figures], Awaitable[None]]) -> Figures:
+async def unchecked(
+    plan: BenchmarkPlan, name: str, measure: Callable[[RunContext, Figures], Awaitable[None]]
+) -> Figures:
     """The figures that `measure` fills in, on a cluster as `forwards` has it. Raises Refused."""
     found = Figures()
 
-    async def timeline(context: Context) -> Figures:
+    async def timeline(context: RunContext) -> Figures:
         await measure(context, found)
         raise EndedEarly("no books explain what was put into the database")
 
@@ -41,17 +43,17 @@ async def unchecked(plan: Plan, name: str, measure: Callable[[Context, Figures],
     return found
 
 
-async def _start(cluster: Hub) -> Child:
+async def _start(cluster: NodeUnderTest) -> ChildProcess:
     """After it was stopped; returns once it says that it is ready."""
-    child = Child(
+    child = ChildProcess(
         BACKEND, [*watched_backend.ARGV, str(cluster.directory / "backend.yaml")], cluster.directory
     )
     child.ready_timeout_s = START_TIMEOUT_S
-    await cluster.supervisor.look_after(child)
+    await cluster.supervisor.supervise(child)
     return child
 
 
-async def _restart(context: Context) -> tuple[Child, Figures]:
+async def _restart(context: RunContext) -> tuple[ChildProcess, Figures]:
     """Start it, timed. Then payer and payee are back, and a block is heard of: that comes after all that a start asks of the chain."""
     cluster, began_s = forwards.cluster_of(context), time.monotonic()
     child = await _start(cluster)
@@ -68,7 +70,7 @@ async def _restart(context: Context) -> tuple[Child, Figures]:
     return child, figures
 
 
-async def _forward_cpu_ms(context: Context, seconds: float) -> float:
+async def _forward_cpu_ms(context: RunContext, seconds: float) -> float:
     return float((await forwards.load(context, IN_FLIGHT, seconds))["backend_cpu_ms"])
 
 
@@ -77,7 +79,7 @@ async def _forward_cpu_ms(context: Context, seconds: float) -> float:
 BLOCKS = 3
 
 
-async def channels(plan: Plan) -> Figures:
+async def channels(plan: BenchmarkPlan) -> Figures:
     """One cluster whose backend gets more and more channels between two starts; `lnsim.commands.bench.fixtures.channels` makes them.
 
     All their peers are away, and nothing is in flight but between a payer and a payee. `start_s` and `start_cpu_s` run
@@ -87,7 +89,7 @@ async def channels(plan: Plan) -> Figures:
     `forward_cpu_ms` is the backend's part of a forward, 50 in flight.
     """
 
-    async def grow(context: Context, found: Figures) -> None:
+    async def grow(context: RunContext, found: Figures) -> None:
         cluster, there = forwards.cluster_of(context), 0
         for count in plan.stored_channels:
             await cluster.supervisor.stop([BACKEND])
@@ -100,7 +102,7 @@ async def channels(plan: Plan) -> Figures:
     return await unchecked(plan, "channels", grow)
 
 
-async def _with_channels(context: Context, seconds: float) -> Figures:
+async def _with_channels(context: RunContext, seconds: float) -> Figures:
     cluster = forwards.cluster_of(context)
     child, of_start = await _restart(context)
     await _share(child, seconds)
@@ -121,7 +123,7 @@ async def _with_channels(context: Context, seconds: float) -> Figures:
     }
 
 
-async def _share(child: Child, seconds: float) -> float:
+async def _share(child: ChildProcess, seconds: float) -> float:
     """What it takes of a core."""
     began_s, before_s = time.monotonic(), child.usage().cpu_s
     await asyncio.sleep(seconds)
@@ -136,21 +138,21 @@ A_TIME = 50_000  # rows in one transaction
 COMMITS, QUERIES = 30, 5
 
 
-async def history(plan: Plan) -> Figures:
+async def history(plan: BenchmarkPlan) -> Figures:
     """A cluster as `forwards` has it, with an empty database, and with ten million HTLCs and a million forwards in it.
 
     Each HTLC left one commitment alone, which is the worst case: a row for each. `commit_ms` is a transaction of one HTLC
     and one forward, its sync included; `day_ms` what the API takes to list the forwards of a day.
     """
 
-    async def age(context: Context, found: Figures) -> None:
+    async def age(context: RunContext, found: Figures) -> None:
         found["empty"] = await _with_history(context, plan.seconds, 0, 0)
         found["full"] = await _with_history(context, plan.seconds, plan.past_htlcs, plan.past_forwards)
 
     return await unchecked(plan, "history", age)
 
 
-async def _with_history(context: Context, seconds: float, htlcs: int, ended: int) -> Figures:
+async def _with_history(context: RunContext, seconds: float, htlcs: int, ended: int) -> Figures:
     cluster = forwards.cluster_of(context)
     await cluster.supervisor.stop([BACKEND])
     path = cluster.directory / HUB / DATABASE
@@ -171,14 +173,14 @@ def _fill(path: Path, htlcs: int, ended: int) -> float:
     """What a transaction takes afterwards."""
     store = SqliteStore(path)
     try:
-        for sql, rows in ((GONE_HTLCS.put, _gone(htlcs)), (FORWARDED.put, _forwarded(ended))):
+        for sql, rows in ((REVOCATION_LOG.put, _gone(htlcs)), (FORWARDED.put, _forwarded(ended))):
             while part := list(islice(rows, A_TIME)):
                 store.commit([(sql, sorted(part))])  # each channel's together: less work for the database
         took_s = list[float]()
         for gone in _gone(COMMITS):
             (forward,) = _forwarded(1, days=0)
             began_s = time.monotonic()
-            store.commit([(GONE_HTLCS.put, [gone]), (FORWARDED.put, [forward])])
+            store.commit([(REVOCATION_LOG.put, [gone]), (FORWARDED.put, [forward])])
             took_s.append(time.monotonic() - began_s)
         return median(took_s)
     finally:
@@ -192,12 +194,12 @@ def _gone(count: int) -> Iterator[Parameters]:
         number = place // USED_CHANNELS
         data = encode(
             (
-                GoneHtlc(
+                RevocationLogEntry(
                     number, RevokedHtlc(offered=True, payment_hash160=os.urandom(20), cltv_expiry=900_000)
                 ),
             )
         )
-        yield GoneHtlcRow(channel_ids[place % USED_CHANNELS], number, number, data)
+        yield RevocationLogRow(channel_ids[place % USED_CHANNELS], number, number, data)
 
 
 def _forwarded(count: int, days: int = DAYS) -> Iterator[Parameters]:
@@ -208,7 +210,7 @@ def _forwarded(count: int, days: int = DAYS) -> Iterator[Parameters]:
         yield EndedForwardRow(number, 800_000 << 40, 800_001 << 40, 1_000_000 + place, 999_000, 700)
 
 
-async def _list_a_day(cluster: Hub) -> float:
+async def _list_a_day(cluster: NodeUnderTest) -> float:
     day_us = time.time_ns() // 1_000 - DAYS // 2 * DAY_US
     began_s = time.monotonic()
     await calls(cluster.api).forwards(after=day_us, before=day_us + DAY_US)

@@ -13,10 +13,17 @@ from rich.text import Text
 
 from lnsim.commands.bench.measure import cpu_s, percentile
 from lnsim.commands.bench.payments import network as networks
-from lnsim.commands.bench.payments.oracle import MODELS, Hidden, Oracle, Order, hide, orders
-from lnsim.commands.bench.payments.ours import Ours
-from lnsim.commands.bench.payments.reference import Baseline, Omniscient
-from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.bench.payments.oracle import (
+    MODELS,
+    HiddenState,
+    PaymentTask,
+    SimulatedNetwork,
+    hide,
+    orders,
+)
+from lnsim.commands.bench.payments.ours import NodeSender
+from lnsim.commands.bench.payments.reference import BaselineSender, OmniscientSender
+from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from node.errors import Refused
 
 AMOUNTS_SAT = (10_000, 100_000, 1_000_000, 4_000_000)
@@ -26,20 +33,20 @@ MAX_GAP_PERCENT = 2.0  # to the sender that knows all balances
 MAX_SLICE_MS = 10.0
 
 
-class Outcome(NamedTuple):
+class SenderResult(NamedTuple):
     is_paid: bool
     htlcs: int
     fee_ppm: float
     cpu_s: float
 
 
-def run(plan: Plan) -> Figures:
+def run(plan: BenchmarkPlan) -> Figures:
     """Each seed hides other balances, takes other nodes offline and draws other payments. Raises Refused."""
     if plan.graph_file is None:
         network = networks.generated(GRAPH_SEED, plan.channels, plan.nodes)
     else:
         network = networks.imported(plan.graph_file)
-    ours = Ours(network)
+    ours = NodeSender(network)
     gc.freeze()  # as a backend does once it has loaded its graph
     try:
         return _compare(plan, network, ours)
@@ -47,16 +54,16 @@ def run(plan: Plan) -> Figures:
         gc.unfreeze()
 
 
-def _compare(plan: Plan, network: networks.Network, ours: Ours) -> Figures:
+def _compare(plan: BenchmarkPlan, network: networks.BenchmarkGraph, ours: NodeSender) -> Figures:
     ours.rebuild()
-    senders: dict[str, Ours | Baseline] = {
+    senders: dict[str, NodeSender | BaselineSender] = {
         "ours": ours,
-        "baseline": Baseline(network),
-        "omniscient": Omniscient(network),
+        "baseline": BaselineSender(network),
+        "omniscient": OmniscientSender(network),
     }
     figures: Figures = {}
     for model, amount_sat in product(MODELS, AMOUNTS_SAT):
-        outcomes: dict[str, list[Outcome]] = defaultdict(list)
+        outcomes: dict[str, list[SenderResult]] = defaultdict(list)
         for seed in range(plan.first_seed, plan.first_seed + plan.seeds):
             hidden = hide(network, model, seed)
             drawn = list(
@@ -79,24 +86,26 @@ def _compare(plan: Plan, network: networks.Network, ours: Ours) -> Figures:
 
 
 def _pay(
-    sender: Ours | Baseline,
-    network: networks.Network,
-    first: Hidden,
-    drawn: Sequence[Order],
+    sender: NodeSender | BaselineSender,
+    network: networks.BenchmarkGraph,
+    first: HiddenState,
+    drawn: Sequence[PaymentTask],
     *,
     remembers: bool,
-) -> Iterator[Outcome]:
+) -> Iterator[SenderResult]:
     hidden = first
     for number, order in enumerate(drawn):
         if not (remembers and number):
             hidden = first._replace(balance_msat=first.balance_msat.copy())
             sender.forget()
-        oracle, began_s = Oracle(network, hidden, order, INTERVAL_S * (number + 1)), cpu_s()
+        oracle, began_s = SimulatedNetwork(network, hidden, order, INTERVAL_S * (number + 1)), cpu_s()
         sender.pay(oracle)
-        yield Outcome(oracle.is_paid, oracle.sent, oracle.end() * 1e6 / order.amount_msat, cpu_s() - began_s)
+        yield SenderResult(
+            oracle.is_paid, oracle.sent, oracle.end() * 1e6 / order.amount_msat, cpu_s() - began_s
+        )
 
 
-def _summary(outcomes: dict[str, list[Outcome]]) -> Figures:
+def _summary(outcomes: dict[str, list[SenderResult]]) -> Figures:
     """Fees are of the payments that every sender completed: the others are the dear ones."""
     is_common = [all(each.is_paid for each in same) for same in zip(*outcomes.values(), strict=True)]
     figures: Figures = {"payments": len(is_common)}

@@ -16,7 +16,7 @@ from lnsim.scenario.model import Policy
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.errors import Refused
-from node.gossip.graph import Graph
+from node.gossip.graph import NetworkGraph
 from node.gossip.raw import CHANNEL_ANNOUNCEMENT, CHANNEL_UPDATE, DISABLE
 from node.pathfinding.topology import Ints
 
@@ -31,7 +31,7 @@ COLUMNS = (
 )
 
 
-class Network:
+class BenchmarkGraph:
     """Columns by edge. Edge 2i is channel i from its node with the lower number, and 2i + 1 is the way back."""
 
     def __init__(self, rows: Ints) -> None:
@@ -65,10 +65,10 @@ class Network:
         fits = self.minimum_msat[edge] <= out_msat <= self.maximum_msat[edge]
         return bool(self.enabled[edge] and fits and in_msat - out_msat >= self.fee_msat(edge, out_msat))
 
-    def gossip(self) -> tuple[Graph, list[bytes]]:
+    def gossip(self) -> tuple[NetworkGraph, list[bytes]]:
         """As a node holds it, unsigned, and the id of each node. Ids ascend with the numbers, so directions agree."""
         ids = sorted(public_key(sha256(number.to_bytes(4, "big"))) for number in range(self.nodes))
-        graph = Graph(REGTEST)
+        graph = NetworkGraph(REGTEST)
         columns = (self.delta, self.minimum_msat, self.base_msat, self.ppm, self.maximum_msat)
         for edge, terms in enumerate(zip(*(column.tolist() for column in columns), strict=True)):
             name = pack(">32sQ", REGTEST, FIRST_ID + edge // 2)
@@ -81,20 +81,20 @@ class Network:
         return graph, ids
 
 
-def generated(seed: int, channels: int, nodes: int) -> Network:
+def generated(seed: int, channels: int, nodes: int) -> BenchmarkGraph:
     drawn = shape(seed, channels, nodes)
     columns = (drawn.htlc_minimum_msat, drawn.htlc_maximum_msat, drawn.base_msat, drawn.ppm, drawn.cltv_delta)
     terms = np.column_stack((1 - drawn.disabled, *columns)).reshape(channels, -1)
-    return Network(np.column_stack((drawn.node_1, drawn.node_2, drawn.capacity_sat, terms)))
+    return BenchmarkGraph(np.column_stack((drawn.node_1, drawn.node_2, drawn.capacity_sat, terms)))
 
 
-def imported(path: Path) -> Network:
+def imported(path: Path) -> BenchmarkGraph:
     """From a CSV file, plain or .xz, or from what `lnsim import` reads. Raises Refused."""
     is_table = {".csv", ".xz"}.intersection(suffix.lower() for suffix in path.suffixes[-1:])
     rows = _table(path) if is_table else np.array(list(_exported(formats.read(path))), np.int64)
     if not len(rows) or (rows[:, 0] == rows[:, 1]).all():
         raise Refused(f"{path}: has no public channel; name a file with a graph")
-    return Network(rows)
+    return BenchmarkGraph(rows)
 
 
 def _table(path: Path) -> Ints:
@@ -127,7 +127,7 @@ def _table(path: Path) -> Ints:
     return rows
 
 
-def _exported(network: formats.Network) -> Iterator[list[int]]:
+def _exported(network: formats.ImportedNetwork) -> Iterator[list[int]]:
     numbers: dict[str, int] = {}
     for channel in network.channels:
         if channel.is_public:

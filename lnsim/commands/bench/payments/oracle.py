@@ -8,7 +8,7 @@ import numpy as np
 from scipy.sparse import csr_array
 from scipy.sparse.csgraph import maximum_flow
 
-from lnsim.commands.bench.payments.network import Network
+from lnsim.commands.bench.payments.network import BenchmarkGraph
 from node.backend.api import arguments
 from node.pathfinding.topology import Bools, Ints
 from node.payment.send import MAX_SENT_PARTS
@@ -30,42 +30,42 @@ HUBS, PEERS, LOCAL_MSAT = (
 HOP_S = 0.3  # there and back
 
 
-class Hidden(NamedTuple):
+class HiddenState(NamedTuple):
     balance_msat: Ints  # by edge
     is_offline: Bools  # by node
 
 
-class Order(NamedTuple):
+class PaymentTask(NamedTuple):
     peers: list[int]  # of the payer
     payee: int
     amount_msat: int
 
 
-class Failure(NamedTuple):
+class HopFailure(NamedTuple):
     key: int
     hop: int  # the index of the edge that failed
     is_offline: bool  # its far end
 
 
-class _Htlc(NamedTuple):
+class _InFlightHtlc(NamedTuple):
     peer: int
     amounts_msat: Sequence[int]
     held: list[tuple[int, int]]  # edge, msat
 
 
-def hide(network: Network, model: str, seed: int) -> Hidden:
+def hide(network: BenchmarkGraph, model: str, seed: int) -> HiddenState:
     rng = np.random.default_rng(seed)
     share = rng.random(network.channels)
     if model == "bimodal":
         poor = rng.exponential(POOR_SHARE, len(share)) % 1
         share = np.where(share < 1 / 2, poor, 1 - poor)
     balance_msat = (np.column_stack((share, 1 - share)).ravel() * network.capacity_msat).astype(np.int64)
-    return Hidden(balance_msat, rng.random(network.nodes) < OFFLINE_SHARE)
+    return HiddenState(balance_msat, rng.random(network.nodes) < OFFLINE_SHARE)
 
 
 def orders(
-    network: Network, hidden: Hidden, amount_sat: int, seed: int, *, one_payer: bool
-) -> Iterator[Order]:
+    network: BenchmarkGraph, hidden: HiddenState, amount_sat: int, seed: int, *, one_payer: bool
+) -> Iterator[PaymentTask]:
     """To payees that a maximum flow reaches, over channels that each ask less than the fee limit."""
     rng, amount_msat, us = np.random.default_rng([seed, amount_sat]), amount_sat * 1000, network.nodes
     good = network.enabled & ~hidden.is_offline[network.source] & ~hidden.is_offline[network.target]
@@ -85,25 +85,31 @@ def orders(
         sizes = np.r_[sizes_sat[kept], [LOCAL_MSAT // 1000] * len(peers), amount_sat].astype(np.int32)
         flow = maximum_flow(csr_array((sizes, ends), shape=(us + 2, us + 2)), us + 1, payee)
         if payee not in peers and flow.flow_value >= amount_sat:
-            yield Order(peers, payee, amount_msat)
+            yield PaymentTask(peers, payee, amount_msat)
 
 
-class Oracle:
+class SimulatedNetwork:
     """The network during one payment. An HTLC locks liquidity until its failure returns; arrivals are silent."""
 
-    def __init__(self, network: Network, hidden: Hidden, order: Order, now_s: float) -> None:
+    def __init__(
+        self, network: BenchmarkGraph, hidden: HiddenState, order: PaymentTask, now_s: float
+    ) -> None:
         self.network, self.hidden = network, hidden
         self.payee, self.amount_msat = order.payee, order.amount_msat
         self.max_fee_msat = arguments.fee_limit(order.amount_msat)
         self.now_s, self.deadline_s = now_s, now_s + TIMEOUT_S
         self.local_msat = dict.fromkeys(order.peers, LOCAL_MSAT)
         self.sent = 0
-        self.arrived: dict[int, _Htlc] = {}
-        self._failures: list[tuple[float, Failure, _Htlc]] = []
+        self.arrived: dict[int, _InFlightHtlc] = {}
+        self._failures: list[tuple[float, HopFailure, _InFlightHtlc]] = []
 
     def offer(self, key: int, peer: int, edges: Sequence[int], amounts_msat: Sequence[int]) -> None:
         """`amounts_msat[0]` goes to the peer, and `amounts_msat[i + 1]` over `edges[i]`."""
-        network, balance_msat, htlc = self.network, self.hidden.balance_msat, _Htlc(peer, amounts_msat, [])
+        network, balance_msat, htlc = (
+            self.network,
+            self.hidden.balance_msat,
+            _InFlightHtlc(peer, amounts_msat, []),
+        )
         self.sent += 1
         self.local_msat[peer] -= amounts_msat[0]
         assert self.local_msat[peer] >= 0, "more than the payer has"
@@ -120,14 +126,14 @@ class Oracle:
             ]
             if (is_offline := bool(self.hidden.is_offline[network.target[edge]])) or not able:
                 heapq.heappush(
-                    self._failures, (self.now_s + (hop + 1) * HOP_S, Failure(key, hop, is_offline), htlc)
+                    self._failures, (self.now_s + (hop + 1) * HOP_S, HopFailure(key, hop, is_offline), htlc)
                 )
                 return
             balance_msat[able[0]] -= out_msat
             htlc.held.append((able[0], out_msat))
         self.arrived[key] = htlc
 
-    def failures(self) -> Iterator[Failure]:
+    def failures(self) -> Iterator[HopFailure]:
         """As they come back, until no HTLC is left that will fail."""
         while self._failures:
             self.now_s, failure, htlc = heapq.heappop(self._failures)

@@ -5,18 +5,18 @@ from collections.abc import Iterable
 from typing import TypeVar, cast
 
 from lnsim.commands.bench.measure import cpu_s
-from lnsim.commands.bench.payments.network import FIRST_ID, Network
-from lnsim.commands.bench.payments.oracle import FINAL_EXPIRY_DELTA, MAX_PARTS, Oracle
-from node.backend.channels.channels import Channels
-from node.backend.payments.pathfinding import Pathfinding
+from lnsim.commands.bench.payments.network import FIRST_ID, BenchmarkGraph
+from lnsim.commands.bench.payments.oracle import FINAL_EXPIRY_DELTA, MAX_PARTS, SimulatedNetwork
+from node.backend.channels.channels import ChannelRegistry
+from node.backend.payments.pathfinding import RouteFinder
 from node.backend.payments.searches import SLICE_US
 from node.crypto.failures import build_failure, wrap_failure
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
-from node.pathfinding.liquidity import Liquidity
+from node.pathfinding.liquidity import LiquidityScorer
 from node.pathfinding.routes import LocalChannel
 from node.pathfinding.work import Work
-from node.payment import blame, send
+from node.payment import failure_analysis, send
 from node.wire import bolt4
 from node.wire.ids import NodeId
 
@@ -26,16 +26,16 @@ FIRST_ALIAS = 1 << 63  # of the payer's channels, by the peer's number
 T = TypeVar("T")
 
 
-class Ours(Pathfinding):
+class NodeSender(RouteFinder):
     """Carries out effects as `Sending` does. Only its own channels are stand-ins."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: BenchmarkGraph) -> None:
         graph, self._ids = network.gossip()
         self._now_s = 0.0
-        super().__init__(graph, cast(Channels, None), PAYER, lambda: self._now_s)
+        super().__init__(graph, cast(ChannelRegistry, None), PAYER, lambda: self._now_s)
         self.slices_s: list[float] = []  # the CPU time between two turns of the event loop
-        self._oracle: Oracle
-        self._payment: send.Payment
+        self._oracle: SimulatedNetwork
+        self._payment: send.OutgoingPayment
 
     def rebuild(self) -> None:
         """As after a new channel, so that its slices are timed too."""
@@ -43,11 +43,11 @@ class Ours(Pathfinding):
         self._sliced(self.refreshing())
 
     def forget(self) -> None:
-        self._liquidity = Liquidity()
+        self._liquidity = LiquidityScorer()
 
-    def pay(self, oracle: Oracle) -> None:
+    def pay(self, oracle: SimulatedNetwork) -> None:
         self._oracle = oracle
-        self._payment = send.Payment(
+        self._payment = send.OutgoingPayment(
             payment_hash=sha256(PREIMAGE),
             source=PAYER,
             destination=self._ids[oracle.payee],
@@ -58,7 +58,7 @@ class Ours(Pathfinding):
             final_expiry_delta=FINAL_EXPIRY_DELTA,
             payment_secret=bytes(32),
         )
-        self._tell(send.Start(oracle.now_s))
+        self._tell(send.StartPayment(oracle.now_s))
         for key, hop, is_offline in oracle.failures():
             self._fail(
                 key, hop, bolt4.UnknownNextPeer() if is_offline else bolt4.TemporaryChannelFailure(b"")
@@ -69,7 +69,9 @@ class Ours(Pathfinding):
             else:
                 oracle.now_s = max(oracle.now_s, oracle.deadline_s)
                 self._fail(key, len(htlc.amounts_msat) - 1, bolt4.MppTimeout())
-        assert self._payment.phase is (send.Phase.SETTLED if oracle.is_paid else send.Phase.FAILED)
+        assert self._payment.phase is (
+            send.OutgoingPhase.SETTLED if oracle.is_paid else send.OutgoingPhase.FAILED
+        )
 
     def _local_channels(self, wanted: tuple[int, ...], last: set[int]) -> Iterable[LocalChannel]:
         balances = self._oracle.local_msat.items()
@@ -78,36 +80,36 @@ class Ours(Pathfinding):
     def _offline(self) -> set[NodeId]:
         return set()
 
-    def _fail(self, part_id: int, hop: int, failure: bolt4.Failure) -> None:
+    def _fail(self, part_id: int, hop: int, failure: bolt4.FailureMessage) -> None:
         secrets = self._part(part_id).shared_secrets
         packet = build_failure(secrets[hop], bolt4.encode_failure(failure))
         for secret in reversed(secrets[:hop]):
             packet = wrap_failure(secret, packet)
         self._tell(send.PartFailed(part_id, send.ReturnPacket(packet), self._oracle.now_s))
 
-    def _part(self, part_id: int) -> send.Part:
+    def _part(self, part_id: int) -> send.OutgoingPart:
         return next(part for part in self._payment.parts if part.part_id == part_id)
 
-    def _tell(self, event: send.Event) -> None:
+    def _tell(self, event: send.SendEvent) -> None:
         events, self._now_s = deque([event]), self._oracle.now_s
         while events:
             self._payment, effects = send.step(self._payment, events.popleft())
             for effect in effects:
                 if isinstance(effect, send.FindRoutes):
                     events.append(self._answer(effect))
-                elif isinstance(effect, send.Learn):
+                elif isinstance(effect, send.RecordObservations):
                     self.learn(effect.observations)
                 elif isinstance(effect, send.SendPart):
                     self._offer(self._part(effect.part_id))
 
-    def _answer(self, request: send.FindRoutes) -> send.Event:
+    def _answer(self, request: send.FindRoutes) -> send.SendEvent:
         found = self._sliced(self.search(request))
         if isinstance(found, str):
-            return send.NoRoute(found)
+            return send.NoRouteFound(found)
         return send.RoutesFound(routes=found, height=1, entropy=bytes(32), now_s=self._now_s)
 
-    def _offer(self, part: send.Part) -> None:
-        public = blame.channels_of(part.route, PAYER)[1:]
+    def _offer(self, part: send.OutgoingPart) -> None:
+        public = failure_analysis.channels_of(part.route, PAYER)[1:]
         edges = [2 * (each.short_channel_id - FIRST_ID) + each.direction for each in public]
         peer = part.route[0].short_channel_id - FIRST_ALIAS
         self._oracle.offer(part.part_id, peer, edges, [hop.amount_msat for hop in part.route])

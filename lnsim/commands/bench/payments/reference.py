@@ -6,8 +6,8 @@ import numpy as np
 from scipy.sparse import csr_array
 from scipy.sparse.csgraph import dijkstra
 
-from lnsim.commands.bench.payments.network import Network
-from lnsim.commands.bench.payments.oracle import FINAL_EXPIRY_DELTA, MAX_PARTS, Failure, Oracle
+from lnsim.commands.bench.payments.network import BenchmarkGraph
+from lnsim.commands.bench.payments.oracle import FINAL_EXPIRY_DELTA, MAX_PARTS, HopFailure, SimulatedNetwork
 from node.pathfinding.routes import MAX_EXPIRY_DELTA
 from node.pathfinding.search import MAX_HOPS
 from node.pathfinding.topology import Floats, Ints
@@ -19,19 +19,19 @@ HOP_CHANCE, MIN_CHANCE, RISK_PER_BLOCK = 0.95, 0.01, 15e-9
 SMALLEST_SHARE = 64  # no part is smaller than one in so many of the payment
 
 
-class _Part(NamedTuple):
+class _ReferencePart(NamedTuple):
     peer: int
     edges: list[int]
     amounts_msat: list[int]
 
 
-class Baseline:
+class BaselineSender:
     """The textbook: Dijkstra by fee and probability, and half the amount where that finds no likely route (as LND).
 
     It learns bounds on each balance, expects it near the ends, and counts its parts in flight against it (as LDK).
     """
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: BenchmarkGraph) -> None:
         self._network = network
         enabled = np.flatnonzero(network.enabled)
         self._by_target = self._edges = enabled[np.argsort(network.target[enabled], kind="stable")]
@@ -42,13 +42,13 @@ class Baseline:
         self._lower: Floats = np.zeros(len(self._network.source))
         self._upper: Floats = self._network.capacity_msat.astype(float)
 
-    def pay(self, oracle: Oracle) -> None:
+    def pay(self, oracle: SimulatedNetwork) -> None:
         network = self._network
         may_forward = network.is_relay.copy()
         may_forward[list(oracle.local_msat)] = True
         self._edges = self._by_target[may_forward[network.source[self._by_target]]]
         self._held = np.zeros(len(network.source))
-        parts: dict[int, _Part] = {}
+        parts: dict[int, _ReferencePart] = {}
         self._fill(oracle, parts)
         for failure in oracle.failures():
             self._learn(parts.pop(failure.key), failure)
@@ -59,7 +59,7 @@ class Baseline:
             self._lower = np.clip(self._lower + moved, 0, network.capacity_msat)
             self._upper = np.clip(self._upper + moved, 0, network.capacity_msat)
 
-    def _learn(self, part: _Part, failure: Failure) -> None:
+    def _learn(self, part: _ReferencePart, failure: HopFailure) -> None:
         passed, edge = part.edges[: failure.hop], part.edges[failure.hop]
         stuck = self._network.beside(edge) if failure.is_offline else [edge]
         self._lower[passed] = np.maximum(self._lower[passed], part.amounts_msat[1 : failure.hop + 1])
@@ -67,7 +67,7 @@ class Baseline:
         self._lower[stuck] = np.where(self._lower[stuck] > self._upper[stuck], 0, self._lower[stuck])
         self._held[part.edges] -= part.amounts_msat[1:]
 
-    def _fill(self, oracle: Oracle, parts: dict[int, _Part]) -> None:
+    def _fill(self, oracle: SimulatedNetwork, parts: dict[int, _ReferencePart]) -> None:
         """Send what is missing, as far as there are routes."""
         while amount_msat := oracle.amount_msat - sum(part.amounts_msat[-1] for part in parts.values()):
             if oracle.sent >= MAX_SENT_PARTS or oracle.now_s >= oracle.deadline_s:
@@ -89,7 +89,7 @@ class Baseline:
         odds = (top - needed * needed * needed) / np.maximum(top - lower * lower * lower, 1e-18)
         return HOP_CHANCE * np.where(needed <= lower, 1, np.clip(odds, 1e-9, 1))
 
-    def _search(self, oracle: Oracle, amount_msat: int, max_fee_msat: int) -> _Part | None:
+    def _search(self, oracle: SimulatedNetwork, amount_msat: int, max_fee_msat: int) -> _ReferencePart | None:
         network = self._network
         room_msat = np.minimum(network.maximum_msat, self._upper - self._held)
         edges = self._edges[((network.minimum_msat <= amount_msat) & (room_msat >= amount_msat))[self._edges]]
@@ -123,7 +123,7 @@ class Baseline:
                 amounts_msat.insert(0, amounts_msat[0] + network.fee_msat(edge, amounts_msat[0]))
             if self._fits(path, amounts_msat) and amounts_msat[0] - amount_msat <= max_fee_msat:
                 chance = self._chances(np.array(path), np.array(amounts_msat[1:])).prod()
-                return _Part(peer, path, amounts_msat) if chance >= MIN_CHANCE else None
+                return _ReferencePart(peer, path, amounts_msat) if chance >= MIN_CHANCE else None
         return None
 
     def _fits(self, path: list[int], amounts_msat: list[int]) -> bool:
@@ -132,10 +132,10 @@ class Baseline:
         return bool(is_short and (network.maximum_msat[path] >= amounts_msat[1:]).all())
 
 
-class Omniscient(Baseline):
+class OmniscientSender(BaselineSender):
     """The baseline, told all balances and who is offline. It is no upper bound: it splits only by halving."""
 
-    def pay(self, oracle: Oracle) -> None:
+    def pay(self, oracle: SimulatedNetwork) -> None:
         balance_msat, is_offline = oracle.hidden
         self._lower = np.where(is_offline[self._network.target], 0.0, balance_msat)
         self._upper = self._lower.copy()

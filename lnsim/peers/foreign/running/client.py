@@ -22,7 +22,7 @@ MAX_ANSWER_BYTES = 256 << 20
 MAX_REASON = 120  # characters
 
 
-class Info(Struct, frozen=True):
+class RunningNodeInfo(Struct, frozen=True):
     node_id: str
     alias: str
     network: str
@@ -30,7 +30,7 @@ class Info(Struct, frozen=True):
     accepts_keysend: bool = True
 
 
-class Result(Struct, frozen=True):
+class FinalPaymentResult(Struct, frozen=True):
     """The final outcome of a payment; it has settled unless there is a `reason`."""
 
     payment_hash: str = ""  # empty where the node chose it and does not tell
@@ -39,18 +39,18 @@ class Result(Struct, frozen=True):
     reason: str = ""
 
 
-def failure(reason: str, payment_hash: str = "") -> Result:
-    return Result(payment_hash, reason=printable(reason)[:MAX_REASON] or "no reason given")
+def failure(reason: str, payment_hash: str = "") -> FinalPaymentResult:
+    return FinalPaymentResult(payment_hash, reason=printable(reason)[:MAX_REASON] or "no reason given")
 
 
-class Client(ABC):
+class RunningNodeClient(ABC):
     """Creating one raises Refused, beginning with a field of its spec. Every call raises CallFailed.
 
     `pay` and `keysend` raise only where the outcome is not known.
     """
 
     @abstractmethod
-    async def info(self) -> Info: ...
+    async def info(self) -> RunningNodeInfo: ...
 
     @abstractmethod
     async def channels(self) -> list[tuple[str, int]]:
@@ -64,10 +64,10 @@ class Client(ABC):
     async def invoice(self, amount_msat: int, description: str) -> str: ...
 
     @abstractmethod
-    async def pay(self, bolt11: str, timeout_s: float) -> Result: ...
+    async def pay(self, bolt11: str, timeout_s: float) -> FinalPaymentResult: ...
 
     @abstractmethod
-    async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> Result: ...
+    async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> FinalPaymentResult: ...
 
     @abstractmethod
     async def settled(self) -> set[str]:
@@ -80,7 +80,7 @@ class Client(ABC):
 class RunningNode:
     """Implements `lnsim.scenario.stage.PeerNode`, and remembers the outcomes that it passed on."""
 
-    def __init__(self, name: str, node_id: str, client: Client | None = None) -> None:
+    def __init__(self, name: str, node_id: str, client: RunningNodeClient | None = None) -> None:
         """Without a `client` it can only be paid."""
         self.name = name
         self.node_id = node_id

@@ -13,15 +13,15 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from lnsim.peers.foreign.running.client import (
     MAX_ANSWER_BYTES,
     QUERY_S,
-    Client,
-    Info,
-    Result,
+    FinalPaymentResult,
+    RunningNodeClient,
+    RunningNodeInfo,
     failure,
     read_credential,
 )
 from lnsim.peers.foreign.running.cln_messages import METHODS, from_response, message_types, to_request
 from lnsim.peers.foreign.running.grpc_connection import UNIMPLEMENTED, GrpcConnection, read_certificate
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.scenario.model import NodeSpec
 from node.errors import Refused
 
@@ -42,7 +42,7 @@ REASONS = {
 }
 
 
-class CoreLightningClient(Client):
+class CoreLightningClient(RunningNodeClient):
     def __init__(self, spec: NodeSpec) -> None:
         self._socket = spec.address.removeprefix("unix:")
         self._connection = None if spec.address.startswith("unix:") else _connect(spec)
@@ -75,15 +75,15 @@ class CoreLightningClient(Client):
                 finally:
                     writer.close()
         except (OSError, EOFError, ValueError, asyncio.LimitOverrunError) as error:
-            raise Unreachable(str(error) or type(error).__name__) from error
+            raise CallUnanswered(str(error) or type(error).__name__) from error
         if "error" in answer:
             raise CallFailed(answer["error"]["message"], error_code=str(answer["error"]["code"]))
         result: dict[str, Any] = answer["result"]
         return result
 
-    async def info(self) -> Info:
+    async def info(self) -> RunningNodeInfo:
         info = await self._call("getinfo")
-        return Info(
+        return RunningNodeInfo(
             info["id"],
             info.get("alias", ""),
             info["network"],
@@ -107,14 +107,14 @@ class CoreLightningClient(Client):
             ]
         )
 
-    async def pay(self, bolt11: str, timeout_s: float) -> Result:
+    async def pay(self, bolt11: str, timeout_s: float) -> FinalPaymentResult:
         return await self._send({"xpay": {"invstring": bolt11}, "pay": {"bolt11": bolt11}}, timeout_s)
 
-    async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> Result:
+    async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> FinalPaymentResult:
         params = {"destination": node_id, "amount_msat": amount_msat}
         return await self._send({"xkeysend": params, "keysend": params}, timeout_s)
 
-    async def _send(self, methods: dict[str, dict[str, Any]], timeout_s: float) -> Result:
+    async def _send(self, methods: dict[str, dict[str, Any]], timeout_s: float) -> FinalPaymentResult:
         """By the first of the methods that it has: new releases have dropped the old ones."""
         for method, params in methods.items():
             if method in self._missing:
@@ -130,7 +130,7 @@ class CoreLightningClient(Client):
                 return failure(REASONS.get(error.error_code, str(error)))
             payment_hash = sha256(bytes.fromhex(paid["payment_preimage"])).hexdigest()
             parts = paid.get("successful_parts") or paid.get("parts") or 1
-            return Result(payment_hash, paid["amount_sent_msat"] - paid["amount_msat"], parts)
+            return FinalPaymentResult(payment_hash, paid["amount_sent_msat"] - paid["amount_msat"], parts)
         return failure(f"this Core Lightning has neither {' nor '.join(methods)}")
 
     async def settled(self) -> set[str]:

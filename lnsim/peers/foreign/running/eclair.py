@@ -13,14 +13,14 @@ import aiohttp
 from lnsim.peers.foreign.running.client import (
     IN_FLIGHT_S,
     QUERY_S,
-    Client,
-    Info,
-    Result,
+    FinalPaymentResult,
+    RunningNodeClient,
+    RunningNodeInfo,
     failure,
     password_of,
     read_credential,
 )
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.scenario.model import NodeSpec
 from node.errors import Refused
 from node.inputs.addresses import check_url
@@ -32,7 +32,7 @@ OPEN_STATES = ("NORMAL", "OFFLINE", "SYNCING")
 MIN_POLL_S, POLL_SHARE = 0.01, 0.05
 
 
-class EclairClient(Client):
+class EclairClient(RunningNodeClient):
     def __init__(self, spec: NodeSpec) -> None:
         check_url(spec.address, "address", ("http", "https"), "use username and password")
         login = b64encode(f"{spec.username}:{password_of(spec)}".encode()).decode()
@@ -61,7 +61,7 @@ class EclairClient(Client):
             ) as response:
                 status, body = response.status, await response.read()
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise Unreachable(str(error) or type(error).__name__) from error
+            raise CallUnanswered(str(error) or type(error).__name__) from error
         try:
             answer = json.loads(body)
         except ValueError:
@@ -73,10 +73,10 @@ class EclairClient(Client):
             f"{method}: {words or f'HTTP {status}'}", error_code=REJECTED if status in REJECTIONS else ""
         )
 
-    async def info(self) -> Info:
+    async def info(self) -> RunningNodeInfo:
         info = await self._call("getinfo")
         accepts_keysend = "keysend" in info["features"]["activated"]
-        return Info(
+        return RunningNodeInfo(
             info["nodeId"], info["alias"], info["network"], f"Eclair {info['version']}", accepts_keysend
         )
 
@@ -92,7 +92,7 @@ class EclairClient(Client):
             (await self._call("createinvoice", amountMsat=amount_msat, description=description))["serialized"]
         )
 
-    async def pay(self, bolt11: str, timeout_s: float) -> Result:
+    async def pay(self, bolt11: str, timeout_s: float) -> FinalPaymentResult:
         try:
             ended = await self._call("payinvoice", timeout_s + IN_FLIGHT_S, invoice=bolt11, blocking="true")
         except CallFailed as error:
@@ -102,9 +102,9 @@ class EclairClient(Client):
         if ended["type"] != "payment-sent":
             raise CallFailed(f"Eclair answered {ended['type']!r:.40} before the payment had ended")
         fee_msat = ended["fees"] if "fees" in ended else sum(part["feesPaid"] for part in ended["parts"])
-        return Result(ended["paymentHash"], fee_msat, len(ended["parts"]))
+        return FinalPaymentResult(ended["paymentHash"], fee_msat, len(ended["parts"]))
 
-    async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> Result:
+    async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> FinalPaymentResult:
         clock = asyncio.get_running_loop().time
         began_s = clock()
         try:
@@ -115,7 +115,7 @@ class EclairClient(Client):
             await asyncio.sleep(max(MIN_POLL_S, POLL_SHARE * (clock() - began_s)))
             for sent in await self._call("getsentinfo", id=payment_id):
                 if sent["status"]["type"] == "sent":
-                    return Result(sent["paymentHash"], sent["status"]["feesPaid"])
+                    return FinalPaymentResult(sent["paymentHash"], sent["status"]["feesPaid"])
                 if sent["status"]["type"] == "failed":
                     return failure(_reason(sent["status"]["failures"]), sent["paymentHash"])
 
@@ -126,7 +126,7 @@ class EclairClient(Client):
         await self._session.close()
 
 
-def _rejected(error: CallFailed) -> Result:
+def _rejected(error: CallFailed) -> FinalPaymentResult:
     if error.error_code != REJECTED:
         raise error
     return failure(str(error))

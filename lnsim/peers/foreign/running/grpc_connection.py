@@ -10,7 +10,7 @@ from cryptography import x509
 from google.protobuf.message import Message
 
 from lnsim.peers.foreign.running.client import MAX_ANSWER_BYTES, QUERY_S, read_credential
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.scenario.model import NodeSpec
 from node.errors import Refused
 from node.inputs.addresses import parse_address
@@ -79,7 +79,7 @@ def _failures() -> Iterator[None]:
     except grpc.aio.AioRpcError as error:
         code, details = error.code().name, error.details() or ""
         if code in UNANSWERED:
-            raise Unreachable(details or code.lower()) from error
+            raise CallUnanswered(details or code.lower()) from error
         raise CallFailed(details or code.lower(), error_code=code.lower()) from error
 
 

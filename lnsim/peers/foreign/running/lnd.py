@@ -9,9 +9,15 @@ from typing import Any
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2 as router
 from lnsim.peers.foreign.lnd import KEYSEND_RECORD
-from lnsim.peers.foreign.running.client import Client, Info, Result, failure, read_credential
+from lnsim.peers.foreign.running.client import (
+    FinalPaymentResult,
+    RunningNodeClient,
+    RunningNodeInfo,
+    failure,
+    read_credential,
+)
 from lnsim.peers.foreign.running.grpc_connection import GrpcConnection, read_certificate
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.scenario.model import NodeSpec
 from node.errors import MalformedMessage
 from node.payment import invoice as bolt11s
@@ -22,7 +28,7 @@ PAGE = 2_000
 HEX = re.compile(rb"(?:[0-9a-fA-F]{2})+")
 
 
-class LndClient(Client):
+class LndClient(RunningNodeClient):
     def __init__(self, spec: NodeSpec) -> None:
         certificate, names = read_certificate(spec, "cert")
         macaroon = read_credential(spec, "macaroon")
@@ -34,11 +40,11 @@ class LndClient(Client):
     async def _call(self, method: str, request: Any, answer: Any) -> Any:
         return await self._connection.call(f"/lnrpc.Lightning/{method}", request, answer)
 
-    async def info(self) -> Info:
+    async def info(self) -> RunningNodeInfo:
         info = await self._call("GetInfo", ln.GetInfoRequest(), ln.GetInfoResponse)
         network = " and ".join(chain.network for chain in info.chains)
         version = f"LND {info.version.partition(' ')[0]}"
-        return Info(
+        return RunningNodeInfo(
             info.identity_pubkey, info.alias, network, version, bool(KEYSEND_FEATURES & set(info.features))
         )
 
@@ -54,14 +60,14 @@ class LndClient(Client):
         wanted = ln.Invoice(value_msat=amount_msat, memo=description, private=True)
         return str((await self._call("AddInvoice", wanted, ln.AddInvoiceResponse)).payment_request)
 
-    async def pay(self, bolt11: str, timeout_s: float) -> Result:
+    async def pay(self, bolt11: str, timeout_s: float) -> FinalPaymentResult:
         try:
             payment_hash = bolt11s.decode(bolt11).payment_hash
         except MalformedMessage as error:
             return failure(f"the payee's invoice cannot be read: {error}")
         return await self._send(router.SendPaymentRequest(payment_request=bolt11), payment_hash, timeout_s)
 
-    async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> Result:
+    async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> FinalPaymentResult:
         preimage = os.urandom(32)
         request = router.SendPaymentRequest(
             dest=bytes.fromhex(node_id),
@@ -73,7 +79,7 @@ class LndClient(Client):
 
     async def _send(
         self, request: router.SendPaymentRequest, payment_hash: bytes, timeout_s: float
-    ) -> Result:
+    ) -> FinalPaymentResult:
         """With its updates, because an error before the first of them means that nothing was sent."""
         request.timeout_seconds, request.fee_limit_msat = math.ceil(timeout_s), NO_FEE_LIMIT_MSAT
         updates: list[ln.Payment] = []
@@ -82,7 +88,7 @@ class LndClient(Client):
                 "/routerrpc.Router/SendPaymentV2", request, ln.Payment, updates.append
             )
         except CallFailed as error:
-            if updates or isinstance(error, Unreachable):
+            if updates or isinstance(error, CallUnanswered):
                 raise
             return failure(str(error), payment_hash.hex())
         if not updates or updates[-1].status not in (ln.Payment.SUCCEEDED, ln.Payment.FAILED):
@@ -91,7 +97,7 @@ class LndClient(Client):
         if last.status == ln.Payment.FAILED:
             return failure(_reason(last.failure_reason), payment_hash.hex())
         parts = sum(htlc.status == ln.HTLCAttempt.SUCCEEDED for htlc in last.htlcs)
-        return Result(payment_hash.hex(), last.fee_msat, parts)
+        return FinalPaymentResult(payment_hash.hex(), last.fee_msat, parts)
 
     async def settled(self) -> set[str]:
         hashes, offset = set[str](), 0

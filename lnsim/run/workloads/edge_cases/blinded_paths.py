@@ -4,13 +4,13 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from lnsim.peers.worker.offer import Offer, OnionHop
+from lnsim.peers.worker.raw_htlc import RawHtlc, RawHtlcHop
 from lnsim.run.checks import deadlines
 from lnsim.run.workloads.edge_cases.suite import Case, EdgeCaseSuite, View, expect, settled
 from lnsim.scenario.workloads import HUB
 from node.payment.blinded_path import make_path
 from node.payment.bolt12 import pasted
-from node.payment.bolt12.invoice import Invoice
+from node.payment.bolt12.invoice import Bolt12Invoice
 from node.wire.blinding import EncryptedData, PaymentConstraints, PaymentRelay
 
 AMOUNTS_MSAT = (1_000_000, 9_000_000)
@@ -35,28 +35,28 @@ class BlindedPathCases(EdgeCaseSuite):
             self._from_the_introduction_node,
         )
 
-    async def _invoice(self) -> Invoice:
+    async def _invoice(self) -> Bolt12Invoice:
         if not self._offer:
             made = await self._payee.call("createoffer", description="blinded", blinded=True)
             self._ledger.offers[made["offer_id"]], self._offer = self._payee.name, made["bolt12"]
         amount_msat = self._draw.randint(*AMOUNTS_MSAT)
         fetched = await self._payer.call("fetchinvoice", offer=self._offer, amount_msat=amount_msat)
         invoice, node_id = pasted.parse(fetched["bolt12"], "invoice"), bytes.fromhex(self._payee.node_id)
-        assert isinstance(invoice, Invoice)
+        assert isinstance(invoice, Bolt12Invoice)
         expect(node_id not in invoice.raw, "the invoice of a blinded offer has its issuer's node id")
         return invoice
 
-    async def _exact(self, invoice: Invoice, less_msat: int = 0) -> Offer:
+    async def _exact(self, invoice: Bolt12Invoice, less_msat: int = 0) -> RawHtlc:
         """An HTLC with what the payinfo asks for, by BOLT 4's formula, and nothing to spare."""
         info, amount_msat, height = invoice.paths[0][1], invoice.amount_msat - less_msat, await self._height()
         fee_msat = info.fee_base_msat + amount_msat * info.fee_proportional_millionths // 1_000_000
         offer = await self._htlc(
             HUB, invoice.payment_hash.hex(), amount_msat + fee_msat, height + info.cltv_expiry_delta
         )
-        last = OnionHop(self._payee.node_id, offer.hops[0].short_channel_id, amount_msat, height)
+        last = RawHtlcHop(self._payee.node_id, offer.hops[0].short_channel_id, amount_msat, height)
         return replace(offer, hops=(*offer.hops, last), blinded_path=invoice.paths[0][0])
 
-    async def _send_for(self, invoice: Invoice, offer: Offer) -> View:
+    async def _send_for(self, invoice: Bolt12Invoice, offer: RawHtlc) -> View:
         result = await self._send(self._payee.name, offer)
         if result["status"] == "settled" and invoice.offer_id is not None:
             self._ledger.offer_payments[offer.payment_hash] = (
@@ -65,7 +65,7 @@ class BlindedPathCases(EdgeCaseSuite):
             )
         return result
 
-    async def _fails(self, invoice: Invoice, offer: Offer, what: str) -> None:
+    async def _fails(self, invoice: Bolt12Invoice, offer: RawHtlc, what: str) -> None:
         result = await self._send_for(invoice, offer)
         expect(result["status"] != "settled", f"{what} was paid")
         failure = result["failed_at"], result["failure_code"]

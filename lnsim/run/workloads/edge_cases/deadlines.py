@@ -178,7 +178,7 @@ class ForceCloseCases(HeldHtlcCases):
         expiry, grace = await self._height() + HELD_BLOCKS, deadlines.CLOSE_FOR_OFFERED_BLOCKS
         payment, _ = await self._held(self._payee.name, LARGE_MSAT, expiry)
         channel_id = (await self._payee.call("channels"))[0]["channel_id"]
-        self._ledger.ended_by_force(self._payee.name, channel_id)
+        self._ledger.force_closed(self._payee.name, channel_id)
         await self._payee.call("fall_silent")
         try:
             await self._mine_to(expiry + grace - 1)

@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 from lnsim.process.api_client import CallFailed
-from lnsim.run.context import Entry
+from lnsim.run.context import WorkloadRunner
 from lnsim.run.workloads.edge_cases.blinded_paths import BlindedPathCases
 from lnsim.run.workloads.edge_cases.deadlines import DeadlineCases, ForceCloseCases
 from lnsim.run.workloads.edge_cases.lsp import LspCases, LspExpiryCases
@@ -28,7 +28,7 @@ LAST: dict[str, type[EdgeCaseSuite]] = {
 }  # once the faults are over
 
 
-class EdgeCaseRunner(Entry[EdgeCases]):
+class EdgeCaseRunner(WorkloadRunner[EdgeCases]):
     """Runs one `edge_cases` entry. It lasts until all cases have run, or one has failed, also beyond the scenario."""
 
     chance = "cases"

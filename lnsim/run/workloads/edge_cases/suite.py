@@ -10,10 +10,10 @@ from typing import Any, cast
 
 import msgspec
 
-from lnsim.peers.worker.offer import Offer, OnionHop
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.peers.worker.raw_htlc import RawHtlc, RawHtlcHop
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.waiting import wait_until
-from lnsim.run.context import Context
+from lnsim.run.context import RunContext
 from lnsim.run.host import host_of
 from lnsim.scenario.stage import PeerNode, chain_of
 from lnsim.scenario.workloads import BACKEND, HUB, EdgeCases
@@ -41,7 +41,7 @@ def expect(holds: object, otherwise: str) -> None:
 async def refused(call: Awaitable[Any], what: str) -> None:
     try:
         await call
-    except Unreachable:
+    except CallUnanswered:
         raise
     except CallFailed:
         return
@@ -62,7 +62,7 @@ def hashed(preimage: str) -> str:
 class EdgeCaseSuite(ABC):
     """A case raises EdgeCaseViolation, or CallFailed where a valid step fails. Mutable."""
 
-    def __init__(self, context: Context, spec: EdgeCases, draw: random.Random) -> None:
+    def __init__(self, context: RunContext, spec: EdgeCases, draw: random.Random) -> None:
         self._context = context
         self._spec = spec
         self._draw = draw
@@ -141,7 +141,7 @@ class EdgeCaseSuite(ABC):
     async def _unpaid(self, payment: Awaitable[View], what: str) -> None:
         try:
             status = (await payment)["status"]
-        except Unreachable:
+        except CallUnanswered:
             raise
         except CallFailed:
             return
@@ -170,10 +170,10 @@ class EdgeCaseSuite(ABC):
 
     async def _htlc(
         self, payee: str, payment_hash: str, amount_msat: int, expiry: int, scid: str = ""
-    ) -> Offer:
+    ) -> RawHtlc:
         """From the payer, with exactly the fee and the CLTV delta that the hub asks for. `scid`: of a hint without fees."""
         (channel, *_) = await self._payer.call("channels", node_id=self._stage.hub_id)
-        hops = [OnionHop(self._stage.hub_id, channel["short_channel_id"], amount_msat, expiry)]
+        hops = [RawHtlcHop(self._stage.hub_id, channel["short_channel_id"], amount_msat, expiry)]
         if payee != HUB:
             policy, node_id = await self._policy(), self._ledger.node_ids[payee]
             fee_msat = 0 if scid else policy["base_msat"] + amount_msat * policy["ppm"] // 1_000_000
@@ -183,8 +183,8 @@ class EdgeCaseSuite(ABC):
             first = msgspec.structs.replace(
                 hops[0], amount_msat=amount_msat + fee_msat, cltv_expiry=expiry + policy["cltv_delta"]
             )
-            hops = [first, OnionHop(node_id, scid, amount_msat, expiry)]
-        return Offer(
+            hops = [first, RawHtlcHop(node_id, scid, amount_msat, expiry)]
+        return RawHtlc(
             channel_id=channel["channel_id"],
             amount_msat=hops[0].amount_msat,
             cltv_expiry=hops[0].cltv_expiry,
@@ -195,23 +195,23 @@ class EdgeCaseSuite(ABC):
 
     async def _for_invoice(
         self, payee: str, bolt11: str, amount_msat: int, expiry: int, scid: str = ""
-    ) -> Offer:
+    ) -> RawHtlc:
         invoice = await self._payer.call("decode", bolt11=bolt11)
         offer = await self._htlc(payee, invoice["payment_hash"], amount_msat, expiry, scid)
         return msgspec.structs.replace(offer, payment_secret=invoice["payment_secret"])
 
-    async def _send(self, payee: str, offer: Offer) -> View:
+    async def _send(self, payee: str, offer: RawHtlc) -> View:
         result: View = await self._payer.call("offer", **msgspec.to_builtins(offer))
         self._ledger.book(self._payer.name, payee, offer.hops[-1].amount_msat, cast(PaymentOutcome, result))
         return result
 
 
-def is_calm(context: Context) -> bool:
+def is_calm(context: RunContext) -> bool:
     """Whether nothing else happens in the scenario, so that every valid step has to succeed."""
     return len(context.stage.scenario.workloads) == 1
 
 
-async def at_rest(context: Context) -> None:
+async def at_rest(context: RunContext) -> None:
     """Until the hub answers, and its open channels are usable and without HTLCs. Raises CallFailed."""
 
     async def is_at_rest() -> bool:

@@ -5,8 +5,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from lnsim.chain.chain_control import nobody
-from lnsim.chain.fee_market import Estimator, schedule
+from lnsim.chain.chain_control import burn_address
+from lnsim.chain.fee_market import EstimatorModel, schedule
 from lnsim.process.api_client import CallFailed
 from lnsim.run.workloads.edge_cases.suite import Case, EdgeCaseSuite, View, expect, refused
 from lnsim.run.workloads.wallet_users import signed_payment
@@ -77,7 +77,7 @@ class WalletCases(EdgeCaseSuite):
 
     async def _block(self, *raws: str, to: str = "") -> None:
         """With these transactions alone."""
-        self._host.rpc(None, "generateblock", to or nobody(self._draw.randbytes(32)), list(raws))
+        self._host.rpc(None, "generateblock", to or burn_address(self._draw.randbytes(32)), list(raws))
         await self._height()
 
     async def _deposit(self, sat: int, address: str = "") -> tuple[str, str]:
@@ -259,7 +259,7 @@ class WalletCases(EdgeCaseSuite):
             (await self._hub.call("rbf", txid=old.txid, feerate_per_kw=2 * FEERATES_PER_KW[0]))["txid"]
         )
         trace = ((0, EVICTING_PER_KW), (10, EVICTING_PER_KW))
-        await self._chain.follow_fees(schedule(trace, 0.5, Estimator(), self._draw))
+        await self._chain.follow_fees(schedule(trace, 0.5, EstimatorModel(), self._draw))
         try:
             await self._mine(1)
             await self._restart()

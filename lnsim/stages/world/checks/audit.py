@@ -10,25 +10,34 @@ from typing import Any, cast
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.peers.worker.courier import Courier
-from lnsim.stages.world.checks.rehearsal import Rehearsal
-from lnsim.stages.world.loop import Turn
+from lnsim.peers.worker.prepared_payments import PreparedPayer
+from lnsim.stages.world.checks.close_dry_run import ForceCloseDryRun
+from lnsim.stages.world.loop import ScheduledCallback
 from node.backend.backend import Backend
-from node.backend.channels.channels import Record
-from node.backend.graph.graph_keeper import GraphKeeper
+from node.backend.channels.channels import ChannelRecord
+from node.backend.graph.graph_service import GraphService
 from node.backend.inspection import Inspection, inspect
-from node.backend.payments.receiving import Received
-from node.backend.payments.sending import Outgoing
-from node.backend.store.store import StoreAway
+from node.backend.payments.receiving import InvoiceRecord
+from node.backend.payments.sending import PaymentRecord
+from node.backend.store.store import StoreUnavailable
 from node.backend.store.tables import CHANNEL_OF_ID
 from node.bitcoin.transaction import txid
 from node.channel import views
-from node.channel.model import ENDED, OPENING, UPDATING, Channel, Link, State, View, decode
+from node.channel.model import (
+    ENDED,
+    OPENING,
+    UPDATING,
+    Channel,
+    CommitmentTotals,
+    PeerConnectivity,
+    UpdateState,
+    decode,
+)
 from node.channel.reestablish import disconnected
-from node.gossip.raw import ChannelFields
-from node.payment.forward import Forward
+from node.gossip.raw import ChannelAnnouncementFields
+from node.payment.forward import ForwardCircuit
 from node.payment.htlc import HtlcKey
-from node.payment.receive import Phase
+from node.payment.receive import IncomingPhase
 from node.runtime.runtime import Runtime
 from node.wire.ids import ChannelId
 
@@ -38,7 +47,7 @@ LATER_LOOK_S = 3.0  # once the faults are over: little changes then, and it may 
 MAX_TOLD = 3  # findings reported per audit
 
 
-class Audit:
+class StateAudit:
     """Audits the nodes round-robin."""
 
     def __init__(
@@ -53,7 +62,7 @@ class Audit:
         self._runtime = runtime
         self._complain = complain
         self._has_lost_data = has_lost_data
-        self._rehearsal = Rehearsal()
+        self._rehearsal = ForceCloseDryRun()
 
     async def run(self, busy_s: float) -> None:
         """Audit until the first finding, since later ones would follow from it. `busy_s`: how long faults last."""
@@ -71,7 +80,7 @@ class Audit:
     def published(self, name: str, tx: bytes) -> None:
         """A node hands this to its bitcoind right now."""
         backend = self._backends().get(name)
-        with suppress(StoreAway):
+        with suppress(StoreUnavailable):
             for complaint in premature(backend, tx) if backend else ():
                 self._complain(f"{name} publishes {complaint}")
 
@@ -92,7 +101,7 @@ class Audit:
         }
         try:
             return list(self._rehearsal.complaints(settled))
-        except StoreAway:
+        except StoreUnavailable:
             return []
         except Exception as error:  # noqa: BLE001 - whatever it is, a block would show it
             return [f"a channel could not end by force: {error!r}"]
@@ -103,7 +112,7 @@ class Audit:
             if backend.running and backend.journal.is_settled:
                 try:
                     found = list(unstored(backend, self._runtime()))
-                except StoreAway:
+                except StoreUnavailable:
                     pass
                 except Exception as error:  # noqa: BLE001 - whatever it is, a start would end with it
                     return [f"{name} could not start after a kill: {error!r}"]
@@ -124,7 +133,7 @@ def contradictions(backend: Backend) -> Iterator[str]:
     for channel in channels:
         if (
             channel.phase not in ENDED
-            and channel.link is Link.OFFLINE
+            and channel.link is PeerConnectivity.OFFLINE
             and channel.closing
             and channel.closing.started
         ):
@@ -158,7 +167,7 @@ def _sums(channel: Channel) -> Iterator[str]:
     for local, view in ((True, channel.local_view), (False, channel.remote_view)):
         offered, received = views.select(channel, views.NEXT, local=local)
         rate = views.next_feerate(channel, local=local)
-        counted: View = views.recounted(channel, rate, local=local)
+        counted: CommitmentTotals = views.recounted(channel, rate, local=local)
         whose = "our" if local else "the peer's"
         if (counted.trimmed_count, counted.dust_msat) != (view.trimmed_count, view.dust_msat):
             yield f"the dust of {whose} next commitment is miscounted"
@@ -171,18 +180,20 @@ def _sums(channel: Channel) -> Iterator[str]:
 
 def _unsaid(backend: Backend, state: Inspection, channel: Channel) -> Iterator[str]:
     """What nobody will say any more, unless the peer happens to reconnect."""
-    if channel.link is not Link.ONLINE:
+    if channel.link is not PeerConnectivity.ONLINE:
         return
-    timer = cast(Turn | None, backend.channels.by_id[channel.channel_id].pacer.timer)  # of a world's loop
+    timer = cast(
+        ScheduledCallback | None, backend.channels.by_id[channel.channel_id].pacer.timer
+    )  # of a world's loop
     if channel.wants_to_sign and not _is_pending(timer):
         yield "there are changes, and nobody signs them"
     for htlc in channel.received.values():
-        is_decided = htlc.state is State.COMMITTED and htlc.resolution is not None
+        is_decided = htlc.state is UpdateState.COMMITTED and htlc.resolution is not None
         if is_decided and HtlcKey(channel.channel_id, False, htlc.id) not in state.delayed_failures:
             yield f"HTLC {htlc.id} was decided, and its peer is not told"
 
 
-def _is_pending(timer: Turn | None) -> bool:
+def _is_pending(timer: ScheduledCallback | None) -> bool:
     """Whether it is still to fire; that of a paused process may be overdue."""
     if timer is None or timer.gone:
         return False
@@ -192,14 +203,23 @@ def _is_pending(timer: Turn | None) -> bool:
 def _unowned(backend: Backend, state: Inspection, channel: Channel) -> Iterator[str]:
     """Each HTLC is of interest to somebody until it is decided."""
     payer = backend.htlcs.payer
-    owned = {*state.forwards, *state.payment_parts, *(payer.in_flight if isinstance(payer, Courier) else ())}
+    owned = {
+        *state.forwards,
+        *state.payment_parts,
+        *(payer.in_flight if isinstance(payer, PreparedPayer) else ()),
+    }
     for htlc in channel.offered.values():
         key = HtlcKey(channel.channel_id, True, htlc.id)
         is_given_up = (  # upstream, since no force close would decide it
             channel.height > htlc.cltv_expiry
             and htlc.amount_msat < views.dust(channel, local=True).offered_msat
         )
-        if htlc.state <= State.COMMITTED and htlc.resolution is None and key not in owned and not is_given_up:
+        if (
+            htlc.state <= UpdateState.COMMITTED
+            and htlc.resolution is None
+            and key not in owned
+            and not is_given_up
+        ):
             yield f"nobody knows what offered HTLC {htlc.id} is for"
     deciding = set(state.owned_received)
     # a channel that is closing never becomes usable, so the next sweep decides its HTLCs
@@ -207,7 +227,7 @@ def _unowned(backend: Backend, state: Inspection, channel: Channel) -> Iterator[
         deciding.update(state.waiting_for_reestablish)
     for htlc in channel.received.values():
         key = HtlcKey(channel.channel_id, False, htlc.id)
-        if htlc.state is State.COMMITTED and htlc.resolution is None and key not in deciding:
+        if htlc.state is UpdateState.COMMITTED and htlc.resolution is None and key not in deciding:
             yield f"nobody decides about received HTLC {htlc.id}"
 
 
@@ -221,7 +241,7 @@ Known = dict[str, Mapping[Any, Any]]
 def unstored(live: Backend, runtime: Runtime) -> Iterator[str]:
     """The differences between memory and database, in words. Call it while no write is pending."""
     other = Backend(runtime, live.config, live.client, live.store, live.version, accept_older=True)
-    keeper = GraphKeeper(runtime, other.journal, other.graph, _NoChain(), other.node_id)
+    keeper = GraphService(runtime, other.journal, other.graph, _NullChain(), other.node_id)
     for part in (
         other.books,
         other.allowance,
@@ -254,15 +274,15 @@ def premature(live: Backend, tx: bytes) -> Iterator[str]:
                 yield f"{'the funding' if is_funding else 'a commitment'} of {channel_id.hex()[:8]}, and has not stored that"
 
 
-class _NoChain:
+class _NullChain:
     """The chain of a read-only backend, which watches nothing."""
 
     height = 0
 
-    async def funding_output(self, channel: ChannelFields) -> None:
+    async def funding_output(self, channel: ChannelAnnouncementFields) -> None:
         pass
 
-    def watch_public(self, channel: ChannelFields) -> None:
+    def watch_public(self, channel: ChannelAnnouncementFields) -> None:
         pass
 
 
@@ -287,7 +307,7 @@ def _known(backend: Backend) -> Known:
     }
 
 
-def _channels(by_id: Mapping[ChannelId, Record]) -> Mapping[Any, Any]:
+def _channels(by_id: Mapping[ChannelId, ChannelRecord]) -> Mapping[Any, Any]:
     channels = (record.channel for record in by_id.values())
     return {each.channel_id: _resumed(each) for each in channels if each.phase not in OPENING}
 
@@ -298,36 +318,36 @@ def _resumed(channel: Channel) -> Channel:
     return replace(offline, height=0, restart=replace(offline.restart, grace_until_height=0))
 
 
-def _forwards(ties: Mapping[HtlcKey, Forward]) -> Mapping[Any, Any]:
+def _forwards(ties: Mapping[HtlcKey, ForwardCircuit]) -> Mapping[Any, Any]:
     """That one failed is kept with the HTLC upstream."""
     return {key: replace(tie, failed=False) for key, tie in ties.items()}
 
 
-def _invoices(rows: Mapping[bytes, Received]) -> Mapping[Any, Any]:
+def _invoices(rows: Mapping[bytes, InvoiceRecord]) -> Mapping[Any, Any]:
     """Without blinded invoices that are paid in part: their HTLCs bring them back."""
     return {
-        key: _promised(row) if row.state.phase is Phase.OPEN else row
+        key: _promised(row) if row.state.phase is IncomingPhase.OPEN else row
         for key, row in rows.items()
-        if not (row.is_unstored and row.state.phase is Phase.OPEN)
+        if not (row.is_unstored and row.state.phase is IncomingPhase.OPEN)
     }
 
 
-def _has_expired(row: Received, now_s: float) -> bool:
+def _has_expired(row: InvoiceRecord, now_s: float) -> bool:
     promise = row.state.promise
-    return row.state.phase is Phase.OPEN and promise is not None and promise.expires_at_s <= now_s
+    return row.state.phase is IncomingPhase.OPEN and promise is not None and promise.expires_at_s <= now_s
 
 
-def _promised(row: Received) -> Received:
+def _promised(row: InvoiceRecord) -> InvoiceRecord:
     """Parts that wait for others arrive again, and with them their entries in the list of HTLCs."""
     bare = replace(row.state, parts=(), total_msat=0, deadline_s=None, release_height=None)
     return replace(row, state=bare, htlcs=())
 
 
-def _payments(running: Mapping[bytes, Outgoing]) -> Mapping[Any, Any]:
+def _payments(running: Mapping[bytes, PaymentRecord]) -> Mapping[Any, Any]:
     return {key: outgoing.payment for key, outgoing in running.items()}
 
 
-def _parts(parts: Mapping[HtlcKey, tuple[Outgoing, int]]) -> Mapping[Any, Any]:
+def _parts(parts: Mapping[HtlcKey, tuple[PaymentRecord, int]]) -> Mapping[Any, Any]:
     return {key: (outgoing.payment.payment_hash, part) for key, (outgoing, part) in parts.items()}
 
 

@@ -2,17 +2,17 @@
 
 from collections.abc import Callable, Iterator, Mapping
 
-from lnsim.chain.model import BlockConnected, Event, Outpoint, TransactionAdded
-from lnsim.run.checks.oracle import History, Htlc
+from lnsim.chain.model import BlockAdded, Event, Outpoint, TransactionAdded
+from lnsim.run.checks.oracle import ChainHistory, HtlcAtRisk
 from lnsim.scenario.workloads import HUB
 from lnsim.stages.world.chain import WorldChain
 from node.backend.backend import Backend
 from node.bitcoin.block import ChainTransaction
 from node.channel.deadlines import CLOSE_FOR_OFFERED_BLOCKS, STUCK_FAILURE_BLOCKS
-from node.channel.model import Fulfilled
+from node.channel.model import FulfillResolution
 
 
-class ChainRecord:
+class ChainRecorder:
     """Collects the `ChainHistory` of a run."""
 
     def __init__(
@@ -28,7 +28,7 @@ class ChainRecord:
         self._seen: dict[bytes, ChainTransaction] = {}  # by anybody
         self._first_spent: dict[Outpoint, int] = {}  # heights of the first attempts
         self._spenders: dict[Outpoint, bytes] = {}  # in blocks
-        self._htlcs: dict[tuple[Outpoint, bool, int], Htlc] = {}
+        self._htlcs: dict[tuple[Outpoint, bool, int], HtlcAtRisk] = {}
         self._chain.subscribe(self._receive)
 
     def sent(self, tx: ChainTransaction) -> None:
@@ -50,9 +50,9 @@ class ChainRecord:
             found.append(spender if spender in confirmed else self.double_spender(each.txid))
         return min(filter(None, found), key=confirmed.__getitem__, default=None)
 
-    def history(self, owns: Callable[[bytes], bool]) -> History:
+    def history(self, owns: Callable[[bytes], bool]) -> ChainHistory:
         ledger = self._chain.ledger
-        return History(
+        return ChainHistory(
             blocks=[ledger.transactions(ledger.at(height))[1:] for height in range(ledger.height + 1)],
             taken_per_kw=self._taken_per_kw,
             estimates_per_kw=self._estimates_per_kw,
@@ -70,7 +70,7 @@ class ChainRecord:
     def _receive(self, event: Event) -> None:
         if isinstance(event, TransactionAdded):
             (self.sent if self._lines.sender == HUB else self._see)(event.tx)
-        elif isinstance(event, BlockConnected):
+        elif isinstance(event, BlockAdded):
             height = event.block.height
             self._taken_per_kw[height] = self._chain.block_min_sat_per_kvb // 4
             self._estimates_per_kw[height] = self._chain.fee_estimate(1) // 4
@@ -79,7 +79,9 @@ class ChainRecord:
                 self._htlcs = dict(htlcs_with_deadlines(hub, height)) | self._htlcs
 
 
-def htlcs_with_deadlines(hub: Backend, height: int) -> Iterator[tuple[tuple[Outpoint, bool, int], Htlc]]:
+def htlcs_with_deadlines(
+    hub: Backend, height: int
+) -> Iterator[tuple[tuple[Outpoint, bool, int], HtlcAtRisk]]:
     """Incoming ones whose preimage the hub has, and forwarded ones. Each by its funding, direction and id."""
     channels = [record.channel for record in hub.channels.by_id.values()]
     upstream = {htlc.payment_hash: htlc.cltv_expiry for each in channels for htlc in each.received.values()}
@@ -87,7 +89,7 @@ def htlcs_with_deadlines(hub: Backend, height: int) -> Iterator[tuple[tuple[Outp
         incoming = [
             (False, htlc, height, htlc.cltv_expiry)
             for htlc in channel.received.values()
-            if isinstance(htlc.resolution, Fulfilled)
+            if isinstance(htlc.resolution, FulfillResolution)
         ]
         forwarded = [
             (True, htlc, htlc.cltv_expiry + CLOSE_FOR_OFFERED_BLOCKS, expiry - STUCK_FAILURE_BLOCKS)
@@ -98,7 +100,7 @@ def htlcs_with_deadlines(hub: Backend, height: int) -> Iterator[tuple[tuple[Outp
             funding = channel.funded.funding.txid, channel.funded.funding.output_index
             yield (
                 (funding, is_offered, htlc.id),
-                Htlc(
+                HtlcAtRisk(
                     payment_hash=htlc.payment_hash,
                     funding=funding,
                     funding_sat=channel.funding_sat,

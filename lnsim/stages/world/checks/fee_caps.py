@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from msgspec import Struct
 
-from lnsim.chain.left_on_chain import HTLC_HASH
-from lnsim.chain.mempool import Entry
+from lnsim.chain.close_outputs import HTLC_HASH
+from lnsim.chain.mempool import PoolEntry
 from lnsim.chain.model import Event, Outpoint, TransactionAdded, TransactionRemoved
 from lnsim.run.checks.oracle import BUMP_SEQUENCE
 from lnsim.scenario.workloads import HUB
@@ -29,14 +29,14 @@ ESTIMATE_BLOCKS = 3  # for so long the hub may go by an estimate that has fallen
 MAX_STEPS = 16  # beyond them the value is the only cap
 
 
-class _Claimed(Struct, frozen=True):
+class _ClaimedOutput(Struct, frozen=True):
     outpoint: Outpoint
     sat: int
     channel: Channel
     is_htlc: bool
 
 
-class FeeCaps:
+class FeeCapChecker:
     """Sees every transaction that enters the mempool."""
 
     def __init__(self, chain: WorldChain, backends: Callable[[], Mapping[str, Backend]]) -> None:
@@ -71,7 +71,7 @@ class FeeCaps:
                 self.exceeded += (f"{name}, {why}" for why in self._excesses(hub, entry))
         self._replaced_sat = 0
 
-    def _excesses(self, hub: Backend, entry: Entry) -> Iterator[str]:
+    def _excesses(self, hub: Backend, entry: PoolEntry) -> Iterator[str]:
         tx, claimed = entry.tx, list(self._claimed(hub, entry))
         if not claimed and tx.inputs[0].sequence == BUMP_SEQUENCE:  # it has the cap of the child that follows
             caps_sat = (self._cpfp_cap_sat(hub, record.channel) for record in hub.channels.closing.values())
@@ -94,15 +94,15 @@ class FeeCaps:
         if per_kw - 1_000 * DUST_SAT / tx.weight > TOLERANCE * most_per_kw:
             yield f"which is {per_kw:,.0f} sat/kw with its ancestors, and the cap is {most_per_kw:,.0f} sat/kw"
 
-    def _claimed(self, hub: Backend, entry: Entry) -> Iterator[_Claimed]:
+    def _claimed(self, hub: Backend, entry: PoolEntry) -> Iterator[_ClaimedOutput]:
         closed = by_parent(hub)
         for each in entry.tx.inputs:
             coin = self._chain.gate.coin(each.outpoint)
             if each.txid in closed and coin is not None and coin.script.startswith(b"\0\x20"):
                 is_htlc = HTLC_HASH.search(each.witness[-1]) is not None
-                yield _Claimed(each.outpoint, coin.sat, closed[each.txid], is_htlc)
+                yield _ClaimedOutput(each.outpoint, coin.sat, closed[each.txid], is_htlc)
 
-    def _cap_sat(self, hub: Backend, claimed: _Claimed) -> float:
+    def _cap_sat(self, hub: Backend, claimed: _ClaimedOutput) -> float:
         if claimed.sat == ANCHOR_SAT:
             return self._cpfp_cap_sat(hub, claimed.channel)
         is_last = any(
@@ -118,7 +118,7 @@ class FeeCaps:
         balance_sat = (channel.local_msat + channel.local_view.offered_msat) / 1_000
         return ANCHOR_SAT + max(SHARE * htlcs_sat, min(IDLE_SHARE * balance_sat, MAX_IDLE_SAT))
 
-    def _most_per_kw(self, hub: Backend, claimed: Sequence[_Claimed]) -> float:
+    def _most_per_kw(self, hub: Backend, claimed: Sequence[_ClaimedOutput]) -> float:
         height = self._chain.height
         recent = (self._estimates_per_kw.get(height - back, 0) for back in range(ESTIMATE_BLOCKS + 1))
         estimate_per_kw = max(*recent, FALLBACK_PER_KW if self._lines.failures else 0)
@@ -134,10 +134,10 @@ class FeeCaps:
         return float(max([FIRST_BID_FACTOR * estimate_per_kw * unseen, *grown]))
 
 
-def _may_have_deadline(claimed: _Claimed) -> bool:
+def _may_have_deadline(claimed: _ClaimedOutput) -> bool:
     spent = claimed.channel.spent
     return claimed.is_htlc or claimed.sat == ANCHOR_SAT or (spent is not None and spent.kind == "revoked")
 
 
-def _feerate_per_kw(entries: Sequence[Entry]) -> float:
+def _feerate_per_kw(entries: Sequence[PoolEntry]) -> float:
     return 1_000 * sum(each.fee_sat for each in entries) / sum(each.tx.weight for each in entries)

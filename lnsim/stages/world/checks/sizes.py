@@ -15,11 +15,11 @@ CONTAINERS = (dict, set, list, deque)
 # History that stays in memory, by the metric that reports it.
 KEPT = {
     WALLET_HISTORY: (
-        "Tracker.known", "Tracker._mined", "Tracker._spenders",
-        "Addresses.paths", "Addresses._scripts", "Addresses._paid",
+        "UtxoTracker.known", "UtxoTracker._mined", "UtxoTracker._spenders",
+        "AddressPool.paths", "AddressPool._scripts", "AddressPool._paid",
     ),
-    DAILY_TOTALS: ("Totals._days",),
-    LARGE_CACHES: ("Records._rows", "ChannelLookup._txids"),
+    DAILY_TOTALS: ("DailyTotals._days",),
+    LARGE_CACHES: ("ScoreTable._rows", "ScidLookup._txids"),
 }  # fmt: skip
 SCALARS = frozenset({bytes, int, str, float, bool, type(None)})
 

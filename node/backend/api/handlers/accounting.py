@@ -10,16 +10,16 @@ from msgspec.structs import replace
 from node.backend.api.chunked import CHUNK_SIZE, collect
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.invoices import invoice_info
-from node.backend.books.entries import Entry, Kind
-from node.backend.books.ledger import Ledger
+from node.backend.books.entries import LedgerEntryKind, OnChainEntry
+from node.backend.books.ledger import OnChainLedger
 from node.backend.books.totals import DAY_S
-from node.backend.chain.bitcoind.chain_client import RpcError
-from node.backend.store.tables import CLOSED_CHANNELS, DAYS, LABELS, ChannelRow, DayRow, Rows
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError
+from node.backend.store.tables import CLOSED_CHANNELS, DAYS, LABELS, ChannelRow, DailyTotalsRow, RowReader
 from node.bitcoin.addresses import address_of
 from node.bitcoin.wallet_transaction import WalletTransaction
 from node.channel.model import Channel, decode
 from node.channel.onchain.claims import outputs
-from node.runtime.in_turns import in_turns
+from node.runtime.batched_iteration import in_batches
 from node.schema.accounting import DayTotals, LedgerEntry, LedgerInfo
 from node.wire.ids import ChannelId
 
@@ -38,8 +38,8 @@ class AccountingHandlers(Handlers):
         stranded = [row for row in node.receiving.unsettled() if row.state.awaits_chain]
         channels = await self._closed() | live
         wallet = await self._transactions()
-        ledger = Ledger(wallet)
-        async for some in in_turns(channels.values(), CHANNELS_PER_TURN):
+        ledger = OnChainLedger(wallet)
+        async for some in in_batches(channels.values(), CHANNELS_PER_TURN):
             for ch, key_index in some:
                 claims = (
                     outputs(ch, node.channels.keys(key_index, ch.remote_node_id))
@@ -47,7 +47,7 @@ class AccountingHandlers(Handlers):
                     else ()
                 )
                 ledger.add_channel(ch, claims)
-        async for transactions in in_turns(wallet, CHUNK_SIZE):
+        async for transactions in in_batches(wallet, CHUNK_SIZE):
             for each in transactions:
                 ledger.add_transaction(each)
         return {
@@ -68,7 +68,7 @@ class AccountingHandlers(Handlers):
         if wallets.kind == "bitcoind":
             other = [] if wallets.builtin is None else await wallets.builtin.wallet_transactions()
             return _merged(current, other)
-        with suppress(RpcError):
+        with suppress(BitcoindRpcError):
             if wallets.was_moved:
                 return _merged(await wallets.bitcoind.wallet_transactions(), current)
         return current
@@ -79,16 +79,16 @@ class AccountingHandlers(Handlers):
             found |= {row.channel_id: (decode(row.data), row.key_index) for row in rows}
         return found
 
-    async def _dated(self, entries: list[Entry], wallet_times: dict[bytes, int]) -> list[LedgerEntry]:
+    async def _dated(self, entries: list[OnChainEntry], wallet_times: dict[bytes, int]) -> list[LedgerEntry]:
         heights = sorted({each.height for each in entries if each.txid not in wallet_times})
         block_times = dict(zip(heights, await self._node.client.block_times(heights), strict=True))
         now_s = int(self._node.runtime.now())  # for a block that a reorg has just removed
         network, labels = self._node.config.network, dict(await self._read(LABELS.all.read))
 
-        def time_s(entry: Entry) -> int:
+        def time_s(entry: OnChainEntry) -> int:
             return wallet_times.get(entry.txid) or block_times.get(entry.height) or now_s
 
-        def order(entry: Entry) -> tuple[int, bool, int, bytes, bool]:
+        def order(entry: OnChainEntry) -> tuple[int, bool, int, bytes, bool]:
             is_from_wallet = entry.wallet_msat != 0
             return time_s(entry), not entry.height, entry.height, entry.txid, not is_from_wallet
 
@@ -98,7 +98,7 @@ class AccountingHandlers(Handlers):
         )
 
 
-def _day_totals(row: DayRow) -> DayTotals:
+def _day_totals(row: DailyTotalsRow) -> DayTotals:
     date = datetime.fromtimestamp(row.day * DAY_S, UTC).date()
     return cast("DayTotals", {"date": date.isoformat(), **row._asdict()})
 
@@ -111,13 +111,13 @@ def _merged(old: list[WalletTransaction], new: list[WalletTransaction]) -> list[
     return list(found.values())
 
 
-def _closed_after(channel_id: bytes, store: Rows) -> list[ChannelRow]:
+def _closed_after(channel_id: bytes, store: RowReader) -> list[ChannelRow]:
     return CLOSED_CHANNELS.read(store, channel_id, CHUNK_SIZE)
 
 
-def _ledger_entry(entry: Entry, time_s: int, network: str, label: str) -> LedgerEntry:
+def _ledger_entry(entry: OnChainEntry, time_s: int, network: str, label: str) -> LedgerEntry:
     peers = dict.fromkeys(ch.remote_node_id.hex() for ch in entry.channels)
-    memos = (ch.memo for ch in entry.channels if entry.kind is Kind.OPEN)
+    memos = (ch.memo for ch in entry.channels if entry.kind is LedgerEntryKind.OPEN)
     return {
         "time_s": time_s,
         "what": entry.kind.value,

@@ -12,15 +12,15 @@ from node.backend.api.formats import optional_hex
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.payments import payment_info
 from node.backend.api.handlers.routes import route_info
-from node.backend.store.tables import LAST, Page
-from node.errors import Already, ErrorCode, Invalid, Missing, Refused
+from node.backend.store.tables import LAST, PageRange
+from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, Refused
 from node.pathfinding.search import MAX_HOPS
-from node.payment import order, send
-from node.payment.attempts import Attempt
+from node.payment import builders, send
+from node.payment.attempts import PaymentAttempt
 from node.payment.blinded import is_blinded
 from node.payment.request import invoice_text
-from node.payment.route import Hop, Route
-from node.payment.send import Payment
+from node.payment.route import PathHop, Route
+from node.payment.send import OutgoingPayment
 from node.schema.payments import (
     MAX_DETAILED_PAYMENTS,
     AttemptInfo,
@@ -72,19 +72,19 @@ class AttemptHandlers(Handlers):
                     amount_msat or (invoice.amount_msat if invoice else 0) or 0
                 )
             if invoice is None:
-                payment = order.pay_hash(
+                payment = builders.pay_hash(
                     self._payee(node_id or ""),
                     source=node.node_id,
                     payment_hash=wanted,
                     amount_msat=amount_msat or 0,
                     max_fee_msat=max_fee_msat,
-                    final_expiry_delta=final_expiry_delta or order.KEYSEND_EXPIRY_DELTA,
+                    final_expiry_delta=final_expiry_delta or builders.KEYSEND_EXPIRY_DELTA,
                     now_s=now_s,
                     deadline_s=now_s + timeout_s,
                 )
                 payment = _with_secrets(payment, payment_secret, preimage, max_parts)
             else:
-                payment = order.pay_invoice(
+                payment = builders.pay_invoice(
                     invoice,
                     source=node.node_id,
                     network=node.invoice_network,
@@ -105,8 +105,8 @@ class AttemptHandlers(Handlers):
         return payment_details(begun, begun.index)
 
     def _constrained(
-        self, payment: send.Payment, asked: RouteConstraints | None, max_part_msat: int | None
-    ) -> send.Payment:
+        self, payment: send.OutgoingPayment, asked: RouteConstraints | None, max_part_msat: int | None
+    ) -> send.OutgoingPayment:
         asked = asked or RouteConstraints()
         hints = (*route_arguments.route_hints(asked.route_hints), *payment.route_hints)
         if payment.destination == payment.source:
@@ -118,7 +118,7 @@ class AttemptHandlers(Handlers):
             first_channels=self._aliases(asked.out_channels),
             route_hints=hints,
         )
-        order.check_part_size(payment)
+        builders.check_part_size(payment)
         return payment
 
     async def cancelpayment(self, *, payment_hash: str, index: int | None) -> PaymentDetails:
@@ -159,14 +159,18 @@ class AttemptHandlers(Handlers):
             raise Invalid("payment_hash: name one payment, or else set settled, failed or both")
         deleted, before = 0, LAST
         if payment_hash is not None and not (deleted := delete(*await self._sent(payment_hash))):
-            raise Already(
+            raise AlreadyDone(
                 f"payment {payment_hash} is in flight; delete it when it has ended",
                 error_code=ErrorCode.PAYMENT_IN_FLIGHT,
             )
-        wanted = {send.Phase.SETTLED: settled, send.Phase.FAILED: failed, send.Phase.RUNNING: False}
+        wanted = {
+            send.OutgoingPhase.SETTLED: settled,
+            send.OutgoingPhase.FAILED: failed,
+            send.OutgoingPhase.RUNNING: False,
+        }
         while payment_hash is None and (
             page := await self._node.sending.payments(
-                Page(None, before, MAX_DETAILED_PAYMENTS), by_index=True
+                PageRange(None, before, MAX_DETAILED_PAYMENTS), by_index=True
             )
         ):
             deleted += sum(delete(number, payment) for number, payment in page if wanted[payment.phase])
@@ -174,10 +178,10 @@ class AttemptHandlers(Handlers):
         await self._node.journal.stored()
         return {"deleted": int(deleted)}
 
-    async def _sent(self, payment_hash: str) -> tuple[int, send.Payment]:
+    async def _sent(self, payment_hash: str) -> tuple[int, send.OutgoingPayment]:
         found = await self._node.sending.find(arguments.hex_bytes(payment_hash, "payment_hash"))
         if found is None or found[1].is_deleted:
-            raise Missing(f"payment_hash: no such payment was sent, or it was deleted: {payment_hash}")
+            raise DoesNotExist(f"payment_hash: no such payment was sent, or it was deleted: {payment_hash}")
         return found
 
     async def sendtoroute(
@@ -226,15 +230,15 @@ class AttemptHandlers(Handlers):
                 custom_records=route_arguments.custom_records(custom_records),
                 takes_replacements=replaceable,
             )
-            self._node.chain.outlook.check_htlcs()
+            self._node.chain.health.check_htlcs()
             begun, part_id = await self._node.sending.add_part(payment) or await self._first_part(payment)
         await self._node.journal.stored()
         return {"index": begun.index, "attempt_number": begun.attempt_number(part_id)}
 
-    async def _first_part(self, payment: Payment) -> tuple[Payment, int]:
+    async def _first_part(self, payment: OutgoingPayment) -> tuple[OutgoingPayment, int]:
         try:
             return await self._payer.start(payment), 0
-        except Already:  # a call in the same turn of the loop may have begun the payment first
+        except AlreadyDone:  # a call in the same turn of the loop may have begun the payment first
             if (added := await self._node.sending.add_part(payment)) is None:
                 raise
             return added
@@ -246,7 +250,7 @@ class AttemptHandlers(Handlers):
         payment_secret: str | None,
         total_msat: int | None,
         timeout_s: float,
-    ) -> Payment:
+    ) -> OutgoingPayment:
         node, now_s = self._node, self._node.runtime.now()
         route = _given_route(hops, node.chain.height)
         (alias,) = self._aliases([hops[0].short_channel_id])
@@ -254,7 +258,7 @@ class AttemptHandlers(Handlers):
             raise Invalid(
                 f"total_msat: {total_msat} is less than the route delivers; use at least {route[-1].amount_msat}"
             )
-        return order.along(
+        return builders.pay_along_route(
             (replace(route[0], short_channel_id=alias), *route[1:]),
             source=node.node_id,
             payment_hash=payment_hash,
@@ -267,7 +271,7 @@ class AttemptHandlers(Handlers):
         )
 
 
-def payment_details(value: send.Payment, number: int) -> PaymentDetails:
+def payment_details(value: send.OutgoingPayment, number: int) -> PaymentDetails:
     pending = [_attempt_info(value, part.attempt(0.0), "running") for part in value.parts]
     resolved = [
         _attempt_info(value, each, "failed" if each.failure else "settled") for each in value.attempts
@@ -284,7 +288,7 @@ def payment_details(value: send.Payment, number: int) -> PaymentDetails:
     }
 
 
-def _attempt_info(payment: send.Payment, attempt: Attempt, status: str) -> AttemptInfo:
+def _attempt_info(payment: send.OutgoingPayment, attempt: PaymentAttempt, status: str) -> AttemptInfo:
     failure = attempt.failure
     return {
         "number": payment.attempt_number(attempt.part_id),
@@ -299,7 +303,7 @@ def _attempt_info(payment: send.Payment, attempt: Attempt, status: str) -> Attem
     }
 
 
-def _unblinded(payment: send.Payment, value: Route) -> Route:
+def _unblinded(payment: send.OutgoingPayment, value: Route) -> Route:
     """A blinded path is one hop to the payee, without a channel."""
     if not is_blinded(value):
         return value
@@ -307,8 +311,8 @@ def _unblinded(payment: send.Payment, value: Route) -> Route:
 
 
 def _with_secrets(
-    payment: send.Payment, payment_secret: str | None, preimage: str | None, max_parts: int
-) -> send.Payment:
+    payment: send.OutgoingPayment, payment_secret: str | None, preimage: str | None, max_parts: int
+) -> send.OutgoingPayment:
     """Only a payment secret lets the payee put parts together."""
     if preimage is not None:
         payment = replace(
@@ -329,7 +333,7 @@ def _given_route(hops: Sequence[RouteHop], height: int) -> Route:
     if not 0 < len(hops) <= MAX_HOPS:
         raise Invalid(f"hops: {len(hops)} entries given; use 1 to {MAX_HOPS}")
     route = tuple(
-        Hop(
+        PathHop(
             arguments.node_id(hop.node_id),
             arguments.short_channel_id(hop.short_channel_id, "hops"),
             hop.amount_msat,

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from node.backend.api.chunked import collect
 from node.backend.api.handlers.base import Handlers
-from node.backend.chain.wallet.fundings import named
-from node.channel.static_backup import Remains, StaticBackup
+from node.backend.chain.wallet.fundings import outpoint_text
+from node.channel.static_backup import ChannelBackup, StaticBackup
 from node.errors import Invalid, MalformedMessage
 from node.schema.backup import (
     BackedUpChannel,
@@ -72,9 +72,9 @@ class BackupHandlers(Handlers):
         return self._node.recovery.progress()
 
 
-def _backed_up_channel(kept: Remains) -> BackedUpChannel:
+def _backed_up_channel(kept: ChannelBackup) -> BackedUpChannel:
     return {
         "channel_id": kept.channel_id.hex(),
-        "funding_outpoint": named((kept.funding_txid, kept.output_index)),
+        "funding_outpoint": outpoint_text((kept.funding_txid, kept.output_index)),
         "node_id": kept.node_id.hex(),
     }

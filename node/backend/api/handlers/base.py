@@ -7,18 +7,18 @@ from typing import Any, TypeVar
 from node.backend.api import arguments
 from node.backend.api.payer import Payer
 from node.backend.books.numbers import PER_S
-from node.backend.channels.channels import Record
+from node.backend.channels.channels import ChannelRecord
 from node.backend.node import Node
-from node.backend.store.tables import LAST, Page, Rows
+from node.backend.store.tables import LAST, PageRange, RowReader
 from node.channel.limits import receivable_msat
 from node.errors import ErrorCode, Refused
 from node.gossip.raw import node_features
 from node.pathfinding.topology import needs_unknown
 from node.payment.bolt12 import invoice as bolt12
 from node.payment.bolt12 import paying
-from node.payment.invoice import HintHop
-from node.payment.order import WayIn
-from node.payment.send import Payment
+from node.payment.builders import ReturnChannel
+from node.payment.invoice import Bolt11RouteHintHop
+from node.payment.send import OutgoingPayment
 from node.wire.ids import ChannelId, NodeId
 
 T = TypeVar("T")
@@ -34,7 +34,7 @@ class Handlers:
         self._node = node
         self._payer = payer
 
-    def _record(self, channel_id: str, name: str = "channel_id") -> Record:
+    def _record(self, channel_id: str, name: str = "channel_id") -> ChannelRecord:
         record = self._node.channels.by_id.get(ChannelId(arguments.hex_bytes(channel_id, name)))
         if record is None:
             raise Refused(
@@ -65,30 +65,32 @@ class Handlers:
         aliases = {each.short_channel_id: each.alias for each in channels if not each.is_recovered}
         return tuple(aliases.get(each, each) for each in wanted)
 
-    def _inbound_hops(self) -> list[tuple[Record, HintHop]]:
+    def _inbound_hops(self) -> list[tuple[ChannelRecord, Bolt11RouteHintHop]]:
         """Usable channels for which we have the peer's channel_update, by inbound capacity, largest first."""
         records = [record for record in self._node.channels.by_id.values() if record.channel.is_usable]
         records.sort(key=lambda record: receivable_msat(record.channel), reverse=True)
-        return [(each, hop) for each in records if (hop := self._node.announcer.way_in(each)) is not None]
+        return [
+            (each, hop) for each in records if (hop := self._node.announcer.inbound_hop(each)) is not None
+        ]
 
-    def _circular_hints(self, amount_msat: int) -> tuple[tuple[HintHop, ...], ...]:
+    def _circular_hints(self, amount_msat: int) -> tuple[tuple[Bolt11RouteHintHop, ...], ...]:
         """The last hops that a circular payment can take, as route hints."""
         ways = self._inbound_hops()
         return tuple((hop,) for record, hop in ways if receivable_msat(record.channel) >= amount_msat)
 
-    def _last_hop(self, in_channel: str) -> WayIn:
+    def _last_hop(self, in_channel: str) -> ReturnChannel:
         record = self._record(in_channel, "in_channel")
-        last = self._node.announcer.way_in(record)
+        last = self._node.announcer.inbound_hop(record)
         if last is None:
             raise Refused(
                 "in_channel: the peer has sent no channel_update for it yet, so its fees are unknown; retry later",
                 error_code=ErrorCode.CHANNEL_UNAVAILABLE,
             )
-        return WayIn(record.channel.channel_id, last)
+        return ReturnChannel(record.channel.channel_id, last)
 
     def _bolt12_payment(
-        self, invoice: bolt12.Invoice, max_fee_msat: int | None, max_parts: int, deadline_s: float
-    ) -> Payment:
+        self, invoice: bolt12.Bolt12Invoice, max_fee_msat: int | None, max_parts: int, deadline_s: float
+    ) -> OutgoingPayment:
         node, now_s = self._node, self._node.runtime.now()
         bolt12.check_payable(invoice, node.graph.chain_hash, now_s)
         return paying.payment(
@@ -100,13 +102,13 @@ class Handlers:
             deadline_s=deadline_s,
         )
 
-    async def _read(self, query: Callable[[Rows], T]) -> T:
+    async def _read(self, query: Callable[[RowReader], T]) -> T:
         """Run a query once all pending writes are stored."""
         await self._node.journal.stored()
         return await self._node.runtime.run_blocking("store", partial(query, self._node.store))
 
     async def _read_span(
-        self, read: Callable[[Page], Awaitable[list[Entry]]], page: Page, number: str, time_s: str
+        self, read: Callable[[PageRange], Awaitable[list[Entry]]], page: PageRange, number: str, time_s: str
     ) -> list[Entry]:
         """Read a page. With both bounds it is also a time range, whose entries have higher numbers after the clock was set back."""
         found = await read(page)
@@ -114,7 +116,7 @@ class Handlers:
             return found
         since = page.after if page.after < page.before else 0  # else it is the number of the last entry read
         after = max(page.after, page.before - 1, int(self._node.runtime.now() * PER_S))
-        while len(found) < page.most and (later := await read(Page(after, LAST, SCAN_PAGE))):
+        while len(found) < page.most and (later := await read(PageRange(after, LAST, SCAN_PAGE))):
             found += [each for each in later if since < each[time_s] * PER_S < page.before]
             after = later[-1][number]
         return found[: page.most]

@@ -8,10 +8,10 @@ from node.backend.api import arguments
 from node.backend.api.channel_details import channel_details
 from node.backend.api.channel_state import channel_info
 from node.backend.api.handlers.base import Handlers
-from node.backend.channels.channels import Record
-from node.backend.store.tables import CHANNEL_OF_ID, CLOSED_CHANNELS, CLOSED_WITH_PEER, ChannelRow, Rows
+from node.backend.channels.channels import ChannelRecord
+from node.backend.store.tables import CHANNEL_OF_ID, CLOSED_CHANNELS, CLOSED_WITH_PEER, ChannelRow, RowReader
+from node.channel.htlc_status import waits_for
 from node.channel.model import decode
-from node.channel.waiting import waits_for
 from node.payment.htlc import HtlcKey
 from node.schema.channels import ChannelDetails, ChannelInfo, PendingHtlc, PendingHtlcs
 
@@ -28,7 +28,7 @@ class ChannelHandlers(Handlers):
 
     async def htlcs(self, *, payment_hash: str) -> PendingHtlcs:
         wanted = arguments.hex_bytes(payment_hash, "payment_hash").hex() if payment_hash else ""
-        tied_to, height = self._node.htlcs.tied_to, self._node.chain.height
+        tied_to, height = self._node.htlcs.paired_htlc, self._node.chain.height
         found = [v for r in self._node.channels.by_id.values() for v in _pending_htlcs(r, tied_to, height)]
         return {"htlcs": [view for view in found if wanted in ("", view["payment_hash"])]}
 
@@ -63,14 +63,14 @@ class ChannelHandlers(Handlers):
             rows += page
         return rows
 
-    def _of_row(self, row: ChannelRow) -> Record:
+    def _of_row(self, row: ChannelRow) -> ChannelRecord:
         channel = decode(row.data)
         keys = self._node.channels.keys(row.key_index, channel.remote_node_id)
-        return Record(channel, keys, row.key_index, stored=channel)
+        return ChannelRecord(channel, keys, row.key_index, stored=channel)
 
 
 def _pending_htlcs(
-    record: Record, tied_to: Callable[[HtlcKey], HtlcKey | None], height: int
+    record: ChannelRecord, tied_to: Callable[[HtlcKey], HtlcKey | None], height: int
 ) -> Iterator[PendingHtlc]:
     """Each HTLC of a channel, with its state and the other HTLC of its forward."""
     ch = record.channel
@@ -92,7 +92,7 @@ def _pending_htlcs(
             }
 
 
-def _closed_after(peer: bytes | None, channel_id: bytes, store: Rows) -> list[ChannelRow]:
+def _closed_after(peer: bytes | None, channel_id: bytes, store: RowReader) -> list[ChannelRow]:
     if peer is not None:
         return CLOSED_WITH_PEER.read(store, peer, channel_id, ROWS_AT_ONCE)
     return CLOSED_CHANNELS.read(store, channel_id, ROWS_AT_ONCE)

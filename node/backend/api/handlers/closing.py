@@ -5,18 +5,18 @@ from collections.abc import Callable
 from node.backend.api import arguments
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
-from node.backend.chain.stress.stress import Outcome, Result
+from node.backend.chain.stress.stress import ScenarioForecast, StressTestResult
 from node.backend.chain.sweep.requests import bump_cost_sat
-from node.backend.channels.channels import Record
+from node.backend.channels.channels import ChannelRecord
 from node.channel import events as ev
 from node.channel.balance import expected_claims, limbo_sat
-from node.channel.closing.model import Feerates
+from node.channel.closing.model import ClosingFeerates
 from node.channel.feerates import for_close
 from node.channel.model import ENDED, Channel
 from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW
-from node.channel.onchain.claims import Claim
+from node.channel.onchain.claims import ClaimableOutput
 from node.channel.parameters import MIN_FEERATE_PER_KW
-from node.errors import ErrorCode, Invalid, Missing, Refused
+from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
 from node.payment.request import onchain_address
 from node.schema.closing import (
     ChannelStress,
@@ -48,7 +48,9 @@ class ClosingHandlers(Handlers):
             feerates = for_close(record.channel, self._node.channels.policy)
         else:
             rate = arguments.feerate(feerate_per_kw)
-            feerates = Feerates(rate, max(MIN_FEERATE_PER_KW, rate // 2), min(2 * rate, MAX_FEERATE_PER_KW))
+            feerates = ClosingFeerates(
+                rate, max(MIN_FEERATE_PER_KW, rate // 2), min(2 * rate, MAX_FEERATE_PER_KW)
+            )
         if max_feerate_per_kw is not None:
             if max_feerate_per_kw < (least := max(MIN_FEERATE_PER_KW, feerate_per_kw or 0)):
                 raise Invalid(
@@ -62,7 +64,7 @@ class ClosingHandlers(Handlers):
             script = await wallet.script_of(onchain_address(address))
         elif not script and not is_agreed:
             script = await wallet.new_script()
-        await self._command(record, lambda command: ev.Shutdown(command, script, feerates))
+        await self._command(record, lambda command: ev.StartMutualClose(command, script, feerates))
         return {"channel_id": channel_id}
 
     async def forceclose(self, *, channel_id: str, reason: str) -> CloseResult:
@@ -90,7 +92,7 @@ class ClosingHandlers(Handlers):
         self._node.chain.sweeper.bump(record, feerate_per_kw)
         return {"channel_id": channel_id}
 
-    async def _check_bump(self, record: Record, feerate_per_kw: int) -> None:
+    async def _check_bump(self, record: ChannelRecord, feerate_per_kw: int) -> None:
         """The other channels' anchor reserve stays. The sweeper itself spends it where a deadline asks for that."""
         reserve, cost_sat = self._node.chain.reserve, bump_cost_sat(record, feerate_per_kw)
         if not cost_sat or not (kept_sat := reserve.others_sat()):
@@ -104,7 +106,9 @@ class ClosingHandlers(Handlers):
                 f"{kept_sat} sat are the anchor reserve of other channels; use a lower feerate, or fund the wallet"
             )
 
-    async def _command(self, record: Record, event: Callable[[int], ev.Shutdown | ev.ForceClose]) -> None:
+    async def _command(
+        self, record: ChannelRecord, event: Callable[[int], ev.StartMutualClose | ev.ForceClose]
+    ) -> None:
         openings = self._node.openings
         command = openings.new_command()
         reply = openings.expect(command)
@@ -130,7 +134,7 @@ class ClosingHandlers(Handlers):
         if cached and (feerate_per_kw is not None or peer is not None):
             raise Invalid("cached: cannot be combined with feerate_per_kw or node_id; leave it out")
         if peer is not None and not self._node.channels.of_peer(peer):
-            raise Missing(f"node_id: there is no channel with {peer.hex()}; see `channels`")
+            raise DoesNotExist(f"node_id: there is no channel with {peer.hex()}; see `channels`")
         result = (cached and stress.last) or await stress.test(self._node.chain.height, feerate_per_kw, peer)
         return {
             "feerate_per_kw": result.feerate_per_kw,
@@ -145,7 +149,7 @@ class ClosingHandlers(Handlers):
         }
 
 
-def _force_close(record: Record, claims: list[SweepInfo]) -> ForceCloseInfo:
+def _force_close(record: ChannelRecord, claims: list[SweepInfo]) -> ForceCloseInfo:
     """A force-closed channel with its unswept outputs."""
     ch, spent = record.channel, record.channel.spent
     return {
@@ -163,7 +167,7 @@ def _force_close(record: Record, claims: list[SweepInfo]) -> ForceCloseInfo:
     }
 
 
-def _expected(claim: Claim, height: int) -> ExpectedOutput:
+def _expected(claim: ClaimableOutput, height: int) -> ExpectedOutput:
     """An output of a commitment that is still unconfirmed."""
     delay = claim.from_height - height - 1
     if delay <= 1:
@@ -175,7 +179,7 @@ def _expected(claim: Claim, height: int) -> ExpectedOutput:
     return {"what": claim.what, "sat": claim.sat, "state": state}
 
 
-def _stress_costs(outcome: Outcome) -> StressCosts:
+def _stress_costs(outcome: ScenarioForecast) -> StressCosts:
     costs = outcome.expected.costs.values()
     return {
         "fee_sat": outcome.expected.fee_sat,
@@ -192,7 +196,7 @@ def _stress_costs(outcome: Outcome) -> StressCosts:
     }
 
 
-def _worst_channels(result: Result) -> list[ChannelStress]:
+def _worst_channels(result: StressTestResult) -> list[ChannelStress]:
     def worst(channel: Channel) -> tuple[int, int]:
         name, outcomes = channel.channel_id, result.outcomes.values()
         lost_sat = max(each.worst.costs[name].lost_sat for each in outcomes)

@@ -6,7 +6,7 @@ from node.backend.link.links import FrontendLink
 from node.backend.node import Node
 from node.errors import ErrorCode, Invalid, Refused
 from node.link import frames
-from node.link.messages import DRAINS, Drain
+from node.link.messages import DRAINS, DrainFrontend
 from node.schema.cluster import BackendInfo, BackendRole, ClusterInfo, FrontendDetails, FrontendInfo
 
 MAX_DRAIN_S = 86_400.0
@@ -48,7 +48,7 @@ def _cluster_info(node: Node) -> ClusterInfo:
             "epoch": node.epoch,
             "block_height": node.chain.height,
             "chain_failure": node.chain.failure,
-            "chain_trouble": trouble.text if (trouble := node.chain.outlook.trouble) else None,
+            "chain_trouble": trouble.text if (trouble := node.chain.health.trouble) else None,
             "bitcoinds": bitcoinds(node),
             "channels": len(node.channels.by_id),
             "graph_sequence": node.graph.sequence,
@@ -71,7 +71,7 @@ def set_drain(node: Node, frontend: str, over_s: float | None) -> FrontendDetail
     if DRAINS not in link.capabilities:
         raise Refused(f"{frontend} runs {link.version}, which can't be drained; stop it instead")
     link.drained = over_s is not None
-    link.write(frames.control(Drain(over_s)))
+    link.write(frames.control(DrainFrontend(over_s)))
     return _frontend_details(node, link)
 
 

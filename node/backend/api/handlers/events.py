@@ -12,17 +12,17 @@ from node.backend.api.handlers.invoices import invoice_info
 from node.backend.api.handlers.lsp import order_info
 from node.backend.api.handlers.payments import payment_info
 from node.backend.api.handlers.peers import peer_info
-from node.backend.books.events import Event, Missed, Reader
+from node.backend.books.events import DroppedEvents, EventBusSubscription, NodeEvent
 from node.backend.books.htlc_events import HtlcEvent
-from node.backend.channels.channels import Channels, Record
-from node.backend.payments.receiving import Received
-from node.backend.payments.sending import Progress
-from node.backend.peers.peer import Peer
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.payments.receiving import InvoiceRecord
+from node.backend.payments.sending import AttemptEvent
+from node.backend.peers.peer import TrackedPeer
 from node.backend.store.tables import EndedForwardRow
 from node.errors import Invalid
-from node.gossip.graph import Graph
-from node.payment.lsps.order import Order
-from node.payment.send import Payment
+from node.gossip.graph import NetworkGraph
+from node.payment.lsps.order import ChannelOrder
+from node.payment.send import OutgoingPayment
 from node.schema.call import Empty
 from node.schema.events import EventLine, HtlcEventInfo
 from node.wire.ids import ChannelId
@@ -37,39 +37,43 @@ class EventHandlers(Handlers):
     async def note(self, *, text: str) -> Empty:
         if not 0 < len(text) <= MAX_NOTE:
             raise Invalid(f"text: has {len(text)} characters; use 1 to {MAX_NOTE}")
-        self._node.books.events.tell("note", text)
+        self._node.books.events.emit("note", text)
         return {}
 
 
-async def _lines(reader: Reader, channels: Channels, graph: Graph) -> AsyncIterator[EventLine]:
+async def _lines(
+    reader: EventBusSubscription, channels: ChannelRegistry, graph: NetworkGraph
+) -> AsyncIterator[EventLine]:
     """Each event's `kind`, with the fields that the matching list call returns."""
     async for event in reader.news():
         match event:
-            case Missed(count):
+            case DroppedEvents(count):
                 yield {"kind": "missed", "events": count}
-            case Event(number, kind, what):
+            case NodeEvent(number, kind, what):
                 yield cast(
                     "EventLine", {"event": number, "kind": kind, **_fields(what, number, channels, graph)}
                 )
 
 
-def _fields(what: object, number: int, channels: Channels, graph: Graph) -> Mapping[str, object]:
+def _fields(
+    what: object, number: int, channels: ChannelRegistry, graph: NetworkGraph
+) -> Mapping[str, object]:
     match what:
         case EndedForwardRow():
             return forward_info(what)
-        case Payment():
+        case OutgoingPayment():
             return payment_info(what, number)
-        case Progress(payment):
+        case AttemptEvent(payment):
             return payment_details(payment, number)
         case HtlcEvent():
             return _htlc_event(what, channels)
-        case Received():
+        case InvoiceRecord():
             return invoice_info(what)
-        case Record():
+        case ChannelRecord():
             return channel_info(what, channels)
-        case Order():
+        case ChannelOrder():
             return order_info(what, channels)
-        case Peer():
+        case TrackedPeer():
             return peer_info(what, channels, graph)
         case int():
             return {"height": what}
@@ -79,7 +83,7 @@ def _fields(what: object, number: int, channels: Channels, graph: Graph) -> Mapp
             raise AssertionError(f"no event has a {type(what).__name__}")
 
 
-def _htlc_event(event: HtlcEvent, channels: Channels) -> HtlcEventInfo:
+def _htlc_event(event: HtlcEvent, channels: ChannelRegistry) -> HtlcEventInfo:
     incoming = event.incoming
     return {
         "change": event.change,
@@ -101,6 +105,6 @@ def _htlc_event(event: HtlcEvent, channels: Channels) -> HtlcEventInfo:
     }
 
 
-def _scid_of(channel_id: ChannelId | None, channels: Channels) -> str | None:
+def _scid_of(channel_id: ChannelId | None, channels: ChannelRegistry) -> str | None:
     record = None if channel_id is None else channels.by_id.get(channel_id)
     return None if record is None else format_scid(record.channel.short_channel_id or record.channel.alias)

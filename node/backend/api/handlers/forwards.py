@@ -13,9 +13,9 @@ from node.backend.api.chunked import collect
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.books.numbers import PER_S
-from node.backend.channels.channels import Record
-from node.backend.graph.own_terms import NOTHING, Scope, amounts_msat
-from node.backend.payments.intercepting import Held
+from node.backend.channels.channels import ChannelRecord
+from node.backend.graph.policy_store import NOTHING, Scope, amounts_msat
+from node.backend.payments.interceptor import HeldForward
 from node.backend.store.tables import (
     FORWARDED_FROM,
     FORWARDED_IN_ORDER,
@@ -24,14 +24,14 @@ from node.backend.store.tables import (
     LAST,
     NOT_FORWARDED_IN_ORDER,
     EndedForwardRow,
-    Page,
-    Rows,
+    PageRange,
+    RowReader,
 )
 from node.channel.model import ENDED
 from node.errors import Invalid
-from node.payment import terms
+from node.payment import routing_policy
 from node.payment.htlc import HtlcKey
-from node.payment.terms import Setting, Source, Terms
+from node.payment.routing_policy import ChannelRoutingPolicy, PolicyLevel, PolicyOverride
 from node.schema.call import Empty
 from node.schema.forwards import (
     MAX_FORWARDS,
@@ -77,7 +77,7 @@ class ForwardHandlers(Handlers):
                 return []
             after = skipped[0].number
 
-        async def read(page: Page) -> list[ForwardInfo]:
+        async def read(page: PageRange) -> list[ForwardInfo]:
             if failed:
                 rows = await self._read(partial(NOT_FORWARDED_IN_ORDER.read, page=page))
                 return await collect(forward_info(EndedForwardRow(*row[1:])) for row in rows)
@@ -126,7 +126,7 @@ class ForwardHandlers(Handlers):
             scope = self._record(channel_id).channel.channel_id
         elif node_id is not None:
             scope = arguments.node_id(node_id)
-        wanted = Setting(
+        wanted = PolicyOverride(
             base_msat=base_msat,
             ppm=ppm,
             cltv_delta=cltv_delta,
@@ -139,14 +139,14 @@ class ForwardHandlers(Handlers):
         node = self._node
         before = NOTHING if reset else node.announcer.own_terms.setting(scope)
         setting = replace(before, **wanted.given)
-        terms.check(setting)
-        changed = node.announcer.set_terms(scope, setting)
+        routing_policy.check(setting)
+        changed = node.announcer.set_policy(scope, setting)
         for record in changed:
             node.announcer.renewed(record, node.switchboard.session_of(record.node_id))
         await node.journal.stored()
         return {"changed": [self._channel_policy(record) for record in changed]}
 
-    def _channel_policy(self, record: Record) -> ChannelPolicy:
+    def _channel_policy(self, record: ChannelRecord) -> ChannelPolicy:
         own = self._node.announcer.own_terms
         now, channel = own.of(record), record.channel
         least_msat, most_msat = amounts_msat(record, now)
@@ -202,7 +202,7 @@ class ForwardHandlers(Handlers):
         return {}
 
 
-def _intercepted_htlc(held: Held) -> InterceptedHtlc:
+def _intercepted_htlc(held: HeldForward) -> InterceptedHtlc:
     """The incoming HTLC, and the forward that its onion asks for."""
     ch, htlc, payload = held.record.channel, held.htlc, held.opened.payload
     assert payload.amt_to_forward is not None, "only complete forwards are intercepted"
@@ -245,7 +245,7 @@ def _channels(named: Sequence[str] | None, field: str) -> frozenset[int]:
 
 
 def _forwarded(
-    page: Page, incoming: frozenset[int], outgoing: frozenset[int], store: Rows
+    page: PageRange, incoming: frozenset[int], outgoing: frozenset[int], store: RowReader
 ) -> list[EndedForwardRow]:
     """Each channel's page from its index, merged. With both filters, it reads the incoming channels' forwards."""
     if not incoming and not outgoing:
@@ -257,7 +257,7 @@ def _forwarded(
 
 
 def _all_pages(
-    read: Callable[[Page, int], list[EndedForwardRow]], page: Page, channel: int
+    read: Callable[[PageRange, int], list[EndedForwardRow]], page: PageRange, channel: int
 ) -> Iterator[EndedForwardRow]:
     page = page._replace(most=ROWS_AT_ONCE)
     while rows := read(page, channel):
@@ -269,11 +269,11 @@ def _all_pages(
         )
 
 
-def _source_names(sources: dict[str, Source]) -> ValueSources:
+def _source_names(sources: dict[str, PolicyLevel]) -> ValueSources:
     return cast("ValueSources", {name: source.value for name, source in sources.items()})
 
 
-def policy_fields(policy: Terms) -> PolicyValues:
+def policy_fields(policy: ChannelRoutingPolicy) -> PolicyValues:
     return {
         "base_msat": policy.base_msat,
         "ppm": policy.ppm,

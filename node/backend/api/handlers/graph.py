@@ -9,9 +9,9 @@ from node.backend.api.chunked import collect
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.node import Node
-from node.errors import Invalid, MalformedMessage, Missing
+from node.errors import DoesNotExist, Invalid, MalformedMessage
 from node.gossip import raw as gossip
-from node.gossip.graph import KnownChannel, KnownNode
+from node.gossip.graph import AnnouncedChannel, AnnouncedNode
 from node.gossip.raw import node_addresses
 from node.runtime.addresses import join_address
 from node.schema.graph import (
@@ -49,7 +49,7 @@ class GraphHandlers(Handlers):
         graph, wanted = self._node.graph, arguments.node_id(node_id)
         known = graph.nodes.get(wanted)
         if known is None:
-            raise Missing(
+            raise DoesNotExist(
                 f"node_id: the graph has no such node: {node_id}; it has only nodes with public channels"
             )
         theirs = (
@@ -73,12 +73,12 @@ class GraphHandlers(Handlers):
             number = arguments.short_channel_id(short_channel_id, name)
         known = self._node.graph.channels.get(number)
         if known is None:
-            raise Missing(
+            raise DoesNotExist(
                 f"{name}: the graph has no such channel: {short_channel_id or funding_outpoint}; it has only public ones"
             )
         return self._channel(known, details=details)
 
-    def _channel(self, known: KnownChannel, *, details: bool) -> GraphChannelDetails:
+    def _channel(self, known: AnnouncedChannel, *, details: bool) -> GraphChannelDetails:
         return _channel_details(known, self._node, signatures=True) if details else _with_policies(known)
 
     async def graph(self) -> GraphInfo:
@@ -89,19 +89,19 @@ class GraphHandlers(Handlers):
         }
 
 
-def _with_policies(known: KnownChannel) -> GraphChannelDetails:
+def _with_policies(known: AnnouncedChannel) -> GraphChannelDetails:
     channel = cast("GraphChannelDetails", _graph_channel(known))
     channel["terms"] = [_policy(known.update(0)), _policy(known.update(1))]
     return channel
 
 
-def _with_spent_height(known: KnownChannel, node: Node) -> GraphChannelDetails:
+def _with_spent_height(known: AnnouncedChannel, node: Node) -> GraphChannelDetails:
     channel = cast("GraphChannelDetails", _graph_channel(known))
     channel["spent_height"] = node.graph.spent.get(known.short_channel_id)
     return channel
 
 
-def _channel_details(known: KnownChannel, node: Node, *, signatures: bool = False) -> GraphChannelDetails:
+def _channel_details(known: AnnouncedChannel, node: Node, *, signatures: bool = False) -> GraphChannelDetails:
     number = known.short_channel_id
     txid = node.chain.public.funding_txid(number)
     view: GraphChannelDetails = {
@@ -147,13 +147,13 @@ def _alias(announcement: bolt7.NodeAnnouncement) -> str:
     return announcement.alias.rstrip(bytes(1)).decode(errors="replace")
 
 
-def alias_of(known: KnownNode | None) -> str:
+def alias_of(known: AnnouncedNode | None) -> str:
     if known is None or known.announcement is None:
         return ""
     return _alias(decode_as(bolt7.NodeAnnouncement, known.announcement))
 
 
-def node_details(known: KnownNode) -> GraphNodeDetails:
+def node_details(known: AnnouncedNode) -> GraphNodeDetails:
     view = _graph_node(known)
     if known.announcement is None:
         return {**view, "alias": "", "color": "#000000", "updated_s": 0, "features": ""}
@@ -167,7 +167,7 @@ def node_details(known: KnownNode) -> GraphNodeDetails:
     }
 
 
-def _graph_channel(channel: KnownChannel) -> GraphChannel:
+def _graph_channel(channel: AnnouncedChannel) -> GraphChannel:
     return {
         "short_channel_id": format_scid(channel.short_channel_id),
         "node_1": channel.node_id_1.hex(),
@@ -177,7 +177,7 @@ def _graph_channel(channel: KnownChannel) -> GraphChannel:
     }
 
 
-def _graph_node(node: KnownNode) -> GraphNode:
+def _graph_node(node: AnnouncedNode) -> GraphNode:
     return {
         "node_id": node.node_id.hex(),
         "announced": node.announcement is not None,
@@ -185,7 +185,7 @@ def _graph_node(node: KnownNode) -> GraphNode:
     }
 
 
-def _announced_addresses(node: KnownNode) -> list[str]:
+def _announced_addresses(node: AnnouncedNode) -> list[str]:
     """HOST:PORT each, as far as they can be dialled."""
     if node.announcement is None:
         return []

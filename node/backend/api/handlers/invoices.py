@@ -10,22 +10,22 @@ from node.backend.api.chunked import collect
 from node.backend.api.formats import format_records, format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.route_arguments import MAX_HINTS, RouteHints
-from node.backend.payments.receiving import OPEN_STATES, Received
+from node.backend.payments.receiving import OPEN_STATES, InvoiceRecord
 from node.backend.store.tables import (
     CANCELLED_INVOICES,
     EXPIRED_INVOICES,
     INVOICES_AS_MADE,
     INVOICES_AS_PAID,
     INVOICES_OF_TAG,
-    Page,
+    PageRange,
     secret_tag,
 )
 from node.channel.limits import receivable_msat
-from node.errors import Invalid, Missing
+from node.errors import DoesNotExist, Invalid
 from node.payment.bolt12 import origin
 from node.payment.fallback import fallback_of
-from node.payment.invoice_htlcs import InvoiceHtlc
-from node.payment.receive import Phase
+from node.payment.invoice_htlcs import InvoiceHtlcRecord
+from node.payment.receive import IncomingPhase
 from node.schema.invoices import (
     MAX_INVOICES,
     Bolt11Info,
@@ -63,9 +63,9 @@ class InvoiceHandlers(Handlers):
             known = ", ".join((*LIVE_STATES, *filter(None, STORED_INVOICES)))
             raise Invalid(f"state: {state!r:.40} is unknown; use one of {known}")
 
-        async def read(page: Page) -> list[InvoiceInfo]:
+        async def read(page: PageRange) -> list[InvoiceInfo]:
             rows = await self._read(partial(STORED_INVOICES[state].read, page=page))
-            return await collect(shown(msgpack.decode(row.data, type=Received)) for row in rows)
+            return await collect(shown(msgpack.decode(row.data, type=InvoiceRecord)) for row in rows)
 
         fields = ("paid_number", "received_s") if state == SETTLED else ("number", "created_s")
         return await self._read_span(read, page, *fields)
@@ -150,16 +150,16 @@ class InvoiceHandlers(Handlers):
             payment_hash = await self._hash_of(arguments.hex_bytes(payment_secret, "payment_secret"))
         row = await self._node.receiving.find(arguments.hex_bytes(payment_hash or "", "payment_hash"))
         if row is None:
-            raise Missing(f"payment_hash: no such payment or invoice: {payment_hash}")
+            raise DoesNotExist(f"payment_hash: no such payment or invoice: {payment_hash}")
         await self._node.journal.stored()  # a crash must not take back what was reported
         return invoice_info(row, now_s)
 
     async def _hash_of(self, payment_secret: bytes) -> str:
         for stored in await self._read(lambda store: INVOICES_OF_TAG.read(store, secret_tag(payment_secret))):
-            promise = msgpack.decode(stored.data, type=Received).state.promise
+            promise = msgpack.decode(stored.data, type=InvoiceRecord).state.promise
             if promise is not None and promise.payment_secret == payment_secret:
                 return stored.payment_hash.hex()
-        raise Missing("payment_secret: no invoice has it")
+        raise DoesNotExist("payment_secret: no invoice has it")
 
     async def decode(self, *, bolt11: str) -> Bolt11Info:
         invoice = arguments.invoice(bolt11)
@@ -177,7 +177,7 @@ class InvoiceHandlers(Handlers):
         }
 
 
-def invoice_info(row: Received, now_s: float = 0.0) -> InvoiceInfo:
+def invoice_info(row: InvoiceRecord, now_s: float = 0.0) -> InvoiceInfo:
     """`now_s`: a time at which the row was current, or before; without it, only what is marked counts as expired."""
     state, promise = row.state, row.state.promise
     return {
@@ -189,7 +189,7 @@ def invoice_info(row: Received, now_s: float = 0.0) -> InvoiceInfo:
         "state": "expired" if row.has_expired(now_s) else state.status,
         "paid": row.is_paid,
         "hold": promise is not None and promise.hold,
-        "held_msat": state.amount_msat if state.status == Phase.HELD.value else 0,
+        "held_msat": state.amount_msat if state.status == IncomingPhase.HELD.value else 0,
         "stranded_msat": state.stranded_msat,
         "parts": len(state.parts),
         "release_height": state.release_height,
@@ -220,7 +220,7 @@ def _origin(data: bytes) -> InvoiceOrigin:
     }
 
 
-def _invoice_htlc(htlc: InvoiceHtlc, row: Received) -> InvoiceHtlcInfo:
+def _invoice_htlc(htlc: InvoiceHtlcRecord, row: InvoiceRecord) -> InvoiceHtlcInfo:
     state = "failed" if htlc.failed_s is not None else "settled" if row.is_paid else "accepted"
     return {
         "short_channel_id": format_scid(htlc.short_channel_id),

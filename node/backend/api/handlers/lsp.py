@@ -3,16 +3,16 @@
 from node.backend.api import arguments
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
-from node.backend.channels.channels import Channels
+from node.backend.channels.channels import ChannelRegistry
 from node.backend.payments.receiving import Sale
 from node.backend.store.tables import LspPurchaseRow
 from node.errors import Invalid, Refused
-from node.payment.invoice_fields import HintHop
+from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.payment.lsps import lsps2, rpc
-from node.payment.lsps.order import Jit, Order, State
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderTerms
 from node.schema.lsp import JitInvoiceInfo, LspOrderInfo
 
-STATES = (*(state.value for state in State), "expired")
+STATES = (*(state.value for state in ChannelOrderState), "expired")
 
 
 class LspHandlers(Handlers):
@@ -44,14 +44,16 @@ class LspHandlers(Handlers):
         if lsp.hex() not in map(str.lower, node.config.channels.zero_conf_peers):
             raise Refused(f"node_id: a JIT channel is zero-conf; add {lsp.hex()} to channels.zero_conf_peers")
         ask = node.lsp.transport.ask
-        menu = await ask(lsp, "lsps2.get_info", {"token": token} if token else {}, lsps2.Menu)
+        menu = await ask(lsp, "lsps2.get_info", {"token": token} if token else {}, lsps2.OpeningFeeParamsMenu)
         quote = _cheapest(menu, amount_msat, max_fee_msat)
         if (left_s := int((rpc.time_of(quote.valid_until) or 0) - node.runtime.now())) <= 0:
             raise Refused("the LSP's quote has expired; check this host's clock")
         params = {"opening_fee_params": quote, "payment_size_msat": str(amount_msat)}
-        bought = await ask(lsp, "lsps2.buy", params, lsps2.Bought)
+        bought = await ask(lsp, "lsps2.buy", params, lsps2.Lsps2BuyResponse)
         scid = arguments.short_channel_id(bought.jit_channel_scid, "the LSP's jit_channel_scid")
-        hints = ((HintHop(lsp, scid, 0, 0, bought.lsp_cltv_expiry_delta),),)  # blip52.client.invoice
+        hints = (
+            (Bolt11RouteHintHop(lsp, scid, 0, 0, bought.lsp_cltv_expiry_delta),),
+        )  # blip52.client.invoice
         expiry_s, fee_msat = min(expiry_s, left_s), quote.fee_msat(amount_msat)
         row = await node.receiving.invoice(amount_msat, description, expiry_s, Sale(), route_hints=hints)
         node.lsp.purchases.add(LspPurchaseRow(row.payment_hash, lsp, fee_msat, int(row.created_s) + expiry_s))
@@ -64,14 +66,18 @@ class LspHandlers(Handlers):
         }
 
 
-def state_of(order: Order, now_s: float) -> str:
-    return "expired" if order.state is State.WAITING and now_s >= order.expires_s else order.state.value
+def state_of(order: ChannelOrder, now_s: float) -> str:
+    return (
+        "expired"
+        if order.state is ChannelOrderState.WAITING and now_s >= order.expires_s
+        else order.state.value
+    )
 
 
-def order_info(order: Order, channels: Channels, now_s: float = 0.0) -> LspOrderInfo:
+def order_info(order: ChannelOrder, channels: ChannelRegistry, now_s: float = 0.0) -> LspOrderInfo:
     """`now_s`: without it, nothing counts as expired."""
     record = None if order.channel_id is None else channels.by_id.get(order.channel_id)
-    funding = record.channel.funding if record is not None and order.state is State.PAID else None
+    funding = record.channel.funding if record is not None and order.state is ChannelOrderState.PAID else None
     terms = order.terms
     return {
         "order_id": order.order_id,
@@ -81,7 +87,7 @@ def order_info(order: Order, channels: Channels, now_s: float = 0.0) -> LspOrder
         "alias": format_scid(order.alias),
         "created_s": order.created_s,
         "expires_s": order.expires_s,
-        "payment_msat": terms.payment_msat if isinstance(terms, Jit) else order.fee_msat,
+        "payment_msat": terms.payment_msat if isinstance(terms, JitOrderTerms) else order.fee_msat,
         "fee_msat": order.fee_msat,
         "paid_msat": order.paid_msat,
         "channel_id": None if order.channel_id is None else order.channel_id.hex(),
@@ -91,7 +97,9 @@ def order_info(order: Order, channels: Channels, now_s: float = 0.0) -> LspOrder
     }
 
 
-def _cheapest(menu: lsps2.Menu, amount_msat: int, max_fee_msat: int) -> lsps2.Quote:
+def _cheapest(
+    menu: lsps2.OpeningFeeParamsMenu, amount_msat: int, max_fee_msat: int
+) -> lsps2.OpeningFeeParams:
     quotes = menu.opening_fee_params_menu
     if not quotes:
         raise Refused("the LSP sells no channels now; try again later")

@@ -4,17 +4,17 @@ from collections.abc import Sequence
 
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.member_alarms import member_warning
-from node.backend.members.firewall import Policy, checked_networks
-from node.backend.members.membership import Membership
+from node.backend.members.firewall import FirewallSpec, checked_networks
+from node.backend.members.membership import ClusterMembership
 from node.backend.members.registry import addresses
 from node.backend.members.standby_settings import standby_warnings
 from node.backend.members.tokens import id_of, members_of
 from node.backend.node import Node
-from node.backend.store.tables import MemberRow, TokenRow
+from node.backend.store.tables import JoinTokenRow, MemberRow
 from node.errors import Invalid, Misconfigured
 from node.runtime import logs
 from node.runtime.addresses import split_address
-from node.runtime.membership.join_protocol import Token, TokenRole
+from node.runtime.membership.join_protocol import JoinToken, TokenRole
 from node.schema.cluster import (
     AuthorityInfo,
     Balancers,
@@ -58,7 +58,9 @@ class MemberHandlers(Handlers):
         log.info("token_created", role=role, token=id_of(row), expires_s=row.expires_s)
         await node.journal.stored()
         return {
-            "token": Token(role, secret, pins, tuple(each.join for each in backends), bool(max_members)).text,
+            "token": JoinToken(
+                role, secret, pins, tuple(each.join for each in backends), bool(max_members)
+            ).text,
             "role": role,
             "id": id_of(row),
             "expires_s": row.expires_s,
@@ -92,7 +94,7 @@ class MemberHandlers(Handlers):
     ) -> FirewallPolicy:
         membership = self._node.membership
         old = membership.firewall
-        new = Policy(
+        new = FirewallSpec(
             old.subnet if subnet is None else checked_networks(subnet, "subnet"),
             old.monitoring if monitoring is None else checked_networks(monitoring, "monitoring"),
             old.on_join if on_join is None else on_join,
@@ -141,7 +143,7 @@ def _membership_info(node: Node) -> MembershipInfo:
     }
 
 
-def _authority_info(membership: Membership) -> AuthorityInfo:
+def _authority_info(membership: ClusterMembership) -> AuthorityInfo:
     current = membership.issuer.authority
     return {
         "fingerprint": current.fingerprints[0],
@@ -179,7 +181,7 @@ def _member_info(node: Node, row: MemberRow) -> MemberInfo:
     }
 
 
-def _token_info(row: TokenRow, active: list[MemberRow]) -> TokenInfo:
+def _token_info(row: JoinTokenRow, active: list[MemberRow]) -> TokenInfo:
     return {
         "id": id_of(row),
         "role": row.role,

@@ -13,16 +13,16 @@ from node.backend.api.handlers.payments import payment_info
 from node.backend.api.payer import payment_failure
 from node.backend.offers.fetching import fetch
 from node.backend.offers.issuing import OwnOffer
-from node.backend.offers.reach import Reach
+from node.backend.offers.reach import OfferReachability
 from node.backend.offers.refunding import OwnRefund
 from node.backend.store.identity import CHAIN_HASHES
-from node.errors import Already, ErrorCode, Invalid
+from node.errors import AlreadyDone, ErrorCode, Invalid
 from node.payment.bolt12 import offer, pasted, request, text
 from node.payment.bolt12.checks import BITCOIN
-from node.payment.bolt12.invoice import Invoice
-from node.payment.bolt12.offer import Offer
+from node.payment.bolt12.invoice import Bolt12Invoice
+from node.payment.bolt12.offer import Bolt12Offer
 from node.payment.bolt12.request import InvoiceRequest
-from node.payment.send import Payment
+from node.payment.send import OutgoingPayment
 from node.runtime import qr
 from node.schema.offers import (
     MAX_FETCH_S,
@@ -36,7 +36,7 @@ from node.schema.offers import (
 )
 from node.schema.payments import PaymentOutcome
 from node.wire.blinding import BlindedPath
-from node.wire.bolt12 import OfferFields, RequestFields
+from node.wire.bolt12 import InvoiceRequestFields, OfferFields
 
 NETWORKS = {chain_hash: name for name, chain_hash in CHAIN_HASHES.items()}
 
@@ -63,7 +63,7 @@ class OfferHandlers(Handlers):
         return self._offer(own)
 
     async def offers(self, *, after: int | None, before: int | None, count: int) -> list[OfferInfo]:
-        found = await self._node.offers.issuing.shelf.page(arguments.page(after, before, count, MAX_OFFERS))
+        found = await self._node.offers.issuing.table.page(arguments.page(after, before, count, MAX_OFFERS))
         now_s, reach = self._node.runtime.now(), self._node.offers.reach()
         return await collect(_offer_info(each, now_s, reach) for each in found)
 
@@ -125,13 +125,13 @@ class OfferHandlers(Handlers):
         """The outcome of a payment that began before the node stopped."""
         found = await self._node.sending.find(bytes.fromhex(payment_hash))
         if found is None:
-            raise Already(
+            raise AlreadyDone(
                 f"key: its payment {payment_hash} is no longer stored; check before you retry with a new key",
                 error_code=ErrorCode.OUTCOME_UNKNOWN,
             )
         payment, shown = found[1], payment_info(found[1], found[0])
         if shown["status"] == "running":
-            raise Already(
+            raise AlreadyDone(
                 f"payment {payment_hash} is in flight; follow it with `payment`",
                 error_code=ErrorCode.PAYMENT_IN_FLIGHT,
             )
@@ -150,15 +150,15 @@ class OfferHandlers(Handlers):
     def _offer(self, own: OwnOffer) -> OfferInfo:
         return _offer_info(own, self._node.runtime.now(), self._node.offers.reach())
 
-    def _parse_offer(self, text: str, amount_msat: int | None) -> tuple[Offer, int | None]:
+    def _parse_offer(self, text: str, amount_msat: int | None) -> tuple[Bolt12Offer, int | None]:
         wanted, node = pasted.parse_offer(text), self._node
-        if wanted.fields.offer_issuer_id == node.node_id or wanted.offer_id in node.offers.issuing.shelf.kept:
+        if wanted.fields.offer_issuer_id == node.node_id or wanted.offer_id in node.offers.issuing.table.kept:
             raise Invalid("offer: is this node's own; use `rebalance` to move funds between its channels")
         return wanted, pasted.uri_amount_msat(text, wanted) if amount_msat is None else amount_msat
 
     async def _fetch(
-        self, wanted: Offer, amount_msat: int | None, quantity: int | None, note: str, timeout_s: float
-    ) -> Invoice:
+        self, wanted: Bolt12Offer, amount_msat: int | None, quantity: int | None, note: str, timeout_s: float
+    ) -> Bolt12Invoice:
         parts = self._node.offers.parts
         return await fetch(
             parts, wanted, amount_msat=amount_msat, quantity=quantity, note=note, timeout_s=timeout_s
@@ -191,7 +191,7 @@ class OfferHandlers(Handlers):
         return await self._node.once.run(key, "createrefund", (amount_msat, description), work)
 
     async def refunds(self, *, after: int | None, before: int | None, count: int) -> list[RefundInfo]:
-        found = await self._node.offers.refunding.shelf.page(arguments.page(after, before, count, MAX_OFFERS))
+        found = await self._node.offers.refunding.table.page(arguments.page(after, before, count, MAX_OFFERS))
         return [await self._refund(each) for each in found]
 
     async def disablerefund(self, *, refund_id: str) -> RefundInfo:
@@ -203,7 +203,7 @@ class OfferHandlers(Handlers):
         wanted, offers = pasted.parse_refund(refund), self._node.offers
         if (
             wanted.fields.invreq_payer_id == self._node.node_id
-            or wanted.request_id in offers.refunding.shelf.kept
+            or wanted.request_id in offers.refunding.table.kept
         ):
             raise Invalid("refund: is this node's own; give it to whom it is for, or disable it")
         claim = await offers.claiming.claim(wanted, timeout_s)
@@ -218,7 +218,7 @@ class OfferHandlers(Handlers):
         return _refund_info(own, await self._node.offers.refunding.state(own))
 
 
-def _offer_info(own: OwnOffer, now_s: float, reach: Reach) -> OfferInfo:
+def _offer_info(own: OwnOffer, now_s: float, reach: OfferReachability) -> OfferInfo:
     made = own.offer
     problem = reach.problem(own.needs, receives=True) if own.is_active(now_s) else None
     fields, text = made.fields, made.text
@@ -265,10 +265,10 @@ def _refund_info(own: OwnRefund, state: str) -> RefundInfo:
     }
 
 
-def bolt12_info(found: Offer | InvoiceRequest | Invoice) -> Bolt12Info:
+def bolt12_info(found: Bolt12Offer | InvoiceRequest | Bolt12Invoice) -> Bolt12Info:
     """The same fields for all three; those that one lacks are null."""
     info = _offer_fields(found.text, found.raw, found.fields)
-    if isinstance(found, Offer):
+    if isinstance(found, Bolt12Offer):
         return info
     info = _with_request_fields(info, found.fields)
     if isinstance(found, InvoiceRequest):
@@ -308,7 +308,7 @@ def _offer_fields(bolt12: str, raw: bytes, fields: OfferFields) -> Bolt12Info:
     }
 
 
-def _with_request_fields(info: Bolt12Info, fields: RequestFields) -> Bolt12Info:
+def _with_request_fields(info: Bolt12Info, fields: InvoiceRequestFields) -> Bolt12Info:
     return {
         **_with_paths(info, fields.invreq_paths or fields.offer_paths or ()),
         "networks": [_network(request.chain_of(fields))],
@@ -332,11 +332,11 @@ def _network(chain_hash: bytes) -> str:
     return NETWORKS.get(chain_hash, chain_hash.hex())
 
 
-def _noting(note: Callable[[str, str], None], key: str) -> Callable[[Payment], None]:
+def _noting(note: Callable[[str, str], None], key: str) -> Callable[[OutgoingPayment], None]:
     return lambda payment: note(key, payment.payment_hash.hex())
 
 
-def _with_offer(outcome: PaymentOutcome, payment: Payment) -> OfferPaymentOutcome:
+def _with_offer(outcome: PaymentOutcome, payment: OutgoingPayment) -> OfferPaymentOutcome:
     return {
         **outcome,
         "offer_id": payment.offer_id.hex(),

@@ -10,23 +10,23 @@ from msgspec.structs import replace
 from node.backend.api import arguments
 from node.backend.api.funding_arguments import checked_label, funding_options
 from node.backend.api.handlers.base import Handlers
-from node.backend.chain.wallet.fundings import named
-from node.backend.channels.batch import Batch, Purse
-from node.backend.channels.channels import Record
-from node.backend.channels.external_funding import ExternalFunding
-from node.backend.channels.openings import Choices
+from node.backend.chain.wallet.fundings import outpoint_text
+from node.backend.channels.batch import FundingBatch, FundingTxOptions
+from node.backend.channels.channels import ChannelRecord
+from node.backend.channels.external_funding import PsbtFundingFlow
+from node.backend.channels.openings import ChannelOverrides
 from node.backend.link.session import Session
 from node.backend.store.tables import LABELS, LabelRow
 from node.bitcoin.addresses import address_of
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.psbt import signed_transaction, template
 from node.bitcoin.scripts import p2wsh
-from node.bitcoin.transaction import Output, parse, txid
-from node.channel.model import OPENING, Phase
+from node.bitcoin.transaction import TxOut, parse, txid
+from node.channel.model import OPENING, ChannelLifecycle
 from node.channel.onchain.claim_fees import fee_sat
 from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.errors import ErrorCode, Invalid, Refused
-from node.payment.terms import Setting
+from node.payment.routing_policy import PolicyOverride
 from node.schema.call import Empty
 from node.schema.opening import ChannelOptions, ChannelRequest, OpenResult, PsbtOpen
 from node.wire.features import Feature
@@ -64,7 +64,12 @@ class OpeningHandlers(Handlers):
         return await self._node.once.run(key, "open", (node_id, funding_sat, push_msat), work)
 
     async def _open(
-        self, request: ChannelRequest, overrides: Choices, tx_options: Purse, *, is_all: bool
+        self,
+        request: ChannelRequest,
+        overrides: ChannelOverrides,
+        tx_options: FundingTxOptions,
+        *,
+        is_all: bool,
     ) -> OpenResult:
         async with self._node.chain.precedence.own():
             if is_all:
@@ -73,7 +78,7 @@ class OpeningHandlers(Handlers):
                 record = await self._negotiate(request, overrides, self._node.openings.batch(1, tx_options))
                 return await self._published([record])
 
-    async def _overrides(self, request: ChannelRequest) -> Choices:
+    async def _overrides(self, request: ChannelRequest) -> ChannelOverrides:
         """Validate a request before any peer is asked. Raises Refused."""
         arguments.channel_type(request.channel_type, scid_alias=request.scid_alias)
         options = request.options or ChannelOptions()
@@ -82,7 +87,9 @@ class OpeningHandlers(Handlers):
         overrides = _overrides_of(options, script, setting(arguments.node_id(request.node_id)), setting(None))
         return replace(overrides, zero_conf=request.zero_conf)
 
-    async def _largest(self, request: ChannelRequest, tx_options: Purse) -> tuple[ChannelRequest, Purse]:
+    async def _largest(
+        self, request: ChannelRequest, tx_options: FundingTxOptions
+    ) -> tuple[ChannelRequest, FundingTxOptions]:
         """The largest channel that the wallet can fund, with the inputs and the feerate at which that holds."""
         chain, most_sat = self._node.chain, self._node.channels.policy.max_funding_sat
         if not self._session(request).features.supports(Feature.OPTION_SUPPORT_LARGE_CHANNEL):
@@ -99,14 +106,14 @@ class OpeningHandlers(Handlers):
                 "which is too little for a channel"
             )
         quote = await chain.quote(
-            [Output(all_sat, p2wsh(b""))], replace(tx_options, feerate_per_kw=rate), less_fee=True
+            [TxOut(all_sat, p2wsh(b""))], replace(tx_options, feerate_per_kw=rate), less_fee=True
         )
         tx = parse(quote.tx)
         # without change to absorb it, bitcoind's rounding of each input's fee would leave the inputs short
         margin_sat = 0 if len(tx.outputs) > 1 else fee_sat(rate, 4 * (len(tx.inputs) + 1))
         funding_sat = all_sat - quote.fee_sat - margin_sat
         coins = tuple(each.outpoint for each in tx.inputs) if funding_sat <= most_sat else tx_options.coins
-        return replace(request, funding_sat=min(funding_sat, most_sat)), Purse(
+        return replace(request, funding_sat=min(funding_sat, most_sat)), FundingTxOptions(
             coins, rate, tx_options.min_confirmations
         )
 
@@ -128,7 +135,11 @@ class OpeningHandlers(Handlers):
         return await self._node.once.run(key, "openmany", tuple(_identity(each) for each in channels), work)
 
     async def _open_many(
-        self, channels: Sequence[ChannelRequest], overrides: list[Choices], tx_options: Purse, label: str
+        self,
+        channels: Sequence[ChannelRequest],
+        overrides: list[ChannelOverrides],
+        tx_options: FundingTxOptions,
+        label: str,
     ) -> OpenResult:
         async with self._node.chain.precedence.own(), self._reserve_funds(*channels):
             made = await self._open_together(
@@ -139,14 +150,14 @@ class OpeningHandlers(Handlers):
         return made
 
     async def _open_together(
-        self, channels: Sequence[ChannelRequest], overrides: list[Choices], batch: Batch
+        self, channels: Sequence[ChannelRequest], overrides: list[ChannelOverrides], batch: FundingBatch
     ) -> OpenResult:
         opening = [
             asyncio.ensure_future(self._negotiate(*each, batch))
             for each in zip(channels, overrides, strict=True)
         ]
         ended, _ = await asyncio.wait(opening, return_when=asyncio.FIRST_EXCEPTION)
-        batch.give_up("another channel of the same transaction can't be opened")
+        batch.abandon("another channel of the same transaction can't be opened")
         found = await asyncio.gather(*opening, return_exceptions=True)
         for each, task, result in zip(channels, opening, found, strict=True):
             if task in ended and isinstance(result, Refused):
@@ -157,7 +168,7 @@ class OpeningHandlers(Handlers):
 
     def _reserve_funds(self, *channels: ChannelRequest) -> AbstractAsyncContextManager[None]:
         """Reserve the wallet's funds before any peer is asked. Raises Refused."""
-        self._node.chain.outlook.check_channels()  # an unreachable bitcoind is the first thing to report
+        self._node.chain.health.check_channels()  # an unreachable bitcoind is the first thing to report
         return self._node.chain.reserve.promise(sum(each.funding_sat for each in channels), len(channels))
 
     def _session(self, request: ChannelRequest) -> Session:
@@ -169,7 +180,9 @@ class OpeningHandlers(Handlers):
             )
         return session
 
-    async def _negotiate(self, request: ChannelRequest, overrides: Choices, batch: Batch) -> Record:
+    async def _negotiate(
+        self, request: ChannelRequest, overrides: ChannelOverrides, batch: FundingBatch
+    ) -> ChannelRecord:
         session, kind = (
             self._session(request),
             arguments.channel_type(request.channel_type, scid_alias=request.scid_alias),
@@ -186,7 +199,7 @@ class OpeningHandlers(Handlers):
             choices=overrides,
         )
 
-    async def _published(self, records: list[Record]) -> OpenResult:
+    async def _published(self, records: list[ChannelRecord]) -> OpenResult:
         """The result of an open, after the funding was broadcast, so that the next block can include it."""
         funding = records[0].channel.funding
         assert funding is not None
@@ -221,19 +234,19 @@ class OpeningHandlers(Handlers):
             funding.fund(tx)
         return await funding.outcome()
 
-    async def _fund(self, funding: ExternalFunding, tx: bytes) -> None:
+    async def _fund(self, funding: PsbtFundingFlow, tx: bytes) -> None:
         """Nothing else takes a UTXO between the checks and the reservation of its inputs. Raises Refused."""
         fundings = self._node.chain.fundings
         async with fundings.exclusive():
             if funding.awaits_wallet:
                 await self._check_unsent(funding, tx)
             funding.fund(tx)
-            if any(record.channel.phase is Phase.FUNDING_SIGNED for record, _ in funding.wants):
+            if any(record.channel.phase is ChannelLifecycle.FUNDING_SIGNED for record, _ in funding.wants):
                 fundings.funded_externally(funding.tx)
 
     async def cancelpsbt(self, *, open_id: str) -> Empty:
         funding = self._node.openings.external.named(open_id)
-        funding.batch.give_up("cancelled by the operator")
+        funding.batch.abandon("cancelled by the operator")
         try:
             opened = await funding.outcome()
         except Refused:
@@ -243,7 +256,7 @@ class OpeningHandlers(Handlers):
     async def psbtopens(self) -> list[PsbtOpen]:
         return [self._psbt_open(each) for each in self._node.openings.external.waiting if each.awaits_wallet]
 
-    def _psbt_open(self, funding: ExternalFunding) -> PsbtOpen:
+    def _psbt_open(self, funding: PsbtFundingFlow) -> PsbtOpen:
         return {
             "open_id": funding.id,
             "outputs": [
@@ -258,7 +271,7 @@ class OpeningHandlers(Handlers):
             "expires_s": int(self._node.runtime.now() + funding.left_s),
         }
 
-    def _funded_by(self, name: bytes) -> list[Record]:
+    def _funded_by(self, name: bytes) -> list[ChannelRecord]:
         return [
             record
             for record in self._node.channels.by_id.values()
@@ -269,7 +282,7 @@ class OpeningHandlers(Handlers):
         ]
 
     async def _check_anchor_reserve(self, count: int) -> None:
-        self._node.chain.outlook.check_channels()
+        self._node.chain.health.check_channels()
         wanted_sat = self._node.chain.reserve.wanted_sat(count)
         if (wallet_sat := await self._node.wallet.wallet_balance()) < wanted_sat:
             raise Refused(
@@ -277,7 +290,7 @@ class OpeningHandlers(Handlers):
                 "force closes; send funds to `lnnode address` first"
             )
 
-    async def _check_unsent(self, funding: ExternalFunding, tx: bytes) -> None:
+    async def _check_unsent(self, funding: PsbtFundingFlow, tx: bytes) -> None:
         """A transaction that cannot confirm would leave a channel that never opens. Raises Refused."""
         client, fundings = self._node.client, self._node.chain.fundings
         if await client.txout(txid(tx), funding.indexes(tx)[0]) is not None:
@@ -285,18 +298,22 @@ class OpeningHandlers(Handlers):
         self._node.openings.external.check_safe(funding, tx)
         for spend in parse(tx).inputs:
             if fundings.is_reserved(spend.outpoint):
-                raise Refused(f"psbt: {named(spend.outpoint)} is needed by another transaction of this node")
+                raise Refused(
+                    f"psbt: {outpoint_text(spend.outpoint)} is needed by another transaction of this node"
+                )
         self._node.chain.conflicts.check_no_conflict(parse_transaction(tx))
         if why := await client.rejection(tx):
             raise Invalid(f"psbt: bitcoind rejects the transaction: {why}; correct it, and try again")
         await self._node.chain.conflicts.note_ancestors(parse_transaction(tx))
 
 
-def _overrides_of(options: ChannelOptions, close_script: bytes, *inherited: Setting) -> Choices:
+def _overrides_of(
+    options: ChannelOptions, close_script: bytes, *inherited: PolicyOverride
+) -> ChannelOverrides:
     """`inherited`: the routing policies set for its peer and for the node."""
     is_unset = all(each.htlc_minimum_msat is None for each in inherited)
     least_msat = LND_MIN_FORWARD_MSAT if options.lnd_defaults and is_unset else None
-    return Choices(
+    return ChannelOverrides(
         htlc_minimum_msat=options.htlc_minimum_msat,
         max_htlc_value_in_flight_msat=options.max_htlc_value_in_flight_msat,
         max_accepted_htlcs=options.max_accepted_htlcs,
@@ -304,7 +321,7 @@ def _overrides_of(options: ChannelOptions, close_script: bytes, *inherited: Sett
         reserve_sat=options.reserve_sat,
         max_to_self_delay=options.max_to_self_delay,
         close_script=close_script,
-        fees=Setting(base_msat=options.base_msat, ppm=options.ppm, htlc_minimum_msat=least_msat),
+        fees=PolicyOverride(base_msat=options.base_msat, ppm=options.ppm, htlc_minimum_msat=least_msat),
         memo=options.memo,
         lnd_defaults=options.lnd_defaults,
     )

@@ -9,14 +9,14 @@ from node.backend.api.chunked import collect
 from node.backend.api.formats import format_records
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.payer import payment_failure
-from node.backend.store.tables import Page
+from node.backend.store.tables import PageRange
 from node.channel.limits import receivable_msat, spendable_msat
 from node.crypto.hashes import sha256
-from node.errors import ErrorCode, Invalid, Missing, Refused
-from node.payment import order, send
+from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
+from node.payment import builders, send
 from node.payment.bolt12 import invoice as bolt12
 from node.payment.bolt12 import pasted, text
-from node.payment.invoice import Invoice
+from node.payment.invoice import Bolt11Invoice
 from node.payment.request import invoice_text
 from node.schema.payments import MAX_PAYMENTS, PaymentInfo, PaymentOutcome
 
@@ -25,7 +25,7 @@ MAX_EXTRA_EXPIRY_DELTA = 144  # BOLT 7, recommendations for routing: hides how f
 
 class PaymentHandlers(Handlers):
     async def payments(self, *, after: int | None, before: int | None, count: int) -> list[PaymentInfo]:
-        async def read(page: Page) -> list[PaymentInfo]:
+        async def read(page: PageRange) -> list[PaymentInfo]:
             found = await self._node.sending.payments(page)
             return await collect(payment_info(payment, number) for number, payment in found)
 
@@ -36,7 +36,7 @@ class PaymentHandlers(Handlers):
     async def payment(self, *, payment_hash: str) -> PaymentInfo:
         found = await self._node.sending.find(arguments.hex_bytes(payment_hash, "payment_hash"))
         if found is None:
-            raise Missing(
+            raise DoesNotExist(
                 f"payment_hash: no such payment was sent: {payment_hash}; `received` finds incoming ones"
             )
         number, payment = found
@@ -74,7 +74,7 @@ class PaymentHandlers(Handlers):
 
     async def _pay_bolt12(
         self,
-        invoice: bolt12.Invoice,
+        invoice: bolt12.Bolt12Invoice,
         amount_msat: int | None,
         max_fee_msat: int | None,
         max_parts: int,
@@ -97,7 +97,7 @@ class PaymentHandlers(Handlers):
 
     async def _pay(
         self,
-        invoice: Invoice,
+        invoice: Bolt11Invoice,
         amount_msat: int | None,
         max_fee_msat: int | None,
         max_parts: int,
@@ -109,7 +109,7 @@ class PaymentHandlers(Handlers):
     ) -> PaymentOutcome:
         node, now_s = self._node, self._node.runtime.now()
         asked_msat = amount_msat or invoice.amount_msat or 0
-        payment = order.pay_invoice(
+        payment = builders.pay_invoice(
             invoice,
             source=node.node_id,
             network=node.invoice_network,
@@ -158,7 +158,7 @@ class PaymentHandlers(Handlers):
         custom_records: dict[str, str] | None,
     ) -> PaymentOutcome:
         node, destination = self._node, self._payee(node_id)
-        payment = order.pay_keysend(
+        payment = builders.pay_keysend(
             destination,
             source=node.node_id,
             amount_msat=amount_msat,
@@ -209,7 +209,7 @@ class PaymentHandlers(Handlers):
                     f"{what} {most_msat} msat now, and amount_msat is {amount_msat}; lower the amount",
                     error_code=ErrorCode.INSUFFICIENT_BALANCE,
                 )
-        payment = order.rebalance(
+        payment = builders.rebalance(
             leaving.channel.alias,
             self._last_hop(in_channel),
             source=node.node_id,
@@ -225,7 +225,7 @@ class PaymentHandlers(Handlers):
         return result
 
 
-def payment_info(value: send.Payment, number: int) -> PaymentInfo:
+def payment_info(value: send.OutgoingPayment, number: int) -> PaymentInfo:
     return {
         "number": number,
         "begun_s": value.begun_s,
@@ -238,7 +238,7 @@ def payment_info(value: send.Payment, number: int) -> PaymentInfo:
         "parts": value.sent_parts,
         "pending_parts": len(value.parts),
         "preimage": value.preimage.hex() if value.preimage else None,
-        "reason": value.last_reason if value.phase is send.Phase.FAILED else "",
+        "reason": value.last_reason if value.phase is send.OutgoingPhase.FAILED else "",
         **payment_failure(value),
         "attempt_id": value.attempt_id,
         "index": value.index,

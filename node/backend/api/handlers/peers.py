@@ -6,12 +6,12 @@ from node.backend.api import arguments
 from node.backend.api.chunked import collect
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.graph import alias_of
-from node.backend.channels.channels import Channels
-from node.backend.peers.custom_messages import Received
-from node.backend.peers.peer import Peer
+from node.backend.channels.channels import ChannelRegistry
+from node.backend.peers.custom_messages import ReceivedCustomMessage
+from node.backend.peers.peer import TrackedPeer
 from node.errors import ErrorCode, Invalid, Refused
-from node.gossip.graph import Graph
-from node.link.messages import Traffic
+from node.gossip.graph import NetworkGraph
+from node.link.messages import SessionTraffic
 from node.peer.routing import FIRST_CUSTOM_TYPE
 from node.schema.call import Empty
 from node.schema.peers import (
@@ -60,11 +60,11 @@ class PeerHandlers(Handlers):
             self._peer(peer) for peer in list(self._node.switchboard.peers.values()) if peer.session
         )
 
-    def _peer(self, peer: Peer) -> PeerDetails:
+    def _peer(self, peer: TrackedPeer) -> PeerDetails:
         channels = [record.channel for record in self._node.channels.of_peer(peer.node_id)]
         to_wall_s = self._node.runtime.now() - self._node.runtime.monotonic()
         assert peer.session is not None, "only connected peers are listed"
-        traffic = peer.session.traffic or Traffic(peer.session.number)
+        traffic = peer.session.traffic or SessionTraffic(peer.session.number)
         return {
             **_peer_summary(peer, len(channels)),
             "bytes_received": traffic.bytes_in,
@@ -112,7 +112,7 @@ class PeerHandlers(Handlers):
         return _message_lines(self._node.switchboard.custom_messages.read())
 
 
-def _peer_summary(value: Peer, channels: int) -> PeerSummary:
+def _peer_summary(value: TrackedPeer, channels: int) -> PeerSummary:
     session = value.session
     return {
         "node_id": value.node_id.hex(),
@@ -125,7 +125,7 @@ def _peer_summary(value: Peer, channels: int) -> PeerSummary:
 
 
 async def _message_lines(
-    news: AsyncIterator[Received | int],
+    news: AsyncIterator[ReceivedCustomMessage | int],
 ) -> AsyncIterator[CustomMessage | MissedMessages]:
     async for each in news:
         if isinstance(each, int):
@@ -139,6 +139,6 @@ async def _message_lines(
             }
 
 
-def peer_info(peer: Peer, channels: Channels, graph: Graph) -> PeerInfo:
+def peer_info(peer: TrackedPeer, channels: ChannelRegistry, graph: NetworkGraph) -> PeerInfo:
     summary = _peer_summary(peer, len(channels.of_peer(peer.node_id)))
     return {**summary, "alias": alias_of(graph.nodes.get(peer.node_id))}

@@ -11,7 +11,7 @@ from node.backend.api import arguments, route_arguments
 from node.backend.api.chunked import collect
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
-from node.errors import ErrorCode, Invalid, Missing, Refused
+from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
 from node.pathfinding.pair_history import MAX_PAIRS, Pair, PairResult
 from node.pathfinding.search import MAX_HOPS
 from node.payment.invoice import MAX_AMOUNT_MSAT
@@ -158,7 +158,7 @@ class RouteHandlers(Handlers):
             )
             found = along(next(ways_back, None))
         if isinstance(found, str):
-            raise Missing(found, error_code=ErrorCode.NO_ROUTE)
+            raise DoesNotExist(found, error_code=ErrorCode.NO_ROUTE)
         return self._route(found)
 
     def _route(self, route: Route) -> RouteInfo:

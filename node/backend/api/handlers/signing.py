@@ -3,7 +3,7 @@
 from node.backend.api.handlers.base import Handlers
 from node.bitcoin import signed_messages
 from node.bitcoin.addresses import script_of
-from node.crypto.signmessage import speaker
+from node.crypto.signmessage import recover_signer
 from node.errors import Invalid
 from node.inputs.text import quoted
 from node.schema.signing import MessageSignature, MessageSigner, SignatureCheck
@@ -20,7 +20,7 @@ class SigningHandlers(Handlers):
         return {"signature": self._node.sign_text(message, single_hash=single_hash)}
 
     async def verifymessage(self, *, text: str, signature: str, is_hex: bool) -> MessageSigner:
-        node_id = speaker(_message(text, is_hex=is_hex), signature)
+        node_id = recover_signer(_message(text, is_hex=is_hex), signature)
         if node_id is None:
             raise Invalid("signature: not a valid `signmessage` signature")
         return {"node_id": node_id.hex(), "known": node_id in self._node.graph.nodes}

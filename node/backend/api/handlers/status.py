@@ -13,7 +13,7 @@ from node.backend.api.bitcoinds import bitcoinds
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.cluster import frontend_info
 from node.backend.node import Node
-from node.backend.waits.monitor import Timed
+from node.backend.waits.monitor import TimedWait
 from node.errors import Invalid, Refused
 from node.runtime.addresses import is_loopback
 from node.runtime.config import scope
@@ -44,9 +44,9 @@ class StatusHandlers(Handlers):
             "network": node.config.network,
             "block_height": node.chain.height,
             "block_hash": node.chain.tip.hash[::-1].hex(),
-            "block_age_s": round(node.chain.outlook.block_age_s),
+            "block_age_s": round(node.chain.health.block_age_s),
             "chain_failure": node.chain.failure,
-            "chain_trouble": trouble.text if (trouble := node.chain.outlook.trouble) else None,
+            "chain_trouble": trouble.text if (trouble := node.chain.health.trouble) else None,
             "bitcoinds": bitcoinds(node),
             "epoch": node.epoch,
             "version": node.version,
@@ -104,7 +104,7 @@ class StatusHandlers(Handlers):
         if not node.may_speak():
             raise Refused("onion_address: this backend does not lead; ask the one that does")
         try:
-            announced = node.announcer.tell_onion(address, announce=announce)
+            announced = node.announcer.set_onion_address(address, announce=announce)
         except Refused as error:
             raise Refused(f"onion_address: {error}") from error
         return {"address": address, "announced": announced}
@@ -171,7 +171,7 @@ class StatusHandlers(Handlers):
                 )
 
 
-def _wait_info(node: Node, timed: Timed) -> WaitInfo:
+def _wait_info(node: Node, timed: TimedWait) -> WaitInfo:
     waiting, row = timed.waiting, timed.waiting.wait.row
     return {
         "wait": waiting.wait.label,

@@ -9,16 +9,16 @@ from node.backend.api.chunked import collect
 from node.backend.api.funding_arguments import checked_label, funding_options
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.wallet import wallet_balance
-from node.backend.chain.bitcoind.chain_client import ChainUnavailable, WalletDetails
-from node.backend.chain.wallet.fundings import named
-from node.backend.channels.batch import Purse
+from node.backend.chain.bitcoind.chain_client import ChainUnavailable, TxOwnership
+from node.backend.chain.wallet.fundings import outpoint_text
+from node.backend.channels.batch import FundingTxOptions
 from node.backend.store.tables import LABEL_OF_TXID, LABELS, LabelRow, labels_of
 from node.bitcoin.addresses import address_of
 from node.bitcoin.block import parse_transaction
-from node.bitcoin.transaction import Output, parse, txid
+from node.bitcoin.transaction import TxOut, parse, txid
 from node.bitcoin.transaction import txid as txid_of
 from node.channel.parameters import MIN_FEERATE_PER_KW
-from node.errors import Already, ErrorCode, Invalid, MalformedMessage, Missing, Refused
+from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, MalformedMessage, Refused
 from node.payment.request import onchain_address
 from node.schema.call import Empty
 from node.schema.limits import MAX_SAT
@@ -76,10 +76,10 @@ class TransactionHandlers(Handlers):
     async def label(self, *, txid: str, label: str, overwrite: bool) -> Empty:
         name, label = arguments.hex_bytes(txid, "txid")[::-1], checked_label(label)
         if not await self._node.wallet.raw_wallet_transactions([name]):
-            raise Missing(f"txid: the wallet has no such transaction: {txid}; see `transactions`")
+            raise DoesNotExist(f"txid: the wallet has no such transaction: {txid}; see `transactions`")
         known = await self._read(lambda store: LABEL_OF_TXID.read(store, name))
         if known and not overwrite:
-            raise Already("txid: the transaction has a label; pass overwrite to replace it")
+            raise AlreadyDone("txid: the transaction has a label; pass overwrite to replace it")
         self._node.journal.write(LABELS.put, *LabelRow(name, label))
         await self._node.journal.stored()
         return {}
@@ -145,17 +145,22 @@ class TransactionHandlers(Handlers):
         return {
             "fee_sat": quote.fee_sat,
             "feerate_per_kw": tx_options.feerate_per_kw or chain.feerate_per_kw,
-            "coins": [named(each.outpoint) for each in parse(quote.tx).inputs],
+            "coins": [outpoint_text(each.outpoint) for each in parse(quote.tx).inputs],
         }
 
-    async def _outputs(self, amounts_sat: dict[str, int]) -> Sequence[Output]:
+    async def _outputs(self, amounts_sat: dict[str, int]) -> Sequence[TxOut]:
         return [
-            Output(sat, await self._node.wallet.script_of(onchain_address(address, sat)))
+            TxOut(sat, await self._node.wallet.script_of(onchain_address(address, sat)))
             for address, sat in amounts_sat.items()
         ]
 
     async def _withdraw(
-        self, address: str, amount_sat: int | None, more: dict[str, int], tx_options: Purse, label: str
+        self,
+        address: str,
+        amount_sat: int | None,
+        more: dict[str, int],
+        tx_options: FundingTxOptions,
+        label: str,
     ) -> SentTransaction:
         chain = self._node.chain
         async with chain.spending():
@@ -179,7 +184,7 @@ class TransactionHandlers(Handlers):
             )
             return self._labelled(await _sent(sending), label)
 
-    async def _all_sat(self, tx_options: Purse, free_sat: int) -> int:
+    async def _all_sat(self, tx_options: FundingTxOptions, free_sat: int) -> int:
         chain = self._node.chain
         rate = tx_options.feerate_per_kw or chain.feerate_per_kw
         held_sat = await chain.fundings.selectable_sat(tx_options.min_confirmations, tx_options.coins, rate)
@@ -239,13 +244,17 @@ class TransactionHandlers(Handlers):
             return self._labelled(await _sent(chain.manual.broadcast(raw, self._node.config.network)), label)
 
 
-def _details(found: WalletDetails, network: str) -> TransactionDetails:
+def _details(found: TxOwnership, network: str) -> TransactionDetails:
     tx = parse(found.tx)
     return {
         "txid": txid(found.tx)[::-1].hex(),
         "tx": found.tx.hex(),
         "inputs": [
-            {"outpoint": named(each.outpoint), "ours": n in found.our_inputs, "sat": found.our_inputs.get(n)}
+            {
+                "outpoint": outpoint_text(each.outpoint),
+                "ours": n in found.our_inputs,
+                "sat": found.our_inputs.get(n),
+            }
             for n, each in enumerate(tx.inputs)
         ],
         "outputs": [

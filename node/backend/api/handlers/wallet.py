@@ -5,12 +5,12 @@ from functools import partial
 from node.backend.api import arguments
 from node.backend.api.handlers.base import Handlers
 from node.backend.chain.bitcoind.chain_client import AddressType
-from node.backend.chain.wallet.fundings import named
-from node.backend.chain.wallet.scanner import Progress
+from node.backend.chain.wallet.fundings import outpoint_text
+from node.backend.chain.wallet.scanner import ScanProgress
 from node.backend.node import Node
 from node.backend.store.tables import labels_of
 from node.channel.parameters import MIN_FEERATE_PER_KW
-from node.errors import Invalid, Missing, Refused
+from node.errors import DoesNotExist, Invalid, Refused
 from node.schema.call import Empty
 from node.schema.wallet import (
     AccountInfo,
@@ -61,9 +61,11 @@ class WalletHandlers(Handlers):
             raise Invalid(f"for_s: {for_s} is out of range; use 1 to {MAX_LEASE_S}")
         async with fundings.exclusive():
             if outpoint not in {each.outpoint for each in await self._node.wallet.wallet_coins()}:
-                raise Missing(f"coin: {named(outpoint)} is not a UTXO that the wallet can spend; see `coins`")
+                raise DoesNotExist(
+                    f"coin: {outpoint_text(outpoint)} is not a UTXO that the wallet can spend; see `coins`"
+                )
             if fundings.is_reserved(outpoint):
-                raise Refused(f"coin: {named(outpoint)} is needed by another transaction")
+                raise Refused(f"coin: {outpoint_text(outpoint)} is needed by another transaction")
             lease = fundings.leases.lease(outpoint, holder, for_s)
         await self._node.journal.stored()
         return {"until_s": lease.until_s}
@@ -168,7 +170,7 @@ class WalletHandlers(Handlers):
         return {"address": known[address_type]}
 
 
-def _rescan(progress: Progress) -> RescanProgress | None:
+def _rescan(progress: ScanProgress) -> RescanProgress | None:
     if progress.rescan_next is None or progress.rescan_from is None:
         return None
     first, last = progress.rescan_from, progress.height

@@ -9,19 +9,19 @@ from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import (
     AddressType,
+    BitcoindRpcError,
     BlockId,
     ChainClient,
     FundedTransaction,
     MempoolEntry,
     Outpoint,
-    RpcError,
+    TxOwnership,
     UnspentOutput,
     WalletAccount,
     WalletCoin,
     WalletDescriptor,
-    WalletDetails,
-    WalletEntry,
     WalletStatus,
+    WalletTxSummary,
 )
 from node.backend.chain.bitcoind.rpc import BitcoindRpc, result_of
 from node.backend.chain.bitcoind.values import (
@@ -37,10 +37,10 @@ from node.bitcoin import signed_messages
 from node.bitcoin.addresses import address_of
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.scripts import is_witness_program
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxIn, TxOut
 from node.bitcoin.wallet_transaction import WalletTransaction
 from node.errors import Refused
-from node.runtime.in_turns import in_turns
+from node.runtime.batched_iteration import in_batches
 
 ALREADY_IN_CHAIN = -27
 NO_FEERATE_CAP = 0
@@ -80,7 +80,7 @@ class BitcoindWallet:
         cap = [NO_FEERATE_CAP] if is_child else []
         try:
             return hash_of(await self.rpc.call("sendrawtransaction", tx.hex(), *cap))
-        except RpcError as error:
+        except BitcoindRpcError as error:
             if error.code == ALREADY_IN_CHAIN:
                 return parse_transaction(tx).txid
             raise
@@ -108,18 +108,18 @@ class BitcoindWallet:
         script: bytes,
         amount_sat: int,
         feerate_per_kw: int,
-        more: Sequence[Output] = (),
+        more: Sequence[TxOut] = (),
         coins: Sequence[Outpoint] = (),
         min_confirmations: int = 0,
     ) -> FundedTransaction:
-        bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [Output(amount_sat, script), *more], 0)
+        bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [TxOut(amount_sat, script), *more], 0)
         legacy = await self._legacy_coins()
         await self.lock_coins(legacy)  # whoever is killed now has written down what was locked before
         try:
             answer = await self._fund(
                 bare, feerate_per_kw, lockUnspents=True, add_inputs=not coins, minconf=min_confirmations
             )
-        except RpcError as error:
+        except BitcoindRpcError as error:
             raise _with_legacy(error, len(legacy)) from error
         finally:
             await self.unlock_coins(legacy)
@@ -127,13 +127,13 @@ class BitcoindWallet:
 
     async def draft_payment(
         self,
-        output: Output,
+        output: TxOut,
         feerate_per_kw: int,
         coins: Sequence[Outpoint],
         *,
         less_fee: bool,
         locktime: int,
-        more: Sequence[Output] = (),
+        more: Sequence[TxOut] = (),
         min_confirmations: int = 0,
     ) -> FundedTransaction:
         bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [output, *more], locktime)
@@ -144,7 +144,7 @@ class BitcoindWallet:
 
     async def quote_payment(
         self,
-        outputs: Sequence[Output],
+        outputs: Sequence[TxOut],
         feerate_per_kw: int,
         coins: Sequence[Outpoint],
         *,
@@ -162,7 +162,9 @@ class BitcoindWallet:
     async def _completed(self, funded: Any, script: bytes) -> FundedTransaction:
         answer = await self.rpc.call("signrawtransactionwithwallet", funded["hex"], [])
         if not answer["complete"]:  # no error to bitcoind
-            raise RpcError(WALLET_ERROR, "the wallet cannot sign for its UTXOs; it needs their private keys")
+            raise BitcoindRpcError(
+                WALLET_ERROR, "the wallet cannot sign for its UTXOs; it needs their private keys"
+            )
         signed = bytes.fromhex(answer["hex"])
         index = [output.script for output in parse_transaction(signed).outputs].index(script)
         return FundedTransaction(signed, index, sat_of(funded["fee"]))
@@ -233,7 +235,7 @@ class BitcoindWallet:
             if await self.mempool_entry(hash_of(name)) is None and not await self._is_confirmed(name):
                 del by_txid[name]
         found = []
-        async for names in in_turns(by_txid, MAX_TRANSACTIONS_ASKED):
+        async for names in in_batches(by_txid, MAX_TRANSACTIONS_ASKED):
             replies = await self.rpc.batch([("gettransaction", [name]) for name in names])
             for name, reply in zip(names, replies, strict=True):
                 found.append(_wallet_transaction(result_of(reply), by_txid[name]))
@@ -296,7 +298,7 @@ class BitcoindWallet:
         found = zip(wanted, map(found_in, replies), strict=True)
         return {name: bytes.fromhex(each["hex"]) for name, each in found if each is not None}
 
-    async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[WalletDetails]:
+    async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[TxOwnership]:
         parsed = [parse_transaction(tx) for tx in txs]
         parents = await self.raw_wallet_transactions({each.txid for tx in parsed for each in tx.inputs})
         wanted = {each.outpoint for tx in parsed for each in tx.inputs}
@@ -310,7 +312,7 @@ class BitcoindWallet:
         ours = await self._our_scripts(scripts | {output.script for output in spent.values()}, network)
         amounts = {outpoint: output.sat for outpoint, output in spent.items() if output.script in ours}
         return [
-            WalletDetails(
+            TxOwnership(
                 raw,
                 {n: amounts[each.outpoint] for n, each in enumerate(tx.inputs) if each.outpoint in amounts},
                 frozenset(n for n, output in enumerate(tx.outputs) if output.script in ours),
@@ -356,7 +358,7 @@ class BitcoindWallet:
         # After version 31, `trusted` includes UTXOs that an evicted transaction holds; `nonmempool` is minus those.
         return max(sat_of(balances["mine"]["trusted"]) + sat_of(balances["mine"].get("nonmempool", 0)), 0)
 
-    async def wallet_history(self, outputs: int) -> list[WalletEntry]:
+    async def wallet_history(self, outputs: int) -> list[WalletTxSummary]:
         listed = await self.rpc.call("listtransactions", "*", outputs)
         by_txid: dict[str, list[dict[str, Any]]] = {}
         for entry in listed:
@@ -401,8 +403,8 @@ def names_wallet(client: ChainClient) -> bool:
     return not isinstance(wallet, BitcoindWallet) or wallet.rpc.wallet is not None
 
 
-def _spent(coins: Sequence[Outpoint]) -> list[Input]:
-    return [Input(*coin, REPLACEABLE_SEQUENCE) for coin in coins]
+def _spent(coins: Sequence[Outpoint]) -> list[TxIn]:
+    return [TxIn(*coin, REPLACEABLE_SEQUENCE) for coin in coins]
 
 
 def _paying(coins: Sequence[Outpoint], min_confirmations: int, *, less_fee: bool) -> dict[str, Any]:
@@ -410,20 +412,20 @@ def _paying(coins: Sequence[Outpoint], min_confirmations: int, *, less_fee: bool
     return {"add_inputs": not coins, "minconf": min_confirmations, "subtractFeeFromOutputs": paying}
 
 
-def _with_legacy(error: RpcError, coins: int) -> RpcError:
+def _with_legacy(error: BitcoindRpcError, coins: int) -> BitcoindRpcError:
     """The wallet's balance may be enough: whoever reads this is to know why it was not used."""
     if error.code != WALLET_ERROR or not coins:
         return error
     remedy = 'send them to one that `bitcoin-cli getnewaddress "" bech32` makes'
     why = f"{coins} coins of legacy addresses can't fund a channel: {remedy}"
-    return RpcError(error.code, f"{error.message}; {why}")
+    return BitcoindRpcError(error.code, f"{error.message}; {why}")
 
 
-def _wallet_entry(entries: list[dict[str, Any]]) -> WalletEntry:
+def _wallet_entry(entries: list[dict[str, Any]]) -> WalletTxSummary:
     """Of the outputs of one transaction; each has the whole fee, where we paid it."""
     first = entries[0]
     fee_sat = next((-sat_of(entry["fee"]) for entry in entries if "fee" in entry), 0)
-    return WalletEntry(
+    return WalletTxSummary(
         txid=hash_of(first["txid"]),
         sat=sum(sat_of(entry["amount"]) for entry in entries) - fee_sat,
         fee_sat=max(fee_sat, 0),  # bitcoind leaves foreign inputs out of it, such as an HTLC output

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from node.backend.chain.bitcoind import failover, proofs
 from node.backend.chain.bitcoind.bitcoind_wallet import BitcoindWallet
-from node.backend.chain.bitcoind.broadcast import Broadcaster
+from node.backend.chain.bitcoind.broadcast import MultiBroadcaster
 from node.backend.chain.bitcoind.chain_client import (
     BlockId,
     ChainState,
@@ -25,11 +25,11 @@ from node.backend.chain.bitcoind.chain_client import (
     Outpoint,
     UnspentOutput,
 )
-from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.fee_bounds import FeeBounds
-from node.backend.chain.bitcoind.monitor import Monitor
+from node.backend.chain.bitcoind.monitor import BitcoindMonitor
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
-from node.backend.chain.bitcoind.source import ANSWER_S, BULK_ANSWER_S, Question, Server, Source
+from node.backend.chain.bitcoind.source import ANSWER_S, BULK_ANSWER_S, MonitoredBitcoind, Question, Server
 from node.backend.chain.watch.block_follower import MAX_REORG
 from node.crypto.hashes import hash256
 from node.errors import MalformedMessage, Refused
@@ -40,12 +40,12 @@ from node.runtime.runtime import Runtime
 MAX_HINTS = 10_000  # notifications beyond this are dropped, and polling makes up for them
 
 T = TypeVar("T")
-IsWanted = Callable[[failover.Pool], bool]
+IsWanted = Callable[[failover.FailoverState], bool]
 
 log = logs.get("bitcoind")
 
 
-class Status(Struct, frozen=True, kw_only=True):
+class BitcoindStatus(Struct, frozen=True, kw_only=True):
     """Of one bitcoind, for operators."""
 
     url: str
@@ -58,10 +58,10 @@ class Status(Struct, frozen=True, kw_only=True):
     has_doubted_fees: bool
 
 
-class _FirstWallet(BitcoindWallet):
+class _PrimaryWallet(BitcoindWallet):
     """The primary bitcoind's wallet, whose transactions are broadcast through all."""
 
-    def __init__(self, rpc: BitcoindRpc, broadcaster: Broadcaster) -> None:
+    def __init__(self, rpc: BitcoindRpc, broadcaster: MultiBroadcaster) -> None:
         super().__init__(rpc)
         self._broadcaster = broadcaster
 
@@ -81,12 +81,12 @@ class Bitcoinds:
         self.switches = 0
         self._runtime = runtime
         self._first = servers[0].client
-        self._monitor = Monitor(servers, config, self._tell)
-        self._broadcaster = Broadcaster(runtime, self._monitor)
-        self._wallet = _FirstWallet(self._first.rpc, self._broadcaster)
+        self._monitor = BitcoindMonitor(servers, config, self._tell)
+        self._broadcaster = MultiBroadcaster(runtime, self._monitor)
+        self._wallet = _PrimaryWallet(self._first.rpc, self._broadcaster)
         self._hints = asyncio.Queue[bytes | None](MAX_HINTS)
         self._calls: dict[asyncio.Future[Any], IsWanted] = {}
-        self._ancestors: proofs.Ancestors | None = None
+        self._ancestors: proofs.AncestorHashes | None = None
         self._resumed_height: int | None = None
         self._last_used = 0
         self._tasks: list[asyncio.Task[None]] = []
@@ -113,10 +113,10 @@ class Bitcoinds:
             task.cancel()
 
     @property
-    def statuses(self) -> list[Status]:
+    def statuses(self) -> list[BitcoindStatus]:
         monitor, pool, now_s = self._monitor, self._monitor.pool, asyncio.get_running_loop().time()
         return [
-            Status(
+            BitcoindStatus(
                 url=source.server.name,
                 zmq=source.server.zmq,
                 standing=member.standing,
@@ -134,7 +134,7 @@ class Bitcoinds:
     async def next(self) -> bytes | None:
         return await self._hints.get()
 
-    async def _listen(self, source: Source) -> None:
+    async def _listen(self, source: MonitoredBitcoind) -> None:
         while source.server.hints is not None:
             hint = await source.server.hints.next()
             if hint is None:
@@ -150,11 +150,11 @@ class Bitcoinds:
         for task, is_wanted in self._calls.items():
             if not is_wanted(self._monitor.pool):
                 task.cancel()
-        if isinstance(effect, failover.Switched) and effect.index != self._last_used:
+        if isinstance(effect, failover.ActiveBitcoindChanged) and effect.index != self._last_used:
             self._last_used, self.switches = effect.index, self.switches + 1
             log.warning("bitcoind_switched", url=self._monitor.sources[effect.index].server.name)
             self.on_switch()
-        if not isinstance(effect, failover.Changed):
+        if not isinstance(effect, failover.StandingChanged):
             self._hint(None)
 
     # the chain
@@ -200,12 +200,12 @@ class Bitcoinds:
         found: dict[int, bytes | None] = {header.height: header.hash for header in branch}
         old = [height for height in heights if 0 <= height <= best.height and height not in found]
 
-        async def ask(source: Source) -> list[bytes | None]:
+        async def ask(source: MonitoredBitcoind) -> list[bytes | None]:
             if source.is_trusted or max(old) < proved_height:
                 return await source.ask(lambda client: client.block_hashes(old))
             *_, oldest = monitor.headers.branch(best)
             if self._ancestors is None or self._ancestors.header != oldest:
-                self._ancestors = proofs.Ancestors(oldest)
+                self._ancestors = proofs.AncestorHashes(oldest)
             if max(old) >= oldest.height:
                 raise ChainUnavailable("the best chain was replaced")
             return await self._ancestors.at(old, source)
@@ -218,7 +218,7 @@ class Bitcoinds:
         return await self._ask(lambda client: client.block_times(heights), BULK_ANSWER_S)
 
     async def block(self, block_hash: bytes) -> bytes | None:
-        async def ask(source: Source, client: Bitcoind) -> bytes | None:
+        async def ask(source: MonitoredBitcoind, client: BitcoindClient) -> bytes | None:
             if source.is_trusted:
                 return await client.block(block_hash)
             found = await proofs.checked_block(block_hash, client)
@@ -227,7 +227,7 @@ class Bitcoinds:
         return await self._from_any(ask)
 
     async def block_txids(self, block_hash: bytes) -> tuple[bytes, ...] | None:
-        async def ask(source: Source, client: Bitcoind) -> tuple[bytes, ...] | None:
+        async def ask(source: MonitoredBitcoind, client: BitcoindClient) -> tuple[bytes, ...] | None:
             if source.is_trusted:
                 return await client.block_txids(block_hash)
             found = await proofs.checked_block(block_hash, client)
@@ -240,7 +240,7 @@ class Bitcoinds:
         if (header := self._monitor.headers.by_hash.get(block_hash)) is not None:
             return BlockId(header.height - 1, header.previous) if header.height else None
 
-        async def ask(_: Source, client: Bitcoind) -> BlockId | None:
+        async def ask(_: MonitoredBitcoind, client: BitcoindClient) -> BlockId | None:
             parent, (raw,) = await client.previous_block(block_hash), await client.headers([block_hash])
             if parent is not None and (raw is None or (hash256(raw), raw[4:36]) != (block_hash, parent.hash)):
                 raise MalformedMessage(f"it served a false header for {block_hash[::-1].hex()}")
@@ -255,7 +255,7 @@ class Bitcoinds:
         if not self.is_trusted:
             return None
 
-        async def ask(source: Source) -> list[int] | None:
+        async def ask(source: MonitoredBitcoind) -> list[int] | None:
             return (
                 await self._first.blocks_matching(scripts, first_height, last_height)
                 if source.is_trusted
@@ -271,13 +271,13 @@ class Bitcoinds:
         return await self._ask(lambda client: client.unspent(outpoints), BULK_ANSWER_S)
 
     async def raw_transaction(self, txid: bytes, block_hash: bytes | None = None) -> bytes | None:
-        async def ask(client: Bitcoind) -> bytes | None:
+        async def ask(client: BitcoindClient) -> bytes | None:
             return proofs.checked_transaction(txid, await client.raw_transaction(txid, block_hash))
 
         return await (self._ask(ask) if block_hash is None else self._from_any(lambda _, client: ask(client)))
 
     async def raw_transactions(self, txids: Sequence[bytes]) -> list[bytes | None]:
-        async def ask(client: Bitcoind) -> list[bytes | None]:
+        async def ask(client: BitcoindClient) -> list[bytes | None]:
             return list(map(proofs.checked_transaction, txids, await client.raw_transactions(txids)))
 
         return await self._ask(ask, BULK_ANSWER_S)
@@ -288,13 +288,13 @@ class Bitcoinds:
         return await self._ask(lambda client: client.mempool_txids(most), BULK_ANSWER_S)
 
     async def mempool_spenders(self, outpoints: Sequence[Outpoint]) -> list[bytes | None]:
-        async def ask(client: Bitcoind) -> list[bytes | None]:
+        async def ask(client: BitcoindClient) -> list[bytes | None]:
             return [each for _, each in zip(outpoints, await client.mempool_spenders(outpoints), strict=True)]
 
         return await self._ask(ask)
 
     async def mempool_entry(self, txid: bytes) -> MempoolEntry | None:
-        async def ask(client: Bitcoind) -> MempoolEntry | None:
+        async def ask(client: BitcoindClient) -> MempoolEntry | None:
             entry = await client.mempool_entry(txid)
             if entry is not None and min(entry.weight, entry.ancestor_weight, entry.ancestors) <= 0:
                 raise MalformedMessage("its getmempoolentry is malformed")
@@ -312,10 +312,10 @@ class Bitcoinds:
         )
 
     async def relays_transactions(self) -> bool:
-        return await self._ask(Bitcoind.relays_transactions)
+        return await self._ask(BitcoindClient.relays_transactions)
 
     async def mempool_floor(self) -> int:
-        floor_per_kw = await self._ask(Bitcoind.mempool_floor)
+        floor_per_kw = await self._ask(BitcoindClient.mempool_floor)
         return floor_per_kw if self.is_trusted else self._monitor.fees.capped(floor_per_kw)
 
     async def fee_estimate(self, target: int) -> int | None:
@@ -330,7 +330,7 @@ class Bitcoinds:
 
     # choosing a bitcoind
 
-    def _in_use(self) -> Source:
+    def _in_use(self) -> MonitoredBitcoind:
         monitor = self._monitor
         if monitor.pool.in_use is None:
             whys = (
@@ -343,7 +343,7 @@ class Bitcoinds:
     async def _ask(self, question: Question[T], within_s: float | None = None) -> T:
         return await self._from_one(lambda source: source.ask(question, within_s))
 
-    async def _from_one(self, call: Callable[[Source], Awaitable[T]]) -> T:
+    async def _from_one(self, call: Callable[[MonitoredBitcoind], Awaitable[T]]) -> T:
         """The answer of the one that is in use when this returns, so `is_trusted` then says whose it is."""
         for _ in range(len(self._monitor.sources) + 1):
             source = self._in_use()
@@ -352,7 +352,9 @@ class Bitcoinds:
                 return task.result()
         raise ChainUnavailable("the bitcoinds keep replacing each other")
 
-    async def _from_any(self, ask: Callable[[Source, Bitcoind], Awaitable[T | None]]) -> T | None:
+    async def _from_any(
+        self, ask: Callable[[MonitoredBitcoind, BitcoindClient], Awaitable[T | None]]
+    ) -> T | None:
         """The one in use may be pruned, or lack a stale block."""
         pool = self._monitor.pool
         error: Refused | None = None
@@ -386,9 +388,9 @@ class Bitcoinds:
         return task
 
 
-def _is_in_use(index: int, pool: failover.Pool) -> bool:
+def _is_in_use(index: int, pool: failover.FailoverState) -> bool:
     return pool.in_use == index
 
 
-def _is_worth_asking(index: int, pool: failover.Pool) -> bool:
+def _is_worth_asking(index: int, pool: failover.FailoverState) -> bool:
     return pool.members[index].is_up or pool.in_use == index

@@ -9,10 +9,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
 
-from node.backend.chain.bitcoind.chain_client import ChainUnavailable, Disputed, RpcError
-from node.backend.chain.bitcoind.client import Bitcoind
-from node.backend.chain.bitcoind.monitor import Monitor
-from node.backend.chain.bitcoind.source import ANSWER_S, Source
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, BroadcastDisputed, ChainUnavailable
+from node.backend.chain.bitcoind.client import BitcoindClient
+from node.backend.chain.bitcoind.monitor import BitcoindMonitor
+from node.backend.chain.bitcoind.source import ANSWER_S, MonitoredBitcoind
 from node.bitcoin.block import parse_transaction
 from node.errors import Refused
 from node.runtime import logs
@@ -23,23 +23,23 @@ MAX_QUEUED = 1_000  # for one that is not in use; it gets the rest from its peer
 MAX_REJECTED_KEPT = 100
 
 Answer = Refused | None  # None: accepted
-Delivery = Callable[[Source, Bitcoind], Awaitable[None]]
+Delivery = Callable[[MonitoredBitcoind, BitcoindClient], Awaitable[None]]
 
 log = logs.get("bitcoind")
 
 
 def outcome(answers: Sequence[Answer]) -> Answer:
     """Of the answers of all that were asked, the one in use first."""
-    given = [each for each in answers if each is None or isinstance(each, RpcError)]
+    given = [each for each in answers if each is None or isinstance(each, BitcoindRpcError)]
     if not given:
         return answers[0]
     if given[0] is None or (len(given) == len(answers) and None not in given):
         return given[0]
-    return Disputed(given[0])
+    return BroadcastDisputed(given[0])
 
 
-class Broadcaster:
-    def __init__(self, runtime: Runtime, monitor: Monitor) -> None:
+class MultiBroadcaster:
+    def __init__(self, runtime: Runtime, monitor: BitcoindMonitor) -> None:
         self._runtime = runtime
         self._monitor = monitor
         self._in_order = [asyncio.Lock() for _ in monitor.sources]  # a child must not overtake its parent
@@ -58,17 +58,19 @@ class Broadcaster:
         for task in self._tasks:
             task.cancel()
 
-    async def _send(self, tx: bytes, source: Source, client: Bitcoind, *, is_child: bool) -> None:
+    async def _send(
+        self, tx: bytes, source: MonitoredBitcoind, client: BitcoindClient, *, is_child: bool
+    ) -> None:
         """A fuller mempool than the caller's takes a parent only in a package with its child."""
         parsed = parse_transaction(tx)
         spent = dict.fromkeys((source.index, each.txid) for each in parsed.inputs if is_child)
         if parents := [self._rejected[key] for key in spent if key in self._rejected]:
-            with suppress(RpcError):  # the child alone gets the answer that counts
+            with suppress(BitcoindRpcError):  # the child alone gets the answer that counts
                 await client.submit_package([*parents, tx])
         self._rejected.pop((source.index, parsed.txid), None)
         try:
             await client.send_raw_transaction(tx, is_child=is_child)
-        except RpcError:
+        except BitcoindRpcError:
             self._rejected[source.index, parsed.txid] = tx
             if len(self._rejected) > MAX_REJECTED_KEPT:
                 del self._rejected[next(iter(self._rejected))]
@@ -92,11 +94,11 @@ class Broadcaster:
             await asyncio.wait(awaited, timeout=SECOND_OPINION_S)
         silence = ChainUnavailable("bitcoind did not answer")
         if (error := outcome([answers.get(each.index, silence) for each in targets])) is not None:
-            if isinstance(error, Disputed):
+            if isinstance(error, BroadcastDisputed):
                 log.warning("broadcast_disputed", error=str(error.rejection))
             raise error
 
-    def _targets(self) -> list[Source]:
+    def _targets(self) -> list[MonitoredBitcoind]:
         """Also those that lag or are on another branch: their peers may be the miners."""
         pool, sources = self._monitor.pool, self._monitor.sources
         up = [each for each in sources if pool.members[each.index].is_up]
@@ -107,7 +109,7 @@ class Broadcaster:
         return [first, *(each for each in others if self._queued[each.index] < MAX_QUEUED)]
 
     def _spawn(
-        self, source: Source, delivery: Delivery, answers: dict[int, Answer], *, is_queued: bool
+        self, source: MonitoredBitcoind, delivery: Delivery, answers: dict[int, Answer], *, is_queued: bool
     ) -> asyncio.Task[None]:
         async def deliver() -> None:
             try:
@@ -127,4 +129,4 @@ class Broadcaster:
 
 
 def _is_given(answer: Answer) -> bool:
-    return answer is None or isinstance(answer, RpcError)
+    return answer is None or isinstance(answer, BitcoindRpcError)

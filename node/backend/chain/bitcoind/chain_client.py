@@ -20,7 +20,7 @@ class CredentialsRefused(ChainUnavailable):
     """bitcoind rejected our credentials."""
 
 
-class RpcError(Refused):
+class BitcoindRpcError(Refused):
     """bitcoind returned an error, with this code."""
 
     def __init__(self, code: int, message: str) -> None:
@@ -30,10 +30,10 @@ class RpcError(Refused):
         self.is_disputed = False  # another bitcoind may have accepted it
 
 
-class Disputed(ChainUnavailable):
+class BroadcastDisputed(ChainUnavailable):
     """One of several bitcoinds rejects a transaction that another has accepted, or may have. It may confirm."""
 
-    def __init__(self, rejection: RpcError) -> None:
+    def __init__(self, rejection: BitcoindRpcError) -> None:
         super().__init__(f"one bitcoind rejects it ({rejection}), and another may have relayed it")
         self.rejection = rejection
         rejection.is_disputed = True
@@ -44,7 +44,7 @@ def disputes_as_rejections() -> Iterator[None]:
     """Treat a disputed broadcast as rejected. A fallback's false acceptance must not stop fee bumping."""
     try:
         yield
-    except Disputed as error:
+    except BroadcastDisputed as error:
         raise error.rejection from None
 
 
@@ -70,7 +70,7 @@ class UnspentOutput(Struct, frozen=True):
     confirmations: int  # 0: in the mempool
 
 
-class WalletEntry(Struct, frozen=True):
+class WalletTxSummary(Struct, frozen=True):
     """A transaction that changed the wallet."""
 
     txid: bytes
@@ -90,7 +90,7 @@ class WalletCoin(Struct, frozen=True):
     is_trusted: bool = True  # confirmed, or made by the wallet alone: nobody else can replace it
 
 
-class WalletDetails(Struct, frozen=True):
+class TxOwnership(Struct, frozen=True):
     """Which parts of a transaction are the wallet's."""
 
     tx: bytes

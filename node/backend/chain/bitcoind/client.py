@@ -7,11 +7,11 @@ from decimal import Decimal
 
 from node.backend.chain.bitcoind.bitcoind_wallet import NO_FEERATE_CAP, BitcoindWallet
 from node.backend.chain.bitcoind.chain_client import (
+    BitcoindRpcError,
     BlockId,
     ChainState,
     CredentialsRefused,
     Outpoint,
-    RpcError,
     UnspentOutput,
 )
 from node.backend.chain.bitcoind.rpc import result_of
@@ -25,7 +25,7 @@ from node.backend.chain.bitcoind.values import (
 )
 from node.bitcoin import block_filter
 from node.errors import MalformedMessage
-from node.runtime.in_turns import in_turns
+from node.runtime.batched_iteration import in_batches
 
 MAX_SPENDERS_ASKED = 500  # outpoints in one request
 MAX_FILTERS_ASKED = 50  # some 40 kB each
@@ -37,7 +37,7 @@ ABOVE_FLOOR = 2  # times what a full mempool takes at all, to be mined and not o
 FLOOR_MARGIN = Decimal("1.02")
 
 
-class Bitcoind(BitcoindWallet):
+class BitcoindClient(BitcoindWallet):
     """A ChainClient over bitcoind's RPC (Bitcoin Core 28 or later); see the protocol for each contract."""
 
     @property
@@ -126,7 +126,7 @@ class Bitcoind(BitcoindWallet):
         self, scripts: Sequence[bytes], first_height: int, last_height: int
     ) -> list[int] | None:
         found = []
-        async for heights in in_turns(range(first_height, last_height + 1), MAX_FILTERS_ASKED):
+        async for heights in in_batches(range(first_height, last_height + 1), MAX_FILTERS_ASKED):
             hashes = [each for each in await self.block_hashes(heights) if each is not None]
             try:
                 replies = await self.rpc.batch([("getblockfilter", [hex_of(each)]) for each in hashes])
@@ -137,7 +137,7 @@ class Bitcoind(BitcoindWallet):
                     found += [height] if block_filter.matches(coded, block_hash, scripts) else []
                     await asyncio.sleep(0)  # a full block's filter takes some 10 ms
             except (
-                RpcError,
+                BitcoindRpcError,
                 CredentialsRefused,
                 MalformedMessage,
             ):  # no index, not so far, or an rpcwhitelist
@@ -167,7 +167,7 @@ class Bitcoind(BitcoindWallet):
         reasons = [entry["error"] for entry in answer["tx-results"].values() if "error" in entry]
         # Where the package as a whole is at fault, each transaction has only the error that it had alone.
         is_one = reasons and answer["package_msg"] == TRANSACTION_FAILED
-        raise RpcError(VERIFY_REJECTED, reasons[0] if is_one else answer["package_msg"])
+        raise BitcoindRpcError(VERIFY_REJECTED, reasons[0] if is_one else answer["package_msg"])
 
     async def notices(self, endpoint: str) -> frozenset[str]:
         found = await self.rpc.call("getzmqnotifications")
@@ -184,14 +184,14 @@ class Bitcoind(BitcoindWallet):
     async def fee_estimate(self, target: int) -> int | None:
         try:
             feerate = (await self.rpc.call("estimatesmartfee", target)).get("feerate")
-        except RpcError:  # -blocksonly has no estimator
+        except BitcoindRpcError:  # -blocksonly has no estimator
             feerate = None
         if feerate is None:  # for hours after long downtime; the mempool's floor is known at once
             mempool = await self.rpc.call("getmempoolinfo")
             if mempool["mempoolminfee"] > mempool["minrelaytxfee"]:
                 feerate = mempool["mempoolminfee"] * ABOVE_FLOOR
         else:
-            with suppress(RpcError):
+            with suppress(BitcoindRpcError):
                 mempool = await self.rpc.call("getmempoolinfo")
                 if mempool["mempoolminfee"] > mempool["minrelaytxfee"]:
                     feerate = max(feerate, mempool["mempoolminfee"] * FLOOR_MARGIN)

@@ -10,7 +10,7 @@ from typing import Literal, assert_never, get_args
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.bitcoin.headers import Header, HeaderTree
+from node.bitcoin.headers import BlockHeader, HeaderTree
 
 FAIL_BACK_S = 5.0  # that an earlier bitcoind must have been up, so that one that flaps is left alone
 QUARANTINE_S = 30.0  # after a false answer
@@ -22,7 +22,7 @@ STANDINGS: tuple[Standing, ...] = get_args(Standing)
 ANSWERING: tuple[Standing, ...] = ("synced", "behind", "forked")
 
 
-class Member(Struct, frozen=True, kw_only=True):
+class BitcoindHealth(Struct, frozen=True, kw_only=True):
     """What is known of one bitcoind."""
 
     standing: Standing = "away"
@@ -31,7 +31,7 @@ class Member(Struct, frozen=True, kw_only=True):
     up_since_s: float = 0.0
     is_heard: bool = False  # it has answered or failed once
     height: int | None = None  # by its own word
-    tip: Header | None = None  # the last that it proved; kept while it is unreachable or syncing
+    tip: BlockHeader | None = None  # the last that it proved; kept while it is unreachable or syncing
     is_at_tip: bool = False
 
     @property
@@ -39,20 +39,20 @@ class Member(Struct, frozen=True, kw_only=True):
         return self.standing in ANSWERING
 
 
-class Pool(Struct, frozen=True, kw_only=True):
-    members: tuple[Member, ...]  # in the order of the configuration
-    best: Header | None = None
+class FailoverState(Struct, frozen=True, kw_only=True):
+    members: tuple[BitcoindHealth, ...]  # in the order of the configuration
+    best: BlockHeader | None = None
     in_use: int | None = None  # None: nobody has the best chain
     seen_height: int = 0  # followed before these proofs; a lower chain waits for those that have given none
 
 
-class Proved(Struct, frozen=True):
+class TipVerified(Struct, frozen=True):
     index: int
-    tip: Header
+    tip: BlockHeader
     is_syncing: bool = False
 
 
-class Unproved(Struct, frozen=True):
+class TipUnverifiable(Struct, frozen=True):
     """It answers, and its chain has no header in common with those that we keep."""
 
     index: int
@@ -60,52 +60,56 @@ class Unproved(Struct, frozen=True):
     is_behind: bool
 
 
-class Silent(Struct, frozen=True):
+class NoAnswer(Struct, frozen=True):
     index: int
     why: str
 
 
-class Lied(Struct, frozen=True):
+class InvalidAnswer(Struct, frozen=True):
     """An answer that cannot be true, or another network's."""
 
     index: int
     why: str
 
 
-class Reanchored(Struct, frozen=True):
+class HeadersReset(Struct, frozen=True):
     """The header tree was replaced. Earlier proofs are void, and this is the first new one."""
 
     index: int
-    tip: Header
+    tip: BlockHeader
 
 
-Event = Proved | Unproved | Silent | Lied | Reanchored
+FailoverEvent = TipVerified | TipUnverifiable | NoAnswer | InvalidAnswer | HeadersReset
 
 
-class Changed(Struct, frozen=True):
+class StandingChanged(Struct, frozen=True):
     index: int
     before: Standing
 
 
-class Switched(Struct, frozen=True):
+class ActiveBitcoindChanged(Struct, frozen=True):
     index: int
 
 
-class NewBest(Struct, frozen=True):
-    tip: Header
+class NewBestTip(Struct, frozen=True):
+    tip: BlockHeader
 
 
-Effect = Changed | Switched | NewBest
+Effect = StandingChanged | ActiveBitcoindChanged | NewBestTip
 
 
-def step(pool: Pool, event: Event, headers: HeaderTree, now_s: float) -> tuple[Pool, list[Effect]]:
+def step(
+    pool: FailoverState, event: FailoverEvent, headers: HeaderTree, now_s: float
+) -> tuple[FailoverState, list[Effect]]:
     """`headers` holds every tip that was proved."""
     before = pool
     if is_quarantined(pool.members[event.index], now_s):
         return pool, []
-    if isinstance(event, Reanchored):
+    if isinstance(event, HeadersReset):
         void = tuple(replace(each, tip=None, is_at_tip=False) for each in pool.members)
-        pool = Pool(members=void, seen_height=max(pool.seen_height, pool.best.height if pool.best else 0))
+        pool = FailoverState(
+            members=void, seen_height=max(pool.seen_height, pool.best.height if pool.best else 0)
+        )
     members = list(pool.members)
     members[event.index] = _heard(members[event.index], event, now_s)
     best = _best(members, pool, headers)
@@ -114,53 +118,55 @@ def step(pool: Pool, event: Event, headers: HeaderTree, now_s: float) -> tuple[P
         for old, new in zip(before.members, members, strict=True)
     ]
     in_use = _in_use(members, before.in_use, best, now_s)
-    pool = Pool(members=tuple(members), best=best, in_use=in_use, seen_height=0 if best else pool.seen_height)
+    pool = FailoverState(
+        members=tuple(members), best=best, in_use=in_use, seen_height=0 if best else pool.seen_height
+    )
     effects: list[Effect] = [
-        Changed(index, old.standing)
+        StandingChanged(index, old.standing)
         for index, (old, new) in enumerate(zip(before.members, members, strict=True))
         if (old.standing, old.is_heard) != (new.standing, new.is_heard)
     ]
     if in_use is not None and in_use != before.in_use:
-        effects.append(Switched(in_use))
+        effects.append(ActiveBitcoindChanged(in_use))
     if best is not None and best != before.best:
-        effects.append(NewBest(best))
+        effects.append(NewBestTip(best))
     return pool, effects
 
 
-def is_quarantined(member: Member, now_s: float) -> bool:
+def is_quarantined(member: BitcoindHealth, now_s: float) -> bool:
     return member.standing == "faulty" and now_s < member.since_s + QUARANTINE_S
 
 
-def is_alarming(member: Member, best: Header | None, now_s: float) -> bool:
+def is_alarming(member: BitcoindHealth, best: BlockHeader | None, now_s: float) -> bool:
     if member.standing != "behind":
         return member.is_heard and member.standing != "synced"
     is_one_block = best is not None and member.height == best.height - 1
     return not is_one_block or now_s >= member.since_s + BEHIND_ALARM_S
 
 
-def _heard(member: Member, event: Event, now_s: float) -> Member:
+def _heard(member: BitcoindHealth, event: FailoverEvent, now_s: float) -> BitcoindHealth:
     member = replace(member, is_heard=True, up_since_s=member.up_since_s if member.is_up else now_s)
     match event:
-        case Proved(_, tip, True) if member.tip is not None and tip.work < member.tip.work:
+        case TipVerified(_, tip, True) if member.tip is not None and tip.work < member.tip.work:
             why = f"it is syncing, at block {tip.height}"
             return replace(member, standing="behind", why=why, height=tip.height, is_at_tip=False)
-        case Proved(_, tip) | Reanchored(_, tip):
+        case TipVerified(_, tip) | HeadersReset(_, tip):
             return replace(member, standing="synced", why="", height=tip.height, tip=tip, is_at_tip=True)
-        case Unproved(_, height, True):
+        case TipUnverifiable(_, height, True):
             why = f"it is far behind, at block {height}"
             return replace(member, standing="behind", why=why, height=height, is_at_tip=False)
-        case Unproved(_, height):
+        case TipUnverifiable(_, height):
             why = f"its chain, up to block {height}, has no recent block in common with ours"
             return replace(member, standing="forked", why=why, height=height, is_at_tip=False)
-        case Silent(_, why):
+        case NoAnswer(_, why):
             return replace(member, standing="away", why=why[:MAX_WHY])
-        case Lied(_, why):
+        case InvalidAnswer(_, why):
             return replace(member, standing="faulty", why=why[:MAX_WHY], since_s=now_s, is_at_tip=False)
         case _:
             assert_never(event)
 
 
-def _best(members: list[Member], pool: Pool, headers: HeaderTree) -> Header | None:
+def _best(members: list[BitcoindHealth], pool: FailoverState, headers: HeaderTree) -> BlockHeader | None:
     """Of equal work the first seen, as in Bitcoin Core. It is given up once all that had it have left it."""
     tips = [each.tip for each in members if each.tip is not None]
     if pool.best is not None and any(headers.contains(tip, pool.best) for tip in tips):
@@ -170,7 +176,7 @@ def _best(members: list[Member], pool: Pool, headers: HeaderTree) -> Header | No
     return None if best is None or (best.height < pool.seen_height and may_know_more) else best
 
 
-def _placed(member: Member, best: Header | None, headers: HeaderTree) -> Member:
+def _placed(member: BitcoindHealth, best: BlockHeader | None, headers: HeaderTree) -> BitcoindHealth:
     tip = member.tip
     if tip is None or not (member.is_up and member.is_at_tip):
         return member
@@ -185,11 +191,13 @@ def _placed(member: Member, best: Header | None, headers: HeaderTree) -> Member:
     return replace(member, standing="forked", why=why)
 
 
-def _timed(old: Member, new: Member, now_s: float) -> Member:
+def _timed(old: BitcoindHealth, new: BitcoindHealth, now_s: float) -> BitcoindHealth:
     return new if new.standing == old.standing else replace(new, since_s=now_s)
 
 
-def _in_use(members: list[Member], current: int | None, best: Header | None, now_s: float) -> int | None:
+def _in_use(
+    members: list[BitcoindHealth], current: int | None, best: BlockHeader | None, now_s: float
+) -> int | None:
     """An unreachable bitcoind stays in use while no other can replace it: it may only be slow."""
     at_best = [n for n, each in enumerate(members) if each.is_at_tip and each.tip == best]
     ready = [n for n in at_best if members[n].is_up]

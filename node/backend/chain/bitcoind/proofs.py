@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 
 from node.backend.chain.bitcoind.chain_client import BlockId
-from node.backend.chain.bitcoind.client import Bitcoind
-from node.backend.chain.bitcoind.source import Source
+from node.backend.chain.bitcoind.client import BitcoindClient
+from node.backend.chain.bitcoind.source import MonitoredBitcoind
 from node.backend.chain.watch.block_follower import MAX_REORG, read_block
 from node.bitcoin.block import Block, parse_transaction
 from node.bitcoin.block_contents import check_block
-from node.bitcoin.headers import Consensus, Header, HeaderTree, extend, first_header
+from node.bitcoin.headers import BlockHeader, ConsensusParams, HeaderTree, extend, first_header
 from node.crypto.hashes import hash256
 from node.errors import MalformedMessage
 
@@ -17,8 +17,8 @@ MAX_HEADERS_ASKED = 100  # in one request
 
 
 async def new_headers(
-    source: Source, tip: BlockId, known: HeaderTree, consensus: Consensus
-) -> list[Header] | None:
+    source: MonitoredBitcoind, tip: BlockId, known: HeaderTree, consensus: ConsensusParams
+) -> list[BlockHeader] | None:
     """From its last block that we know up to its tip; None without such a block. Raises MalformedMessage, Refused."""
     if tip.hash in known.by_hash:
         return [known.by_hash[tip.hash]]
@@ -33,7 +33,9 @@ async def new_headers(
     return None
 
 
-async def headers_from(source: Source, height: int, tip: BlockId, consensus: Consensus) -> list[Header]:
+async def headers_from(
+    source: MonitoredBitcoind, height: int, tip: BlockId, consensus: ConsensusParams
+) -> list[BlockHeader]:
     """From this height up to its tip. Raises MalformedMessage, Refused."""
     raws: list[bytes] = []
     for start in range(height, tip.height + 1, MAX_HEADERS_ASKED):
@@ -42,10 +44,10 @@ async def headers_from(source: Source, height: int, tip: BlockId, consensus: Con
     return _up_to(tip, [first, *extend(first, raws[1:], consensus)])
 
 
-class Ancestors:
+class AncestorHashes:
     """The hashes of the blocks below a known header, 32 bytes each. Mutable."""
 
-    def __init__(self, header: Header) -> None:
+    def __init__(self, header: BlockHeader) -> None:
         self.header = header
         self._hashes = bytearray(header.previous)  # descending
 
@@ -53,24 +55,24 @@ class Ancestors:
     def _lowest_height(self) -> int:
         return self.header.height - len(self._hashes) // HASH_SIZE
 
-    async def at(self, heights: Sequence[int], source: Source) -> list[bytes | None]:
+    async def at(self, heights: Sequence[int], source: MonitoredBitcoind) -> list[bytes | None]:
         """Raises Refused."""
         while (top := self._lowest_height) > min(heights):
             asked = range(top, min(heights), -1)[:MAX_HEADERS_ASKED]
             try:
                 raws = await _headers_at(source, asked)
             except MalformedMessage as error:
-                raise source.lied(str(error)) from error
+                raise source.report_invalid(str(error)) from error
             for height, raw in zip(asked, raws, strict=True):
                 if height == self._lowest_height:  # else another caller was faster
                     if hash256(raw) != self._hashes[-HASH_SIZE:]:
-                        raise source.lied(f"its block {height} is no ancestor of its tip")
+                        raise source.report_invalid(f"its block {height} is no ancestor of its tip")
                     self._hashes += raw[4:36]
         places = (HASH_SIZE * (self.header.height - 1 - height) for height in heights)
         return [bytes(self._hashes[at : at + HASH_SIZE]) for at in places]
 
 
-async def checked_block(block_hash: bytes, client: Bitcoind) -> tuple[Block, bytes] | None:
+async def checked_block(block_hash: bytes, client: BitcoindClient) -> tuple[Block, bytes] | None:
     """Parsed and raw. Raises MalformedMessage, Refused."""
     raw = await client.block(block_hash)
     if raw is None:
@@ -89,7 +91,7 @@ def checked_transaction(txid: bytes, raw: bytes | None) -> bytes | None:
     return raw
 
 
-async def _headers_at(source: Source, heights: Sequence[int]) -> list[bytes]:
+async def _headers_at(source: MonitoredBitcoind, heights: Sequence[int]) -> list[bytes]:
     hashes = [each for each in await source.ask(lambda client: client.block_hashes(heights)) if each]
     raws = [each for each in await source.ask(lambda client: client.headers(hashes)) if each]
     if len(raws) != len(heights):
@@ -97,7 +99,7 @@ async def _headers_at(source: Source, heights: Sequence[int]) -> list[bytes]:
     return raws
 
 
-def _up_to(tip: BlockId, headers: list[Header]) -> list[Header]:
+def _up_to(tip: BlockId, headers: list[BlockHeader]) -> list[BlockHeader]:
     if headers[-1].hash != tip.hash:
         raise MalformedMessage(f"its headers do not lead to its tip at {tip.height}")
     return headers

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from node.backend.chain.bitcoind.chain_client import ChainUnavailable, CredentialsRefused, RpcError
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainUnavailable, CredentialsRefused
 from node.runtime import logs
 
 WARMING_UP = -28
@@ -24,14 +24,14 @@ RETRY_MOST_S = 2.0
 PATIENCE_S = 3.0  # of retries, before the caller gets ChainUnavailable
 REMEDY = "start bitcoind, or correct bitcoind.url"
 # Doing these twice would lock coins or pay twice.
-ONCE = frozenset({"fundrawtransaction", "sendtoaddress"})
+NOT_IDEMPOTENT = frozenset({"fundrawtransaction", "sendtoaddress"})
 
 Call = tuple[str, list[Any]]
 Credentials = Callable[[], tuple[str, str]]
 Sleep = Callable[[float], Awaitable[None]]
 
 
-class Transport(Protocol):
+class HttpPostTransport(Protocol):
     async def post(
         self, path: str, body: bytes, headers: dict[str, str], timeout_s: float
     ) -> tuple[int, bytes]:
@@ -39,21 +39,21 @@ class Transport(Protocol):
         ...
 
 
-class Reply(msgspec.Struct, frozen=True):
+class BitcoindReply(msgspec.Struct, frozen=True):
     id: int = -1
     result: Any = None
     error: dict[str, Any] | None = None
 
 
-class _NotNow(Exception):  # noqa: N818 - says when, and never leaves this file
+class _RetryLater(Exception):  # noqa: N818 - says when, and never leaves this file
     """bitcoind did not take the request; it may be repeated."""
 
 
 log = logs.get("bitcoind")
 
 _encoder = msgspec.json.Encoder(decimal_format="number")
-_single = msgspec.json.Decoder(Reply, float_hook=Decimal)
-_batch = msgspec.json.Decoder(list[Reply], float_hook=Decimal)
+_single = msgspec.json.Decoder(BitcoindReply, float_hook=Decimal)
+_batch = msgspec.json.Decoder(list[BitcoindReply], float_hook=Decimal)
 
 
 class BitcoindRpc:
@@ -61,7 +61,7 @@ class BitcoindRpc:
 
     def __init__(
         self,
-        transport: Transport,
+        transport: HttpPostTransport,
         credentials: Credentials,
         *,
         wallet: str | None = None,
@@ -110,46 +110,46 @@ class BitcoindRpc:
             (reply,) = await self.batch([(method, list(params))])
         return result_of(reply)
 
-    async def batch(self, calls: Sequence[Call]) -> list[Reply]:
+    async def batch(self, calls: Sequence[Call]) -> list[BitcoindReply]:
         """One reply for each call, in order; raises ChainUnavailable."""
-        replies: list[Reply] = []
+        replies: list[BitcoindReply] = []
         for start in range(0, len(calls), MAX_BATCH):
-            replies += await self._patiently(calls[start : start + MAX_BATCH])
+            replies += await self._with_retries(calls[start : start + MAX_BATCH])
         return replies
 
-    async def _patiently(self, calls: Sequence[Call]) -> list[Reply]:
+    async def _with_retries(self, calls: Sequence[Call]) -> list[BitcoindReply]:
         """Repeat what bitcoind did not take, with growing pauses, until patience ends."""
         waited_s, pause_s = 0.0, RETRY_FIRST_S
         while True:
             try:
                 replies = await self._once(calls)
-            except _NotNow as why:
-                self._is_away(str(why))
+            except _RetryLater as why:
+                self._note_unreachable(str(why))
                 if waited_s >= self._patience_s:
                     raise ChainUnavailable(str(why)) from None
             else:
-                self._is_there()
+                self._note_reachable()
                 return replies
             await self._sleep(pause_s)
             waited_s += pause_s
             pause_s = min(2 * pause_s, RETRY_MOST_S)
 
-    def _is_away(self, why: str) -> None:
+    def _note_unreachable(self, why: str) -> None:
         if not (self._away or self._is_one_of_several):
             self._away = True
             log.warning("bitcoind_away", why=why, patience_s=self._patience_s)
 
-    def _is_there(self) -> None:
+    def _note_reachable(self) -> None:
         if self._away:
             self._away = False
             log.info("bitcoind_back")
 
-    async def _once(self, calls: Sequence[Call]) -> list[Reply]:
+    async def _once(self, calls: Sequence[Call]) -> list[BitcoindReply]:
         requests = [{"id": n, "method": name, "params": params} for n, (name, params) in enumerate(calls)]
         body = _encoder.encode(requests[0] if len(requests) == 1 else requests)
         status, answer = await self._post(body, {name for name, _ in calls})
         if status == 503:
-            raise _NotNow("bitcoind's work queue is full")
+            raise _RetryLater("bitcoind's work queue is full")
         if status in (401, 403):
             why = f"bitcoind refuses our credentials (HTTP {status})"
             remedy = "correct bitcoind.user and bitcoind.password, or bitcoind.cookie_file"
@@ -162,9 +162,9 @@ class BitcoindRpc:
             replies = _sorted(replies, len(requests))
         for error in [reply.error for reply in replies if reply.error]:
             if error.get("code") == WARMING_UP:
-                raise _NotNow(f"bitcoind is starting: {error.get('message', '')}")
+                raise _RetryLater(f"bitcoind is starting: {error.get('message', '')}")
             if str(error.get("message", "")).startswith(WALLET_IS_LOADING):  # for somebody else
-                raise _NotNow("bitcoind is loading the wallet")
+                raise _RetryLater("bitcoind is loading the wallet")
         return replies
 
     async def _post(self, body: bytes, methods: set[str]) -> tuple[int, bytes]:
@@ -177,11 +177,11 @@ class BitcoindRpc:
         except TimeoutError:
             raise ChainUnavailable(f"bitcoind did not answer within {self._timeout_s} s") from None
         except ConnectionRefusedError as error:
-            raise _NotNow(self._advised(str(error), REMEDY)) from None
+            raise _RetryLater(self._advised(str(error), REMEDY)) from None
         except OSError as error:
-            if methods & ONCE:
+            if methods & NOT_IDEMPOTENT:
                 raise ChainUnavailable(f"the connection to bitcoind broke: {error}") from None
-            raise _NotNow(self._advised(str(error), REMEDY)) from None
+            raise _RetryLater(self._advised(str(error), REMEDY)) from None
         return status, answer
 
     def _advised(self, why: str, remedy: str) -> str:
@@ -195,10 +195,10 @@ class BitcoindRpc:
         return {"Authorization": self._authorization, "Content-Type": "application/json"}
 
 
-def result_of(reply: Reply) -> Any:
+def result_of(reply: BitcoindReply) -> Any:
     """Return the result, or raise BitcoindRpcError for an error."""
     if reply.error is not None:
-        raise RpcError(int(reply.error.get("code", -1)), str(reply.error.get("message", "")))
+        raise BitcoindRpcError(int(reply.error.get("code", -1)), str(reply.error.get("message", "")))
     return reply.result
 
 
@@ -212,7 +212,7 @@ def cookie(path: Path) -> Credentials:
     return read
 
 
-def _sorted(replies: list[Reply], count: int) -> list[Reply]:
+def _sorted(replies: list[BitcoindReply], count: int) -> list[BitcoindReply]:
     by_id = {reply.id: reply for reply in replies}
     if len(by_id) != count or set(by_id) != set(range(count)):
         raise ChainUnavailable("bitcoind answered a batch with the wrong replies")

@@ -6,14 +6,14 @@ from typing import Any
 from node.backend.chain.bitcoind.chain_client import (
     Outpoint,
 )
-from node.backend.chain.bitcoind.rpc import Reply, result_of
+from node.backend.chain.bitcoind.rpc import BitcoindReply, result_of
 
 COIN = 100_000_000
 NOT_FOUND = (-5, -8)  # no such block or transaction; a height above the tip
 WEIGHT_PER_VBYTE = 4
 
 
-def found_in(reply: Reply) -> Any:
+def found_in(reply: BitcoindReply) -> Any:
     """The result, or None where bitcoind says that there is no such thing."""
     if reply.error is not None and reply.error.get("code") in NOT_FOUND:
         return None

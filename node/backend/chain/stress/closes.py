@@ -2,28 +2,28 @@
 
 from collections.abc import Callable, Collection, Iterator
 
-from node.backend.channels.channels import Record
+from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.fees import HTLC_OUTPUT_WEIGHT, commitment_fee_sat, commitment_weight, htlc_fee_sat
 from node.channel import views
-from node.channel.model import OPENING, SAT, Channel, Fulfilled, Htlc, Phase
+from node.channel.model import OPENING, SAT, Channel, ChannelLifecycle, FulfillResolution, Htlc
 from node.channel.onchain.claims import claims, deadline_of
 from node.payment.htlc import HtlcKey
-from node.wallet.forecast import Close, Due
+from node.wallet.forecast import ForecastClose, ForecastHtlc
 from node.wire.ids import ChannelId
 
-TiedTo = Callable[[HtlcKey], HtlcKey | None]
+PairedHtlcLookup = Callable[[HtlcKey], HtlcKey | None]
 
 
 def can_close(ch: Channel) -> bool:
     """Whether it has a commitment that a block could take, or has taken with HTLCs."""
-    if ch.local_commit is None or ch.phase in OPENING or ch.phase is Phase.CLOSING:
+    if ch.local_commit is None or ch.phase in OPENING or ch.phase is ChannelLifecycle.CLOSING:
         return False
     if ch.is_force_close_confirmed:
         return bool(ch.offered or ch.received)
     return bool(ch.depth) or ch.is_zero_conf
 
 
-class Closes:
+class CloseModeler:
     """Models the force closes of channels that close together.
 
     Where both channels of a forward do, `is_settled` says whether the downstream peer reveals the preimage or lets its
@@ -31,22 +31,27 @@ class Closes:
     """
 
     def __init__(
-        self, closing: Collection[ChannelId], tied_to: TiedTo, *, we_close: bool, is_settled: bool
+        self,
+        closing: Collection[ChannelId],
+        paired_htlc: PairedHtlcLookup,
+        *,
+        we_close: bool,
+        is_settled: bool,
     ) -> None:
         self._closing = closing
-        self._tied_to = tied_to
+        self._paired_htlc = paired_htlc
         self._we_close = we_close
         self._is_settled = is_settled
         self.has_open_outcome = False  # `is_settled` made a difference
 
-    def of(self, record: Record) -> Close:
+    def of(self, record: ChannelRecord) -> ForecastClose:
         ch = record.channel
         if ch.spent is not None:
             is_ours = ch.spent.kind == "local"
         else:
-            is_ours = ch.phase is Phase.FORCE_CLOSED or (self._we_close and not ch.is_stale)
+            is_ours = ch.phase is ChannelLifecycle.FORCE_CLOSED or (self._we_close and not ch.is_stale)
         if ch.is_force_close_confirmed:
-            return Close(
+            return ForecastClose(
                 channel_id=ch.channel_id,
                 is_ours=is_ours,
                 has_anchor=False,
@@ -55,7 +60,7 @@ class Closes:
             )
         return self._unconfirmed(ch, is_ours=is_ours)
 
-    def _unconfirmed(self, ch: Channel, *, is_ours: bool) -> Close:
+    def _unconfirmed(self, ch: Channel, *, is_ours: bool) -> ForecastClose:
         _, local_commit, remote_commit = ch.funded
         commit = local_commit if is_ours else ch.remote_next or remote_commit
         rate, form = commit.feerate_per_kw, ch.form
@@ -74,7 +79,7 @@ class Closes:
         absent = sum(sat < least_sat for sat in (ours_sat, theirs_sat)) * (
             1 + (form.has_anchors and not count)
         )
-        return Close(
+        return ForecastClose(
             channel_id=ch.channel_id,
             is_ours=is_ours,
             has_anchor=form.has_anchors and (ours_sat >= least_sat or count > 0),
@@ -87,18 +92,18 @@ class Closes:
             htlcs=tuple(due for due, has_output in dues if due and has_output),
         )
 
-    def _due(self, ch: Channel, htlc: Htlc, *, is_offered: bool, is_ours: bool) -> Due | None:
-        is_fulfilled = isinstance(htlc.resolution, Fulfilled)
+    def _due(self, ch: Channel, htlc: Htlc, *, is_offered: bool, is_ours: bool) -> ForecastHtlc | None:
+        is_fulfilled = isinstance(htlc.resolution, FulfillResolution)
         if is_fulfilled if is_offered else htlc.resolution is not None and not is_fulfilled:
             return None
         key = HtlcKey(ch.channel_id, is_offered, htlc.id)
-        other = self._tied_to(key)
+        other = self._paired_htlc(key)
         is_open = other is not None and other.channel_id in self._closing and htlc.resolution is None
         self.has_open_outcome |= is_open
         if is_open and not is_offered and not self._is_settled:
             return None
         rate = ch.funded.local_commit.feerate_per_kw if is_ours and not ch.form.has_anchors else None
-        return Due(
+        return ForecastHtlc(
             payment=other if is_offered and other is not None else key,
             sat=htlc.amount_msat // SAT,
             deadline_height=None
@@ -111,7 +116,7 @@ class Closes:
             presigned_fee_sat=htlc_fee_sat(ch.form, rate or 0, is_offered),
         )
 
-    def _unclaimed(self, record: Record, *, is_ours: bool) -> Iterator[Due]:
+    def _unclaimed(self, record: ChannelRecord, *, is_ours: bool) -> Iterator[ForecastHtlc]:
         """Of a confirmed commitment."""
         ch = record.channel
         assert ch.spent is not None, "a block has it"
@@ -122,7 +127,7 @@ class Closes:
             elif claim.deadline_height is not None:
                 is_presigned = claim.pays is not None and not ch.form.has_anchors
                 rate = ch.funded.local_commit.feerate_per_kw if is_presigned else None
-                yield Due(
+                yield ForecastHtlc(
                     payment=claim.outpoint,
                     sat=claim.sat,
                     deadline_height=claim.deadline_height,

@@ -6,9 +6,9 @@ downstream. Each of its anchor channels is charged one CPFP. The node's own paym
 
 from collections.abc import Callable
 
-from node.backend.channels.channels import Channels
+from node.backend.channels.channels import ChannelRegistry
 from node.bitcoin.fees import HTLC_OUTPUT_WEIGHT, commitment_fee_sat, commitment_weight
-from node.channel.model import SAT, Channel, Fulfilled, Htlc
+from node.channel.model import SAT, Channel, FulfillResolution, Htlc
 from node.channel.onchain.claim_fees import LAST_BUDGET_PERCENT, fee_sat
 from node.payment.htlc import HtlcKey
 from node.wallet.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, HTLC_WEIGHT, WALLET_WEIGHT
@@ -17,12 +17,12 @@ from node.wire.ids import ChannelId
 SPLIT_WEIGHT = 2 * WALLET_WEIGHT  # the planner splits its change, which costs outputs and later inputs
 
 
-class HtlcLimit:
+class StressHtlcLimit:
     def __init__(
-        self, channels: Channels, tied_to: Callable[[HtlcKey], HtlcKey | None], feerate_per_kw: int
+        self, channels: ChannelRegistry, paired_htlc: Callable[[HtlcKey], HtlcKey | None], feerate_per_kw: int
     ) -> None:
         self._channels = channels
-        self._tied_to = tied_to
+        self._paired_htlc = paired_htlc
         self._feerate_per_kw = feerate_per_kw
         self.wallet_sat = 0  # after the fees of its inputs; nothing until the wallet has answered
         self.refused = 0
@@ -34,7 +34,7 @@ class HtlcLimit:
         for channel in (record.channel for record in self._channels.by_id.values()):
             for htlc in channel.received.values():
                 key = HtlcKey(channel.channel_id, False, htlc.id)
-                outgoing = self._tied_to(key)
+                outgoing = self._paired_htlc(key)
                 ids = self._anchor_channels(key, outgoing.channel_id if outgoing else None)
                 if ids and self._is_worth_claiming(htlc):
                     self._admitted[key] = ids
@@ -98,7 +98,7 @@ class HtlcLimit:
             or (channel.is_force_close_confirmed and channel.height > htlc.cltv_expiry)
         ):
             return False
-        return htlc.resolution is None or isinstance(htlc.resolution, Fulfilled)
+        return htlc.resolution is None or isinstance(htlc.resolution, FulfillResolution)
 
     def _cpfp_sat(self, channel_id: ChannelId) -> int:
         ch = self._channel(channel_id)

@@ -9,32 +9,32 @@ from typing import TypeVar
 from msgspec import Struct
 
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.stress.closes import Closes, TiedTo, can_close
-from node.backend.chain.stress.htlc_limit import HtlcLimit
+from node.backend.chain.stress.closes import CloseModeler, PairedHtlcLookup, can_close
+from node.backend.chain.stress.htlc_limit import StressHtlcLimit
 from node.backend.chain.sweep.requests import exposure_of
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.fee_coins import FeeCoins, Mempool
-from node.backend.chain.wallet.fundings import Fundings
-from node.backend.chain.wallet.reserve import Reserve, wanted_for
-from node.backend.channels.channels import Channels, Record
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.fee_coins import FeeUtxoSource, MempoolCache
+from node.backend.chain.wallet.fundings import WalletFunder
+from node.backend.chain.wallet.reserve import AnchorReserve, reserve_for_channels
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel.model import Channel
 from node.channel.onchain.fee_inputs import net_sat
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
+from node.runtime.batched_iteration import in_batches
 from node.runtime.config.stress import StressConfig
-from node.runtime.in_turns import in_turns
 from node.runtime.runtime import Runtime
-from node.wallet.forecast import Forecast, Wallet, Work, forecast
-from node.wallet.planner.model import Coin
+from node.wallet.forecast import ForceCloseForecast, ForecastWallet, Work, forecast
+from node.wallet.planner.model import PlannerUtxo
 from node.wallet.planner.pool import payable_sat
 from node.wire.ids import NodeId
 
 PAUSE_S = 10.0  # between two tests at the configured feerate
 PAUSE_FACTOR = 100  # ... or so many times as long as the last took, up to:
 MAX_PAUSE_S = 600.0
-CHANNELS_A_TURN = 50
+CHANNELS_PER_YIELD = 50
 KW_PER_VBYTE = 250
 
 T = TypeVar("T")
@@ -42,24 +42,24 @@ T = TypeVar("T")
 log = logs.get("stress")
 
 
-class Outcome(Struct, frozen=True):
+class ScenarioForecast(Struct, frozen=True):
     """Of closes by one side. A forward may time out or be settled on-chain, and the loss is the larger of the two."""
 
-    expected: Forecast  # forwards time out
-    worst: Forecast
+    expected: ForceCloseForecast  # forwards time out
+    worst: ForceCloseForecast
     deposit_sat: int
 
 
-class Result(Struct, frozen=True, kw_only=True):
+class StressTestResult(Struct, frozen=True, kw_only=True):
     feerate_per_kw: int
     height: int
     channels: Sequence[Channel]
     wallet_sat: int  # that can pay at this feerate
-    peers_close: Outcome
-    we_close: Outcome
+    peers_close: ScenarioForecast
+    we_close: ScenarioForecast
 
     @property
-    def outcomes(self) -> dict[str, Outcome]:
+    def outcomes(self) -> dict[str, ScenarioForecast]:
         return {"peers_close": self.peers_close, "we_close": self.we_close}
 
     @property
@@ -72,17 +72,17 @@ class Result(Struct, frozen=True, kw_only=True):
         return max(each.worst.lost_sat - each.worst.unavoidable_sat for each in self.outcomes.values())
 
 
-class Stress:
+class StressTester:
     def __init__(
         self,
         runtime: Runtime,
         config: StressConfig,
-        channels: Channels,
+        channels: ChannelRegistry,
         client: ChainClient,
-        wallets: Wallets,
-        reserve: Reserve,
-        fundings: Fundings,
-        tied_to: TiedTo,
+        wallets: WalletSelector,
+        reserve: AnchorReserve,
+        fundings: WalletFunder,
+        paired_htlc: PairedHtlcLookup,
     ) -> None:
         self._runtime = runtime
         self._channels = channels
@@ -90,12 +90,14 @@ class Stress:
         self._wallets = wallets
         self._reserve = reserve
         self._fundings = fundings
-        self._tied_to = tied_to
+        self._paired_htlc = paired_htlc
         self._config = config
         self.feerate_per_kw = _per_kw(config)
-        self.limit = HtlcLimit(channels, tied_to, self.feerate_per_kw) if config.limit_htlcs else None
+        self.limit = (
+            StressHtlcLimit(channels, paired_htlc, self.feerate_per_kw) if config.limit_htlcs else None
+        )
         # of all channels at that feerate; None while the wallet does not answer
-        self.last: Result | None = None
+        self.last: StressTestResult | None = None
         self._one = asyncio.Lock()
         self.due_s = math.inf  # until `start`
         self._limited_for: tuple[int, int | None] | None = None  # height and balance
@@ -110,7 +112,7 @@ class Stress:
         self._config, self.feerate_per_kw, before = config, _per_kw(config), self.limit
         self.last = self.limit = self._limited_for = None
         if config.limit_htlcs:
-            self.limit = HtlcLimit(self._channels, self._tied_to, self.feerate_per_kw)
+            self.limit = StressHtlcLimit(self._channels, self._paired_htlc, self.feerate_per_kw)
             self.limit.refused = 0 if before is None else before.refused
             self.limit.wallet_sat = self._reserve.wallet_sat or 0  # until the next sweep
             self.limit.resume()
@@ -144,28 +146,28 @@ class Stress:
 
     async def test(
         self, height: int, feerate_per_kw: int | None = None, peer: NodeId | None = None
-    ) -> Result:
+    ) -> StressTestResult:
         """All channels close, or one peer's beside those that are closing already. Raises Refused."""
         rate = feerate_per_kw or self.feerate_per_kw
         async with self._one:
             coins = await self._coins()
-            closing, staying = list[Record](), list[Channel]()
+            closing, staying = list[ChannelRecord](), list[Channel]()
             for record in self._channels.by_id.values():  # copies, since payments go on meanwhile
                 channel = record.channel
                 is_closing = peer in {None, record.node_id} or channel.channel_id in self._channels.closing
                 if is_closing and can_close(channel):
-                    closing.append(Record(channel, record.keys, record.key_index))
+                    closing.append(ChannelRecord(channel, record.keys, record.key_index))
                 elif not is_closing:
                     staying.append(channel)
             exposures = (exposure_of(each, height, partial(self._is_forward, each)) for each in staying)
-            wallet = Wallet(
+            wallet = ForecastWallet(
                 coins=coins,
                 exposures=list(filter(None, exposures)),
-                reserve_sat=wanted_for(sum(each.form.has_anchors for each in staying)),
+                reserve_sat=reserve_for_channels(sum(each.form.has_anchors for each in staying)),
             )
-            ties = {key: self._tied_to(key) for each in closing for key in _keys(each.channel)}
+            ties = {key: self._paired_htlc(key) for each in closing for key in _keys(each.channel)}
             outcome = partial(_outcome, closing, ties.get, wallet, height, rate)
-            result = Result(
+            result = StressTestResult(
                 feerate_per_kw=rate,
                 height=height,
                 channels=[each.channel for each in closing],
@@ -178,11 +180,11 @@ class Stress:
         return result
 
     def _is_forward(self, channel: Channel, htlc_id: int) -> bool:
-        return self._tied_to(HtlcKey(channel.channel_id, True, htlc_id)) is not None
+        return self._paired_htlc(HtlcKey(channel.channel_id, True, htlc_id)) is not None
 
-    async def _coins(self) -> list[Coin]:
+    async def _coins(self) -> list[PlannerUtxo]:
         """As if no fee bump was out, since each can be replaced. Updates the limit. Raises Refused."""
-        wallets, mempool = FeeCoins(self._client, self._wallets), Mempool(self._client)
+        wallets, mempool = FeeUtxoSource(self._client, self._wallets), MempoolCache(self._client)
         in_use = sorted(self._fundings.claim_inputs)
         spenders = await self._client.mempool_spenders(in_use) if in_use else []
         spent = await wallets.inputs_of([o for o, by in zip(in_use, spenders, strict=True) if by], mempool)
@@ -207,17 +209,25 @@ def _keys(channel: Channel) -> list[HtlcKey]:
 
 
 async def _outcome(
-    records: Sequence[Record], tied_to: TiedTo, wallet: Wallet, height: int, rate: int, *, we_close: bool
-) -> Outcome:
-    ids, found = {each.channel.channel_id for each in records}, list[Forecast]()
+    records: Sequence[ChannelRecord],
+    paired_htlc: PairedHtlcLookup,
+    wallet: ForecastWallet,
+    height: int,
+    rate: int,
+    *,
+    we_close: bool,
+) -> ScenarioForecast:
+    ids, found = {each.channel.channel_id for each in records}, list[ForceCloseForecast]()
     for is_settled in (False, True):
-        closes = Closes(ids, tied_to, we_close=we_close, is_settled=is_settled)
-        each = [closes.of(record) async for part in in_turns(records, CHANNELS_A_TURN) for record in part]
+        closes = CloseModeler(ids, paired_htlc, we_close=we_close, is_settled=is_settled)
+        each = [
+            closes.of(record) async for part in in_batches(records, CHANNELS_PER_YIELD) for record in part
+        ]
         found.append(await _finished(forecast(each, wallet, height, rate)))
         if not closes.has_open_outcome:
             break
     worst = max(found, key=lambda each: (each.lost_sat, each.deposit_sat))
-    return Outcome(found[0], worst, max(each.deposit_sat for each in found))
+    return ScenarioForecast(found[0], worst, max(each.deposit_sat for each in found))
 
 
 async def _finished(work: Work[T]) -> T:

@@ -7,75 +7,75 @@ costs up to a third less.
 import asyncio
 from collections.abc import Mapping, Sequence
 
-from node.backend.chain.sweep.bids import Bids, Due
+from node.backend.chain.sweep.sweep_txs import SweepableOutput, SweepTxTracker
 from node.backend.chain.wallet.health import WalletHealth
 from node.bitcoin.fees import script_dust_sat
-from node.bitcoin.transaction import Input, Output, Transaction, weight
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, weight
 from node.channel.onchain.claim_fees import (
-    MAX_TOGETHER,
+    MAX_BATCH_SIZE,
     affords,
     fee_sat,
     feerate_per_kw,
+    hard_limit_per_kw,
     most_per_kw,
     sweep_weight,
-    utmost_per_kw,
 )
 from node.channel.onchain.claim_witness import signed
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.wallet.planner import caps
-from node.wallet.planner.model import Obstacle
+from node.wallet.planner.model import BumpObstacle
 
 VERSION = 2  # BIP 68: relative locks count
 
 
-class Bidder:
-    def __init__(self, bids: Bids, wallet: WalletHealth) -> None:
-        self._bids = bids
+class FeeBumper:
+    def __init__(self, sweeps: SweepTxTracker, wallet: WalletHealth) -> None:
+        self._sweeps = sweeps
         self._wallet = wallet
 
-    async def sweep_alone(self, due: Due, height: int, estimates: Mapping[int, int]) -> None:
+    async def sweep_alone(self, due: SweepableOutput, height: int, estimates: Mapping[int, int]) -> None:
         """Sweep the output, or raise its sweep's fee, if that is worth it. Raises Refused."""
         claim = due.claim
         if claim.pays is not None:
             await self._send_presigned(due, claim.pays)
             return
         size = sweep_weight([claim])
-        wanted = target(self._bids, due, size, height, estimates)
+        wanted = target(self._sweeps, due, size, height, estimates)
         if wanted is None:
             return
-        offer = await self._bids.offer(due, wanted, most_per_kw(claim, size, height), size)
+        offer = await self._sweeps.offer(due, wanted, most_per_kw(claim, size, height), size)
         if offer is not None:
             await self._sweep([due], offer.feerate_per_kw, height)
-            self._bids.replaced(offer.replaces)
+            self._sweeps.replaced(offer.replaces)
 
-    async def _send_presigned(self, due: Due, pays: Output) -> None:
+    async def _send_presigned(self, due: SweepableOutput, pays: TxOut) -> None:
         """An HTLC transaction of a channel without anchors: its fee was agreed long ago, and cannot be raised."""
         claim = due.claim
-        if self._bids.is_ours(claim.outpoint, due.spender):
+        if self._sweeps.is_ours(claim.outpoint, due.spender):
             return
         tx = await signed_by_us([due], unsigned([due], (pays,)))  # bolt5.htlc_txs.agreed_fee
-        await self._bids.place([claim], tx, (claim.sat - pays.sat) * 1_000 // weight(tx))
+        await self._sweeps.place([claim], tx, (claim.sat - pays.sat) * 1_000 // weight(tx))
 
-    async def sweep_together(self, batch: Sequence[Due], height: int, feerate: int) -> None:
+    async def sweep_together(self, batch: Sequence[SweepableOutput], height: int, feerate: int) -> None:
         """Outputs that only we can spend, with one transaction, unless the one that is out will do. Raises Refused."""
-        wanted = max(feerate, *(self._bids.wished(due.record) for due in batch))
+        wanted = max(feerate, *(self._sweeps.min_feerate(due.record) for due in batch))
         worth = []
         for due in batch:
-            if self._bids.wished(due.record) or affords(due.claim, sweep_weight([due.claim]), wanted):
+            if self._sweeps.min_feerate(due.record) or affords(due.claim, sweep_weight([due.claim]), wanted):
                 worth.append(due)
             else:
-                self._bids.hinder(due.claim, Obstacle.TOO_EXPENSIVE, wanted)
+                self._sweeps.note_obstacle(due.claim, BumpObstacle.TOO_EXPENSIVE, wanted)
         if not worth:
             return
         claims = [due.claim for due in worth]
         size = sweep_weight(claims)
-        wanted = min(wanted, utmost_per_kw(sum(claim.sat for claim in claims), size))
-        offer = await self._bids.offer(worth[0], wanted, wanted, size)
+        wanted = min(wanted, hard_limit_per_kw(sum(claim.sat for claim in claims), size))
+        offer = await self._sweeps.offer(worth[0], wanted, wanted, size)
         if offer is not None:
             await self._sweep(worth, offer.feerate_per_kw, height)
-            self._bids.replaced(offer.replaces)
+            self._sweeps.replaced(offer.replaces)
 
-    async def _sweep(self, batch: Sequence[Due], feerate: int, height: int) -> None:
+    async def _sweep(self, batch: Sequence[SweepableOutput], feerate: int, height: int) -> None:
         claims = [due.claim for due in batch]
         script = await self._wallet.script_for(claims[0].outpoint, can_wait=claims[0].deadline_height is None)
         whole_sat, size = sum(claim.sat for claim in claims), sweep_weight(claims)
@@ -83,43 +83,47 @@ class Bidder:
         # What the dust limit leaves for the fee may be less than any node relays.
         if whole_sat - paid_sat < max(1, fee_sat(min(feerate, MIN_FEERATE_PER_KW), size)):
             for due in batch:
-                self._bids.hinder(due.claim, Obstacle.TOO_EXPENSIVE, feerate)
+                self._sweeps.note_obstacle(due.claim, BumpObstacle.TOO_EXPENSIVE, feerate)
             return
-        is_wished = any(self._bids.wished(due.record) for due in batch)
+        is_wished = any(self._sweeps.min_feerate(due.record) for due in batch)
         caps.check_sweep(claims, whole_sat - paid_sat, height, is_wished=is_wished)
-        tx = await signed_by_us(batch, unsigned(batch, (Output(paid_sat, script),)))
-        await self._bids.place(claims, tx, min(feerate, (whole_sat - paid_sat) * 1_000 // size))
+        tx = await signed_by_us(batch, unsigned(batch, (TxOut(paid_sat, script),)))
+        await self._sweeps.place(claims, tx, min(feerate, (whole_sat - paid_sat) * 1_000 // size))
 
 
-def batches(calm: Sequence[Due]) -> list[list[Due]]:
+def batches(uncontested: Sequence[SweepableOutput]) -> list[list[SweepableOutput]]:
     """Outputs that only we can spend. Those that one transaction of the mempool spends stay together."""
-    found: dict[bytes | None, list[Due]] = {}
-    for due in calm:
+    found: dict[bytes | None, list[SweepableOutput]] = {}
+    for due in uncontested:
         found.setdefault(due.spender, []).append(due)
     return [
-        each[at : at + MAX_TOGETHER] for each in found.values() for at in range(0, len(each), MAX_TOGETHER)
+        each[at : at + MAX_BATCH_SIZE]
+        for each in found.values()
+        for at in range(0, len(each), MAX_BATCH_SIZE)
     ]
 
 
-def target(bids: Bids, due: Due, size: int, height: int, estimates: Mapping[int, int]) -> int | None:
+def target(
+    sweeps: SweepTxTracker, due: SweepableOutput, size: int, height: int, estimates: Mapping[int, int]
+) -> int | None:
     """The feerate for an output that the peer can spend too; None where it is not worth its fee now."""
     claim = due.claim
-    wanted = bids.paced(
+    wanted = sweeps.paced(
         claim.outpoint, feerate_per_kw(claim, size, height, estimates) or 0, height, estimates
     )
-    wanted = max(wanted, min(bids.wished(due.record), utmost_per_kw(claim.sat, size)))
+    wanted = max(wanted, min(sweeps.min_feerate(due.record), hard_limit_per_kw(claim.sat, size)))
     if not wanted:
-        bids.hinder(due.claim, Obstacle.TOO_EXPENSIVE, estimates[min(estimates)])
+        sweeps.note_obstacle(due.claim, BumpObstacle.TOO_EXPENSIVE, estimates[min(estimates)])
     return wanted or None
 
 
-def unsigned(batch: Sequence[Due], outputs: Sequence[Output], more: Sequence[Input] = ()) -> bytes:
+def unsigned(batch: Sequence[SweepableOutput], outputs: Sequence[TxOut], more: Sequence[TxIn] = ()) -> bytes:
     """The claims are its first inputs."""
-    inputs = [Input(*due.claim.outpoint, due.claim.sequence) for due in batch]  # bolt5.revoked.separate
+    inputs = [TxIn(*due.claim.outpoint, due.claim.sequence) for due in batch]  # bolt5.revoked.separate
     return Transaction(VERSION, (*inputs, *more), tuple(outputs), batch[0].claim.locktime).serialize()
 
 
-async def signed_by_us(batch: Sequence[Due], tx: bytes) -> bytes:
+async def signed_by_us(batch: Sequence[SweepableOutput], tx: bytes) -> bytes:
     """With the witnesses of its first inputs; the event loop has a turn after each."""
     for index, due in enumerate(batch):
         tx = signed(due.record.channel, due.record.keys, due.claim, tx, index)

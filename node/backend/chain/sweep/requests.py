@@ -4,27 +4,34 @@ from collections.abc import Callable, Iterator
 
 from msgspec import Struct
 
-from node.backend.channels.channels import Record
+from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.fees import commitment_weight
 from node.bitcoin.transaction import parse, weight
 from node.channel.commitments import published
-from node.channel.model import SAT, Channel, Phase
+from node.channel.model import SAT, Channel, ChannelLifecycle
 from node.channel.onchain.claim_fees import fee_sat, input_weight
-from node.channel.onchain.claims import Claim, anchor, awaited, claims
-from node.wallet.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, Commitment, Exposure, Htlc, Stake
+from node.channel.onchain.claims import ClaimableOutput, anchor, claims, htlcs_at_stake
+from node.wallet.planner.model import (
+    CHILD_WEIGHT,
+    HTLC_TX_WEIGHT,
+    ChannelExposure,
+    CommitmentFeeRequest,
+    HtlcAtStake,
+    HtlcFeeRequest,
+)
 
 HTLC_OUTPUT_WEIGHT = 4 * 43
 
 IsForward = Callable[[int], bool]  # of an offered HTLC, by its id
 
 
-class Stuck(Struct, frozen=True):
+class UnconfirmedCommitment(Struct, frozen=True):
     """A commitment that was broadcast and has not confirmed."""
 
-    record: Record
+    record: ChannelRecord
     tx: bytes  # the one that was seen, or else ours
-    anchor: Claim | None  # ours
-    stakes: tuple[Stake, ...]
+    anchor: ClaimableOutput | None  # ours
+    stakes: tuple[HtlcAtStake, ...]
 
     @property
     def sat(self) -> int:
@@ -39,41 +46,45 @@ class Stuck(Struct, frozen=True):
         return self.record.channel.funding_sat - sum(output.sat for output in parse(self.tx).outputs)
 
 
-def is_waiting(channel: Channel) -> bool:
+def has_unconfirmed_commitment(channel: Channel) -> bool:
     """Whether it was force-closed, by us or by the peer, and no block holds the commitment."""
     if channel.spent is None:
-        return channel.phase is Phase.FORCE_CLOSED and not channel.is_broadcast_unsafe
+        return channel.phase is ChannelLifecycle.FORCE_CLOSED and not channel.is_broadcast_unsafe
     if channel.is_stale and channel.spent.kind in {"local", "own_old"}:  # it may be revoked
         return False
     return channel.spent.kind != "mutual" and not channel.spent.height
 
 
-def stuck_of(record: Record, is_forward: IsForward = lambda _: False) -> Stuck:
+def unconfirmed_commitment(
+    record: ChannelRecord, is_forward: IsForward = lambda _: False
+) -> UnconfirmedCommitment:
     """The channel's unconfirmed commitment. For an open channel, as if we force closed it now."""
     channel = record.channel
     tx = published(channel, record.keys) if channel.spent is None else channel.spent.tx
-    stakes = (Stake(*each) for each in awaited(channel, is_forward))
+    stakes = (HtlcAtStake(*each) for each in htlcs_at_stake(channel, is_forward))
     least_sat = _dust_limit_sat(channel)
-    return Stuck(record, tx, anchor(channel, tx), tuple(each for each in stakes if each.sat >= least_sat))
-
-
-def commitment_of(stuck: Stuck) -> Commitment:
-    """The CPFP request, without mempool state and earlier attempts."""
-    channel = stuck.record.channel
-    assert stuck.anchor is not None, "only an anchor lets the wallet pay"
-    return Commitment(
-        outpoint=stuck.anchor.outpoint,
-        weight=weight(stuck.tx),
-        fee_sat=stuck.fee_sat,
-        is_ours=_is_ours(channel),
-        balance_sat=(channel.local_msat + sum(htlc.amount_msat for htlc in channel.offered.values())) // SAT,
-        stakes=stuck.stakes,
+    return UnconfirmedCommitment(
+        record, tx, anchor(channel, tx), tuple(each for each in stakes if each.sat >= least_sat)
     )
 
 
-def htlc_of(claim: Claim) -> Htlc:
+def commitment_of(unconfirmed: UnconfirmedCommitment) -> CommitmentFeeRequest:
+    """The CPFP request, without mempool state and earlier attempts."""
+    channel = unconfirmed.record.channel
+    assert unconfirmed.anchor is not None, "only an anchor lets the wallet pay"
+    return CommitmentFeeRequest(
+        outpoint=unconfirmed.anchor.outpoint,
+        weight=weight(unconfirmed.tx),
+        fee_sat=unconfirmed.fee_sat,
+        is_ours=_is_ours(channel),
+        balance_sat=(channel.local_msat + sum(htlc.amount_msat for htlc in channel.offered.values())) // SAT,
+        stakes=unconfirmed.stakes,
+    )
+
+
+def htlc_of(claim: ClaimableOutput) -> HtlcFeeRequest:
     """The HTLC transaction's request, without mempool state and earlier attempts."""
-    return Htlc(
+    return HtlcFeeRequest(
         outpoint=claim.outpoint,
         sat=claim.sat,
         deadline_height=claim.deadline_height,
@@ -82,12 +93,12 @@ def htlc_of(claim: Claim) -> Htlc:
     )
 
 
-def needs_wallet(record: Record, claim: Claim) -> bool:
+def needs_wallet(record: ChannelRecord, claim: ClaimableOutput) -> bool:
     """The HTLC transactions of anchor channels bring no fee."""
     return claim.pays is not None and record.channel.form.has_anchors
 
 
-def exposure_of(channel: Channel, height: int, is_forward: IsForward) -> Exposure | None:
+def exposure_of(channel: Channel, height: int, is_forward: IsForward) -> ChannelExposure | None:
     """The channel's HTLCs that may need wallet funds later, and have no request yet."""
     if not channel.form.has_anchors or not (channel.offered or channel.received):
         return None
@@ -96,29 +107,31 @@ def exposure_of(channel: Channel, height: int, is_forward: IsForward) -> Exposur
     if not amounts or (channel.is_force_close_confirmed and not _is_ours(channel)):
         return None
     size = commitment_weight(channel.form, channel.local_view.untrimmed_count) + CHILD_WEIGHT
-    return Exposure(
+    return ChannelExposure(
         sum(amounts), len(amounts) * HTLC_TX_WEIGHT + (0 if channel.is_force_close_confirmed else size)
     )
 
 
 def _exposed_sat(channel: Channel, height: int, is_forward: IsForward) -> Iterator[int]:
-    is_open = not channel.is_force_close_confirmed and not is_waiting(channel)
+    is_open = not channel.is_force_close_confirmed and not has_unconfirmed_commitment(channel)
     if is_open:
-        yield from (sat for sat, _ in awaited(channel, is_forward))
+        yield from (sat for sat, _ in htlcs_at_stake(channel, is_forward))
     for htlc in channel.received.values():
         if htlc.resolution is None and htlc.cltv_expiry > height:
             yield htlc.amount_msat // SAT
 
 
-def bump_cost_sat(record: Record, feerate_per_kw: int) -> int:
+def bump_cost_sat(record: ChannelRecord, feerate_per_kw: int) -> int:
     """About what the wallet pays for a force close at this feerate: CPFP, and the fee inputs of HTLC transactions."""
     channel = record.channel
     if not channel.form.has_anchors:
         return 0
     cost_sat = 0
-    if is_waiting(channel):
-        stuck = stuck_of(record)
-        cost_sat = max(0, fee_sat(feerate_per_kw, weight(stuck.tx) + CHILD_WEIGHT) - stuck.fee_sat)
+    if has_unconfirmed_commitment(channel):
+        unconfirmed = unconfirmed_commitment(record)
+        cost_sat = max(
+            0, fee_sat(feerate_per_kw, weight(unconfirmed.tx) + CHILD_WEIGHT) - unconfirmed.fee_sat
+        )
         htlcs = channel.local_view.untrimmed_count if _is_ours(channel) else 0
     else:
         htlcs = sum(claim.pays is not None for claim in claims(channel, record.keys))

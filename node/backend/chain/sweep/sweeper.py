@@ -13,26 +13,32 @@ from functools import partial
 
 from msgspec import Struct
 
-from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable, RpcError
-from node.backend.chain.publisher import Publisher
-from node.backend.chain.sweep.bids import Bids, Due
-from node.backend.chain.sweep.fee_bumper import Bidder, batches
-from node.backend.chain.sweep.requests import Stuck, exposure_of, is_waiting, needs_wallet, stuck_of
-from node.backend.chain.sweep.situation import Demand
-from node.backend.chain.sweep.wallet_bumps import WalletBumps
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.fundings import Fundings
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient, ChainUnavailable
+from node.backend.chain.publisher import TxPublisher
+from node.backend.chain.sweep.fee_bumper import FeeBumper, batches
+from node.backend.chain.sweep.planner_input import WalletFeeDemand
+from node.backend.chain.sweep.requests import (
+    UnconfirmedCommitment,
+    exposure_of,
+    has_unconfirmed_commitment,
+    needs_wallet,
+    unconfirmed_commitment,
+)
+from node.backend.chain.sweep.sweep_txs import SweepableOutput, SweepTxTracker
+from node.backend.chain.sweep.wallet_bumps import WalletFeeBumper
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.fundings import WalletFunder
 from node.backend.chain.wallet.health import WalletHealth
-from node.backend.chain.wallet.reserve import wanted_for
-from node.backend.channels.channels import Channels, Record
+from node.backend.chain.wallet.reserve import reserve_for_channels
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import GONE_HTLCS_OF_NUMBER, REVOKED_OF_NUMBER
+from node.backend.store.tables import REVOCATION_LOG_OF_NUMBER, REVOKED_OF_NUMBER
 from node.channel import events as ev
 from node.channel.model import Channel
-from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW, TARGETS, calm_feerate_per_kw, is_urgent
-from node.channel.onchain.claims import Claim, Signer, claims, without_haste
-from node.channel.onchain.spends import revoked_unread
+from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW, TARGETS, is_urgent, no_deadline_feerate_per_kw
+from node.channel.onchain.claims import ClaimableOutput, ClaimKey, claims, with_upstream_deadline
+from node.channel.onchain.spends import breach_awaiting_log
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.payment.htlc import HtlcKey
@@ -50,7 +56,7 @@ REJECTED = (-25, -26, -27)
 log = logs.get("claim")
 
 
-class OpenClaims(Struct, frozen=True, kw_only=True):
+class SweepSummary(Struct, frozen=True, kw_only=True):
     """The state after the last round, for alarms and metrics."""
 
     unconfirmed: int = 0  # commitments that no block holds yet
@@ -69,14 +75,14 @@ class Sweeper:
         self,
         runtime: Runtime,
         journal: Journal,
-        channels: Channels,
+        channels: ChannelRegistry,
         store: Store,
         client: ChainClient,
-        fundings: Fundings,
-        publisher: Publisher,
-        wallets: Wallets,
+        fundings: WalletFunder,
+        publisher: TxPublisher,
+        wallets: WalletSelector,
         wallet: WalletHealth,
-        tied_to: Callable[[HtlcKey], HtlcKey | None],
+        paired_htlc: Callable[[HtlcKey], HtlcKey | None],
     ) -> None:
         """`paired_htlc`: the incoming HTLC that an outgoing one was forwarded for."""
         self._runtime = runtime
@@ -88,10 +94,10 @@ class Sweeper:
         self._publisher = publisher
         self._height = 0
         self._wallet = wallet
-        self._tied_to = tied_to
-        self._bids = Bids(client, publisher)
-        self._bidder = Bidder(self._bids, wallet)
-        self._bumps = WalletBumps(
+        self._paired_htlc = paired_htlc
+        self._bids = SweepTxTracker(client, publisher)
+        self._fee_bumper = FeeBumper(self._bids, wallet)
+        self._bumps = WalletFeeBumper(
             journal, client, wallets, wallet, fundings, publisher, self._bids, self._tried
         )
         self.coins = self._bumps.coins
@@ -100,7 +106,7 @@ class Sweeper:
         self._retries = 0  # since the last block
         self._is_incomplete = False  # the last round met a failure that may pass before the next block
         self._has_failed = False  # ... or a bug of ours
-        self.open = OpenClaims()
+        self.open = SweepSummary()
         self.needs_wallet_soon = False  # for a commitment or an HTLC transaction with a deadline
         self.cheated = 0  # revoked commitments seen since the start
         self._is_running = self._is_asked = False
@@ -109,33 +115,33 @@ class Sweeper:
     def start(self, height: int) -> None:
         self._height = height
 
-    def bump(self, record: Record, feerate_per_kw: int) -> None:
+    def bump(self, record: ChannelRecord, feerate_per_kw: int) -> None:
         """Set a minimum feerate for the channel's sweeps, and for its commitment if unconfirmed."""
-        self._bids.wish(record, feerate_per_kw)
+        self._bids.set_min_feerate(record, feerate_per_kw)
         self.look()
 
-    def overview(self, record: Record) -> list[SweepInfo]:
+    def overview(self, record: ChannelRecord) -> list[SweepInfo]:
         """Describe a closed channel's claimable outputs, with their deadlines and sweeps."""
         return [self._shown(claim) for claim in self._claims(record)]
 
-    def pending(self, record: Record) -> list[PendingSweep]:
+    def pending(self, record: ChannelRecord) -> list[PendingSweep]:
         """As `overview`, with our anchor while the commitment is unconfirmed."""
-        anchor = stuck_of(record).anchor if is_waiting(record.channel) else None
-        wished = self._bids.wished(record) or None
+        anchor = unconfirmed_commitment(record).anchor if has_unconfirmed_commitment(record.channel) else None
+        wished = self._bids.min_feerate(record) or None
         return [
             {**self._shown(claim), "from_height": claim.from_height, "bumped_per_kw": wished}
             for claim in (*self._claims(record), *filter(None, [anchor]))
         ]
 
-    def _claims(self, record: Record) -> list[Claim]:
+    def _claims(self, record: ChannelRecord) -> list[ClaimableOutput]:
         channel = record.channel
         is_forward = partial(self._is_forward, channel)
-        return [without_haste(channel, claim, is_forward) for claim in claims(channel, record.keys)]
+        return [with_upstream_deadline(channel, claim, is_forward) for claim in claims(channel, record.keys)]
 
     def _is_forward(self, channel: Channel, htlc_id: int) -> bool:
-        return self._tied_to(HtlcKey(channel.channel_id, True, htlc_id)) is not None
+        return self._paired_htlc(HtlcKey(channel.channel_id, True, htlc_id)) is not None
 
-    def _shown(self, claim: Claim) -> SweepInfo:
+    def _shown(self, claim: ClaimableOutput) -> SweepInfo:
         bid = self._bids.get(claim.outpoint)
         if claim.from_height > self._height + 1:
             state = f"waits for block {claim.from_height}"
@@ -158,7 +164,7 @@ class Sweeper:
     async def _look_up_revoked(self) -> None:
         """Load the HTLCs of each breach commitment. Retried until it succeeds: the penalties need them."""
         for record in list(self._channels.closing.values()):
-            number = revoked_unread(record.channel)
+            number = breach_awaiting_log(record.channel)
             if number is None:
                 continue
             channel_id = record.channel.channel_id
@@ -172,11 +178,11 @@ class Sweeper:
                 log.warning("not_looked_up", channel=channel_id.hex(), error=str(error))
                 continue
             self.cheated += 1  # once, however often it was asked
-            self._channels.apply(record, ev.RevokedFound(gone, *old))
+            self._channels.apply(record, ev.RevocationLogLoaded(gone, *old))
 
     def _held_at(self, channel_id: ChannelId, number: int) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
         """What the commitment of this number held: as it is kept today, and as release 0.1.0 kept it."""
-        gone = GONE_HTLCS_OF_NUMBER.read(self._store, channel_id, number, number)
+        gone = REVOCATION_LOG_OF_NUMBER.read(self._store, channel_id, number, number)
         old = REVOKED_OF_NUMBER.read(self._store, channel_id, number)
         return tuple(row.data for row in gone), tuple(row.data for row in old)
 
@@ -210,7 +216,7 @@ class Sweeper:
 
     async def _round(self) -> None:
         self._is_incomplete = self._has_failed = False
-        await self._tell_height()
+        await self._apply_height()
         await self._look_up_revoked()
         height = self._height  # a block that comes meanwhile has a round of its own
         due, later, stuck = await self._wanted(height)
@@ -218,7 +224,7 @@ class Sweeper:
         anchors = frozenset(each.anchor.outpoint for each in stuck if each.anchor)
         self._bids.keep(outpoints | anchors)
         self._wallet.keep(outpoints | anchors)
-        self._publisher.claimed(outpoints)
+        self._publisher.set_claimable(outpoints)
         self._bumps.begin(anchors, is_idle=not due and not stuck)
         self._report(due, stuck, self.open.lacking_sat, has_failed=self.open.has_failed)
         self.needs_wallet_soon = any(each.anchor and each.stakes for each in stuck) or any(
@@ -226,7 +232,7 @@ class Sweeper:
         )
         if due or stuck:
             try:
-                await self._bid_for(due, later, stuck, height)
+                await self._sweep_all(due, later, stuck, height)
             except ChainUnavailable as error:
                 log.warning("no_claims_now", error=str(error))
                 self._is_incomplete = True
@@ -244,13 +250,13 @@ class Sweeper:
 
     def _report(
         self,
-        due: Sequence[tuple[Record, Claim]],
-        stuck: Sequence[Stuck],
+        due: Sequence[tuple[ChannelRecord, ClaimableOutput]],
+        stuck: Sequence[UnconfirmedCommitment],
         lacking_sat: int,
         *,
         has_failed: bool,
     ) -> None:
-        self.open = OpenClaims(
+        self.open = SweepSummary(
             unconfirmed=len(stuck),
             unconfirmed_sat=sum(each.sat for each in stuck),
             unconfirmed_deadline_height=min(
@@ -267,18 +273,18 @@ class Sweeper:
             deadline_height=min(filter(None, (claim.deadline_height for _, claim in due)), default=None),
         )
 
-    async def _tell_height(self) -> None:
+    async def _apply_height(self) -> None:
         """Apply the height to confirmed force closes, yielding to the event loop after each."""
         for record in list(self._channels.closing.values()):
             if record.channel.is_force_close_confirmed and record.channel.height != self._height:
-                self._channels.apply_all([record], ev.Block(self._height))
+                self._channels.apply_all([record], ev.NewBlock(self._height))
                 await asyncio.sleep(0)
 
-    async def _bid_for(
+    async def _sweep_all(
         self,
-        wanted: Sequence[tuple[Record, Claim]],
-        later: Sequence[Claim],
-        stuck: Sequence[Stuck],
+        wanted: Sequence[tuple[ChannelRecord, ClaimableOutput]],
+        later: Sequence[ClaimableOutput],
+        stuck: Sequence[UnconfirmedCommitment],
         height: int,
     ) -> None:
         """Penalties and the like go first, since the wallet cannot hold them up. Raises ChainUnavailable."""
@@ -286,12 +292,14 @@ class Sweeper:
         self._bids.tip_height = height
         with suppress(Refused):
             self._bids.tip_height = max(height, (await self._client.best_block()).height)
-        alone, with_wallet = list[Due](), list[Due]()
-        for due in await self._bids.refresh([each for each in wanted if not _is_calm(each[1])]):
+        alone, with_wallet = list[SweepableOutput](), list[SweepableOutput]()
+        for due in await self._bids.refresh([each for each in wanted if not _is_uncontested(each[1])]):
             (with_wallet if needs_wallet(due.record, due.claim) else alone).append(due)
         for at in range(0, len(alone), AT_ONCE):
             part = alone[at : at + AT_ONCE]
-            tries = (self._tried(due.claim, self._bidder.sweep_alone(due, height, estimates)) for due in part)
+            tries = (
+                self._tried(due.claim, self._fee_bumper.sweep_alone(due, height, estimates)) for due in part
+            )
             errors = await asyncio.gather(*tries)
             if all(isinstance(error, ChainUnavailable) for error in errors) and len(part) == AT_ONCE:
                 raise ChainUnavailable(str(errors[0]))
@@ -308,35 +316,41 @@ class Sweeper:
         # what they bring may be all that can pay for an HTLC
         is_needed = self.needs_wallet_soon and self._bumps.lacking_sat > 0
         feerate = (
-            min(estimates[TARGETS[0]], MAX_FEERATE_PER_KW) if is_needed else calm_feerate_per_kw(estimates)
+            min(estimates[TARGETS[0]], MAX_FEERATE_PER_KW)
+            if is_needed
+            else no_deadline_feerate_per_kw(estimates)
         )
-        for batch in batches(await self._bids.refresh([each for each in wanted if _is_calm(each[1])])):
-            error = await self._tried(batch[0].claim, self._bidder.sweep_together(batch, height, feerate))
+        for batch in batches(await self._bids.refresh([each for each in wanted if _is_uncontested(each[1])])):
+            error = await self._tried(batch[0].claim, self._fee_bumper.sweep_together(batch, height, feerate))
             if isinstance(error, ChainUnavailable):
                 raise error
             if error is not None and len(batch) > 1 and batch[0].spender is None:
                 for due in batch:  # one bad output must not block the others
-                    await self._tried(due.claim, self._bidder.sweep_together([due], height, feerate))
+                    await self._tried(due.claim, self._fee_bumper.sweep_together([due], height, feerate))
 
     def _demand(
         self,
-        dues: Sequence[Due],
-        later: Sequence[Claim],
-        stuck: Sequence[Stuck],
+        dues: Sequence[SweepableOutput],
+        later: Sequence[ClaimableOutput],
+        stuck: Sequence[UnconfirmedCommitment],
         height: int,
         estimates: Mapping[int, int],
-    ) -> Demand:
+    ) -> WalletFeeDemand:
         channels = [record.channel for record in self._channels.by_id.values()]
         exposures = (exposure_of(each, height, partial(self._is_forward, each)) for each in channels)
-        still_open = (each for each in channels if not each.is_force_close_confirmed and not is_waiting(each))
-        return Demand(
+        still_open = (
+            each
+            for each in channels
+            if not each.is_force_close_confirmed and not has_unconfirmed_commitment(each)
+        )
+        return WalletFeeDemand(
             height=height,
             estimates=estimates,
             stuck=[each for each in stuck if each.anchor],
             dues=dues,
             later=later,
             exposures=list(filter(None, exposures)),
-            reserve_sat=wanted_for(sum(each.form.has_anchors for each in still_open)),
+            reserve_sat=reserve_for_channels(sum(each.form.has_anchors for each in still_open)),
         )
 
     def _may_wait(self) -> bool:
@@ -344,18 +358,26 @@ class Sweeper:
         self._put_off = (self._put_off or self._height) if self._is_asked else 0
         return self._put_off == self._height
 
-    async def _wanted(self, height: int) -> tuple[list[tuple[Record, Claim]], list[Claim], list[Stuck]]:
+    async def _wanted(
+        self, height: int
+    ) -> tuple[
+        list[tuple[ChannelRecord, ClaimableOutput]], list[ClaimableOutput], list[UnconfirmedCommitment]
+    ]:
         """The claims that are due, most urgent first; later HTLC transactions; unconfirmed commitments.
 
         The loop has its turn between any two channels.
         """
-        due, later, stuck = list[tuple[Record, Claim]](), list[Claim](), list[Stuck]()
+        due, later, stuck = (
+            list[tuple[ChannelRecord, ClaimableOutput]](),
+            list[ClaimableOutput](),
+            list[UnconfirmedCommitment](),
+        )
         for record in list(self._channels.closing.values()):
             await asyncio.sleep(0)
             channel = record.channel
             try:
-                if is_waiting(channel):
-                    stuck.append(stuck_of(record, partial(self._is_forward, channel)))
+                if has_unconfirmed_commitment(channel):
+                    stuck.append(unconfirmed_commitment(record, partial(self._is_forward, channel)))
                 for claim in self._claims(record):
                     if claim.from_height <= height + 1:
                         due.append((record, claim))
@@ -380,17 +402,17 @@ class Sweeper:
         # a shorter target is never cheaper
         return {target: max(found[n:]) for n, target in enumerate(TARGETS)}
 
-    async def _tried(self, claim: Claim, bidding: Awaitable[None]) -> Exception | None:
+    async def _tried(self, claim: ClaimableOutput, bidding: Awaitable[None]) -> Exception | None:
         """Run one broadcast, and log and return its error, so that the others go on."""
         try:
             await bidding
         except Refused as error:
-            if claim.signer is Signer.FUNDING:
+            if claim.signer is ClaimKey.FUNDING:
                 log.warning("not_pushed", txid=claim.txid[::-1].hex(), error=str(error))
             else:
                 log.warning("not_claimed", what=claim.what, sat=claim.sat, error=str(error))
             self._bids.obstacles.setdefault(claim.outpoint, str(error))
-            self._is_incomplete |= not (isinstance(error, RpcError) and error.code in REJECTED)
+            self._is_incomplete |= not (isinstance(error, BitcoindRpcError) and error.code in REJECTED)
             return error
         except Exception as error:
             log.exception("internal_error", what=claim.what, txid=claim.txid[::-1].hex())
@@ -398,6 +420,6 @@ class Sweeper:
         return None
 
 
-def _is_calm(claim: Claim) -> bool:
+def _is_uncontested(claim: ClaimableOutput) -> bool:
     """Whether only we can spend it."""
     return claim.deadline_height is None and claim.htlc_id is None

@@ -12,50 +12,60 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import (
+    BitcoindRpcError,
     ChainClient,
     ChainUnavailable,
     Outpoint,
-    RpcError,
     disputes_as_rejections,
 )
-from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, Publisher
-from node.backend.chain.sweep.bids import Bid, Bids, Due
+from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, TxPublisher
 from node.backend.chain.sweep.fee_bumper import VERSION, signed_by_us, unsigned
-from node.backend.chain.sweep.requests import Stuck, commitment_of, is_waiting
-from node.backend.chain.sweep.situation import Demand, Survey
+from node.backend.chain.sweep.planner_input import PlannerInputBuilder, WalletFeeDemand
+from node.backend.chain.sweep.requests import UnconfirmedCommitment, commitment_of, has_unconfirmed_commitment
+from node.backend.chain.sweep.sweep_txs import SweepableOutput, SweepTx, SweepTxTracker
 from node.backend.chain.wallet.bump_inputs import BumpInput
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.evicted_fundings import EvictedFundings
-from node.backend.chain.wallet.fee_coins import FeeCoins, added
-from node.backend.chain.wallet.fundings import Fundings
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.evicted_fundings import FundingReadmitter
+from node.backend.chain.wallet.fee_coins import FeeUtxoSource, added
+from node.backend.chain.wallet.fundings import WalletFunder
 from node.backend.chain.wallet.health import WalletHealth
 from node.backend.chain.wallet.replaced_withdrawals import give_up_replaced
 from node.backend.store.journal import Journal
 from node.bitcoin.block import parse_transaction
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Transaction, parse, txid
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Transaction, TxIn, parse, txid
 from node.channel.deadlines import CLOSE_BLOCKS
 from node.channel.model import Channel
-from node.channel.onchain.claim_fees import TARGETS, fee_sat, paced, push_feerate_per_kw, push_market_per_kw
+from node.channel.onchain.claim_fees import TARGETS, cpfp_estimate_per_kw, cpfp_feerate_per_kw, fee_sat, paced
 from node.channel.onchain.claim_witness import signed
-from node.channel.onchain.claims import Claim
+from node.channel.onchain.claims import ClaimableOutput
 from node.channel.onchain.fee_inputs import RELEASE_SEQUENCE
 from node.channel.onchain.funding_fees import FUNDING_BUDGET_PERCENT
 from node.errors import Refused
 from node.runtime import logs
 from node.wallet.planner import caps
-from node.wallet.planner.model import CHILD_WEIGHT, Bump, Obstacle, Plan, Request, Situation, Stake
+from node.wallet.planner.model import (
+    CHILD_WEIGHT,
+    BumpObstacle,
+    FeePlan,
+    FeeRequest,
+    HtlcAtStake,
+    PlannedBump,
+    PlannerInput,
+)
 from node.wallet.planner.plan import CLOSE_WEIGHT, plan
 
 MAX_TRIES = 3  # of one transaction in a round; the last with confirmed UTXOs only
 MAX_SURVEYS = 12  # in a round, each after broadcasts that leave more to do
 
-R = TypeVar("R", bound=Request)
-Tried = Callable[[Claim, Awaitable[None]], Awaitable[Exception | None]]  # reports a failure, and returns it
+R = TypeVar("R", bound=FeeRequest)
+Tried = Callable[
+    [ClaimableOutput, Awaitable[None]], Awaitable[Exception | None]
+]  # reports a failure, and returns it
 
 log = logs.get("push")
 
 
-class _Setbacks:
+class _FailedBumps:
     """What went wrong in this round, so that the next plan gives the UTXOs to others."""
 
     def __init__(self) -> None:
@@ -63,7 +73,7 @@ class _Setbacks:
         self._tries: dict[Outpoint, int] = {}
         self.blocked = set[Outpoint]()
 
-    def note(self, bump: Bump, parents: Collection[bytes], situation: Situation) -> None:
+    def note(self, bump: PlannedBump, parents: Collection[bytes], situation: PlannerInput) -> None:
         """An unconfirmed UTXO may be unspendable for many reasons: version 3, chain limits, BIP 125."""
         for each in (request.outpoint for request in bump.requests):
             tries = self._tries[each] = self._tries.get(each, 0) + 1
@@ -73,7 +83,7 @@ class _Setbacks:
                 parents = {*parents, *(name for coin in situation.coins for name in coin.ancestor_txids)}
             self._avoided[each] = self._avoided.get(each, frozenset()).union(parents)
 
-    def applied(self, situation: Situation) -> Situation:
+    def applied(self, situation: PlannerInput) -> PlannerInput:
         commitments, htlcs = map(self._apply, situation.commitments), map(self._apply, situation.htlcs)
         return replace(situation, commitments=list(commitments), htlcs=list(htlcs))
 
@@ -86,16 +96,16 @@ class _Setbacks:
         )
 
 
-class WalletBumps:
+class WalletFeeBumper:
     def __init__(
         self,
         journal: Journal,
         client: ChainClient,
-        wallets: Wallets,
+        wallets: WalletSelector,
         health: WalletHealth,
-        fundings: Fundings,
-        publisher: Publisher,
-        bids: Bids,
+        fundings: WalletFunder,
+        publisher: TxPublisher,
+        bids: SweepTxTracker,
         tried: Tried,
     ) -> None:
         self._journal = journal
@@ -104,13 +114,13 @@ class WalletBumps:
         self._health = health
         self._fundings = fundings
         self._publisher = publisher
-        self._bids = bids
+        self._sweeps = bids
         self._tried = tried
-        self._evicted = EvictedFundings(client, wallets, fundings, publisher)
+        self._evicted = FundingReadmitter(client, wallets, fundings, publisher)
         self._children: dict[Outpoint, frozenset[Outpoint]] = {}  # what each spends, by its anchor
         self._generation = health.generation
-        self._short: dict[Outpoint, Stake] = {}  # what the wallet cannot pay for, near its deadline
-        self.coins = FeeCoins(client, wallets)
+        self._short: dict[Outpoint, HtlcAtStake] = {}  # what the wallet cannot pay for, near its deadline
+        self.coins = FeeUtxoSource(client, wallets)
         self.lacking_sat = 0  # the fees of this round's transactions that the wallet could not pay in full
         self.is_incomplete = False  # a later try may do more, even before the next block
 
@@ -131,81 +141,85 @@ class WalletBumps:
     async def abandon_dead(self) -> None:
         await self.coins.abandon_dead(lambda name: self._publisher.claim(name) is not None)
 
-    async def run(self, demand: Demand) -> None:
+    async def run(self, demand: WalletFeeDemand) -> None:
         """While nothing else of ours spends from the wallet. Raises ChainUnavailable."""
         for stuck in demand.stuck:
             assert stuck.anchor is not None, "the others were left out"
             await self._tried(stuck.anchor, self._readmit(stuck, stuck.anchor, demand))
         await self._plan_and_send(demand)
         if self._short and await self._readmit_for_change(demand):
-            dues = await self._bids.refresh([(due.record, due.claim) for due in demand.dues])
+            dues = await self._sweeps.refresh([(due.record, due.claim) for due in demand.dues])
             await self._plan_and_send(replace(demand, dues=dues))
 
-    async def _readmit_for_change(self, demand: Demand) -> bool:
+    async def _readmit_for_change(self, demand: WalletFeeDemand) -> bool:
         """An evicted funding keeps its inputs from a close, but its change can pay. Returns whether one is back."""
         outpoint, stake = max(self._short.items(), key=lambda each: each[1].sat)
-        curve = push_feerate_per_kw(
+        curve = cpfp_feerate_per_kw(
             stake.sat, stake.deadline_height, CLOSE_WEIGHT, demand.height, demand.estimates
         )
         rate = paced(curve, demand.estimates[TARGETS[0]], 0, is_next_block=False)
         script = partial(self._health.script_for, outpoint, can_wait=True)
         for name in [name for name, why in self._publisher.waiting.items() if why == FUNDING]:
-            if await self._bids.entry(name) is not None:
+            if await self._sweeps.entry(name) is not None:
                 continue
             try:
                 await self._evicted.readmit(name, script, rate, stake.sat * FUNDING_BUDGET_PERCENT // 100)
             except Refused as error:
                 log.warning("not_pushed", txid=name[::-1].hex(), error=str(error))
-            if await self._bids.entry(name) is not None:
+            if await self._sweeps.entry(name) is not None:
                 return True
         return False
 
-    async def _plan_and_send(self, demand: Demand) -> None:
-        setbacks, self._short = _Setbacks(), {}
+    async def _plan_and_send(self, demand: WalletFeeDemand) -> None:
+        failures, self._short = _FailedBumps(), {}
         async with self._fundings.exclusive() as reserved:
             try:
                 for _ in range(MAX_SURVEYS):
                     await self.abandon_dead()
-                    if not await self._serve(demand, reserved, setbacks):
+                    if not await self._serve(demand, reserved, failures):
                         return
-                    dues = await self._bids.refresh([(due.record, due.claim) for due in demand.dues])
+                    dues = await self._sweeps.refresh([(due.record, due.claim) for due in demand.dues])
                     demand = replace(demand, dues=dues)
                 self.is_incomplete = True
             finally:
                 self._fundings.claiming(self.in_use)
 
-    async def _readmit(self, stuck: Stuck, anchor: Claim, demand: Demand) -> None:
+    async def _readmit(
+        self, stuck: UnconfirmedCommitment, anchor: ClaimableOutput, demand: WalletFeeDemand
+    ) -> None:
         """A funding of ours that was evicted is put back first. Only its own change can pay for that."""
         channel = stuck.record.channel
         if (funding := channel.funding) is None or funding.height or not channel.is_opener:
             return
-        if await self._bids.entry(funding.txid) is not None:
+        if await self._sweeps.entry(funding.txid) is not None:
             return
-        request, wished = commitment_of(stuck), self._bids.wished(stuck.record)
-        market = push_market_per_kw(stuck.deadline_height, demand.height, demand.estimates)
+        request, wished = commitment_of(stuck), self._sweeps.min_feerate(stuck.record)
+        market = cpfp_estimate_per_kw(stuck.deadline_height, demand.height, demand.estimates)
         cap_sat = max(caps.commitment_cap_sat(request), fee_sat(wished, request.weight + CHILD_WEIGHT))
         script = partial(self._health.script_for, anchor.outpoint, can_wait=True)
         await self._evicted.readmit(
             funding.txid, script, max(market, wished), channel.funding_sat if wished >= market else cap_sat
         )
 
-    async def _serve(self, demand: Demand, reserved: frozenset[Outpoint], setbacks: _Setbacks) -> bool:
+    async def _serve(
+        self, demand: WalletFeeDemand, reserved: frozenset[Outpoint], failures: _FailedBumps
+    ) -> bool:
         """Plans until something is broadcast, or nothing is left to try. Returns whether to look again."""
-        survey = Survey(self._client, self._publisher, self._bids, self.coins, demand)
+        survey = PlannerInputBuilder(self._client, self._publisher, self._sweeps, self.coins, demand)
         await survey.look(reserved, self._children)
         self._children = dict(survey.spends)
         situation, has_looked = await survey.situation(), False
         while True:
             await asyncio.sleep(0)
-            planned = plan(setbacks.applied(situation))
-            if not has_looked and Obstacle.NO_FUNDS in planned.obstacles.values():
+            planned = plan(failures.applied(situation))
+            if not has_looked and BumpObstacle.NO_FUNDS in planned.obstacles.values():
                 has_looked = True
                 if await survey.look_for_withdrawals():
                     situation = await survey.situation()
                     continue
-            self._report(planned, demand, setbacks)
+            self._report(planned, demand, failures)
             excluded = self.coins.excluded
-            sent = await self._broadcast_all(planned, demand, situation, setbacks)
+            sent = await self._broadcast_all(planned, demand, situation, failures)
             if self.coins.excluded > excluded:
                 return True
             if sent is None:
@@ -213,39 +227,39 @@ class WalletBumps:
             if sent or not planned.bumps:
                 return bool(sent) and (planned.is_partial or sent < len(planned.bumps))
 
-    def _report(self, planned: Plan, demand: Demand, setbacks: _Setbacks) -> None:
+    def _report(self, planned: FeePlan, demand: WalletFeeDemand, failures: _FailedBumps) -> None:
         """Record obstacles. A bump that the mempool rejected as too low still counts as lacking its fee."""
-        self.lacking_sat = max(planned.lacking_sat, self.lacking_sat if setbacks.blocked else 0)
+        self.lacking_sat = max(planned.lacking_sat, self.lacking_sat if failures.blocked else 0)
         self.is_incomplete |= self.lacking_sat > 0 or self.coins.failure is not None
         stakes = {due.claim.outpoint: (due.claim.sat, due.claim.deadline_height) for due in demand.dues}
         stakes |= {
             each.anchor.outpoint: (each.sat, each.deadline_height) for each in demand.stuck if each.anchor
         }
         self._short = {
-            outpoint: Stake(sat, deadline)
+            outpoint: HtlcAtStake(sat, deadline)
             for outpoint, (sat, deadline) in stakes.items()
-            if planned.obstacles.get(outpoint) is Obstacle.NO_FUNDS
+            if planned.obstacles.get(outpoint) is BumpObstacle.NO_FUNDS
             and deadline
             and deadline - demand.height <= CLOSE_BLOCKS
         }
         claims = [*(due.claim for due in demand.dues), *filter(None, (each.anchor for each in demand.stuck))]
         for claim in claims:
             obstacle = planned.obstacles.get(claim.outpoint)
-            if obstacle is Obstacle.NO_FUNDS and self.coins.failure is not None:
-                self._bids.obstacles[claim.outpoint] = str(self.coins.failure)
+            if obstacle is BumpObstacle.NO_FUNDS and self.coins.failure is not None:
+                self._sweeps.obstacles[claim.outpoint] = str(self.coins.failure)
                 log.warning("not_claimed", what=claim.what, sat=claim.sat, error=str(self.coins.failure))
             elif obstacle is not None:
-                self._bids.hinder(claim, obstacle, demand.estimates[min(demand.estimates)])
+                self._sweeps.note_obstacle(claim, obstacle, demand.estimates[min(demand.estimates)])
 
     async def _broadcast_all(
-        self, planned: Plan, demand: Demand, situation: Situation, setbacks: _Setbacks
+        self, planned: FeePlan, demand: WalletFeeDemand, situation: PlannerInput, failures: _FailedBumps
     ) -> int | None:
         """How many went out. None where no answer came: a wallet that hangs costs one timeout, not one for each."""
         names, known, count = {bump.name for bump in planned.bumps}, self._fundings.bump_inputs, 0
         sent: dict[bytes, bytes] = {}  # the transactions, by their names in the plan
         relayed, targets = known.all, demand.targets()
 
-        def inputs_of(bump: Bump) -> list[BumpInput]:
+        def inputs_of(bump: PlannedBump) -> list[BumpInput]:
             claimed = bump.requests[0].outpoint
             channel_id = targets[claimed].record.channel.channel_id
             real = (each.outpoint for each in bump.selection.inputs if each.outpoint[0] not in names)
@@ -260,7 +274,7 @@ class WalletBumps:
             excluded, (claim, sending) = self.coins.excluded, self._sending(real, targets, demand)
             error = await self._tried(claim, _keep(sending, sent, bump.name))
             is_doubtful = isinstance(error, ChainUnavailable) or (
-                isinstance(error, RpcError) and error.is_disputed
+                isinstance(error, BitcoindRpcError) and error.is_disputed
             )
             if bump.name in sent or is_doubtful:
                 relayed += inputs_of(real)
@@ -275,38 +289,43 @@ class WalletBumps:
             elif (
                 self.coins.excluded == excluded
             ):  # else its UTXOs were at fault, and are out of the next plan
-                await self._note_failure(real, error, situation, setbacks)
+                await self._note_failure(real, error, situation, failures)
         known.set(relayed)
         return count
 
     async def _note_failure(
-        self, bump: Bump, error: Exception | None, situation: Situation, setbacks: _Setbacks
+        self, bump: PlannedBump, error: Exception | None, situation: PlannerInput, failures: _FailedBumps
     ) -> None:
         """One input that is gone holds up neither the other HTLCs of a batch nor the wallet's other UTXOs."""
-        if not isinstance(error, RpcError):
-            setbacks.note(bump, (), situation)
+        if not isinstance(error, BitcoindRpcError):
+            failures.note(bump, (), situation)
             return
         old = {coin.utxo.outpoint for each in bump.replaces for coin in each.inputs}
         new = [each for each in bump.selection.inputs if each.outpoint not in old]
         htlcs = [each.outpoint for each in bump.htlcs if each.pending is None and len(bump.htlcs) > 1]
         gone = await self.coins.missing([*(each.outpoint for each in new), *htlcs])
         self.coins.exclude(gone.difference(htlcs))
-        setbacks.blocked |= gone.intersection(htlcs)
+        failures.blocked |= gone.intersection(htlcs)
         if not gone:
-            setbacks.note(bump, {each.outpoint[0] for each in new if each.ancestor_weight}, situation)
+            failures.note(bump, {each.outpoint[0] for each in new if each.ancestor_weight}, situation)
 
     def _sending(
-        self, bump: Bump, targets: Mapping[Outpoint, Stuck | Due], demand: Demand
-    ) -> tuple[Claim, Awaitable[bytes | None]]:
+        self,
+        bump: PlannedBump,
+        targets: Mapping[Outpoint, UnconfirmedCommitment | SweepableOutput],
+        demand: WalletFeeDemand,
+    ) -> tuple[ClaimableOutput, Awaitable[bytes | None]]:
         found = [targets[each.outpoint] for each in bump.requests]
-        if isinstance(stuck := found[0], Stuck):
+        if isinstance(stuck := found[0], UnconfirmedCommitment):
             assert stuck.anchor is not None, "the others were left out"
             send = self._send_release if bump.is_release else self._send_child
             return stuck.anchor, send(stuck, stuck.anchor, bump, demand)
-        dues = [each for each in found if isinstance(each, Due)]
+        dues = [each for each in found if isinstance(each, SweepableOutput)]
         return dues[0].claim, self._send_htlcs(dues, bump, demand)
 
-    async def _signed(self, bare: bytes, claims: Sequence[Claim], bump: Bump, demand: Demand) -> bytes:
+    async def _signed(
+        self, bare: bytes, claims: Sequence[ClaimableOutput], bump: PlannedBump, demand: WalletFeeDemand
+    ) -> bytes:
         """By the wallets, and only within the caps. The fee is read from the transaction, not from the plan."""
         tx, known = parse(bare), {each.outpoint: each for each in bump.selection.inputs}
         claimed = {claim.outpoint for claim in claims}
@@ -315,22 +334,30 @@ class WalletBumps:
         caps.check(bump, inputs, change_sat, demand.height, demand.estimates)
         return await self.coins.sign(bare, claims, inputs)
 
-    async def _send_htlcs(self, dues: Sequence[Due], bump: Bump, demand: Demand) -> bytes:
+    async def _send_htlcs(
+        self, dues: Sequence[SweepableOutput], bump: PlannedBump, demand: WalletFeeDemand
+    ) -> bytes:
         claims = [due.claim for due in dues]
         inputs, change = added(
             bump.selection, await self._health.script_for(claims[0].outpoint, can_wait=True)
         )
         bare = unsigned(dues, [*(claim.pays for claim in claims if claim.pays), *change], inputs)
         tx = await signed_by_us(dues, await self._signed(bare, claims, bump, demand))  # bolt5.htlc_txs.fee
-        await self._bids.place(claims, tx, bump.selection.feerate_per_kw)
+        await self._sweeps.place(claims, tx, bump.selection.feerate_per_kw)
         return tx
 
-    async def _send_child(self, stuck: Stuck, anchor: Claim, bump: Bump, demand: Demand) -> bytes | None:
+    async def _send_child(
+        self,
+        stuck: UnconfirmedCommitment,
+        anchor: ClaimableOutput,
+        bump: PlannedBump,
+        demand: WalletFeeDemand,
+    ) -> bytes | None:
         record, chosen = stuck.record, bump.selection
         if not await self._is_unconfirmed(record.channel, demand.height):
             return None
         inputs, change = added(chosen, await self._health.script_for(anchor.outpoint, can_wait=True))
-        inputs.append(Input(*anchor.outpoint, REPLACEABLE_SEQUENCE))
+        inputs.append(TxIn(*anchor.outpoint, REPLACEABLE_SEQUENCE))
         bare = Transaction(VERSION, tuple(inputs), tuple(change), 0).serialize()
         complete = await self._signed(bare, [anchor], bump, demand)
         child = signed(record.channel, record.keys, anchor, complete, len(inputs) - 1)
@@ -338,13 +365,13 @@ class WalletBumps:
             return None
         try:
             await self._broadcast_child(stuck.tx, child)
-        except RpcError as error:
+        except BitcoindRpcError as error:
             if error.is_disputed:  # another bitcoind relays it, so blocks can pass it over
-                self._bids.offered(anchor.outpoint, chosen.feerate_per_kw)
+                self._sweeps.offered(anchor.outpoint, chosen.feerate_per_kw)
             raise
         self._children[anchor.outpoint] = frozenset(each.outpoint for each in inputs)
-        self._bids.offered(anchor.outpoint, chosen.feerate_per_kw)  # no block can pass a rejected one over
-        self._bids.adopt(anchor.outpoint, Bid(txid(child), chosen.feerate_per_kw))
+        self._sweeps.offered(anchor.outpoint, chosen.feerate_per_kw)  # no block can pass a rejected one over
+        self._sweeps.adopt(anchor.outpoint, SweepTx(txid(child), chosen.feerate_per_kw))
         log.info(
             "pushed",
             channel=record.channel.channel_id.hex(),
@@ -358,11 +385,17 @@ class WalletBumps:
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(commitment)
                 await self._client.send_raw_transaction(child, is_child=True)
-        except RpcError:
+        except BitcoindRpcError:
             with disputes_as_rejections():
                 await self._client.submit_package([commitment, child])
 
-    async def _send_release(self, stuck: Stuck, anchor: Claim, bump: Bump, demand: Demand) -> bytes | None:
+    async def _send_release(
+        self,
+        stuck: UnconfirmedCommitment,
+        anchor: ClaimableOutput,
+        bump: PlannedBump,
+        demand: WalletFeeDemand,
+    ) -> bytes | None:
         if not await self._is_unconfirmed(stuck.record.channel, demand.height):
             return None
         inputs, change = added(bump.selection, await self._health.script_for(anchor.outpoint, can_wait=True))
@@ -373,7 +406,7 @@ class WalletBumps:
         try:
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(stuck.tx)
-        except RpcError as error:
+        except BitcoindRpcError as error:
             if error.code == MISSING_INPUTS:  # no child would help, so nothing is replaced for one
                 raise
         with disputes_as_rejections():
@@ -381,16 +414,16 @@ class WalletBumps:
         log.info("utxo_released", txid=txid(tx)[::-1].hex(), fee_sat=bump.selection.fee_sat)
         return tx
 
-    async def _may_broadcast(self, stuck: Stuck) -> bool:
+    async def _may_broadcast(self, stuck: UnconfirmedCommitment) -> bool:
         """A commitment that left before its close was durable could be revoked later."""
         await self._journal.stored()
-        return is_waiting(stuck.record.channel)
+        return has_unconfirmed_commitment(stuck.record.channel)
 
     async def _is_unconfirmed(self, channel: Channel, height: int) -> bool:
         """A block that we are yet to process may hold it, and a child would then be accepted for nothing."""
         assert channel.funding is not None, "a commitment spends it"
         if not self._client.is_trusted:  # a fallback proves its height, and not its UTXO set
-            return self._bids.tip_height <= height
+            return self._sweeps.tip_height <= height
         with suppress(Refused):
             outpoint = channel.funding.txid, channel.funding.output_index
             return not channel.funding.height or (await self._client.unspent([outpoint]))[0]
@@ -402,7 +435,7 @@ async def _keep(sending: Awaitable[bytes | None], sent: dict[bytes, bytes], name
         sent[name] = tx
 
 
-def _with_real_inputs(bump: Bump, sent: Mapping[bytes, bytes]) -> Bump:
+def _with_real_inputs(bump: PlannedBump, sent: Mapping[bytes, bytes]) -> PlannedBump:
     """In place of planned change, which is a transaction's last outputs."""
     inputs = []
     for utxo in bump.selection.inputs:

@@ -5,36 +5,36 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from node.backend.chain.bitcoind.chain_client import (
     AddressType,
+    BitcoindRpcError,
     BlockId,
     ChainClient,
     FundedTransaction,
     Outpoint,
-    RpcError,
+    TxOwnership,
     UnspentOutput,
     WalletAccount,
     WalletCoin,
     WalletDescriptor,
-    WalletDetails,
-    WalletEntry,
     WalletStatus,
+    WalletTxSummary,
 )
-from node.backend.chain.wallet.scanner import Progress, Scanner
-from node.backend.chain.wallet.stored import State
-from node.backend.chain.wallet.sync import Sync
+from node.backend.chain.wallet.scanner import ScanProgress, WalletScanner
+from node.backend.chain.wallet.stored import WalletScanState
+from node.backend.chain.wallet.sync import WalletSync
 from node.backend.store.journal import Journal
 from node.bitcoin import signed_messages
 from node.bitcoin.addresses import address_of, script_of
 from node.bitcoin.block import parse_transaction
-from node.bitcoin.transaction import Output, parse
+from node.bitcoin.transaction import TxOut, parse
 from node.bitcoin.wallet_transaction import WalletTransaction
-from node.errors import Invalid, Missing, Refused
+from node.errors import DoesNotExist, Invalid, Refused
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.wallet import funds, signing
-from node.wallet.addresses import GAP_LIMIT, Addresses
-from node.wallet.keys import PURPOSES, Branch, Keychain
-from node.wallet.selection import Order, Plan
-from node.wallet.tracker import Coin, Known, Tracker
+from node.wallet.addresses import GAP_LIMIT, AddressPool
+from node.wallet.keys import PURPOSES, AddressBranch, Keychain
+from node.wallet.selection import CoinSelection, SpendRequest
+from node.wallet.tracker import TrackedTx, TrackedUtxo, UtxoTracker
 
 log = logs.get("wallet")
 
@@ -52,8 +52,8 @@ class BuiltinWallet:
         journal: Journal,
         client: ChainClient,
         keys: Keychain,
-        state: State,
-        known: Iterable[Known],
+        state: WalletScanState,
+        known: Iterable[TrackedTx],
         reserve_sat: Callable[[], int],
     ) -> None:
         self._runtime = runtime
@@ -61,10 +61,10 @@ class BuiltinWallet:
         self._client = client
         self._keys = keys
         self._reserve_sat = reserve_sat
-        self._addresses = Addresses(keys, state.issued, is_wide=state.is_wide)
-        self.tracker = Tracker(self._addresses, known)
-        self.scanner = Scanner(runtime, journal, client, self.tracker, state)
-        self.sync = Sync(runtime, client, self.tracker, self.scanner)
+        self._addresses = AddressPool(keys, state.issued, is_wide=state.is_wide)
+        self.tracker = UtxoTracker(self._addresses, known)
+        self.scanner = WalletScanner(runtime, journal, client, self.tracker, state)
+        self.sync = WalletSync(runtime, client, self.tracker, self.scanner)
         self._locked = set[Outpoint]()
 
     async def run(self) -> None:
@@ -73,7 +73,7 @@ class BuiltinWallet:
             group.create_task(self.scanner.run_rescans(self.sync.wake))
 
     @property
-    def progress(self) -> Progress:
+    def progress(self) -> ScanProgress:
         return self.scanner.progress
 
     @property
@@ -146,8 +146,8 @@ class BuiltinWallet:
                 xpub=self._keys.xpub(kind),
                 fingerprint=self._keys.fingerprint,
                 path=self._keys.account_path(kind),
-                receive_keys=self._addresses.next_index(Branch(kind, False)),
-                change_keys=self._addresses.next_index(Branch(kind, True)),
+                receive_keys=self._addresses.next_index(AddressBranch(kind, False)),
+                change_keys=self._addresses.next_index(AddressBranch(kind, True)),
             )
             for kind in PURPOSES
         ]
@@ -178,7 +178,7 @@ class BuiltinWallet:
         await self.sync.fresh()
         return self._balance().immature_sat
 
-    def _balance(self) -> funds.Balance:
+    def _balance(self) -> funds.WalletFunds:
         return funds.balance(self.tracker, self._height, self.sync.on_way)
 
     async def dust_coins(self, feerate_per_kw: int) -> dict[Outpoint, int]:
@@ -197,14 +197,14 @@ class BuiltinWallet:
             if coin.outpoint not in self._locked
         ]
 
-    async def last_resort_coins(self) -> list[Coin]:
+    async def last_resort_coins(self) -> list[TrackedUtxo]:
         """For a fee bump that no other UTXO can pay: the confirmed inputs of withdrawals that the mempool rejects."""
         coins = self.tracker.coins_held_by(await self.sync.rejected())
         return [each for each in coins if each.outpoint not in self._locked]
 
-    async def wallet_history(self, outputs: int) -> list[WalletEntry]:
+    async def wallet_history(self, outputs: int) -> list[WalletTxSummary]:
         await self.sync.fresh(lists=True)
-        entries = list[WalletEntry]()
+        entries = list[WalletTxSummary]()
         for known in funds.history(self.tracker):
             entry = self._entry(known)
             outputs -= max(1, len(entry.addresses))
@@ -213,15 +213,15 @@ class BuiltinWallet:
             entries.append(entry)
         return entries
 
-    def _entry(self, known: Known) -> WalletEntry:
+    def _entry(self, known: TrackedTx) -> WalletTxSummary:
         tracker, tx = self.tracker, known.tx
         received_sat = sum(tx.outputs[n].sat for n in tracker.our_outputs(tx))
         unconfirmed = -1 if tx.txid in tracker.unconfirmed.conflicted else 0
-        return WalletEntry(
+        return WalletTxSummary(
             txid=tx.txid,
             sat=received_sat - sum(tracker.our_inputs(tx).values()),
             fee_sat=tracker.fee_sat(tx) or 0,
-            addresses=tuple(dict.fromkeys(filter(None, map(self.address, funds.payees(tracker, tx))))),
+            addresses=tuple(dict.fromkeys(filter(None, map(self.address, funds.payee_scripts(tracker, tx))))),
             time_s=known.time_s,
             confirmations=self._height - known.height + 1 if known.height else unconfirmed,
             block=BlockId(known.height, known.block_hash) if known.height else None,
@@ -244,11 +244,11 @@ class BuiltinWallet:
     async def wallet_transaction(self, txid: bytes) -> bytes:
         return self._known(txid).tx.raw
 
-    async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[WalletDetails]:
+    async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[TxOwnership]:
         del network  # the keys have it
         await self.sync.fresh()
         return [
-            WalletDetails(tx.raw, self.tracker.our_inputs(tx), self.tracker.our_outputs(tx))
+            TxOwnership(tx.raw, self.tracker.our_inputs(tx), self.tracker.our_outputs(tx))
             for tx in map(parse_transaction, txs)
         ]
 
@@ -256,9 +256,11 @@ class BuiltinWallet:
         """Only those that keep their inputs: an evicted fee bump frees its own."""
         return [each.tx.txid for each in self.tracker.open() if each.is_sent]
 
-    def _known(self, txid: bytes) -> Known:
+    def _known(self, txid: bytes) -> TrackedTx:
         if (known := self.tracker.known.get(txid)) is None:
-            raise Missing(f"txid: the wallet has no such transaction: {txid[::-1].hex()}; see `transactions`")
+            raise DoesNotExist(
+                f"txid: the wallet has no such transaction: {txid[::-1].hex()}; see `transactions`"
+            )
         return known
 
     # spending
@@ -268,33 +270,33 @@ class BuiltinWallet:
         script: bytes,
         amount_sat: int,
         feerate_per_kw: int,
-        more: Sequence[Output] = (),
+        more: Sequence[TxOut] = (),
         coins: Sequence[Outpoint] = (),
         min_confirmations: int = 0,
     ) -> FundedTransaction:
-        order = Order(outputs=(Output(amount_sat, script), *more), feerate_per_kw=feerate_per_kw)
+        order = SpendRequest(outputs=(TxOut(amount_sat, script), *more), feerate_per_kw=feerate_per_kw)
         made = await self._build(order, coins, min_confirmations)
         self._locked.update(each.outpoint for each in parse(made.tx).inputs)
         return made
 
     async def draft_payment(
         self,
-        output: Output,
+        output: TxOut,
         feerate_per_kw: int,
         coins: Sequence[Outpoint],
         *,
         less_fee: bool,
         locktime: int,
-        more: Sequence[Output] = (),
+        more: Sequence[TxOut] = (),
         min_confirmations: int = 0,
     ) -> FundedTransaction:
         del locktime  # the wallet's own tip is at least as recent
-        order = Order(outputs=(output, *more), feerate_per_kw=feerate_per_kw, less_fee=less_fee)
+        order = SpendRequest(outputs=(output, *more), feerate_per_kw=feerate_per_kw, less_fee=less_fee)
         return await self._build(order, coins, min_confirmations)
 
     async def quote_payment(
         self,
-        outputs: Sequence[Output],
+        outputs: Sequence[TxOut],
         feerate_per_kw: int,
         coins: Sequence[Outpoint],
         *,
@@ -302,32 +304,36 @@ class BuiltinWallet:
         min_confirmations: int,
         change_address: str,
     ) -> FundedTransaction:
-        order = Order(outputs=tuple(outputs), feerate_per_kw=feerate_per_kw, less_fee=less_fee)
+        order = SpendRequest(outputs=tuple(outputs), feerate_per_kw=feerate_per_kw, less_fee=less_fee)
         plan = await self._plan(order, coins, min_confirmations)
         scripts = [await self.script_of(change_address)] * len(plan.change_sat)
         return FundedTransaction(
             signing.unsigned(plan, scripts, 0, lambda places: places - 1), 0, plan.fee_sat
         )
 
-    async def _plan(self, order: Order, coins: Sequence[Outpoint], min_confirmations: int) -> Plan:
+    async def _plan(
+        self, order: SpendRequest, coins: Sequence[Outpoint], min_confirmations: int
+    ) -> CoinSelection:
         await self.sync.fresh(is_strict=True)
-        limits = funds.Limits(tuple(coins), frozenset(self._locked), min_confirmations, self._reserve_sat())
+        limits = funds.CoinControl(
+            tuple(coins), frozenset(self._locked), min_confirmations, self._reserve_sat()
+        )
         return funds.plan(self.tracker, self._height, order, limits)
 
     async def _build(
-        self, order: Order, coins: Sequence[Outpoint], min_confirmations: int
+        self, order: SpendRequest, coins: Sequence[Outpoint], min_confirmations: int
     ) -> FundedTransaction:
         plan, draw = await self._plan(order, coins, min_confirmations), self._runtime.random.randrange
         scripts = [self.change_script() for _ in plan.change_sat]
         bare = signing.unsigned(plan, scripts, signing.locktime_for(self._height, draw), draw)
         signed = signing.sign(
-            self._addresses, bare, {u.outpoint: Output(u.sat, u.script) for u in plan.inputs}
+            self._addresses, bare, {u.outpoint: TxOut(u.sat, u.script) for u in plan.inputs}
         )
         return FundedTransaction(signed, parse(signed).outputs.index(plan.outputs[0]), plan.fee_sat)
 
     async def sign(self, tx: bytes, previous: Mapping[Outpoint, UnspentOutput]) -> bytes:
         parsed = parse_transaction(tx)
-        spent = {outpoint: Output(each.sat, each.script) for outpoint, each in previous.items()}
+        spent = {outpoint: TxOut(each.sat, each.script) for outpoint, each in previous.items()}
         spent |= {
             each.outpoint: found for each in parsed.inputs if (found := self.tracker.ours(each.outpoint))
         }
@@ -349,7 +355,7 @@ class BuiltinWallet:
         try:
             await self._journal.stored()
             return await self._broadcast(tx, parent, is_child=is_child)
-        except RpcError:
+        except BitcoindRpcError:
             await self.sync.fresh()  # the error may answer a repeated request, whose first try went through
             if self.tracker.known[txid].height or self.tracker.is_in_mempool(txid):
                 return txid

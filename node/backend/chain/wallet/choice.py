@@ -11,8 +11,8 @@ from node.backend.chain.bitcoind.bitcoind_wallet import names_wallet, wallet_of
 from node.backend.chain.bitcoind.chain_client import BlockId, ChainClient
 from node.backend.chain.wallet import stored
 from node.backend.chain.wallet.builtin import BuiltinWallet
-from node.backend.chain.wallet.interface import Wallet
-from node.backend.chain.wallet.stored import State
+from node.backend.chain.wallet.interface import OnChainWallet
+from node.backend.chain.wallet.stored import WalletScanState
 from node.backend.chain.watch import trail
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -23,9 +23,9 @@ from node.runtime import logs
 from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.wallet.keys import Keychain
-from node.wallet.tracker import Known
+from node.wallet.tracker import TrackedTx
 
-Kind = Literal["builtin", "bitcoind"]
+WalletType = Literal["builtin", "bitcoind"]
 
 KEY = "wallet_kind"
 MOVED = b"moved"  # built-in, and bitcoind's before
@@ -42,18 +42,18 @@ DEFAULT_WALLET_REMEDY = (
 log = logs.get("wallet")
 
 
-def stored_kind(store: Store) -> Kind | None:
+def stored_kind(store: Store) -> WalletType | None:
     return kind_in(store.meta(KEY), has_node=store.meta("node_id") is not None)
 
 
-def kind_in(row: bytes | None, *, has_node: bool) -> Kind | None:
+def kind_in(row: bytes | None, *, has_node: bool) -> WalletType | None:
     """None in a new database. Releases before 0.3.0 stored none, and had bitcoind's wallet."""
     if row is None:
         return "bitcoind" if has_node else None
     return "bitcoind" if row == b"bitcoind" else "builtin"
 
 
-def kind_of(config: BackendConfig, stored_as: Kind | None, *, is_named: bool = False) -> Kind:
+def kind_of(config: BackendConfig, stored_as: WalletType | None, *, is_named: bool = False) -> WalletType:
     """`is_named`: the program has made its chain client for one of bitcoind's wallets."""
     if stored_as is not None:
         return stored_as
@@ -67,7 +67,7 @@ def note_new_seed(store: Store, node_id: bytes) -> None:
     store.commit([(META.put, [(NEW_SEED_KEY, node_id)])])
 
 
-class Wallets:
+class WalletSelector:
     """`current` may change while the node runs, so it is not kept across a wait."""
 
     def __init__(
@@ -113,14 +113,14 @@ class Wallets:
         )
 
     @property
-    def current(self) -> Wallet:
+    def current(self) -> OnChainWallet:
         if self.kind == "bitcoind":
             return self.bitcoind
         assert self.builtin is not None, "the backend has started"
         return self.builtin
 
     @property
-    def all(self) -> list[Wallet]:
+    def all(self) -> list[OnChainWallet]:
         """Those whose coins can pay for a force close: both during a migration."""
         if self.builtin is None:
             return [self.bitcoind]
@@ -150,9 +150,9 @@ class Wallets:
         store.commit([(META.delete, [(NEW_SEED_KEY,)]), (META.put, rows)])
         log.info("wallet_created", kind=self.kind)
 
-    def _first_state(self, tip: BlockId, *, is_new_seed: bool) -> State:
+    def _first_state(self, tip: BlockId, *, is_new_seed: bool) -> WalletScanState:
         if is_new_seed:
-            return State(birthday_height=tip.height, tip=tip)
+            return WalletScanState(birthday_height=tip.height, tip=tip)
         earliest = max(EARLIEST_HEIGHTS[self._config.network], min(self._forgotten_height or 0, tip.height))
         height = self._config.wallet.birthday_height
         if height is None:
@@ -161,7 +161,7 @@ class Wallets:
             raise Misconfigured(
                 f"wallet.birthday_height: {height} is out of range; use 0 to {tip.height}, the tip of the chain"
             )
-        return State(
+        return WalletScanState(
             birthday_height=height,
             tip=tip,
             is_wide=True,
@@ -192,7 +192,7 @@ class Wallets:
             self._forgotten_height = 0
             self._journal.write(META.put, FORGOTTEN_KEY, msgpack.encode(0))
 
-    def _open(self, state: State, known: list[Known]) -> BuiltinWallet:
+    def _open(self, state: WalletScanState, known: list[TrackedTx]) -> BuiltinWallet:
         keys = Keychain(self._seed, self._config.network)
         self.builtin = BuiltinWallet(
             self._runtime, self._journal, self._client, keys, state, known, self._reserve_sat

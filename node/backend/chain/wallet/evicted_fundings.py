@@ -8,41 +8,47 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from node.backend.chain.bitcoind.chain_client import (
+    BitcoindRpcError,
     ChainClient,
     Outpoint,
-    RpcError,
     UnspentOutput,
     disputes_as_rejections,
 )
-from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, Publisher
-from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, TxPublisher
+from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.fee_coins import added, is_fee_bump
-from node.backend.chain.wallet.fundings import Fundings, named
-from node.backend.chain.wallet.interface import Wallet
+from node.backend.chain.wallet.fundings import WalletFunder, outpoint_text
+from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.transaction import Transaction, parse, txid
 from node.channel.onchain.claim_fees import BARE_WEIGHT
-from node.channel.onchain.fee_inputs import Need, Selection, Utxo, is_usable, select
-from node.errors import Missing, Refused
+from node.channel.onchain.fee_inputs import (
+    CandidateUtxo,
+    FeeInputSelection,
+    FeeRequirement,
+    is_usable,
+    select,
+)
+from node.errors import DoesNotExist, Refused
 from node.runtime import logs
 from node.wallet.signing import VERSION
 
 log = logs.get("funding")
 
 
-class Needed(Refused):
+class OutputInUse(Refused):
     """A funding or a payment builds on this output."""
 
 
-class Change(NamedTuple):
+class EvictedFundingChange(NamedTuple):
     funding: bytes
-    utxo: Utxo
+    utxo: CandidateUtxo
 
 
-class EvictedFundings:
+class FundingReadmitter:
     def __init__(
-        self, client: ChainClient, wallets: Wallets, fundings: Fundings, publisher: Publisher
+        self, client: ChainClient, wallets: WalletSelector, fundings: WalletFunder, publisher: TxPublisher
     ) -> None:
         self._client = client
         self._wallets = wallets
@@ -50,7 +56,7 @@ class EvictedFundings:
         self._publisher = publisher
 
     @property
-    def _wallet(self) -> Wallet:
+    def _wallet(self) -> OnChainWallet:
         return self._wallets.current
 
     async def readmit(
@@ -69,7 +75,7 @@ class EvictedFundings:
             if (change := await self._largest_change(funding)) is None:
                 return
             most_sat = min(max_fee_sat, change.utxo.sat // 2)  # the commitment's child may need the rest
-            need = Need(
+            need = FeeRequirement(
                 weight=BARE_WEIGHT, feerate_per_kw=feerate_per_kw, max_fee_sat=most_sat, needs_change=True
             )
             if (chosen := select(need, [change.utxo], [])) is None:
@@ -86,35 +92,39 @@ class EvictedFundings:
         try:
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(funding)
-        except RpcError as error:
+        except BitcoindRpcError as error:
             return error.code != MISSING_INPUTS
         return False
 
-    async def _largest_change(self, funding: bytes) -> Change | None:
+    async def _largest_change(self, funding: bytes) -> EvictedFundingChange | None:
         (details,) = await self._wallet.wallet_details([funding], self._wallets.network)
         outputs = parse(funding).outputs
         for n in sorted(details.our_outputs, key=lambda n: (-outputs[n].sat, n)):
             try:
                 if is_usable(outputs[n].script) and (change := await self.change((txid(funding), n))):
                     return change
-            except Needed as error:
+            except OutputInUse as error:
                 log.warning("not_pushed", txid=txid(funding)[::-1].hex(), error=str(error))
         return None
 
-    async def change(self, outpoint: Outpoint) -> Change | None:
+    async def change(self, outpoint: Outpoint) -> EvictedFundingChange | None:
         """If the wallet does not list this output of a funding because that was evicted, or its child. Raises Refused."""
         funding = self._funding(outpoint[0])
         if funding is None or not await self._is_evicted(outpoint):
             return None
         (details,) = await self._wallet.wallet_details([funding], self._wallets.network)
         if outpoint[1] not in details.our_outputs:
-            raise Missing(f"coin: {named(outpoint)} is not an output of the wallet; use the funding's change")
+            raise DoesNotExist(
+                f"coin: {outpoint_text(outpoint)} is not an output of the wallet; use the funding's change"
+            )
         await self._check_only_bumps_follow(outpoint)
         tx = parse_transaction(funding)
         output = tx.outputs[outpoint[1]]
         # the inputs of an external wallet are unknown, and so is the fee
         paid_sat = max(0, sum(details.our_inputs.values()) - sum(each.sat for each in tx.outputs))
-        return Change(funding, Utxo(outpoint, output.sat, output.script, tx.weight, paid_sat))
+        return EvictedFundingChange(
+            funding, CandidateUtxo(outpoint, output.sat, output.script, tx.weight, paid_sat)
+        )
 
     async def _is_evicted(self, outpoint: Outpoint) -> bool:
         if any(coin.outpoint == outpoint for coin in await self._wallet.wallet_coins()):
@@ -130,12 +140,12 @@ class EvictedFundings:
         voided = descendants(await unconfirmed(self._wallet), [outpoint])
         for each in (outpoint, *outputs_of(voided)):
             if self.is_funding_input(each):
-                raise Needed(f"{named(each)} is needed by a funding transaction")
+                raise OutputInUse(f"{outpoint_text(each)} is needed by a funding transaction")
         for tx in voided:
             (details,) = await self._wallet.wallet_details([tx.raw], self._wallets.network)
             if len(details.our_outputs) < len(tx.outputs) and not is_fee_bump(tx.raw):
-                raise Needed(
-                    f"coin: a child of {named(outpoint)} would cancel {tx.txid[::-1].hex()}; `abandon` that first"
+                raise OutputInUse(
+                    f"coin: a child of {outpoint_text(outpoint)} would cancel {tx.txid[::-1].hex()}; `abandon` that first"
                 )
 
     def is_funding_input(self, outpoint: Outpoint) -> bool:
@@ -143,7 +153,7 @@ class EvictedFundings:
         spenders = self._publisher.spenders_of(outpoint)
         return self._fundings.is_needed(outpoint) or any(map(self._publisher.is_funding, spenders))
 
-    async def send(self, change: Change, child: bytes) -> bytes:
+    async def send(self, change: EvictedFundingChange, child: bytes) -> bytes:
         """The child's txid. The built-in wallet stores it first; bitcoind's finds it in the mempool."""
         if (builtin := self._wallets.builtin) is not None and builtin is self._wallet:
             return await builtin.send(child, is_child=True, parent=change.funding)
@@ -151,7 +161,7 @@ class EvictedFundings:
         return await self._wallet.send(child, is_child=True)
 
 
-async def signed_child(wallet: Wallet, chosen: Selection, script: bytes) -> bytes:
+async def signed_child(wallet: OnChainWallet, chosen: FeeInputSelection, script: bytes) -> bytes:
     inputs, change = added(chosen, script)
     bare = Transaction(VERSION, tuple(inputs), tuple(change), 0).serialize()
     return await wallet.sign(bare, {u.outpoint: UnspentOutput(u.sat, u.script, 0) for u in chosen.inputs})

@@ -10,37 +10,37 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import (
+    BitcoindRpcError,
     ChainClient,
     ChainUnavailable,
     MempoolEntry,
     Outpoint,
-    RpcError,
     UnspentOutput,
     WalletCoin,
 )
 from node.backend.chain.wallet.builtin import BuiltinWallet
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.interface import Wallet
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
 from node.bitcoin.block import ChainTransaction
 from node.bitcoin.scripts import p2wsh
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output, parse
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxIn, TxOut, parse
 from node.channel.onchain import fee_inputs
-from node.channel.onchain.claims import Claim
-from node.channel.onchain.fee_inputs import Selection, Utxo, is_usable
+from node.channel.onchain.claims import ClaimableOutput
+from node.channel.onchain.fee_inputs import CandidateUtxo, FeeInputSelection, is_usable
 from node.errors import Refused
 from node.runtime import logs
-from node.wallet.planner.model import Coin, Pending
+from node.wallet.planner.model import PlannerUtxo, ReplaceableTx
 
 MAX_UNCONFIRMED = 500  # UTXOs whose ancestors are looked up, the largest first
 # Of ancestors that only a fallback reports, since it could invent them to raise our fee.
-MAX_DOUBTED_WEIGHT = 4_000
+MAX_UNTRUSTED_WEIGHT = 4_000
 EVICTED = b"evicted"  # stands for all withdrawals that the mempool lacks
 
 log = logs.get("fee_wallet")
 
 
-class Mempool:
+class MempoolCache:
     """Caches bitcoind's mempool entries. Any broadcast makes it outdated."""
 
     def __init__(self, client: ChainClient, builtin: BuiltinWallet | None = None) -> None:
@@ -70,47 +70,49 @@ class Mempool:
     async def lacks(self, name: bytes) -> bool:
         return await self._ask(name) is None
 
-    async def utxo(self, outpoint: Outpoint, output: Output, *, is_unconfirmed: bool = False) -> Utxo:
+    async def utxo(self, outpoint: Outpoint, output: TxOut, *, is_unconfirmed: bool = False) -> CandidateUtxo:
         """Confirmed, unless the wallet says otherwise or the mempool has its transaction."""
         known = self._builtin.tracker.known.get(outpoint[0]) if self._builtin else None
         entry = None if known and known.height else await self._ask(outpoint[0])
         if entry is None and not is_unconfirmed:
-            return Utxo(outpoint, output.sat, output.script)
+            return CandidateUtxo(outpoint, output.sat, output.script)
         if not isinstance(
             entry, MempoolEntry
         ):  # assuming that its parent pays enough is better than not bumping at all
-            return Utxo(outpoint, output.sat, output.script, 1, output.sat)
+            return CandidateUtxo(outpoint, output.sat, output.script, 1, output.sat)
         weight = entry.ancestor_weight
         if not self._client.is_trusted:
             ancestors = self._builtin.tracker.ancestors(outpoint[0]) if self._builtin else ()
-            weight = min(weight, MAX_DOUBTED_WEIGHT + sum(each.tx.weight for each in ancestors))
-        return Utxo(outpoint, output.sat, output.script, weight, entry.ancestor_fee_sat)
+            weight = min(weight, MAX_UNTRUSTED_WEIGHT + sum(each.tx.weight for each in ancestors))
+        return CandidateUtxo(outpoint, output.sat, output.script, weight, entry.ancestor_fee_sat)
 
-    async def listed(self, coins: Sequence[WalletCoin]) -> list[Utxo]:
+    async def listed(self, coins: Sequence[WalletCoin]) -> list[CandidateUtxo]:
         usable = [each for each in coins if is_usable(each.output.script)]
-        found = [Utxo(c.outpoint, c.output.sat, c.output.script) for c in usable if c.output.confirmations]
+        found = [
+            CandidateUtxo(c.outpoint, c.output.sat, c.output.script) for c in usable if c.output.confirmations
+        ]
         fresh = sorted((c for c in usable if not c.output.confirmations), key=lambda coin: -coin.output.sat)
         largest = fresh[:MAX_UNCONFIRMED]
         return found + [
-            await self.utxo(c.outpoint, Output(c.output.sat, c.output.script), is_unconfirmed=True)
+            await self.utxo(c.outpoint, TxOut(c.output.sat, c.output.script), is_unconfirmed=True)
             for c in largest
         ]
 
-    def link(self, name: bytes, inputs: Sequence[Utxo]) -> None:
+    def link(self, name: bytes, inputs: Sequence[CandidateUtxo]) -> None:
         """Before `coin` is asked for what descends from this transaction."""
         self._parents[name] = {each.outpoint[0] for each in inputs if each.ancestor_weight}
 
-    def coin(self, utxo: Utxo) -> Coin:
+    def coin(self, utxo: CandidateUtxo) -> PlannerUtxo:
         if not utxo.ancestor_weight:
-            return Coin(utxo)
+            return PlannerUtxo(utxo)
         names = [utxo.outpoint[0]]
         for name in names:
             names += [each for each in self._parents.get(name, ()) if each not in names]
         entry = self._entries.get(names[0])
-        return Coin(utxo, entry.ancestors if isinstance(entry, MempoolEntry) else 1, frozenset(names))
+        return PlannerUtxo(utxo, entry.ancestors if isinstance(entry, MempoolEntry) else 1, frozenset(names))
 
-    async def pending(self, name: bytes, inputs: Sequence[Utxo]) -> Pending:
-        found = Pending(
+    async def pending(self, name: bytes, inputs: Sequence[CandidateUtxo]) -> ReplaceableTx:
+        found = ReplaceableTx(
             txid=name, inputs=tuple(map(self.coin, inputs)), is_doubted=not self._client.is_trusted
         )
         if (entry := await self.entry(name)) is None:
@@ -124,20 +126,20 @@ class Mempool:
         )
 
 
-class FeeCoins:
-    def __init__(self, client: ChainClient, wallets: Wallets) -> None:
+class FeeUtxoSource:
+    def __init__(self, client: ChainClient, wallets: WalletSelector) -> None:
         self._client = client
         self._wallets = wallets
-        self._outputs: dict[Outpoint, Output] = {}  # that fee bumps spend
+        self._outputs: dict[Outpoint, TxOut] = {}  # that fee bumps spend
         self._others = set[bytes]()  # unconfirmed transactions of the wallets that are no fee bumps
         self.foreign = set[Outpoint]()  # UTXOs that it could not sign for: of a wallet that was replaced
         self.failure: Refused | None = None  # of the last listing: the wallets may have more
         self._refusal: Refused | None = None  # of bitcoind's wallet to sign, while the built-in one may
-        self._answering: list[Wallet] = []  # the last listing
+        self._answering: list[OnChainWallet] = []  # the last listing
         self._spent = set[Outpoint]()  # listed by the wallet, and unknown to bitcoind
 
-    def mempool(self) -> Mempool:
-        return Mempool(self._client, self._wallets.builtin)
+    def mempool(self) -> MempoolCache:
+        return MempoolCache(self._client, self._wallets.builtin)
 
     def begin(self) -> None:
         """A round: what has failed is tried again."""
@@ -149,7 +151,7 @@ class FeeCoins:
         return len(self.foreign) + len(self._spent) + (self._refusal is not None)
 
     @property
-    def _signers(self) -> list[Wallet]:
+    def _signers(self) -> list[OnChainWallet]:
         return [each for each in self._wallets.all if self._refusal is None or each is self._wallets.builtin]
 
     def _is_builtin(self, script: bytes) -> bool:
@@ -171,7 +173,7 @@ class FeeCoins:
     def exclude(self, outpoints: Collection[Outpoint]) -> None:
         self._spent.update(outpoints)
 
-    async def listed(self, mempool: Mempool, taken: Collection[Outpoint] = ()) -> list[Utxo]:
+    async def listed(self, mempool: MempoolCache, taken: Collection[Outpoint] = ()) -> list[CandidateUtxo]:
         """Of the wallets that answer."""
         coins, self.failure, self._answering = list[WalletCoin](), self._refusal, []
         for wallet in self._signers:
@@ -192,7 +194,7 @@ class FeeCoins:
     def keep(self, outpoints: Collection[Outpoint]) -> None:
         self._outputs = {each: output for each, output in self._outputs.items() if each in outpoints}
 
-    async def inputs_of(self, outpoints: Sequence[Outpoint], mempool: Mempool) -> list[Utxo]:
+    async def inputs_of(self, outpoints: Sequence[Outpoint], mempool: MempoolCache) -> list[CandidateUtxo]:
         """Of a transaction in the mempool. The wallet lists them as spent, but a replacement can spend them again.
 
         The amounts are the wallet's word and never a fallback's: what that left out would be paid as a fee.
@@ -215,14 +217,14 @@ class FeeCoins:
         ]
 
     async def withdrawals(
-        self, mempool: Mempool, is_needed: Callable[[Outpoint], bool]
-    ) -> dict[bytes, list[Utxo]]:
+        self, mempool: MempoolCache, is_needed: Callable[[Outpoint], bool]
+    ) -> dict[bytes, list[CandidateUtxo]]:
         """The inputs of those that no funding or claim depends on, by txid or `EVICTED`. Raises Refused.
 
         None of a wallet that could not be listed: that may have other UTXOs.
         """
-        found: dict[bytes, list[Utxo]] = {}
-        evicted: dict[Outpoint, Utxo] = {}
+        found: dict[bytes, list[CandidateUtxo]] = {}
+        evicted: dict[Outpoint, CandidateUtxo] = {}
         for wallet in self._answering:
             txs = await unconfirmed(wallet)
             details = await wallet.wallet_details([tx.raw for tx in txs], self._wallets.network)
@@ -242,17 +244,19 @@ class FeeCoins:
                     evicted |= {each.outpoint: each for each in await self._unspent(tx, inputs)}
         if (builtin := self._wallets.builtin) is not None and builtin in self._answering:
             coins = (each for each in await builtin.last_resort_coins() if not is_needed(each.outpoint))
-            evicted |= {each.outpoint: Utxo(each.outpoint, each.sat, each.script) for each in coins}
+            evicted |= {each.outpoint: CandidateUtxo(each.outpoint, each.sat, each.script) for each in coins}
         return found | ({EVICTED: list(evicted.values())} if evicted else {})
 
-    async def _unspent(self, tx: ChainTransaction, inputs: Sequence[Utxo]) -> list[Utxo]:
+    async def _unspent(self, tx: ChainTransaction, inputs: Sequence[CandidateUtxo]) -> list[CandidateUtxo]:
         """None if another version of it is in the mempool or in a block."""
         outpoints = [each.outpoint for each in tx.inputs]
         if any(await self._client.mempool_spenders(outpoints)):
             return []
         return list(inputs) if all(await self._client.unspent(outpoints)) else []
 
-    async def sign(self, tx: bytes, claims: Sequence[Claim], inputs: Sequence[Utxo]) -> bytes:
+    async def sign(
+        self, tx: bytes, claims: Sequence[ClaimableOutput], inputs: Sequence[CandidateUtxo]
+    ) -> bytes:
         """With the wallets' signatures. Raises Refused."""
         previous = {claim.outpoint: UnspentOutput(claim.sat, p2wsh(claim.script), 0) for claim in claims}
         previous |= {each.outpoint: UnspentOutput(each.sat, each.script, 0) for each in inputs}
@@ -272,7 +276,7 @@ class FeeCoins:
         if unsigned := ours - {i.outpoint for i in parse(tx).inputs if i.witness or i.script_sig}:
             self.foreign |= unsigned
             raise Refused("the wallet cannot sign for its UTXOs; it needs their private keys")
-        self._outputs |= {each.outpoint: Output(each.sat, each.script) for each in inputs}
+        self._outputs |= {each.outpoint: TxOut(each.sat, each.script) for each in inputs}
         return tx
 
     async def abandon_dead(self, is_wanted: Callable[[bytes], bool]) -> None:
@@ -292,7 +296,7 @@ class FeeCoins:
         except Refused as error:
             log.warning("not_abandoned", error=str(error))
 
-    async def _abandon_if_dead(self, wallet: Wallet, name: bytes) -> None:
+    async def _abandon_if_dead(self, wallet: OnChainWallet, name: bytes) -> None:
         if await self._client.mempool_entry(name) is not None:
             return
         if not is_fee_bump(await wallet.wallet_transaction(name)):
@@ -300,7 +304,9 @@ class FeeCoins:
             return
         try:
             await wallet.abandon(name)
-        except RpcError as error:  # it has just confirmed, or the wallet does not yet know of its eviction
+        except (
+            BitcoindRpcError
+        ) as error:  # it has just confirmed, or the wallet does not yet know of its eviction
             log.debug("not_abandoned", txid=name[::-1].hex(), error=str(error))
         else:
             log.info("fee_bump_abandoned", txid=name[::-1].hex())
@@ -310,16 +316,18 @@ def is_fee_bump(tx: bytes) -> bool:
     return fee_inputs.is_fee_bump(parse(tx).inputs)
 
 
-def added(chosen: Selection, script: bytes) -> tuple[list[Input], list[Output]]:
+def added(chosen: FeeInputSelection, script: bytes) -> tuple[list[TxIn], list[TxOut]]:
     """The wallet's inputs, and its change."""
-    inputs = [Input(*each.outpoint, REPLACEABLE_SEQUENCE) for each in chosen.inputs]
-    return inputs, [Output(sat, script) for sat in chosen.change_sat]
+    inputs = [TxIn(*each.outpoint, REPLACEABLE_SEQUENCE) for each in chosen.inputs]
+    return inputs, [TxOut(sat, script) for sat in chosen.change_sat]
 
 
-async def confirmed_utxo(client: ChainClient, wallet: Wallet, outpoint: Outpoint) -> Utxo | None:
+async def confirmed_utxo(
+    client: ChainClient, wallet: OnChainWallet, outpoint: Outpoint
+) -> CandidateUtxo | None:
     """The amount is never a fallback's word: what it left out would be paid as a fee. Raises Refused."""
-    found: Output | UnspentOutput | None = await client.txout(*outpoint, with_mempool=False)
+    found: TxOut | UnspentOutput | None = await client.txout(*outpoint, with_mempool=False)
     if found is not None and not client.is_trusted:
         parent = (await wallet.raw_wallet_transactions([outpoint[0]])).get(outpoint[0])
         found = None if parent is None else dict(enumerate(parse(parent).outputs)).get(outpoint[1])
-    return None if found is None else Utxo(outpoint, found.sat, found.script)
+    return None if found is None else CandidateUtxo(outpoint, found.sat, found.script)

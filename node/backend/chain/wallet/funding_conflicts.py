@@ -11,13 +11,13 @@ from contextlib import suppress
 from msgspec import msgpack
 
 from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
-from node.backend.chain.publisher import Publisher
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.fundings import Fundings, named
+from node.backend.chain.publisher import TxPublisher
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.fundings import WalletFunder, outpoint_text
 from node.backend.chain.wallet.unconfirmed import outputs_of
 from node.backend.chain.watch.chain_watcher import ChainWatcher
 from node.backend.chain.watch.watches import Key
-from node.backend.channels.channels import Channels, Record
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
@@ -39,17 +39,17 @@ Spends = dict[Outpoint, bytes]  # the txid that has to spend each for the fundin
 log = logs.get("funding")
 
 
-class FundingConflicts:
+class FundingConflictDetector:
     def __init__(
         self,
         runtime: Runtime,
         journal: Journal,
-        channels: Channels,
+        channels: ChannelRegistry,
         client: ChainClient,
         watcher: ChainWatcher,
-        wallets: Wallets,
-        fundings: Fundings,
-        publisher: Publisher,
+        wallets: WalletSelector,
+        fundings: WalletFunder,
+        publisher: TxPublisher,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
@@ -74,7 +74,7 @@ class FundingConflicts:
         """By txid of each conflicted funding: the block of its first conflict."""
         return {name: min(each.values()) for name, each in self._conflicts.items()}
 
-    def is_conflicted(self, record: Record | None) -> bool:
+    def is_conflicted(self, record: ChannelRecord | None) -> bool:
         funding = None if record is None else record.channel.funding
         return funding is not None and funding.txid in self._conflicts
 
@@ -86,7 +86,7 @@ class FundingConflicts:
             spends = _spends(funding) | self._ancestors.get(funding.txid, {})
             for outpoint in sorted(each for each in inputs if spends.get(each, tx.txid) != tx.txid):
                 raise Refused(
-                    f"{named(outpoint)} is needed by a funding transaction, {funding.txid[::-1].hex()}, whose "
+                    f"{outpoint_text(outpoint)} is needed by a funding transaction, {funding.txid[::-1].hex()}, whose "
                     "channel would never open; spend another UTXO"
                 )
 
@@ -152,7 +152,7 @@ class FundingConflicts:
         stored = {name: spends for name, spends in self._ancestors.items() if spends}
         self._journal.write(META.put, KEY, msgpack.encode(stored))
 
-    def _records(self, funding: ChainTransaction) -> Iterator[Record]:
+    def _records(self, funding: ChainTransaction) -> Iterator[ChannelRecord]:
         found = (self._channels.by_id.get(channel_id_of(*each)) for each in outputs_of([funding]))
         return (each for each in found if each is not None)
 

@@ -12,19 +12,19 @@ from functools import partial
 from msgspec import Struct, field
 
 from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
-from node.backend.chain.publisher import Publisher
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.fundings import Fundings
+from node.backend.chain.publisher import TxPublisher
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.fundings import WalletFunder
 from node.backend.chain.wallet.manual_spends import ManualSpends
-from node.backend.chain.wallet.precedence import Precedence
-from node.backend.chain.wallet.reserve import Reserve
-from node.backend.channels.channels import Channels
+from node.backend.chain.wallet.reserve import AnchorReserve
+from node.backend.chain.wallet.spend_priority import SpendPriorityLock
+from node.backend.channels.channels import ChannelRegistry
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.fees import DUST_P2WPKH_SAT
 from node.channel.model import Channel
 from node.channel.onchain.claim_fees import BARE_WEIGHT, TARGETS, is_worth_bumping
-from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, Utxo, is_usable
-from node.channel.onchain.funding_fees import FUNDING_BUDGET_PERCENT, Stake, stakes, wanted_per_kw
+from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, CandidateUtxo, is_usable
+from node.channel.onchain.funding_fees import FUNDING_BUDGET_PERCENT, UrgentHtlc, stakes, wanted_per_kw
 from node.errors import Refused
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
@@ -32,27 +32,27 @@ from node.runtime import logs
 log = logs.get("funding")
 
 
-class _Family(Struct):
+class _FundingPackage(Struct):
     """A funding, and what descends from it through the wallet's outputs."""
 
     is_evicted: bool = False
     paid_per_kw: int = 0  # the best package that has the funding
     bumps_sat: int = 0  # the fees of its CPFP children
-    unspent: list[Utxo] = field(default_factory=list)
+    unspent: list[CandidateUtxo] = field(default_factory=list)
 
 
 class FundingCpfp:
     def __init__(
         self,
-        channels: Channels,
+        channels: ChannelRegistry,
         client: ChainClient,
-        wallets: Wallets,
-        reserve: Reserve,
-        precedence: Precedence,
-        fundings: Fundings,
-        publisher: Publisher,
+        wallets: WalletSelector,
+        reserve: AnchorReserve,
+        precedence: SpendPriorityLock,
+        fundings: WalletFunder,
+        publisher: TxPublisher,
         manual: ManualSpends,
-        tied_to: Callable[[HtlcKey], HtlcKey | None],
+        paired_htlc: Callable[[HtlcKey], HtlcKey | None],
     ) -> None:
         self._channels = channels
         self._client = client
@@ -62,7 +62,7 @@ class FundingCpfp:
         self._fundings = fundings
         self._publisher = publisher
         self._manual = manual
-        self._tied_to = tied_to
+        self._paired_htlc = paired_htlc
         self._obstacles: dict[bytes, str] = {}
 
     @property
@@ -86,9 +86,9 @@ class FundingCpfp:
                         log.warning("funding_not_bumped", txid=name[::-1].hex(), error=str(error))
         self._obstacles = obstacles
 
-    def _urgent(self, height: int) -> dict[bytes, tuple[bytes, list[Stake]]]:
+    def _urgent(self, height: int) -> dict[bytes, tuple[bytes, list[UrgentHtlc]]]:
         """By txid, since one transaction may fund several channels."""
-        found: dict[bytes, list[Stake]] = {}
+        found: dict[bytes, list[UrgentHtlc]] = {}
         for channel in (record.channel for record in self._channels.by_id.values()):
             if channel.is_opener and channel.is_zero_conf and not channel.depth:
                 for stake in stakes(channel, height, partial(self._is_forward, channel)):
@@ -97,56 +97,56 @@ class FundingCpfp:
         return {name: (self._publisher.transaction(name), found[name]) for name in found if name in waiting}
 
     def _is_forward(self, channel: Channel, htlc_id: int) -> bool:
-        return self._tied_to(HtlcKey(channel.channel_id, True, htlc_id)) is not None
+        return self._paired_htlc(HtlcKey(channel.channel_id, True, htlc_id)) is not None
 
-    async def _bump(self, tx: bytes, at_stake: list[Stake], estimate: int) -> None:
+    async def _bump(self, tx: bytes, at_stake: list[UrgentHtlc], estimate: int) -> None:
         """Raises Refused where it stays below the feerate that it needs."""
-        family = await self._family(tx)
-        wanted = wanted_per_kw(estimate, family.paid_per_kw, max(each.late_blocks for each in at_stake))
-        if not _improves(family, wanted):
+        package = await self._package(tx)
+        wanted = wanted_per_kw(estimate, package.paid_per_kw, max(each.late_blocks for each in at_stake))
+        if not _improves(package, wanted):
             return
-        if not family.unspent:
+        if not package.unspent:
             raise Refused("it has no change that the wallet can spend")
-        coin = max(family.unspent, key=lambda each: each.sat)
+        coin = max(package.unspent, key=lambda each: each.sat)
         budget_sat = sum(each.sat for each in at_stake) * FUNDING_BUDGET_PERCENT // 100
-        most_sat = min(budget_sat - family.bumps_sat, coin.sat - DUST_P2WPKH_SAT)
+        most_sat = min(budget_sat - package.bumps_sat, coin.sat - DUST_P2WPKH_SAT)
         weight = coin.ancestor_weight + BARE_WEIGHT + coin.weight + CHANGE_WEIGHT
         rate = min(wanted, (coin.ancestor_fee_sat + most_sat) * 1_000 // weight)
-        if _improves(family, rate):
+        if _improves(package, rate):
             child, fee_sat = await self._manual.send_child(coin.outpoint, rate, most_sat)
             log.info("funding_bumped", child=child[::-1].hex(), fee_sat=fee_sat, feerate_per_kw=rate)
         if rate < wanted:
             raise Refused(f"{wanted} sat/kw cost more than its change, or its budget of {budget_sat} sat")
 
-    async def _family(self, funding: bytes) -> _Family:
-        family, waiting, seen = _Family(), [funding], set[bytes]()
+    async def _package(self, funding: bytes) -> _FundingPackage:
+        package, waiting, seen = _FundingPackage(), [funding], set[bytes]()
         for raw in waiting:
             tx = parse_transaction(raw)
             (details,) = await self._wallets.current.wallet_details([raw], self._wallets.network)
             fee_sat = sum(details.our_inputs.values()) - sum(each.sat for each in tx.outputs)
             if (entry := await self._client.mempool_entry(tx.txid)) is not None:
                 ancestors = entry.ancestor_weight, entry.ancestor_fee_sat
-                family.paid_per_kw = max(family.paid_per_kw, entry.package_per_kw)
+                package.paid_per_kw = max(package.paid_per_kw, entry.package_per_kw)
             elif raw is funding:
                 ancestors = tx.weight, fee_sat
-                family.is_evicted, family.paid_per_kw = True, fee_sat * 1_000 // tx.weight
+                package.is_evicted, package.paid_per_kw = True, fee_sat * 1_000 // tx.weight
             else:
                 continue
             if len(tx.inputs) == len(tx.outputs) == len(details.our_outputs) == 1:
-                family.bumps_sat += fee_sat
+                package.bumps_sat += fee_sat
             ours: list[Outpoint] = [(tx.txid, n) for n in sorted(details.our_outputs)]
             for outpoint, spender in zip(ours, await self._client.mempool_spenders(ours), strict=True):
                 output = tx.outputs[outpoint[1]]
                 if spender is None and is_usable(output.script):
-                    family.unspent.append(Utxo(outpoint, output.sat, output.script, *ancestors))
+                    package.unspent.append(CandidateUtxo(outpoint, output.sat, output.script, *ancestors))
                 elif spender is not None and spender not in seen:
                     seen.add(spender)
                     waiting += filter(None, [await self._client.raw_transaction(spender)])
-        return family
+        return package
 
 
-def _improves(family: _Family, feerate_per_kw: int) -> bool:
+def _improves(package: _FundingPackage, feerate_per_kw: int) -> bool:
     """Any more may do to enter the mempool again."""
-    if family.is_evicted:
-        return feerate_per_kw > family.paid_per_kw
-    return is_worth_bumping(family.paid_per_kw, feerate_per_kw)
+    if package.is_evicted:
+        return feerate_per_kw > package.paid_per_kw
+    return is_worth_bumping(package.paid_per_kw, feerate_per_kw)

@@ -21,19 +21,19 @@ from node.backend.chain.bitcoind.chain_client import (
 )
 from node.backend.chain.publisher import CLAIM
 from node.backend.chain.wallet.bump_inputs import BumpInputs
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.interface import Wallet
-from node.backend.chain.wallet.leases import Leases
-from node.backend.chain.wallet.reserve import Reserve
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.interface import OnChainWallet
+from node.backend.chain.wallet.leases import UtxoLeases
+from node.backend.chain.wallet.reserve import AnchorReserve
 from node.backend.chain.wallet.unconfirmed import contested, outputs_of, unconfirmed
-from node.backend.channels.batch import Wants
-from node.backend.channels.channels import Channels
+from node.backend.channels.batch import FundingRequests
+from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, PUBLISHES
-from node.bitcoin.transaction import Output, parse, txid
+from node.bitcoin.transaction import TxOut, parse, txid
 from node.channel import events as ev
-from node.channel.model import OPENING, Phase
+from node.channel.model import OPENING, ChannelLifecycle
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.runtime import logs
@@ -49,7 +49,7 @@ MAX_FEE_SHARE = 2  # the fee is at most 1/N of the channel: estimates have been 
 log = logs.get("funding")
 
 
-class Notes(msgspec.Struct, frozen=True, kw_only=True):
+class UtxoLockRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The stored record of our UTXO locks. It may be for another wallet, if the configuration changed."""
 
     wallet: str
@@ -58,15 +58,15 @@ class Notes(msgspec.Struct, frozen=True, kw_only=True):
     ours: frozenset[Outpoint] = frozenset()  # locked for transactions that were not published yet
 
 
-class Fundings:
+class WalletFunder:
     def __init__(
         self,
         runtime: Runtime,
         journal: Journal,
-        channels: Channels,
+        channels: ChannelRegistry,
         client: ChainClient,
-        reserve: Reserve,
-        wallets: Wallets,
+        reserve: AnchorReserve,
+        wallets: WalletSelector,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
@@ -74,9 +74,9 @@ class Fundings:
         self._client = client
         self._reserve = reserve
         self._wallets = wallets
-        self.leases = Leases(runtime.now, journal)
+        self.leases = UtxoLeases(runtime.now, journal)
         self.bump_inputs = BumpInputs(journal)
-        self._notes = Notes(wallet=wallets.name)
+        self._notes = UtxoLockRecord(wallet=wallets.name)
         self._unpublished: dict[
             bytes, int
         ] = {}  # fundings that are being signed, and what each takes of the wallet
@@ -87,7 +87,7 @@ class Fundings:
         self._one = asyncio.Lock()
 
     @property
-    def _wallet(self) -> Wallet:
+    def _wallet(self) -> OnChainWallet:
         return self._wallets.current
 
     def load(self, store: Store, *, is_older: bool) -> None:
@@ -102,7 +102,7 @@ class Fundings:
         data = store.meta(KEY)
         if data is None:
             return
-        notes = msgspec.msgpack.decode(data, type=Notes)
+        notes = msgspec.msgpack.decode(data, type=UtxoLockRecord)
         if is_older or notes.wallet != self._notes.wallet:
             log.warning("locks_are_left", wallet=notes.wallet, coins=len(notes.ours))
             return
@@ -141,7 +141,7 @@ class Fundings:
 
     def fund(
         self,
-        wants: Wants,
+        wants: FundingRequests,
         feerate_per_kw: int,
         coins: Sequence[Outpoint] = (),
         min_confirmations: int = 0,
@@ -152,14 +152,14 @@ class Fundings:
 
     async def _fund(
         self,
-        wants: Wants,
+        wants: FundingRequests,
         feerate_per_kw: int,
         coins: Sequence[Outpoint],
         min_confirmations: int,
         max_fee_sat: int | None,
     ) -> None:
         (_, first), *others = wants
-        more = [Output(effect.amount_sat, effect.script) for _, effect in others]
+        more = [TxOut(effect.amount_sat, effect.script) for _, effect in others]
         amount_sat, relocked = sum(effect.amount_sat for _, effect in wants), frozenset[Outpoint]()
         async with self._one:
             try:
@@ -174,11 +174,12 @@ class Fundings:
                 log.warning("not_funded", error=str(error))
                 held = sorted(relocked & self.bump_inputs.outpoints)
                 self._abandon(
-                    wants, f"the wallet: {error}" + (f"; {named(held[0])} {IN_A_BUMP}" if held else "")
+                    wants,
+                    f"the wallet: {error}" + (f"; {outpoint_text(held[0])} {IN_A_BUMP}" if held else ""),
                 )
                 await self._try_to_unlock()
                 return
-            if any(record.channel.phase is not Phase.FUNDING_TX for record, _ in wants):
+            if any(record.channel.phase is not ChannelLifecycle.FUNDING_TX for record, _ in wants):
                 self._abandon(wants, "a peer went away")
                 await self._try_to_unlock()
                 return
@@ -188,8 +189,8 @@ class Fundings:
             self._write(replace(self._notes, before=None, ours=self._notes.ours | spent | relocked))
             scripts = [output.script for output in parse(made.tx).outputs]
             for record, effect in wants:
-                self._channels.apply(record, ev.Funded(made.tx, scripts.index(effect.script)))
-            if any(record.channel.phase is Phase.FUNDING_TX for record, _ in wants):
+                self._channels.apply(record, ev.FundingTxBuilt(made.tx, scripts.index(effect.script)))
+            if any(record.channel.phase is ChannelLifecycle.FUNDING_TX for record, _ in wants):
                 self._abandon(wants, "the wallet: its transaction can't fund a channel")
                 self._needed -= spent
                 self._unpublished.pop(made.tx, None)
@@ -200,10 +201,10 @@ class Fundings:
     def _bumped(self, chosen: Sequence[Outpoint]) -> frozenset[Outpoint]:
         """The inputs of fee bumps that may still confirm. Raises Refused where one of them is `chosen`."""
         for each in sorted(self.bump_inputs.outpoints.intersection(chosen)):
-            raise Refused(f"coins: {named(each)} {IN_A_BUMP}")
+            raise Refused(f"coins: {outpoint_text(each)} {IN_A_BUMP}")
         return self.bump_inputs.outpoints
 
-    async def _unsafe_for(self, wants: Wants) -> frozenset[Outpoint]:
+    async def _unsafe_for(self, wants: FundingRequests) -> frozenset[Outpoint]:
         """The rival of a CPFP child may still be mined, and void a zero-conf channel. The built-in wallet knows that."""
         if self._wallets.kind == "builtin" or all(record.channel.minimum_depth for record, _ in wants):
             return frozenset()
@@ -211,13 +212,13 @@ class Fundings:
 
     async def withdraw(
         self,
-        output: Output,
+        output: TxOut,
         feerate_per_kw: int,
         coins: Sequence[Outpoint],
         *,
         less_fee: bool,
         height: int,
-        more: Sequence[Output] = (),
+        more: Sequence[TxOut] = (),
         min_confirmations: int = 0,
     ) -> bytes:
         """The txid. Raises Refused; ChainUnavailable alone means that it may have been sent."""
@@ -240,7 +241,7 @@ class Fundings:
                 await self._try_to_unlock()
             return await self._wallet.send(made.tx)
 
-    async def transfer(self, outputs: Sequence[Output], feerate_per_kw: int) -> tuple[bytes, int]:
+    async def transfer(self, outputs: Sequence[TxOut], feerate_per_kw: int) -> tuple[bytes, int]:
         """Txid and fee of a payment to the wallet's own scripts, from confirmed UTXOs. Raises as `withdraw`."""
         first, *more = outputs
         async with self._one:
@@ -259,7 +260,7 @@ class Fundings:
 
     async def quote(
         self,
-        outputs: Sequence[Output],
+        outputs: Sequence[TxOut],
         feerate_per_kw: int,
         coins: Sequence[Outpoint],
         *,
@@ -288,7 +289,9 @@ class Fundings:
         """In the chosen UTXOs, or else in all that the wallet may select for an open or a withdrawal. Raises Refused."""
         listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
         if missing := [each for each in chosen if each not in listed]:
-            raise Refused(f"coins: {named(missing[0])} is not a UTXO that the wallet can spend; see `coins`")
+            raise Refused(
+                f"coins: {outpoint_text(missing[0])} is not a UTXO that the wallet can spend; see `coins`"
+            )
         if chosen:
             return sum(listed[each].output.sat for each in chosen)
         taken = (
@@ -326,7 +329,7 @@ class Fundings:
         self._published = {name: left for name, each in self._published.items() if (left := each & unspent)}
         for outpoint in chosen:
             if outpoint in self._reserved | locked:
-                raise Refused(f"coins: {named(outpoint)} is needed by another transaction")
+                raise Refused(f"coins: {outpoint_text(outpoint)} is needed by another transaction")
             await self._check_chosen(outpoint, listed.get(outpoint), min_confirmations)
         withheld = (self._reserved | frozenset(self.leases.held) | unsafe) & frozenset(listed)
         await self._wallet.lock_coins(sorted(withheld))
@@ -335,7 +338,7 @@ class Fundings:
     async def _check_chosen(
         self, outpoint: Outpoint, coin: WalletCoin | None, min_confirmations: int
     ) -> None:
-        name = f"coins: {named(outpoint)}"
+        name = f"coins: {outpoint_text(outpoint)}"
         if coin is None:
             raise Refused(f"{name} is not an unspent output of the wallet")
         if outpoint in self.leases.held:
@@ -358,10 +361,10 @@ class Fundings:
                 f"at this feerate at most {max(0, free_sat - fee_sat)} sat are free"
             )
 
-    def _abandon(self, wants: Wants, why: str) -> None:
+    def _abandon(self, wants: FundingRequests, why: str) -> None:
         for record, _ in wants:
             if record.channel.phase in OPENING:
-                self._channels.apply(record, ev.Abandon(why, NOT_FUNDED))
+                self._channels.apply(record, ev.AbandonOpening(why, NOT_FUNDED))
 
     @asynccontextmanager
     async def exclusive(self) -> AsyncIterator[frozenset[Outpoint]]:
@@ -379,7 +382,7 @@ class Fundings:
                     "a channel is being funded or its outputs are being claimed; try again once that has confirmed"
                 )
             switch()
-            self._write(Notes(wallet=self._wallets.name))
+            self._write(UtxoLockRecord(wallet=self._wallets.name))
 
     def claiming(self, coins: frozenset[Outpoint]) -> None:
         """Set the UTXOs that sweeps and fee bumps use now. Earlier ones are released."""
@@ -448,18 +451,18 @@ class Fundings:
         }
         self._write(replace(self._notes, before=None, ours=(ours | self._notes.ours) & reserved | later))
 
-    def _write(self, notes: Notes) -> None:
+    def _write(self, notes: UtxoLockRecord) -> None:
         if notes != self._notes:
             self._notes = notes
             self._journal.write(META.put, KEY, msgspec.msgpack.encode(notes))
 
-    async def _note(self, notes: Notes) -> None:
+    async def _note(self, notes: UtxoLockRecord) -> None:
         """Returns once it is durable."""
         self._write(notes)
         await self._journal.stored()
 
 
-def named(outpoint: Outpoint) -> str:
+def outpoint_text(outpoint: Outpoint) -> str:
     return f"{outpoint[0][::-1].hex()}:{outpoint[1]}"
 
 

@@ -7,11 +7,11 @@ from enum import Enum
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from node.backend.chain.bitcoind.chain_client import ChainUnavailable, Outpoint, RpcError
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainUnavailable, Outpoint
 from node.backend.chain.bitcoind.rpc import NO_SUCH_WALLET
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.interface import Wallet
-from node.backend.channels.channels import Channels
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.interface import OnChainWallet
+from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
@@ -25,7 +25,7 @@ REPLACED_BLOCKS = 144  # so long the alarm stays after a wallet was replaced
 log = logs.get("wallet")
 
 
-class Trouble(Enum):
+class WalletProblem(Enum):
     """What is wrong, and the remedy."""
 
     LOCKED = "is locked", "unlock it with `bitcoin-cli walletpassphrase`, for as long as the node runs"
@@ -35,7 +35,7 @@ class Trouble(Enum):
     FAILING = "does not answer as it should", "see bitcoind's debug.log"
 
 
-class KnownAddress(Struct, frozen=True):
+class LastWalletAddress(Struct, frozen=True):
     """Stored. It shows whether the wallet is still the same, and is paid where the wallet gives no other."""
 
     address: str
@@ -43,16 +43,16 @@ class KnownAddress(Struct, frozen=True):
 
 
 class WalletHealth:
-    def __init__(self, journal: Journal, channels: Channels, wallets: Wallets) -> None:
+    def __init__(self, journal: Journal, channels: ChannelRegistry, wallets: WalletSelector) -> None:
         self._journal = journal
         self._channels = channels
         self._wallets = wallets
-        self._known: KnownAddress | None = None
+        self._known: LastWalletAddress | None = None
         self._scripts: dict[Outpoint, bytes] = {}  # a sweep pays to the same one at every bump
         self._gives_addresses = True
         self.looking = asyncio.Lock()
         self._is_other = False  # the wallet does not own the known address
-        self.trouble: Trouble | None = None
+        self.trouble: WalletProblem | None = None
         self.replaced_height: int | None = None
         self.generation = 0  # counts the wallets
         self.script = b""
@@ -65,7 +65,7 @@ class WalletHealth:
         self._is_stale = not script
 
     @property
-    def _wallet(self) -> Wallet:
+    def _wallet(self) -> OnChainWallet:
         return self._wallets.current
 
     @property
@@ -77,19 +77,19 @@ class WalletHealth:
         if self._wallets.kind == "builtin":
             self.use_builtin()
         elif (data := store.meta(KEY)) is not None:
-            self._known = msgpack.decode(data, type=KnownAddress)
+            self._known = msgpack.decode(data, type=LastWalletAddress)
         if not self.script:
             channels = (record.channel for record in reversed(self._channels.by_id.values()))
             # an upfront script is the operator's `close_address`, which need not be the wallet's
             older = (each.shutdown_script for each in channels if not each.local.upfront_shutdown_script)
             self._pay_to(self._known.script if self._known else next(filter(None, older), b""))
-            self._doubt(may_be_lost=True)  # until the first look
+            self._update_shutdown_script(may_be_lost=True)  # until the first look
 
     def use_builtin(self) -> None:
         """It is always there, and always the same."""
         assert self._wallets.builtin is not None
         script = self._wallets.builtin.change_script()
-        self._known = KnownAddress(self._wallets.builtin.address(script), script)
+        self._known = LastWalletAddress(self._wallets.builtin.address(script), script)
         self._scripts.clear()
         self._pay_to(script)
         self._is_stale = self._is_other = False
@@ -98,9 +98,9 @@ class WalletHealth:
 
     def _pay_to(self, script: bytes) -> None:
         self.script = script
-        self._doubt(may_be_lost=False)
+        self._update_shutdown_script(may_be_lost=False)
 
-    def _doubt(self, *, may_be_lost: bool) -> None:
+    def _update_shutdown_script(self, *, may_be_lost: bool) -> None:
         """Offer no shutdown script while the wallet's keys may be lost."""
         self._may_be_lost = may_be_lost
         script = None if may_be_lost else self.script
@@ -122,12 +122,12 @@ class WalletHealth:
     async def _look(self, height: int) -> None:
         try:
             trouble = await self._ask(height)
-        except RpcError as error:
-            causes = {NO_SUCH_WALLET: Trouble.NOT_LOADED, WHICH_WALLET: Trouble.AMBIGUOUS}
-            trouble = causes.get(error.code, Trouble.FAILING)
+        except BitcoindRpcError as error:
+            causes = {NO_SUCH_WALLET: WalletProblem.NOT_LOADED, WHICH_WALLET: WalletProblem.AMBIGUOUS}
+            trouble = causes.get(error.code, WalletProblem.FAILING)
             self._is_stale = True
-            is_gone = trouble is Trouble.NOT_LOADED and await self._is_gone()
-            self._doubt(may_be_lost=is_gone or self._is_other)
+            is_gone = trouble is WalletProblem.NOT_LOADED and await self._is_gone()
+            self._update_shutdown_script(may_be_lost=is_gone or self._is_other)
         except Refused:
             return
         if trouble is not self.trouble:
@@ -139,7 +139,7 @@ class WalletHealth:
         if self.replaced_height is not None and height >= self.replaced_height + REPLACED_BLOCKS:
             self.replaced_height = None
 
-    async def _ask(self, height: int) -> Trouble | None:
+    async def _ask(self, height: int) -> WalletProblem | None:
         status = await self._wallet.wallet_status()
         is_other = self._known is not None and not await self._wallet.is_mine(self._known.address)
         if is_other and not self._is_other:
@@ -149,13 +149,13 @@ class WalletHealth:
         self._is_other = is_other
         if is_other or self._is_stale or self._known is None:
             address = await self._wallet.new_address()
-            self._known = KnownAddress(address, await self._wallet.script_of(address))
+            self._known = LastWalletAddress(address, await self._wallet.script_of(address))
             self._journal.write(META.put, KEY, msgpack.encode(self._known))
             self._pay_to(self._known.script)
             self._is_stale = self._is_other = False
         if not status.has_private_keys:
-            return Trouble.WATCH_ONLY
-        return Trouble.LOCKED if status.is_locked else None
+            return WalletProblem.WATCH_ONLY
+        return WalletProblem.LOCKED if status.is_locked else None
 
     @property
     def address(self) -> str:
@@ -174,12 +174,12 @@ class WalletHealth:
         if outpoint not in self._scripts and self._gives_addresses:
             try:
                 self._scripts[outpoint] = await self._wallet.new_script()
-            except (RpcError, ChainUnavailable) as error:  # once: each try may take a timeout
+            except (BitcoindRpcError, ChainUnavailable) as error:  # once: each try may take a timeout
                 log.warning("no_new_address", name=self.name, error=str(error))
                 self._gives_addresses = False
-                if isinstance(error, RpcError) and error.code == NO_SUCH_WALLET:
+                if isinstance(error, BitcoindRpcError) and error.code == NO_SUCH_WALLET:
                     self._is_stale = True
-                    self._doubt(may_be_lost=await self._is_gone())
+                    self._update_shutdown_script(may_be_lost=await self._is_gone())
         if not self.script or (can_wait and self._may_be_lost):
             raise Refused(
                 f'bitcoind.wallet: "{self.name}" may be lost, and no other gives an address to sweep to'

@@ -7,19 +7,19 @@ from node.backend.chain.bitcoind.chain_client import (
     AddressType,
     FundedTransaction,
     Outpoint,
+    TxOwnership,
     UnspentOutput,
     WalletAccount,
     WalletCoin,
     WalletDescriptor,
-    WalletDetails,
-    WalletEntry,
     WalletStatus,
+    WalletTxSummary,
 )
-from node.bitcoin.transaction import Output
+from node.bitcoin.transaction import TxOut
 from node.bitcoin.wallet_transaction import WalletTransaction
 
 
-class Wallet(Protocol):
+class OnChainWallet(Protocol):
     """Hashes are in internal order, feerates in sat per 1000 weight. Every method may raise ChainUnavailable."""
 
     async def fund(
@@ -27,7 +27,7 @@ class Wallet(Protocol):
         script: bytes,
         amount_sat: int,
         feerate_per_kw: int,
-        more: Sequence[Output] = (),
+        more: Sequence[TxOut] = (),
         coins: Sequence[Outpoint] = (),
         min_confirmations: int = 0,
     ) -> FundedTransaction:
@@ -39,13 +39,13 @@ class Wallet(Protocol):
 
     async def draft_payment(
         self,
-        output: Output,
+        output: TxOut,
         feerate_per_kw: int,
         coins: Sequence[Outpoint],
         *,
         less_fee: bool,
         locktime: int,
-        more: Sequence[Output] = (),
+        more: Sequence[TxOut] = (),
         min_confirmations: int = 0,
     ) -> FundedTransaction:
         """Signed, neither locked nor sent. `coins`: as for `fund`. `less_fee`: the fee comes out of the amount."""
@@ -53,7 +53,7 @@ class Wallet(Protocol):
 
     async def quote_payment(
         self,
-        outputs: Sequence[Output],
+        outputs: Sequence[TxOut],
         feerate_per_kw: int,
         coins: Sequence[Outpoint],
         *,
@@ -114,7 +114,7 @@ class Wallet(Protocol):
         """Those of them that the wallet knows."""
         ...
 
-    async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[WalletDetails]:
+    async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[TxOwnership]:
         """Of any transactions, the wallet's or not."""
         ...
 
@@ -132,7 +132,7 @@ class Wallet(Protocol):
         """Satoshi that can be spent now."""
         ...
 
-    async def wallet_history(self, outputs: int) -> list[WalletEntry]:
+    async def wallet_history(self, outputs: int) -> list[WalletTxSummary]:
         """The last transactions with so many outputs in all, the newest first."""
         ...
 

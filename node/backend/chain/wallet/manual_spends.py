@@ -14,34 +14,41 @@ from node.backend.chain.bitcoind.chain_client import (
     Outpoint,
     WalletCoin,
 )
-from node.backend.chain.publisher import Publisher
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.evicted_fundings import EvictedFundings, signed_child
+from node.backend.chain.publisher import TxPublisher
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.evicted_fundings import FundingReadmitter, signed_child
 from node.backend.chain.wallet.fee_coins import is_fee_bump
-from node.backend.chain.wallet.fundings import Fundings, named
-from node.backend.chain.wallet.interface import Wallet
-from node.backend.chain.wallet.replacement import Replacement
-from node.backend.chain.wallet.reserve import Reserve
+from node.backend.chain.wallet.fundings import WalletFunder, outpoint_text
+from node.backend.chain.wallet.interface import OnChainWallet
+from node.backend.chain.wallet.replacement import WithdrawalRbf
+from node.backend.chain.wallet.reserve import AnchorReserve
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
-from node.backend.channels.channels import Channels
+from node.backend.channels.channels import ChannelRegistry
 from node.bitcoin.block import parse_transaction
-from node.bitcoin.transaction import Output, parse, txid
+from node.bitcoin.transaction import TxOut, parse, txid
 from node.channel.onchain.claim_fees import BARE_WEIGHT, BUDGET_PERCENT, INCREMENT_PER_KW
-from node.channel.onchain.fee_inputs import MIN_SPLIT_SAT, Need, Selection, Utxo, is_usable, select
+from node.channel.onchain.fee_inputs import (
+    MIN_SPLIT_SAT,
+    CandidateUtxo,
+    FeeInputSelection,
+    FeeRequirement,
+    is_usable,
+    select,
+)
 from node.channel.opening import channel_id_of
-from node.errors import Already, Missing, Refused
+from node.errors import AlreadyDone, DoesNotExist, Refused
 from node.wallet.selection import MIN_RESERVE_UTXO_SAT
 
 
 class ManualSpends:
     def __init__(
         self,
-        channels: Channels,
+        channels: ChannelRegistry,
         client: ChainClient,
-        wallets: Wallets,
-        reserve: Reserve,
-        fundings: Fundings,
-        publisher: Publisher,
+        wallets: WalletSelector,
+        reserve: AnchorReserve,
+        fundings: WalletFunder,
+        publisher: TxPublisher,
     ) -> None:
         self._channels = channels
         self._client = client
@@ -49,10 +56,10 @@ class ManualSpends:
         self._reserve = reserve
         self._fundings = fundings
         self._publisher = publisher
-        self._evicted = EvictedFundings(client, wallets, fundings, publisher)
+        self._evicted = FundingReadmitter(client, wallets, fundings, publisher)
 
     @property
-    def _wallet(self) -> Wallet:
+    def _wallet(self) -> OnChainWallet:
         return self._wallets.current
 
     async def rbf(
@@ -64,7 +71,7 @@ class ManualSpends:
         """
         async with self._fundings.exclusive():
             with _nothing_sent():
-                replacement = Replacement(
+                replacement = WithdrawalRbf(
                     self._channels, self._client, self._wallets, self._fundings, self._publisher
                 )
                 tx, fee_sat = await replacement.build(
@@ -113,8 +120,8 @@ class ManualSpends:
                 self._reserve.wanted_utxos(),
             )
             if held >= wanted:
-                raise Already(f"the anchor reserve needs {wanted} UTXOs, and the wallet has {held}")
-            parts = [Output(MIN_SPLIT_SAT, await self._wallet.new_script()) for _ in range(wanted - held)]
+                raise AlreadyDone(f"the anchor reserve needs {wanted} UTXOs, and the wallet has {held}")
+            parts = [TxOut(MIN_SPLIT_SAT, await self._wallet.new_script()) for _ in range(wanted - held)]
         return await self._fundings.transfer(parts, feerate_per_kw)
 
     async def cpfp(
@@ -142,7 +149,9 @@ class ManualSpends:
             return await self._wallet.send(child, is_child=True), chosen.fee_sat
         return await self._evicted.send(change, child), chosen.fee_sat
 
-    async def _child(self, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None) -> Selection:
+    async def _child(
+        self, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None
+    ) -> FeeInputSelection:
         listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
         coin, replaced = listed.get(outpoint), None
         if coin is None:
@@ -152,13 +161,15 @@ class ManualSpends:
         parent = await self._client.raw_transaction(outpoint[0])
         entry = await self._client.mempool_entry(outpoint[0])
         if parent is None or entry is None:
-            raise Refused(f"coin: {named(outpoint)} is confirmed, or not in the mempool; CPFP cannot help it")
+            raise Refused(
+                f"coin: {outpoint_text(outpoint)} is confirmed, or not in the mempool; CPFP cannot help it"
+            )
         self._check_not_sweep(outpoint, parent)
         output = parse(parent).outputs[outpoint[1]]
         ancestors = entry.ancestor_weight, entry.ancestor_fee_sat
         if not self._client.is_trusted:  # a fallback could make ancestors up; the parent's weight is known
             ancestors = parse_transaction(parent).weight, entry.fee_sat
-        utxo = Utxo(outpoint, output.sat, output.script, *ancestors)
+        utxo = CandidateUtxo(outpoint, output.sat, output.script, *ancestors)
         chosen = _selected(utxo, feerate_per_kw, max_fee_sat, replaced)
         (details,) = await self._wallet.wallet_details([parent], self._wallets.network)
         if coin.is_trusted or len(details.our_inputs) == len(
@@ -173,7 +184,9 @@ class ManualSpends:
         """Its output and its fee. Anything else that spends the output stays: it may pay somebody, or fund a channel."""
         (name,) = await self._client.mempool_spenders([outpoint])
         if name is None:
-            raise Missing(f"coin: {named(outpoint)} is not a UTXO that the wallet can spend; see `coins`")
+            raise DoesNotExist(
+                f"coin: {outpoint_text(outpoint)} is not a UTXO that the wallet can spend; see `coins`"
+            )
         raw, entry = await self._client.raw_transaction(name), await self._client.mempool_entry(name)
         coin = listed.get((name, 0))
         if raw is not None and entry is not None and coin is not None:
@@ -181,7 +194,7 @@ class ManualSpends:
             if len(child.inputs) == len(child.outputs) == 1 and entry.descendant_fee_sat == entry.fee_sat:
                 return coin, entry
         raise Refused(
-            f"coin: {named(outpoint)} is spent by {name[::-1].hex()}; bump an output of that transaction"
+            f"coin: {outpoint_text(outpoint)} is spent by {name[::-1].hex()}; bump an output of that transaction"
         )
 
     async def broadcast(self, tx: bytes, network: str) -> bytes:
@@ -221,32 +234,32 @@ class ManualSpends:
             return
         spent = record.channel.spent
         if name not in self._publisher.waiting and not (spent and spent.height and spent.txid == name):
-            raise Refused(f"tx: it spends the channel {named(outpoint)}; use `close` or `forceclose`")
+            raise Refused(f"tx: it spends the channel {outpoint_text(outpoint)}; use `close` or `forceclose`")
 
     def _check_free(self, outpoint: Outpoint) -> None:
         if self._fundings.is_reserved(outpoint) or self._publisher.spenders_of(outpoint):
-            raise Refused(f"{named(outpoint)} is needed by a funding transaction or a sweep")
+            raise Refused(f"{outpoint_text(outpoint)} is needed by a funding transaction or a sweep")
 
     def _check_not_sweep(self, outpoint: Outpoint, parent: bytes) -> None:
         """A child raises the price of each replacement, and can pin a claim beyond its deadline."""
         if is_fee_bump(parent) or self._publisher.claim(outpoint[0]) is not None:
             raise Refused(
-                f"{named(outpoint)} is the output of a sweep that the node may replace by RBF; "
+                f"{outpoint_text(outpoint)} is the output of a sweep that the node may replace by RBF; "
                 "use `bump` on its channel"
             )
 
 
 def _selected(
-    utxo: Utxo, feerate_per_kw: int, max_fee_sat: int | None, replaced: MempoolEntry | None
-) -> Selection:
+    utxo: CandidateUtxo, feerate_per_kw: int, max_fee_sat: int | None, replaced: MempoolEntry | None
+) -> FeeInputSelection:
     if not is_usable(utxo.script):
-        raise Refused(f"coin: {named(utxo.outpoint)} has a script whose spend cannot be sized")
+        raise Refused(f"coin: {outpoint_text(utxo.outpoint)} has a script whose spend cannot be sized")
     if replaced is not None and feerate_per_kw < replaced.package_per_kw + INCREMENT_PER_KW:
         least = replaced.package_per_kw + INCREMENT_PER_KW
         raise Refused(
             f"feerate_per_kw: {feerate_per_kw} does not replace the earlier child; use at least {least}"
         )
-    need = Need(
+    need = FeeRequirement(
         weight=BARE_WEIGHT,
         feerate_per_kw=feerate_per_kw,
         max_fee_sat=utxo.sat,

@@ -15,22 +15,22 @@ from typing import Literal
 
 from msgspec import Struct, msgpack
 
-from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint, RpcError
-from node.backend.chain.channels_on_chain import ChannelsOnChain
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient, Outpoint
+from node.backend.chain.channels_on_chain import ChainService
 from node.backend.chain.publisher import CLAIM, FUNDING
 from node.backend.chain.wallet.builtin import BuiltinWallet
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.channels.channels import Channels
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
 from node.bitcoin.addresses import address_of
-from node.bitcoin.transaction import Output, parse, txid
+from node.bitcoin.transaction import TxOut, parse, txid
 from node.channel.parameters import MIN_FEERATE_PER_KW
-from node.errors import Already, Refused
+from node.errors import AlreadyDone, Refused
 from node.runtime import logs
 from node.wallet import transfer
-from node.wallet.transfer import Transfer
+from node.wallet.transfer import WalletTransfer
 
 KEY = "wallet_migration"
 RETRY_S = 30.0  # besides each block
@@ -40,21 +40,21 @@ Stage = Literal["funding_reserve", "sweeping", "watching"]
 log = logs.get("wallet")
 
 
-class Wish(Struct, frozen=True):
+class WalletMigrationRequest(Struct, frozen=True):
     """Stored from `begin` to `finish`."""
 
     # the operator's, until the old wallet was swept once; else the estimate
     feerate_per_kw: int | None = None
 
 
-class Migration:
+class WalletMigrator:
     def __init__(
         self,
         journal: Journal,
-        channels: Channels,
+        channels: ChannelRegistry,
         client: ChainClient,
-        wallets: Wallets,
-        chain: ChannelsOnChain,
+        wallets: WalletSelector,
+        chain: ChainService,
         network: str,
     ) -> None:
         self._journal = journal
@@ -64,7 +64,7 @@ class Migration:
         self._old = wallets.bitcoind
         self._chain = chain
         self._network = network
-        self._wish: Wish | None = None
+        self._request: WalletMigrationRequest | None = None
         self._one = asyncio.Lock()
         self._due = asyncio.Event()
         self._has_looked = False
@@ -75,13 +75,13 @@ class Migration:
 
     def load(self, store: Store) -> None:
         if (data := store.meta(KEY)) is not None:
-            self._wish = msgpack.decode(data, type=Wish)
+            self._request = msgpack.decode(data, type=WalletMigrationRequest)
             self._wallets.is_moving = True
 
     @property
     def stage(self) -> Stage | None:
         """None unless one has begun and is not finished."""
-        if self._wish is None:
+        if self._request is None:
             return None
         if self._wallets.kind == "bitcoind":
             return "funding_reserve"
@@ -91,14 +91,14 @@ class Migration:
     async def begin(self, feerate_per_kw: int | None) -> None:
         """Returns after the first step; again, it sets the feerate of the next transfers. Raises Refused."""
         if self._wallets.kind == "builtin" and not self._wallets.was_moved:
-            raise Already("the node has the built-in wallet already")
+            raise AlreadyDone("the node has the built-in wallet already")
         status = await self._old.wallet_status()
         if status.is_locked or not status.has_private_keys:
             raise Refused(
                 "bitcoind's wallet cannot sign; unlock it with `bitcoin-cli walletpassphrase`, and repeat this"
             )
         async with self._one:
-            self._store(Wish(feerate_per_kw))
+            self._store(WalletMigrationRequest(feerate_per_kw))
             await self._wallets.prepare_builtin()
             await self._journal.stored()
         await self.step()
@@ -108,11 +108,11 @@ class Migration:
         """Let go of bitcoind's wallet. Raises Refused while it answers and is needed."""
         await self.step()
         async with self._one:
-            if self._wish is None:
-                raise Already("no migration is under way")
+            if self._request is None:
+                raise AlreadyDone("no migration is under way")
             if self.stage == "funding_reserve" or self.on_way:
                 raise Refused("the coins are still on their way; wait until they have confirmed")
-            with suppress(RpcError):  # it is gone, and the operator says so
+            with suppress(BitcoindRpcError):  # it is gone, and the operator says so
                 await self._old.wallet_status()
                 if reasons := [*filter(None, [self.failure]), *self.needed_by]:
                     raise Refused(f"bitcoind's wallet is still needed: {'; '.join(reasons)}")
@@ -126,16 +126,16 @@ class Migration:
             await self._journal.stored()
         log.info("wallet_migration_finished")
 
-    def _store(self, wish: Wish | None) -> None:
-        self._wish, self._wallets.is_moving = wish, wish is not None
-        if wish is None:
+    def _store(self, request: WalletMigrationRequest | None) -> None:
+        self._request, self._wallets.is_moving = request, request is not None
+        if request is None:
             self._journal.write(META.delete, KEY)
         else:
-            self._journal.write(META.put, KEY, msgpack.encode(wish))
+            self._journal.write(META.put, KEY, msgpack.encode(request))
 
     def wake(self) -> None:
         """With each block."""
-        if self._wish is not None:
+        if self._request is not None:
             self._due.set()
 
     async def run(self) -> None:
@@ -148,7 +148,7 @@ class Migration:
 
     async def step(self) -> None:
         async with self._one:
-            if self._wish is None:
+            if self._request is None:
                 return
             try:
                 await self._step(await self._wallets.prepare_builtin())
@@ -169,13 +169,13 @@ class Migration:
         async with self._chain.fundings.exclusive():  # fee bumps spend from both wallets
             if (rest := transfer.sweep(await self._free_coins(), self._feerate_per_kw)) is not None:
                 await self._send(new, rest)
-                self._store(Wish())
+                self._store(WalletMigrationRequest())
         await self._look(new)
         self._has_looked = True
 
     @property
     def _feerate_per_kw(self) -> int:
-        return (self._wish and self._wish.feerate_per_kw) or self._chain.feerate_per_kw
+        return (self._request and self._request.feerate_per_kw) or self._chain.feerate_per_kw
 
     async def _send_reserve(self, new: BuiltinWallet) -> bool:
         """Whether the built-in wallet lacks an anchor reserve, which is then sent. Raises Refused."""
@@ -222,11 +222,11 @@ class Migration:
             and coin.outpoint not in fundings.leases.held
         }
 
-    async def _send(self, new: BuiltinWallet, part: Transfer) -> None:
+    async def _send(self, new: BuiltinWallet, part: WalletTransfer) -> None:
         """Raises Refused."""
         if self._chain.sweeper.needs_wallet_soon:
             raise Refused("a force close with HTLCs may need its UTXOs; the move goes on afterwards")
-        output = Output(part.sat, await new.new_script())
+        output = TxOut(part.sat, await new.new_script())
         await self._journal.stored()
         made = await self._old.draft_payment(
             output, self._feerate_per_kw, part.coins, less_fee=True, locktime=self._chain.height
@@ -277,7 +277,7 @@ class Migration:
             return True
         try:
             await self._old.send(raw)
-        except RpcError:
+        except BitcoindRpcError:
             await self._old.abandon(txid(raw))
             return False
         return True

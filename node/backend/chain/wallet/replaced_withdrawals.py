@@ -4,7 +4,7 @@ Bitcoind would rebroadcast them once the bump is evicted or changes its inputs, 
 """
 
 from node.backend.chain.wallet.fee_coins import is_fee_bump
-from node.backend.chain.wallet.interface import Wallet
+from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.chain.wallet.unconfirmed import descendants, unconfirmed
 from node.bitcoin.block import ChainTransaction
 from node.errors import Refused
@@ -13,7 +13,7 @@ from node.runtime import logs
 log = logs.get("wallet")
 
 
-async def give_up_replaced(wallet: Wallet, bump: ChainTransaction) -> None:
+async def give_up_replaced(wallet: OnChainWallet, bump: ChainTransaction) -> None:
     """A withdrawal counts as replaced only with all its RBF versions: one that lacks the taken input can still confirm."""
     try:
         txs = [each for each in await unconfirmed(wallet) if not is_fee_bump(each.raw)]

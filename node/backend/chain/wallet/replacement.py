@@ -9,36 +9,36 @@ from collections.abc import Sequence
 from node.backend.chain.bitcoind.chain_client import (
     ChainClient,
     Outpoint,
+    TxOwnership,
     UnspentOutput,
     WalletCoin,
-    WalletDetails,
 )
-from node.backend.chain.publisher import Publisher
-from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.publisher import TxPublisher
+from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.fee_coins import confirmed_utxo
-from node.backend.chain.wallet.fundings import Fundings, named
-from node.backend.channels.channels import Channels
+from node.backend.chain.wallet.fundings import WalletFunder, outpoint_text
+from node.backend.channels.channels import ChannelRegistry
 from node.bitcoin.addresses import address_of
 from node.bitcoin.block import ChainTransaction, parse_transaction
-from node.bitcoin.transaction import Output, parse
+from node.bitcoin.transaction import TxOut, parse
 from node.channel.onchain.claim_fees import BUDGET_PERCENT, INCREMENT_PER_KW
-from node.channel.onchain.fee_inputs import Utxo, is_usable
+from node.channel.onchain.fee_inputs import CandidateUtxo, is_usable
 from node.channel.opening import channel_id_of
-from node.errors import Missing, Refused
-from node.wallet.selection import Order, Plan, select
+from node.errors import DoesNotExist, Refused
+from node.wallet.selection import CoinSelection, SpendRequest, select
 from node.wallet.signing import unsigned
 
 
-class Replacement:
+class WithdrawalRbf:
     """For one call, while nothing else spends from the wallet."""
 
     def __init__(
         self,
-        channels: Channels,
+        channels: ChannelRegistry,
         client: ChainClient,
-        wallets: Wallets,
-        fundings: Fundings,
-        publisher: Publisher,
+        wallets: WalletSelector,
+        fundings: WalletFunder,
+        publisher: TxPublisher,
     ) -> None:
         self._channels = channels
         self._client = client
@@ -67,8 +67,8 @@ class Replacement:
                 raise Refused(
                     f"less_fee: needs one payee, and the transaction has {len(payees)}; leave it out"
                 )
-            payees = [Output(payees[0].sat + old_fee_sat, payees[0].script)]
-        order = Order(
+            payees = [TxOut(payees[0].sat + old_fee_sat, payees[0].script)]
+        order = SpendRequest(
             outputs=tuple(payees),
             feerate_per_kw=feerate_per_kw,
             less_fee=less_fee,
@@ -88,10 +88,10 @@ class Replacement:
             await self._fundings.check_reserve(0, plan.fee_sat - old_fee_sat - pending_sat)
         return await self._signed(plan, [each.script for each in change], old.locktime), plan.fee_sat
 
-    async def _withdrawal(self, name: bytes) -> WalletDetails:
+    async def _withdrawal(self, name: bytes) -> TxOwnership:
         shown = name[::-1].hex()
         if (raw := (await self._wallet.raw_wallet_transactions([name])).get(name)) is None:
-            raise Missing(f"txid: the wallet has no such transaction: {shown}; see `transactions`")
+            raise DoesNotExist(f"txid: the wallet has no such transaction: {shown}; see `transactions`")
         tx = parse(raw)
         if any(channel_id_of(name, n) in self._channels.by_id for n in range(len(tx.outputs))):
             raise Refused(
@@ -104,20 +104,24 @@ class Replacement:
             )
         return details
 
-    async def _input(self, outpoint: Outpoint) -> Utxo:
+    async def _input(self, outpoint: Outpoint) -> CandidateUtxo:
         if self._is_needed(outpoint):
-            raise Refused(f"txid: its input {named(outpoint)} is needed by a funding transaction or a sweep")
+            raise Refused(
+                f"txid: its input {outpoint_text(outpoint)} is needed by a funding transaction or a sweep"
+            )
         if confirmed := await confirmed_utxo(self._client, self._wallet, outpoint):
             utxo = confirmed
         elif entry := await self._client.mempool_entry(outpoint[0]):
             output = parse(await self._wallet.wallet_transaction(outpoint[0])).outputs[outpoint[1]]
             # ancestors that a fallback makes up would be paid for without a limit
             ancestors = (entry.ancestor_weight, entry.ancestor_fee_sat) if self._client.is_trusted else (0, 0)
-            utxo = Utxo(outpoint, output.sat, output.script, *ancestors)
+            utxo = CandidateUtxo(outpoint, output.sat, output.script, *ancestors)
         else:
             raise Refused("txid: the transaction has confirmed, or an input is gone; see `transactions`")
         if not is_usable(utxo.script):
-            raise Refused(f"txid: its input {named(outpoint)} has a script whose spend cannot be sized")
+            raise Refused(
+                f"txid: its input {outpoint_text(outpoint)} has a script whose spend cannot be sized"
+            )
         return utxo
 
     async def _check_unspent(
@@ -133,7 +137,7 @@ class Replacement:
             is_taken = is_in_mempool and outpoint[1] in ours and outpoint not in unspent
             if child or is_taken or self._is_needed(outpoint) or outpoint in self._fundings.leases.held:
                 raise Refused(
-                    f"txid: its output {named(outpoint)} is spent or leased, and a replacement would cancel that; "
+                    f"txid: its output {outpoint_text(outpoint)} is spent or leased, and a replacement would cancel that; "
                     "use `cpfp`"
                 )
         if not is_in_mempool:
@@ -160,9 +164,7 @@ class Replacement:
     def _is_needed(self, outpoint: Outpoint) -> bool:
         return self._fundings.is_reserved(outpoint) or bool(self._publisher.spenders_of(outpoint))
 
-    async def _outputs(
-        self, old: ChainTransaction, ours: frozenset[int]
-    ) -> tuple[list[Output], list[Output]]:
+    async def _outputs(self, old: ChainTransaction, ours: frozenset[int]) -> tuple[list[TxOut], list[TxOut]]:
         """What it pays, and its change."""
         receiving = await self._wallet.receive_addresses()
         change = {n for n in ours if address_of(old.outputs[n].script, self._network) not in receiving}
@@ -171,20 +173,20 @@ class Replacement:
         ]
 
     async def _free(
-        self, listed: Sequence[WalletCoin], required: Sequence[Utxo], feerate_per_kw: int
-    ) -> list[Utxo]:
+        self, listed: Sequence[WalletCoin], required: Sequence[CandidateUtxo], feerate_per_kw: int
+    ) -> list[CandidateUtxo]:
         """Confirmed ones only (BIP 125)."""
         taken = {each.outpoint for each in required} | self._fundings.leases.held.keys()
         taken |= (await self._wallet.dust_coins(feerate_per_kw)).keys()
         return [
-            Utxo(each.outpoint, each.output.sat, each.output.script)
+            CandidateUtxo(each.outpoint, each.output.sat, each.output.script)
             for each in listed
             if each.output.confirmations
             and is_usable(each.output.script)
             and not (each.outpoint in taken or self._is_needed(each.outpoint))
         ]
 
-    async def _signed(self, plan: Plan, scripts: list[bytes], locktime: int) -> bytes:
+    async def _signed(self, plan: CoinSelection, scripts: list[bytes], locktime: int) -> bytes:
         scripts += [await self._wallet.new_script() for _ in plan.change_sat[len(scripts) :]]
         bare = unsigned(plan, scripts[: len(plan.change_sat)], locktime, lambda places: places - 1)
         return await self._wallet.sign(

@@ -6,10 +6,10 @@ from contextlib import asynccontextmanager
 from itertools import islice
 
 from node.backend.chain.bitcoind.chain_client import ChainClient, WalletCoin
-from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.fee_coins import Mempool
-from node.backend.chain.wallet.interface import Wallet
-from node.backend.channels.channels import Channels
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.fee_coins import MempoolCache
+from node.backend.chain.wallet.interface import OnChainWallet
+from node.backend.channels.channels import ChannelRegistry
 from node.channel.onchain.claim_fees import TARGETS
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
@@ -24,20 +24,20 @@ MAX_SAT = 100_000  # channels seldom close together, and swept funds pay for the
 log = logs.get("reserve")
 
 
-def wanted_for(channels: int) -> int:
+def reserve_for_channels(channels: int) -> int:
     return min(MAX_SAT, SAT_PER_CHANNEL * channels)
 
 
-def wanted_sat(channels: Channels, more: int = 0) -> int:
+def wanted_sat(channels: ChannelRegistry, more: int = 0) -> int:
     """The anchor reserve, with so many channels more than there are."""
     needy = (1 for record in channels.by_id.values() if record.channel.form.has_anchors)
-    return wanted_for(more + sum(islice(needy, MAX_SAT // SAT_PER_CHANNEL + 1)))
+    return reserve_for_channels(more + sum(islice(needy, MAX_SAT // SAT_PER_CHANNEL + 1)))
 
 
-class Reserve:
+class AnchorReserve:
     """Computes and checks the reserve. If the wallet is spent from outside the node, an alarm reports it."""
 
-    def __init__(self, channels: Channels, client: ChainClient, wallets: Wallets) -> None:
+    def __init__(self, channels: ChannelRegistry, client: ChainClient, wallets: WalletSelector) -> None:
         self._client = client
         self._channels = channels
         self._wallets = wallets
@@ -49,7 +49,7 @@ class Reserve:
         self.promised_sat = 0  # to channels that are being opened: the wallet still has it
 
     @property
-    def _wallet(self) -> Wallet:
+    def _wallet(self) -> OnChainWallet:
         return self._wallets.current
 
     def wanted_sat(self, more: int = 0) -> int:
@@ -82,7 +82,7 @@ class Reserve:
         dust = await self._wallet.dust_coins(MIN_FEERATE_PER_KW)
         counted = [each for each in coins if each.is_trusted and each.outpoint not in dust]
         rate = max(FEERATE_PER_KW, await self._client.fee_estimate(TARGETS[0]) or 0)
-        utxos = await Mempool(self._client).listed(counted)
+        utxos = await MempoolCache(self._client).listed(counted)
         return sum(each.output.sat for each in counted) - payable_sat(utxos, rate)
 
     @asynccontextmanager

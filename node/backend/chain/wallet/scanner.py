@@ -11,14 +11,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import BlockId, ChainClient, ChainUnavailable, Outpoint
-from node.backend.chain.wallet.stored import State, write_state, write_transactions
+from node.backend.chain.wallet.stored import WalletScanState, write_state, write_transactions
 from node.backend.chain.watch.block_follower import MAX_ATTEMPTS, BlockUnreadable, fetch_block
 from node.backend.store.journal import Journal
 from node.bitcoin.block import Block
 from node.errors import Invalid, Refused
 from node.runtime import logs
 from node.runtime.runtime import Runtime
-from node.wallet.tracker import Tracker
+from node.wallet.tracker import UtxoTracker
 
 MAX_FOLLOWED = 144  # blocks missed while we were down; more are left to a rescan, which can use filters
 RESCAN_BLOCKS = 200  # between two notes of its progress
@@ -29,7 +29,7 @@ QUICK_S = 5.0  # so long after a rescan began, callers wait for its end
 log = logs.get("wallet")
 
 
-class Progress(Struct, frozen=True, kw_only=True):
+class ScanProgress(Struct, frozen=True, kw_only=True):
     birthday_height: int
     height: int  # of the wallet's tip, where a rescan ends
     rescan_from: int | None
@@ -39,9 +39,14 @@ class Progress(Struct, frozen=True, kw_only=True):
     unread_height: int | None  # coins may be missing: blocks from here on were passed over
 
 
-class Scanner:
+class WalletScanner:
     def __init__(
-        self, runtime: Runtime, journal: Journal, client: ChainClient, tracker: Tracker, state: State
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        client: ChainClient,
+        tracker: UtxoTracker,
+        state: WalletScanState,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
@@ -63,12 +68,12 @@ class Scanner:
         if state.rescan_next is not None:
             self._begin(state.rescan_next)
         if state.rescan_next is not None or state.unread_height is not None:
-            self._doubt(list(tracker.confirmed_outpoints))
+            self._mark_unverified(list(tracker.confirmed_outpoints))
 
     @property
-    def progress(self) -> Progress:
+    def progress(self) -> ScanProgress:
         state = self.state
-        return Progress(
+        return ScanProgress(
             birthday_height=state.birthday_height,
             height=state.tip.height,
             rescan_from=state.rescan_from,
@@ -160,7 +165,7 @@ class Scanner:
         """Leave the blocks up to there to a rescan."""
         if self.state.rescan_next is None:  # else it goes on to the tip anyway
             self._begin(self.state.tip.height + 1)
-        self._doubt(list(self._tracker.confirmed_outpoints))
+        self._mark_unverified(list(self._tracker.confirmed_outpoints))
         self.state, self._far_tip = replace(self.state, tip=tip), None
         self.save()
 
@@ -180,7 +185,7 @@ class Scanner:
             unread = state.rescan_next if unread is None else min(unread, state.rescan_next)
         elif unread is not None and from_height <= unread:
             unread = None
-        self._tracker.addresses.widen()
+        self._tracker.addresses.widen_lookahead()
         birthday_height = min(from_height, state.birthday_height)
         self.state = replace(
             state, birthday_height=birthday_height, is_wide=True, rescan_from=None, unread_height=unread
@@ -252,7 +257,7 @@ class Scanner:
             block, _ = await fetch_block(self._client, BlockId(height, digest or b""))
             if turns != self._turns:
                 return
-            self._doubt(self._tracker.connect(block, height, int(self._runtime.now())))
+            self._mark_unverified(self._tracker.connect(block, height, int(self._runtime.now())))
             self.state, self._failure = replace(self.state, rescan_next=height + 1), None
             if self._tracker.changed:
                 self.save()
@@ -284,7 +289,7 @@ class Scanner:
             self.rescan(min(self.state.birthday_height, self.state.tip.height))
         self.save()
 
-    def _doubt(self, outpoints: list[Outpoint]) -> None:
+    def _mark_unverified(self, outpoints: list[Outpoint]) -> None:
         self._tracker.unverified.update(outpoints)
         self._unasked = list(dict.fromkeys(self._unasked + outpoints)) if outpoints else self._unasked
 

@@ -7,12 +7,12 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, WALLET_TRANSACTIONS, WalletTransactionRow
 from node.bitcoin.block import parse_transaction
-from node.wallet.tracker import Known, Tracker
+from node.wallet.tracker import TrackedTx, UtxoTracker
 
 KEY = "wallet_state"
 
 
-class State(Struct, frozen=True, kw_only=True):
+class WalletScanState(Struct, frozen=True, kw_only=True):
     """Committed with the transactions of the blocks that it says are read."""
 
     birthday_height: int
@@ -26,24 +26,24 @@ class State(Struct, frozen=True, kw_only=True):
     needs_full_rescan: bool = False  # from the birthday, once it is restored
 
 
-def stored_state(store: Store) -> State | None:
+def stored_state(store: Store) -> WalletScanState | None:
     data = store.meta(KEY)
-    return None if data is None else msgpack.decode(data, type=State)
+    return None if data is None else msgpack.decode(data, type=WalletScanState)
 
 
-def stored_transactions(store: Store) -> list[Known]:
+def stored_transactions(store: Store) -> list[TrackedTx]:
     rows = sorted(WALLET_TRANSACTIONS.all.read(store), key=lambda row: (row.time_s, row.txid))
     return [
-        Known(parse_transaction(row.tx), row.time_s, row.height, row.block_hash, bool(row.is_sent))
+        TrackedTx(parse_transaction(row.tx), row.time_s, row.height, row.block_hash, bool(row.is_sent))
         for row in rows
     ]
 
 
-def write_state(journal: Journal, state: State) -> None:
+def write_state(journal: Journal, state: WalletScanState) -> None:
     journal.write(META.put, KEY, msgpack.encode(state))
 
 
-def write_transactions(journal: Journal, tracker: Tracker) -> None:
+def write_transactions(journal: Journal, tracker: UtxoTracker) -> None:
     """Those that have changed."""
     for txid in tracker.changed:
         if (known := tracker.known.get(txid)) is None:

@@ -13,28 +13,30 @@ from node.backend.chain.bitcoind.chain_client import (
     Outpoint,
     disputes_as_rejections,
 )
-from node.backend.chain.wallet.scanner import Scanner
+from node.backend.chain.wallet.scanner import WalletScanner
 from node.bitcoin.block import Block, ChainTransaction, parse_transaction
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
-from node.runtime.in_turns import in_turns
+from node.runtime.batched_iteration import in_batches
 from node.runtime.runtime import Runtime
-from node.wallet.tracker import Tracker
+from node.wallet.tracker import UtxoTracker
 
 WAIT_S = 5.0  # for a round; then the last view has to do, since a fee bump cannot wait
 STRICT_WAIT_S = 30.0
 RETRY_S = 5.0  # after a failed round, and while something that we sent is not in the mempool
 MAX_ROUNDS = 3  # in a row that new blocks overtake
 MAX_LISTED = 2_000  # transactions; in a larger mempool, deposits are noticed through ZMQ or once they confirm
-FETCHED_A_TURN = 100
+FETCHED_PER_YIELD = 100
 MAX_EXPECTED = 5_000
 EXPECTED_BLOCKS = 2
 
 log = logs.get("wallet")
 
 
-class Sync:
-    def __init__(self, runtime: Runtime, client: ChainClient, tracker: Tracker, scanner: Scanner) -> None:
+class WalletSync:
+    def __init__(
+        self, runtime: Runtime, client: ChainClient, tracker: UtxoTracker, scanner: WalletScanner
+    ) -> None:
         self._runtime = runtime
         self._client = client
         self._tracker = tracker
@@ -74,7 +76,7 @@ class Sync:
 
     def expect(self, tx: ChainTransaction) -> None:
         """One that another part of the node is about to broadcast; only its txid has to be final."""
-        if tx.txid not in self._tracker.known and self._tracker.concerns(tx):
+        if tx.txid not in self._tracker.known and self._tracker.is_relevant(tx):
             self._expected[tx.txid] = (tx.inputs[0].outpoint, self._scanner.state.tip.height)
             if len(self._expected) > MAX_EXPECTED:
                 del self._expected[next(iter(self._expected))]
@@ -204,7 +206,7 @@ class Sync:
     async def _fetch(self, txids: list[bytes]) -> list[ChainTransaction]:
         """Returns those that concern us."""
         added = []
-        async for part in in_turns(txids, FETCHED_A_TURN):
+        async for part in in_batches(txids, FETCHED_PER_YIELD):
             for raw in filter(None, await self._client.raw_transactions(part)):
                 try:
                     tx = parse_transaction(raw)

@@ -4,11 +4,11 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from node.backend.chain.bitcoind.chain_client import Outpoint
-from node.backend.chain.wallet.interface import Wallet
+from node.backend.chain.wallet.interface import OnChainWallet
 from node.bitcoin.block import ChainTransaction, parse_transaction
 
 
-async def unconfirmed(wallet: Wallet) -> list[ChainTransaction]:
+async def unconfirmed(wallet: OnChainWallet) -> list[ChainTransaction]:
     raws = await wallet.raw_wallet_transactions(await wallet.unconfirmed_txids())
     return [parse_transaction(raw) for raw in raws.values()]
 

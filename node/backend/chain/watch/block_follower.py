@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator
 from msgspec import Struct
 
 from node.backend.chain.bitcoind.chain_client import BlockId, ChainClient, ChainState, ChainUnavailable
-from node.bitcoin.block import Block, BlockReader
+from node.bitcoin.block import Block, IncrementalBlockParser
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 
-TRANSACTIONS_A_TURN = 100  # some 5 ms
+TRANSACTIONS_PER_YIELD = 100  # some 5 ms
 MAX_REORG = 10_000  # blocks; a chain that takes back more than this is not the one we started on
 MAX_ATTEMPTS = 3  # to read a block, before the blocks after it wait no longer
 PROBES = tuple(
@@ -24,7 +24,7 @@ class BlockUnreadable(Refused):
     """bitcoind did not serve this block: it is pruned or damaged, or the call failed."""
 
 
-class BlockConnected(Struct, frozen=True):
+class ConnectedBlock(Struct, frozen=True):
     height: int
     block: Block
     raw: bytes
@@ -34,13 +34,13 @@ class BlockConnected(Struct, frozen=True):
         return BlockId(self.height, self.block.hash)
 
 
-class BlockSkipped(Struct, frozen=True):
+class SkippedBlock(Struct, frozen=True):
     """The tip has moved on to a block that could not be read: what it holds has to be looked for."""
 
     id: BlockId
 
 
-class BlockDisconnected(Struct, frozen=True):
+class DisconnectedBlock(Struct, frozen=True):
     """`tip` is the parent, now the last block that stands."""
 
     height: int
@@ -64,7 +64,7 @@ class BlockFollower:
         headers = 0 if self.state is None else self.state.headers
         return max(0, headers - self.tip.height, self._probed_height - self.tip.height)
 
-    async def advance(self) -> AsyncIterator[BlockConnected | BlockSkipped | BlockDisconnected]:
+    async def advance(self) -> AsyncIterator[ConnectedBlock | SkippedBlock | DisconnectedBlock]:
         """Every step from our tip to the chain's, in order; each has happened once it is yielded. Raises Refused."""
         undone = 0
         while True:
@@ -105,15 +105,15 @@ class BlockFollower:
             found = zip(heights, await self._client.block_hashes(heights), strict=True)
             self._probed_height = max((height for height, digest in found if digest), default=0)
 
-    async def _step_back(self) -> BlockDisconnected:
+    async def _step_back(self) -> DisconnectedBlock:
         gone = self.tip
         parent = await self._client.previous_block(gone.hash)
         if parent is None:
             raise ChainUnavailable(f"the chain does not know block {gone.hash[::-1].hex()} at {gone.height}")
         self.tip = parent
-        return BlockDisconnected(gone.height, gone.hash, parent)
+        return DisconnectedBlock(gone.height, gone.hash, parent)
 
-    async def _step_forward(self, to: BlockId) -> BlockConnected | BlockSkipped | None:
+    async def _step_forward(self, to: BlockId) -> ConnectedBlock | SkippedBlock | None:
         """The next block; None where the chain turned while we asked."""
         try:
             block, raw = await fetch_block(self._client, to)
@@ -122,12 +122,12 @@ class BlockFollower:
             if self._attempts < MAX_ATTEMPTS or not await self._can_skip(to):
                 raise
             self.tip = to
-            return BlockSkipped(to)
+            return SkippedBlock(to)
         self._attempts = 0
         if block.previous != self.tip.hash:
             return None
         self.tip = to
-        return BlockConnected(to.height, block, raw)
+        return ConnectedBlock(to.height, block, raw)
 
     async def _can_skip(self, block: BlockId) -> bool:
         """Whether later blocks wait behind it, and its header says that it is our next."""
@@ -149,8 +149,8 @@ async def fetch_block(client: ChainClient, wanted: BlockId) -> tuple[Block, byte
 
 async def read_block(raw: bytes) -> Block:
     """Parse a block, yielding to the event loop. Raises MalformedMessage."""
-    reader = BlockReader(raw)
-    while (block := reader.read(TRANSACTIONS_A_TURN)) is None:  # noqa: ASYNC110 - nothing is waited for
+    reader = IncrementalBlockParser(raw)
+    while (block := reader.read(TRANSACTIONS_PER_YIELD)) is None:  # noqa: ASYNC110 - nothing is waited for
         await asyncio.sleep(0)
     await asyncio.sleep(0)  # let the caller's scan of it start in a fresh turn of the loop
     return block

@@ -8,41 +8,41 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import BlockId, ChainClient, ChainUnavailable, Outpoint
-from node.backend.chain.outlook import Lag
+from node.backend.chain.chain_health import ChainLag
 from node.backend.chain.watch.block_follower import (
-    BlockConnected,
-    BlockDisconnected,
     BlockFollower,
-    BlockSkipped,
     BlockUnreadable,
+    ConnectedBlock,
+    DisconnectedBlock,
+    SkippedBlock,
 )
-from node.backend.chain.watch.look_back import WATCHES_AT_ONCE, LookBack, Unread
-from node.backend.chain.watch.mempool_turns import MempoolTurns
-from node.backend.chain.watch.trail import NOWHERE, Trail
+from node.backend.chain.watch.mempool_polling import MempoolPollScheduler
+from node.backend.chain.watch.rescan import WATCHES_AT_ONCE, UnreadableBlocks, WatchRescanner
+from node.backend.chain.watch.trail import NOWHERE, ProcessedBlocks
 from node.backend.chain.watch.watches import (
     ConfirmWatch,
-    Event,
-    Evicted,
-    Forget,
     Key,
-    News,
-    Register,
+    RegisterWatches,
+    RemoveWatch,
+    SpendsEvicted,
     SpendWatch,
     TransactionSeen,
     Watches,
+    WatchInput,
+    WatchNotification,
     step,
 )
 from node.bitcoin.block import Block, ChainTransaction, parse_transaction
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
-from node.runtime.in_turns import in_turns
+from node.runtime.batched_iteration import in_batches
 
 NO_TIP = BlockId(0, bytes(32))  # until `start`
 
 log = logs.get("chain")
 
 
-class Hints(Protocol):
+class ChainNotifications(Protocol):
     """Notifications from ZMQ. Losing one only delays an event."""
 
     async def next(self) -> bytes | None:
@@ -50,7 +50,7 @@ class Hints(Protocol):
         ...
 
 
-class Listener(Protocol):
+class RawChainListener(Protocol):
     """Receives the blocks and transactions that the watcher reads. It may miss any of them."""
 
     def block(self, block: Block) -> None: ...
@@ -58,7 +58,7 @@ class Listener(Protocol):
     def transaction(self, tx: ChainTransaction) -> None: ...
 
 
-class Searching(Struct, frozen=True):
+class RescanInProgress(Struct, frozen=True):
     """All events up to the tip are reported, except for these watches, which await a rescan."""
 
     keys: frozenset[Key]
@@ -76,8 +76,8 @@ class ChainWatcher:
         self,
         client: ChainClient,
         poll_interval_s: float,
-        hints: Hints | None = None,
-        listener: Listener | None = None,
+        hints: ChainNotifications | None = None,
+        listener: RawChainListener | None = None,
     ) -> None:
         self.failure: str | None = None  # why the chain could not be asked, for the health report
         self.mempool_failure: str | None = None  # why the mempool could not be asked the last time
@@ -89,15 +89,15 @@ class ChainWatcher:
         self._hints = hints
         self._hint: asyncio.Task[bytes | None] | None = None
         self._new: dict[Key, tuple[ConfirmWatch | SpendWatch, int]] = {}
-        self._searches = LookBack(client, self._watches, poll_interval_s)
+        self._searches = WatchRescanner(client, self._watches, poll_interval_s)
         self._skipped: tuple[int, BlockId] | None = (
             None  # the lowest height and the last block; not searched yet
         )
         self._trail = NOWHERE
-        self._told: tuple[BlockId, Trail | Searching] | None = None
+        self._told: tuple[BlockId, ProcessedBlocks | RescanInProgress] | None = None
         self._ask_due = True  # whether the mempool may hold what no notice told us
         self._asked_s = 0.0
-        self._turns = MempoolTurns()
+        self._turns = MempoolPollScheduler()
         self._registered = asyncio.Event()
 
     def start(self, tip: BlockId) -> None:
@@ -110,14 +110,14 @@ class ChainWatcher:
         return self._follower.tip
 
     @property
-    def lag(self) -> Lag:
+    def lag(self) -> ChainLag:
         state, unread = self._follower.state, self._follower.unread_blocks
         if state is None:
-            return Lag(unread=unread)
-        return Lag(state.headers - state.tip.height, unread, state.downloading)
+            return ChainLag(unread=unread)
+        return ChainLag(state.headers - state.tip.height, unread, state.downloading)
 
     @property
-    def unread(self) -> Unread | None:
+    def unread(self) -> UnreadableBlocks | None:
         return self._searches.unread
 
     def is_spent_unseen(self, key: Key) -> bool:
@@ -128,7 +128,7 @@ class ChainWatcher:
         """Bring `lag` up to date: bitcoind may get headers and no blocks. Raises Refused."""
         self._follower.state = await self._client.state()
 
-    def resume(self, trail: Trail) -> None:
+    def resume(self, trail: ProcessedBlocks) -> None:
         """Set the blocks that were fully processed before the restart. Call it before `events`."""
         self._trail = trail.to(self.tip)
 
@@ -176,9 +176,9 @@ class ChainWatcher:
     def forget(self, key: Key) -> None:
         self._new.pop(key, None)
         self._searches.forget(key)
-        self._step(Forget(key))
+        self._step(RemoveWatch(key))
 
-    async def events(self) -> AsyncIterator[News | Trail | Searching]:
+    async def events(self) -> AsyncIterator[WatchNotification | ProcessedBlocks | RescanInProgress]:
         """Yield events in order, without end. An unreachable bitcoind is retried, not reported."""
         try:
             while True:
@@ -197,7 +197,7 @@ class ChainWatcher:
         self._new[watch.key] = (watch, since_height)
         self._registered.set()
 
-    async def _round(self) -> AsyncIterator[News | Trail | Searching]:
+    async def _round(self) -> AsyncIterator[WatchNotification | ProcessedBlocks | RescanInProgress]:
         """Take in the new watches, then every block, then the mempool, then some of the past."""
         failure: Refused | None = None
         try:
@@ -219,9 +219,9 @@ class ChainWatcher:
         async for event in self._searches.advance():
             for news in self._step(event):
                 yield news
-        told: Trail | Searching
+        told: ProcessedBlocks | RescanInProgress
         if self._new or self._searches:
-            told = Searching(self._searches.keys.union(self._new))
+            told = RescanInProgress(self._searches.keys.union(self._new))
         else:
             unread = self.unread
             told = replace(self._trail, unread_height=None if unread is None else unread.lowest_height)
@@ -229,18 +229,18 @@ class ChainWatcher:
             self._told = self.tip, told
             yield told
 
-    async def _follow(self) -> AsyncIterator[News]:
+    async def _follow(self) -> AsyncIterator[WatchNotification]:
         await self._admit()
         async for event in self._follower.advance():
             self._trail = self._trail.to(self.tip)
-            if isinstance(event, BlockSkipped):
+            if isinstance(event, SkippedBlock):
                 self._skipped = (event.id.height if self._skipped is None else self._skipped[0], event.id)
             else:
                 self._search_skipped()
-            if isinstance(event, BlockConnected) and self._listener is not None:
+            if isinstance(event, ConnectedBlock) and self._listener is not None:
                 self._listener.block(event.block)
                 await asyncio.sleep(0)
-            if isinstance(event, BlockDisconnected):
+            if isinstance(event, DisconnectedBlock):
                 self._ask_due = True
                 self._searches.disconnected(event.tip)
             for news in self._step(event):
@@ -252,9 +252,9 @@ class ChainWatcher:
         while self._new:
             self._registered.clear()
             since: dict[Key, int] = {}
-            async for keys in in_turns(self._new, WATCHES_AT_ONCE):
+            async for keys in in_batches(self._new, WATCHES_AT_ONCE):
                 part = {key: self._new.pop(key) for key in keys if key in self._new}
-                self._step(Register(tuple(watch for watch, _ in part.values())))
+                self._step(RegisterWatches(tuple(watch for watch, _ in part.values())))
                 since |= {key: since_height for key, (_, since_height) in part.items()}
                 self._ask_due |= any(
                     isinstance(watch, SpendWatch) and watch.mempool for watch, _ in part.values()
@@ -269,7 +269,7 @@ class ChainWatcher:
                 top, dict.fromkeys((*self._watches.confirms, *self._watches.spends), lowest_height)
             )
 
-    async def _ask_mempool(self) -> AsyncIterator[News]:
+    async def _ask_mempool(self) -> AsyncIterator[WatchNotification]:
         """Poll the mempool for spends that ZMQ missed, and for evictions."""
         known = self._turns.take(self._watches)
         failure = None
@@ -295,15 +295,15 @@ class ChainWatcher:
             log.warning("mempool_unreadable", error=failure)
         self.mempool_failure = failure
 
-    async def _mempool_change(self, outpoint: Outpoint, spender: bytes | None) -> Event | None:
+    async def _mempool_change(self, outpoint: Outpoint, spender: bytes | None) -> WatchInput | None:
         if spender is not None:
             raw = await self._client.raw_transaction(spender)
             return None if raw is None else TransactionSeen(parse_transaction(raw))
         # a block that we have not seen may hold the spend
         is_unspent = await self._client.txout(*outpoint, with_mempool=False) is not None
-        return Evicted(frozenset({outpoint})) if is_unspent else None
+        return SpendsEvicted(frozenset({outpoint})) if is_unspent else None
 
-    async def _wait(self) -> list[News]:
+    async def _wait(self) -> list[WatchNotification]:
         """Wait for a possible new tip, a new watch or the next poll, handling mempool notices meanwhile."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + self._poll_interval_s
@@ -325,7 +325,7 @@ class ChainWatcher:
         self._ask_due |= loop.time() >= deadline_s
         return []
 
-    def _see(self, raw: bytes) -> list[News]:
+    def _see(self, raw: bytes) -> list[WatchNotification]:
         try:
             tx = parse_transaction(raw)
         except MalformedMessage:
@@ -334,5 +334,5 @@ class ChainWatcher:
             self._listener.transaction(tx)
         return self._step(TransactionSeen(tx))
 
-    def _step(self, event: Event) -> list[News]:
+    def _step(self, event: WatchInput) -> list[WatchNotification]:
         return list(step(self._watches, event)[1])

@@ -5,15 +5,15 @@ from typing import assert_never
 
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainWatcher
-from node.backend.chain.watch.watches import Confirmed, Spent, Unconfirmed, Unspent
-from node.backend.channels.channels import Channels, Record
+from node.backend.chain.watch.watches import OutpointSpent, OutpointUnspent, TxConfirmed, TxReorged
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.tables import META
 from node.bitcoin.transaction import parse, txid
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.chain import is_signed_by_us
-from node.channel.model import Funding, Phase
+from node.channel.model import ChannelLifecycle, FundingTxInfo
 from node.channel.onchain.losses import lost_sat
 from node.channel.onchain.spends import watched_outputs
 from node.runtime import logs
@@ -29,7 +29,7 @@ log = logs.get("chain")
 
 class ChannelWatches:
     def __init__(
-        self, journal: Journal, channels: Channels, watcher: ChainWatcher, sweep: Callable[[], None]
+        self, journal: Journal, channels: ChannelRegistry, watcher: ChainWatcher, sweep: Callable[[], None]
     ) -> None:
         """`sweep` is called whenever what can be claimed may have changed."""
         self._journal = journal
@@ -61,19 +61,19 @@ class ChannelWatches:
                 self._watch_funding(record, funding, funding.earliest_height if is_new else since or 0)
             self._watch_outputs(record, since or 0)
 
-    def watch_funding(self, record: Record, effect: fx.WatchFunding) -> None:
+    def watch_funding(self, record: ChannelRecord, effect: fx.WatchFunding) -> None:
         funding = record.channel.funding
-        is_wanted = record.channel.phase is not Phase.FORGOTTEN  # before this was durable
+        is_wanted = record.channel.phase is not ChannelLifecycle.FORGOTTEN  # before this was durable
         if is_wanted and funding is not None and funding.txid == effect.txid:
             self._watch_funding(record, funding, funding.first_height)
 
-    def search(self, record: Record) -> None:
+    def search(self, record: ChannelRecord) -> None:
         """Rescan for the spend of a recovered channel's funding output. A restart repeats the rescan."""
         assert record.channel.funding is not None, "only a funded channel can be lost"
         self._journal.write(META.delete, trail.KEY)
         self._watch_funding(record, record.channel.funding, record.channel.funding.first_height)
 
-    def _watch_funding(self, record: Record, funding: Funding, since_height: int) -> None:
+    def _watch_funding(self, record: ChannelRecord, funding: FundingTxInfo, since_height: int) -> None:
         """Beginning with what the channel knows already."""
         channel_id, spent = record.channel.channel_id, record.channel.spent
         spender, spent_height = (b"", 0) if spent is None else (spent.tx, spent.height)
@@ -94,7 +94,7 @@ class ChannelWatches:
             told_height=spent_height or None,
         )
 
-    def _watch_outputs(self, record: Record, since_height: int = 0) -> None:
+    def _watch_outputs(self, record: ChannelRecord, since_height: int = 0) -> None:
         """Watch a closing commitment's outputs, for our claims and for preimages."""
         channel = record.channel
         if channel.spent is None:
@@ -110,7 +110,7 @@ class ChannelWatches:
             )
         self._watch_second(record, since_height)
 
-    def _watch_second(self, record: Record, since_height: int = 0) -> None:
+    def _watch_second(self, record: ChannelRecord, since_height: int = 0) -> None:
         """What HTLC transactions made of a commitment's outputs."""
         for each in () if record.channel.spent is None else record.channel.spent.second:
             self._watcher.watch_spent(
@@ -121,7 +121,7 @@ class ChannelWatches:
                 told_height=each.spent_height or None,
             )
 
-    def forget(self, record: Record) -> None:
+    def forget(self, record: ChannelRecord) -> None:
         self._watcher.forget((FUNDING, record.channel.channel_id))
         self._watcher.forget((SPENDING, record.channel.channel_id))
         if (spent := record.channel.spent) is not None:
@@ -130,27 +130,27 @@ class ChannelWatches:
             for each in spent.second:
                 self._watcher.forget((OUTPUT, record.channel.channel_id, each.from_output, each.txid))
 
-    def tell(self, news: Confirmed | Unconfirmed | Spent | Unspent) -> None:
+    def tell(self, news: TxConfirmed | TxReorged | OutpointSpent | OutpointUnspent) -> None:
         match news:
-            case Confirmed((kind, channel_id), height, tx_index, tx) if kind == FUNDING:
+            case TxConfirmed((kind, channel_id), height, tx_index, tx) if kind == FUNDING:
                 self._funding_confirmed(channel_id, height, tx_index, tx)
-            case Unconfirmed((kind, channel_id)) if kind == FUNDING:
+            case TxReorged((kind, channel_id)) if kind == FUNDING:
                 self._apply(channel_id, ev.FundingUnconfirmed())
-            case Spent((kind, channel_id), tx, _, height) if kind == SPENDING:
+            case OutpointSpent((kind, channel_id), tx, _, height) if kind == SPENDING:
                 self._funding_spent(channel_id, tx, height or 0)
-            case Spent((kind, channel_id, int(index)), tx, _, height) if kind == OUTPUT:
+            case OutpointSpent((kind, channel_id, int(index)), tx, _, height) if kind == OUTPUT:
                 self._output_spent(channel_id, ev.OutputSpent(index, tx, height or 0))
-            case Spent((kind, channel_id, int(index), _), tx, _, height) if kind == OUTPUT:
+            case OutpointSpent((kind, channel_id, int(index), _), tx, _, height) if kind == OUTPUT:
                 self._output_spent(channel_id, ev.OutputSpent(index, tx, height or 0, is_second=True))
-            case Unspent((kind, channel_id, int(index), _)) if kind == OUTPUT:
+            case OutpointUnspent((kind, channel_id, int(index), _)) if kind == OUTPUT:
                 self._apply(channel_id, ev.OutputUnspent(index, is_second=True))
                 self._sweep()
-            case Unspent((kind, channel_id, int(index))) if kind == OUTPUT:
+            case OutpointUnspent((kind, channel_id, int(index))) if kind == OUTPUT:
                 self._apply(channel_id, ev.OutputUnspent(index))
                 self._sweep()  # replacement cycling: the peer evicts our sweep and then its own spend
-            case Unspent((kind, channel_id)) if kind == SPENDING:
+            case OutpointUnspent((kind, channel_id)) if kind == SPENDING:
                 self._apply(channel_id, ev.FundingUnspent())
-            case Confirmed() | Unconfirmed() | Spent() | Unspent():
+            case TxConfirmed() | TxReorged() | OutpointSpent() | OutpointUnspent():
                 pass  # of a channel that is gone
             case _:
                 assert_never(news)
@@ -192,10 +192,10 @@ class ChannelWatches:
             self._watch_second(record)
         self._sweep()
 
-    def _apply(self, channel_id: object, event: ev.Event) -> None:
+    def _apply(self, channel_id: object, event: ev.ChannelInput) -> None:
         record = self._record(channel_id)
         if record is not None:
             self._channels.apply(record, event)
 
-    def _record(self, channel_id: object) -> Record | None:
+    def _record(self, channel_id: object) -> ChannelRecord | None:
         return self._channels.by_id.get(ChannelId(channel_id)) if isinstance(channel_id, bytes) else None

@@ -11,7 +11,7 @@ from node.backend.store.tables import META
 KEY = "former_height"
 
 
-class FormerHeight:
+class HighestSeenHeight:
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
         self._height = 0

@@ -13,20 +13,20 @@ KEY = "trail"
 MAX_TRAIL = 100  # BOLT 5: what is that deep is irrevocable; the row stays small, as every block writes it
 
 
-class Trail(Struct, frozen=True, array_like=True):
+class ProcessedBlocks(Struct, frozen=True, array_like=True):
     blocks: tuple[BlockId, ...] = ()  # ascending, of one branch, gaps allowed
     unread_height: int | None = None  # from here up, bitcoind did not serve some blocks that a channel needs
 
-    def to(self, tip: BlockId) -> "Trail":
+    def to(self, tip: BlockId) -> "ProcessedBlocks":
         """One step on or back."""
         below = tuple(block for block in self.blocks if block.height < tip.height)
-        return Trail((*below, tip)[-MAX_TRAIL:])
+        return ProcessedBlocks((*below, tip)[-MAX_TRAIL:])
 
-    async def standing(self, client: ChainClient) -> "Trail":
+    async def standing(self, client: ChainClient) -> "ProcessedBlocks":
         """The part that is still in the chain; raises ChainUnavailable."""
         now = await client.block_hashes([block.height for block in self.blocks])
         blocks = tuple(b for b, digest in zip(self.blocks, now, strict=True) if b.hash == digest)
-        return Trail(blocks, self.unread_height)
+        return ProcessedBlocks(blocks, self.unread_height)
 
     @property
     def height(self) -> int | None:
@@ -40,14 +40,14 @@ class Trail(Struct, frozen=True, array_like=True):
         return min(self.height, self.unread_height - 1)
 
 
-NOWHERE = Trail()
+NOWHERE = ProcessedBlocks()
 
 
-def load(store: Store) -> Trail:
+def load(store: Store) -> ProcessedBlocks:
     """An empty one in a database that no backend has followed the chain with, or only an earlier release."""
     data = store.meta(KEY)
-    return NOWHERE if data is None else msgpack.decode(data, type=Trail)
+    return NOWHERE if data is None else msgpack.decode(data, type=ProcessedBlocks)
 
 
-def encode(trail: Trail) -> bytes:
+def encode(trail: ProcessedBlocks) -> bytes:
     return msgpack.encode(trail)

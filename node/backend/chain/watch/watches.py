@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import BlockId, Outpoint
-from node.backend.chain.watch.block_follower import BlockConnected, BlockDisconnected, BlockSkipped
+from node.backend.chain.watch.block_follower import ConnectedBlock, DisconnectedBlock, SkippedBlock
 from node.bitcoin.block import Block, ChainTransaction
 
 Key = str | bytes | int | tuple["Key", ...]  # the caller's name for a watch
@@ -28,7 +28,7 @@ class ConfirmWatch(Struct, frozen=True, gc=False):
     min_depth: int
     txid: bytes | None = None
     script: bytes | None = None
-    found: "Place | None" = None  # but not as deep as asked
+    found: "TxLocation | None" = None  # but not as deep as asked
     told_height: int | None = None
 
 
@@ -42,17 +42,17 @@ class SpendWatch(Struct, frozen=True, gc=False):
     needs_spender: bool = True  # else it is enough to know that the output has left the UTXO set
 
 
-class Place(Struct, frozen=True, gc=False):
+class TxLocation(Struct, frozen=True, gc=False):
     height: int
     tx_index: int
     tx: ChainTransaction
 
 
-class Register(Struct, frozen=True):
+class RegisterWatches(Struct, frozen=True):
     watches: tuple[ConfirmWatch | SpendWatch, ...]
 
 
-class Forget(Struct, frozen=True):
+class RemoveWatch(Struct, frozen=True):
     key: Key
 
 
@@ -62,13 +62,13 @@ class TransactionSeen(Struct, frozen=True):
     tx: ChainTransaction
 
 
-class Evicted(Struct, frozen=True):
+class SpendsEvicted(Struct, frozen=True):
     """Neither the mempool nor a block holds a spend of these any more."""
 
     outpoints: frozenset[Outpoint]
 
 
-class Scanned(Struct, frozen=True):
+class PastBlockScanned(Struct, frozen=True):
     """A past block, read for watches that were registered after it."""
 
     height: int
@@ -76,26 +76,26 @@ class Scanned(Struct, frozen=True):
     keys: frozenset[Key]
 
 
-class Missing(Struct, frozen=True):
+class OutputsGone(Struct, frozen=True):
     """The UTXO set lacks the outputs of these watches, which need no spender."""
 
     keys: tuple[Key, ...]
 
 
-Event = (
-    Register
-    | Forget
+WatchInput = (
+    RegisterWatches
+    | RemoveWatch
     | TransactionSeen
-    | Evicted
-    | Scanned
-    | Missing
-    | BlockConnected
-    | BlockSkipped
-    | BlockDisconnected
+    | SpendsEvicted
+    | PastBlockScanned
+    | OutputsGone
+    | ConnectedBlock
+    | SkippedBlock
+    | DisconnectedBlock
 )
 
 
-class Confirmed(Struct, frozen=True):
+class TxConfirmed(Struct, frozen=True):
     key: Key
     height: int
     tx_index: int
@@ -103,13 +103,13 @@ class Confirmed(Struct, frozen=True):
     txid: bytes
 
 
-class Unconfirmed(Struct, frozen=True):
+class TxReorged(Struct, frozen=True):
     """A reorg undid a reported confirmation."""
 
     key: Key
 
 
-class Spent(Struct, frozen=True):
+class OutpointSpent(Struct, frozen=True):
     """`height` is None while no block holds the spending transaction, also where a reorg took that block away.
 
     For a watch that needs no spender, `tx` and `txid` may be empty; `height` is then where the spend was noticed.
@@ -121,7 +121,7 @@ class Spent(Struct, frozen=True):
     height: int | None
 
 
-class Unspent(Struct, frozen=True):
+class OutpointUnspent(Struct, frozen=True):
     """A reported spend is gone. The transaction may come back."""
 
     key: Key
@@ -137,7 +137,7 @@ class NewTip(Struct, frozen=True):
     time_s: int | None
 
 
-News = Confirmed | Unconfirmed | Spent | Unspent | NewTip
+WatchNotification = TxConfirmed | TxReorged | OutpointSpent | OutpointUnspent | NewTip
 
 
 class Watches:
@@ -163,30 +163,30 @@ class Watches:
         return spend is not None and spend.height is None
 
 
-def step(watches: Watches, event: Event) -> tuple[Watches, tuple[News, ...]]:
+def step(watches: Watches, event: WatchInput) -> tuple[Watches, tuple[WatchNotification, ...]]:
     """Advance by one event, in place; total for every event. Only a reorg looks at all watches."""
-    news: list[News] = []
+    news: list[WatchNotification] = []
     match event:
-        case Register(new):
+        case RegisterWatches(new):
             for watch in new:
                 _register(watches, watch)
-        case Forget(key):
+        case RemoveWatch(key):
             _forget(watches, key)
         case TransactionSeen(tx):
             news = _match_spends(watches, tx, None, None)
-        case Evicted(outpoints):
+        case SpendsEvicted(outpoints):
             news = _evict(watches, outpoints)
-        case Scanned(height, block, keys):
+        case PastBlockScanned(height, block, keys):
             news = _match_block(watches, height, block, keys)
-        case Missing(missing):
+        case OutputsGone(missing):
             news = _mark_spent(watches, missing)
-        case BlockConnected(height, block):
+        case ConnectedBlock(height, block):
             watches.tip = event.id
             news = [NewTip(height, block.hash, block.time_s), *_match_block(watches, height, block, None)]
-        case BlockSkipped(tip):
+        case SkippedBlock(tip):
             watches.tip = tip
             news = [NewTip(tip.height, tip.hash, None), *_settle(watches)]
-        case BlockDisconnected(height, _, tip):
+        case DisconnectedBlock(height, _, tip):
             watches.tip = tip
             news = [NewTip(tip.height, tip.hash, None), *_undo(watches, height)]
         case _:
@@ -226,8 +226,10 @@ def _put_spend(watches: Watches, watch: SpendWatch) -> None:
         (watches.patient if watch.patient and watch.spender is None else watches.urgent)[watch.key] = None
 
 
-def _match_block(watches: Watches, height: int, block: Block, only: frozenset[Key] | None) -> list[News]:
-    news: list[News] = []
+def _match_block(
+    watches: Watches, height: int, block: Block, only: frozenset[Key] | None
+) -> list[WatchNotification]:
+    news: list[WatchNotification] = []
     for tx_index, tx in enumerate(block.transactions):
         keys = set(watches.by_txid.get(tx.txid, ()))
         if watches.by_script:
@@ -235,7 +237,7 @@ def _match_block(watches: Watches, height: int, block: Block, only: frozenset[Ke
                 keys.update(watches.by_script.get(output.script, ()))
         for key in _allowed(keys, only):
             if watches.waits(key):  # of two that pay one script, the first
-                watches.confirms[key] = replace(watches.confirms[key], found=Place(height, tx_index, tx))
+                watches.confirms[key] = replace(watches.confirms[key], found=TxLocation(height, tx_index, tx))
                 watches.shallow.add(key)
         news += _match_spends(watches, tx, height, only)
     return news + _settle(watches)
@@ -243,63 +245,65 @@ def _match_block(watches: Watches, height: int, block: Block, only: frozenset[Ke
 
 def _match_spends(
     watches: Watches, tx: ChainTransaction, height: int | None, only: frozenset[Key] | None
-) -> list[News]:
-    news: list[News] = []
+) -> list[WatchNotification]:
+    news: list[WatchNotification] = []
     for i in tx.inputs:
         for key in _allowed(watches.by_outpoint.get((i.txid, i.vout)), only):
             watch = watches.spends[key]
             unconfirmed_news = watch.mempool and (watch.spender is None or watch.spender.txid != tx.txid)
             if watch.height is None and (height is not None or unconfirmed_news):
                 _put_spend(watches, replace(watch, spender=tx, height=height))
-                news.append(Spent(key, tx.raw, tx.txid, height))
+                news.append(OutpointSpent(key, tx.raw, tx.txid, height))
     return news
 
 
-def _mark_spent(watches: Watches, keys: Iterable[Key]) -> list[News]:
+def _mark_spent(watches: Watches, keys: Iterable[Key]) -> list[WatchNotification]:
     waiting = [key for key in keys if key in watches.spends and watches.waits(key)]
     for key in waiting:
         _put_spend(watches, replace(watches.spends[key], height=watches.tip.height))
-    return [Spent(key, b"", b"", watches.tip.height) for key in waiting]
+    return [OutpointSpent(key, b"", b"", watches.tip.height) for key in waiting]
 
 
-def _evict(watches: Watches, outpoints: frozenset[Outpoint]) -> list[News]:
+def _evict(watches: Watches, outpoints: frozenset[Outpoint]) -> list[WatchNotification]:
     keys = {key for outpoint in outpoints for key in watches.by_outpoint.get(outpoint, ())}
     gone = [key for key in _allowed(keys, None) if watches.waits(key) and watches.spends[key].spender]
     for key in gone:
         _put_spend(watches, replace(watches.spends[key], spender=None))
-    return [Unspent(key) for key in gone]
+    return [OutpointUnspent(key) for key in gone]
 
 
-def _settle(watches: Watches) -> list[News]:
+def _settle(watches: Watches) -> list[WatchNotification]:
     """Report the confirmations that have reached their depth."""
-    news: list[News] = []
+    news: list[WatchNotification] = []
     for key in sorted(watches.shallow, key=repr):
         watch = watches.confirms[key]
         place = watch.found
         if place and watches.tip.height - place.height + 1 >= watch.min_depth:
             watches.confirms[key] = replace(watch, found=None, told_height=place.height)
             watches.shallow.remove(key)
-            news.append(Confirmed(key, place.height, place.tx_index, place.tx.raw, place.tx.txid))
+            news.append(TxConfirmed(key, place.height, place.tx_index, place.tx.raw, place.tx.txid))
     return news
 
 
-def _undo(watches: Watches, height: int) -> list[News]:
+def _undo(watches: Watches, height: int) -> list[WatchNotification]:
     """Take back what the disconnected block at `height` brought."""
-    news: list[News] = []
+    news: list[WatchNotification] = []
     for key, confirm in watches.confirms.items():
         at = confirm.told_height if confirm.found is None else confirm.found.height
         if at is not None and at >= height:
             watches.confirms[key] = replace(confirm, found=None, told_height=None)
             watches.shallow.discard(key)
             if confirm.told_height is not None:
-                news.append(Unconfirmed(key))
+                news.append(TxReorged(key))
     for key, spend in watches.spends.items():
         if spend.height is not None and spend.height >= height:
             spender = (
                 spend.spender if spend.mempool else None
             )  # it is back there, until it turns out not to be
             _put_spend(watches, replace(spend, spender=spender, height=None))
-            news.append(Spent(key, spender.raw, spender.txid, None) if spender else Unspent(key))
+            news.append(
+                OutpointSpent(key, spender.raw, spender.txid, None) if spender else OutpointUnspent(key)
+            )
     return news
 
 

@@ -31,7 +31,7 @@ def a_journal_that_sends_before_it_stores():
         Journal.send = right
 
 
-def test_sending_before_storing_is_found_and_made_small(tmp_path, monkeypatch):
+def test_sending_before_storing_is_found_and_shrunk(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     runner = CliRunner()
     with a_journal_that_sends_before_it_stores():

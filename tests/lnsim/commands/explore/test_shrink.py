@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lnsim.commands.explore.draw import scenario_of, with_faults
-from lnsim.commands.explore.search import Tried, search, smallest
+from lnsim.commands.explore.generate import scenario_of, with_faults
+from lnsim.commands.explore.search import SeedResult, search, smallest
 from lnsim.commands.explore.world import told
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
@@ -21,7 +21,7 @@ def never_breaks(scenario, seed):
     return ()
 
 
-def test_what_has_no_part_in_a_failure_goes():
+def test_shrinking_removes_what_the_failure_does_not_need():
     found = search(None, iter(range(1_000)), 1, None, breaks_with_two_kills)
     tried = next(each for each in found if each.complaints and each.scenario.topology.graph)
     found = smallest(tried, breaks_with_two_kills)
@@ -33,8 +33,8 @@ def test_what_has_no_part_in_a_failure_goes():
     assert found.complaints == ("lost",)
 
 
-def test_what_does_not_fail_again_is_left_as_it_was():
-    tried = Tried(3, with_faults(scenario_of(3), 3), ("once",))
+def test_a_failure_that_does_not_reproduce_is_not_shrunk():
+    tried = SeedResult(3, with_faults(scenario_of(3), 3), ("once",))
     found = smallest(tried, never_breaks)
     assert found.scenario == tried.scenario
     assert found.complaints == ("once",)

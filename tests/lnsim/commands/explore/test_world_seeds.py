@@ -2,8 +2,8 @@
 
 import pytest
 
-from lnsim.commands.explore.draw import scenario_of, with_faults
-from lnsim.commands.explore.world import what_breaks
+from lnsim.commands.explore.generate import scenario_of, with_faults
+from lnsim.commands.explore.world import find_violations
 
 pytestmark = pytest.mark.exploration
 
@@ -15,4 +15,4 @@ SEEDS = (*range(3, 8), 9, 12, 14, 18, 43, 161)
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_is_lost(seed):
-    assert what_breaks(with_faults(scenario_of(seed), seed), seed) == ()
+    assert find_violations(with_faults(scenario_of(seed), seed), seed) == ()

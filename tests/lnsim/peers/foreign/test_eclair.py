@@ -4,10 +4,10 @@ from base64 import b64encode
 
 from aiohttp import web
 
-from lnsim.peers.foreign.driver import BitcoindAt
-from lnsim.peers.foreign.eclair import PASSWORD, Eclair
+from lnsim.peers.foreign.driver import BitcoindAccess
+from lnsim.peers.foreign.eclair import PASSWORD, EclairDriver
 
-NOWHERE = BitcoindAt(port=1, user="", password="", zmq_blocks="", zmq_transactions="", cli="")
+NOWHERE = BitcoindAccess(port=1, user="", password="", zmq_blocks="", zmq_transactions="", cli="")
 
 
 async def test_each_call_brings_the_password(tmp_path):
@@ -17,7 +17,7 @@ async def test_each_call_brings_the_password(tmp_path):
         heard.append(request.headers["Authorization"])
         return web.json_response({"nodeId": "02" * 33})
 
-    driver = Eclair("eclair-node.sh", "eclair", tmp_path, NOWHERE)
+    driver = EclairDriver("eclair-node.sh", "eclair", tmp_path, NOWHERE)
     api = web.Application()
     api.router.add_post("/getinfo", getinfo)
     runner = web.AppRunner(api)

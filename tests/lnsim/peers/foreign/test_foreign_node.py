@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from lnsim.peers.foreign.driver import Payment, PaymentFailed, Sent
-from lnsim.peers.foreign.neighbourhood import KINDS
-from lnsim.peers.foreign.node import NeighbourNode
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.peers.foreign.driver import PaymentFailed, SentPayment, SettledPayment
+from lnsim.peers.foreign.external_nodes import KINDS
+from lnsim.peers.foreign.node import ExternalNodeAdapter
+from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.scenario.model import IMPLEMENTATIONS, OURS
 
 DESTINATION = "02" * 33
@@ -36,8 +36,8 @@ class Mortal:
         return [SimpleNamespace(offered=self.offered)]
 
 
-def begun(driver) -> NeighbourNode:
-    node = NeighbourNode("lnds1")
+def begun(driver) -> ExternalNodeAdapter:
+    node = ExternalNodeAdapter("lnds1")
     node.begin(driver)
     return node
 
@@ -47,7 +47,9 @@ async def pay(node, amount_msat=1_000):
 
 
 async def test_every_payment_has_an_end():
-    node = begun(Mortal(Payment("aa", "bb", 3), PaymentFailed("no route", []), CallFailed("no such thing")))
+    node = begun(
+        Mortal(SettledPayment("aa", "bb", 3), PaymentFailed("no route", []), CallFailed("no such thing"))
+    )
     ends = [await pay(node) for _ in range(3)]
     assert [(end["status"], end.get("reason")) for end in ends] == [
         ("settled", None),
@@ -57,17 +59,19 @@ async def test_every_payment_has_an_end():
 
 
 @pytest.mark.parametrize(("offered", "last"), [(1, "pending"), (0, "failed")])
-async def test_who_died_amid_payments_is_asked_for_them_once_it_is_back(offered, last):
-    gone = Unreachable("lnds1 is gone")
+async def test_payments_cut_off_by_a_crash_are_looked_up_after_the_restart(offered, last):
+    gone = CallUnanswered("lnds1 is gone")
     remembers = [
-        Sent("aa", DESTINATION, 1_000, "settled", 3),
-        Sent("cc", DESTINATION, 2_000, "settled", 5),
-        Sent("dd", DESTINATION, 3_000, "pending"),
+        SentPayment("aa", DESTINATION, 1_000, "settled", 3),
+        SentPayment("cc", DESTINATION, 2_000, "settled", 5),
+        SentPayment("dd", DESTINATION, 3_000, "pending"),
     ]
-    node = begun(Mortal(Payment("aa", "bb", 3), gone, gone, gone, remembers=remembers, offered=offered))
+    node = begun(
+        Mortal(SettledPayment("aa", "bb", 3), gone, gone, gone, remembers=remembers, offered=offered)
+    )
     await pay(node)
     for amount_msat in (1_000, 2_000, 3_000):
-        with pytest.raises(Unreachable):
+        with pytest.raises(CallUnanswered):
             await pay(node, amount_msat)
     told = await node.call("payments", count=10)
     assert [tuple(payment[name] for name in NAMES) for payment in reversed(told)] == [
@@ -112,11 +116,11 @@ async def test_a_channel_is_closed_by_the_name_that_it_was_opened_with(said):
         await node.call("close", channel_id="ff" * 32)
 
 
-async def test_what_it_can_not_be_told_is_said():
+async def test_unsupported_calls_are_refused():
     with pytest.raises(CallFailed, match="this node is not ours"):
         await begun(Mortal()).call("cheat")
-    with pytest.raises(Unreachable, match="not up yet"):
-        await NeighbourNode("lnds1").call("channels")
+    with pytest.raises(CallUnanswered, match="not up yet"):
+        await ExternalNodeAdapter("lnds1").call("channels")
 
 
 def test_whatever_a_scenario_may_name_has_a_driver():

@@ -6,13 +6,13 @@ from collections import Counter, defaultdict
 from pathlib import Path
 from typing import Any
 
-from lnsim.commands.bench.fixtures.stand_in import NODE_SECRET, StandIn
-from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
+from lnsim.commands.bench.fixtures.stub_backend import NODE_SECRET, StubBackend
+from lnsim.peers.swarm.swarm import LocalSwarm, SwarmConfig
 from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP
 from node.crypto.keys import public_key
 from node.frontend.frontend import Frontend
 from node.peer.connection import NoiseConnection
-from node.peer.handshake import Responder
+from node.peer.handshake import HandshakeResponder
 from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import SystemRuntime
 from node.wire import bolt1
@@ -61,7 +61,7 @@ class Figures:
                 await self._changed.wait()
 
 
-class LinkHandler(StandIn):
+class LinkHandler(StubBackend):
     """A backend of real parts that writes down who came; `left` of them went."""
 
     def __init__(self, *arguments: Any) -> None:
@@ -83,7 +83,7 @@ class Site:
         self.figures = Figures()
         self.handler: LinkHandler | None = None
         self.frontends: list[Frontend] = []
-        self.swarms: list[Swarm] = []
+        self.swarms: list[LocalSwarm] = []
         self.nodes: list[ScriptedNode] = []
         self._directory = directory
 
@@ -103,7 +103,7 @@ class Site:
         await asyncio.wait_for(frontend.listening.wait(), PATIENCE_S)
         return frontend
 
-    def swarm(self, address: str | None = None, count: int = 0, **config: Any) -> Swarm:
+    def swarm(self, address: str | None = None, count: int = 0, **config: Any) -> LocalSwarm:
         """A swarm that aims at the frontend, or at whoever has that address."""
         values = {
             "hub_id": public_key(NODE_SECRET).hex(),
@@ -111,7 +111,7 @@ class Site:
             "count": count,
             "chain_hash": REGTEST.hex(),
         }
-        swarm = Swarm(self.runtime, "idle", SwarmConfig(**values | config), self.figures)
+        swarm = LocalSwarm(self.runtime, "idle", SwarmConfig(**values | config), self.figures)
         self.swarms.append(swarm)
         return swarm
 
@@ -162,7 +162,7 @@ class _ScriptedConnection(asyncio.Protocol):
     def __init__(self, node: ScriptedNode) -> None:
         node.connections += 1
         self._node = node
-        self._noise = NoiseConnection(Responder(NODE_SECRET, node.connections.to_bytes(32, "big")))
+        self._noise = NoiseConnection(HandshakeResponder(NODE_SECRET, node.connections.to_bytes(32, "big")))
         self._greeted = False
         self._transport: Any = None
 

@@ -2,16 +2,16 @@
 
 import pytest
 
-from lnsim.peers.swarm import crowd as crowd_module
+from lnsim.peers.swarm import light_peers as crowd_module
 from node.errors import Refused
-from node.link.messages import Limits
+from node.link.messages import SessionSettings
 from node.wire import bolt1
 from node.wire.codec import decode, encode
 
 FAST = 10_000.0
 
 
-async def test_all_come_in_at_the_rate_that_was_asked_for(site):
+async def test_peers_connect_at_the_requested_rate(site):
     await site.open()
     swarm = site.swarm(count=20)
 
@@ -28,7 +28,7 @@ async def test_all_come_in_at_the_rate_that_was_asked_for(site):
 
 
 async def test_peers_answer_pings_and_send_their_own(site):
-    await site.open(limits=Limits(ping_interval_s=0.01, ping_timeout_s=0.5))
+    await site.open(limits=SessionSettings(ping_interval_s=0.01, ping_timeout_s=0.5))
     swarm = site.swarm(count=10, ping_interval_s=0.2)
     await swarm.connect(per_s=FAST)
 
@@ -52,7 +52,7 @@ async def test_a_pong_has_the_size_that_was_asked_for(site, asked, answered):
     assert [len(pong.ignored) for pong in heard[1:]] == ([] if answered is None else [answered]) + [1]
 
 
-async def test_who_does_not_answer_pings_is_dropped_and_tried_again(site, monkeypatch):
+async def test_a_node_that_does_not_answer_pings_is_redialled(site, monkeypatch):
     monkeypatch.setattr(crowd_module, "PONG_TIMEOUT_S", 0.1)
     node = await site.node()
     await site.swarm(node.address, count=2, ping_interval_s=0.1).connect(per_s=FAST)
@@ -74,7 +74,7 @@ async def test_pongs_of_another_size_and_unasked_ones_count_for_nothing(site):
     assert site.figures.counts["ping.answered"] == 0
 
 
-async def test_who_is_cut_off_comes_back_by_itself(site):
+async def test_a_disconnected_peer_reconnects(site):
     await site.open()
     swarm = site.swarm(count=10)
     await swarm.connect(per_s=FAST)

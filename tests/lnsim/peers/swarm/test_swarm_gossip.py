@@ -3,18 +3,18 @@
 import pytest
 from swarm_site import PATIENCE_S
 
-from lnsim.peers.swarm import crowd as crowd_module
+from lnsim.peers.swarm import light_peers as crowd_module
 from lnsim.peers.swarm import sync as syncing
 from lnsim.peers.swarm.stamp import stamp, stamped_s
-from lnsim.peers.swarm.storm import Mixture, Storm, Updates
-from lnsim.peers.swarm.sync import EVER, Ids, Sync
+from lnsim.peers.swarm.storm import StormGenerator, StormMix, UpdateGenerator
+from lnsim.peers.swarm.sync import EVER, GraphDownload, SharedShortIds
 from lnsim.process.waiting import wait_until
 from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP, generate, shape
 from node.errors import Refused
 from node.gossip import raw as gossip
-from node.gossip.graph import Graph
-from node.gossip.validation import Verdict, check
-from node.link.messages import Limits
+from node.gossip.graph import NetworkGraph
+from node.gossip.validation import GossipVerdict, check
+from node.link.messages import SessionSettings
 from node.wire import bolt1
 from node.wire.bolt7 import (
     GossipTimestampFilter,
@@ -30,7 +30,7 @@ SEED = 7
 SMALL = {"channels": 6, "nodes": 4}
 DRAWN = shape(SEED, **SMALL)
 MESSAGES = 6 + 12 + 4
-SOON = Limits(flush_interval_s=0.02)
+SOON = SessionSettings(flush_interval_s=0.02)
 
 
 @pytest.fixture(scope="session")
@@ -40,7 +40,7 @@ def deltas():
 
 @pytest.fixture(scope="session")
 def graph(deltas):
-    built = Graph(REGTEST)
+    built = NetworkGraph(REGTEST)
     for delta in deltas:
         built.apply(delta)
     return built
@@ -49,7 +49,7 @@ def graph(deltas):
 # the whole graph
 
 
-async def test_everybody_takes_in_the_whole_graph(site, deltas, monkeypatch):
+async def test_every_peer_downloads_the_whole_graph(site, deltas, monkeypatch):
     monkeypatch.setattr(syncing, "QUIET_S", 0.2)
     await site.open(deltas)
     swarm = site.swarm(count=10)
@@ -74,7 +74,7 @@ async def test_a_filter_is_through_after_as_many_messages_as_there_are(site, del
     assert (await swarm.sync(queries=0, messages=MESSAGES))["complete"] == 3
 
 
-async def test_who_loses_its_connection_or_hears_nothing_stays_incomplete(site):
+async def test_a_sync_without_connection_or_replies_stays_incomplete(site):
     node = await site.node()
     swarm = site.swarm(node.address, count=2)
     await swarm.connect(per_s=FAST)
@@ -100,8 +100,8 @@ async def test_nobody_is_late_with_a_pong_while_it_takes_in_the_graph(site, monk
 
 
 def test_ids_are_asked_for_as_they_came_one_reply_after_the_other():
-    ids = Ids()
-    sync = Sync(REGTEST, 0.0, None, ids)
+    ids = SharedShortIds()
+    sync = GraphDownload(REGTEST, 0.0, None, ids)
     assert [decode(raw) for raw in sync.start()] == [QueryChannelRange(REGTEST, 0, EVER)]
 
     first, second = b"\0" + bytes(16), b"\0" + bytes(24)
@@ -120,13 +120,13 @@ def test_ids_are_asked_for_as_they_came_one_reply_after_the_other():
 
 
 def test_a_graph_without_channels_is_complete_at_once():
-    sync = Sync(REGTEST, 0.0, None, Ids())
+    sync = GraphDownload(REGTEST, 0.0, None, SharedShortIds())
     sync.receive(encode(ReplyChannelRange(REGTEST, 0, EVER, 1, b"\0")), 1.0)
     assert sync.complete
 
 
 def test_a_filter_is_through_once_a_query_behind_it_was_answered_and_it_is_quiet(deltas):
-    sync = Sync(REGTEST, 0.0, None, None)
+    sync = GraphDownload(REGTEST, 0.0, None, None)
     wanted, marker = map(decode, sync.start())
     assert wanted == GossipTimestampFilter(REGTEST, 0, EVER)
     sync.receive(deltas[0].announcement, 100.0)
@@ -147,27 +147,27 @@ def test_a_filter_is_through_once_a_query_behind_it_was_answered_and_it_is_quiet
 
 
 def test_every_update_is_fresh_and_signed_by_the_channel_s_node(graph):
-    updates = Updates(DRAWN, SEED, TIMESTAMP)
+    updates = UpdateGenerator(DRAWN, SEED, TIMESTAMP)
     raws = [updates.fresh(TIMESTAMP + number) for number in range(36)]
     for raw in raws[:12]:
-        assert check(graph, raw, TIMESTAMP) is Verdict.ACCEPTED
+        assert check(graph, raw, TIMESTAMP) is GossipVerdict.ACCEPTED
 
     about = [(gossip.update_channel(raw), gossip.update_direction(raw)) for raw in raws]
     assert about[:12] == about[12:24] == about[24:]
     assert len(set(about)) == 12
     assert [gossip.update_timestamp(raw) - TIMESTAMP for raw in raws] == [0] * 12 + [1] * 12 + [2] * 12
-    again = Updates(DRAWN, SEED, TIMESTAMP)
+    again = UpdateGenerator(DRAWN, SEED, TIMESTAMP)
     assert [again.fresh(TIMESTAMP + number) for number in range(36)] == raws
 
 
 def test_processes_share_a_graph():
-    parts = [Updates(DRAWN, SEED, TIMESTAMP, part, 3) for part in range(3)]
+    parts = [UpdateGenerator(DRAWN, SEED, TIMESTAMP, part, 3) for part in range(3)]
     raws = [part.fresh(0.0) for part in parts for _ in range(4)]
     assert len({(gossip.update_channel(raw), gossip.update_direction(raw)) for raw in raws}) == 12
 
 
 def test_the_time_in_an_update_survives(deltas):
-    raw = Updates(DRAWN, SEED, TIMESTAMP).fresh(TIMESTAMP + 0.25)
+    raw = UpdateGenerator(DRAWN, SEED, TIMESTAMP).fresh(TIMESTAMP + 0.25)
     assert stamped_s(raw) == TIMESTAMP + 0.25
     assert stamped_s(raw[: gossip.CHANNEL_UPDATE_SIZE]) is None
     assert stamped_s(deltas[1].update) is None
@@ -175,7 +175,9 @@ def test_the_time_in_an_update_survives(deltas):
 
 
 def test_a_storm_has_its_shares(graph, site):
-    storm = Storm(Updates(DRAWN, SEED, TIMESTAMP), Mixture(duplicate=0.3, invalid=0.2), site.runtime.random)
+    storm = StormGenerator(
+        UpdateGenerator(DRAWN, SEED, TIMESTAMP), StormMix(duplicate=0.3, invalid=0.2), site.runtime.random
+    )
     raws = [storm.next(float(number)) for number in range(1_000)]
 
     assert storm.fresh + storm.duplicate + storm.invalid == 1_000
@@ -183,11 +185,11 @@ def test_a_storm_has_its_shares(graph, site):
     assert 150 < storm.invalid < 250
     assert len(set(raws)) == storm.fresh + storm.invalid
     verdicts = [check(graph, raw, TIMESTAMP + 100) for raw in set(raws)]
-    assert verdicts.count(Verdict.INVALID_SIGNATURE) == storm.invalid
-    assert verdicts.count(Verdict.ACCEPTED) == storm.fresh
+    assert verdicts.count(GossipVerdict.INVALID_SIGNATURE) == storm.invalid
+    assert verdicts.count(GossipVerdict.ACCEPTED) == storm.fresh
 
 
-async def test_what_one_swarm_sends_another_hears(site, deltas):
+async def test_gossip_from_one_swarm_reaches_another(site, deltas):
     frontend = await site.open(deltas, SOON)
     listeners, senders = site.swarm(count=4, listens=True), site.swarm(count=3)
     await listeners.connect(per_s=FAST)
@@ -202,8 +204,15 @@ async def test_what_one_swarm_sends_another_hears(site, deltas):
     assert sent["held"] == 0
     assert all(0 <= took_s < PATIENCE_S for took_s in site.figures.observed["gossip.propagation"])
     verdicts = frontend.gossip.verdicts
-    assert verdicts[Verdict.INVALID_SIGNATURE] == sent["invalid"] == site.figures.counts["swarm.warnings"]
-    assert verdicts.keys() <= {Verdict.ACCEPTED, Verdict.DUPLICATE, Verdict.STALE, Verdict.INVALID_SIGNATURE}
+    assert (
+        verdicts[GossipVerdict.INVALID_SIGNATURE] == sent["invalid"] == site.figures.counts["swarm.warnings"]
+    )
+    assert verdicts.keys() <= {
+        GossipVerdict.ACCEPTED,
+        GossipVerdict.DUPLICATE,
+        GossipVerdict.STALE,
+        GossipVerdict.INVALID_SIGNATURE,
+    }
 
     def timestamps():
         return {channel.update_1[106:110] for channel in site.handler.graph.channels.values()}

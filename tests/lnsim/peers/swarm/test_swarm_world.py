@@ -4,15 +4,15 @@ import asyncio
 
 import pytest
 
-from lnsim.chain.embedded import EmbeddedNode
-from lnsim.metrics.recorder import Recorder
-from lnsim.peers.swarm.rude import ALL_WAYS
-from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
+from lnsim.chain.embedded import EmbeddedBitcoind
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.swarm.misbehaving_peers import ALL_WAYS
+from lnsim.peers.swarm.swarm import LocalSwarm, SwarmConfig
 from lnsim.scenario.graph_generator import REGTEST
 from lnsim.stages.world.loop import run
 from lnsim.stages.world.world import World
 from node.runtime.config.model import BackendConfig, StandaloneConfig
-from node.standalone import Standalone
+from node.standalone import StandaloneNode
 
 pytestmark = pytest.mark.exploration
 
@@ -24,12 +24,12 @@ WAYS = [way for way in ALL_WAYS if way != "oversized_query"]  # which costs the 
 async def live(seed):
     """Ten minutes of ten peers; what there is to say about them."""
     world = World(seed)
-    chain = EmbeddedNode(world.now, datadir=world.directory)
+    chain = EmbeddedBitcoind(world.now, datadir=world.directory)
     backend = BackendConfig(data_dir=str(world.directory / "hub"))
     config = StandaloneConfig(listen="127.0.0.1:0", backend=backend)
-    hub = Standalone(config, world.process("hub"), chain.client(""), chain.hints())
+    hub = StandaloneNode(config, world.process("hub"), chain.client(""), chain.hints())
     await hub.start()
-    recorder = Recorder(asyncio.get_running_loop().time)
+    recorder = MetricsRecorder(asyncio.get_running_loop().time)
     idle = SwarmConfig(
         hub_id=hub.node_id.hex(),
         addresses=(hub.listen_address,),
@@ -37,7 +37,7 @@ async def live(seed):
         chain_hash=REGTEST.hex(),
         listens=True,
     )
-    swarm = Swarm(world.process("swarm"), "idle", idle, recorder)
+    swarm = LocalSwarm(world.process("swarm"), "idle", idle, recorder)
 
     assert await swarm.connect(per_s=FAST) == {"connected": 10, "failed": 0}
     await elapse(500)
@@ -55,7 +55,7 @@ async def live(seed):
     return world.trace.digest, recorder.metrics()
 
 
-def test_ten_minutes_are_the_same_again():
+def test_ten_simulated_minutes_are_deterministic():
     digest, metrics = run(live(7))
 
     assert metrics["ping.answered"] > 10 * 600 / 20 * 0.9

@@ -53,7 +53,7 @@ async def test_what_is_written_in_one_turn_arrives_together_in_the_next(ends):
     assert (far.data, far.calls) == (b"one two", 1)
 
 
-async def test_who_does_not_read_gets_it_later(ends):
+async def test_a_paused_reader_gets_the_data_later(ends):
     near, far = ends
     far.transport.pause_reading()
     near.transport.write(b"early")
@@ -77,12 +77,12 @@ async def test_both_ends_hear_of_the_end_after_all_that_was_written(ends):
     assert near.data == b""
 
 
-async def test_every_peer_has_places_of_its_own(ends):
+async def test_every_peer_has_its_own_unix_sockets(ends):
     with pytest.raises(ConnectionRefusedError):
         await LightRuntime(fail).connect(LINK, Log)
 
 
-async def test_a_place_that_was_given_up_takes_nobody_in():
+async def test_a_closed_listener_accepts_no_connections():
     runtime = LightRuntime(fail)
     (await runtime.listen(LINK, Log)).close()
     with pytest.raises(ConnectionRefusedError):

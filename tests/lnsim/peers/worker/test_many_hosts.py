@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from lnsim.peers.worker.light_runtime import ManyHosts
+from lnsim.peers.worker.light_runtime import MultiAddressRuntime
 
 
 class Heard(asyncio.Protocol):
@@ -19,7 +19,7 @@ class Heard(asyncio.Protocol):
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere loopback has one address")
 async def test_each_connection_comes_from_another_host() -> None:
-    runtime = ManyHosts(lambda _, __: None)
+    runtime = MultiAddressRuntime(lambda _, __: None)
     callers: asyncio.Queue[str] = asyncio.Queue()
     listener = await runtime.listen("127.0.0.1:0", lambda: Heard(callers))
     for _ in range(3):

@@ -3,7 +3,15 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lnsim.peers.worker.pool import Part, SwarmHandle, crews, merge, node_names, populate, split
+from lnsim.peers.worker.pool import (
+    SwarmHandle,
+    SwarmShard,
+    assign_workers,
+    merge,
+    node_names,
+    populate,
+    split,
+)
 from lnsim.scenario.model import ChannelsSpec, PeersSpec
 
 WHOLE = ChannelsSpec()
@@ -25,30 +33,30 @@ class Record:
 
 def test_few_peers_need_one_worker_of_their_kind():
     peers = {"payers": PeersSpec(count=2, channels=WHOLE), "idle": PeersSpec(count=50)}
-    nodes, light = crews(peers, 3)
+    nodes, light = assign_workers(peers, 3)
     assert nodes.nodes == (("payers", "payers1"), ("payers", "payers2"))
     assert not nodes.light
     assert light.light == {"idle": 50}
-    assert crews({}, 3) == []
+    assert assign_workers({}, 3) == []
 
 
 def test_payers_are_spread_over_all_processors():
     peers = {"payers": PeersSpec(count=2, channels=WHOLE), "payees": PeersSpec(count=2, channels=WHOLE)}
-    assert [[name for _, name in crew.nodes] for crew in crews(peers, 3)] == [
+    assert [[name for _, name in crew.nodes] for crew in assign_workers(peers, 3)] == [
         ["payers1", "payees1"],
         ["payers2", "payees2"],
     ]
-    assert len(crews(peers, 65)) == 2
+    assert len(assign_workers(peers, 65)) == 2
 
 
 def test_where_there_are_too_few_processors_the_larger_kind_shares():
     peers = {"payers": PeersSpec(count=12, channels=WHOLE), "idle": PeersSpec(count=9_000)}
-    assert [(len(crew.nodes), crew.light) for crew in crews(peers, 3)] == [
+    assert [(len(crew.nodes), crew.light) for crew in assign_workers(peers, 3)] == [
         (12, {}),
         (0, {"idle": 4_500}),
         (0, {"idle": 4_500}),
     ]
-    assert len(crews(peers, 1)) == 2  # one of each kind, whatever the number
+    assert len(assign_workers(peers, 1)) == 2  # one of each kind, whatever the number
 
 
 @given(
@@ -56,10 +64,10 @@ def test_where_there_are_too_few_processors_the_larger_kind_shares():
     light=st.dictionaries(st.sampled_from("xyz"), st.integers(1, 9_000)),
     most=st.integers(1, 9),
 )
-def test_everybody_lives_somewhere_once(whole, light, most):
+def test_every_peer_is_assigned_to_one_worker(whole, light, most):
     peers = {group: PeersSpec(count=count, channels=WHOLE) for group, count in whole.items()}
     peers |= {group: PeersSpec(count=count) for group, count in light.items()}
-    dealt = crews(peers, most)
+    dealt = assign_workers(peers, most)
     assert len(dealt) <= max(most, 2)
     assert all(crew.nodes or crew.light for crew in dealt)
     names = sorted(name for crew in dealt for _, name in crew.nodes)
@@ -76,7 +84,7 @@ def test_parts_divide_rates_and_numbers(counts, count):
     assert all((share["share"], share["ways"], share["max_open"]) == (0.5, ["a"], None) for share in shares)
 
 
-def test_answers_become_one():
+def test_the_answers_of_shards_are_merged():
     assert merge([{"connected": 3, "who": ["a"]}, {"connected": 4, "who": ["b"], "late": 1}]) == {
         "connected": 7,
         "who": ["a", "b"],
@@ -89,7 +97,7 @@ def test_answers_become_one():
 
 async def test_a_command_reaches_every_part_of_a_group():
     one, two = Record({"connected": 30}), Record({"connected": 10})
-    swarm = SwarmHandle("crowd", [Part(one, 30), Part(two, 10)])
+    swarm = SwarmHandle("crowd", [SwarmShard(one, 30), SwarmShard(two, 10)])
     assert await swarm.call("connect", per_s=40.0) == {"connected": 40}
     assert one.calls == [("crowd", "connect", {"per_s": 30.0})]
     assert two.calls == [("crowd", "connect", {"per_s": 10.0})]
@@ -97,7 +105,7 @@ async def test_a_command_reaches_every_part_of_a_group():
 
 async def test_a_topology_is_started_where_it_was_dealt():
     peers = {"payers": PeersSpec(count=2, channels=WHOLE), "idle": PeersSpec(count=3_000, listens=True)}
-    dealt = crews(peers, 3)
+    dealt = assign_workers(peers, 3)
     workers = [Record() for _ in dealt]
     groups = await populate(
         workers, dealt, peers, 7, lambda name: {"alias": name}, lambda spec: {"listens": spec.listens}

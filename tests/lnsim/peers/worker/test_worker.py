@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from lnsim.chain.embedded import EmbeddedNode
-from lnsim.metrics.recorder import Snapshot
-from lnsim.peers.worker.worker import WORKER, Worker
+from lnsim.chain.embedded import EmbeddedBitcoind
+from lnsim.metrics.recorder import MetricsSnapshot
+from lnsim.peers.worker.worker import WORKER, PeerWorker
 from lnsim.process.api_client import CallFailed
 from node.runtime.runtime import SystemRuntime
 
@@ -21,8 +21,8 @@ def fail(task, error):
 
 @pytest.fixture
 async def worker():
-    chain = EmbeddedNode(lambda: 1_700_000_000)
-    made = Worker(lambda _: SystemRuntime(fail), lambda _: (chain.client(""), None))
+    chain = EmbeddedBitcoind(lambda: 1_700_000_000)
+    made = PeerWorker(lambda _: SystemRuntime(fail), lambda _: (chain.client(""), None))
     yield made
     await made.stop()
 
@@ -31,12 +31,12 @@ def config(directory: Path, name: str) -> dict:
     return {"listen": "127.0.0.1:0", "backend": {"data_dir": str(directory / name), "alias": name}}
 
 
-async def start(worker: Worker, directory: Path, name: str) -> dict:
+async def start(worker: PeerWorker, directory: Path, name: str) -> dict:
     return await worker.call(WORKER, "start_node", {"name": name, "config": config(directory, name)})
 
 
-async def snapshot(worker: Worker) -> Snapshot:
-    return Snapshot.from_plain((await worker.call(WORKER, "stats", {}))["snapshot"])
+async def snapshot(worker: PeerWorker) -> MetricsSnapshot:
+    return MetricsSnapshot.from_plain((await worker.call(WORKER, "stats", {}))["snapshot"])
 
 
 async def test_nodes_of_one_worker_connect_and_answer_by_name(worker, tmp_path):
@@ -59,7 +59,7 @@ async def test_nodes_of_one_worker_connect_and_answer_by_name(worker, tmp_path):
         (WORKER, "start_node", {"name": "one", "config": {}}, '"one" is taken'),
     ],
 )
-async def test_what_is_refused_has_words(worker, tmp_path, target, name, arguments, words):
+async def test_a_refused_command_has_an_error_message(worker, tmp_path, target, name, arguments, words):
     await start(worker, tmp_path, "one")
     with pytest.raises(CallFailed) as failure:
         await worker.call(target, name, arguments)
@@ -73,7 +73,7 @@ async def test_payments_come_back_with_their_latency(worker, tmp_path):
     assert paid["latency_ms"] > 0
 
 
-async def test_the_way_back_to_the_node_under_test_is_timed(worker, tmp_path, monkeypatch):
+async def test_reconnection_to_the_node_under_test_is_timed(worker, tmp_path, monkeypatch):
     monkeypatch.setattr("lnsim.peers.worker.worker.WATCH_INTERVAL_S", 0.0)  # the test's sessions are short
     hub, _ = [await start(worker, tmp_path, name) for name in (HUB, "one")]
     to_hub = {"node_id": hub["node_id"], "address": hub["listen"]}

@@ -8,9 +8,9 @@ import pytest
 
 from lnsim.process.api_client import CallFailed
 from lnsim.run.checks.afterwards import AMOUNT_MSAT, can_pay, pay_all
-from lnsim.run.checks.invariants import forgotten
-from lnsim.run.checks.ledger import Ledger
-from lnsim.run.checks.reports import Totals, false_totals
+from lnsim.run.checks.invariants import lost_invoices
+from lnsim.run.checks.ledger import ExpectedBalances
+from lnsim.run.checks.reports import PaymentTotals, false_totals
 from lnsim.stages.world.loop import run
 
 NAMES = ("hub", "ann", "ben")
@@ -43,7 +43,7 @@ class Purse:
 
 def ledger_of(**refusals):
     nodes = {name: Purse(name, refusals.get(name, ())) for name in NAMES}
-    return Ledger(nodes, {name: name for name in NAMES})
+    return ExpectedBalances(nodes, {name: name for name in NAMES})
 
 
 def channels(**spendable_msat):
@@ -66,19 +66,19 @@ def test_everybody_pays_everybody():
     }
 
 
-def test_who_can_never_be_paid_again_is_named():
+def test_a_node_that_cannot_be_paid_is_reported():
     told = run(pay_all(ledger_of(ann=("ben",)), channels(), random.Random(1)))
     assert [line.partition(":")[0] for line in told] == ["ann can't pay ben any more"]
     assert "no free slot" in told[0]
 
 
-def test_nobody_has_to_pay_what_is_not_there():
+def test_pairs_without_liquidity_are_skipped():
     broke = channels(ann=0)
     assert run(pay_all(ledger_of(ann=("ben", "hub")), broke, random.Random(1))) == []
 
 
 @pytest.mark.parametrize("left_msat", [AMOUNT_MSAT, 10 * AMOUNT_MSAT])
-def test_what_others_have_used_up_meanwhile_is_nobodys_fault(left_msat):
+def test_liquidity_used_up_meanwhile_is_no_failure(left_msat):
     """The hub had room for a payment or two to ben, and not for everybody's."""
     ledger = ledger_of(ann=("ben",))
     after = channels()
@@ -90,11 +90,11 @@ def test_what_others_have_used_up_meanwhile_is_nobodys_fault(left_msat):
 
 
 @pytest.mark.parametrize("forgotten_msat", [0, 5])
-def test_a_node_whose_books_say_less_is_named(forgotten_msat):
+def test_a_node_whose_totals_are_too_low_is_reported(forgotten_msat):
     ledger = ledger_of()
     ledger.settled("ann", "ben", 1_000, 7, "aa")
-    before = {"ann": Totals(sent_msat=50)}
-    after = {"ann": Totals(sent_msat=1_050 - forgotten_msat, sent_fees_msat=7)}
+    before = {"ann": PaymentTotals(sent_msat=50)}
+    after = {"ann": PaymentTotals(sent_msat=1_050 - forgotten_msat, sent_fees_msat=7)}
     told = list(false_totals(before, after, ledger))
     assert told == (["ann: sent_msat grew by 995, and its payments make 1,000"] if forgotten_msat else [])
 
@@ -116,6 +116,6 @@ def test_an_invoice_that_its_node_has_forgotten_is_named():
     async def story():
         ledger = ledger_of()
         ledger.promised.append("ab" * 32)
-        return [told async for told in forgotten(ledger)]
+        return [told async for told in lost_invoices(ledger)]
 
     assert run(story()) == ["hub: invoice abababab was given, and now: no such call"]

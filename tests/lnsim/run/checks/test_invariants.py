@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from lnsim.run.checks import books
+from lnsim.run.checks import balances
 from lnsim.run.checks.invariants import CONSERVED, ENDS_AGREE, check
-from lnsim.run.checks.ledger import Ledger
+from lnsim.run.checks.ledger import ExpectedBalances
 from lnsim.scenario.model import Scenario
 
 CAPACITY_SAT = 10
@@ -50,12 +50,12 @@ async def close(hub_msat, *, bob=None, hub=(), moved_msat=2_000, had_guests=Fals
         "hub": Node([channel(6_000, peer="bob")], [channel(hub_msat, peer="bob"), *hub]),
         "bob": Node([channel(4_000, peer="hub")], [after]),
     }
-    ledger = Ledger(nodes, {"hub": "hub", "bob": "bob"})
+    ledger = ExpectedBalances(nodes, {"hub": "hub", "bob": "bob"})
     ledger.has_guests = had_guests
-    before = await books.read(nodes, None, ledger)
+    before = await balances.read(nodes, None, ledger)
     ledger.settled("hub", "bob", moved_msat, 0, "hash")
     stage = SimpleNamespace(scenario=Scenario(duration_s=1), hub=None, inspect=nothing)
-    checks, complaints = await check(stage, ledger, before, await books.read(nodes, None, ledger), 0)
+    checks, complaints = await check(stage, ledger, before, await balances.read(nodes, None, ledger), 0)
     return {each.text for each in checks if not each.holds}, complaints
 
 
@@ -63,7 +63,7 @@ async def nothing():
     return ()
 
 
-async def test_books_that_balance():
+async def test_consistent_balances_pass():
     assert await close(4_000) == (set(), [])
 
 
@@ -80,7 +80,7 @@ async def test_a_channel_that_is_no_longer_open():
 
 
 async def test_an_htlc_that_stays(monkeypatch):
-    monkeypatch.setattr(books, "QUIET_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(balances, "QUIET_TIMEOUT_S", 0.1)
     _, complaints = await close(4_000, bob={"offered": 1, "offered_msat": 100, "local_msat": 5_900})
     assert "channel aaaaaaaa: 1 HTLCs left" in complaints
     assert any("all channels at rest" in complaint for complaint in complaints)

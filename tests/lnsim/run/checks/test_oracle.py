@@ -2,9 +2,9 @@
 
 import pytest
 
-from lnsim.run.checks.oracle import History, Htlc, judge
+from lnsim.run.checks.oracle import ChainHistory, HtlcAtRisk, judge
 from node.bitcoin.block import parse_transaction, serialize_transaction
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 
 OURS, THEIRS, SCRIPT = b"\0\x14" + b"o" * 20, b"\0\x14" + b"t" * 20, b"\0\x20" + b"s" * 32
 KEY_SPEND, SCRIPT_SPEND = (b"s" * 71, b"k" * 33), (b"s" * 71, b"w" * 40)
@@ -15,8 +15,8 @@ ENOUGH_SAT, TOO_LITTLE_SAT = 37_000, 31_000
 
 
 def tx(inputs, *outputs):
-    spends = [Input(*outpoint, 0, b"", witness) for outpoint, witness in inputs]
-    return parse_transaction(serialize_transaction(2, spends, [Output(*each) for each in outputs], 0))
+    spends = [TxIn(*outpoint, 0, b"", witness) for outpoint, witness in inputs]
+    return parse_transaction(serialize_transaction(2, spends, [TxOut(*each) for each in outputs], 0))
 
 
 def deposit(sat):
@@ -39,7 +39,7 @@ def claim(closing, index):
 def verdict(confirmed, *, htlcs_sat=(400_000,), sent=(), taken=(), from_height=5):
     """`confirmed`: heights, each with a transaction."""
     htlcs = [
-        Htlc(
+        HtlcAtRisk(
             payment_hash=b"%d" % sat,
             funding=FUNDING,
             funding_sat=FUNDING_SAT,
@@ -49,7 +49,7 @@ def verdict(confirmed, *, htlcs_sat=(400_000,), sent=(), taken=(), from_height=5
         )
         for sat in htlcs_sat
     ]
-    history = History(
+    history = ChainHistory(
         blocks=[[each for at, each in confirmed if at == height] for height in range(70)],
         taken_per_kw=dict.fromkeys(range(70), PER_KW) | dict(taken),
         estimates_per_kw={},

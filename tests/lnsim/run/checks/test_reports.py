@@ -4,8 +4,8 @@ import hashlib
 
 import pytest
 
-from lnsim.chain.left_on_chain import Taken
-from lnsim.run.checks.ledger import Ledger
+from lnsim.chain.close_outputs import SpentHtlcOutput
+from lnsim.run.checks.ledger import ExpectedBalances
 from lnsim.run.checks.reports import false_reports
 from node.crypto.hashes import ripemd160
 
@@ -36,7 +36,7 @@ def invoice(state, received_msat=0):
 
 
 def ledger(hub, peer):
-    return Ledger({"hub": hub, "peer": peer}, {"hub": "hub id", "peer": "peer id"})
+    return ExpectedBalances({"hub": hub, "peer": peer}, {"hub": "hub id", "peer": "peer id"})
 
 
 @pytest.mark.parametrize(
@@ -66,6 +66,6 @@ async def test_final_outcomes_stay_and_agree(earlier, hubs, peers, complaint):
 @pytest.mark.parametrize(("sat", "count"), [(9_000, 1), (2_000, 0)])
 async def test_a_settled_invoice_whose_htlc_timed_out_is_false_unless_it_was_dust(sat, count):
     books = ledger(Listing(invoices=[invoice("settled", 5)]), Listing(payments=[payment("failed")]))
-    books.ended_by_force("peer", "channel")
-    timeout = Taken("channel", ripemd160(bytes.fromhex(HASH)), sat, with_preimage=False)
+    books.force_closed("peer", "channel")
+    timeout = SpentHtlcOutput("channel", ripemd160(bytes.fromhex(HASH)), sat, with_preimage=False)
     assert len(await false_reports(books, [], [timeout], DUST_MSAT)) == count

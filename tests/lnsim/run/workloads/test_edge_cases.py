@@ -4,15 +4,15 @@ import pytest
 from msgspec.structs import replace
 from planting import planted
 
-from lnsim.commands.explore.draw import scenario_of, with_faults
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.explore.generate import scenario_of, with_faults
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
-from lnsim.run.runner import Origin
+from lnsim.run.runner import RunInvocation
 from lnsim.run.workloads.edge_cases.runner import IN_ANY_ORDER, LAST
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check, needs
 from lnsim.scenario.model import ChainSpec
-from node.backend.offers.refunding import Refunding
+from node.backend.offers.refunding import RefundPayer
 from node.errors import Refused
 from node.payment import blinded_htlc
 
@@ -25,7 +25,7 @@ def scenario(**changes):
 
 
 def run(*areas):
-    return run_world(scenario(areas=areas), 1, Origin("world", "", ""), Quiet())
+    return run_world(scenario(areas=areas), 1, RunInvocation("world", "", ""), QuietDisplay())
 
 
 def test_without_faults_every_case_passes():
@@ -38,7 +38,7 @@ def test_a_broken_rule_is_named():
     async def always_open(*_):
         return "open"
 
-    with planted(Refunding, "state", always_open):
+    with planted(RefundPayer, "state", always_open):
         assert any("refunds, " in each for each in run("refunds").complaints)
 
 

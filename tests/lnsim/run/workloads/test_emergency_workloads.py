@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 from planting import planted
 
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
-from lnsim.run.runner import Origin
+from lnsim.run.runner import RunInvocation
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.model import (
@@ -20,7 +20,7 @@ from lnsim.scenario.model import (
 )
 from node.backend.api.handlers.status import StatusHandlers
 from node.backend.chain.bitcoind import failover
-from node.backend.recovery.recovery import Recovery
+from node.backend.recovery.recovery import ChannelRecovery
 from node.errors import Refused
 from node.payment import htlc, relay
 
@@ -41,7 +41,7 @@ def scenario(*workloads, duration_s=4, modes=("world",), topology=TOPOLOGY):
 def run(*workloads, **more):
     made = scenario(*workloads, **more)
     check(made)
-    return run_world(made, SEED, Origin("world", "", ""), Quiet())
+    return run_world(made, SEED, RunInvocation("world", "", ""), QuietDisplay())
 
 
 def violated(result):
@@ -112,7 +112,7 @@ def test_a_recovery_brings_back_the_settled_balance(restore):
 
 
 def test_a_recovery_that_takes_up_no_channel_is_found():
-    with planted(Recovery, "_take_up", nothing):
+    with planted(ChannelRecovery, "_take_up", nothing):
         result = run(wl.DataLoss(start_s=1), wl.ForceClose(group="peers", by="peer", start_s=2, every_s=0.5))
     assert "a recovery brings back the settled balance" in violated(result)
 

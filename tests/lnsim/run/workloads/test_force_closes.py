@@ -2,10 +2,10 @@
 
 import pytest
 
-from lnsim.commands.explore.world import what_breaks
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.explore.world import find_violations
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
-from lnsim.run.runner import Origin
+from lnsim.run.runner import RunInvocation
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChainSpec, ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
 
@@ -34,10 +34,10 @@ def scenario(*workloads, each=1, chain=FREE_BLOCKS):
 
 
 def run(*workloads, **more):
-    return run_world(scenario(*workloads, **more), SEED, Origin("world", "", ""), Quiet())
+    return run_world(scenario(*workloads, **more), SEED, RunInvocation("world", "", ""), QuietDisplay())
 
 
-def test_a_close_by_force_costs_fees_and_two_anchors():
+def test_a_force_close_costs_fees_and_two_anchors():
     result = run(wl.ForceClose(group="peers", by="peer", start_s=2), each=2)
     assert result.complaints == []
     assert result.metrics["closes.forced"] == 1
@@ -51,20 +51,20 @@ def test_claims_that_a_reorg_takes_back_are_made_again():
     assert result.metrics["closes.claim_reorgs"] == 1
 
 
-def test_a_cheater_is_punished():
+def test_a_breach_is_punished():
     result = run(wl.Cheat(group="peers", start_s=3))
     assert result.complaints == []
     assert result.metrics["closes.cheated"] == 1
 
 
-def test_a_cheater_that_gets_away_is_noticed(monkeypatch):
+def test_an_unpunished_breach_is_detected(monkeypatch):
     """The check itself: penalties with a wrong witness take nothing, and the run fails."""
     monkeypatch.setattr("node.channel.onchain.claims.PENALTY", b"")
-    complaints = what_breaks(scenario(wl.Cheat(group="peers", start_s=3)), SEED)
+    complaints = find_violations(scenario(wl.Cheat(group="peers", start_s=3)), SEED)
     assert any("cheated with" in complaint for complaint in complaints)
 
 
-def test_a_preimage_that_is_shown_on_the_chain_alone_pays_whoever_forwarded():
+def test_an_on_chain_preimage_settles_the_forward_upstream():
     result = run(wl.Withhold(payers=("peers",), group="peers", start_s=2))
     assert result.complaints == []
     assert result.metrics["closes.withheld"] == 1
@@ -83,7 +83,7 @@ def test_a_forward_that_is_lost_on_the_chain_is_noticed(monkeypatch):
     """The check itself: a node that reads no preimages there pays downstream alone, and its payee's node knows of nothing."""
     monkeypatch.setattr("node.channel.onchain.spends.PREIMAGE_SIZE", 0)
     fight = wl.Contest(payers=("peers",), group="peers", start_s=2, ways=("late",))
-    complaints = what_breaks(scenario(fight, chain=FULL_BLOCKS), SEED)
+    complaints = find_violations(scenario(fight, chain=FULL_BLOCKS), SEED)
     assert any("went downstream and were not claimed upstream" in complaint for complaint in complaints)
 
 

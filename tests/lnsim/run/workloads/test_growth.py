@@ -8,9 +8,9 @@ import random
 import pytest
 from world_scenarios import ORIGIN
 
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
-from lnsim.metrics.recorder import Recorder, Series
+from lnsim.metrics.recorder import MetricsRecorder, TimeSeries
 from lnsim.process.api_client import CallFailed
 from lnsim.process.footprint import cpu_s, footprint
 from lnsim.report.sample_log import sample_log
@@ -41,7 +41,7 @@ expect:
 
 
 def series(value):
-    return Series([60.0 * minute for minute in MINUTES], [value(minute) for minute in MINUTES])
+    return TimeSeries([60.0 * minute for minute in MINUTES], [value(minute) for minute in MINUTES])
 
 
 def memory_growth(value):
@@ -85,7 +85,7 @@ def test_calls_and_the_database_are_judged_by_all_samples():
 
 
 def test_too_few_samples_give_no_figure():
-    assert growth({"soak.backend.fds": Series([0.0, 1, 2, 3, 4, 5], [9.0] * 6)}) == {}
+    assert growth({"soak.backend.fds": TimeSeries([0.0, 1, 2, 3, 4, 5], [9.0] * 6)}) == {}
 
 
 def test_the_descriptors_and_the_cpu_time_of_a_process():
@@ -102,7 +102,7 @@ def test_the_descriptors_and_the_cpu_time_of_a_process():
 
 
 def test_samples_are_on_the_disk_before_the_run_ends(tmp_path):
-    recorder, path = Recorder(lambda: 1.5), tmp_path / "new" / "samples.csv"
+    recorder, path = MetricsRecorder(lambda: 1.5), tmp_path / "new" / "samples.csv"
     with sample_log(path) as recorder.on_sample:
         recorder.sample("f1.sessions", 3)
         rows = list(csv.reader(path.read_text().splitlines()))
@@ -118,7 +118,7 @@ def short_year(tmp_path, *overrides):
 
 def test_a_leak_of_one_entry_for_each_payment_fails_a_run(tmp_path, monkeypatch):
     monkeypatch.setattr(sending, "MAX_ENDED_KEPT", math.inf)
-    result = run_world(short_year(tmp_path), 1, ORIGIN, Quiet())
+    result = run_world(short_year(tmp_path), 1, ORIGIN, QuietDisplay())
     assert result.complaints == []
     assert [check.text for check in result.expectations if not check.holds] == ["growth.worst_container < 1"]
     grown = {

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 from world_scenarios import ORIGIN
 
-from lnsim.commands.explore.draw import scenario_of, with_faults
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.explore.generate import scenario_of, with_faults
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
 from lnsim.run.checks.offers import OFFERS
 from lnsim.scenario import workloads as wl
@@ -28,7 +28,7 @@ def scenario(peers, *workloads, **backend):
 
 
 def test_offers_are_paid_and_the_books_hold_to_the_msat():
-    result = run_world(scenario(PEERS, PAYING), 1, ORIGIN, Quiet())
+    result = run_world(scenario(PEERS, PAYING), 1, ORIGIN, QuietDisplay())
     assert result.complaints == []
     assert result.metrics["payments.to_offers"] == result.metrics["payments.attempted"] > 10
     assert OFFERS in [each.text for each in result.invariants]
@@ -36,7 +36,7 @@ def test_offers_are_paid_and_the_books_hold_to_the_msat():
 
 def flooded(ways, rate_per_s, **limits):
     flood = wl.OnionFlood(group="flooders", rate_per_s=rate_per_s, duration_s=2, ways=ways)
-    result = run_world(scenario(LIGHT, flood, limits=limits), 1, ORIGIN, Quiet())
+    result = run_world(scenario(LIGHT, flood, limits=limits), 1, ORIGIN, QuietDisplay())
     assert result.complaints == []
     return result.metrics["onion_messages.sent"], result.metrics["onion_messages.received"]
 
@@ -51,7 +51,7 @@ def test_large_messages_are_relayed():
     assert flooded(("large",), 4)[1] > 0
 
 
-def test_what_is_invalid_or_leads_nowhere_reaches_nobody():
+def test_invalid_and_unroutable_onion_messages_are_dropped():
     assert flooded(("to_hub", "dead_end", "loop", "bad_hmac"), 20) == (40, 0)
 
 

@@ -5,7 +5,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lnsim.run.workloads.payments import Plan
+from lnsim.run.workloads.payments import PaymentGenerator
 from lnsim.scenario.workloads import Payments
 
 NAMES = ["a", "b", "c", "hub"]
@@ -13,7 +13,7 @@ NAMES = ["a", "b", "c", "hub"]
 
 def plan(seed, **changes):
     spec = Payments(payers=("x",), payees=("x",), rate_per_s=1.0, **changes)
-    return Plan(spec, NAMES, NAMES, random.Random(seed))
+    return PaymentGenerator(spec, NAMES, NAMES, random.Random(seed))
 
 
 @given(st.integers(), st.sampled_from(["log", "uniform"]))
@@ -39,7 +39,7 @@ def test_kinds_come_in_their_shares():
     assert 500 < kinds.count("multipart") < 700
 
 
-def test_nobody_is_paid_dry():
+def test_no_payer_runs_out_of_liquidity():
     """Half of the payments go from the richer to the poorer: a balance swings and comes back."""
     drawn = plan(3, amount_msat=(1_000, 1_000), amounts="uniform")
     balance = dict.fromkeys(NAMES, 0)

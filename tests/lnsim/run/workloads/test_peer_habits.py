@@ -4,19 +4,19 @@ import pytest
 from msgspec.structs import replace
 from planting import planted
 
-from lnsim.commands.explore.draw import scenario_of, with_faults
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.explore.generate import scenario_of, with_faults
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
 from lnsim.peers.worker.habits import MESSAGES
 from lnsim.run.checks.liveness import LIVENESS
-from lnsim.run.runner import Origin
+from lnsim.run.runner import RunInvocation
 from lnsim.run.workloads import peer_habits
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
 from node.backend.api import alarms
-from node.backend.wait_table import Limit, Wait
-from node.backend.waits.monitor import Timed
+from node.backend.wait_table import WaitKind, WaitLimit
+from node.backend.waits.monitor import TimedWait
 from node.channel import ready
 from node.errors import Refused
 
@@ -33,7 +33,7 @@ def scenario(*habits, peers=1):
 def run(*habits, peers=1):
     made = scenario(*habits, peers=peers)
     check(made)
-    result = run_world(made, 3, Origin("world", "", ""), Quiet())
+    result = run_world(made, 3, RunInvocation("world", "", ""), QuietDisplay())
     assert result.metrics["habits.shown"] == 1
     return result
 
@@ -48,13 +48,15 @@ def impatient(monkeypatch):
     monkeypatch.setattr(peer_habits, "HABIT_PATIENCE_S", 20.0)
 
 
-def hurried(wait: Wait, **limits_s: float):
-    return planted(wait, "_value_", replace(wait.row, **{name: Limit(s) for name, s in limits_s.items()}))
+def hurried(wait: WaitKind, **limits_s: float):
+    return planted(wait, "_value_", replace(wait.row, **{name: WaitLimit(s) for name, s in limits_s.items()}))
 
 
 @pytest.mark.parametrize("message", wl.STALLS)
 def test_a_stall_on_one_connection_ends_by_a_reconnection(message):
-    with hurried(Wait.CLOSING_FEE if message == "closing_complete" else Wait[message.upper()], deadline=10):
+    with hurried(
+        WaitKind.CLOSING_FEE if message == "closing_complete" else WaitKind[message.upper()], deadline=10
+    ):
         result = run({"habit": "stall", "message": message})
     assert result.complaints == []
     assert result.metrics["reconnect.count"] >= 1 + (message == "channel_reestablish")
@@ -63,9 +65,9 @@ def test_a_stall_on_one_connection_ends_by_a_reconnection(message):
 def test_a_stall_on_every_connection_passes_with_an_alarm_and_fails_without(monkeypatch):
     monkeypatch.setattr(peer_habits, "HABIT_PATIENCE_S", 45.0)
     lasting = {"habit": "stall", "connections": 1_000}
-    with hurried(Wait.CHANNEL_REESTABLISH, alarm=15):
+    with hurried(WaitKind.CHANNEL_REESTABLISH, alarm=15):
         assert run(lasting).complaints == []
-        with planted(Timed, "has_alarm", lambda *_: False):
+        with planted(TimedWait, "has_alarm", lambda *_: False):
             assert "is neither usable nor closed: normal, link syncing" in unfinished(run(lasting))
 
 
@@ -85,7 +87,7 @@ def test_lnds_silence_needs_our_early_channel_ready():
 def test_a_slow_signer_needs_its_time():
     slow = {"habit": "slow_signer", "for_s": 65}
     assert run(slow).complaints == []
-    with hurried(Wait.FUNDING_CREATED, deadline=5):
+    with hurried(WaitKind.FUNDING_CREATED, deadline=5):
         assert "dropped the open" in unfinished(run(slow))
 
 

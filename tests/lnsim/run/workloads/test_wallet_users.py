@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
 from lnsim.run.checks.on_chain import AFFORDABLE
-from lnsim.run.runner import Origin
+from lnsim.run.runner import RunInvocation
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.model import (
@@ -41,7 +41,7 @@ def scenario(*workloads, duration_s=22, wallet=PLENTY, modes=("world",), **clust
 def run(*workloads, **more):
     made = scenario(*workloads, **more)
     check(made)
-    return run_world(made, 7, Origin("world", "", ""), Quiet())
+    return run_world(made, 7, RunInvocation("world", "", ""), QuietDisplay())
 
 
 def violated(result):

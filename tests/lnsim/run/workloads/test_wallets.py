@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 from world_scenarios import ORIGIN
 
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
@@ -17,7 +17,9 @@ def metrics(*workloads, each=1, **backend):
         "wallets": PeersSpec(count=2, channels=ChannelsSpec(each=each, balance=0.9, announce=False)),
     }
     topology = Topology(cluster=ClusterSpec(frontends=1, backend=backend), peers=peers)
-    result = run_world(Scenario(duration_s=6, topology=topology, workloads=workloads), 1, ORIGIN, Quiet())
+    result = run_world(
+        Scenario(duration_s=6, topology=topology, workloads=workloads), 1, ORIGIN, QuietDisplay()
+    )
     assert result.complaints == []
     return result.metrics
 

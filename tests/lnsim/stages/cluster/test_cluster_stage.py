@@ -6,7 +6,7 @@ import psutil
 import pytest
 import pytest_asyncio
 
-from lnsim.metrics.recorder import Recorder
+from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
@@ -31,7 +31,7 @@ SCENARIO = Scenario(
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def stage():
     loop = asyncio.get_running_loop()
-    made = ClusterStage(SCENARIO, 7, Recorder(loop.time), lambda *_: None)
+    made = ClusterStage(SCENARIO, 7, MetricsRecorder(loop.time), lambda *_: None)
     try:
         await made.start()
         yield made
@@ -114,7 +114,7 @@ async def test_a_delayed_link_is_measured_and_a_cut_one_is_gone(stage):
     await until_linked(stage, "f1", "f2")
 
 
-async def test_a_slow_disk_holds_up_what_is_promised(stage):
+async def test_a_slow_disk_delays_what_needs_a_commit(stage):
     loop = asyncio.get_running_loop()
     await stage.set_disk_delay(DELAY_S)
     began_s = loop.time()
@@ -123,10 +123,10 @@ async def test_a_slow_disk_holds_up_what_is_promised(stage):
     assert loop.time() - began_s >= DELAY_S
 
 
-async def test_names_that_are_none_have_words(stage):
+async def test_unknown_process_names_are_refused(stage):
     with pytest.raises(CallFailed, match="no process f9; there are backend and f1, f2"):
         await stage.kill("f9")
 
 
-async def test_one_seed_gives_each_name_its_own_chance(stage):
+async def test_each_name_gets_its_own_rng_from_the_seed(stage):
     assert stage.random("a").random() == stage.random("a").random() != stage.random("b").random()

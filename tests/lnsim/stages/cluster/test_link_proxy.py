@@ -7,7 +7,7 @@ import pytest
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import wait_until
 from lnsim.stages.cluster import link_proxy
-from lnsim.stages.cluster.link_proxy import Proxy
+from lnsim.stages.cluster.link_proxy import LinkProxy
 from node.runtime.runtime import SystemRuntime
 
 
@@ -54,7 +54,7 @@ class Bench:
         self.runtime = SystemRuntime(self.fail)
         self.backend = f"unix:{directory}/backend"
         self.address = f"unix:{directory}/f1"
-        self.proxy = Proxy(self.runtime, self.backend, {"f1": self.address})
+        self.proxy = LinkProxy(self.runtime, self.backend, {"f1": self.address})
         self.accepted: asyncio.Queue[Socket] = asyncio.Queue()
         self.listener = None
 

@@ -4,7 +4,7 @@ from collections import defaultdict
 
 import pytest
 
-from lnsim.stages.onion.probe import Outages, Returns
+from lnsim.stages.onion.probe import OutageTracker, TargetReturnTracker
 
 
 @pytest.fixture
@@ -14,7 +14,7 @@ def seen():
 
 @pytest.fixture
 def outages(seen):
-    return Outages(lambda name, value: seen[name].append(value))
+    return OutageTracker(lambda name, value: seen[name].append(value))
 
 
 def test_a_fault_lasts_to_the_begin_of_the_last_connection_that_failed(outages, seen):
@@ -51,7 +51,7 @@ def test_tor_is_back_with_the_first_connection_that_began_after_it_was_down(outa
 
 
 def test_a_frontend_is_put_back_when_tor_has_it_again(seen):
-    returns = Returns(lambda name, value: seen[name].append(value))
+    returns = TargetReturnTracker(lambda name, value: seen[name].append(value))
     returns.look("f1", 0.0, is_up=True, is_target=False)  # its first start is no return
     returns.look("f1", 1.0, is_up=True, is_target=True)
     returns.look("f1", 2.0, is_up=False, is_target=True)

@@ -11,9 +11,9 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from ports import free_port
 
-from lnsim.commands.run.execute import Where, execute
+from lnsim.commands.run.execute import RunModeOptions, execute
 from lnsim.commands.run.invocation import reproduce, shown
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.scenario.load import load
 from lnsim.scenario.running import check_simulated
 from node.errors import Refused
@@ -70,7 +70,7 @@ async def run(ann, ben, payer=None, **fields):
         scenario = (
             scenario_of(nodes | {"again": {"id": payer}}, payers="again") if payer else scenario_of(nodes)
         )
-        return await asyncio.to_thread(execute, scenario, 1, Where(), "", Quiet())
+        return await asyncio.to_thread(execute, scenario, 1, RunModeOptions(), "", QuietDisplay())
 
 
 async def test_our_counts_are_held_against_the_payers_list():
@@ -143,7 +143,7 @@ def test_a_node_that_is_down_or_lacks_its_files_is_named(tmp_path):
         ),
     ):
         with pytest.raises(Refused, match=words):
-            execute(scenario_of({"ann": ann, "ben": ben}), 1, Where(), "", Quiet())
+            execute(scenario_of({"ann": ann, "ben": ben}), 1, RunModeOptions(), "", QuietDisplay())
 
 
 ANN = {"implementation": "lnsim", "address": "127.0.0.1:1", "password": "sesame"}
@@ -172,7 +172,7 @@ def test_what_running_nodes_cannot_do_is_refused_in_the_file(ben, changes, words
 
 def test_a_simulation_is_refused_for_running_nodes():
     with pytest.raises(Refused, match="--world: mine drives nodes"):
-        execute(scenario_of({"ann": ANN, "ben": ANN}), 1, Where(world=True), "", Quiet())
+        execute(scenario_of({"ann": ANN, "ben": ANN}), 1, RunModeOptions(world=True), "", QuietDisplay())
     with pytest.raises(Refused, match="explore starts its own nodes"):
         check_simulated(scenario_of({"ann": ANN, "ben": ANN}), "explore")
 

@@ -39,7 +39,7 @@ def test_a_node_is_found_by_its_port_and_its_childrens_time_counts(node):
         found.cpu_s()
 
 
-def test_whoever_is_not_there_is_refused():
+def test_a_missing_process_is_refused():
     with pytest.raises(Refused, match="name the node's processes by --pid"):
         RelayProcess.of("127.0.0.1:1")
     with pytest.raises(Refused, match="there is no such process"):

@@ -2,10 +2,10 @@
 
 import pytest
 
-from lnsim.commands.run.execute import Where
+from lnsim.commands.run.execute import RunModeOptions
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChainSpec, ChannelsSpec, PeersSpec, Scenario, Topology
-from lnsim.stages.target.target import ChainEndpoint, Target, check, greet, network_of
+from lnsim.stages.target.target import ChainEndpoint, TargetNode, check, greet, network_of
 from node.backend.store.identity import CHAIN_HASHES
 from node.crypto.keys import public_key
 from node.errors import Refused
@@ -43,7 +43,7 @@ def scenario(*workloads, peers=None, **fields):
         (wl.Hodl(payers=("nodes",), payees=("hub",)), r"workloads\[0\].payees: hub is a target"),
     ],
 )
-def test_never_at_a_target(workload, words):
+def test_scenarios_that_no_target_can_run_are_refused(workload, words):
     with pytest.raises(Refused, match=words):
         check(scenario(workload), has_chain=True)
 
@@ -97,9 +97,9 @@ def test_modes_and_metrics():
         (f"{NODE_ID}@unix:/tmp/socket", "nodes listen at HOST:PORT"),
     ],
 )
-def test_what_is_no_target(text, words):
+def test_an_invalid_target_is_refused(text, words):
     with pytest.raises(Refused, match=words):
-        Target.parse(text)
+        TargetNode.parse(text)
 
 
 def test_a_chain_by_password_or_cookie(tmp_path):
@@ -131,16 +131,16 @@ def test_options_that_exclude_each_other(options):
     nothing = {"world": False, "target": "", "chain": "", "chain_cookie": None, "ray": "", "listen": ""}
     nothing["web"] = False
     with pytest.raises(Refused, match="--"):
-        Where.of(**{**nothing, **options})
+        RunModeOptions.of(**{**nothing, **options})
 
 
-async def test_nobody_there_is_told():
+async def test_an_unreachable_target_is_reported():
     with pytest.raises(Refused, match="nobody listens there"):
-        await greet(Target(NODE_ID, "127.0.0.1:1"))
+        await greet(TargetNode(NODE_ID, "127.0.0.1:1"))
 
 
 def test_networks_are_test_networks():
-    target, chains = Target(NODE_ID, "127.0.0.1:9735"), CHAIN_HASHES
+    target, chains = TargetNode(NODE_ID, "127.0.0.1:9735"), CHAIN_HASHES
     assert network_of(target, None) == network_of(target, chains["mainnet"] + chains["regtest"]) == "regtest"
     assert network_of(target, chains["signet"]) == "signet"
     with pytest.raises(Refused, match="the node is on mainnet; runs are for regtest, signet, testnet"):

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 from world_scenarios import ORIGIN, PEERS, digest, under
 
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Topology
@@ -27,14 +27,14 @@ TAKEOVERS = {
 @pytest.mark.parametrize("name", TAKEOVERS)
 def test_the_standby_takes_over_where_it_has_to(name):
     fault, takeovers = TAKEOVERS[name]
-    result = run_world(under(fault, topology=PAIR, duration_s=5.0), 11, ORIGIN, Quiet())
+    result = run_world(under(fault, topology=PAIR, duration_s=5.0), 11, ORIGIN, QuietDisplay())
     assert result.complaints == []
     assert result.metrics["backend.takeovers"] == takeovers
 
 
-def test_a_backend_that_speaks_after_its_term_fails_the_run(monkeypatch):
+def test_a_backend_that_sends_after_losing_its_lease_fails_the_run(monkeypatch):
     monkeypatch.setattr(term, "MARGIN_SHARE", -2.0)
-    result = run_world(under(CUT_OFF, topology=PAIR, duration_s=5.0), 11, ORIGIN, Quiet())
+    result = run_world(under(CUT_OFF, topology=PAIR, duration_s=5.0), 11, ORIGIN, QuietDisplay())
     assert any("the backend of term 1 speaks to f" in each for each in result.complaints)
 
 

@@ -8,12 +8,12 @@ from lnsim.stages.world.loop import run
 from node.gossip import raw as gossip
 
 
-def test_a_frontend_that_nobody_tells_of_a_change_is_noticed_before_the_next():
+def test_a_frontend_that_misses_a_graph_change_is_detected():
     async def story():
         async with built() as stage:
             hub = stage.hub.backend
             before = list(contradictions(hub))
-            for feed in hub.keeper._feeds.values():
+            for feed in hub.graph_service._feeds.values():
                 feed.position -= 1
             after = list(contradictions(hub))
         return before, after
@@ -23,7 +23,7 @@ def test_a_frontend_that_nobody_tells_of_a_change_is_noticed_before_the_next():
     assert after == [f"{name} lacks 1 changes of the graph, and nobody tells it" for name in ("f1", "f2")]
 
 
-def test_each_life_of_the_backend_has_something_new_to_say():
+def test_each_backend_restart_changes_its_routing_policy():
     def asked_msat(stage):
         """By the hub, as its peer knows it."""
         peer = stage.groups["payers"].nodes[0].name

@@ -44,7 +44,7 @@ def test_changed_fees_are_announced_at_once_and_the_old_ones_honoured_for_ten_mi
     on_a_line(story)
 
 
-def test_a_restart_has_nothing_to_say():  # bolt7.channel_update.redundant
+def test_a_restart_without_changes_sends_no_new_gossip():  # bolt7.channel_update.redundant
     async def story(line):
         before = line.updates_of("bob", "alice")
         assert before
@@ -57,7 +57,7 @@ def test_a_restart_has_nothing_to_say():  # bolt7.channel_update.redundant
     on_a_line(story)
 
 
-def test_a_minute_after_a_new_channel_its_nodes_say_again_who_they_are():
+def test_node_announcements_are_repeated_a_minute_after_a_new_channel():
     """By then everybody has the channel; before, they threw away what its nodes said."""
 
     async def story(line):
@@ -68,7 +68,7 @@ def test_a_minute_after_a_new_channel_its_nodes_say_again_who_they_are():
     on_a_line(story)
 
 
-def test_a_peer_that_forgot_us_hears_at_its_next_connection_who_we_are():
+def test_a_peer_that_forgot_us_gets_our_announcements_on_reconnection():
     async def story(line):
         await elapse(
             REPEAT_NODE_AFTER_S + ACCEPTED_FOR_S + 20

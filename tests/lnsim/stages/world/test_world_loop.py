@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from lnsim.stages.world import loop as world_loop
-from lnsim.stages.world.loop import Stuck, VirtualLoop, patience, run
+from lnsim.stages.world.loop import SimulationStuck, VirtualLoop, patience, run
 
 elapse = asyncio.sleep  # virtual time: nobody waits
 
@@ -52,15 +52,15 @@ def test_a_cancelled_timer_neither_fires_nor_takes_time():
     assert run(story()) == ([0], 20.0)
 
 
-def test_the_end_of_all_possibilities_names_who_waits():
+def test_a_deadlock_names_the_waiting_tasks():
     async def story():
         await asyncio.create_task(asyncio.Event().wait(), name="for a miracle")
 
-    with pytest.raises(Stuck, match="for a miracle"):
+    with pytest.raises(SimulationStuck, match="for a miracle"):
         run(story())
 
 
-def test_what_goes_on_for_ever_is_ended_and_named():
+def test_an_endless_task_is_stopped_and_named():
     async def wait_for_a_peer():
         while True:
             await elapse(1)
@@ -68,7 +68,7 @@ def test_what_goes_on_for_ever_is_ended_and_named():
     async def story():
         await asyncio.create_task(wait_for_a_peer(), name="payment 7")
 
-    with pytest.raises(Stuck, match=r"not over after 61 s.*payment 7 \(wait_for_a_peer > sleep, "):
+    with pytest.raises(SimulationStuck, match=r"not over after 61 s.*payment 7 \(wait_for_a_peer > sleep, "):
         run(story(), until_s=60)
 
 
@@ -91,11 +91,11 @@ def test_a_callback_that_never_ends_is_interrupted_and_named(monkeypatch, work):
         with patience(asyncio.get_running_loop()):
             work()
 
-    with pytest.raises(Stuck, match=r"of computing, now in .*never_ends"):
+    with pytest.raises(SimulationStuck, match=r"of computing, now in .*never_ends"):
         run(story())
 
 
-def test_a_loop_that_never_lets_go_is_found(monkeypatch):
+def test_a_livelock_is_detected(monkeypatch):
     monkeypatch.setattr(world_loop, "MAX_TURNS_AT_ONCE", 1_000)
 
     async def story():
@@ -107,7 +107,7 @@ def test_a_loop_that_never_lets_go_is_found(monkeypatch):
         again()
         await elapse(1)
 
-    with pytest.raises(Stuck, match="1000 turns at"):
+    with pytest.raises(SimulationStuck, match="1000 turns at"):
         run(story())
 
 
@@ -143,7 +143,7 @@ def test_what_fails_in_a_callback_reaches_the_handler():
     assert isinstance(run(story())[0], ValueError)
 
 
-def test_it_is_a_loop_for_runners():
+def test_the_loop_works_with_asyncio_runner():
     async def story():
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(elapse(n, n)) for n in range(3)]
@@ -153,7 +153,7 @@ def test_it_is_a_loop_for_runners():
         assert runner.run(story()) == [0, 1, 2]
 
 
-def test_who_sleeps_for_what_rounding_left_over_gets_there():
+def test_a_sleep_below_the_clock_resolution_ends():
     async def story():
         loop = asyncio.get_running_loop()
         await elapse(1_000_000.1)

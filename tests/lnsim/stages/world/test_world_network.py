@@ -113,7 +113,7 @@ def test_names_of_both_ends():
     story(tell)
 
 
-def test_who_does_not_read_holds_up_who_writes():
+def test_a_paused_reader_applies_backpressure():
     async def tell(pair):
         near, far = await pair.join()
         far.transport.pause_reading()
@@ -165,7 +165,7 @@ def test_an_abort_drops_what_is_unsent():
     story(tell)
 
 
-def test_writing_to_who_is_gone_ends_in_a_reset():
+def test_writing_to_a_closed_connection_ends_in_a_reset():
     async def tell(pair):
         near, far = await pair.join(keep_open=True)
         far.transport.close()
@@ -178,7 +178,7 @@ def test_writing_to_who_is_gone_ends_in_a_reset():
     story(tell)
 
 
-def test_nobody_listens():
+def test_a_connection_without_a_listener_is_refused():
     async def tell(pair):
         with pytest.raises(ConnectionRefusedError):
             await pair.runtimes[0].connect(ADDRESS, Log)
@@ -275,7 +275,7 @@ def test_a_cancelled_dial_leaves_no_connection():
     story(tell)
 
 
-def test_a_killed_process_says_nothing_more_but_what_left_it_arrives():
+def test_a_killed_process_sends_nothing_more_but_sent_data_arrives():
     async def tell(pair):
         near, far = await pair.join()
         process = pair.runtimes[0].process
@@ -302,7 +302,7 @@ def test_a_killed_process_says_nothing_more_but_what_left_it_arrives():
     story(tell)
 
 
-def test_a_paused_process_has_everything_later():
+def test_a_paused_process_receives_everything_later():
     async def tell(pair):
         near, far = await pair.join()
         seen = []
@@ -329,7 +329,7 @@ def test_a_paused_process_has_everything_later():
     story(tell)
 
 
-def test_a_lane_does_one_thing_after_the_other_and_a_kill_may_leave_it_done_and_unheard_of():
+def test_blocking_work_runs_in_order_and_a_kill_can_lose_its_result():
     async def tell(pair):
         runtime = pair.runtimes[0]
         runtime.disk_delay_s = 1.0

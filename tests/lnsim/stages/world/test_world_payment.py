@@ -7,11 +7,11 @@ import sys
 
 import pytest
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.stages.world.loop import run
 from lnsim.stages.world.world import World
 from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
-from node.standalone import Standalone
+from node.standalone import StandaloneNode
 
 pytestmark = pytest.mark.exploration
 
@@ -23,7 +23,7 @@ class Two:
 
     def __init__(self, seed):
         self.world = World(seed)
-        self.chain = EmbeddedNode(self.world.now, datadir=self.world.directory)
+        self.chain = EmbeddedBitcoind(self.world.now, datadir=self.world.directory)
 
     async def start(self):
         self.nodes = [self._node(name) for name in ("alice", "bob")]
@@ -38,7 +38,7 @@ class Two:
             channels=ChannelConfig(minimum_depth=1),
         )
         config = StandaloneConfig(listen="127.0.0.1:0", backend=backend)
-        return Standalone(config, self.world.process(name), self.chain.client(""), self.chain.hints())
+        return StandaloneNode(config, self.world.process(name), self.chain.client(""), self.chain.hints())
 
     async def open(self):
         alice, bob = (node.commands for node in self.nodes)

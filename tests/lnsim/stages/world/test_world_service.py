@@ -3,7 +3,7 @@
 import asyncio
 
 from lnsim.stages.world.loop import run
-from lnsim.stages.world.service import Service
+from lnsim.stages.world.service import WorldService
 from lnsim.stages.world.world import World
 
 elapse = asyncio.sleep  # virtual time: nobody waits
@@ -29,7 +29,7 @@ def test_two_restarts_at_once_stop_it_once() -> None:
 
     async def story() -> None:
         world = World(1)
-        service = Service(world, "backend", lambda _: Slow(stops))
+        service = WorldService(world, "backend", lambda _: Slow(stops))
         await service.start()
         await asyncio.gather(service.restart(), service.restart())
         assert service.up.is_set()

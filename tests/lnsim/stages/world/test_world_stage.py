@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from world_scenarios import ORIGIN, PEERS, digest, under
 
-from lnsim.commands.run.show import Quiet
+from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
-from lnsim.metrics.recorder import Recorder
-from lnsim.process.api_client import CallFailed, Unreachable
-from lnsim.run.builder import Builder
+from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.process.api_client import CallFailed, CallUnanswered
+from lnsim.run.builder import NetworkBuilder
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.metrics import is_metric
 from lnsim.scenario.model import ChannelsSpec, GraphSpec, PeersSpec, Scenario, Topology
@@ -54,7 +54,7 @@ CASES = {
 
 @pytest.mark.parametrize("name", CASES)
 def test_nothing_is_lost(name):
-    result = run_world(under(*CASES[name]), 11, ORIGIN, Quiet())
+    result = run_world(under(*CASES[name]), 11, ORIGIN, QuietDisplay())
     assert result.complaints == []
     assert all(check.holds for check in result.invariants)
     assert result.metrics["payments.settled"] > 5
@@ -63,7 +63,7 @@ def test_nothing_is_lost(name):
 def test_prepared_payments_find_another_way_when_a_frontend_dies():
     paying = wl.Payments(payers=("payers",), payees=("payers",), rate_per_s=8.0, prepared=True)
     scenario = Scenario(duration_s=7.0, topology=PEERS, workloads=(paying, wl.Kill(what="f1", start_s=2.0)))
-    result = run_world(scenario, 5, ORIGIN, Quiet())
+    result = run_world(scenario, 5, ORIGIN, QuietDisplay())
     assert result.complaints == []
     assert all(check.holds for check in result.invariants)
     assert result.metrics["payments.settled"] > 20
@@ -72,20 +72,20 @@ def test_prepared_payments_find_another_way_when_a_frontend_dies():
 def test_peers_open_their_channels_while_they_are_told_of_a_graph():
     peers = {"payers": PeersSpec(count=5, channels=ChannelsSpec())}
     scenario = Scenario(duration_s=1.0, topology=Topology(peers=peers, graph=GraphSpec(channels=200)))
-    assert run_world(scenario, 1, ORIGIN, Quiet()).complaints == []
+    assert run_world(scenario, 1, ORIGIN, QuietDisplay()).complaints == []
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_frontend_that_is_killed_is_one_with_peers(seed):
     lonely = Topology(peers={"payers": PeersSpec(count=1, channels=ChannelsSpec())})
     scenario = under(wl.Kill(what="frontend", start_s=1.0), topology=lonely, duration_s=4.0)
-    assert run_world(scenario, seed, ORIGIN, Quiet()).metrics["reconnect.count"] == 1
+    assert run_world(scenario, seed, ORIGIN, QuietDisplay()).metrics["reconnect.count"] == 1
 
 
-def test_a_network_around_is_known_to_everybody():
+def test_every_node_knows_the_background_graph():
     """A peer that looked for its channels on the chain would take the node for a liar, and not hear it out."""
     topology = Topology(peers=PEERS.peers, graph=GraphSpec(channels=400))
-    result = run_world(under(topology=topology, duration_s=3.0), 2, ORIGIN, Quiet())
+    result = run_world(under(topology=topology, duration_s=3.0), 2, ORIGIN, QuietDisplay())
     assert result.complaints == []
     assert result.metrics["payments.settled"] > 5
 
@@ -101,7 +101,7 @@ def test_every_figure_of_a_run_has_a_name_that_is_known():
         wl.Rude(rate_per_s=2.0),
     )
     scenario = under(*storms, topology=topology)
-    result = run_world(scenario, 1, ORIGIN, Quiet())
+    result = run_world(scenario, 1, ORIGIN, QuietDisplay())
     assert [name for name in result.metrics if not is_metric(name, scenario)] == []
 
 
@@ -122,11 +122,11 @@ class Built:
 
     def __init__(self, seed=1):
         loop = asyncio.get_running_loop()
-        self.stage = WorldStage(under(), seed, Recorder(loop.time), Quiet().say)
+        self.stage = WorldStage(under(), seed, MetricsRecorder(loop.time), QuietDisplay().say)
 
     async def __aenter__(self):
         await self.stage.start()
-        await Builder(self.stage, Quiet().say).build()
+        await NetworkBuilder(self.stage, QuietDisplay().say).build()
         return self.stage
 
     async def __aexit__(self, *_):
@@ -146,9 +146,9 @@ def test_a_killed_backend_is_unreachable_and_comes_back_with_its_channels():
             await elapse(0.02)
             await stage.kill("backend")
             assert not stage.is_up("backend")
-            with pytest.raises(Unreachable):
+            with pytest.raises(CallUnanswered):
                 await paying
-            with pytest.raises(Unreachable):
+            with pytest.raises(CallUnanswered):
                 await stage.hub.call("getinfo")
             assert (await pending)["epoch"] == 1
             loop = asyncio.get_running_loop()
@@ -213,14 +213,16 @@ def test_a_slow_disk_makes_payments_slow():
 def test_with_a_graph_around_them_the_first_payments_find_their_way():
     topology = Topology(peers=PEERS.peers, graph=GraphSpec(channels=50))
     paying = wl.Payments(payers=("payers",), payees=("payers",), rate_per_s=20.0)
-    result = run_world(Scenario(duration_s=1, topology=topology, workloads=(paying,)), 3, ORIGIN, Quiet())
+    result = run_world(
+        Scenario(duration_s=1, topology=topology, workloads=(paying,)), 3, ORIGIN, QuietDisplay()
+    )
     assert result.metrics["payments.success_ratio"] == 1
 
 
 def test_the_backups_of_peers_hold_up_no_payment():
     """All send theirs in the world's eleventh second, 64 kB each."""
     topology = Topology(peers={"payers": PeersSpec(count=8, channels=ChannelsSpec())})
-    result = run_world(under(topology=topology, duration_s=10.0), 3, ORIGIN, Quiet())
+    result = run_world(under(topology=topology, duration_s=10.0), 3, ORIGIN, QuietDisplay())
     assert result.metrics["payments.p99_s"] < 0.5
 
 

@@ -36,7 +36,7 @@ FLAWS = {
 
 
 @pytest.mark.parametrize("flaw", FLAWS, ids=lambda flaw: flaw.__name__)
-def test_what_a_kill_would_show_is_seen_without_one(flaw):
+def test_unstored_state_is_detected_without_a_kill(flaw):
     async def story():
         async with built() as stage:
             hub = stage.hub.backend

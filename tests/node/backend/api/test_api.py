@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 from few_commands import FewCommands
 
-from lnsim.process.api_client import NodeApi, Unreachable
+from lnsim.process.api_client import CallUnanswered, NodeApiClient
 from node.backend.api.commands import READS
 from node.backend.api.server import ONION_CALLS, ApiServer
 from node.runtime.http.body import MAX_BODY
@@ -50,10 +50,10 @@ async def test_who_waits_when_the_node_ends_is_told_so_without_a_traceback(tmp_p
 
     server = HttpServer(ApiServer(Paying(), "").application, f"unix:{tmp_path / 'api.sock'}")
     await server.start()
-    waiting = asyncio.create_task(NodeApi(server.address).call("getinfo"))
+    waiting = asyncio.create_task(NodeApiClient(server.address).call("getinfo"))
     await begun.wait()
     await server.stop()
-    with pytest.raises(Unreachable, match="getinfo: the node is stopping"):
+    with pytest.raises(CallUnanswered, match="getinfo: the node is stopping"):
         await waiting
     assert "Traceback" not in caplog.text
 

@@ -6,10 +6,10 @@ import pytest
 from contract_kit import ELSEWHERE
 
 from node.backend.chain.wallet import health as wallet_health
-from node.backend.store.store import StoreAway
+from node.backend.store.store import StoreUnavailable
 from node.backend.store.tables import META
 from node.bitcoin.addresses import address_of
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.schema.opening import ChannelOptions
 
 pytestmark = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
@@ -22,13 +22,13 @@ async def test_our_signed_commitment_is_shown_only_once_the_force_close_is_store
 
     def away(statements):
         refused.append(statements)
-        raise StoreAway("the database does not answer")
+        raise StoreUnavailable("the database does not answer")
 
     with monkeypatch.context() as patch:
         patch.setattr(rig.bench.backend.store, "commit", away)
         assert (await commands.channeldetails())[0]["close"] is None
         closing = asyncio.ensure_future(commands.forceclose(channel_id=rig.id_of(rig.alice)))
-        await rig.bench.until(lambda: rig.channel(rig.alice).phase is Phase.FORCE_CLOSED)
+        await rig.bench.until(lambda: rig.channel(rig.alice).phase is ChannelLifecycle.FORCE_CLOSED)
         reading, tries = asyncio.ensure_future(commands.channeldetails()), len(refused)
         await rig.bench.until(lambda: len(refused) > tries + 1)
         assert not reading.done()

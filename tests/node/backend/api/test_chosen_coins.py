@@ -3,7 +3,7 @@
 import pytest
 from backend_bench import Bench, ask
 
-from node.bitcoin.transaction import Output
+from node.bitcoin.transaction import TxOut
 from node.errors import Refused
 
 
@@ -64,7 +64,7 @@ async def test_what_another_transaction_needs_is_not_spent_by_its_name(bench):
         await ask(bench, "open", node_id=peer, funding_sat=300_000, coins=[name])
     place = bytes.fromhex(txid)[::-1], int(output)
     with pytest.raises(Refused, match="needed by another transaction"):
-        await bench.backend.chain.fundings.withdraw(Output(1_000, b""), 253, [place], less_fee=True, height=0)
+        await bench.backend.chain.fundings.withdraw(TxOut(1_000, b""), 253, [place], less_fee=True, height=0)
     assert await client.locked() == {place}
 
 

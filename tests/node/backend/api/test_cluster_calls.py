@@ -7,7 +7,7 @@ from link_bench import HELLO, Bench
 from rich.console import Console
 
 from node.backend.api.handlers import cluster
-from node.backend.graph.graph_ages import GraphAges
+from node.backend.graph.graph_ages import GraphLagTracker
 from node.errors import Refused
 from node.link import messages as m
 from node.operations.durations import seconds
@@ -19,7 +19,7 @@ class FakeNode:
 
     def __init__(self, *benches: Bench) -> None:
         self.runtime = benches[0].runtime
-        self.graph_ages = GraphAges()
+        self.graph_ages = GraphLagTracker()
         self.graph = self
         self.sequence = 9
         self.switchboard = self
@@ -33,11 +33,11 @@ def newer() -> Bench:
 def test_a_frontend_that_understands_it_is_asked_to_drain():
     bench = newer()
     seen = cluster.set_drain(FakeNode(bench), "f1", 30.0)
-    assert bench.told(m.Drain) == [m.Drain(30.0)]
+    assert bench.told(m.DrainFrontend) == [m.DrainFrontend(30.0)]
     assert (seen["state"], bench.link.draining) == ("drained", True)
 
     seen = cluster.set_drain(FakeNode(bench), "f1", None)
-    assert bench.told(m.Drain)[-1] == m.Drain(None)
+    assert bench.told(m.DrainFrontend)[-1] == m.DrainFrontend(None)
     assert seen["state"] == "serving"
 
 
@@ -45,13 +45,13 @@ def test_an_older_frontend_never_hears_what_it_would_not_know():
     bench = Bench(HELLO)
     with pytest.raises(Refused, match="stop it instead"):
         cluster.set_drain(FakeNode(bench), bench.link.frontend_id, 30.0)
-    assert not bench.told(m.Drain)
+    assert not bench.told(m.DrainFrontend)
     assert not bench.link.draining
 
 
 def test_a_frontend_that_ends_by_itself_is_not_dialled_through():
     bench = newer()
-    bench.tell(m.Status(1, 0, 0, 0, 0, 9, draining=True))
+    bench.tell(m.FrontendStatus(1, 0, 0, 0, 0, 9, draining=True))
     assert bench.link.draining
 
 

@@ -11,7 +11,7 @@ from node.backend.api.handlers.attempts import payment_details
 from node.backend.store import migrations
 from node.backend.store.tables import PAYMENTS, PaymentRow
 from node.errors import ErrorCode
-from node.payment.send import Payment, Phase
+from node.payment.send import OutgoingPayment, OutgoingPhase
 
 RELEASED = """
     refused invalid_argument unauthorized forbidden unknown_call not_found already_exists limit_reached key_reused
@@ -40,7 +40,7 @@ def test_no_code_is_removed_and_each_is_described():
     ],
 )
 def test_a_payment_stored_without_a_code_keeps_its_lnd_failure_reason(tmp_path, reason, lnd_reason):
-    failed = msgspec.structs.replace(invoice(), phase=Phase.FAILED, last_reason=reason)
+    failed = msgspec.structs.replace(invoice(), phase=OutgoingPhase.FAILED, last_reason=reason)
     old = msgspec.msgpack.decode(msgspec.msgpack.encode(failed))
     del old["failure_code"]
     store = SqlitePlace(tmp_path).open()
@@ -48,5 +48,5 @@ def test_a_payment_stored_without_a_code_keeps_its_lnd_failure_reason(tmp_path, 
     migrations._code_payments(store.rows)
     (row,) = PAYMENTS.all.read(store)
     store.close()
-    view = payment_details(msgspec.msgpack.decode(row.data, type=Payment), row.turn)
+    view = payment_details(msgspec.msgpack.decode(row.data, type=OutgoingPayment), row.turn)
     assert PaymentFailureReason.Name(shown_payment(view).failure_reason) == f"FAILURE_REASON_{lnd_reason}"

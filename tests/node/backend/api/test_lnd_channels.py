@@ -6,13 +6,13 @@ import pytest
 from contract_kit import ELSEWHERE
 from msgspec.structs import replace
 
-from lndapi.backend import Backend
+from lndapi.backend import BackendClient
 from lndapi.calls import SERVED
-from lndapi.errors import Failed
+from lndapi.errors import LndError
+from lndapi.events import EventFanout
 from lndapi.handlers.channel_stages import point_of
 from lndapi.handlers.spending import outpoint
-from lndapi.news import News
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.table import CALLS
 from node.backend.api.server import ApiServer
@@ -31,11 +31,11 @@ async def lnd(rig, tmp_path):
         ApiServer(rig.bench.backend.commands, "").application, f"unix:{tmp_path / 'api'}", None
     )
     await server.start()
-    async with Backend(server.address) as backend:
+    async with BackendClient(server.address) as backend:
 
         async def ask(name, **fields):
             call = SERVED.get(f"lnrpc.Lightning.{name}") or next(each for each in CALLS if each.name == name)
-            node, request = Node(backend, News(backend)), call.request(**fields)
+            node, request = HandlerContext(backend, EventFanout(backend)), call.request(**fields)
             stream = call.stream(node, request) if call.streams else None
             task = asyncio.ensure_future(anext(stream) if stream else call.answer(node, request))
             await rig.bench.until(task.done)
@@ -139,7 +139,7 @@ async def test_a_peers_force_close_leaves_limbo_once_it_is_swept(rig, lnd):
     (sweep,) = (await lnd("PendingSweeps")).pending_sweeps
     assert pending.limbo_balance == sweep.amount_sat == channel.local_balance
     (swept,) = (each for each in await rig.ask("coins") if not each["confirmations"])
-    with pytest.raises(Failed, match="output of a sweep"):
+    with pytest.raises(LndError, match="output of a sweep"):
         await lnd("BumpFee", outpoint=outpoint(f"{swept['txid']}:0"), sat_per_vbyte=20)
     await lnd("BumpFee", outpoint=sweep.outpoint, sat_per_vbyte=20)
     await rig.seen()
@@ -155,7 +155,7 @@ async def test_a_peers_force_close_leaves_limbo_once_it_is_swept(rig, lnd):
 async def test_sending_keeps_to_min_confs_and_leases_and_cpfp_is_replaced(rig, lnd):
     rig.ledger.give(300_000, 500_000)
     send = {"addr": ADDRESS, "amount": 100_000, "sat_per_vbyte": 1}
-    with pytest.raises(Failed, match="insufficient funds"):
+    with pytest.raises(LndError, match="insufficient funds"):
         await lnd("SendCoins", min_confs=2, **send)
     small, large = sorted((await lnd("ListUnspent", max_confs=9)).utxos, key=lambda each: each.amount_sat)
     await lnd("LeaseOutput", id=b"\1" * 32, outpoint=small.outpoint)
@@ -171,7 +171,7 @@ async def test_sending_keeps_to_min_confs_and_leases_and_cpfp_is_replaced(rig, l
         assert (
             rate - 0.2 < sum(rig.ledger.mempool_fees()) / sum(each["vsize"] for each in entries) < rate + 0.2
         )
-    with pytest.raises(Failed, match="the limit is 1000"):
+    with pytest.raises(LndError, match="the limit is 1000"):
         await lnd("BumpFee", outpoint=change.outpoint, sat_per_vbyte=50, budget=1_000)
     assert len((await lnd("GetTransactions", start_height=-1)).transactions) == 2
 
@@ -180,11 +180,11 @@ async def test_sending_keeps_to_min_confs_and_leases_and_cpfp_is_replaced(rig, l
 async def test_no_broadcast_or_bump_takes_a_channel_or_the_anchor_reserve(rig, lnd):
     await rig.bench.open_from(rig.alice)
     await opened(rig, lnd, fund_max=True)
-    with pytest.raises(Failed, match="spends the channel"):
+    with pytest.raises(LndError, match="spends the channel"):
         await lnd("PublishTransaction", tx_hex=rig.commitment_of(rig.bob))
     wallet = rig.bench.backend.client
     spending = await wallet.fund(ELSEWHERE, 5_000, 500)
-    with pytest.raises(Failed, match="anchor reserve"):
+    with pytest.raises(LndError, match="anchor reserve"):
         await lnd("PublishTransaction", tx_hex=spending.tx)
     await wallet.unlock(spending.tx)
     await rig.ask("forceclose", channel_id=rig.id_of(rig.bob))

@@ -7,7 +7,7 @@ from backend_bench import Bench, ask
 from msgspec.structs import replace
 
 from node.channel import effects as fx
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.errors import Refused
 from node.schema.opening import ChannelRequest
 from node.wire import bolt2
@@ -79,8 +79,8 @@ async def test_one_peer_that_signs_badly_costs_nothing(bench):
 
     def badly(half, effects):
         wrong = [
-            fx.Send(replace(e.message, signature=bytes(64)))
-            if isinstance(e, fx.Send) and isinstance(e.message, bolt2.FundingSigned)
+            fx.SendMessage(replace(e.message, signature=bytes(64)))
+            if isinstance(e, fx.SendMessage) and isinstance(e.message, bolt2.FundingSigned)
             else e
             for e in effects
         ]
@@ -106,7 +106,9 @@ async def test_killed_before_the_last_signature_nothing_was_published(bench):
     carol.take = lambda half, effects: take(
         half,
         tuple(
-            e for e in effects if not (isinstance(e, fx.Send) and isinstance(e.message, bolt2.FundingSigned))
+            e
+            for e in effects
+            if not (isinstance(e, fx.SendMessage) and isinstance(e.message, bolt2.FundingSigned))
         ),
     )
     before = len(list(bench.chain.chain.mempool))
@@ -135,7 +137,9 @@ async def test_one_peer_that_signs_twice_closes_no_channel_of_others(bench):
     take = carol.take
 
     def twice(half, effects):
-        signed = [e for e in effects if isinstance(e, fx.Send) and isinstance(e.message, bolt2.FundingSigned)]
+        signed = [
+            e for e in effects if isinstance(e, fx.SendMessage) and isinstance(e.message, bolt2.FundingSigned)
+        ]
         take(half, (*effects, *signed))
 
     carol.take = twice
@@ -143,4 +147,4 @@ async def test_one_peer_that_signs_twice_closes_no_channel_of_others(bench):
     await bench.until(opening.done)
     await bench.settle()
     phases = [bench.record(peer).channel.phase for peer in bench.peers]
-    assert phases[:2] == [Phase.FUNDING_CONFIRMED] * 2
+    assert phases[:2] == [ChannelLifecycle.FUNDING_CONFIRMED] * 2

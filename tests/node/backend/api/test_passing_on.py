@@ -7,7 +7,7 @@ import pytest
 from node.backend.api.leader_client import CannotForward, endpoint_of
 from node.backend.api.server import Rights
 from node.runtime.config.model import BackendConfig
-from node.runtime.config.stored import LeadersApi
+from node.runtime.config.stored import LeaderApiInfo
 
 HERE = socket.gethostname()
 
@@ -15,9 +15,9 @@ HERE = socket.gethostname()
 @pytest.mark.parametrize(
     ("api", "address"),
     [
-        (LeadersApi("other", "10.0.0.21:9739", True), "10.0.0.21:9739"),
-        (LeadersApi(HERE, "0.0.0.0:9739", True), "127.0.0.1:9739"),
-        (LeadersApi(HERE, "unix:/a/api.sock", True), "unix:/a/api.sock"),
+        (LeaderApiInfo("other", "10.0.0.21:9739", True), "10.0.0.21:9739"),
+        (LeaderApiInfo(HERE, "0.0.0.0:9739", True), "127.0.0.1:9739"),
+        (LeaderApiInfo(HERE, "unix:/a/api.sock", True), "unix:/a/api.sock"),
     ],
 )
 def test_the_call_carries_the_callers_own_password(api, address):
@@ -28,11 +28,11 @@ def test_the_call_carries_the_callers_own_password(api, address):
 @pytest.mark.parametrize(
     ("api", "says"),
     [
-        (LeadersApi(HERE, "unix:/a/api.sock"), "would give this caller every right"),
-        (LeadersApi("other", "unix:/a/api.sock", True), "an address that this host reaches"),
-        (LeadersApi("other", "127.0.0.1:9739", True), "an address that this host reaches"),
-        (LeadersApi("other", "0.0.0.0:9739", True), "an address that this host reaches"),
-        (LeadersApi("other", "10.0.0.21:9739", True, True), "set tls.authority"),
+        (LeaderApiInfo(HERE, "unix:/a/api.sock"), "would give this caller every right"),
+        (LeaderApiInfo("other", "unix:/a/api.sock", True), "an address that this host reaches"),
+        (LeaderApiInfo("other", "127.0.0.1:9739", True), "an address that this host reaches"),
+        (LeaderApiInfo("other", "0.0.0.0:9739", True), "an address that this host reaches"),
+        (LeaderApiInfo("other", "10.0.0.21:9739", True, True), "set tls.authority"),
         (None, "takes no forwarded calls"),
     ],
 )

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from backend_bench import ask
 
-from node.backend.books.idempotency import Once
+from node.backend.books.idempotency import IdempotencyKeys
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
-from node.errors import Already, Refused
+from node.errors import AlreadyDone, Refused
 
 
 async def test_what_closes_need_stays(bench):
@@ -90,10 +90,10 @@ async def test_a_key_under_way_answers_no_other_call(bench):
 
 async def test_what_was_paid_already_is_told_apart_with_a_key_too(bench):
     async def work():
-        raise Already("this has been paid already")
+        raise AlreadyDone("this has been paid already")
 
     for _ in range(2):
-        with pytest.raises(Already):
+        with pytest.raises(AlreadyDone):
             await bench.backend.once.run("key", "pay", (), work)
 
 
@@ -101,7 +101,7 @@ async def test_what_was_cut_off_is_not_done_again(bench):
     backend = bench.backend
 
     def once():
-        return Once(bench.runtime, backend.journal, backend.store)
+        return IdempotencyKeys(bench.runtime, backend.journal, backend.store)
 
     async def never():
         begun.set()

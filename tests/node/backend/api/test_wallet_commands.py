@@ -8,13 +8,13 @@ import pytest
 from in_process_cli import Terminal, lnnode
 from wallets import ON_BOTH_WALLETS, ONLY_BITCOIND, ONLY_BUILTIN, scanned
 
+from lndapi.events import EventFanout
 from lndapi.handlers.transactions import remove_transaction
-from lndapi.news import News
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos.walletkit_pb2 import GetTransactionRequest
-from node.errors import Invalid, Missing, Refused
+from node.errors import DoesNotExist, Invalid, Refused
 from node.operations import coins, wallet, wallet_upkeep
-from node.operations.doctor.finding import Level
+from node.operations.doctor.finding import Severity
 from node.operations.doctor.wallet import under_way
 
 pytestmark = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
@@ -72,7 +72,7 @@ async def test_a_funding_and_a_deposit_get_a_child(rig, run):
     parents = [opened["funding_txid"], deposit]
     children = [txid_in(await run(coins.bump_tx, each, 40, yes=True)) for each in parents]
     assert set(rig.ledger.rpc("getrawmempool")) == {*parents, *children}
-    with pytest.raises(Missing, match="no such transaction"):
+    with pytest.raises(DoesNotExist, match="no such transaction"):
         await run(coins.bump_tx, "00" * 32, 40, yes=True)
 
 
@@ -99,7 +99,9 @@ async def test_an_abandoned_withdrawal_frees_its_utxo(rig, run, through):
     if through == "lnnode":
         await run(coins.abandon, sent, yes=True)
     else:
-        await remove_transaction(Node(rig.ask, News(rig.ask)), GetTransactionRequest(txid=sent))
+        await remove_transaction(
+            HandlerContext(rig.ask, EventFanout(rig.ask)), GetTransactionRequest(txid=sent)
+        )
     assert re.search("confirmed +700,000 sat", await run(wallet.wallet))
 
 
@@ -110,7 +112,7 @@ async def test_the_doctor_names_a_reserve_of_too_few_utxos_until_it_is_split(rig
         await rig.bench.open_from(peer)
     await rig.bench.backend.chain.reserve.look()
     (finding,) = under_way(await rig.ask("walletstatus"))
-    assert (finding.level, "split-reserve" in finding.text) == (Level.GOOD, True)
+    assert (finding.level, "split-reserve" in finding.text) == (Severity.GOOD, True)
     await lnnode(rig.ask, coins.split_reserve, yes=True)
     await rig.blocks()
     await rig.bench.backend.chain.reserve.look()

@@ -7,7 +7,7 @@ from backend_bench import Bench
 
 from node.backend.api.commands import Commands
 from node.backend.api.payer import AllowancePayer, Payer
-from node.errors import Already, Refused
+from node.errors import AlreadyDone, Refused
 from node.runtime.config.allowance import AllowanceConfig
 
 BOB = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
@@ -22,7 +22,7 @@ class Ends(Payer):
 
     async def run(self, payment, **_):
         if self.outcome == "refused":
-            raise Already("this has been paid already")
+            raise AlreadyDone("this has been paid already")
         known = {"payment_hash": payment.payment_hash.hex(), "preimage": None, "parts": 1, "reason": ""}
         return {"status": self.outcome, "fee_msat": 1_000, "duration_ms": 1.0, **known}
 
@@ -69,21 +69,21 @@ async def test_a_day_costs_no_more_than_it_may_over_restarts(bench):
     await pay(bench, 900)
 
 
-async def test_what_failed_costs_nothing(bench):
+async def test_failed_payments_use_no_allowance(bench):
     for _ in range(5):
         await pay(bench, 900, "failed")
     assert (await pay(bench, 900))["status"] == "settled"
 
 
-async def test_what_was_never_begun_costs_nothing(bench):
+async def test_refused_payments_use_no_allowance(bench):
     """As an invoice that was paid already, which a shop may be handed again and again."""
     for _ in range(5):
-        with pytest.raises(Already):
+        with pytest.raises(AlreadyDone):
             await pay(bench, 900, "refused")
     await pay(bench, 900)
 
 
-async def test_asked_again_it_is_paid_and_counted_once(bench):
+async def test_a_repeated_idempotency_key_is_counted_once(bench):
     for _ in range(4):
         await pay(bench, 900, key="order 9")
     await pay(bench, 900)

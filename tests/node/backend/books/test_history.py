@@ -8,8 +8,8 @@ from incoming_payments import PREIMAGE, invoice, pay
 from road import AMOUNT_MSAT, DELTA, FEE_MSAT, Road
 
 from node.backend.books import events
-from node.backend.books.events import Event, Events, Missed
-from node.backend.books.numbers import Numbers
+from node.backend.books.events import DroppedEvents, EventBus, NodeEvent
+from node.backend.books.numbers import SequenceNumbers
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.crypto.hashes import sha256
@@ -83,7 +83,7 @@ async def test_a_preimage_that_is_told_twice_is_earned_once(road):
     assert (await road.ask("getinfo"))["forwards"]["fee_msat"] == FEE_MSAT
 
 
-async def test_what_is_refused_at_once_has_its_reason(road):
+async def test_a_rejected_forward_is_listed_with_its_reason(road):
     await road.forward(b"too little time", delta=5)
     (failed,) = await road.ask("forwards", failed=True)
     assert (failed["reason"], failed["took_ms"]) == ("incorrect_cltv_expiry", 0)
@@ -132,7 +132,7 @@ async def test_a_clock_that_jumped_ahead_misdates_nothing_later(road):
         await restarted(road)
 
 
-async def test_who_resumes_misses_nothing_and_reads_nothing_twice(road):
+async def test_a_resumed_subscription_has_no_gap_or_duplicate(road):
     paid = [bytes([number]) * 32 for number in range(5)]
     for preimage in paid:
         road.bob.answers[sha256(preimage)] = lambda number, known=preimage: ev.Fulfill(number, known)
@@ -190,21 +190,25 @@ class Now:
         output()
 
 
-async def test_who_reads_too_slowly_hears_how_much_it_missed(monkeypatch):
+async def test_a_slow_subscriber_learns_how_many_events_it_missed(monkeypatch):
     monkeypatch.setattr(events, "MAX_UNREAD", 2)
-    told = Events(Now(), Numbers(lambda: 0.0))
+    told = EventBus(Now(), SequenceNumbers(lambda: 0.0))
     news = told.read(["block"]).news()
-    assert await anext(news) == Missed(0)
+    assert await anext(news) == DroppedEvents(0)
     for height in range(5):
-        told.tell("block", height)
-        told.tell("peer", "not asked for")
-    assert [await anext(news) for _ in range(3)] == [Event(1, "block", 0), Event(3, "block", 1), Missed(3)]
+        told.emit("block", height)
+        told.emit("peer", "not asked for")
+    assert [await anext(news) for _ in range(3)] == [
+        NodeEvent(1, "block", 0),
+        NodeEvent(3, "block", 1),
+        DroppedEvents(3),
+    ]
     await news.aclose()
 
 
-async def test_readers_are_few_and_ask_for_what_there_is(monkeypatch):
+async def test_subscriptions_are_limited_and_need_known_event_types(monkeypatch):
     monkeypatch.setattr(events, "MAX_READERS", 1)
-    told = Events(Now(), Numbers(lambda: 0.0))
+    told = EventBus(Now(), SequenceNumbers(lambda: 0.0))
     with pytest.raises(Refused, match="no weather; there are forward"):
         told.read(["weather"])
     news = told.read([]).news()
@@ -217,6 +221,6 @@ async def test_readers_are_few_and_ask_for_what_there_is(monkeypatch):
 
 def test_numbers_grow_whatever_the_clock_does():
     clock = iter([5.0, 5.0, 3.0, 6.0])
-    numbers = Numbers(lambda: next(clock))
+    numbers = SequenceNumbers(lambda: next(clock))
     numbers.seen(4)
     assert [numbers.draw() for _ in range(4)] == [5_000_000, 5_000_001, 5_000_002, 6_000_000]

@@ -12,7 +12,7 @@ from road import FEE_MSAT
 from wallets import ON_BOTH_WALLETS, ON_BUILTIN, ONLY_BITCOIND
 
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import Refused
@@ -210,7 +210,7 @@ async def test_a_close_to_another_wallet_is_a_withdrawal(rig):
     await rig.ask(
         "close", channel_id=rig.id_of(rig.alice), address=(address := rig.ledger.rpc("getnewaddress"))
     )
-    await rig.bench.until(lambda: rig.channel(rig.alice).phase is Phase.CLOSING)
+    await rig.bench.until(lambda: rig.channel(rig.alice).phase is ChannelLifecycle.CLOSING)
     await rig.blocks(1)
     rows = await reconciled(rig)
     (coin,) = rig.ledger.rpc("listunspent", 1, 9, [address])

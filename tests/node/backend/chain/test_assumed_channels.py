@@ -3,10 +3,10 @@
 import pytest
 from backend_bench import Bench
 
-from lnsim.peers.swarm.rude_ways import announcement
+from lnsim.peers.swarm.misbehaviours import announcement
 from lnsim.scenario.graph_generator import TIMESTAMP, generate, message_of
 from node.gossip.graph import ChannelAdded
-from node.gossip.validation import Verdict
+from node.gossip.validation import GossipVerdict
 from node.link import frames
 from node.link import messages as lm
 
@@ -54,7 +54,7 @@ async def offer(bench, raws) -> list[int]:
         frontend.raw(frames.offer(number, 1, raw))
     await bench.settle()
     frontend.take()
-    answers = {n: v for message in frontend.heard(lm.Verdicts) for n, v in message.verdicts}
+    answers = {n: v for message in frontend.heard(lm.GossipVerdicts) for n, v in message.verdicts}
     return [answers[number] for number in range(len(raws))]
 
 
@@ -63,8 +63,8 @@ async def test_channels_are_believed_kept_and_not_watched(chain, tmp_path):
     deltas = list(generate(5, channels=CHANNELS, nodes=6))
     channels = [message_of(delta) for delta in deltas if isinstance(delta, ChannelAdded)]
     others = [message_of(delta) for delta in deltas if not isinstance(delta, ChannelAdded)]
-    assert set(await offer(bench, channels)) == {Verdict.ACCEPTED}
-    assert set(await offer(bench, others)) == {Verdict.ACCEPTED}
+    assert set(await offer(bench, channels)) == {GossipVerdict.ACCEPTED}
+    assert set(await offer(bench, others)) == {GossipVerdict.ACCEPTED}
     await bench.drop()
     for _ in range(2):  # what was stored is believed again
         await bench.start()
@@ -83,7 +83,7 @@ async def test_a_channel_of_ours_is_looked_up_all_the_same(chain, tmp_path):
     bench, _ = await begin(tmp_path / "node", chain, assumes=True)
     raw = next(message_of(delta) for delta in generate(5, channels=CHANNELS, nodes=6))
     forged = raw[:300] + bench.backend.node_id + raw[333:]
-    assert await offer(bench, [forged]) == [Verdict.NOT_ON_CHAIN]
+    assert await offer(bench, [forged]) == [GossipVerdict.NOT_ON_CHAIN]
     await bench.drop()
 
 
@@ -91,14 +91,16 @@ async def test_a_channel_in_a_new_block_is_looked_up_too(chain, tmp_path):
     """A pruned bitcoind has the block, so nobody needs to be believed."""
     bench, client = await begin(tmp_path / "node", chain, assumes=True)
     runtime = bench.runtime
-    assert await offer(bench, [announcement(bench.backend.chain_hash, runtime)]) == [Verdict.NOT_ON_CHAIN]
+    assert await offer(bench, [announcement(bench.backend.chain_hash, runtime)]) == [
+        GossipVerdict.NOT_ON_CHAIN
+    ]
     assert client.asked
     await bench.drop()
 
 
 @pytest.mark.parametrize("assumes", [True, False])
-async def test_it_is_off_unless_asked_for(chain, tmp_path, assumes):
+async def test_funding_outputs_are_checked_unless_assumed_valid(chain, tmp_path, assumes):
     bench, _ = await begin(tmp_path / "node", chain, assumes=assumes)
     raw = next(message_of(delta) for delta in generate(5, channels=CHANNELS, nodes=6))
-    assert await offer(bench, [raw]) == [Verdict.ACCEPTED if assumes else Verdict.NOT_ON_CHAIN]
+    assert await offer(bench, [raw]) == [GossipVerdict.ACCEPTED if assumes else GossipVerdict.NOT_ON_CHAIN]
     await bench.drop()

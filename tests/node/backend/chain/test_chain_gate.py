@@ -6,7 +6,7 @@ from core_double import CoreDouble
 from forwards import AGAIN, AMOUNT_MSAT, LATE, PREIMAGE, forward, onion
 from prometheus_client import generate_latest
 
-from node.backend.chain.outlook import MAX_BLOCK_GAP_S
+from node.backend.chain.chain_health import MAX_BLOCK_GAP_S
 from node.backend.metrics import gather
 from node.channel import effects as fx
 from node.channel import events as ev
@@ -48,7 +48,7 @@ def stall(bench):
 
 async def a_block(bench):
     bench.chain.mine(1)
-    await bench.until(lambda: bench.backend.chain.outlook.trouble is None)
+    await bench.until(lambda: bench.backend.chain.health.trouble is None)
 
 
 def asks_for_a_channel(bench):
@@ -161,7 +161,7 @@ async def test_payments_to_us_are_judged_by_the_height_that_may_be(bench):
     await a_block(bench)
 
 
-async def test_prometheus_hears_of_it(bench):
+async def test_a_stalled_chain_shows_in_metrics_and_getinfo(bench):
     def told() -> str:
         return generate_latest(registry(lambda: gather(bench.backend))).decode()
 
@@ -181,5 +181,5 @@ async def test_an_idle_regtest_takes_channels(chain, tmp_path):
     core.says(initialblockdownload=True)
     bench = await Bench(tmp_path / "idle", core).start()
     await bench.backend.chain.look()
-    bench.backend.chain.outlook.check_channels()
+    bench.backend.chain.health.check_channels()
     await bench.drop()

@@ -7,12 +7,12 @@ from backend_bench import Bench
 from crash_story import onion
 from msgspec.structs import replace
 
-from node.backend.chain.watch.recall import undone
-from node.backend.chain.watch.trail import NOWHERE, Trail
-from node.bitcoin.transaction import Input, Output, Transaction, parse, txid
+from node.backend.chain.watch.offline_reorgs import reorg_events
+from node.backend.chain.watch.trail import NOWHERE, ProcessedBlocks
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid
 from node.channel import events as ev
 from node.channel.commitments import published
-from node.channel.model import Phase, SecondStage, Spent
+from node.channel.model import ChannelLifecycle, FundingSpend, SecondStageOutput
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.crypto.hashes import sha256
 from node.wire.bolt4 import HopPayload
@@ -57,7 +57,7 @@ async def take_back_funding(chain, alice) -> None:
     coin = parse(alice.funding_tx).inputs[0]
     sat = (await client.txout(*coin.outpoint)).sat - 10_000
     elsewhere = Transaction(
-        2, (Input(*coin.outpoint),), (Output(sat, await client.new_script()),), 0
+        2, (TxIn(*coin.outpoint),), (TxOut(sat, await client.new_script()),), 0
     ).serialize()
     await client.send_raw_transaction(await client.sign(elsewhere, {}))
     chain.mine(10)
@@ -114,7 +114,7 @@ async def test_a_mutual_close_that_was_reorganised_away_while_we_were_down_is_no
     chain.chain.mempool.remove(close)
     await bench.start()
     await mine_empty(bench, 8)
-    assert bench.record(alice).channel.phase is Phase.CLOSING
+    assert bench.record(alice).channel.phase is ChannelLifecycle.CLOSING
     assert close in chain.chain.mempool.entries, "it was published again"
     chain.mine(6)
     await height(bench)
@@ -127,7 +127,7 @@ async def test_a_commitment_that_leaves_the_mempool_ends_nothing(chain, tmp_path
     record = bench.record(alice)
     seen = await chain.client("").send_raw_transaction(published(alice.channel, alice.half.keys))
     await bench.until(lambda: record.channel.spent is not None)
-    assert record.channel.phase is Phase.NORMAL
+    assert record.channel.phase is ChannelLifecycle.NORMAL
     assert not record.channel.is_usable
     chain.chain.mempool.remove(seen)
     chain.mine(1)
@@ -141,7 +141,7 @@ async def test_a_close_that_left_block_and_mempool_while_we_were_down_is_made_by
     record = bench.record(alice)
     seen = await chain.client("").send_raw_transaction(published(alice.channel, alice.half.keys))
     (block,) = chain.mine(1)
-    await bench.until(lambda: record.channel.phase is Phase.FORCE_CLOSED)
+    await bench.until(lambda: record.channel.phase is ChannelLifecycle.FORCE_CLOSED)
     await bench.settle()
     await bench.drop()
     chain.chain.invalidate(block)
@@ -156,10 +156,10 @@ async def test_spends_in_blocks_that_were_not_told_to_the_end_are_looked_for_ane
     bench, alice, _ = await two_channels(chain, tmp_path)
     record = bench.record(alice)
     tip = await chain.client("").best_block()
-    second = SecondStage(from_output=0, txid=bytes(32), output_index=0, sat=1_000, height=tip.height)
+    second = SecondStageOutput(from_output=0, txid=bytes(32), output_index=0, sat=1_000, height=tip.height)
     record.channel = replace(
         record.channel,
-        spent=Spent(
+        spent=FundingSpend(
             "remote",
             published(alice.channel, alice.half.keys),
             tip.height,
@@ -167,7 +167,7 @@ async def test_spends_in_blocks_that_were_not_told_to_the_end_are_looked_for_ane
             second=(second, replace(second, from_output=2, spent_height=tip.height + 1)),
         ),
     )
-    found = [event async for _, event in undone(chain.client(""), [record], Trail((tip,)))]
+    found = [event async for _, event in reorg_events(chain.client(""), [record], ProcessedBlocks((tip,)))]
     assert found == [ev.OutputUnspent(1), ev.OutputUnspent(2, is_second=True)]
     await bench.drop()
 
@@ -185,7 +185,7 @@ async def test_channels_that_close_are_at_hand_until_they_are_over(chain, tmp_pa
     await bench.start()
     channels, record = bench.backend.channels, bench.record(alice)
     assert list(channels.closing.values()) == [record]
-    while record.channel.phase is not Phase.CLOSED:
+    while record.channel.phase is not ChannelLifecycle.CLOSED:
         chain.mine(IRREVOCABLE_BLOCKS)
         await height(bench)
     channels.apply(record, ev.FundingUnspent())
@@ -222,7 +222,7 @@ async def test_a_block_that_funded_many_channels_is_read_once(chain, tmp_path):
     bench, alice, bob = await two_channels(chain, tmp_path)
     records = 10 * [bench.record(alice), bench.record(bob)]
     client = Asked(chain).client("")
-    assert not [each async for each in undone(client, records, NOWHERE)]
+    assert not [each async for each in reorg_events(client, records, NOWHERE)]
     assert client.notes == ["txids", "txids"]
     await bench.drop()
 

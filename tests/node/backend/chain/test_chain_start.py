@@ -9,8 +9,8 @@ from core_double import LOADING, NO_KEYS, NO_WALLET, WHICH_WALLET, CoreDouble
 from lnsim.process.waiting import wait_until
 from node.backend.chain import chain_start
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
-from node.backend.chain.chain_start import ChainStart
-from node.backend.health import complaints
+from node.backend.chain.chain_start import BitcoindStartupCheck
+from node.backend.health import readiness_problems
 from node.backend.store.identity import CHAIN_HASHES
 from node.errors import Misconfigured
 from node.runtime.config.model import BackendConfig, BitcoindConfig
@@ -44,18 +44,18 @@ def there(core):
         (loading, "bitcoind is starting: Verifying blocks"),
     ],
 )
-async def test_it_waits_says_so_and_goes_on_by_itself(core, tmp_path, capsys, trouble, words):
+async def test_startup_waits_for_bitcoind_and_reports_why(core, tmp_path, capsys, trouble, words):
     trouble(core)
     bench = Bench(tmp_path / "node", core)
     starting = asyncio.ensure_future(bench.start())
     await bench.until(lambda: hasattr(bench, "backend") and bench.backend.waits_for)
-    (said,) = complaints(bench.backend)
+    (said,) = readiness_problems(bench.backend)
     assert said.startswith("waiting for bitcoind at http://127.0.0.1:18443")
     assert words in said
     assert words in capsys.readouterr().out
     there(core)
     await asyncio.wait_for(starting, PATIENCE_S)
-    assert complaints(bench.backend) == []
+    assert readiness_problems(bench.backend) == []
     assert "bitcoind_is_there" in capsys.readouterr().out
     await bench.drop()
 
@@ -71,7 +71,7 @@ async def test_a_cookie_that_is_not_there_yet_is_waited_for(tmp_path):
     await http.close()
 
 
-class Start(ChainStart):
+class Start(BitcoindStartupCheck):
     """Keeps what it says."""
 
     def __init__(self, client, config):
@@ -82,7 +82,7 @@ class Start(ChainStart):
         return bool(self.said)
 
 
-def on(core, network="signet", max_block_gap_s=None, zmq="", **changes) -> ChainStart:
+def on(core, network="signet", max_block_gap_s=None, zmq="", **changes) -> BitcoindStartupCheck:
     bitcoind = BitcoindConfig(wallet="hot", max_block_gap_s=max_block_gap_s, zmq=zmq)
     config = BackendConfig(network=network, bitcoind=bitcoind, **changes)
     core.changes["getblockhash"] = lambda _: CHAIN_HASHES[network][::-1].hex()
@@ -102,7 +102,7 @@ def on(core, network="signet", max_block_gap_s=None, zmq="", **changes) -> Chain
         ({"headers": 850_000}, "block 130 of 850000"),
     ],
 )
-async def test_it_waits_while_bitcoind_is_far_behind(core, facts, words):
+async def test_startup_waits_while_bitcoind_is_far_behind(core, facts, words):
     core.says(**facts)
     start = on(core)
     running = asyncio.ensure_future(start.run())

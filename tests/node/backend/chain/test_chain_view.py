@@ -5,11 +5,11 @@ from struct import pack
 
 import pytest
 
-from node.backend.chain.outlook import MAX_BEHIND, MAX_BLOCK_GAP_S
+from node.backend.chain.chain_health import MAX_BEHIND, MAX_BLOCK_GAP_S
 from node.backend.store.tables import PUBLIC_FUNDINGS
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.gossip.graph import ChannelAdded, ChannelRemoved
@@ -103,7 +103,7 @@ async def test_an_htlc_held_before_a_restart_is_settled_while_catching_up(two):
     backend = two.bench.backend
     backend.client.block = lambda _: asyncio.Event().wait()
     two.ledger.mine(30)
-    await two.bench.until(lambda: backend.chain.outlook.blindness)
+    await two.bench.until(lambda: backend.chain.health.stale_height_problem)
     await two.meet(two.alice)  # now her HTLC is decided again
     await two.ask("settle", preimage=invoice["preimage"])
     assert (len(two.alice.told(fx.HtlcFulfilled)), two.alice.told(fx.HtlcFailed)) == (1, [])
@@ -178,7 +178,7 @@ async def test_a_close_in_a_pruned_block_stops_only_its_channel(two):
     bench.changes["assume_channels_valid"] = True
     for _ in range(2):  # a restart does not forget what was not read
         await two.restart()
-        assert two.channel(two.bob).phase is Phase.FORCE_CLOSED
+        assert two.channel(two.bob).phase is ChannelLifecycle.FORCE_CLOSED
         (alarm,) = await alarms(two, "pruned")
         assert two.id_of(two.alice) in alarm["text"]
         assert "-reindex" in alarm["remedy"]
@@ -222,7 +222,7 @@ async def test_a_restart_reads_no_block_for_a_public_channel(rig):
     bench, ledger = rig.bench, rig.ledger
     ids = [*(height << 40 for height in range(101, 106)), 106 << 40 | 9]
     for each in ids:  # as an earlier release left them: without their txids
-        bench.backend.keeper.change(ChannelAdded(announcement(bench.backend.chain_hash, each), 1_000))
+        bench.backend.graph_service.change(ChannelAdded(announcement(bench.backend.chain_hash, each), 1_000))
     await rig.blocks(1)
     for blocks in (len(ids), 0):
         ledger.calls.clear()
@@ -231,7 +231,7 @@ async def test_a_restart_reads_no_block_for_a_public_channel(rig):
         await bench.settle()
         assert ledger.calls.count("getblock") == blocks
 
-    bench.backend.keeper.change(ChannelRemoved(ids[-1]))
+    bench.backend.graph_service.change(ChannelRemoved(ids[-1]))
     await bench.settle()
     assert sorted(row.short_channel_id for row in PUBLIC_FUNDINGS.all.read(bench.backend.store)) == ids[:-1]
     assert len(bench.backend.chain._watcher._watches.spends) == len(ids) - 1

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from node.backend.chain import channel_lookup as module
-from node.backend.chain.channel_lookup import TXID_SIZE, ChannelLookup
+from node.backend.chain.channel_lookup import TXID_SIZE, ScidLookup
 
 TRANSACTIONS = 4_000  # of a full block
 BLOCK_BYTES = TRANSACTIONS * TXID_SIZE
@@ -32,10 +32,10 @@ class FullBlocks:
         return None
 
 
-async def test_memory_for_blocks_that_strangers_choose_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_block_cache_for_announced_channels_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_CACHED_BYTES", 3 * BLOCK_BYTES)
     monkeypatch.setattr(module, "REST_PER_TXID_S", 0.0)
-    lookup = ChannelLookup(chain := FullBlocks())
+    lookup = ScidLookup(chain := FullBlocks())
     for height in (1, 2, 3, 1, 4, 1):
         await lookup.lookup_channel(height << 40 | 7 << 16)
     assert chain.read == [1, 2, 3, 4], "1 was asked for again and again, and kept"
@@ -48,7 +48,7 @@ async def test_memory_for_blocks_that_strangers_choose_is_bounded(monkeypatch: p
 async def test_after_each_block_others_have_their_time(monkeypatch: pytest.MonkeyPatch) -> None:
     rest_s = 0.02
     monkeypatch.setattr(module, "REST_PER_TXID_S", rest_s / TRANSACTIONS)
-    lookup, clock = ChannelLookup(FullBlocks()), asyncio.get_running_loop().time
+    lookup, clock = ScidLookup(FullBlocks()), asyncio.get_running_loop().time
     began_s = clock()
     await asyncio.gather(*(lookup.lookup_channel(height << 40) for height in range(5)))
     assert clock() - began_s >= 5 * rest_s, "one after the other, however many are asked about at a time"

@@ -6,7 +6,7 @@ import pytest
 from backend_bench import Bench
 
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.errors import Refused
 from node.wire import bolt1, bolt2
 from node.wire.features import ChannelType
@@ -39,7 +39,7 @@ async def test_no_channel_is_opened_for_more_than_half_of_it(chain, tmp_path, mo
     await bench.drop()
 
 
-async def test_what_we_pay_for_follows_the_chain(chain, tmp_path, monkeypatch):
+async def test_our_commitment_feerate_follows_the_estimate(chain, tmp_path, monkeypatch):
     bench = await Bench(tmp_path / "node", chain).start()
     bob = bench.peer("bob")
     await bench.connect(bob, bench.frontend())
@@ -94,13 +94,13 @@ async def test_an_opener_may_not_lower_the_fee_below_all_that_is_mined(chain, tm
     await bench.open_from(alice, type=ChannelType(anchors=False))
     # a low estimate counts a while: the peer may still go by it
     await mine_at(bench, monkeypatch, 50_000, 6)
-    alice.do(alice.half, ev.UpdateFee(253))
+    alice.do(alice.half, ev.ProposeFeerate(253))
     await bench.settle()
     assert any(
         isinstance(message, bolt1.Warning) and b"fee rate 253" in message.data for message in alice.heard
     )
     channel = bench.record(alice).channel
-    assert channel.phase is Phase.NORMAL
+    assert channel.phase is ChannelLifecycle.NORMAL
     assert channel.local_commit.feerate_per_kw == 2_500
     assert not bench.runtime.failures
     await bench.drop()

@@ -5,7 +5,7 @@ from backend_bench import Bench
 from road import Road
 
 from lnsim.chain.rpc.protocol import call
-from node.backend.chain.outlook import MAX_BEHIND
+from node.backend.chain.chain_health import MAX_BEHIND
 from node.errors import Refused
 
 
@@ -30,12 +30,12 @@ async def test_every_start_raises_an_alarm_until_bitcoind_has_caught_up(chain, t
         assert f"at block {height - lost}, not {height}" in alarm["text"]
         if lost > MAX_BEHIND:
             with pytest.raises(Refused, match=f"lacks {lost} blocks"):
-                bench.backend.chain.outlook.check_htlcs()
+                bench.backend.chain.health.check_htlcs()
         await bench.drop()
     await bench.start()
     await road.mine(lost - 1)
     assert await behind(road)
     await road.mine(1)
     assert not await behind(road)
-    bench.backend.chain.outlook.check_htlcs()
+    bench.backend.chain.health.check_htlcs()
     await bench.drop()

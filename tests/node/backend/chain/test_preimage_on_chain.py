@@ -11,11 +11,11 @@ from crash_story import onion
 from wallets import ON_BUILTIN
 
 from node.bitcoin.commitment import holder_htlc_sighash, signed_htlc
-from node.bitcoin.transaction import Input, Output, Transaction, script_signature, sighash, with_witness
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, script_signature, sighash, with_witness
 from node.channel import commitments, views
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.crypto import keys as secp
 from node.crypto.derivation import derive_secret, per_commitment_point
 from node.crypto.hashes import sha256
@@ -69,14 +69,14 @@ def claim_from_his(half) -> tuple[bytes, bytes]:
 def claim_from_ours(half) -> bytes:
     """Bob spends the HTLC output of our commitment directly."""
     channel, commit = half.channel, half.channel.remote_commit
-    balances = commitments.Balances(commit.feerate_per_kw, commit.local_msat, commit.remote_msat)
+    balances = commitments.CommitmentBalances(commit.feerate_per_kw, commit.local_msat, commit.remote_msat)
     ours = commitments.build(
         channel, views.UNREVOKED, commit.number, channel.revocations.point, balances, local=False
     )
     (htlc,) = ours.htlcs
     spent, paid = (
-        Input(ours.txid, htlc.output_index),
-        Output(AMOUNT_MSAT // 1_000 - CLAIM_FEE_SAT, b"\0\x14" + bytes(20)),
+        TxIn(ours.txid, htlc.output_index),
+        TxOut(AMOUNT_MSAT // 1_000 - CLAIM_FEE_SAT, b"\0\x14" + bytes(20)),
     )
     claim = Transaction(2, (spent,), (paid,), 0).serialize()
     secret = derive_secret(half.keys.htlc_base_secret, channel.revocations.point)
@@ -104,7 +104,7 @@ async def test_a_claim_from_the_payees_commitment_is_read_in_the_mempool(bench):
     await bench.until(lambda: bool(paid(alice)))
     assert paid(alice) == [PREIMAGE]
     await bench.settle()
-    assert bench.record(alice).channel.phase is Phase.NORMAL
+    assert bench.record(alice).channel.phase is ChannelLifecycle.NORMAL
     assert not bench.record(alice).channel.received
 
 

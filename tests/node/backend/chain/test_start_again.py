@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 from backend_bench import Bench
 
-from node.backend.chain.bitcoind.chain_client import RpcError
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError
 from node.backend.store.sqlite_store import SqliteStore
 from node.errors import Refused
 from node.link import frames
@@ -53,7 +53,7 @@ class Sulking:
             return getattr(self._client, name)
 
         async def refuse(*_args, **_options):
-            raise RpcError(-1, "Block not available (pruned data)")
+            raise BitcoindRpcError(-1, "Block not available (pruned data)")
 
         return refuse
 
@@ -74,5 +74,5 @@ async def test_an_error_of_bitcoind_never_ends_the_backend(chain, tmp_path, meth
     bench.chain.mine(1)
     await bench.settle()
     assert not bench.runtime.failures
-    assert len(frontend.last(lm.Verdicts).verdicts) == 1
+    assert len(frontend.last(lm.GossipVerdicts).verdicts) == 1
     await bench.drop()

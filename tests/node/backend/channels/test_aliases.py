@@ -34,7 +34,7 @@ async def test_no_invoice_gives_a_hidden_channel_away(bench):
     await bench.connect(alice, bench.frontend())
     await bench.open_from(alice, type=ChannelType(anchors=True, scid_alias=True))
     record, announcer = bench.record(alice), bench.backend.announcer
-    announcer.learn_terms(record, next(m for m in alice.heard if isinstance(m, ChannelUpdate)))
+    announcer.learn_peer_policy(record, next(m for m in alice.heard if isinstance(m, ChannelUpdate)))
 
     ((hop,),) = announcer.route_hints()
     assert hop.short_channel_id == record.channel.ready.remote_alias

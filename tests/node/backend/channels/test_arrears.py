@@ -8,7 +8,7 @@ from road import Road
 
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import Phase, State
+from node.channel.model import ChannelLifecycle, UpdateState
 from node.wire import bolt2, codec
 
 
@@ -43,10 +43,10 @@ class Mute:
 async def test_what_a_mute_peer_never_committed_to_is_failed_upstream(bench, road):
     """Bob owes one revocation, and everybody who forwards to him would have to close on us."""
     Mute(road.bob, bolt2.CommitmentSigned)
-    bench.backend.channels.apply(bench.record(road.bob), ev.UpdateFee(2_000))
+    bench.backend.channels.apply(bench.record(road.bob), ev.ProposeFeerate(2_000))
     await bench.settle()
     await road.forward(b"stuck")
-    assert [h.state for h in road.channel(road.bob).offered.values()] == [State.ADD_SENT]
+    assert [h.state for h in road.channel(road.bob).offered.values()] == [UpdateState.ADD_SENT]
 
     await bench.backend.waits.sweep()
     bench.runtime.time_s += 50
@@ -59,12 +59,12 @@ async def test_what_a_mute_peer_never_committed_to_is_failed_upstream(bench, roa
     await bench.settle()
     assert len(road.alice.told(fx.HtlcFailed)) == 1
     assert bench.backend.switchboard.session_of(road.bob.node_id) is None
-    assert road.channel(road.bob).phase is Phase.NORMAL
+    assert road.channel(road.bob).phase is ChannelLifecycle.NORMAL
 
 
 async def test_a_payment_through_a_mute_peer_ends(bench, road):
     Mute(road.bob, bolt2.CommitmentSigned)
-    bench.backend.channels.apply(bench.record(road.bob), ev.UpdateFee(2_000))
+    bench.backend.channels.apply(bench.record(road.bob), ev.ProposeFeerate(2_000))
     await bench.settle()
     paying = asyncio.ensure_future(
         bench.backend.commands.keysend(node_id=road.bob.node_id.hex(), amount_msat=1_000_000, timeout_s=30)
@@ -84,11 +84,11 @@ async def test_what_a_mute_peer_was_offered_goes_back_once_its_channel_is_closed
     """Signed for Bob and never acknowledged: it is not in our commitment, and nobody can claim it from there."""
     Mute(road.bob, bolt2.CommitmentSigned)
     await road.forward(b"half way", ahead=20)
-    assert [h.state for h in road.channel(road.bob).offered.values()] == [State.ADD_SIGNED]
+    assert [h.state for h in road.channel(road.bob).offered.values()] == [UpdateState.ADD_SIGNED]
     await road.mine(22)
-    assert road.channel(road.bob).phase is Phase.FORCE_CLOSED
+    assert road.channel(road.bob).phase is ChannelLifecycle.FORCE_CLOSED
     await road.mine(5)
     assert road.alice.channel.offered
     await road.mine(1)
     assert len(road.alice.told(fx.HtlcFailed)) == 1
-    assert road.channel(road.alice).phase is Phase.NORMAL
+    assert road.channel(road.alice).phase is ChannelLifecycle.NORMAL

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from node.backend.channels import openings
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.errors import Refused
 from node.link.messages import SessionEnded
 from node.wire import bolt1, bolt2, codec
@@ -37,7 +37,7 @@ async def test_a_channel_that_is_funded_is_not_said_to_have_failed(bench, monkey
 
     async def run_blocking(lane, work):
         phases = {record.channel.phase for record in bench.backend.channels.of_peer(alice.node_id)}
-        if lane == "store" and Phase.FUNDING_CONFIRMED in phases:
+        if lane == "store" and ChannelLifecycle.FUNDING_CONFIRMED in phases:
             await disk.wait()
         return await blocking(lane, work)
 
@@ -51,7 +51,7 @@ async def test_a_channel_that_is_funded_is_not_said_to_have_failed(bench, monkey
     bench.backend.channels.apply = observed
     asked = opening(bench, alice)
     async with asyncio.timeout(10):
-        while ev.Abandon not in events:  # the time is up
+        while ev.AbandonOpening not in events:  # the time is up
             bench.moved()
             await asyncio.sleep(0)
     assert not asked.done()
@@ -110,7 +110,7 @@ async def test_no_answer_to_one_message_fails_all_channels(bench, kind):
 
     assert not [heard for heard in alice.heard if isinstance(heard, bolt1.Error)]
     assert isinstance(alice.heard[-1], bolt1.Warning)
-    assert alice.channel.phase is bench.record(alice).channel.phase is Phase.NORMAL
+    assert alice.channel.phase is bench.record(alice).channel.phase is ChannelLifecycle.NORMAL
 
 
 # bolt2.open_channel.again
@@ -170,7 +170,7 @@ async def test_an_error_fails_the_channel_that_it_names_and_no_other(bench):  # 
     for channel_id in (b"x" * 32, bob.channel.channel_id):
         alice.outbox.append(codec.encode(bolt1.Error(channel_id, b"away with it")))
         await bench.settle()
-    assert [bench.record(peer).channel.phase for peer in (alice, bob)] == [Phase.NORMAL] * 2
+    assert [bench.record(peer).channel.phase for peer in (alice, bob)] == [ChannelLifecycle.NORMAL] * 2
     alice.outbox.append(codec.encode(bolt1.Error(alice.channel.channel_id, b"away with it")))
     await bench.settle()
-    assert bench.record(alice).channel.phase is Phase.FORCE_CLOSED  # bolt1.error.one
+    assert bench.record(alice).channel.phase is ChannelLifecycle.FORCE_CLOSED  # bolt1.error.one

@@ -7,7 +7,7 @@ from road import Road
 from node.backend.channels.pacer import MAX_SIGNATURES
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.pacing import MAX_PATIENCE_S
+from node.channel.pacing import MAX_SIGNING_DELAY_S
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ async def test_a_steady_flow_shares_commitments_and_the_last_htlc_is_cleared_in_
 
     assert road.channel(road.bob).remote_commit.number == before + 3, "one for each payment, and not two"
     assert not is_clear(road)
-    road.bench.runtime.time_s += MAX_PATIENCE_S
+    road.bench.runtime.time_s += MAX_SIGNING_DELAY_S
     await road.bench.until(lambda: is_clear(road))
 
     await pay(road, b"after a pause", 2.0)

@@ -9,7 +9,7 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS, CLOSE_FOR_OFFERED_BLOCKS
 from node.channel.failing import TRANSIENT_ERRORS
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.wire import bolt1, codec
 
 SECRET = b"a preimage".ljust(32)
@@ -61,7 +61,7 @@ async def test_a_channel_and_its_htlc_go_on_after_a_reconnection(road, text):
 )
 async def test_other_errors_close_the_channel(road, text):
     await complain(road, road.bob, text)
-    assert road.channel(road.bob).phase is Phase.FORCE_CLOSED
+    assert road.channel(road.bob).phase is ChannelLifecycle.FORCE_CLOSED
 
 
 async def test_errors_that_go_on_are_retried_less_often_and_leave_other_channels_usable(road):
@@ -91,9 +91,9 @@ async def test_an_offered_htlc_still_closes_the_channel_at_its_deadline(road):
     await come_back(road, road.bob)
     await complain(road, road.bob)
     await road.mine(20 + CLOSE_FOR_OFFERED_BLOCKS - 1)
-    assert road.channel(road.bob).phase is Phase.NORMAL
+    assert road.channel(road.bob).phase is ChannelLifecycle.NORMAL
     await road.mine(1)
-    assert road.channel(road.bob).phase is Phase.FORCE_CLOSED
+    assert road.channel(road.bob).phase is ChannelLifecycle.FORCE_CLOSED
 
 
 async def test_a_fulfilled_htlc_still_closes_the_channel_at_its_deadline(road):
@@ -102,6 +102,6 @@ async def test_a_fulfilled_htlc_still_closes_the_channel_at_its_deadline(road):
     road.bob.do(road.bob.half, ev.Fulfill(0, SECRET))
     await road.bench.settle()
     await road.mine(100 - CLOSE_FOR_FULFILLED_BLOCKS - 1)
-    assert road.channel(road.alice).phase is Phase.NORMAL
+    assert road.channel(road.alice).phase is ChannelLifecycle.NORMAL
     await road.mine(1)
-    assert road.channel(road.alice).phase is Phase.FORCE_CLOSED
+    assert road.channel(road.alice).phase is ChannelLifecycle.FORCE_CLOSED

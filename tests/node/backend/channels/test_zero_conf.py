@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from node.bitcoin.transaction import parse
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.schema.opening import ChannelRequest
@@ -293,9 +293,9 @@ class TestOnOneChain:
             for peer in (road.alice, road.bob)
         ]
         await road.ask("openmany", channels=[ChannelRequest(**each) for each in wanted])
-        assert [road.channel(peer).phase for peer in (road.alice, road.bob)] == [Phase.NORMAL] * 2
+        assert [road.channel(peer).phase for peer in (road.alice, road.bob)] == [ChannelLifecycle.NORMAL] * 2
 
-    async def test_what_others_could_replace_does_not_fund_it(self, road):
+    async def test_replaceable_inputs_fund_no_zero_conf_channel(self, road):
         with pytest.raises(Refused, match="zero_conf: an external wallet"):
             await road.ask(
                 "openpsbt", channels=[ChannelRequest(road.bob.node_id.hex(), 500_000, zero_conf=True)]

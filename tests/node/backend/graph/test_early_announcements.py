@@ -5,7 +5,7 @@ from strangers import Strangers, offer
 
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.gossip.graph import FORGET_SPENT_AFTER_BLOCKS
-from node.gossip.validation import Verdict
+from node.gossip.validation import GossipVerdict
 
 
 # bolt7.channel_announcement.depth
@@ -13,13 +13,13 @@ async def test_a_channel_announced_early_is_there_with_its_sixth_block(chain, tm
     bench, strangers = await Bench(tmp_path / "node", chain).start(), Strangers()
     await strangers.fund(chain)
     ahead = await strangers.announcement(chain, chain.chain.height + 1)
-    assert await offer(bench, ahead) is Verdict.UNCONFIRMED
+    assert await offer(bench, ahead) is GossipVerdict.UNCONFIRMED
     chain.mine(5)
-    assert await offer(bench, ahead) is Verdict.UNCONFIRMED
+    assert await offer(bench, ahead) is GossipVerdict.UNCONFIRMED
     assert not bench.backend.graph.channels
     chain.mine(1)
     await bench.until(lambda: bench.backend.graph.channels)
-    assert await offer(bench, ahead) is Verdict.DUPLICATE
+    assert await offer(bench, ahead) is GossipVerdict.DUPLICATE
     await bench.drop()
 
 
@@ -27,12 +27,12 @@ async def test_an_invented_channel_is_given_up_with_its_sixth_block(chain, tmp_p
     bench, strangers = await Bench(tmp_path / "node", chain).start(), Strangers()
     strangers.output_index = 0
     invented = await strangers.announcement(chain, chain.chain.height + 1)
-    assert await offer(bench, invented) is Verdict.UNCONFIRMED
+    assert await offer(bench, invented) is GossipVerdict.UNCONFIRMED
     chain.mine(6)
     await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
     await bench.settle()
     assert not bench.backend.graph.channels
-    assert await offer(bench, invented) is Verdict.NOT_ON_CHAIN
+    assert await offer(bench, invented) is GossipVerdict.NOT_ON_CHAIN
     await bench.drop()
 
 
@@ -48,8 +48,8 @@ async def test_while_the_chain_is_away_nothing_is_decided(chain, tmp_path, monke
 
     with monkeypatch.context() as patch:
         patch.setattr(bench.backend.client, "block_hashes", away)
-        assert await offer(bench, raw) is Verdict.BUSY
-    assert await offer(bench, raw) is Verdict.ACCEPTED
+        assert await offer(bench, raw) is GossipVerdict.BUSY
+    assert await offer(bench, raw) is GossipVerdict.ACCEPTED
     await bench.drop()
 
 
@@ -59,7 +59,10 @@ async def test_a_channel_whose_funding_is_spent_is_heard_of_and_forgotten_in_tim
     await strangers.fund(chain)
     chain.mine(6)
     await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
-    assert await offer(bench, await strangers.announcement(chain, chain.chain.height - 5)) is Verdict.ACCEPTED
+    assert (
+        await offer(bench, await strangers.announcement(chain, chain.chain.height - 5))
+        is GossipVerdict.ACCEPTED
+    )
     await chain.client("").send_raw_transaction(strangers.close(1_000_000))
     chain.mine(1)
     await bench.until(lambda: bench.backend.graph.spent)

@@ -26,7 +26,7 @@ async def test_public_terms_are_newer_than_what_the_peer_was_told_within_the_sam
     told = [message for message in peer.heard if isinstance(message, ChannelUpdate)][-1]
     chain.mine(5)
     await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
-    peer.do(peer.half, ev.Block(chain.chain.height))
+    peer.do(peer.half, ev.NewBlock(chain.chain.height))
 
     def public() -> bytes | None:
         known = bench.backend.graph.channels.get(bench.record(peer).channel.short_channel_id)
@@ -67,7 +67,7 @@ async def test_a_channel_after_the_last_one_has_closed_brings_a_new_node_announc
         record = bench.record(peer)
         chain.mine(5)
         await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
-        peer.do(peer.half, ev.Block(chain.chain.height))
+        peer.do(peer.half, ev.NewBlock(chain.chain.height))
         await bench.settle()
         announced.append(bench.backend.graph.nodes[bench.backend.node_id].announcement)
         await ask(bench, "forceclose", channel_id=record.channel.channel_id.hex())

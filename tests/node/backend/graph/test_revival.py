@@ -5,7 +5,7 @@ from town import Town, elapse
 
 from lnsim.stages.world import runtime, world
 from lnsim.stages.world.loop import run
-from node.gossip import repairs
+from node.gossip import missed_gossip
 
 NAMES = ("payer", "hub", "shop")
 DAY_S = 86_400
@@ -19,8 +19,10 @@ async def open_channel(town, opener, peer) -> None:
 
 
 # A margin below zero makes the hub relay the updates alone, as other implementations do.
-@pytest.mark.parametrize(("margin_s", "within_s"), [(3_600, 20), (-99 * DAY_S, 20 + repairs.UNKNOWN_PAUSE_S)])
-def test_it_can_be_paid_soon(monkeypatch, margin_s, within_s):
+@pytest.mark.parametrize(
+    ("margin_s", "within_s"), [(3_600, 20), (-99 * DAY_S, 20 + missed_gossip.UNKNOWN_PAUSE_S)]
+)
+def test_a_pruned_node_can_be_paid_soon_after_it_returns(monkeypatch, margin_s, within_s):
     monkeypatch.setattr("node.gossip.revival.CLOCK_MARGIN_S", margin_s)
     monkeypatch.setattr("node.gossip.dedupe.ACCEPTED_FOR_S", 5)  # the weeks pass on the wall clock alone
 

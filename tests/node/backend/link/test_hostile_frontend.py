@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 from lnsim.scenario.graph_generator import TIMESTAMP, generate, message_of
 from node.backend.link.greeting import MAX_FRONTENDS
 from node.backend.link.session import SessionState
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.crypto.keys import public_key
-from node.gossip.validation import Verdict
+from node.gossip.validation import GossipVerdict
 from node.link import frames
 from node.link import messages as lm
-from node.peer.handshake import Initiator, Responder
+from node.peer.handshake import HandshakeInitiator, HandshakeResponder
 from node.wire import bolt1, codec
 
 RAW_INIT = codec.encode(bolt1.Init(b"", b""))
@@ -30,8 +30,8 @@ async def bench(chain, tmp_path):
     await made.drop()
 
 
-def act_one(bench: Bench, secret: bytes = b"\1" * 32) -> Initiator:
-    return Initiator(secret, bench.runtime.entropy(32), bench.backend.node_id)
+def act_one(bench: Bench, secret: bytes = b"\1" * 32) -> HandshakeInitiator:
+    return HandshakeInitiator(secret, bench.runtime.entropy(32), bench.backend.node_id)
 
 
 @pytest.mark.parametrize("size", [2, 60, 260, 300, 431, 432])
@@ -51,7 +51,7 @@ async def test_an_announcement_with_keys_that_are_no_points_is_only_refused(benc
     frontend.raw(frames.offer(1, 1, bytes(raw)))
     await bench.settle()
     assert not bench.runtime.failures
-    assert frontend.last(lm.Verdicts).verdicts[0][1] != 0
+    assert frontend.last(lm.GossipVerdicts).verdicts[0][1] != 0
 
 
 @pytest.mark.parametrize("hello", [True, False], ids=["a member", "who says no hello"])
@@ -91,7 +91,7 @@ async def test_nothing_counts_before_hello(bench):
 async def test_a_frontend_without_a_name_is_refused(bench):
     frontend = bench.frontend(hello=False)
     frontend.tell(lm.Hello(1, 1, "", "test"))
-    assert frontend.last(lm.Rejected).reason
+    assert frontend.last(lm.LinkRejected).reason
     assert frontend.wire.closed
     assert not bench.backend.switchboard.links
 
@@ -101,7 +101,7 @@ async def test_frontends_beyond_the_limit_are_refused(bench):
         assert not bench.frontend(f"f{number}").wire.closed
     late = bench.frontend("late")
     assert late.wire.closed
-    assert late.last(lm.Rejected).reason
+    assert late.last(lm.LinkRejected).reason
     assert len(bench.backend.switchboard.links) == MAX_FRONTENDS
     again = bench.frontend("f3")
     assert not again.wire.closed, "one that was started anew takes its own place"
@@ -128,7 +128,7 @@ async def test_a_dial_of_another_frontend_can_not_be_failed(bench):
     )
     await bench.settle()
     evil.link.sessions.clear()
-    dial = good.last(lm.Dial)
+    dial = good.last(lm.DialPeer)
     evil.tell(lm.DialFailed(dial.dial, "because I say so"))
     await bench.settle()
     assert not connecting.done()
@@ -141,11 +141,11 @@ async def test_dials_of_a_frontend_that_dies_in_the_handshake_fail_at_once(bench
         bench.backend.commands.connect(node_id=peer.node_id.hex(), address="127.0.0.1:1"), "connect"
     )
     await bench.settle()
-    dial = frontend.last(lm.Dial)
-    responder = Responder(peer.secret, b"\5" * 32)
-    frontend.tell(lm.Act(77, responder.receive(dial.act), dial.dial))
+    dial = frontend.last(lm.DialPeer)
+    responder = HandshakeResponder(peer.secret, b"\5" * 32)
+    frontend.tell(lm.HandshakeAct(77, responder.receive(dial.act), dial.dial))
     await bench.settle()
-    responder.receive(frontend.last(lm.Established).act)
+    responder.receive(frontend.last(lm.HandshakeEstablished).act)
     assert responder.result.remote_static == bench.backend.node_id
     frontend.lose()
     await bench.settle()
@@ -155,8 +155,8 @@ async def test_dials_of_a_frontend_that_dies_in_the_handshake_fail_at_once(bench
 
 
 @pytest.mark.parametrize("message", [
-    lm.SessionReady(9, RAW_INIT, "x"), lm.SessionEnded(9, "x"), lm.Act(9, b"x"), lm.Act(9, b"x", 4), lm.DialFailed(4, "x"),
-    lm.Acks(((9, 3),)), lm.GraphWanted(-7), lm.GraphWanted(2**62),
+    lm.SessionReady(9, RAW_INIT, "x"), lm.SessionEnded(9, "x"), lm.HandshakeAct(9, b"x"), lm.HandshakeAct(9, b"x", 4), lm.DialFailed(4, "x"),
+    lm.SessionAcks(((9, 3),)), lm.GraphRequest(-7), lm.GraphRequest(2**62),
 ])  # fmt: skip
 async def test_sessions_that_never_were_can_be_named_to_no_effect(bench, message):
     frontend = bench.frontend()
@@ -186,7 +186,7 @@ async def test_acts_of_any_size_and_form_are_refused(bench, act):
     assert frontend.last(lm.HandshakeRefused).session == 1
     frontend.tell(lm.HandshakeStarted(2, "x", act_one(bench).act_one()))
     await bench.settle()
-    frontend.tell(lm.Act(2, act))
+    frontend.tell(lm.HandshakeAct(2, act))
     await bench.settle()
     assert frontend.last(lm.HandshakeRefused).session == 2
     assert not frontend.link.sessions
@@ -197,7 +197,7 @@ async def test_an_act_out_of_turn_ends_the_session(bench):
     peer = bench.peer("alice")
     number = await bench.connect(peer, frontend)
     await bench.settle()
-    frontend.tell(lm.Act(number, bytes(66)))
+    frontend.tell(lm.HandshakeAct(number, bytes(66)))
     await bench.settle()
     assert frontend.last(lm.HandshakeRefused).session == number
     assert bench.backend.switchboard.session_of(peer.node_id) is None
@@ -207,24 +207,24 @@ async def test_two_acts_at_once_end_the_session(bench):
     frontend = bench.frontend()
     initiator = act_one(bench)
     frontend.tell(lm.HandshakeStarted(1, "x", initiator.act_one()))
-    frontend.tell(lm.Act(1, bytes(66)))
+    frontend.tell(lm.HandshakeAct(1, bytes(66)))
     await bench.settle()
     assert not frontend.link.sessions
 
 
-async def test_strangers_handshakes_have_a_rate(chain, tmp_path):
+async def test_handshakes_of_unknown_peers_are_rate_limited(chain, tmp_path):
     bench = await Bench(tmp_path / "node", chain, handshakes_per_s=3).start()
     frontend = bench.frontend()
     for number in range(10):
         frontend.tell(lm.HandshakeStarted(number, "x", act_one(bench).act_one()))
     await bench.settle()
     frontend.take()
-    assert len(frontend.heard(lm.Act)) == 3
+    assert len(frontend.heard(lm.HandshakeAct)) == 3
     assert [refused.cause for refused in frontend.heard(lm.HandshakeRefused)] == ["busy"] * 7
     bench.runtime.time_s += 1
     frontend.tell(lm.HandshakeStarted(100, "x", act_one(bench).act_one()))
     await bench.settle()
-    assert len(frontend.heard(lm.Act)) == 4
+    assert len(frontend.heard(lm.HandshakeAct)) == 4
     await bench.drop()
 
 
@@ -257,7 +257,7 @@ async def test_a_gap_in_a_sessions_messages_ends_the_link(bench):
 async def test_what_was_never_sent_can_not_be_acknowledged(bench):
     frontend, peer = bench.frontend(), bench.peer("alice")
     number = await bench.connect(peer, frontend)
-    frontend.tell(lm.Acks(((number, 2**40),)))
+    frontend.tell(lm.SessionAcks(((number, 2**40),)))
     assert frontend.wire.closed
 
 
@@ -266,7 +266,7 @@ async def test_an_update_that_nobody_signed_reaches_no_other_frontend(chain, tmp
     bench = await Bench(tmp_path / "node", chain, assume_channels_valid=True).start()
     bench.runtime.time_s = float(TIMESTAMP)
     evil, good = bench.frontend("evil"), bench.frontend("good")
-    good.tell(lm.GraphWanted(-1))
+    good.tell(lm.GraphRequest(-1))
     added, update, *_ = generate(3, channels=30, nodes=8)
     forged = bytearray(message_of(update))
     forged[-1] ^= 1
@@ -275,7 +275,7 @@ async def test_an_update_that_nobody_signed_reaches_no_other_frontend(chain, tmp
         await bench.settle()
     (channel,) = bench.backend.graph.channels.values()
     assert channel.update(0) is channel.update(1) is None
-    assert evil.last(lm.Verdicts).verdicts == ((1, Verdict.INVALID_SIGNATURE),)
+    assert evil.last(lm.GossipVerdicts).verdicts == ((1, GossipVerdict.INVALID_SIGNATURE),)
     assert bench.backend.graph.sequence == 1, "what the good one hears"
     await bench.drop()
 
@@ -290,7 +290,7 @@ async def test_an_error_that_a_frontend_makes_up_closes_that_peers_channels_and_
     await bench.open_from(bob)
     evil.message(number, codec.encode(bolt1.Error(bolt1.ALL_CHANNELS, b"made up")))
     await bench.settle()
-    assert bench.record(alice).channel.phase is Phase.FORCE_CLOSED
+    assert bench.record(alice).channel.phase is ChannelLifecycle.FORCE_CLOSED
     assert bench.backend.chain.unconfirmed == 1
     assert bench.record(bob).channel.is_usable
 
@@ -305,7 +305,7 @@ async def test_addresses_and_names_are_cut(bench):
     assert len(frontend.link.sessions[1].address) <= 300
 
 
-def framed(message: lm.Control) -> bytes:
+def framed(message: lm.ControlMessage) -> bytes:
     try:
         return frames.control(message)
     except OverflowError:  # of a number that msgpack does not know
@@ -328,10 +328,10 @@ CONTROLS = st.one_of(
                     "init": st.one_of(st.just(RAW_INIT), st.binary(max_size=80)),
                 }[name]
                 for name in kind.__struct_fields__
-                if name in {"session", "act", "acks", "after", "init"} or (name == "dial" and kind is lm.Act)
+                if name in {"session", "act", "acks", "after", "init"} or (name == "dial" and kind is lm.HandshakeAct)
             },
         )
-        for kind in (lm.Beat, lm.Acks, lm.HandshakeStarted, lm.Act, lm.DialFailed, lm.SessionReady, lm.SessionEnded, lm.GraphWanted, lm.Hello, lm.Status)
+        for kind in (lm.Heartbeat, lm.SessionAcks, lm.HandshakeStarted, lm.HandshakeAct, lm.DialFailed, lm.SessionReady, lm.SessionEnded, lm.GraphRequest, lm.Hello, lm.FrontendStatus)
     )
 ).map(framed)  # fmt: skip
 FRAMES = st.one_of(

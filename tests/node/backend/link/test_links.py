@@ -20,14 +20,14 @@ from link_bench import (
 from node.backend.link.session import SessionState
 from node.link import frames
 from node.link import messages as m
-from node.peer.handshake import Initiator, Responder
-from node.runtime.tls.certificates import Role, issue, new_authority, new_shared, read_certificate
+from node.peer.handshake import HandshakeInitiator, HandshakeResponder
+from node.runtime.tls.certificates import MemberRole, issue, new_authority, new_shared, read_certificate
 
 
 @pytest.mark.parametrize("name", ["", "f\0", "f\n1"])
 def test_a_name_that_no_log_or_database_takes_is_refused(name) -> None:
     bench = Bench(m.Hello(1, m.PROTOCOL_MAX, name, "test"))
-    assert "needs a name" in bench.told(m.Rejected)[0].reason
+    assert "needs a name" in bench.told(m.LinkRejected)[0].reason
 
 
 @pytest.mark.parametrize("number", [-1, 1 << 63])
@@ -46,9 +46,9 @@ def test_a_frontend_is_welcomed_with_the_epoch_and_the_limits() -> None:
 def test_a_frontend_that_could_leak_is_not_welcomed_where_tor_is_all() -> None:
     def answers(*capabilities: str) -> tuple[list, list]:
         bench = Bench(None)
-        bench.identity.dialling = m.Dialling(socks="127.0.0.1:9050", only=True)
+        bench.identity.dialling = m.DialPolicy(socks="127.0.0.1:9050", only=True)
         bench.tell(msgspec.structs.replace(HELLO, capabilities=capabilities))
-        return bench.told(m.Welcome), bench.told(m.Rejected)
+        return bench.told(m.Welcome), bench.told(m.LinkRejected)
 
     (welcome,), _ = answers("onion", m.PROXIES)
     assert welcome.dialling.only
@@ -62,7 +62,7 @@ def test_a_backend_that_does_not_lead_gets_no_byte_out_and_lets_its_frontends_go
     before = len(bench.transport.written)
     bench.identity.leads = False
 
-    bench.tell(m.Beat(7))
+    bench.tell(m.Heartbeat(7))
 
     assert len(bench.transport.written) == before
     assert bench.transport.closed
@@ -75,7 +75,7 @@ def test_a_frontend_that_comes_to_a_backend_that_does_not_lead_is_not_welcomed()
     bench.tell(HELLO)
 
     assert not bench.told(m.Welcome)
-    assert bench.told(m.Rejected) == [m.Rejected("this backend does not lead at the moment")]
+    assert bench.told(m.LinkRejected) == [m.LinkRejected("this backend does not lead at the moment")]
     assert bench.transport.closed
 
 
@@ -83,7 +83,7 @@ def test_a_frontend_that_comes_to_a_backend_that_does_not_lead_is_not_welcomed()
 def test_a_frontend_of_another_protocol_hears_why_and_is_let_go(lowest, highest) -> None:
     bench = Bench(m.Hello(lowest, highest, "f1", "another"))
 
-    (rejected,) = bench.told(m.Rejected)
+    (rejected,) = bench.told(m.LinkRejected)
     ours = f"{m.PROTOCOL_MIN}-{m.PROTOCOL_MAX}"
     assert rejected.reason == f"link protocol {lowest}-{highest}, we speak {ours}"
     assert bench.transport.closed
@@ -95,18 +95,18 @@ def test_what_follows_a_hello_that_was_turned_away_is_not_heard() -> None:
 
     bench.tell(m.Hello(1, 1, "f1", "test", highest_epoch=4), HELLO)
 
-    assert bench.told(m.Rejected)
+    assert bench.told(m.LinkRejected)
     assert not bench.handler.calls
 
 
-def test_a_backend_whose_term_is_over_says_so() -> None:
+def test_a_backend_that_lost_its_lease_says_so() -> None:
     bench = Bench(m.Hello(1, 1, "f1", "test", highest_epoch=4))
 
-    assert "epoch 3 is over" in bench.told(m.Rejected)[0].reason
+    assert "epoch 3 is over" in bench.told(m.LinkRejected)[0].reason
 
 
-@pytest.mark.parametrize("first", [m.SessionReady(1, b"", ""), m.GraphWanted(-1), m.Beat(1)])
-def test_nothing_comes_before_hello(first: m.Control) -> None:
+@pytest.mark.parametrize("first", [m.SessionReady(1, b"", ""), m.GraphRequest(-1), m.Heartbeat(1)])
+def test_nothing_comes_before_hello(first: m.ControlMessage) -> None:
     bench = Bench(hello=None)
     bench.tell(first)
 
@@ -124,7 +124,7 @@ def test_hello_comes_once() -> None:
 async def test_a_handshake_ends_with_keys_that_fit_the_peers() -> None:
     bench = Bench()
     peer = await bench.peer_in()
-    (established,) = bench.told(m.Established)
+    (established,) = bench.told(m.HandshakeEstablished)
 
     assert established.node_id == PEER_ID
     assert (established.send_key, established.receive_key) == (peer.result.receive_key, peer.result.send_key)
@@ -134,7 +134,7 @@ async def test_a_handshake_ends_with_keys_that_fit_the_peers() -> None:
 async def test_a_session_speaks_for_nobody_before_its_handshake_is_through() -> None:
     """A frontend that is taken over can't have a message taken for a peer's that never shook hands through it."""
     bench = Bench()
-    peer = Initiator(PEER_SECRET, b"\x33" * 32, NODE_ID)
+    peer = HandshakeInitiator(PEER_SECRET, b"\x33" * 32, NODE_ID)
     bench.tell(m.HandshakeStarted(1, "1.2.3.4:5", peer.act_one()))
     await bench.runtime.quiet()
     bench.tell(m.SessionReady(1, b"\x00\x10", "1.2.3.4:5"), m.SessionReady(2, b"\x00\x10", ""))
@@ -146,15 +146,15 @@ async def test_a_session_speaks_for_nobody_before_its_handshake_is_through() -> 
 
 async def test_acts_out_of_turn_end_the_session_and_nothing_else() -> None:
     bench = Bench()
-    peer = Initiator(PEER_SECRET, b"\x33" * 32, NODE_ID)
+    peer = HandshakeInitiator(PEER_SECRET, b"\x33" * 32, NODE_ID)
     bench.tell(
         m.HandshakeStarted(1, "a", peer.act_one()),
-        m.Act(1, bytes(66)),
-        m.Act(1, bytes(66)),
-        m.Act(7, bytes(66)),
+        m.HandshakeAct(1, bytes(66)),
+        m.HandshakeAct(1, bytes(66)),
+        m.HandshakeAct(7, bytes(66)),
     )
     await bench.runtime.quiet()
-    bench.tell(m.Act(1, bytes(66)))
+    bench.tell(m.HandshakeAct(1, bytes(66)))
     await bench.runtime.quiet()
 
     assert not bench.handler.named("established")
@@ -170,10 +170,12 @@ async def test_an_act_that_does_not_verify_is_refused_by_its_cause() -> None:
     assert bench.told(m.HandshakeRefused) == [m.HandshakeRefused(1, "bad_mac")]
 
 
-async def test_strangers_handshakes_have_a_rate() -> None:
+async def test_handshakes_of_unknown_peers_are_rate_limited() -> None:
     bench = Bench(per_s=2)
     for number in range(5):
-        bench.tell(m.HandshakeStarted(number, "a", Initiator(PEER_SECRET, b"\x33" * 32, NODE_ID).act_one()))
+        bench.tell(
+            m.HandshakeStarted(number, "a", HandshakeInitiator(PEER_SECRET, b"\x33" * 32, NODE_ID).act_one())
+        )
     await bench.runtime.quiet()
     assert [refused.cause for refused in bench.told(m.HandshakeRefused)] == ["busy"] * 3
 
@@ -184,17 +186,17 @@ async def test_strangers_handshakes_have_a_rate() -> None:
 
 async def test_a_dial_runs_the_other_role() -> None:
     bench = Bench()
-    peer = Responder(PEER_SECRET, b"\x44" * 32)
-    initiator = Initiator(NODE_SECRET, b"\x55" * 32, PEER_ID)
+    peer = HandshakeResponder(PEER_SECRET, b"\x44" * 32)
+    initiator = HandshakeInitiator(NODE_SECRET, b"\x55" * 32, PEER_ID)
     bench.link.dials[5] = initiator
-    bench.tell(m.Act(1, peer.act_one(initiator.act_one()), dial=5))
+    bench.tell(m.HandshakeAct(1, peer.act_one(initiator.act_one()), dial=5))
     await bench.runtime.quiet()
-    (established,) = bench.told(m.Established)
+    (established,) = bench.told(m.HandshakeEstablished)
     peer.act_three(established.act)
 
     assert established.node_id == PEER_ID
     assert peer.result.remote_static == NODE_ID
-    bench.tell(m.Act(2, bytes(50), dial=5))  # a dial is answered once
+    bench.tell(m.HandshakeAct(2, bytes(50), dial=5))  # a dial is answered once
     assert bench.told(m.HandshakeRefused) == [m.HandshakeRefused(2, "unknown dial")]
 
 
@@ -206,11 +208,11 @@ async def test_messages_are_numbered_acknowledged_and_never_taken_twice() -> Non
         frames.peer(1, 1, b"one") + frames.peer(1, 2, b"two") + frames.peer(1, 2, b"two")
     )
     assert [raw for _, raw in bench.handler.named("message")] == [b"one", b"two"]
-    assert not bench.told(m.Acks)
+    assert not bench.told(m.SessionAcks)
 
     bench.link.seal_acks()
     bench.link.flush_acks()
-    assert bench.told(m.Acks) == [m.Acks(((1, 2),))]
+    assert bench.told(m.SessionAcks) == [m.SessionAcks(((1, 2),))]
 
 
 async def test_a_gap_ends_the_link() -> None:
@@ -256,9 +258,9 @@ async def test_each_session_that_is_presented_is_adopted_or_closed() -> None:
     bench.handler.adopt = lambda session, held: (
         "not held" if held.received else session.resume(received=2, decided=0)
     )
-    bench.tell(m.Present((held(5), held(6, received=1))), m.Present((held(7),), last=True))
+    bench.tell(m.HeldSessions((held(5), held(6, received=1))), m.HeldSessions((held(7),), last=True))
 
-    assert bench.told(m.Adopted) == [m.Adopted(((5, 2),)), m.Adopted(((7, 2),))]
+    assert bench.told(m.SessionsAdopted) == [m.SessionsAdopted(((5, 2),)), m.SessionsAdopted(((7, 2),))]
     assert bench.told(m.CloseSession) == [m.CloseSession(6, "not held")]
     assert bench.handler.named("presented") == [(bench.link,)]
     assert list(bench.link.sessions) == [5, 7]
@@ -270,8 +272,8 @@ async def test_each_session_that_is_presented_is_adopted_or_closed() -> None:
 def test_a_session_is_presented_once() -> None:
     bench = Bench()
     bench.handler.adopt = lambda session, _: session.resume(received=2, decided=0)
-    bench.tell(m.Present((held(5),), last=True))
-    bench.tell(m.Present((held(5),), last=True))
+    bench.tell(m.HeldSessions((held(5),), last=True))
+    bench.tell(m.HeldSessions((held(5),), last=True))
 
     assert bench.transport.closed
 
@@ -281,27 +283,27 @@ def test_a_frontend_of_a_release_before_presents_nothing_and_is_told_nothing_tha
     assert bench.told(m.Welcome)[0].protocol == 1
     assert bench.handler.named("presented") == [(bench.link,)]
     bench.link.leave(returns=True)
-    assert not bench.told(m.Leaving)
+    assert not bench.told(m.BackendStopping)
 
-    bench.tell(m.Present((held(5),), last=True))
+    bench.tell(m.HeldSessions((held(5),), last=True))
     assert bench.transport.closed
 
 
 def test_nothing_is_obeyed_that_comes_after_a_link_was_replaced() -> None:
     bench = Bench()
     bench.link.let_go()
-    bench.tell(m.GraphWanted(-1))
+    bench.tell(m.GraphRequest(-1))
 
     assert not bench.handler.named("graph_wanted")
 
 
 async def test_a_silent_frontend_is_let_go_and_a_stuck_session_too() -> None:
     bench = Bench()
-    bench.tell(m.HandshakeStarted(1, "a", Initiator(PEER_SECRET, b"\x33" * 32, NODE_ID).act_one()))
+    bench.tell(m.HandshakeStarted(1, "a", HandshakeInitiator(PEER_SECRET, b"\x33" * 32, NODE_ID).act_one()))
     await bench.runtime.quiet()
     for _ in range(90):
         bench.runtime.now_s += 1
-        bench.tell(m.Beat(1))
+        bench.tell(m.Heartbeat(1))
         bench.link.beat()
     assert not bench.link.sessions
     assert not bench.transport.closed
@@ -318,7 +320,7 @@ def test_a_backend_that_stood_still_itself_does_not_take_that_for_silence() -> N
     bench.runtime.now_s += 60
     bench.link.beat()  # before what has come in meanwhile was read
     assert not bench.transport.closed
-    bench.tell(m.Beat(1))
+    bench.tell(m.Heartbeat(1))
     for _ in range(4):
         assert not bench.transport.closed
         bench.runtime.now_s += 1
@@ -328,14 +330,16 @@ def test_a_backend_that_stood_still_itself_does_not_take_that_for_silence() -> N
 
 CONTROLS = st.one_of(
     st.builds(m.HandshakeStarted, st.integers(0, 5), st.text(max_size=9), st.binary(max_size=70)),
-    st.builds(m.Act, st.integers(0, 5), st.binary(max_size=70), st.none() | st.integers(0, 3)),
+    st.builds(m.HandshakeAct, st.integers(0, 5), st.binary(max_size=70), st.none() | st.integers(0, 3)),
     st.builds(m.SessionReady, st.integers(0, 5), st.binary(max_size=20), st.text(max_size=9)),
     st.builds(m.SessionEnded, st.integers(0, 5), st.text(max_size=9)),
     st.builds(m.DialFailed, st.integers(0, 3), st.text(max_size=9)),
-    st.builds(m.Acks, st.lists(st.tuples(st.integers(0, 5), st.integers(0, 9)), max_size=4).map(tuple)),
-    st.builds(m.GraphWanted, st.integers(-3, 9)),
-    st.builds(m.Present, st.lists(st.integers(0, 5).map(held), max_size=3).map(tuple)),
-    st.builds(m.Beat, st.integers(0, 9), st.integers(0, 9)),
+    st.builds(
+        m.SessionAcks, st.lists(st.tuples(st.integers(0, 5), st.integers(0, 9)), max_size=4).map(tuple)
+    ),
+    st.builds(m.GraphRequest, st.integers(-3, 9)),
+    st.builds(m.HeldSessions, st.lists(st.integers(0, 5).map(held), max_size=3).map(tuple)),
+    st.builds(m.Heartbeat, st.integers(0, 9), st.integers(0, 9)),
 )
 FRAMES = st.one_of(
     CONTROLS.map(frames.control),
@@ -365,18 +369,18 @@ def test_whatever_a_frontend_sends_nothing_is_raised(chunks: list[bytes]) -> Non
 # members and their certificates
 
 
-def certificate(name: str, role: Role) -> bytes:
+def certificate(name: str, role: MemberRole) -> bytes:
     now = dt.datetime.now(dt.UTC)
     pem = issue(new_authority(now, 1), name, role, now, 1).certificate
     return read_certificate(pem, name).public_bytes(Encoding.DER)
 
 
 def test_a_frontend_goes_by_the_name_in_its_certificate() -> None:
-    shown = certificate("f1", Role.FRONTEND)
+    shown = certificate("f1", MemberRole.FRONTEND)
 
     assert Bench(m.Hello(1, 1, "f1", "test"), certificate=shown).told(m.Welcome)
     other = Bench(m.Hello(1, 1, "f2", "test"), certificate=shown)
-    assert other.told(m.Rejected)[0].reason == 'the certificate is that of "f1", not of "f2"'
+    assert other.told(m.LinkRejected)[0].reason == 'the certificate is that of "f1", not of "f2"'
     assert other.transport.closed
     assert not other.handler.calls
 
@@ -393,7 +397,7 @@ def test_with_the_shared_certificate_it_has_the_name_that_it_says() -> None:
 
 def test_a_frontend_with_the_key_is_believed_where_the_configuration_says_so() -> None:
     bench = Bench(elsewhere=True)
-    bench.tell(m.HandshakeDone(1, "1.2.3.4:5", PEER_ID), m.SessionReady(1, b"init", "1.2.3.4:5"))
+    bench.tell(m.LocalHandshakeDone(1, "1.2.3.4:5", PEER_ID), m.SessionReady(1, b"init", "1.2.3.4:5"))
 
     assert bench.told(m.Welcome)[0].frontend_handshakes
     ((session,),) = bench.handler.named("established")
@@ -401,9 +405,9 @@ def test_a_frontend_with_the_key_is_believed_where_the_configuration_says_so() -
     assert bench.handler.named("ready") == [(session, b"init")]
 
 
-def test_and_nowhere_else() -> None:
+def test_frontend_handshakes_are_refused_unless_enabled() -> None:
     bench = Bench()
-    bench.tell(m.HandshakeDone(1, "1.2.3.4:5", PEER_ID), m.SessionReady(1, b"init", "1.2.3.4:5"))
+    bench.tell(m.LocalHandshakeDone(1, "1.2.3.4:5", PEER_ID), m.SessionReady(1, b"init", "1.2.3.4:5"))
 
     assert not bench.told(m.Welcome)[0].frontend_handshakes
     assert bench.told(m.HandshakeRefused)
@@ -414,7 +418,7 @@ def test_and_nowhere_else() -> None:
 def test_who_shook_hands_at_a_frontend_while_the_backend_stops_is_sent_away() -> None:
     bench = Bench(elsewhere=True)
     bench.handshakes.resting = True
-    bench.tell(m.HandshakeDone(1, "1.2.3.4:5", PEER_ID), m.SessionReady(1, b"init", "1.2.3.4:5"))
+    bench.tell(m.LocalHandshakeDone(1, "1.2.3.4:5", PEER_ID), m.SessionReady(1, b"init", "1.2.3.4:5"))
 
     assert [each.cause for each in bench.told(m.HandshakeRefused)] == ["busy"]
     assert not bench.handler.named("ready")
@@ -422,7 +426,7 @@ def test_who_shook_hands_at_a_frontend_while_the_backend_stops_is_sent_away() ->
 
 def test_what_is_no_node_id_ends_the_link() -> None:
     bench = Bench(elsewhere=True)
-    bench.tell(m.HandshakeDone(1, "1.2.3.4:5", b"\x02" + b"\xff" * 32))
+    bench.tell(m.LocalHandshakeDone(1, "1.2.3.4:5", b"\x02" + b"\xff" * 32))
 
     assert bench.transport.closed
 

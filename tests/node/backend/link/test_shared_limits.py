@@ -6,9 +6,9 @@ import random
 import pytest
 
 from node.backend.link.shared_limits import SharedLimits
-from node.frontend.onion_gate import OnionGate
+from node.frontend.onion_message_limiter import OnionMessageLimiter
 from node.link import frames
-from node.link.messages import ONIONS, Shares, Status
+from node.link.messages import ONIONS, FrontendStatus, LimitShares
 from node.runtime.config.limits import LimitsConfig
 
 LIMIT = 1_000
@@ -20,14 +20,14 @@ class Frontend:
 
     def __init__(self, *, old: bool = False) -> None:
         self.capabilities = () if old else ("ipv4", "shares")
-        self.status: Status | None = None
-        self.heard: list[Shares] = []
+        self.status: FrontendStatus | None = None
+        self.heard: list[LimitShares] = []
         self.sessions = range(0)
 
     def write(self, frame: bytes) -> None:
         ((_, body),) = frames.FrameReader().receive(frame)
         message = frames.decode_to_frontend(body)
-        assert isinstance(message, Shares)
+        assert isinstance(message, LimitShares)
         self.heard.append(message)
 
     @property
@@ -36,23 +36,23 @@ class Frontend:
 
     def report(self, *, rate: float = 0.0) -> None:
         number = self.heard[-1].number if self.heard else 0
-        self.status = Status(len(self.sessions), 0, 0, 0, 0, 0, 0, rate, rate, number)
+        self.status = FrontendStatus(len(self.sessions), 0, 0, 0, 0, 0, 0, rate, rate, number)
 
 
 def test_one_frontend_has_it_all() -> None:
     one = Frontend()
     SharedLimits(CONFIG, {"f1": one}).beat()
 
-    assert one.heard == [Shares(1, LIMIT, LIMIT, 100.0, 1_000.0, 16, 128, 16, 1_000_000, 128_000_000)]
+    assert one.heard == [LimitShares(1, LIMIT, LIMIT, 100.0, 1_000.0, 16, 128, 16, 1_000_000, 128_000_000)]
 
 
 def test_the_rate_of_onion_messages_is_shared_by_demand() -> None:
     flooded, quiet = Frontend(), Frontend()
     flooded.capabilities = quiet.capabilities = ("shares", ONIONS)
-    flooded.status = Status(0, 0, 0, 0, 0, 0, onion_messages_per_s=5_000.0)
+    flooded.status = FrontendStatus(0, 0, 0, 0, 0, 0, onion_messages_per_s=5_000.0)
     config = LimitsConfig(onion_messages_per_s=80, onion_messages_per_s_per_peer=7)
     SharedLimits(config, {"f1": flooded, "f2": quiet}).beat()
-    gate = OnionGate(0.0)
+    gate = OnionMessageLimiter(0.0)
     gate.share(quiet.heard[-1])
 
     assert flooded.heard[-1].onion_messages_per_s == 60
@@ -107,7 +107,7 @@ def test_a_frontend_that_lies_starves_nobody(lie: float) -> None:
         honest.sessions = range(100)
         honest.report(rate=100)
         claimed = 10**9 if lie > 0 else 0
-        liar.status = Status(claimed, 0, 0, 0, 0, 0, claimed, lie, lie, liar.heard[-1].number)
+        liar.status = FrontendStatus(claimed, 0, 0, 0, 0, 0, claimed, lie, lie, liar.heard[-1].number)
     assert honest.share >= 250
     assert honest.heard[-1].handshakes >= 250
     assert honest.heard[-1].connections_per_s >= 25

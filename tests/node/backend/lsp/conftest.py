@@ -1,6 +1,6 @@
 import pytest
 
-from node.backend.lsp import jit, lsp, orders, supply
+from node.backend.lsp import jit, lsp, order_channels, orders
 
 
 @pytest.fixture(autouse=True)
@@ -9,4 +9,4 @@ def short_waits(monkeypatch):
     monkeypatch.setattr(jit, "PARTS_S", 10.0)
     monkeypatch.setattr(orders, "KEPT_S", 5.0)
     monkeypatch.setattr(lsp, "PRUNE_S", 1.0)
-    monkeypatch.setattr(supply, "SIGN_S", 5.0)
+    monkeypatch.setattr(order_channels, "SIGN_S", 5.0)

@@ -11,16 +11,16 @@ from world_line import elapse
 
 from node.backend import metrics
 from node.backend.api.arguments import short_channel_id
-from node.backend.chain.sweep.sweeper import OpenClaims
-from node.backend.lsp import jit, supply
-from node.backend.lsp.supply import FORCE_CLOSE_BLOCKS
+from node.backend.chain.sweep.sweeper import SweepSummary
+from node.backend.lsp import jit, order_channels
+from node.backend.lsp.order_channels import FORCE_CLOSE_BLOCKS
 from node.backend.payments.receiving import Sale
 from node.backend.store.tables import LspPurchaseRow
 from node.channel import events as ev
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.operations.lsp import orders
-from node.payment.invoice_fields import HintHop
+from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.payment.lsps.rpc import scid_text
 from node.runtime.config.stress import StressConfig
 from node.schema.routes import RouteHop
@@ -36,7 +36,13 @@ async def ordered(line, size_msat, cltv_delta=80, name="carol"):
     (quote,) = (await line.call("lsps2.get_info", name))["opening_fee_params_menu"]
     size = None if size_msat is None else str(size_msat)
     order = await line.call("lsps2.buy", name, opening_fee_params=quote, payment_size_msat=size)
-    return ((HintHop(line.id("bob"), short_channel_id(order["jit_channel_scid"], ""), 0, 0, cltv_delta),),)
+    return (
+        (
+            Bolt11RouteHintHop(
+                line.id("bob"), short_channel_id(order["jit_channel_scid"], ""), 0, 0, cltv_delta
+            ),
+        ),
+    )
 
 
 async def invoice_of(line, amount_msat, hints, agreed_msat=10**7):
@@ -195,10 +201,10 @@ async def test_one_utxo_funds_payments_that_arrive_together_for_as_long_as_it_la
 @with_an_lsp()
 async def test_no_utxo_is_locked_for_a_client_while_a_force_close_lacks_fees(line):
     sweeper, invoice = line.nodes["bob"].backend.chain.sweeper, await line.jit_invoice()
-    sweeper.open = OpenClaims(lacking_sat=5_000)
+    sweeper.open = SweepSummary(lacking_sat=5_000)
     assert not await is_paid(line, invoice)
     assert (await line.failures(), await line.sold()) == (["temporary_channel_failure"], [])
-    sweeper.open = OpenClaims()
+    sweeper.open = SweepSummary()
     assert await is_paid(line, await line.jit_invoice())
 
 
@@ -272,7 +278,7 @@ async def test_clients_that_stall_in_turn_delay_the_operator_by_one_short_timeou
     opening = asyncio.ensure_future(line["bob"].open(node_id=line.id("alice").hex(), funding_sat=None))
     paying.append(line.paying(await line.jit_invoice("dave"), timeout_s=1))
     await opening
-    assert line.world.now() - began_s < supply.SIGN_S + 1
+    assert line.world.now() - began_s < order_channels.SIGN_S + 1
     assert ([each["capacity_sat"] > 950_000 for each in await line.sold()], second) == ([True], [])
     assert [each["status"] for each in await asyncio.gather(*paying)] == ["failed"] * 2
 

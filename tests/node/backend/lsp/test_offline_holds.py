@@ -44,7 +44,7 @@ async def first_hold(events):
 
 
 @with_an_lsp(hold_s=30)
-async def test_it_fails_at_the_limit(line):
+async def test_a_held_htlc_fails_at_the_time_limit(line):
     (invoice,) = await away(line)
     assert 30 <= await seconds_to_fail(line, invoice) < 32
     assert await line.failures() == ["temporary_channel_failure"]
@@ -63,7 +63,7 @@ async def test_what_her_channel_could_not_carry_fails_at_once(line):
 
 
 @with_an_lsp(hold_s=600)
-async def test_it_fails_well_before_its_expiry(line):
+async def test_a_held_htlc_fails_well_before_its_expiry(line):
     (invoice,) = await away(line)
     paying = line.paying(invoice, timeout_s=1)
     await line.until(lambda: len(line.lsp.holds) == 1)

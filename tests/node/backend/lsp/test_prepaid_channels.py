@@ -7,7 +7,7 @@ from wallets import rpc
 from world_line import elapse
 
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
-from node.backend.lsp import supply
+from node.backend.lsp import order_channels
 
 ORDER = {
     "lsp_balance_sat": "500000",
@@ -133,7 +133,7 @@ async def test_an_order_covers_the_funding_fee_and_is_refunded_once_that_has_dou
 async def test_orders_that_stall_together_are_refunded_and_not_tried_again(line):
     stalled = line.stall()
     paying = [line.paying((await ordered(line))[1]) for _ in range(2)]
-    await line.until(lambda: all(each.done() for each in paying), supply.SIGN_S + 10)
+    await line.until(lambda: all(each.done() for each in paying), order_channels.SIGN_S + 10)
     assert (await line.states(), len(stalled)) == (["failed"] * 2, 2)
 
 
@@ -164,7 +164,7 @@ async def test_an_order_whose_funding_is_never_published_is_refunded_and_not_hel
     rpc(line.chain, "setmempoolminfee", "0.0003")
     assert (await line.paying(invoice, timeout_s=1))["status"] == "failed"
     assert await states(line, order) == ("FAILED", "REFUNDED")
-    assert (await line["bob"].lsp_orders())[0]["failure"] == supply.NOT_PUBLISHED
+    assert (await line["bob"].lsp_orders())[0]["failure"] == order_channels.NOT_PUBLISHED
     assert (await ordered(line))[0]["order_state"] == "CREATED"
 
 

@@ -8,12 +8,12 @@ from joined_cluster import refusal, until
 
 from node.backend.api.member_alarms import member_alarms
 from node.backend.store.identity import backup_secret
-from node.channel.static_backup import Remains, StaticBackup, unpack
+from node.channel.static_backup import ChannelBackup, StaticBackup, unpack
 from node.crypto.keys import public_key
 from node.errors import ErrorCode, Invalid
 from node.operations.launch import frontend_backups
 from node.runtime.membership import backups, joining
-from node.runtime.membership.join_protocol import Backup
+from node.runtime.membership.join_protocol import EncryptedBackup
 
 pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
 
@@ -21,7 +21,9 @@ POINT = public_key(b"p" * 32)
 
 
 async def add_channel(cluster, number: int) -> None:
-    kept = Remains(number, POINT, "", bytes([number]) * 32, 0, 100_000, 0, 0, True, True, 144, POINT * 5)
+    kept = ChannelBackup(
+        number, POINT, "", bytes([number]) * 32, 0, 100_000, 0, 0, True, True, 144, POINT * 5
+    )
     await cluster.leader.recovery.restore(StaticBackup(1, 1, (kept,)))
 
 
@@ -106,5 +108,5 @@ async def test_a_restarted_leader_offers_its_backup_and_a_frontend_that_cannot_k
 def test_the_number_of_files_is_bounded(tmp_path, monkeypatch):
     monkeypatch.setattr(backups, "MAX_KEPT", 3)
     for run in range(5):
-        backups.keep_backup(tmp_path, Backup(f"a{run}", f"b{run}", b"sealed"))
+        backups.keep_backup(tmp_path, EncryptedBackup(f"a{run}", f"b{run}", b"sealed"))
     assert (len(frontend_backups.below(tmp_path)), backups.has_backup(tmp_path, "a4")) == (3, True)

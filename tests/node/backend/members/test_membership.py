@@ -19,7 +19,7 @@ from node.backend.api.server import ApiServer
 from node.backend.members import tokens
 from node.backend.store.tables import MEMBERS, TOKENS
 from node.errors import ErrorCode, Refused
-from node.frontend.health import complaints
+from node.frontend.health import readiness_problems
 from node.runtime.addresses import split_address
 from node.runtime.http.server import HttpServer
 from node.runtime.membership import joining
@@ -199,7 +199,7 @@ async def test_a_standby_needs_postgresql(cluster):
 async def test_a_removed_frontend_is_out_at_once_and_after_a_restart(cluster):
     gone, stays = await cluster.add_frontend("gone"), await cluster.add_frontend("stays")
     await cluster.api.remove(name="gone")
-    await until(lambda: any("was removed" in each for each in complaints(gone)))
+    await until(lambda: any("was removed" in each for each in readiness_problems(gone)))
     assert list(cluster.leader.switchboard.links) == ["stays"]
     await cluster.stop(cluster.leader)
     with capture_logs() as lines:
@@ -356,7 +356,7 @@ async def test_the_commands_over_an_api_whose_ca_is_rotated(cluster):
         assert process.returncode == 0
         return output.decode()
 
-    async with lndapi.Backend(server.address, "pw", files.authority) as bystander:
+    async with lndapi.BackendClient(server.address, "pw", files.authority) as bystander:
         assert await lnnode("certs", "renew", "f1") == "renewed: f1\n"
         assert (await lnnode("certs", "rotate")).startswith("CA rotated")
         assert (await bystander("members"))["managed"]

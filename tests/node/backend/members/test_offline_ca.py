@@ -16,9 +16,9 @@ from node.errors import Refused
 from node.runtime.addresses import split_address
 from node.runtime.config.model import BackendConfig, FrontendConfig, TlsConfig
 from node.runtime.http.server import HttpServer
-from node.runtime.standby import Standby
+from node.runtime.standby import StandbyMonitor
 from node.runtime.tls import mutual as tls
-from node.runtime.tls.certificates import Role
+from node.runtime.tls.certificates import MemberRole
 
 pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
 
@@ -71,7 +71,7 @@ async def refused(cluster, why: str) -> None:
 
 def test_a_renewal_keeps_the_role(ca):
     ca.run("issue", "main")
-    tls.check(TlsConfig(**ca.files("main")), Role.BACKEND)
+    tls.check(TlsConfig(**ca.files("main")), MemberRole.BACKEND)
 
 
 @pytest.mark.parametrize("how", ["list", "remove"])
@@ -122,9 +122,9 @@ async def test_a_standby_does_not_wait_with_a_certificate_that_cannot_lead(clust
     monkeypatch.setattr("node.runtime.membership.join_protocol.SYNC_INTERVAL_S", 0.02)
     monkeypatch.setattr("node.runtime.standby.UNUSABLE_GRACE_S", 0.0)
     with pytest.raises(Refused, match="is that of a frontend"):
-        Standby(BackendConfig(tls=TlsConfig(**ca.files("f1"))), cluster.runtime)
+        StandbyMonitor(BackendConfig(tls=TlsConfig(**ca.files("f1"))), cluster.runtime)
     ca.run("issue", "second", "--role", "backend")
-    waiting = Standby(BackendConfig(tls=TlsConfig(**ca.files("second"))), cluster.runtime)
+    waiting = StandbyMonitor(BackendConfig(tls=TlsConfig(**ca.files("second"))), cluster.runtime)
     ca.run("issue", "second", "--role", "frontend")
     with pytest.raises(Refused, match="could not take over"):
         await waiting.until(asyncio.Event().wait())
@@ -132,7 +132,7 @@ async def test_a_standby_does_not_wait_with_a_certificate_that_cannot_lead(clust
 
 def test_a_running_process_warns_once_a_day_before_its_certificate_expires(ca):
     now_s = time.time()
-    running = tls.Tls(TlsConfig(**ca.files("main")), Role.BACKEND, lambda: now_s)
+    running = tls.MutualTls(TlsConfig(**ca.files("main")), MemberRole.BACKEND, lambda: now_s)
     now_s = running.expires_s - 3.5 * tls.DAY_S
     with capture_logs() as lines:
         for _ in range(6):

@@ -20,7 +20,7 @@ DAY_S = 86_400
 def report(cluster, name: str):
     """One call of a member that runs."""
     return asyncio.to_thread(
-        joining.keep_up, cluster.directory / name, joining.SyncRequest(), cluster.endpoint
+        joining.sync_and_renew, cluster.directory / name, joining.MemberSyncRequest(), cluster.endpoint
     )
 
 
@@ -87,7 +87,7 @@ async def test_only_the_same_key_repeats_a_join(cluster):
     assert (await refusal(cluster.join(token, "f1", "another host"))).error_code is ErrorCode.NAME_TAKEN
 
 
-async def test_one_that_is_gone_leaves_and_frees_its_place(cluster):
+async def test_an_absent_frontend_is_removed_and_frees_its_slot(cluster):
     token = await cluster.token(**SCOPE)
     await cluster.add_frontend("stays", token)
     await cluster.join(token, "gone")

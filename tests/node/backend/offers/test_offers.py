@@ -228,8 +228,8 @@ def test_nothing_is_paid_to_an_issuer_that_cheats_or_is_silent():
 
 
 def test_bad_requests_get_an_error_and_floods_a_bounded_answer(monkeypatch):
-    monkeypatch.setattr("node.backend.offers.front_door.MAX_SAVED_ANSWERS", 5)
-    monkeypatch.setattr("node.backend.offers.front_door.ANSWERS_PER_S", 1)
+    monkeypatch.setattr("node.backend.offers.inbound_gate.MAX_SAVED_ANSWERS", 5)
+    monkeypatch.setattr("node.backend.offers.inbound_gate.ANSWERS_PER_S", 1)
 
     async def story(line):
         carol = line.id("carol")
@@ -353,8 +353,8 @@ def test_an_invoice_that_requires_mpp_is_paid_in_parts(monkeypatch):  # bolt12.i
 
 def test_a_flood_of_valid_requests_gets_few_invoices_and_leaves_nothing_behind(monkeypatch):
     burst, per_s, flood_s = 10, 4, 5
-    monkeypatch.setattr("node.backend.offers.front_door.MAX_SAVED_ANSWERS", burst)
-    monkeypatch.setattr("node.backend.offers.front_door.ANSWERS_PER_S", per_s)
+    monkeypatch.setattr("node.backend.offers.inbound_gate.MAX_SAVED_ANSWERS", burst)
+    monkeypatch.setattr("node.backend.offers.inbound_gate.ANSWERS_PER_S", per_s)
 
     async def story(line):
         wanted, bob = (

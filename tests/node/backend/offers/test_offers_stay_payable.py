@@ -8,7 +8,7 @@ from offer_shops import GOSSIP_S, TEA, inbox, messenger, named, offer_of, open_c
 from world_line import elapse, on_a_line
 
 from node.backend.offers.exchanges import RESEND_S
-from node.backend.offers.shelf import row_of
+from node.backend.offers.offer_table import row_of
 from node.backend.peers.peer import EXPECTED_S
 from node.backend.store.tables import OFFERS
 from node.errors import Refused
@@ -48,7 +48,7 @@ def test_paths_begin_at_open_channels_and_an_alarm_follows_them():
         assert (starts(line, new), await alarm_for(line, "dave", new)) == (["alice"], "")
 
         dave = line.nodes["dave"].backend  # as release 0.3.0 stored it
-        stored = replace(dave.offers.issuing.shelf.kept[new.offer_id], needs=None)
+        stored = replace(dave.offers.issuing.table.kept[new.offer_id], needs=None)
         dave.journal.write(OFFERS.put, *row_of(stored))
         await line.nodes.pop("alice").stop()
         await line.restart("dave")
@@ -124,8 +124,8 @@ def test_large_invoices_pass_our_own_limits():
 
 
 def test_peers_without_channels_leave_answers_for_a_channel_peer(monkeypatch):
-    monkeypatch.setattr("node.backend.offers.front_door.MAX_SAVED_ANSWERS", 8)
-    monkeypatch.setattr("node.backend.offers.front_door.ANSWERS_PER_S", 4)
+    monkeypatch.setattr("node.backend.offers.inbound_gate.MAX_SAVED_ANSWERS", 8)
+    monkeypatch.setattr("node.backend.offers.inbound_gate.ANSWERS_PER_S", 4)
 
     async def story(line):
         await line.start("dave")

@@ -13,10 +13,10 @@ from node.channel.limits import receivable_msat
 from node.crypto.failures import unwrap_failure
 from node.crypto.hashes import sha256
 from node.errors import Refused
-from node.gossip.graph import KnownNode
+from node.gossip.graph import AnnouncedNode
 from node.payment.blinded_invoice import MAX_ORIGIN_BYTES
 from node.payment.blinded_path import make_path
-from node.payment.bolt12.origin import Origin
+from node.payment.bolt12.origin import PaymentPurpose
 from node.payment.receive import MPP_TIMEOUT_S
 from node.wire.blinding import EncryptedData
 from node.wire.bolt4 import IncorrectOrUnknownPaymentDetails, InvalidOnionBlinding, decode_failure
@@ -24,7 +24,7 @@ from node.wire.bolt7 import AnnouncementSignatures, ChannelUpdate
 
 AMOUNT_MSAT = 30_000_000
 TEXT = "a refund".ljust(MAX_ORIGIN_BYTES - 74, ".")  # as long as fits
-ORIGIN = msgpack.encode(Origin(True, bytes(32), bytes(33), None, TEXT))
+ORIGIN = msgpack.encode(PaymentPurpose(True, bytes(32), bytes(33), None, TEXT))
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ async def road(chain, tmp_path):
 
 def tell_terms(road, peer, **changes):
     update = ChannelUpdate(bytes(64), peer.chain_hash, 1, 1, 1, 0, 40, 1_000, 1_000, 100, 500_000_000)
-    road.bench.backend.announcer.learn_terms(road.bench.record(peer), replace(update, **changes))
+    road.bench.backend.announcer.learn_peer_policy(road.bench.record(peer), replace(update, **changes))
 
 
 def announce(road, peer):
@@ -153,7 +153,7 @@ async def test_a_public_node_is_its_own_introduction_node_unless_hidden(road):
     assert (starts(road, issued), issued.payinfos[0].fee_msat(AMOUNT_MSAT)) == (["us"], 0)
     assert sorted(starts(road, issue(road, hidden=True))) == ["alice", "bob"]
     assert starts(road, issue(road, 800_000_000)) == ["us"], "a private peer is no way in, and is not named"
-    road.bench.backend.graph.nodes[road.bob.node_id] = KnownNode(road.bob.node_id, 1)
+    road.bench.backend.graph.nodes[road.bob.node_id] = AnnouncedNode(road.bob.node_id, 1)
     assert starts(road, issue(road, 800_000_000)) == ["us", "bob"], (
         "the announced channel cannot bring so much"
     )

@@ -10,7 +10,7 @@ from crash_story import MOMENTS, DoomedStore, DoomedWire
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.deadlines import LAST_CLAIM_BLOCKS
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.crypto import sphinx
 from node.crypto.hashes import sha256
 from node.errors import Refused
@@ -89,7 +89,7 @@ class Stage:
     def check(self, *, paid: bool) -> None:
         assert not self.bench.runtime.failures
         assert self.ends() == ((2, 0) if paid else (0, 2))
-        assert self.record.channel.phase is Phase.NORMAL
+        assert self.record.channel.phase is ChannelLifecycle.NORMAL
         assert_agree(self.record, self.alice.half)
         assert self.record.channel.local_msat - self.before_msat == AMOUNT_MSAT * paid
 

@@ -5,11 +5,11 @@ from diamond import on_diamond
 from msgspec.structs import replace
 
 from node.crypto.keys import public_key
-from node.errors import Already, Refused
+from node.errors import AlreadyDone, Refused
 from node.payment import invoice
-from node.payment.payment_path import PaymentPath
+from node.payment.payment_path import BlindedPaymentPath
 from node.runtime.config.model import StandaloneConfig
-from node.standalone import Standalone
+from node.standalone import StandaloneNode
 from node.wire.features import Features
 
 EPHEMERAL = b"\5" * 32
@@ -22,7 +22,7 @@ def blinded_invoice(payee, amount_msat=AMOUNT_MSAT, *, hidden=True, via=(), brok
     offers.describe, offers.paid = lambda _: "", lambda _: None  # it is for no offer
     issued = receiving.blinded_invoice(amount_msat, 3_600, b"", hidden=hidden)
     paths = [
-        PaymentPath(path, replace(info, **terms))
+        BlindedPaymentPath(path, replace(info, **terms))
         for path, info in zip(issued.paths, issued.payinfos, strict=True)
         if not via or path.first_node_id.hex() in [each.id for each in via]
     ]
@@ -32,7 +32,7 @@ def blinded_invoice(payee, amount_msat=AMOUNT_MSAT, *, hidden=True, via=(), brok
         else each
         for each in paths
     ]
-    made = invoice.Invoice(
+    made = invoice.Bolt11Invoice(
         network="regtest",
         timestamp_s=issued.created_at_s,
         node_id=public_key(EPHEMERAL),
@@ -65,7 +65,7 @@ async def test_the_cheapest_path_is_paid_once_and_its_fee_counts(d):
     (attempt,) = (await details(d.us, paid))["attempts"]
     assert [hop["node_id"] for hop in attempt["hops"]] == [d.alice.id, public_key(EPHEMERAL).hex()]
     assert attempt["hops"][-1]["short_channel_id"] is None
-    with pytest.raises(Already):
+    with pytest.raises(AlreadyDone):
         await d.us("pay", bolt11=bolt11)
 
     # the way to the introduction node costs 500 msat more
@@ -122,7 +122,7 @@ async def test_a_payment_goes_on_after_a_restart(d):
     config = StandaloneConfig(listen="127.0.0.1:0", backend=d.us.node.backend.config)
 
     await d.us.node.stop()
-    d.us.node = Standalone(config, d.world.process("us"), d.chain.client(""), d.chain.hints())
+    d.us.node = StandaloneNode(config, d.world.process("us"), d.chain.client(""), d.chain.hints())
     await d.us.node.start()
     assert d.us.node.backend.sending.pending == 1
 

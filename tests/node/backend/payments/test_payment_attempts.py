@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from diamond import elapse, on_diamond, until
 
-from node.errors import Already, ErrorCode, Invalid, Missing
+from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid
 
 
 async def held(payee, made):
@@ -32,18 +32,18 @@ async def test_given_parts_never_add_up_to_more_than_the_total(net):
     started = await asyncio.gather(
         *(us("startpart", **each) for each in (first, first)), return_exceptions=True
     )
-    assert [type(each) for each in started] == [dict, Already]
+    assert [type(each) for each in started] == [dict, AlreadyDone]
     for other in ({"payment_secret": "01" * 32}, {"total_msat": 60_000}, {"total_msat": None}):
-        with pytest.raises(Already):
+        with pytest.raises(AlreadyDone):
             await us("startpart", **second | other)
-    with pytest.raises(Already):
+    with pytest.raises(AlreadyDone):
         await us("sendtoroute", **second)
     assert (await us("startpart", **second))["index"] == started[0]["index"]
     await held(carol, made)
     await carol("settle", preimage=made["preimage"])
     paid = await us.ended(made["payment_hash"])
     assert (paid["amount_msat"], paid["fee_msat"], paid["index"]) == (50_000, 4_000, started[0]["index"])
-    with pytest.raises(Already) as refused:
+    with pytest.raises(AlreadyDone) as refused:
         await us("startpart", **second)
     assert refused.value.error_code == ErrorCode.ALREADY_PAID
 
@@ -62,7 +62,7 @@ async def test_given_parts_never_add_up_to_more_than_the_total(net):
             paid = await us.ended(made["payment_hash"])
             assert (paid["status"], paid["amount_msat"], paid["fee_msat"]) == ("settled", 50_000, 4_000)
         else:
-            with pytest.raises(Already):
+            with pytest.raises(AlreadyDone):
                 await us("startpart", **good)
             assert (await us.ended(made["payment_hash"]))["status"] == "failed"
 
@@ -88,7 +88,7 @@ async def test_a_payment_keeps_its_index_and_is_paid_once_even_when_deleted(net)
         )
         await held(carol, made)
         assert (await us("cancelpayment", payment_hash=paid_hash))["status"] == "running"
-        with pytest.raises(Already):
+        with pytest.raises(AlreadyDone):
             await us("deletepayments", payment_hash=paid_hash)
         await carol("settle", preimage=made["preimage"])
     steps = [(each["status"], [attempt["status"] for attempt in each["attempts"]]) for each in heard]
@@ -109,9 +109,9 @@ async def test_a_payment_keeps_its_index_and_is_paid_once_even_when_deleted(net)
     assert (await us("paymentdetails"), await us("countpayments")) == ([], {"payments": 0})
     (kept,) = await us("payments")
     assert (kept["number"], kept["fee_msat"], kept["bolt11"]) == (listed[0]["number"], 1_000, "")
-    with pytest.raises(Missing):
+    with pytest.raises(DoesNotExist):
         await us("paymentdetails", payment_hash=paid_hash)
-    with pytest.raises(Already):
+    with pytest.raises(AlreadyDone):
         await us("startpayment", bolt11=made["bolt11"])
 
 

@@ -6,22 +6,22 @@ import pytest
 from force_closes import seen, spending
 from offered_htlcs import HASH, PREIMAGE, keysend, offer
 
-from lndapi.backend import Backend
-from lndapi.errors import Code, Failed
+from lndapi.backend import BackendClient
+from lndapi.errors import GrpcCode, LndError
+from lndapi.events import EventFanout
 from lndapi.handlers import closing, invoices, payments
 from lndapi.handlers.channels import channel_point
-from lndapi.news import News
-from lndapi.node import Node
+from lndapi.node import HandlerContext
 from lndapi.protos import invoices_pb2, router_pb2
 from lndapi.protos import lightning_pb2 as ln
 from node.backend.api.server import ApiServer
-from node.backend.chain.watch import look_back
+from node.backend.chain.watch import rescan
 from node.channel import deadlines
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.channel.onchain.spends import SETTLED_BLOCKS
-from node.errors import Already, ErrorCode, Invalid, Refused
+from node.errors import AlreadyDone, ErrorCode, Invalid, Refused
 from node.payment import invoice as bolt11
 from node.runtime.http.server import HttpServer
 from node.wire.bolt4 import PaymentData
@@ -40,10 +40,10 @@ async def lnd(rig, tmp_path):
         ApiServer(rig.bench.backend.commands, "").application, f"unix:{tmp_path / 'api'}", None
     )
     await server.start()
-    async with Backend(server.address) as backend:
+    async with BackendClient(server.address) as backend:
 
         async def call(handler, request):
-            answer = handler(Node(backend, News(backend)), request)
+            answer = handler(HandlerContext(backend, EventFanout(backend)), request)
             is_stream = hasattr(answer, "aclose")
             task = asyncio.ensure_future(anext(answer) if is_stream else answer)
             await rig.bench.until(task.done)
@@ -66,7 +66,7 @@ async def looked_up(lnd):
 
 
 def bobs_invoice(rig):
-    invoice = bolt11.Invoice(
+    invoice = bolt11.Bolt11Invoice(
         network=rig.bench.backend.invoice_network,
         amount_msat=AMOUNT_MSAT,
         timestamp_s=int(rig.bench.runtime.now()),
@@ -148,9 +148,9 @@ async def test_a_keysend_with_22_blocks_closes_late_and_is_claimed_if_the_peer_s
     assert (await received(rig))["paid"]
 
     await rig.blocks(22 - deadlines.CLOSE_FOR_KEYSEND_BLOCKS - 1)
-    assert rig.channel(alice).phase is Phase.NORMAL
+    assert rig.channel(alice).phase is ChannelLifecycle.NORMAL
     await rig.blocks(1)
-    assert rig.channel(alice).phase is Phase.FORCE_CLOSED
+    assert rig.channel(alice).phase is ChannelLifecycle.FORCE_CLOSED
     await rig.blocks(3)
     assert rig.channel(alice).spent.preimage_outputs
     assert rig.height < expiry - deadlines.CONFIRMATION_BLOCKS
@@ -168,7 +168,7 @@ async def test_a_hold_invoice_has_the_requested_cltv_expiry(rig, lnd):
     assert bolt11.decode(made.payment_request).min_final_cltv_expiry_delta == 500
     await rig.pay_us(rig.alice, made.payment_request)
     assert (await received(rig))["release_height"] >= rig.height + 500 - deadlines.LAST_CLAIM_BLOCKS
-    with pytest.raises(Failed, match="cltv_expiry: 5000"):
+    with pytest.raises(LndError, match="cltv_expiry: 5000"):
         await lnd(invoices.add_invoice, ln.Invoice(value=1, cltv_expiry=5_000))
     with pytest.raises(Invalid, match="min_final_cltv_expiry_delta: 18"):
         await rig.ask("invoice", amount_msat=1, min_final_cltv_expiry_delta=18)
@@ -261,13 +261,13 @@ async def test_paying_again_after_the_expiry_reports_the_first_payment(rig, lnd)
     rig.bench.runtime.time_s += 11
 
     async def refusals(code, lnd_text):
-        with pytest.raises(Already) as refused:
+        with pytest.raises(AlreadyDone) as refused:
             await rig.ask("pay", bolt11=text)
         assert refused.value.error_code is code
         for more in ({}, {"outgoing_chan_id": 7}):
-            with pytest.raises(Failed) as failed:
+            with pytest.raises(LndError) as failed:
                 await lnd(payments.send_payment, router_pb2.SendPaymentRequest(payment_request=text, **more))
-            assert (failed.value.code, failed.value.text) == (Code.ALREADY_EXISTS, lnd_text)
+            assert (failed.value.code, failed.value.text) == (GrpcCode.ALREADY_EXISTS, lnd_text)
 
     await refusals(ErrorCode.PAYMENT_IN_FLIGHT, "payment is in transition")
     rig.bob.do(rig.bob.half, ev.Fulfill(0, PREIMAGE))
@@ -357,7 +357,7 @@ async def test_a_late_preimage_corrects_a_dust_payment_written_off_in_a_force_cl
     assert (await rig.ask("payment", payment_hash=HASH.hex()))["preimage"] == PREIMAGE.hex()
     totals = rig.bench.backend.books.totals.sum
     assert (totals.sent, totals.sent_msat, totals.lost_sat) == (1, 100_000, 0)
-    with pytest.raises(Already):
+    with pytest.raises(AlreadyDone):
         await rig.ask("keysend", **order)
 
 
@@ -401,7 +401,7 @@ async def test_blocks_are_read_for_preimages_before_a_forward_is_failed(rig, whe
 
 
 async def test_a_rescan_for_another_channel_does_not_delay_failing_a_forward(rig, monkeypatch):
-    monkeypatch.setattr(look_back, "BLOCKS_BETWEEN_LOOKS", 1)
+    monkeypatch.setattr(rescan, "BLOCKS_BETWEEN_LOOKS", 1)
     alice, bob, watcher = rig.alice, rig.bob, rig.bench.backend.chain._watcher
     for peer in (alice, bob):
         await rig.bench.open_from(peer)
@@ -453,7 +453,7 @@ async def test_a_close_keeps_to_max_fee_per_vbyte(rig, lnd):
     await rig.blocks(1)
     txid, index = channel_point((await rig.ask("channels"))[0]).split(":")
     point = ln.ChannelPoint(funding_txid_str=txid, output_index=int(index))
-    with pytest.raises(Failed, match="is less than the required fee rate"):
+    with pytest.raises(LndError, match="is less than the required fee rate"):
         await lnd(
             closing.close_channel,
             ln.CloseChannelRequest(channel_point=point, max_fee_per_vbyte=10, sat_per_vbyte=11),

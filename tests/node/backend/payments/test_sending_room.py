@@ -6,7 +6,7 @@ from sending_node import DEADLINE_S, Node
 
 from node.backend.payments.searches import SLICE_US
 from node.crypto.hashes import sha256
-from node.payment.send import Phase
+from node.payment.send import OutgoingPhase
 
 
 async def test_a_payment_waits_for_a_slot():
@@ -31,7 +31,7 @@ async def test_a_waiting_payment_keeps_its_deadline():
     node.runtime.now_s = DEADLINE_S
     node.sending.sweep()
     payment, result = await running
-    assert payment.phase is Phase.FAILED
+    assert payment.phase is OutgoingPhase.FAILED
     assert result.preimage is None
     assert result.reason == "timed out"
     node.channel.slots = 1

@@ -7,7 +7,7 @@ from road import Road
 
 from node.channel import commitments
 from node.channel import effects as fx
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.payment import invoice as bolt11
 from node.wire.bolt4 import HopPayload, PaymentData
 
@@ -37,7 +37,7 @@ class Shop(Road):
         tx = commitments.published(peer.channel, peer.half.keys)
         await self.bench.chain.client("").send_raw_transaction(tx)
         await self.mine(1)
-        assert self.channel(peer).phase is Phase.FORCE_CLOSED
+        assert self.channel(peer).phase is ChannelLifecycle.FORCE_CLOSED
 
     async def see(self):
         return await self.ask("received", payment_hash=self.invoiced.payment_hash.hex())
@@ -64,7 +64,7 @@ async def test_a_part_in_a_closed_channel_completes_no_payment(shop):
     assert not shop.bob.told(fx.HtlcFulfilled)
 
 
-async def test_settling_says_what_is_certain(shop):
+async def test_settle_reports_only_the_parts_on_open_channels(shop):
     await shop.invoice(hold=True, preimage=PREIMAGE.hex())
     await shop.pay(shop.alice, MOST_MSAT)
     await shop.pay(shop.bob, TOTAL_MSAT - MOST_MSAT)

@@ -11,8 +11,8 @@ from crash_world import Fuse
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from node.backend.peers.checkpoints import Checkpoint, refusal
-from node.channel.model import Link
+from node.backend.peers.checkpoints import SessionCheckpoint, refusal
+from node.channel.model import PeerConnectivity
 from node.link.messages import HeldSession
 
 pytestmark = pytest.mark.exploration
@@ -34,7 +34,7 @@ async def test_idle_sessions_go_on_after_a_kill_as_if_nothing_had_been(template,
     for name in ("B", "A", "B", "C"):
         numbers = set(world[name].frontend.connections)
         links = [channel.link for node in world.nodes.values() for channel in node.channels.values()]
-        assert set(links) == {Link.ONLINE}
+        assert set(links) == {PeerConnectivity.ONLINE}
         world[name].kill()
         assert await world.recover()
         assert set(world[name].frontend.connections) == numbers
@@ -152,7 +152,7 @@ def test_whatever_happens_in_whatever_order_nothing_is_lost(template, tmp_path_f
 
 # the rule
 
-CHECKPOINT = Checkpoint("f1", 7, received=5, sent=3)
+CHECKPOINT = SessionCheckpoint("f1", 7, received=5, sent=3)
 FITTING = HeldSession(7, b"\2" * 33, b"", "", sent=5, acked=5, received=3)
 COUNTS = st.integers(0, 8)
 
@@ -179,7 +179,7 @@ def test_a_session_with_a_gap_does_not(frontend, number, counts):
 
 
 @given(sent=COUNTS, acked=COUNTS, received=COUNTS)
-def test_what_goes_on_lacks_nothing_and_repeats_nothing(sent, acked, received):
+def test_an_adopted_session_loses_and_repeats_no_message(sent, acked, received):
     """Every message of the peer's is either in the checkpoint or still held; every one to it was taken over."""
     if refusal(CHECKPOINT, "f1", HeldSession(7, b"\2" * 33, b"", "", sent, acked, received)) is not None:
         return

@@ -9,7 +9,7 @@ from crash_payments import check_payments, start_paying
 from crash_points import POSITIONS, build
 from crash_world import Fragile, Fuse, on_sqlite
 
-from node.backend.store.lease import Lease
+from node.backend.store.lease import LeaderLease
 from node.backend.store.postgres_store import PostgresStore, prepare
 
 pytestmark = pytest.mark.exploration
@@ -28,7 +28,7 @@ def opener(url):
         if node.name != "B":
             return on_sqlite(node, directory)
         prepare(url)
-        lease = Lease(url, LEASE_S)
+        lease = LeaderLease(url, LEASE_S)
         assert lease.attempt() is None
         return FragilePostgres(url, lease)
 

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.backend.link.session import Session, SessionState
-from node.backend.peers.checkpoints import Checkpoint, Checkpoints
+from node.backend.peers.checkpoints import SessionCheckpoint, SessionCheckpoints
 from node.backend.store.tables import SESSIONS
 
 PEER = b"\x02" * 33
@@ -36,7 +36,7 @@ class Journal:
     def __init__(self) -> None:
         self.batch: dict[Record, None] = {}
         self.rows: list = []
-        self.row: Checkpoint | None = None
+        self.row: SessionCheckpoint | None = None
 
     def before_commit(self, hook) -> None:
         self.close_hook = hook
@@ -62,7 +62,7 @@ class Journal:
             record.stored = record.channel
         for sql, (_, *fields) in self.rows:
             assert sql in (SESSIONS.put, SESSIONS.delete)
-            self.row = Checkpoint(*fields) if sql == SESSIONS.put else None
+            self.row = SessionCheckpoint(*fields) if sql == SESSIONS.put else None
         self.batch, self.rows = {}, []
 
 
@@ -74,7 +74,7 @@ class World:
     def __init__(self) -> None:
         self.records = [Record() for _ in range(CHANNELS)]
         self.journal = Journal()
-        self.checkpoints = Checkpoints(self.journal, self)
+        self.checkpoints = SessionCheckpoints(self.journal, self)
         self.session = Session(Link(), 7, "", 0.0, 1_000)
         self.session.node_id, self.session.state = PEER, SessionState.READY
         self.checkpoints.begin(self.session)
@@ -119,7 +119,7 @@ STEPS = st.lists(
 
 @settings(max_examples=500)
 @given(STEPS)
-def test_wherever_there_is_a_row_it_is_true(steps) -> None:
+def test_every_stored_checkpoint_matches_the_stored_channels(steps) -> None:
     world = World()
     for step in steps:
         if step == "sweep":
@@ -139,7 +139,7 @@ def test_two_messages_that_end_where_it_is_quiet_are_one_checkpoint() -> None:
     assert world.journal.row is None
     world.act("in", 0, stored=True)
     world.commit()
-    assert world.journal.row == Checkpoint("f1", 7, received=2, sent=0)
+    assert world.journal.row == SessionCheckpoint("f1", 7, received=2, sent=0)
 
 
 def test_a_channel_that_is_stored_while_another_is_not_quiet_ends_the_checkpoint() -> None:
@@ -163,7 +163,7 @@ def test_what_changes_no_channel_is_written_when_it_is_due() -> None:
     assert world.journal.row is None, "nothing is synced for this alone"
     world.checkpoints.sweep()
     world.commit()
-    assert world.journal.row == Checkpoint("f1", 7, 0, 0)
+    assert world.journal.row == SessionCheckpoint("f1", 7, 0, 0)
 
 
 def test_a_session_that_is_over_leaves_no_row_and_an_older_one_moves_nothing() -> None:
@@ -176,7 +176,7 @@ def test_a_session_that_is_over_leaves_no_row_and_an_older_one_moves_nothing() -
     world.checkpoints.moved(world.session)
     world.checkpoints.sweep()
     world.commit()
-    assert world.journal.row == Checkpoint("f1", 8, 0, 0)
+    assert world.journal.row == SessionCheckpoint("f1", 8, 0, 0)
     world.checkpoints.forget(PEER)
     world.commit()
     assert world.journal.row is None
@@ -190,4 +190,4 @@ def test_the_counts_of_a_held_session_stand_still() -> None:
     world.checkpoints.moved(world.session)
     world.checkpoints.sweep()
     world.commit()
-    assert world.journal.row == world.checkpoints.of(PEER) == Checkpoint("f1", 7, 3, 0)
+    assert world.journal.row == world.checkpoints.of(PEER) == SessionCheckpoint("f1", 7, 3, 0)

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from node.backend.peers.dialler import ANSWERED_PAUSE_S, MAX_LOOKED_AT, Dialler
-from node.backend.peers.peer import Peer
-from node.channel.model import Phase
+from node.backend.peers.peer import TrackedPeer
+from node.channel.model import ChannelLifecycle
 from node.errors import Refused
-from node.link.messages import PROXIES, Dialling
+from node.link.messages import PROXIES, DialPolicy
 from node.wire.addresses import encode_address
 from node.wire.bolt7 import NodeAnnouncement
 from node.wire.codec import encode
@@ -25,7 +25,7 @@ SOCKS = "127.0.0.1:9050"
 class World:
     """A peer with a channel, nobody connected; dials fail and are written down."""
 
-    def __init__(self, reaches: tuple[str, ...], dialling: Dialling) -> None:
+    def __init__(self, reaches: tuple[str, ...], dialling: DialPolicy) -> None:
         self.now_s = 0.0
         self.dialled: list[str] = []
         self.links = {"f1": SimpleNamespace(capabilities=reaches)}
@@ -43,7 +43,7 @@ class World:
             b"".join(encode_address(*each) for each in ANNOUNCED),
         )
         graph = SimpleNamespace(nodes={PEER: SimpleNamespace(announcement=encode(announcement))})
-        record = SimpleNamespace(channel=SimpleNamespace(phase=Phase.NORMAL))
+        record = SimpleNamespace(channel=SimpleNamespace(phase=ChannelLifecycle.NORMAL))
         self.channels = SimpleNamespace(by_peer={PEER: {b"c" * 32: record}}, gone={})
         handshakes = SimpleNamespace(initiator=lambda _: None)
         journal = SimpleNamespace(write=lambda *_: None)
@@ -66,7 +66,7 @@ class World:
         return None
 
     def peer(self, node_id):
-        return Peer(node_id)
+        return TrackedPeer(node_id)
 
     async def connect(self, node_id, address, initiator):
         self.dialled.append(address)
@@ -86,18 +86,18 @@ class World:
 @pytest.mark.parametrize(
     ("reaches", "dialling", "order"),
     [
-        (("ipv4", "ipv6"), Dialling(), [V4, V6, NAME]),  # an older frontend
-        (("ipv4", "ipv6", "dns", "onion", PROXIES), Dialling(), [V4, V6, NAME]),
-        (("ipv4", "dns", "onion", PROXIES), Dialling(SOCKS), [V4, NAME, TOR]),
+        (("ipv4", "ipv6"), DialPolicy(), [V4, V6, NAME]),  # an older frontend
+        (("ipv4", "ipv6", "dns", "onion", PROXIES), DialPolicy(), [V4, V6, NAME]),
+        (("ipv4", "dns", "onion", PROXIES), DialPolicy(SOCKS), [V4, NAME, TOR]),
         (
             ("ipv4", "ipv6", "dns", "onion", PROXIES),
-            Dialling(SOCKS, ipv4="proxy", ipv6="proxy", dns="proxy"),
+            DialPolicy(SOCKS, ipv4="proxy", ipv6="proxy", dns="proxy"),
             [TOR, V4, V6, NAME],
         ),
-        (("ipv4", "ipv6", "dns", "onion", PROXIES), Dialling(SOCKS, ipv4="never", dns="never"), [V6, TOR]),
+        (("ipv4", "ipv6", "dns", "onion", PROXIES), DialPolicy(SOCKS, ipv4="never", dns="never"), [V6, TOR]),
     ],
 )
-async def test_only_what_is_reached_and_the_short_way_first(reaches, dialling, order):
+async def test_only_reachable_addresses_are_dialled_direct_ones_first(reaches, dialling, order):
     world = World(reaches, dialling)
     assert world.dialler.addresses(PEER) == order
     dialled = await world.sweeps(len(order))
@@ -105,32 +105,32 @@ async def test_only_what_is_reached_and_the_short_way_first(reaches, dialling, o
 
 
 async def test_where_it_was_found_before_comes_first():
-    world = World(("ipv4", "ipv6"), Dialling())
+    world = World(("ipv4", "ipv6"), DialPolicy())
     world.dialler._addresses[PEER] = "5.6.7.8:9"
     assert world.dialler.addresses(PEER) == ["5.6.7.8:9", V4, V6, NAME]
 
 
 async def test_an_onion_address_that_worked_does_not_overtake_the_direct_ones():
-    world = World(("ipv4", "onion", PROXIES), Dialling(SOCKS))
+    world = World(("ipv4", "onion", PROXIES), DialPolicy(SOCKS))
     world.dialler.know(PEER, TOR)
     assert world.dialler.addresses(PEER) == [V4, TOR]
     assert world.dialler.address_of(PEER) == TOR
 
 
 async def test_after_a_session_however_short_the_order_begins_anew():
-    world = World(("ipv4", "onion", PROXIES), Dialling(SOCKS))
+    world = World(("ipv4", "onion", PROXIES), DialPolicy(SOCKS))
     world.answers = True
     assert set(await world.sweeps(3)) == {V4}
 
 
 async def test_the_status_tells_why_the_last_dial_failed():
-    world = World(("ipv4",), Dialling())
+    world = World(("ipv4",), DialPolicy())
     dialled = await world.sweeps(1)
     assert world.dialler.failure(PEER) == f"{dialled[-1]}: nobody there"
 
 
 async def test_a_peer_can_be_reached_by_name_alone_and_the_last_reason_is_told():
-    world = World(("ipv4", "ipv6"), Dialling())
+    world = World(("ipv4", "ipv6"), DialPolicy())
     with pytest.raises(Refused, match=f"{NAME}: nobody there"):
         await world.dialler.reach(PEER)
     assert world.dialled == [V4, V6, NAME]
@@ -138,13 +138,13 @@ async def test_a_peer_can_be_reached_by_name_alone_and_the_last_reason_is_told()
         await world.dialler.reach(b"\x03" * 33)
 
 
-async def test_where_nothing_is_reached_one_dial_says_why():
-    world = World(("onion", PROXIES), Dialling())
+async def test_without_a_reachable_address_one_is_dialled_for_the_error():
+    world = World(("onion", PROXIES), DialPolicy())
     assert world.dialler.addresses(PEER) == [V4]
 
 
 async def test_a_peer_whose_session_is_held_is_not_dialled_until_that_is_over():
-    world = World(("ipv4",), Dialling())
+    world = World(("ipv4",), DialPolicy())
     world.held = True
     assert await world.sweeps(2) == []
     world.held = False
@@ -153,7 +153,7 @@ async def test_a_peer_whose_session_is_held_is_not_dialled_until_that_is_over():
 
 async def test_a_peer_that_answered_again_is_not_left_alone_for_long():
     """Its first session may end at once, before anybody has looked."""
-    world = World(("ipv4",), Dialling())
+    world = World(("ipv4",), DialPolicy())
     await world.sweeps(10)
     world.answers = True
     dials = len(await world.sweeps(1))
@@ -164,7 +164,7 @@ async def test_a_peer_that_answered_again_is_not_left_alone_for_long():
 
 
 async def test_whom_we_had_dialled_is_dialled_again_at_once():
-    world, peer = World(("ipv4",), Dialling()), Peer(PEER)
+    world, peer = World(("ipv4",), DialPolicy()), TrackedPeer(PEER)
     world.peer = lambda _node_id: peer
     peer.dials_us = False
     world.dialler.sweep()
@@ -174,7 +174,7 @@ async def test_whom_we_had_dialled_is_dialled_again_at_once():
 
 async def test_who_dials_nobody_keeps_no_account_of_who_has_left():
     """Node ids cost nothing: a stranger whose channel is pending may come and go under ever new ones."""
-    world = World(("ipv4",), Dialling())
+    world = World(("ipv4",), DialPolicy())
     world.dialler._enabled = lambda: False
     world.channels.gone |= {b"%033d" % number: None for number in range(3)}
     world.dialler.sweep()
@@ -182,7 +182,7 @@ async def test_who_dials_nobody_keeps_no_account_of_who_has_left():
 
 
 async def test_of_very_many_peers_who_has_just_gone_comes_first_and_nobody_is_forgotten():
-    world = World(("ipv4",), Dialling())
+    world = World(("ipv4",), DialPolicy())
     records = world.channels.by_peer.pop(PEER)
     world.channels.by_peer |= {b"%033d" % number: records for number in range(3 * MAX_LOOKED_AT)}
     world.channels.by_peer[PEER] = records

@@ -8,12 +8,12 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from node.backend.channels.places import OVERFLOW
+from node.backend.channels.pending_open_limiter import OVERFLOW
 from node.backend.features import FEATURES
-from node.backend.peers.offers import PER_S
-from node.backend.wait_table import Wait
+from node.backend.peers.open_rate_limiter import PER_S
+from node.backend.wait_table import WaitKind
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.link import frames
 from node.link import messages as lm
 from node.wire import bolt1, bolt2, codec
@@ -53,7 +53,7 @@ async def test_the_newest_session_of_a_peer_wins(bench):
     await bench.open_from(peer)
     peer.place = None
     for half in peer.halves:
-        peer.do(half, ev.Disconnected())
+        peer.do(half, ev.PeerDisconnected())
     new = await bench.connect(peer, second)
     await bench.settle()
     assert first.last(lm.CloseSession).session == old
@@ -72,7 +72,7 @@ async def test_a_stale_sessions_messages_and_its_end_are_ignored(bench):
     first.message(old, codec.encode(bolt1.Error(bolt1.ALL_CHANNELS, b"away with them")))
     first.tell(lm.SessionEnded(old, "late"))
     await bench.settle()
-    assert bench.record(peer).channel.phase is Phase.NORMAL
+    assert bench.record(peer).channel.phase is ChannelLifecycle.NORMAL
     assert bench.record(peer).channel.is_usable
 
 
@@ -188,7 +188,7 @@ async def test_another_peers_channel_can_not_be_named(bench):
     for message in (bolt1.Error(channel_id, b"die"), bolt2.UpdateFailHtlc(channel_id, 0, b""), bolt2.UpdateFee(channel_id, 300)):  # fmt: skip
         frontend.message(number, codec.encode(message))
     await bench.settle()
-    assert bench.record(alice).channel.phase is Phase.NORMAL
+    assert bench.record(alice).channel.phase is ChannelLifecycle.NORMAL
     assert bench.record(alice).channel.is_usable
     assert any(isinstance(message, bolt1.Error) for message in mallory.heard)
 
@@ -201,8 +201,8 @@ async def test_an_error_for_all_channels_fails_those_of_its_sender_alone(bench):
     await bench.open_from(bob)
     frontend.message(number, codec.encode(bolt1.Error(bolt1.ALL_CHANNELS, b"goodbye")))
     await bench.settle()
-    assert bench.record(bob).channel.phase is Phase.NORMAL
-    assert bench.record(alice).channel.phase is not Phase.NORMAL
+    assert bench.record(bob).channel.phase is ChannelLifecycle.NORMAL
+    assert bench.record(alice).channel.phase is not ChannelLifecycle.NORMAL
 
 
 # bytes
@@ -242,7 +242,7 @@ async def test_what_is_received_is_acknowledged_only_when_it_is_durable(bench):
     write = frontend.wire.write
 
     def observe(data):
-        if data[4] == frames.CONTROL and isinstance(frames.decode_to_frontend(data[5:]), lm.Acks):
+        if data[4] == frames.CONTROL and isinstance(frames.decode_to_frontend(data[5:]), lm.SessionAcks):
             commits_at.append(bench.backend.store.commits - commits)
         write(data)
 
@@ -263,7 +263,7 @@ class FaultOfOursError(AssertionError):
     """A fault of ours in one channel."""
 
 
-@pytest.mark.parametrize("event", [ev.Connected, ev.Disconnected, ev.Sign, ev.Block])
+@pytest.mark.parametrize("event", [ev.PeerConnected, ev.PeerDisconnected, ev.SignCommitment, ev.NewBlock])
 async def test_a_fault_of_ours_in_one_channel_leaves_the_others_alone(bench, event):
     frontend, alice, bob = bench.frontend(), bench.peer("alice"), bench.peer("bob")
     await bench.connect(alice, frontend)
@@ -278,7 +278,7 @@ async def test_a_fault_of_ours_in_one_channel_leaves_the_others_alone(bench, eve
         return apply(record, happened)
 
     bench.backend.channels.apply = faulty
-    alice.do(alice.half, ev.UpdateFee(2_700))
+    alice.do(alice.half, ev.ProposeFeerate(2_700))
     await bench.settle()
     bench.chain.mine(1)
     await bench.settle()
@@ -346,7 +346,7 @@ async def test_who_opens_a_channel_and_says_nothing_more_gives_up_its_place(benc
     number = await bench.connect(peer, frontend)
     frontend.message(number, codec.encode(open_channel(bench, peer)))
     await bench.settle()
-    bench.runtime.time_s += Wait.FUNDING_CREATED.deadline.s - 1
+    bench.runtime.time_s += WaitKind.FUNDING_CREATED.deadline.s - 1
     bench.backend.openings.sweep()
     assert len(bench.backend.channels.by_id) == 1
     bench.runtime.time_s += 2

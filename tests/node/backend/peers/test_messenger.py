@@ -4,12 +4,12 @@ import pytest
 from msgspec.structs import replace
 from world_line import NAMES, elapse, on_a_line
 
-from node.backend.peers import message_ways, messenger
+from node.backend.peers import message_paths, messenger
 from node.crypto.keys import public_key
 from node.errors import ErrorCode, Refused
-from node.frontend.connection import Hold, PeerConnection
+from node.frontend.connection import PauseReason, PeerConnection
 from node.frontend.frontend import Frontend
-from node.frontend.onion_gate import MAX_AHEAD_BYTES
+from node.frontend.onion_message_limiter import MAX_AHEAD_BYTES
 from node.link.messages import ONIONS
 from node.payment.blinded_path import make_path
 from node.payment.onion_messages import build_message, path_over
@@ -180,7 +180,7 @@ def test_a_peer_that_does_not_read_gets_no_queue_of_onion_messages():
         frontend = line.nodes["alice"].frontend
         (connection,) = frontend.connections.values()
         for each in line.nodes["bob"].frontend.connections.values():
-            each.hold(Hold.CREDIT)
+            each.hold(PauseReason.CREDIT)
         for _ in range(100):
             await of(line, "alice").send(line.id("bob"), ASK, bytes(20_000))
             await elapse(0.01)
@@ -194,7 +194,7 @@ def test_a_peer_that_does_not_read_gets_no_queue_of_onion_messages():
 
 def test_without_a_route_the_node_is_dialled(monkeypatch):
     # bolt4.messages.strangers
-    monkeypatch.setattr(message_ways, "MAX_DIALLED", 1)
+    monkeypatch.setattr(message_paths, "MAX_DIALLED", 1)
 
     async def story(line):
         await line.start("dave")
@@ -225,7 +225,7 @@ def test_replies_make_few_connections_and_none_into_a_private_network():
         dave.dialler.know(nobody, line.nodes["carol"].listen_address)  # who fails the handshake
         failed = line.nodes["carol"].frontend.endings.handshakes
 
-        for dials_private_addresses, dials in ((False, 0), (True, message_ways.DIALS_BURST)):
+        for dials_private_addresses, dials in ((False, 0), (True, message_paths.DIALS_BURST)):
             dave.messenger.ways._dials_private_addresses = dials_private_addresses
             dave.messenger.dropped.clear()
             for _ in range(50):

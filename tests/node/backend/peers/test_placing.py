@@ -4,16 +4,16 @@ from typing import Any
 
 import pytest
 
-from node.backend.graph.graph_ages import GraphAges
-from node.backend.peers.placing import dialling, is_reached, place
+from node.backend.graph.graph_ages import GraphLagTracker
+from node.backend.peers.placing import choose_frontend, dialling, is_reached
 from node.errors import Refused
-from node.link.messages import OWN_PROXY, PROXIES, Dialling
+from node.link.messages import OWN_PROXY, PROXIES, DialPolicy
 from node.runtime.config.tor import TorConfig
 
 NEW = ("ipv4", "ipv6", "dns", "onion", PROXIES)  # what a frontend of this release says by default
 ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion:9735"
-TOR = Dialling(socks="127.0.0.1:9050")
-DIRECT = Dialling()
+TOR = DialPolicy(socks="127.0.0.1:9050")
+DIRECT = DialPolicy()
 
 
 class FakeLink:
@@ -24,16 +24,16 @@ class FakeLink:
         self.sessions, self.dials = dict.fromkeys(range(sessions)), {}
 
 
-def placed(address: str, *links: Any, by: Dialling = DIRECT) -> str:
-    return place(links, address, by).name
+def placed(address: str, *links: Any, by: DialPolicy = DIRECT) -> str:
+    return choose_frontend(links, address, by).name
 
 
-def test_the_one_with_the_least_to_do():
+def test_the_least_loaded_frontend_dials():
     assert placed("1.2.3.4:9735", FakeLink("busy", 9), FakeLink("idle", 1)) == "idle"
     assert placed("1.2.3.4:9735", FakeLink("stuck", 0, writable=False), FakeLink("busy", 9)) == "busy"
 
 
-def test_never_one_that_is_drained_or_can_not():
+def test_draining_or_incapable_frontends_never_dial():
     assert placed("1.2.3.4:9735", FakeLink("drained", draining=True), FakeLink("busy", 9)) == "busy"
     assert placed("[2001:db8::1]:9735", FakeLink("v4", reaches=("ipv4",)), FakeLink("both", 9)) == "both"
     assert placed("a.example:9735", FakeLink("v4", reaches=("ipv4",))) == "v4"
@@ -53,7 +53,7 @@ def test_never_one_that_is_drained_or_can_not():
         ("1.2.3.4:9735", (FakeLink("f1", draining=True),), "drained"),
     ],
 )
-def test_where_none_will_do_it_says_why(address: str, links: tuple, why: str):
+def test_the_error_says_why_no_frontend_can_dial(address: str, links: tuple, why: str):
     with pytest.raises(Refused, match=why):
         placed(address, *links)
 
@@ -79,8 +79,8 @@ def test_of_a_node_that_speaks_through_tor_alone_no_old_frontend_dials(address: 
         placed(address, FakeLink("old"), by=only)
 
 
-def test_what_is_never_dialled_says_so():
-    never = Dialling(dns="never", onion="invented later")
+def test_disabled_address_types_are_refused():
+    never = DialPolicy(dns="never", onion="invented later")
     with pytest.raises(Refused, match="dns addresses are not dialled"):
         placed("a.example:9735", FakeLink("new", reaches=NEW), by=never)
     assert not is_reached([FakeLink("new", reaches=NEW)], "a.example:9735", never)  # type: ignore[list-item]  # fake
@@ -96,11 +96,11 @@ def test_tor_only_leaves_nothing_direct():
         "proxy",
         True,
     )
-    assert dialling(TorConfig()) == Dialling()
+    assert dialling(TorConfig()) == DialPolicy()
 
 
 def test_a_copy_of_the_graph_is_as_old_as_the_first_change_that_it_lacks():
-    ages = GraphAges()
+    ages = GraphLagTracker()
     for now_s, sequence in ((0.0, 5), (1.0, 5), (2.0, 6), (3.0, 8)):
         ages.sample(now_s, sequence)
     assert [ages.age_s(10.0, sequence) for sequence in (8, 7, 6, 5)] == [0.0, 7.0, 7.0, 8.0]

@@ -5,19 +5,19 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from node.backend.books.events import Events
-from node.backend.books.numbers import Numbers
+from node.backend.books.events import EventBus
+from node.backend.books.numbers import SequenceNumbers
 from node.backend.link.session import Session, SessionState
-from node.backend.peers.checkpoints import Checkpoints
-from node.backend.peers.dispatch import MAX_SENSELESS
-from node.backend.peers.handlers import Handlers
+from node.backend.peers.checkpoints import SessionCheckpoints
+from node.backend.peers.dispatch import MAX_UNKNOWN_CHANNEL_MESSAGES
+from node.backend.peers.handlers import PeerMessageHandlers
 from node.backend.peers.switchboard import Switchboard
 from node.channel import events as ev
 from node.crypto.keys import public_key
 from node.errors import PeerFault, Refused
 from node.link import frames
-from node.link.messages import Dialling, StartSync
-from node.peer.handshake import Initiator
+from node.link.messages import DialPolicy, StartGossipSync
+from node.peer.handshake import HandshakeInitiator
 from node.wire import bolt1, bolt2
 from node.wire.codec import decode, encode
 from node.wire.features import Features
@@ -46,11 +46,11 @@ class FakeChannels:
     """One channel with Alice; what is applied to it is written down."""
 
     def __init__(self) -> None:
-        self.events: list[ev.Event] = []
+        self.events: list[ev.ChannelInput] = []
         self.record = object()
         self.fault: Exception | None = None
 
-    def has_real(self, node_id: bytes) -> bool:
+    def has_funded_channel(self, node_id: bytes) -> bool:
         return node_id == ALICE
 
     def of_peer(self, node_id: bytes) -> list:
@@ -125,14 +125,21 @@ class FakeGossip:
 def board():
     channels = FakeChannels()
     journal = FakeJournal()
-    checkpoints = Checkpoints(journal, channels)
+    checkpoints = SessionCheckpoints(journal, channels)
     gossip = FakeGossip()
     board = Switchboard(
-        *(FakeRuntime(), journal, Events(journal, Numbers(lambda: 0.0)), channels, checkpoints, Features()),
+        *(
+            FakeRuntime(),
+            journal,
+            EventBus(journal, SequenceNumbers(lambda: 0.0)),
+            channels,
+            checkpoints,
+            Features(),
+        ),
         max_strangers=2,
-        dialling=Dialling(),
+        dialling=DialPolicy(),
     )
-    board.set_handlers(Handlers(opener=None, gossip=gossip, depot=FakeDepot(), messenger=None))
+    board.set_handlers(PeerMessageHandlers(opener=None, gossip=gossip, depot=FakeDepot(), messenger=None))
     board.channels, board.heard_gossip = channels, gossip
     return board
 
@@ -153,11 +160,11 @@ def came_in(board, node_id: bytes, **options) -> Session:
 def test_channels_hear_of_a_peer_that_comes_and_goes(board) -> None:
     alice = came_in(board, ALICE)
     assert board.session_of(ALICE) is alice
-    assert isinstance(board.channels.events.pop(), ev.Connected)
+    assert isinstance(board.channels.events.pop(), ev.PeerConnected)
 
     board.ended(alice, "connection lost")
     assert board.session_of(ALICE) is None
-    assert board.channels.events == [ev.Disconnected()]
+    assert board.channels.events == [ev.PeerDisconnected()]
 
 
 def test_a_peer_that_is_away_is_forgotten_with_its_last_channel(board) -> None:
@@ -171,7 +178,7 @@ def test_a_peer_that_is_away_is_forgotten_with_its_last_channel(board) -> None:
 
 def test_messages_for_channels_that_are_not_there_end_the_session_in_time(board) -> None:
     mallory = came_in(board, BOB)
-    for _ in range(MAX_SENSELESS + 1):
+    for _ in range(MAX_UNKNOWN_CHANNEL_MESSAGES + 1):
         assert not mallory.link.ended
         board.message(mallory, encode(READY))
     assert "not there" in mallory.link.ended[0][1]
@@ -192,7 +199,11 @@ def test_the_newest_session_of_a_peer_wins(board) -> None:  # bolt1.messages.con
 
     assert board.session_of(ALICE) is new
     assert old.link.ended[0][1] == "replaced"
-    assert [type(event) for event in board.channels.events] == [ev.Connected, ev.Disconnected, ev.Connected]
+    assert [type(event) for event in board.channels.events] == [
+        ev.PeerConnected,
+        ev.PeerDisconnected,
+        ev.PeerConnected,
+    ]
     board.message(old, encode(READY))
     assert len(board.channels.events) == 3  # a stale session carries nothing
     board.ended(old, "late news")
@@ -203,7 +214,7 @@ def test_a_message_goes_to_the_channel_that_it_names(board) -> None:
     alice = came_in(board, ALICE)
     board.message(alice, encode(READY))
 
-    assert board.channels.events[-1] == ev.Received(READY)
+    assert board.channels.events[-1] == ev.MessageReceived(READY)
 
 
 def test_a_channel_of_somebody_else_is_unknown(board) -> None:
@@ -260,7 +271,7 @@ def test_an_error_for_all_channels_reaches_each_and_a_warning_none(board) -> Non
     assert [line["text"] for line in lines if line["event"] == "peer_warning"] == ["hm\\x0a"]
     error = bolt1.Error(bolt1.ALL_CHANNELS, b"out")
     board.message(alice, encode(error))
-    assert board.channels.events == [ev.Received(error)]
+    assert board.channels.events == [ev.MessageReceived(error)]
 
 
 def test_peers_without_channels_have_a_bounded_number_of_places(board) -> None:
@@ -273,7 +284,7 @@ def test_peers_without_channels_have_a_bounded_number_of_places(board) -> None:
 
 def test_a_sync_is_asked_of_those_whom_the_graph_wants(board) -> None:
     alice = came_in(board, ALICE)
-    assert frames.control(StartSync(1)) in alice.link.frames
+    assert frames.control(StartGossipSync(1)) in alice.link.frames
     board.heard_gossip.syncs = False
     assert not came_in(board, BOB).link.frames
 
@@ -288,7 +299,7 @@ def test_a_frontend_that_starts_anew_replaces_its_old_link(board) -> None:
 
 
 async def test_a_dial_fails_at_once_without_frontends_and_with_the_frontends_cause(board) -> None:
-    initiator = Initiator(b"\x11" * 32, b"\x12" * 32, public_key(b"\x13" * 32))
+    initiator = HandshakeInitiator(b"\x11" * 32, b"\x12" * 32, public_key(b"\x13" * 32))
     with pytest.raises(Refused, match="no frontend"):
         await board.connect(BOB, "1.2.3.4:5", initiator)
     link = FakeLink("f1")
@@ -304,7 +315,7 @@ async def test_a_dial_fails_at_once_without_frontends_and_with_the_frontends_cau
 
 
 async def test_a_dial_is_answered_by_whichever_session_of_the_peer_comes_first(board) -> None:
-    initiator = Initiator(b"\x11" * 32, b"\x12" * 32, public_key(b"\x13" * 32))
+    initiator = HandshakeInitiator(b"\x11" * 32, b"\x12" * 32, public_key(b"\x13" * 32))
     board.link_up(FakeLink("f1"))
     dialling = asyncio.create_task(board.connect(BOB, "1.2.3.4:5", initiator))
     await asyncio.sleep(0)
@@ -314,7 +325,7 @@ async def test_a_dial_is_answered_by_whichever_session_of_the_peer_comes_first(b
 
 
 async def test_a_frontend_that_is_lost_takes_its_dials_with_it(board) -> None:
-    initiator = Initiator(b"\x11" * 32, b"\x12" * 32, public_key(b"\x13" * 32))
+    initiator = HandshakeInitiator(b"\x11" * 32, b"\x12" * 32, public_key(b"\x13" * 32))
     link = FakeLink("f1")
     board.link_up(link)
     dialling = asyncio.create_task(board.connect(BOB, "1.2.3.4:5", initiator))

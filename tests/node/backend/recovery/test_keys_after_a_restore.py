@@ -5,7 +5,7 @@ secrets that revoke them, and take our own commitment as a penalty.
 import pytest
 from backend_bench import Bench
 
-from node.crypto.derivation import FIRST_DRAWN, channel_keys, draw_key_index, keys_with
+from node.crypto.derivation import FIRST_DRAWN, channel_keys, keys_with, random_key_index
 
 
 @pytest.mark.parametrize("how", ["an older copy", "no copy at all"])
@@ -39,8 +39,8 @@ async def test_channels_since_the_copy_and_those_after_it_share_no_key(chain, tm
 
 def test_a_drawn_index_is_none_of_those_that_were_counted_and_fits_both_databases():
     for entropy in (bytes(8), b"\xff" * 8):
-        assert FIRST_DRAWN <= draw_key_index(entropy) < 1 << 63
-    assert draw_key_index(b"\1" * 8) != draw_key_index(b"\2" * 8)
+        assert FIRST_DRAWN <= random_key_index(entropy) < 1 << 63
+    assert random_key_index(b"\1" * 8) != random_key_index(b"\2" * 8)
 
 
 def test_what_a_peers_commitments_pay_us_is_found_with_the_seed_and_its_id():

@@ -13,7 +13,7 @@ from channel_updates import update
 from node.backend.features import FEATURES
 from node.channel import events as ev
 from node.channel.deadlines import DOUBT_BLOCKS
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.crypto.hashes import sha256
 from node.link import messages as lm
 from node.wire import bolt1, bolt2, codec
@@ -84,7 +84,7 @@ async def test_what_was_revoked_since_the_snapshot_is_not_published(machine):  #
 
     await machine.bench.connect(machine.alice, machine.bench.frontend())
     await machine.mine(DOUBT_BLOCKS)
-    assert machine.channel(machine.alice).phase is Phase.DATA_LOSS
+    assert machine.channel(machine.alice).phase is ChannelLifecycle.DATA_LOSS
     assert not machine.published()
     assert any(isinstance(m, bolt1.Error) and b"please close" in m.data for m in machine.alice.heard)
 
@@ -101,7 +101,7 @@ async def test_one_peers_proof_counts_for_those_who_stay_away(machine):
         machine.bench.backend.commands.forceclose(channel_id=machine.channel(machine.bob).channel_id.hex())
     )
     await machine.bench.until(closing.done)
-    assert machine.channel(machine.bob).phase is Phase.DATA_LOSS
+    assert machine.channel(machine.bob).phase is ChannelLifecycle.DATA_LOSS
     assert not machine.published()
 
 
@@ -117,14 +117,14 @@ async def test_no_peer_can_talk_us_into_publishing_at_once(machine, says):
     lie = bolt2.ChannelReestablish(channel_id, 9, 8, b"\1" * 32, machine.alice.node_id)
     frontend.message(number, codec.encode(bolt1.Error(channel_id, b"bye") if says == "an error" else lie))
     await bench.settle()
-    assert machine.channel(machine.alice).phase is Phase.NORMAL
+    assert machine.channel(machine.alice).phase is ChannelLifecycle.NORMAL
     assert not machine.published()
 
 
 async def test_a_peer_that_stays_away_can_not_keep_an_htlc_from_timing_out(machine):
     """After an ordinary restart: the close comes a little later, and before the HTLC upstream is lost."""
     await machine.mine(40)
-    assert machine.channel(machine.alice).phase is Phase.FORCE_CLOSED
+    assert machine.channel(machine.alice).phase is ChannelLifecycle.FORCE_CLOSED
     assert machine.published()
 
 
@@ -135,7 +135,7 @@ async def test_restarts_do_not_add_up_until_an_htlc_is_lost(machine):
         await machine.bench.drop()
         await machine.bench.start()
         await machine.mine(DOUBT_BLOCKS // 2)
-    assert machine.channel(machine.alice).phase is Phase.FORCE_CLOSED
+    assert machine.channel(machine.alice).phase is ChannelLifecycle.FORCE_CLOSED
 
 
 async def test_a_close_that_is_asked_for_at_once_waits_for_the_peer(machine):
@@ -147,5 +147,5 @@ async def test_a_close_that_is_asked_for_at_once_waits_for_the_peer(machine):
     assert not machine.published()
     await bench.connect(machine.alice, bench.frontend())
     await bench.settle()
-    assert machine.channel(machine.alice).phase is Phase.FORCE_CLOSED
+    assert machine.channel(machine.alice).phase is ChannelLifecycle.FORCE_CLOSED
     assert machine.published()

@@ -7,11 +7,11 @@ import pytest
 from backend_bench import Bench, FastStore
 from channel_updates import update
 
-from node.backend.recovery.peer_storage import FORGET_AFTER_BLOCKS, Depot
+from node.backend.recovery.peer_storage import FORGET_AFTER_BLOCKS, PeerStorageServer
 from node.backend.recovery.static_backups import FILE
 from node.backend.store.identity import backup_secret
-from node.backend.store.store import StoreAway
-from node.channel.model import Phase
+from node.backend.store.store import StoreUnavailable
+from node.channel.model import ChannelLifecycle
 from node.channel.static_backup import MAX_BLOB_SIZE, pack, unpack
 from node.errors import Refused
 from node.runtime.config.backup import ChannelBackupConfig
@@ -49,7 +49,7 @@ class Place:
     async def pass_time(self) -> None:
         for _ in range(2):
             self.bench.runtime.time_s += PERIOD_S
-            self.bench.backend.recovery.depot.sweep()
+            self.bench.backend.recovery.peer_storage.sweep()
             self.bench.backend.recovery.backups.sweep()
             await self.bench.settle()
 
@@ -107,10 +107,10 @@ async def test_a_database_that_is_lost_alone_is_made_up_for_by_the_file_beside_i
     (bench.directory / FILE).write_bytes(kept)
     await bench.start()
     await bench.settle()
-    assert bench.record(place.alice).channel.phase is Phase.DATA_LOSS
+    assert bench.record(place.alice).channel.phase is ChannelLifecycle.DATA_LOSS
     assert place.kept()
     await place.connect()
-    assert place.alice.channel.phase is Phase.FORCE_CLOSED
+    assert place.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 async def test_a_file_that_can_not_be_read_is_never_written_over(place) -> None:
@@ -128,7 +128,7 @@ async def test_what_the_database_knows_is_not_taken_up_be_it_open_or_over(place,
     record, copy = bench.record(place.alice), tmp_path / "copy"
     copy.write_bytes((bench.directory / FILE).read_bytes())
     assert await ask(bench, source=str(copy)) == []
-    assert record.channel.phase is Phase.NORMAL
+    assert record.channel.phase is ChannelLifecycle.NORMAL
     closing = asyncio.ensure_future(bench.backend.commands.close(channel_id=record.channel.channel_id.hex()))
     await bench.until(closing.done)
     await bench.settle()
@@ -136,7 +136,7 @@ async def test_what_the_database_knows_is_not_taken_up_be_it_open_or_over(place,
         bench.chain.mine(1)
         await bench.until(lambda: bench.backend.chain.height == bench.chain.chain.height)
         await bench.settle()
-    assert record.channel.phase is Phase.CLOSED
+    assert record.channel.phase is ChannelLifecycle.CLOSED
     assert await ask(bench, source=str(copy)) == []
     assert place.kept() == set()
 
@@ -197,7 +197,7 @@ async def test_what_a_peer_left_is_forgotten_two_weeks_after_its_last_channel(pl
     stored = "SELECT gone_height FROM peer_storage"
     await bench.open_from(place.alice)
     await place.say(PeerStorage(b"mine"))
-    depot = Depot(
+    depot = PeerStorageServer(
         bench.backend.journal, bench.backend.channels, bench.backend.recovery, lambda: next(heights)
     )
     await place.pass_time()
@@ -274,7 +274,7 @@ class UnreadableStore(FastStore):
 
     def rows(self, sql, parameters=()):
         if self.is_away:
-            raise StoreAway("for the test")
+            raise StoreUnavailable("for the test")
         return super().rows(sql, parameters)
 
 

@@ -8,12 +8,12 @@ from force_closes import seen, spending
 from interceptor import Listener
 from stale_copy import SECRET, our_commitment, revoke_both, roll_back, snapshot
 
-from node.backend.payments.intercepting import RETURN_S
+from node.backend.payments.interceptor import RETURN_S
 from node.backend.recovery.static_backups import FILE
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.deadlines import DOUBT_BLOCKS, STUCK_FAILURE_BLOCKS
-from node.channel.model import Phase, State
+from node.channel.model import ChannelLifecycle, UpdateState
 from node.crypto.hashes import sha256
 from node.errors import Refused
 
@@ -78,7 +78,7 @@ async def test_evidence_counts_also_long_after_the_start(rig, evidence):
     await rig.seen()
     await rig.mine(25)
     await rig.seen()
-    assert rig.channel(rig.bob).phase is Phase.NORMAL
+    assert rig.channel(rig.bob).phase is ChannelLifecycle.NORMAL
     assert revoked not in rig.ledger.rpc("getrawmempool")
 
 
@@ -103,7 +103,7 @@ async def test_a_commitment_that_is_out_already_is_not_broadcast_again(rig, witn
     assert "commitment" in publisher.waiting.values(), "nothing has told the snapshot from the newest state"
 
     await rig.meet(getattr(rig, witness))
-    assert rig.channel(rig.bob).phase is Phase.DATA_LOSS
+    assert rig.channel(rig.bob).phase is ChannelLifecycle.DATA_LOSS
     assert rig.channel(rig.alice).restart.is_old_copy
     await rig.restart()
     assert "commitment" not in rig.bench.backend.chain.publisher.waiting.values()
@@ -123,7 +123,7 @@ async def test_our_own_commitment_in_the_mempool_is_never_revoked(rig):
     alice.do(alice.half, ev.Add(99, 20_000_000, sha256(SECRET), rig.height + 100, bytes(1_366)))
     await rig.seen()
     assert ours in rig.ledger.rpc("getrawmempool")
-    assert (our_commitment(rig, alice), rig.channel(alice).phase) == (ours, Phase.FORCE_CLOSED)
+    assert (our_commitment(rig, alice), rig.channel(alice).phase) == (ours, ChannelLifecycle.FORCE_CLOSED)
 
 
 @embedded_only
@@ -166,7 +166,7 @@ async def test_a_backup_from_before_a_recovery_from_the_seed_is_no_evidence(rig)
     await rig.bench.open_from(rig.bob)
     await rig.restart()
     await rig.ask("recover", source=str(old))
-    assert rig.channel(rig.alice).phase is Phase.DATA_LOSS
+    assert rig.channel(rig.alice).phase is ChannelLifecycle.DATA_LOSS
     assert not rig.channel(rig.bob).is_stale
 
 
@@ -194,7 +194,7 @@ async def test_a_forward_that_was_failed_back_is_not_paid_out(rig, how):
     await rig.meet(rig.bob)
     await end_interception(rig)
     await rig.meet(rig.alice)
-    assert rig.channel(rig.alice).phase is Phase.DATA_LOSS
+    assert rig.channel(rig.alice).phase is ChannelLifecycle.DATA_LOSS
     assert not rig.bob.receives
 
 
@@ -229,7 +229,7 @@ async def forward_unsigned(rig):
     paying = keysend(rig, b"\1" * 32)
     await rig.bench.until(lambda: rig.channel(bob).remote_next)
     await rig.forward(SECRET, ahead=20)
-    assert rig.channel(bob).offered[1].state is State.ADD_SENT
+    assert rig.channel(bob).offered[1].state is UpdateState.ADD_SENT
     bob.pump = pump
     paying.cancel()
 
@@ -245,7 +245,7 @@ async def test_a_forward_that_is_unsigned_in_a_snapshot_is_settled_by_the_chain(
     await rig.meet(alice)
     assert not alice.told(fx.HtlcFailed)
 
-    bob.do(bob.half, ev.Disconnected())
+    bob.do(bob.half, ev.PeerDisconnected())
     bob.do(bob.half, ev.Fulfill(1, SECRET))
     commitment = rig.commitment_of(bob)
     claim = spending(bob.half, seen(bob.half, commitment, rig.height + 1)["htlc_success"])
@@ -275,7 +275,7 @@ async def test_an_unsigned_forward_is_failed_in_time_after_a_restart(rig, until)
     else:
         await rig.blocks(DOUBT_BLOCKS if until == "the wait is over" else 1)
     assert len(rig.alice.told(fx.HtlcFailed)) == 1
-    assert rig.channel(rig.alice).phase is Phase.NORMAL
+    assert rig.channel(rig.alice).phase is ChannelLifecycle.NORMAL
 
 
 # reports
@@ -367,7 +367,7 @@ async def back_up_with_an_unsigned_htlc(rig):
         paying.append(keysend(rig, secret))
         while number not in record.channel.offered or not backend.journal.is_settled:  # noqa: ASYNC110 - until() would let Bob hear
             await asyncio.sleep(0)
-    assert record.channel.offered[1].state is State.ADD_SENT
+    assert record.channel.offered[1].state is UpdateState.ADD_SENT
     backend.store.backup(rig.bench.directory.with_name("copy"))
     return paying
 
@@ -378,7 +378,7 @@ async def test_the_chain_settles_an_htlc_that_is_unsigned_in_the_copy(rig):
     paying = await back_up_with_an_unsigned_htlc(rig)
     await rig.seen()
     await restore(rig)
-    bob.do(bob.half, ev.Disconnected())
+    bob.do(bob.half, ev.PeerDisconnected())
     bob.do(bob.half, ev.Fulfill(1, SECRET))
     commitment = rig.commitment_of(bob)
     success = seen(bob.half, commitment, rig.height + 1)["htlc_success"]

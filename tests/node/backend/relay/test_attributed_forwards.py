@@ -9,7 +9,7 @@ from road import AMOUNT_MSAT, DELTA, FEE_MSAT
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.crypto import sphinx
-from node.crypto.attribution import Attribution, attribute, verify
+from node.crypto.attribution import VerifiedAttribution, attribute, verify
 from node.crypto.failures import build_failure, unwrap_failure, wrap_failure
 from node.crypto.hashes import sha256
 from node.wire import bolt2
@@ -53,7 +53,9 @@ async def test_hold_times_go_back(road, fails, bob):  # bolt2.removal.our_attrib
 
     [answer] = road.alice.told(fx.HtlcFailed if fails else fx.HtlcFulfilled)
     expected = (
-        Attribution((1_500,), 1) if bob in ("does not", "sends too little") else Attribution((1_500, 700))
+        VerifiedAttribution((1_500,), 1)
+        if bob in ("does not", "sends too little")
+        else VerifiedAttribution((1_500, 700))
     )
     assert verify(secrets, answer.attribution, answer.reason if fails else b"") == expected
 
@@ -69,7 +71,7 @@ async def test_a_fulfillment_payload_goes_back_under_our_hmacs(road, size):  # b
     [answer] = road.alice.told(fx.HtlcFulfilled)
     arrived = answer.fulfillment_payload or b""
     assert wrap_failure(secrets[0], arrived) == (payload if size <= 32_768 else b"")
-    assert verify(secrets, answer.attribution, arrived, is_fulfill=True) == Attribution((0, 700))
+    assert verify(secrets, answer.attribution, arrived, is_fulfill=True) == VerifiedAttribution((0, 700))
     assert verify(secrets, answer.attribution, arrived + b"!", is_fulfill=True).broken_at == 0
 
 
@@ -87,7 +89,7 @@ async def test_our_own_failure_is_attributed(road):
     add, secrets = added(road, fee_msat=0)
     await road.offer(add)
     [failed] = road.alice.told(fx.HtlcFailed)
-    assert verify(secrets, failed.attribution, failed.reason) == Attribution((0,), 1)
+    assert verify(secrets, failed.attribution, failed.reason) == VerifiedAttribution((0,), 1)
 
 
 async def test_a_fulfill_has_no_attribution_between_peers_without_it(road):
@@ -104,7 +106,7 @@ async def test_the_accountable_signal_is_passed_on(road):
         sent = next(
             e
             for e in alice.do(alice.half, added(road, session=sha256(bytes(number)))[0])
-            if isinstance(e, fx.Send)
+            if isinstance(e, fx.SendMessage)
         )
         alice.outbox[-1] = encode(replace(sent.message, accountable=signal))
         await road.bench.settle()

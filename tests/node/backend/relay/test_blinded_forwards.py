@@ -9,7 +9,7 @@ from road import AMOUNT_MSAT, DELTA
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import ENDED
-from node.crypto.attribution import Attribution, verify
+from node.crypto.attribution import VerifiedAttribution, verify
 from node.crypto.failures import unwrap_failure
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
@@ -66,7 +66,7 @@ class Payer:
         else:
             hop, message = unwrap_failure(self.secrets, answer.reason)
             assert (hop, decode_failure(message)) == (0, InvalidOnionBlinding(onion_hash))
-            assert verify(self.secrets, answer.attribution, answer.reason) == Attribution((0,), 1)
+            assert verify(self.secrets, answer.attribution, answer.reason) == VerifiedAttribution((0,), 1)
 
 
 @pytest.mark.parametrize("by", ["alias", "next_node_id"])
@@ -85,7 +85,7 @@ async def test_a_payment_is_relayed(road, payer, by):
     if payer.is_inside:
         assert fulfilled.attribution is None
     else:
-        assert verify(payer.secrets, fulfilled.attribution) == Attribution((2_000,), 1)
+        assert verify(payer.secrets, fulfilled.attribution) == VerifiedAttribution((2_000,), 1)
 
 
 async def test_every_local_failure_looks_alike(road, payer):

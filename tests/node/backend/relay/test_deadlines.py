@@ -10,7 +10,7 @@ from road import Road
 from node.channel import deadlines
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.crypto.hashes import sha256
 from node.runtime.config.model import FeeConfig
 from node.wire.bolt4 import HopPayload
@@ -49,7 +49,7 @@ async def test_keysends_with_the_nearest_expiry_never_close_a_channel(bench):
         bench.moved()
     await bench.settle()
 
-    assert bench.record(alice).channel.phase is Phase.NORMAL
+    assert bench.record(alice).channel.phase is ChannelLifecycle.NORMAL
     assert len(alice.told(fx.HtlcFulfilled)) == 120 // 8, "the others came too near to their expiry"
 
 
@@ -66,7 +66,7 @@ async def test_a_preimage_at_the_last_moment_closes_no_channel_upstream(bench, r
     road.alice.pump = pump
     await bench.settle()
 
-    assert [road.channel(peer).phase for peer in (road.alice, road.bob)] == [Phase.NORMAL] * 2
+    assert [road.channel(peer).phase for peer in (road.alice, road.bob)] == [ChannelLifecycle.NORMAL] * 2
     assert road.alice.told(fx.HtlcFulfilled)
 
 
@@ -88,7 +88,7 @@ async def test_a_payer_cannot_have_a_sleeping_peer_closed_on_within_the_hour(ben
     await road.forward(b"later", ahead=deadlines.MIN_OFFERED_BLOCKS)
     bench.backend.switchboard.end_session(road.bob.node_id, "a phone that sleeps")
     await road.mine(deadlines.MIN_OFFERED_BLOCKS)
-    assert road.channel(road.bob).phase is Phase.NORMAL
+    assert road.channel(road.bob).phase is ChannelLifecycle.NORMAL
 
 
 async def test_a_tiny_htlc_is_not_worth_a_channel(bench, road):
@@ -100,14 +100,14 @@ async def test_a_tiny_htlc_is_not_worth_a_channel(bench, road):
     assert not road.alice.told(fx.HtlcFailed)
     await road.mine(1)
     assert len(road.alice.told(fx.HtlcFailed)) == 1
-    assert road.channel(road.bob).phase is Phase.NORMAL
+    assert road.channel(road.bob).phase is ChannelLifecycle.NORMAL
 
     await bench.connect(road.bob, bench.frontends[0])
     await bench.settle()
     road.bob.do(road.bob.half, ev.Fulfill(0, secret))
     await bench.settle()
-    assert road.channel(road.bob).phase is Phase.FORCE_CLOSED
-    assert road.channel(road.alice).phase is Phase.NORMAL
+    assert road.channel(road.bob).phase is ChannelLifecycle.FORCE_CLOSED
+    assert road.channel(road.alice).phase is ChannelLifecycle.NORMAL
 
 
 async def test_what_was_given_up_is_written_down_once_and_never_as_earned(bench, road):

@@ -7,7 +7,7 @@ from forwards import PREIMAGE, forward
 from node.backend.peers.peer import EXPECTED_S
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.crypto.hashes import sha256
 
 
@@ -36,7 +36,7 @@ async def test_a_forward_waits_for_a_peer_that_lost_its_session(bench) -> None:
     assert [each.preimage for each in alice.told(fx.HtlcFulfilled)] == [PREIMAGE]
 
 
-async def test_it_fails_when_the_peer_does_not_come_back(bench) -> None:
+async def test_a_waiting_forward_fails_if_the_peer_stays_offline(bench) -> None:
     alice, _ = bench.peers
     bench.frontends[1].lose()
     forward(bench, PREIMAGE)
@@ -63,14 +63,14 @@ async def test_what_the_chain_took_over_meanwhile_goes_on_to_nobody(bench) -> No
     forward(bench, PREIMAGE)
     await bench.settle()
     bench.backend.channels.apply(bench.record(alice), ev.ForceClose(1, "asked for"))
-    assert bench.record(alice).channel.phase is Phase.FORCE_CLOSED
+    assert bench.record(alice).channel.phase is ChannelLifecycle.FORCE_CLOSED
 
     await bench.connect(bob, bench.frontends[0])
     await bench.settle()
     assert not bob.receives
 
 
-async def test_a_restart_while_it_waits_asks_again(bench) -> None:
+async def test_a_restart_does_not_fail_a_waiting_forward(bench) -> None:
     alice, bob = bench.peers
     bob.answers[sha256(PREIMAGE)] = lambda htlc_id: ev.Fulfill(htlc_id, PREIMAGE)
     bench.frontends[1].lose()

@@ -11,7 +11,7 @@ from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.payment import invoice as bolt11
-from node.payment.invoice_fields import HintHop
+from node.payment.invoice_fields import Bolt11RouteHintHop
 
 pytestmark = pytest.mark.exploration
 
@@ -39,7 +39,7 @@ def template(tmp_path_factory):
 
 def sold(world, payment_hash: bytes) -> str:
     """An invoice of a user behind B, which has no channel to it."""
-    made = bolt11.Invoice(
+    made = bolt11.Bolt11Invoice(
         network="regtest",
         amount_msat=30_000_000,
         timestamp_s=int(NOW_S),
@@ -48,7 +48,7 @@ def sold(world, payment_hash: bytes) -> str:
         payment_secret=bytes(32),
         description="",
         min_final_cltv_expiry_delta=MIN_FINAL_BLOCKS,
-        route_hints=((HintHop(world["B"].backend.node_id, NOWHERE, 1_000, 0, 80),),),
+        route_hints=((Bolt11RouteHintHop(world["B"].backend.node_id, NOWHERE, 1_000, 0, 80),),),
         features=INVOICE_FEATURES,
     )
     return bolt11.encode(made, USER)

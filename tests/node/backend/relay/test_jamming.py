@@ -58,7 +58,7 @@ async def test_dust_is_counted_over_all_channels_of_a_peer(chain, tmp_path):
     must_fail = []
     for half, record in zip(alice.halves, bench.backend.channels.of_peer(alice.node_id), strict=True):
         alice.do(half, ev.Add(99, 300_000, sha256(b"dust"), chain.chain.height + 100, bytes(1_366)))
-        bench.backend.channels.apply(record, ev.Received(codec.decode(alice.outbox.pop())))
+        bench.backend.channels.apply(record, ev.MessageReceived(codec.decode(alice.outbox.pop())))
         must_fail.append(record.channel.received[0].must_fail)
     assert must_fail == [False, True]
     await bench.drop()

@@ -106,7 +106,7 @@ async def test_a_keysend_is_taken_once_by_whichever_channel_and_however_late(roa
 
 async def test_a_keysend_that_expires_too_late_to_be_remembered_is_refused(road):
     ahead = replay_log.MAX_AHEAD_BLOCKS + 1
-    road.alice.do(road.alice.half, ev.Block(road.height + ahead - 100))  # or she would not offer it
+    road.alice.do(road.alice.half, ev.NewBlock(road.height + ahead - 100))  # or she would not offer it
     await send(road, keysend(road, ahead), ahead=ahead)
     assert outcomes(road.alice) == (0, 1)
     assert not stored(road)

@@ -5,7 +5,7 @@ from backend_bench import Bench, FastStore
 from databases import PostgresPlace
 
 from node.backend.store.sqlite_store import DATABASE
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.errors import Refused
 
 
@@ -32,7 +32,7 @@ class Host:
     async def goes_on(self, *, on_postgres):
         await self.start(on_postgres=on_postgres)
         assert self.bench.record(self.alice).channel.is_usable
-        assert self.alice.channel.phase is Phase.NORMAL
+        assert self.alice.channel.phase is ChannelLifecycle.NORMAL
         await self.bench.drop()
 
 

@@ -18,7 +18,7 @@ from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import SCHEMA
 from node.backend.store.tables import GOSSIP, META, TABLES
 from node.backend.store.watermark import FILE, Watermark
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.errors import Refused
 from node.runtime.config.model import BackendConfig
 
@@ -81,7 +81,7 @@ class Place:
             await bench.connect(self.peer, bench.frontend())
             await bench.settle()
             (record,) = bench.backend.channels.by_id.values()
-            assert (record.channel.is_usable, self.peer.channel.phase) == (True, Phase.NORMAL)
+            assert (record.channel.is_usable, self.peer.channel.phase) == (True, ChannelLifecycle.NORMAL)
             assert bench.backend.epoch > self.epoch
             self.epoch = bench.backend.epoch
         finally:

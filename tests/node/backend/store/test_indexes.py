@@ -12,9 +12,11 @@ HISTORY = ("invoices", "payments", "forwarded", "not_forwarded", "offers", "refu
 
 def queries():
     for name, value in vars(tables).items():
-        parts = vars(value).values() if isinstance(value, tables.Pages) else [value]
+        parts = vars(value).values() if isinstance(value, tables.PagedQuery) else [value]
         for query in parts:
-            if isinstance(query, tables.Query) and any(f"FROM {each} WHERE" in query.sql for each in HISTORY):
+            if isinstance(query, tables.RowQuery) and any(
+                f"FROM {each} WHERE" in query.sql for each in HISTORY
+            ):
                 yield pytest.param(query.sql, id=name)
 
 

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from node.backend.store import tables
-from node.backend.store.journal import VALUES_A_TURN, Journal
+from node.backend.store.journal import VALUES_PER_YIELD, Journal
 from node.backend.store.sqlite_store import SqliteStore
-from node.backend.store.store import SCHEMA_VERSION, StoreAway
+from node.backend.store.store import SCHEMA_VERSION, StoreUnavailable
 from node.backend.store.tables import META, TABLES
-from node.errors import Ended, Refused
+from node.errors import FatalError, Refused
 
 
 class InlineRuntime:
@@ -45,7 +45,7 @@ class Recorder:
             raise sqlite3.OperationalError("disk I/O error")
         if self.away:
             self.away -= 1
-            raise StoreAway("the database is away")
+            raise StoreUnavailable("the database is away")
         self.log.append([(sql, list(rows)) for sql, rows in statements])
 
     def leads(self) -> bool:
@@ -75,7 +75,7 @@ async def journal():
 async def test_many_values_and_outputs_leave_others_their_turns(journal) -> None:
     """What changes between two turns is in the next transaction, and not in this one."""
     journal, store, _ = journal
-    values = [Value("before") for _ in range(3 * VALUES_A_TURN)]
+    values = [Value("before") for _ in range(3 * VALUES_PER_YIELD)]
     turns, told = [0], []
     for value in values:
         journal.store(value)
@@ -185,7 +185,7 @@ async def test_a_database_that_stays_away_ends_the_backend(patient, monkeypatch)
     store.away = 1_000
     journal = Journal(InlineRuntime(), store)
     journal.write("INSERT", 1)
-    with pytest.raises(Ended, match="nothing is lost"):
+    with pytest.raises(FatalError, match="nothing is lost"):
         await journal.run()
 
 

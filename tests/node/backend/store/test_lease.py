@@ -10,12 +10,12 @@ from lease_steps import LONG_S, expire, led, put, stop_renewing, wait_until
 from postgres_server import Server
 
 from node.backend.store import lease as leases
-from node.backend.store.lease import Lease
+from node.backend.store.lease import LeaderLease
 from node.backend.store.postgres_store import prepare
-from node.backend.store.store import SCHEMA_VERSION, StoreAway
-from node.errors import Ended, Refused
-from node.link.messages import Leaving, Welcome
-from node.runtime.pulse import since_boot_s
+from node.backend.store.store import SCHEMA_VERSION, StoreUnavailable
+from node.errors import FatalError, Refused
+from node.link.messages import BackendStopping, Welcome
+from node.runtime.periodic_thread import since_boot_s
 
 SHORT_S = 1.0
 
@@ -28,7 +28,7 @@ def url(postgres):
 
 
 def test_one_leads_and_the_other_is_told_how_long_still(url):
-    first, second = led(url), Lease(url, LONG_S)
+    first, second = led(url), LeaderLease(url, LONG_S)
 
     left_s = second.attempt()
 
@@ -40,7 +40,7 @@ def test_one_leads_and_the_other_is_told_how_long_still(url):
 
 
 def test_a_released_lease_is_taken_at_once(url):
-    first, second = led(url), Lease(url, LONG_S)
+    first, second = led(url), LeaderLease(url, LONG_S)
     assert second.attempt() > 0
     waited = threading.Event()
 
@@ -59,8 +59,8 @@ def test_a_released_lease_is_taken_at_once(url):
     second.release()
 
 
-def test_a_killed_leaders_term_runs_out(url):
-    first, second = led(url, SHORT_S), Lease(url, SHORT_S)
+def test_a_killed_leaders_lease_expires(url):
+    first, second = led(url, SHORT_S), LeaderLease(url, SHORT_S)
     stop_renewing(first)  # as SIGKILL would
     began_s = since_boot_s()
 
@@ -81,7 +81,7 @@ def test_a_lease_is_renewed_while_we_live(url):
     store.close()
 
 
-def test_who_was_replaced_can_neither_store_nor_speak(url, postgres):
+def test_a_replaced_leader_can_neither_store_nor_send(url, postgres):
     old = led(url)
     put(old, b"before")
     stop_renewing(old)
@@ -89,11 +89,11 @@ def test_who_was_replaced_can_neither_store_nor_speak(url, postgres):
     new = led(url)
 
     assert old.leads(), "by its own clock the old one still leads, which is why every transaction asks"
-    with pytest.raises(StoreAway):  # its connection was ended
+    with pytest.raises(StoreUnavailable):  # its connection was ended
         put(old, b"after")
-    with pytest.raises(Ended, match="another backend took over"):
+    with pytest.raises(FatalError, match="another backend took over"):
         put(old, b"after")
-    with pytest.raises(Ended, match="--standby"):
+    with pytest.raises(FatalError, match="--standby"):
         old.leads()
     assert new.meta("key") == b"before"
     put(new, b"new")
@@ -104,7 +104,7 @@ def test_who_was_replaced_can_neither_store_nor_speak(url, postgres):
 
 
 def test_by_its_own_clock_it_falls_silent_before_the_database_lets_another_lead(url, postgres):
-    store, other = led(url, 6 * SHORT_S), Lease(url, SHORT_S)
+    store, other = led(url, 6 * SHORT_S), LeaderLease(url, SHORT_S)
     assert other.attempt() > 0  # is connected, so that only the clocks are compared
     stop_renewing(store)
 
@@ -120,7 +120,7 @@ def test_a_term_that_ran_out_and_was_not_taken_goes_on(url, postgres):
     store = led(url)
     put(store)
     expire(postgres, url)
-    with pytest.raises(StoreAway, match="ran out"):
+    with pytest.raises(StoreUnavailable, match="ran out"):
         put(store)
 
     store._lease._beat()
@@ -161,7 +161,7 @@ def test_a_database_that_went_back_is_noticed_before_anything_is_stored(url, pos
         put(store)
     postgres.execute("UPDATE lease SET commits = commits - 1", url)
 
-    with pytest.raises(Ended, match="went back"):
+    with pytest.raises(FatalError, match="went back"):
         put(store, b"later")
     assert store.meta("key") == b"x"
     store.close()
@@ -174,7 +174,7 @@ def test_a_broken_connection_is_made_anew_and_the_batch_said_again(url, postgres
         f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = '{leases.STORE_NAME}'"
     )
 
-    with pytest.raises(StoreAway):
+    with pytest.raises(StoreUnavailable):
         put(store, b"again")
     put(store, b"again")
 
@@ -218,9 +218,9 @@ def test_what_a_server_confirmed_survives_the_loss_of_its_power(own_server):
     store = led(url)
     put(store, b"confirmed")
     own_server.stop("immediate")
-    with pytest.raises(StoreAway):
+    with pytest.raises(StoreUnavailable):
         put(store, b"never confirmed")
-    with pytest.raises(StoreAway):
+    with pytest.raises(StoreUnavailable):
         store.rows("SELECT 1")
     own_server.start()
 
@@ -245,7 +245,7 @@ class Away(FastStore):
 
     def commit(self, statements):
         if self.away:
-            raise StoreAway("the database is away")
+            raise StoreUnavailable("the database is away")
         super().commit(statements)
 
 
@@ -263,7 +263,7 @@ async def test_a_backend_that_is_to_stop_does_not_wait_for_a_database_that_is_aw
 
     await asyncio.wait_for(bench.backend.stop(), 20)
 
-    assert frontend.last(Leaving).returns
+    assert frontend.last(BackendStopping).returns
     assert said == []
     await bench.drop()
 
@@ -277,12 +277,12 @@ async def test_a_backend_that_does_not_lead_lets_its_frontends_go_and_ends_when_
     assert frontend.last(Welcome).epoch == 1
     store.leading = False
 
-    bench.backend._look_at_lease()
+    bench.backend._check_lease()
     bench.backend.switchboard.beat()
     assert frontend.wire.closed
     assert not frontend.take()
     bench.runtime.time_s += 301
-    with pytest.raises(Ended, match="is the database away"):
-        bench.backend._look_at_lease()
+    with pytest.raises(FatalError, match="is the database away"):
+        bench.backend._check_lease()
     store.leading = True
     await bench.drop()

@@ -22,10 +22,10 @@ from postgres_server import Server
 
 from node.backend.store import lease as leases
 from node.backend.store.postgres_store import prepare
-from node.backend.store.store import SCHEMA_VERSION, StoreAway
+from node.backend.store.store import SCHEMA_VERSION, StoreUnavailable
 from node.errors import Refused
 from node.operations.doctor import database as doctor_database
-from node.operations.doctor.finding import Level
+from node.operations.doctor.finding import Severity
 from node.runtime import postgres as connections
 from node.runtime.config.model import BackendConfig
 from node.runtime.postgres_url import hosts_of
@@ -62,7 +62,7 @@ def without_replica(server):
             db.silence_s = 0.2
             try:
                 db.execute("COMMENT ON SCHEMA public IS 'probe'")
-            except connections.Stalled:
+            except connections.PostgresStalled:
                 return bool(
                     server.execute(
                         f"SELECT pg_terminate_backend(pid) {WAITING} AND application_name = 'probe'"
@@ -87,24 +87,24 @@ def test_a_commit_that_no_replica_confirmed_is_neither_durable_nor_read_back(ser
         with without_replica(server):
             commit = threads.submit(put, store, b"a revocation")
             interrupt_wait(server, function, leases.STORE_NAME)
-            assert isinstance(commit.exception(PATIENCE_S), StoreAway)
+            assert isinstance(commit.exception(PATIENCE_S), StoreUnavailable)
             assert server.execute("SELECT value FROM meta WHERE key = 'key'", url) == [(b"a revocation",)]
             assert store.position.commits == 0
 
             read = threads.submit(store.meta, "key")
             interrupt_wait(server, function, leases.STORE_NAME)
-            assert isinstance(read.exception(PATIENCE_S), StoreAway)
+            assert isinstance(read.exception(PATIENCE_S), StoreUnavailable)
 
         assert store.meta("key") == b"a revocation"
         assert [(store.position.commits,)] == server.execute("SELECT commits FROM lease", url)
 
 
 def test_a_lease_that_no_replica_confirmed_is_not_held(server, url, threads):
-    lease = leases.Lease(url, LONG_S)
+    lease = leases.LeaderLease(url, LONG_S)
     with without_replica(server):
         attempt = threads.submit(lease.attempt)
         interrupt_wait(server, "pg_cancel_backend", leases.LEASE_NAME)
-        assert isinstance(attempt.exception(PATIENCE_S), connections.Stalled)
+        assert isinstance(attempt.exception(PATIENCE_S), connections.PostgresStalled)
     assert not lease.holds()
     lease.release()
 
@@ -117,7 +117,7 @@ def test_a_commit_that_waits_for_the_replica_stays_invisible_while_it_is_retried
         stop_renewing(store)
         with without_replica(server):
             for _ in range(2):
-                with pytest.raises(StoreAway):
+                with pytest.raises(StoreUnavailable):
                     put(store)
             assert server.execute("SELECT commits FROM lease", url) == [(0,)]
         put_until_durable(store)
@@ -128,7 +128,7 @@ def test_a_half_open_connection_does_not_lock_the_leader_out(server, url, monkey
     monkeypatch.setattr(leases, "MAX_WRITE_TIMEOUT_S", 10.0 if tells_client else 1.5)
     with closing(Relay(server, url, tells_client=tells_client)) as relay, closing(led(relay.url)) as store:
         relay.loses = b"COMMIT"
-        with pytest.raises(StoreAway):
+        with pytest.raises(StoreUnavailable):
             put(store, b"lost")
         old = "SELECT pid FROM pg_stat_activity WHERE backend_xid IS NOT NULL AND wait_event = 'ClientRead'"
         assert server.execute(old), "the server keeps the transaction, and the lease's row locked"
@@ -149,9 +149,9 @@ def test_every_call_to_a_server_that_hangs_fails_in_time(server, url, threads, m
                 limits.setattr(connections, "MAX_CONNECT_S", 0.3)
                 for words in ("no answer within", "no connection within"):
                     error = threads.submit(call).exception(PATIENCE_S)
-                    assert isinstance(error, StoreAway)
+                    assert isinstance(error, StoreUnavailable)
                     assert words in str(error)
-                assert complaints(url) == [Level.BAD]
+                assert complaints(url) == [Severity.BAD]
         put_until_durable(store)
 
 
@@ -163,7 +163,7 @@ def test_a_slow_server_is_given_more_time_until_the_commit_gets_through(url, mon
         def is_through():
             try:
                 store.commit([("SELECT pg_sleep(0.5)", [()])])
-            except StoreAway as error:
+            except StoreUnavailable as error:
                 failures.append(error)
                 return False
             return True
@@ -183,7 +183,7 @@ def test_close_ends_a_commit_under_way_and_waits_for_no_server(server, url, thre
         commit = threads.submit(put, store)
         wait_until(commit.running)
         threads.submit(store.close).result(PATIENCE_S)
-        assert isinstance(commit.exception(PATIENCE_S), StoreAway)
+        assert isinstance(commit.exception(PATIENCE_S), StoreUnavailable)
 
 
 def test_a_pipeline_that_is_abandoned_at_its_end_leaves_no_error_to_the_collector(url):
@@ -195,7 +195,7 @@ def test_a_pipeline_that_is_abandoned_at_its_end_leaves_no_error_to_the_collecto
                 db.execute("SELECT 1")
                 db.is_abandoned = lambda: True
 
-        with pytest.raises(connections.Stalled, match="being closed"):
+        with pytest.raises(connections.PostgresStalled, match="being closed"):
             abandon()
     gc.collect()
 
@@ -260,7 +260,7 @@ def test_a_server_that_is_down_or_full_does_not_count_as_turning_us_away(server,
     for away in (url.replace("lnnode@", "crowded@"), url.replace(str(server.directory), str(tmp_path))):
         with pytest.raises(psycopg.OperationalError) as failure:
             leases.connect(away, "test")
-        assert not isinstance(failure.value, connections.TurnedAway)
+        assert not isinstance(failure.value, connections.PostgresMisconfigured)
 
 
 @pytest.mark.parametrize(
@@ -298,7 +298,7 @@ def test_each_host_of_a_url_gets_the_other_parameters():
 def test_the_doctor_flags_what_makes_a_commit_less_than_durable(server, url):
     assert complaints(url) == []
     with without_replica(server):
-        assert complaints(url) == [Level.BAD]
-    assert complaints(url + "&options=-csynchronous_commit%3Dlocal") == [Level.WARNING]
+        assert complaints(url) == [Severity.BAD]
+    assert complaints(url + "&options=-csynchronous_commit%3Dlocal") == [Severity.WARNING]
     server.execute("ALTER TABLE channels SET UNLOGGED", url)
-    assert complaints(url) == [Level.BAD]
+    assert complaints(url) == [Severity.BAD]

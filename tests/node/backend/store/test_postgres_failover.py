@@ -22,10 +22,10 @@ from postgres_server import Server
 
 from node.backend.store.lease import connect
 from node.backend.store.postgres_store import prepare
-from node.backend.store.store import COPY, Position
+from node.backend.store.store import COPY, CommitPosition
 from node.backend.store.watermark import Watermark
-from node.errors import Ended, Refused
-from node.operations.doctor.finding import Level
+from node.errors import FatalError, Refused
+from node.operations.doctor.finding import Severity
 from node.runtime import postgres as connections
 
 LEASE_S = 1.0
@@ -67,7 +67,7 @@ def let_lag(primary, replica):
 
 def has_seen(directory, position):
     try:
-        Watermark(directory).check(Position(position.epoch, position.commits - 1))
+        Watermark(directory).check(CommitPosition(position.epoch, position.commits - 1))
     except Refused:
         return True
     return False
@@ -139,7 +139,7 @@ async def test_a_standby_remembers_across_a_restart_what_the_promoted_replica_la
 
 async def test_a_leader_notes_its_commits_while_it_runs(postgres, chain, tmp_path, monkeypatch):
     """It may be killed together with the primary."""
-    monkeypatch.setattr("node.backend.backend.NOTE_EVERY", 10**6)
+    monkeypatch.setattr("node.backend.backend.WATERMARK_EVERY", 10**6)
     url = postgres.database()
     bench = await Bench(tmp_path, chain, database=url).start(PostgresPlace(url).open())
     put(bench.backend.store)
@@ -150,11 +150,11 @@ async def test_a_leader_notes_its_commits_while_it_runs(postgres, chain, tmp_pat
 
 def test_a_standbys_watermark_only_rises_and_vouches_for_no_restored_copy(tmp_path):
     watermark, node_id = Watermark(tmp_path), bytes(33)
-    assert watermark.witness(node_id, Position(3, 700))
-    for older in (Position(3, 699), Position(2, 900), Position(4, 699)):
+    assert watermark.witness(node_id, CommitPosition(3, 700))
+    for older in (CommitPosition(3, 699), CommitPosition(2, 900), CommitPosition(4, 699)):
         assert not watermark.witness(node_id, older)
-    assert has_seen(tmp_path, Position(3, 700))
-    assert not watermark.vouches(Position(3, 700))
+    assert has_seen(tmp_path, CommitPosition(3, 700))
+    assert not watermark.vouches(CommitPosition(3, 700))
 
 
 @pytest.mark.parametrize(
@@ -169,7 +169,7 @@ async def test_an_idle_leader_finds_a_loss_that_no_standby_saw_and_bars_the_data
     with closing(PostgresPlace(url, LEASE_S).open()) as store:
         put_until_durable(store)
         postgres.execute(f"UPDATE lease SET {loss}", url)
-        with pytest.raises(Ended, match="went back"):
+        with pytest.raises(FatalError, match="went back"):
             wait_until(lambda: store.leads() and False)
 
     with closing(PostgresPlace(url).open()) as store:
@@ -185,7 +185,7 @@ def test_nothing_is_read_from_a_server_that_is_behind(postgres):
         stop_renewing(store)
         postgres.execute("UPDATE lease SET commits = 0", url)
         store._session.disconnect()
-        with pytest.raises(Ended, match="went back"):
+        with pytest.raises(FatalError, match="went back"):
             store.meta("key")
 
 
@@ -194,7 +194,7 @@ def test_the_primary_is_found_behind_a_replica_also_where_the_url_names_neither(
 ):
     with pytest.raises(psycopg.OperationalError, match="read-only") as failure:
         connect(replica.url("postgres"), "test")
-    assert not isinstance(failure.value, connections.TurnedAway), "it may be promoted"
+    assert not isinstance(failure.value, connections.PostgresMisconfigured), "it may be promoted"
     monkeypatch.setenv("PGHOST", f"{replica.directory},{primary.directory}")
     for url in (f"{replica.url('postgres')},{primary.directory}", "postgresql://lnnode@/postgres"):
         with closing(connect(url, "test")) as db:
@@ -203,15 +203,15 @@ def test_the_primary_is_found_behind_a_replica_also_where_the_url_names_neither(
 
 def test_the_doctor_flags_asynchronous_replication(primary, replica, url):
     alone = primary.url("postgres")
-    assert complaints(url) == [Level.BAD]
-    assert complaints(alone) == [Level.WARNING]
+    assert complaints(url) == [Severity.BAD]
+    assert complaints(alone) == [Severity.WARNING]
     primary.execute("CREATE ROLE plain LOGIN; GRANT ALL ON SCHEMA public TO plain")
-    assert complaints(alone.replace("lnnode@", "plain@")) == [Level.WARNING]
+    assert complaints(alone.replace("lnnode@", "plain@")) == [Severity.WARNING]
 
     make_synchronous(primary)
 
     assert complaints(url) == []
-    assert complaints(alone.replace("lnnode@", "plain@")) == [Level.WARNING], "it cannot tell"
+    assert complaints(alone.replace("lnnode@", "plain@")) == [Severity.WARNING], "it cannot tell"
 
 
 def test_a_server_without_fsync_is_refused(replica):
@@ -220,4 +220,4 @@ def test_a_server_without_fsync_is_refused(replica):
     replica.start("-c fsync=off -c full_page_writes=off")
     with pytest.raises(Refused, match="fsync=off"):
         prepare(replica.url("postgres"))
-    assert complaints(replica.url("postgres")) == [Level.BAD, Level.WARNING]
+    assert complaints(replica.url("postgres")) == [Severity.BAD, Severity.WARNING]

@@ -13,10 +13,10 @@ from missing import missing
 
 from node.backend.store.identity import load_seed, write_durably
 from node.backend.store.sqlite_store import SqliteStore
-from node.backend.store.store import Position
+from node.backend.store.store import CommitPosition
 from node.backend.store.tables import META, TABLES
 from node.backend.store.watermark import Watermark
-from node.errors import Ended, Refused
+from node.errors import FatalError, Refused
 
 # The first schema, as released; what differs from today's.
 PAYMENTS_1 = (
@@ -128,7 +128,7 @@ def test_a_file_that_may_not_grow_is_a_full_disk_too(tmp_path):
     """Where no file system can be mounted, this much is still tested."""
     store = SqliteStore(tmp_path / "x.sqlite")
     store._db.execute("PRAGMA max_page_count=60")
-    with pytest.raises(Ended, match="make room"):
+    with pytest.raises(FatalError, match="make room"):
         store.commit([(TABLES["publishes"].put, [(b"x", bytes(1_000_000), "")])])
     store.commit([(TABLES["publishes"].put, [(b"y", b"", "")])])
     assert store.rows("SELECT txid FROM publishes") == [(b"y",)]
@@ -157,7 +157,7 @@ def test_a_full_disk_loses_nothing_and_says_what_to_do(small_disk):
     (small_disk / "ballast").write_bytes(bytes(64 * PAGE))  # the room that the operator makes later
     store = SqliteStore(small_disk / "x.sqlite")
     number = 0
-    with pytest.raises(Ended, match="disk is full"):  # noqa: PT012 - the loop is what fills it
+    with pytest.raises(FatalError, match="disk is full"):  # noqa: PT012 - the loop is what fills it
         while True:
             store.commit(
                 [
@@ -191,7 +191,7 @@ async def test_a_backend_whose_disk_is_full_ends_without_having_said_what_it_cou
     await bench.settle()
 
     (failure,) = bench.runtime.failures
-    assert isinstance(failure, Ended)
+    assert isinstance(failure, FatalError)
     assert "make room" in str(failure)
     assert said == []
     await bench.backend.stop()  # as a process does: this must not hide why it ends
@@ -223,11 +223,11 @@ def test_a_file_that_does_not_fit_leaves_the_one_before(small_disk, free_pages):
 
 def test_a_note_that_does_not_fit_says_so_and_the_older_one_stays(small_disk):
     mark = Watermark(small_disk)
-    mark.note(bytes(33), Position(1, 1))
+    mark.note(bytes(33), CommitPosition(1, 1))
     fill(small_disk, free_pages=0)
-    with pytest.raises(Ended, match=r"watermark: No space left on device; nothing is lost: make room"):
-        mark.note(bytes(33), Position(1, 2))
-    Watermark(small_disk).check(Position(1, 1))
+    with pytest.raises(FatalError, match=r"watermark: No space left on device; nothing is lost: make room"):
+        mark.note(bytes(33), CommitPosition(1, 2))
+    Watermark(small_disk).check(CommitPosition(1, 1))
 
 
 def test_a_seed_that_does_not_fit_is_refused(small_disk):

@@ -4,10 +4,10 @@ import pytest
 from backend_bench import Bench
 from road import Road
 
-from node.backend.wait_table import MAX_BACKOFF, Wait
+from node.backend.wait_table import MAX_BACKOFF, WaitKind
 from node.channel import events as ev
-from node.channel.model import Phase
-from node.link.messages import Status, Traffic
+from node.channel.model import ChannelLifecycle
+from node.link.messages import FrontendStatus, SessionTraffic
 from node.wire import bolt2
 
 STEP_S = 10.0
@@ -79,14 +79,14 @@ async def lose_channel_ready(road) -> Lossy:
 
 async def lose_revocation(road) -> Lossy:
     lossy = Lossy(road.bob, bolt2.RevokeAndAck, bolt2.CommitmentSigned)
-    road.bench.backend.channels.apply(road.bench.record(road.bob), ev.UpdateFee(2_000))
+    road.bench.backend.channels.apply(road.bench.record(road.bob), ev.ProposeFeerate(2_000))
     await road.bench.settle()
     return lossy
 
 
 async def lose_signature(road) -> Lossy:
     lossy = Lossy(road.bob, bolt2.CommitmentSigned)
-    road.bench.backend.channels.apply(road.bench.record(road.bob), ev.UpdateFee(2_000))
+    road.bench.backend.channels.apply(road.bench.record(road.bob), ev.ProposeFeerate(2_000))
     await road.bench.settle()
     return lossy
 
@@ -104,12 +104,12 @@ async def lose_closing_signature(road) -> Lossy:
 
 
 LOSSES = {
-    Wait.CHANNEL_REESTABLISH: lose_reestablish,
-    Wait.CHANNEL_READY: lose_channel_ready,
-    Wait.REVOKE_AND_ACK: lose_revocation,
-    Wait.COMMITMENT_SIGNED: lose_signature,
-    Wait.SHUTDOWN: lose_shutdown,
-    Wait.CLOSING_FEE: lose_closing_signature,  # bolt2.closing_complete.our_patience
+    WaitKind.CHANNEL_REESTABLISH: lose_reestablish,
+    WaitKind.CHANNEL_READY: lose_channel_ready,
+    WaitKind.REVOKE_AND_ACK: lose_revocation,
+    WaitKind.COMMITMENT_SIGNED: lose_signature,
+    WaitKind.SHUTDOWN: lose_shutdown,
+    WaitKind.CLOSING_FEE: lose_closing_signature,  # bolt2.closing_complete.our_patience
 }
 
 
@@ -121,7 +121,7 @@ async def test_one_reconnection_mends_one_lost_message(bench, road, wait):
     lossy.kinds = ()
     assert await pass_time(bench, 3 * wait.deadline.s, road.alice, road.bob) == [wait.deadline.s]
     channel = road.channel(road.bob)
-    assert channel.is_usable or channel.phase is Phase.CLOSING
+    assert channel.is_usable or channel.phase is ChannelLifecycle.CLOSING
     assert wait.label not in [each["wait"] for each in await road.ask("waits")]
 
 
@@ -146,7 +146,7 @@ async def test_reconnections_back_off_for_the_sake_of_the_peers_other_channels(b
     assert shown["state"] == "reestablishing"
     times_s = await pass_time(bench, 1_500, road.bob)
     pauses_s = [later - earlier for earlier, later in zip([-STEP_S, *times_s], times_s, strict=False)]
-    assert [(each - STEP_S) / Wait.CHANNEL_REESTABLISH.deadline.s for each in pauses_s] == [
+    assert [(each - STEP_S) / WaitKind.CHANNEL_REESTABLISH.deadline.s for each in pauses_s] == [
         1,
         2,
         4,
@@ -186,7 +186,7 @@ async def test_an_opener_has_the_ten_minutes_that_its_wallet_is_given(bench):
     bench.backend.openings.sweep()
     await opener.fund()
     await bench.settle()
-    assert bench.record(opener).channel.phase is Phase.FUNDING_CONFIRMED
+    assert bench.record(opener).channel.phase is ChannelLifecycle.FUNDING_CONFIRMED
 
 
 async def test_offline_peers_are_named_up_to_a_limit_and_listed_in_full(bench, monkeypatch):
@@ -194,7 +194,7 @@ async def test_offline_peers_are_named_up_to_a_limit_and_listed_in_full(bench, m
     road = await Road(bench).build()
     for peer in (road.alice, road.bob):
         await road.ask("disconnect", node_id=peer.node_id.hex())
-    await pass_time(bench, Wait.PEER_OFFLINE.row.alarm.s)
+    await pass_time(bench, WaitKind.PEER_OFFLINE.row.alarm.s)
     named, counted = [each for each in await road.ask("alarms") if "to connect" in each["text"]]
     assert named["text"].endswith("is waiting for the peer to connect (`reconnect` is off), for 30 min now")
     assert f"`lnnode connect {road.alice.node_id.hex()}@HOST:PORT`" in named["remedy"]
@@ -212,7 +212,7 @@ async def test_a_payment_that_the_payee_sits_on_is_named(bench, road):
     await bench.until(lambda: bool(road.bob.receives))
     await bench.settle()
     ((_, payment_hash),) = road.bob.receives
-    assert await pass_time(bench, Wait.PAYMENT.row.alarm.s, road.bob) == []
+    assert await pass_time(bench, WaitKind.PAYMENT.row.alarm.s, road.bob) == []
     assert not await alarms_about(road, payment_hash)
     await pass_time(bench, 30)
     (alarm,) = await alarms_about(road, payment_hash)
@@ -224,14 +224,14 @@ async def test_an_expired_htlc_that_is_too_small_to_close_for_is_named(road):
     await road.mine(22)
     assert not await alarms_about(road, road.channel(road.bob).channel_id)
     await road.mine(1)
-    assert road.channel(road.bob).phase is Phase.NORMAL
+    assert road.channel(road.bob).phase is ChannelLifecycle.NORMAL
     assert await alarms_about(road, road.channel(road.bob).channel_id)
 
 
 async def test_a_persistent_peer_is_named_until_it_is_disconnected(bench):
     road, node_id = Road(bench), bench.peer("carol").node_id
     bench.backend.dialler.keep(node_id, "127.0.0.1:1")
-    await pass_time(bench, Wait.PERSISTENT_PEER.row.alarm.s)
+    await pass_time(bench, WaitKind.PERSISTENT_PEER.row.alarm.s)
     assert await alarms_about(road, node_id)
     await road.ask("disconnect", node_id=node_id.hex())
     assert not await alarms_about(road, node_id)
@@ -240,8 +240,8 @@ async def test_a_persistent_peer_is_named_until_it_is_disconnected(bench):
 async def test_a_graph_that_no_peer_will_sync_raises_an_alarm(bench):
     frontend, road = bench.frontend(), Road(bench)
     number = await bench.connect(road.alice, frontend)
-    frontend.tell(Status(1, 0, 0, 0, 0, 0, traffic=(Traffic(number, ignores_queries=True),)))
-    await pass_time(bench, Wait.GOSSIP_SYNC.row.alarm.s)
+    frontend.tell(FrontendStatus(1, 0, 0, 0, 0, 0, traffic=(SessionTraffic(number, ignores_queries=True),)))
+    await pass_time(bench, WaitKind.GOSSIP_SYNC.row.alarm.s)
     assert [each["wait"] for each in await road.ask("waits", overdue=True)] == ["gossip_sync"]
     await reconnect(bench, road.bob)
     assert not await road.ask("waits")
@@ -256,7 +256,7 @@ async def test_a_reconnection_waits_for_an_open_with_the_same_peer(bench, road):
     await road.bob.fund()
     await bench.settle()
     assert await pass_time(bench, STEP_S, road.bob) == [STEP_S]
-    assert road.channel(road.bob).phase is Phase.FUNDING_CONFIRMED
+    assert road.channel(road.bob).phase is ChannelLifecycle.FUNDING_CONFIRMED
 
 
 async def test_no_open_delays_a_reconnection_that_htlcs_wait_for(bench, road):
@@ -264,5 +264,5 @@ async def test_no_open_delays_a_reconnection_that_htlcs_wait_for(bench, road):
     await lose_reestablish(road)
     road.bob.open(bench.backend.node_id)
     await bench.settle()
-    deadline_s = Wait.CHANNEL_REESTABLISH.deadline.s
+    deadline_s = WaitKind.CHANNEL_REESTABLISH.deadline.s
     assert await pass_time(bench, deadline_s, road.bob) == [deadline_s]

@@ -10,24 +10,26 @@ import typer.main
 import node.cli
 from node.backend import waits
 from node.backend.api import wait_alarms
-from node.backend.wait_table import Limit, Wait
-from node.channel.updates import debts
+from node.backend.wait_table import WaitKind, WaitLimit
+from node.channel.updates import awaited_responses
 
 NODE = Path(node.cli.__file__).parent
 
 
-def test_something_finds_each_row():
+def test_every_wait_has_code_that_detects_it():
     sources = "".join(
         path.read_text() for path in (*Path(waits.__file__).parent.glob("*.py"), Path(wait_alarms.__file__))
     )
     named = {
         *re.findall(r"Wait\.([A-Z_]+)", sources),
-        *(str(each).upper() for each in debts.__code__.co_consts),
+        *(str(each).upper() for each in awaited_responses.__code__.co_consts),
     }
-    assert [wait.name for wait in Wait if wait.name not in named] == []
+    assert [wait.name for wait in WaitKind if wait.name not in named] == []
 
 
-@pytest.mark.parametrize("wait", [each for each in Wait if each.row.reconnects], ids=lambda wait: wait.label)
+@pytest.mark.parametrize(
+    "wait", [each for each in WaitKind if each.row.reconnects], ids=lambda wait: wait.label
+)
 def test_a_peer_is_reconnected_twice_before_the_operator_is_told_that_it_did_not_help(wait):
     assert wait.row.alarm.s > 3 * wait.deadline.s
 
@@ -35,18 +37,18 @@ def test_a_peer_is_reconnected_twice_before_the_operator_is_told_that_it_did_not
 @pytest.mark.parametrize(
     ("limit", "text"),
     [
-        (Limit(90), "90 s"),
-        (Limit(900), "15 min"),
-        (Limit(14 * 86_400), "14 days"),
-        (Limit(blocks=1), "1 block"),
+        (WaitLimit(90), "90 s"),
+        (WaitLimit(900), "15 min"),
+        (WaitLimit(14 * 86_400), "14 days"),
+        (WaitLimit(blocks=1), "1 block"),
     ],
 )
-def test_limits_in_words(limit, text):
+def test_limits_are_formatted_as_text(limit, text):
     assert str(limit) == text
 
 
 def advised_commands() -> set[str]:
-    texts = [wait.row.remedy for wait in Wait]
+    texts = [wait.row.remedy for wait in WaitKind]
     for path in NODE.rglob("*.py"):
         if "`lnnode " in (source := path.read_text()):
             constants = (each for each in ast.walk(ast.parse(source)) if isinstance(each, ast.Constant))

@@ -10,11 +10,20 @@ from node.bitcoin.closing import closing_transaction, closing_weight
 from node.channel import commitments
 from node.channel import effects as fx
 from node.channel.closing.legacy import payouts
-from node.channel.closing.model import Feerates
+from node.channel.closing.model import ClosingFeerates
 from node.channel.commitments import published
-from node.channel.events import Add, Block, ForceClose, FundingSpent, Received, Shutdown, Sign, UpdateFee
-from node.channel.model import Phase, decode
-from node.channel.parameters import Policy
+from node.channel.events import (
+    Add,
+    ForceClose,
+    FundingSpent,
+    MessageReceived,
+    NewBlock,
+    ProposeFeerate,
+    SignCommitment,
+    StartMutualClose,
+)
+from node.channel.model import ChannelLifecycle, decode
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.crypto import keys as secp
 from node.wire import bolt1, bolt2, codec
 
@@ -22,7 +31,7 @@ BOTH = pytest.mark.parametrize("features", [FEATURES, SIMPLE_CLOSE], ids=["closi
 
 
 def closes(end):
-    return [effect.tx for effect in end.told(fx.Publish) if effect.why == "mutual close"]
+    return [effect.tx for effect in end.told(fx.PublishTx) if effect.why == "mutual close"]
 
 
 def phases(pair):
@@ -50,12 +59,12 @@ def assert_valid(pair, tx):
 @pytest.mark.parametrize("channel_type", [ANCHORS, STATIC], ids=["anchors", "static_remotekey"])
 def test_either_side_closes(features, starter, channel_type):
     pair = Pair(features=features).ready(channel_type)
-    effects = getattr(pair, starter).do(Shutdown(5, b"", FEERATES))
-    assert fx.Reply(5) in effects
+    effects = getattr(pair, starter).do(StartMutualClose(5, b"", FEERATES))
+    assert fx.CommandReply(5) in effects
     pair.settle()
     # bolt2.closing_complete.our_turn, bolt2.closing_signed.our_turn, bolt2.closing_signed.agreed
     # bolt1.messages.our_even
-    assert phases(pair) == [Phase.CLOSING] * 2, pair.transcript
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2, pair.transcript
     # bolt2.shutdown.our_once, bolt2.shutdown.reply
     assert [len(end.sent(bolt2.Shutdown)) for end in pair.ends] == [1, 1]
     assert set(closes(pair.alice)) == set(closes(pair.bob))
@@ -69,12 +78,12 @@ def test_either_side_closes(features, starter, channel_type):
 
 def test_what_is_not_funded_is_not_shut_down():
     pair = Pair().open()
-    (reply,) = pair.alice.do(Shutdown(5, b"", FEERATES))
+    (reply,) = pair.alice.do(StartMutualClose(5, b"", FEERATES))
     assert reply.error == "the channel is accept_channel"  # bolt2.shutdown.our_time
     pair.deliver(pair.alice)
     for end in pair.ends:
-        end.do(Received(bolt2.Shutdown(end.channel.channel_id, end.channel.shutdown_script)))
-        assert end.channel.phase is Phase.FORGOTTEN
+        end.do(MessageReceived(bolt2.Shutdown(end.channel.channel_id, end.channel.shutdown_script)))
+        assert end.channel.phase is ChannelLifecycle.FORGOTTEN
         assert end.sent(bolt1.Error)  # bolt2.shutdown.time
 
 
@@ -84,16 +93,16 @@ def test_a_close_waits_for_htlcs_and_takes_no_new_ones(features):
     alice, bob = pair.ends
     htlc_id = pair.add(alice)
     pair.settle()
-    bob.do(Shutdown(5, b"", FEERATES))
+    bob.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
-    assert phases(pair) == [Phase.SHUTTING_DOWN] * 2
+    assert phases(pair) == [ChannelLifecycle.SHUTTING_DOWN] * 2
     (reply,) = alice.do(Add(6, 1_000_000, bytes(32), HEIGHT + 100, bytes(1366)))
     assert reply.error == "the channel is shutting_down, online"  # bolt2.shutdown.our_adds
-    alice.do(UpdateFee(3_000))
+    alice.do(ProposeFeerate(3_000))
     pair.settle()
     pair.fulfill(bob, htlc_id)
     pair.settle()
-    assert phases(pair) == [Phase.CLOSING] * 2
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2
     assert alice.told(fx.HtlcFulfilled)
 
 
@@ -101,42 +110,42 @@ def test_no_fee_update_crosses_the_revocation_that_clears_the_channel():  # bolt
     pair = Pair().ready()
     htlc_id = pair.add(pair.alice)
     pair.settle()
-    pair.alice.do(Shutdown(5, b"", FEERATES))
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
     pair.fulfill(pair.bob, htlc_id)
     pair.settle(until=lambda: pair.alice.channel.remote_next is not None)
-    assert pair.alice.do(UpdateFee(3_000)) == ()
+    assert pair.alice.do(ProposeFeerate(3_000)) == ()
     pair.settle()
-    assert phases(pair) == [Phase.CLOSING] * 2
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2
 
 
 def test_shutdown_waits_until_our_updates_are_signed():  # bolt2.shutdown.our_pending
     pair = Pair().ready()
     pair.auto_sign = False
     pair.add(pair.alice)
-    pair.alice.do(Shutdown(5, b"", FEERATES))
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
     assert not pair.alice.sent(bolt2.Shutdown)
     pair.auto_sign = True
     pair.settle()
     assert pair.transcript.index("alice: CommitmentSigned") < pair.transcript.index("alice: Shutdown")
-    assert pair.bob.told(fx.HtlcReady)
+    assert pair.bob.told(fx.HtlcLockedIn)
 
 
 def test_an_htlc_that_comes_after_our_shutdown_is_to_be_failed():  # bolt2.shutdown.our_refusal
     pair = Pair().ready()
     pair.add(pair.alice)
-    pair.bob.do(Shutdown(5, b"", FEERATES))
+    pair.bob.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
-    assert [effect.htlc.must_fail for effect in pair.bob.told(fx.HtlcReady)] == [True]
+    assert [effect.htlc.must_fail for effect in pair.bob.told(fx.HtlcLockedIn)] == [True]
 
 
 def test_an_htlc_added_after_the_peers_shutdown_is_a_fault():
     pair = Pair().ready()
     pair.add(pair.alice)
     add = pair.alice.sent(bolt2.UpdateAddHtlc)[-1]
-    pair.bob.do(Received(bolt2.Shutdown(add.channel_id, pair.alice.channel.shutdown_script)))
-    pair.bob.do(Received(add))
-    assert pair.bob.channel.phase is Phase.FORCE_CLOSED
+    pair.bob.do(MessageReceived(bolt2.Shutdown(add.channel_id, pair.alice.channel.shutdown_script)))
+    pair.bob.do(MessageReceived(add))
+    assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 @BOTH
@@ -145,7 +154,7 @@ def test_the_link_breaks_in_the_middle_of_a_close(features, cut_after):  # bolt2
     pair = Pair(features=features).ready()
     htlc_id = pair.add(pair.alice)
     pair.settle()
-    pair.bob.do(Shutdown(5, b"", FEERATES))
+    pair.bob.do(StartMutualClose(5, b"", FEERATES))
     pair.fulfill(pair.bob, htlc_id)
     count = len(pair.transcript)
     pair.settle(until=lambda: len(pair.transcript) >= count + cut_after)
@@ -153,15 +162,15 @@ def test_the_link_breaks_in_the_middle_of_a_close(features, cut_after):  # bolt2
         end.restart()
     pair.reconnect()
     pair.settle()
-    assert phases(pair) == [Phase.CLOSING] * 2, pair.transcript
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2, pair.transcript
     assert closes(pair.alice)[-1] in closes(pair.bob)
 
 
 def test_different_fee_rates_meet_in_the_overlap_of_the_ranges():
-    pair = Pair(bob=End("bob", Policy(close_feerate_per_kw=3_000))).ready()
-    pair.alice.do(Shutdown(5, b"", Feerates(1_000, 500, 2_000)))
+    pair = Pair(bob=End("bob", ChannelAcceptanceLimits(close_feerate_per_kw=3_000))).ready()
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(1_000, 500, 2_000)))
     pair.settle()
-    assert phases(pair) == [Phase.CLOSING] * 2
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2
     assert closes(pair.alice) == closes(pair.bob)
     agreed_sat = 1_000_000 - sum(assert_valid(pair, closes(pair.alice)[0]).values())
     first, second = pair.alice.sent(bolt2.ClosingSigned)
@@ -176,8 +185,8 @@ def test_different_fee_rates_meet_in_the_overlap_of_the_ranges():
 
 
 def test_who_does_not_pay_accepts_whatever_the_opener_does():  # bolt2.closing_signed.our_free_range
-    pair = Pair(bob=End("bob", Policy(close_feerate_per_kw=300))).ready()
-    pair.alice.do(Shutdown(5, b"", Feerates(1_000, 500, 2_000)))
+    pair = Pair(bob=End("bob", ChannelAcceptanceLimits(close_feerate_per_kw=300))).ready()
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(1_000, 500, 2_000)))
     pair.settle()
     (answer,) = pair.bob.sent(bolt2.ClosingSigned)
     assert answer.fee_satoshis == fee_sat(pair, 500)
@@ -185,12 +194,12 @@ def test_who_does_not_pay_accepts_whatever_the_opener_does():  # bolt2.closing_s
 
 
 def test_ranges_without_overlap_are_warned_of():
-    pair = Pair(bob=End("bob", Policy(close_feerate_per_kw=3_000, min_feerate_per_kw=2_000))).ready(
-        feerate_per_kw=2_500
-    )
-    pair.alice.do(Shutdown(5, b"", Feerates(1_000, 500, 1_500)))
+    pair = Pair(
+        bob=End("bob", ChannelAcceptanceLimits(close_feerate_per_kw=3_000, min_feerate_per_kw=2_000))
+    ).ready(feerate_per_kw=2_500)
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(1_000, 500, 1_500)))
     pair.settle()
-    assert phases(pair) == [Phase.NEGOTIATING] * 2
+    assert phases(pair) == [ChannelLifecycle.NEGOTIATING] * 2
     assert pair.bob.sent(bolt1.Warning)  # bolt2.closing_signed.no_overlap
 
 
@@ -204,34 +213,36 @@ def strip_ranges(pair):
         message = codec.decode(sender.outbox.popleft())
         if isinstance(message, bolt2.ClosingSigned):
             message = msgspec.structs.replace(message, fee_range=None)
-        pair.other(sender).do(Received(message))
+        pair.other(sender).do(MessageReceived(message))
     return rounds
 
 
 @pytest.mark.parametrize("bobs_rate", [900, 1_000, 1_100])
 def test_without_ranges_the_two_haggle_until_they_agree(bobs_rate):
-    bob = End("bob", Policy(close_feerate_per_kw=bobs_rate, min_feerate_per_kw=bobs_rate))
+    bob = End("bob", ChannelAcceptanceLimits(close_feerate_per_kw=bobs_rate, min_feerate_per_kw=bobs_rate))
     pair = Pair(bob=bob).ready(feerate_per_kw=2_500)
-    pair.alice.do(Shutdown(5, b"", Feerates(1_000, 900, 1_100)))
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(1_000, 900, 1_100)))
     strip_ranges(pair)
-    assert phases(pair) == [Phase.CLOSING] * 2
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2
     assert closes(pair.alice)[-1] == closes(pair.bob)[-1]
 
 
 def test_who_pays_never_leaves_its_range_and_may_name_another():
-    pair = Pair(bob=End("bob", Policy(close_feerate_per_kw=2_000, min_feerate_per_kw=2_000))).ready()
-    pair.alice.do(Shutdown(5, b"", Feerates(1_000, 900, 1_100)))
+    pair = Pair(
+        bob=End("bob", ChannelAcceptanceLimits(close_feerate_per_kw=2_000, min_feerate_per_kw=2_000))
+    ).ready()
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(1_000, 900, 1_100)))
     strip_ranges(pair)
-    assert phases(pair) == [Phase.NEGOTIATING] * 2
+    assert phases(pair) == [ChannelLifecycle.NEGOTIATING] * 2
     assert fee_sat(pair, 1_100) == max(offer.fee_satoshis for offer in pair.alice.sent(bolt2.ClosingSigned))
-    pair.alice.do(Block(HEIGHT + 500))
-    assert fx.Reply(6) in pair.alice.do(Shutdown(6, b"", Feerates(2_000, 1_000, 4_000)))
+    pair.alice.do(NewBlock(HEIGHT + 500))
+    assert fx.CommandReply(6) in pair.alice.do(StartMutualClose(6, b"", ClosingFeerates(2_000, 1_000, 4_000)))
     assert pair.alice.channel.closing.began_height == HEIGHT + 500, "the peer has its time once more"
-    assert pair.alice.told(fx.Disconnect)
+    assert pair.alice.told(fx.DisconnectPeer)
     pair.disconnect()
     pair.reconnect()
     strip_ranges(pair)
-    assert phases(pair) == [Phase.CLOSING] * 2
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2
 
 
 def fee_sat(pair, feerate_per_kw):
@@ -248,80 +259,82 @@ def closing_signed(end, fee_sat, fee_range=None):
 
 def test_a_fee_outside_of_what_both_named_fails_the_channel():  # bolt2.closing_signed.out_of_overlap
     pair = Pair().ready()
-    pair.alice.do(Shutdown(5, b"", Feerates(1_000, 500, 2_000)))
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(1_000, 500, 2_000)))
     pair.settle(until=lambda: bool(pair.alice.sent(bolt2.ClosingSigned)))
     too_much = fee_sat(pair, 3_000)
-    pair.alice.do(Received(closing_signed(pair.bob, too_much, bolt2.FeeRange(1, too_much))))
-    assert pair.alice.channel.phase is Phase.FORCE_CLOSED
+    pair.alice.do(MessageReceived(closing_signed(pair.bob, too_much, bolt2.FeeRange(1, too_much))))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 def test_the_opener_can_not_go_below_the_range_that_it_was_answered_with():  # bolt2.closing_signed.other_fee
-    bob = End("bob", Policy(close_feerate_per_kw=3_000, min_feerate_per_kw=1_000))
+    bob = End("bob", ChannelAcceptanceLimits(close_feerate_per_kw=3_000, min_feerate_per_kw=1_000))
     pair = Pair(bob=bob).ready()
-    pair.alice.do(Shutdown(5, b"", Feerates(500, 253, 2_000)))
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(500, 253, 2_000)))
     pair.settle(until=lambda: bool(bob.sent(bolt2.ClosingSigned)))
     too_little = fee_sat(pair, 900)
-    pair.bob.do(Received(closing_signed(pair.alice, too_little, bolt2.FeeRange(1, 10 * too_little))))
-    assert bob.channel.phase is Phase.FORCE_CLOSED
+    pair.bob.do(MessageReceived(closing_signed(pair.alice, too_little, bolt2.FeeRange(1, 10 * too_little))))
+    assert bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 def test_without_ranges_offers_come_nearer_to_each_other():  # bolt2.closing_signed.between
     pair = Pair().ready()
-    pair.alice.do(Shutdown(5, b"", Feerates(1_000, 900, 1_100)))
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(1_000, 900, 1_100)))
     pair.settle(until=lambda: bool(pair.alice.sent(bolt2.ClosingSigned)))
-    pair.alice.do(Received(closing_signed(pair.bob, fee_sat(pair, 4_000))))
-    assert pair.alice.channel.phase is Phase.NEGOTIATING
-    pair.alice.do(Received(closing_signed(pair.bob, fee_sat(pair, 4_001) + 1)))
-    assert pair.alice.channel.phase is Phase.FORCE_CLOSED
+    pair.alice.do(MessageReceived(closing_signed(pair.bob, fee_sat(pair, 4_000))))
+    assert pair.alice.channel.phase is ChannelLifecycle.NEGOTIATING
+    pair.alice.do(MessageReceived(closing_signed(pair.bob, fee_sat(pair, 4_001) + 1)))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 def test_a_peer_that_comes_down_in_steps_is_waited_for():  # bolt2.closing_signed.our_step
     """As LND does: from its own estimate a tenth at a time, until the other's offer is within a third."""
     pair = Pair().ready()
-    pair.alice.do(Shutdown(5, b"", Feerates(253, 253, 506)))
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(253, 253, 506)))
     pair.settle(until=lambda: bool(pair.alice.sent(bolt2.ClosingSigned)))
     wanted_sat = fee_sat(pair, 4_475)
     while pair.alice.sent(bolt2.ClosingSigned)[-1].fee_satoshis < wanted_sat * 7 // 10:
-        pair.alice.do(Received(closing_signed(pair.bob, wanted_sat)))
+        pair.alice.do(MessageReceived(closing_signed(pair.bob, wanted_sat)))
         wanted_sat = wanted_sat * 9 // 10
     agreed_sat = pair.alice.sent(bolt2.ClosingSigned)[-1].fee_satoshis
-    pair.alice.do(Received(closing_signed(pair.bob, agreed_sat)))
-    assert pair.alice.channel.phase is Phase.CLOSING
+    pair.alice.do(MessageReceived(closing_signed(pair.bob, agreed_sat)))
+    assert pair.alice.channel.phase is ChannelLifecycle.CLOSING
     assert agreed_sat == fee_sat(pair, 506)
 
 
 def test_a_peer_that_asks_for_the_close_can_not_burn_the_openers_money():
     """Who does not pay may pick the fee within the range of who does."""
     pair = Pair().ready(push_msat=0)
-    pair.bob.do(Shutdown(5, b"", Feerates(100_000, 253, 100_000)))
+    pair.bob.do(StartMutualClose(5, b"", ClosingFeerates(100_000, 253, 100_000)))
     pair.settle()
-    assert phases(pair) == [Phase.CLOSING] * 2
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2
     paid_sat = 1_000_000 - sum(assert_valid(pair, closes(pair.alice)[0]).values())
-    assert paid_sat == fee_sat(pair, 2 * Policy().close_feerate_per_kw)
+    assert paid_sat == fee_sat(pair, 2 * ChannelAcceptanceLimits().close_feerate_per_kw)
 
 
 def test_a_close_that_release_0_1_0_began_is_not_dearer():
     pair = Pair().ready(push_msat=0)
-    pair.alice.do(Shutdown(5, b"", Feerates(1_000, 253, 100_000)))
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(1_000, 253, 100_000)))
     pair.settle(until=lambda: bool(pair.alice.sent(bolt2.ClosingSigned)))
     offer = pair.alice.sent(bolt2.ClosingSigned)[0]
     assert offer.fee_range.max_fee_satoshis == fee_sat(pair, 2_000)
 
 
 def test_whatever_the_chain_asks_for_a_close_leaves_most_of_the_channel():
-    pair = Pair(alice=End("alice", Policy(close_feerate_per_kw=1_250_000))).ready(push_msat=0)
-    pair.bob.do(Shutdown(5, b"", FEERATES))
+    pair = Pair(alice=End("alice", ChannelAcceptanceLimits(close_feerate_per_kw=1_250_000))).ready(
+        push_msat=0
+    )
+    pair.bob.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
-    assert phases(pair) == [Phase.CLOSING] * 2
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2
     assert sum(assert_valid(pair, closes(pair.alice)[0]).values()) >= 800_000
 
 
 @BOTH
 def test_the_highest_fee_leaves_an_output_that_is_relayed(features):
     pair = Pair(features=features).ready(funding_sat=20_000, push_msat=0)
-    pair.alice.do(Shutdown(5, b"", Feerates(100_000, 253, 200_000)))
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(100_000, 253, 200_000)))
     pair.settle()
-    assert phases(pair) == [Phase.CLOSING] * 2
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2
     ((script, sat),) = assert_valid(pair, closes(pair.alice)[0]).items()
     assert script == pair.alice.channel.shutdown_script
     assert sat >= 294  # bolt2.closing_complete.our_fee, bolt2.closing_complete.our_relay
@@ -331,30 +344,30 @@ def test_the_highest_fee_leaves_an_output_that_is_relayed(features):
 def test_a_close_that_the_peer_never_agrees_to_ends_on_our_commitment(features):
     pair = Pair(features=features).ready()
     alice = pair.alice
-    alice.do(Shutdown(5, b"", FEERATES))
-    pair.settle(until=lambda: alice.channel.phase is Phase.NEGOTIATING)
+    alice.do(StartMutualClose(5, b"", FEERATES))
+    pair.settle(until=lambda: alice.channel.phase is ChannelLifecycle.NEGOTIATING)
     pair.bob.outbox.clear()  # whatever it says to this
-    alice.do(Block(HEIGHT + 5 + alice.policy.close_patience_blocks))
-    assert alice.channel.phase is Phase.NEGOTIATING
-    alice.do(Block(HEIGHT + 6 + alice.policy.close_patience_blocks))
-    assert alice.channel.phase is Phase.FORCE_CLOSED  # bolt2.closing_signed.our_patience
+    alice.do(NewBlock(HEIGHT + 5 + alice.policy.close_patience_blocks))
+    assert alice.channel.phase is ChannelLifecycle.NEGOTIATING
+    alice.do(NewBlock(HEIGHT + 6 + alice.policy.close_patience_blocks))
+    assert alice.channel.phase is ChannelLifecycle.FORCE_CLOSED  # bolt2.closing_signed.our_patience
 
 
 def test_a_wrong_signature_of_the_close_fails_the_channel():  # bolt2.closing_signed.signature
     pair = Pair().ready()
-    pair.alice.do(Shutdown(5, b"", FEERATES))
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle(until=lambda: bool(pair.alice.sent(bolt2.ClosingSigned)))
     offer = pair.alice.sent(bolt2.ClosingSigned)[0]
-    pair.bob.do(Received(msgspec.structs.replace(offer, fee_satoshis=offer.fee_satoshis + 1)))
-    assert pair.bob.channel.phase is Phase.FORCE_CLOSED
+    pair.bob.do(MessageReceived(msgspec.structs.replace(offer, fee_satoshis=offer.fee_satoshis + 1)))
+    assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 def test_a_simple_close_is_paid_more_for_by_asking_again():
     pair = Pair(features=SIMPLE_CLOSE).ready()
-    pair.alice.do(Shutdown(5, b"", FEERATES))
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
     assert len(closes(pair.alice)) == 2  # one paid by each
-    pair.bob.do(Shutdown(6, b"", Feerates(4_000, 253, 10_000)))
+    pair.bob.do(StartMutualClose(6, b"", ClosingFeerates(4_000, 253, 10_000)))
     pair.settle()
     txs = closes(pair.bob)
     assert len(txs) == 3
@@ -367,11 +380,11 @@ def test_a_simple_close_is_paid_more_for_by_asking_again():
 def test_only_one_closing_complete_is_under_way():
     pair = Pair(features=SIMPLE_CLOSE).ready()
     alice = pair.alice
-    alice.do(Shutdown(5, b"", FEERATES))
+    alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle(until=lambda: bool(alice.sent(bolt2.ClosingComplete)))
     # bolt2.closing_complete.our_locktime
     assert alice.sent(bolt2.ClosingComplete)[0].locktime == alice.channel.height
-    (reply,) = alice.do(Shutdown(6, b"", Feerates(4_000, 253, 10_000)))
+    (reply,) = alice.do(StartMutualClose(6, b"", ClosingFeerates(4_000, 253, 10_000)))
     # bolt2.closing_complete.our_next
     assert reply.error == "the peer has not answered our last closing_complete"
 
@@ -379,10 +392,10 @@ def test_only_one_closing_complete_is_under_way():
 def refusal(end, message):
     """What it says to this message; it signs nothing, and ends the connection or the channel."""
     known = closes(end)
-    effects = end.do(Received(message))
+    effects = end.do(MessageReceived(message))
     assert closes(end) == known
-    assert end.channel.phase is Phase.FORCE_CLOSED or end.told(fx.Disconnect)
-    (said,) = [e.message for e in effects if isinstance(e, fx.Send)]
+    assert end.channel.phase is ChannelLifecycle.FORCE_CLOSED or end.told(fx.DisconnectPeer)
+    (said,) = [e.message for e in effects if isinstance(e, fx.SendMessage)]
     assert isinstance(said, bolt1.Error | bolt1.Warning)
     return said.data.decode()
 
@@ -399,7 +412,7 @@ def refusal(end, message):
 )
 def test_a_closing_complete_that_can_not_be_signed_is_refused(changes, why):
     pair = Pair(features=SIMPLE_CLOSE).ready()
-    pair.alice.do(Shutdown(5, b"", FEERATES))
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle(until=lambda: bool(pair.alice.sent(bolt2.ClosingComplete)))
     honest = pair.alice.sent(bolt2.ClosingComplete)[0]
     assert why in refusal(pair.bob, msgspec.structs.replace(honest, **changes))
@@ -417,7 +430,7 @@ def test_a_closing_complete_that_can_not_be_signed_is_refused(changes, why):
 )
 def test_a_closing_sig_that_does_not_answer_us_is_refused(changes, why):
     pair = Pair(features=SIMPLE_CLOSE).ready()
-    pair.alice.do(Shutdown(5, b"", FEERATES))
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle(until=lambda: bool(pair.bob.sent(bolt2.ClosingSig)))
     honest = pair.bob.sent(bolt2.ClosingSig)[0]
     assert why in refusal(pair.alice, msgspec.structs.replace(honest, **changes))
@@ -427,8 +440,8 @@ def test_a_close_that_can_not_be_mined_for_years_is_not_signed():
     pair = Pair(features=SIMPLE_CLOSE).ready()
     alice, bob = pair.ends
     bob.channel = msgspec.structs.replace(bob.channel, height=450_000_000)
-    bob.do(Shutdown(5, b"", FEERATES))
-    pair.settle(until=lambda: bool(alice.told(fx.Disconnect)))
+    bob.do(StartMutualClose(5, b"", FEERATES))
+    pair.settle(until=lambda: bool(alice.told(fx.DisconnectPeer)))
     assert not closes(alice)
 
 
@@ -436,12 +449,12 @@ def test_what_both_have_signed_ends_the_channel_whatever_the_peer_says():  # bol
     """A forced close would cost more, and its money would be late."""
     pair = Pair().ready()
     alice = pair.alice
-    alice.do(Shutdown(5, b"", FEERATES))
+    alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
-    assert alice.channel.phase is Phase.CLOSING
-    alice.do(Received(bolt1.Error(alice.channel.channel_id, b"no")))
-    alice.do(Received(bolt2.FundingSigned(alice.channel.channel_id, bytes(64))))
-    assert alice.channel.phase is Phase.CLOSING
+    assert alice.channel.phase is ChannelLifecycle.CLOSING
+    alice.do(MessageReceived(bolt1.Error(alice.channel.channel_id, b"no")))
+    alice.do(MessageReceived(bolt2.FundingSigned(alice.channel.channel_id, bytes(64))))
+    assert alice.channel.phase is ChannelLifecycle.CLOSING
     assert not alice.told(fx.ForceClosed)
 
 
@@ -449,29 +462,29 @@ def test_what_both_have_signed_ends_the_channel_whatever_the_peer_says():  # bol
 def test_a_close_that_no_block_takes_ends_on_our_commitment(features):
     pair = Pair(features=features).ready()
     alice = pair.alice
-    alice.do(Shutdown(5, b"", FEERATES))
+    alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
     alice.do(FundingSpent(closes(alice)[0], 0))
     patience = alice.policy.close_patience_blocks
     for height in range(HEIGHT + 6, HEIGHT + 6 + patience):
-        alice.do(Block(height))
-    assert alice.channel.phase is Phase.CLOSING
-    alice.do(Block(HEIGHT + 6 + patience))
-    assert alice.channel.phase is Phase.FORCE_CLOSED
-    assert transaction.txid(alice.told(fx.Publish)[-1].tx) == alice.channel.local_commit.txid
+        alice.do(NewBlock(height))
+    assert alice.channel.phase is ChannelLifecycle.CLOSING
+    alice.do(NewBlock(HEIGHT + 6 + patience))
+    assert alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
+    assert transaction.txid(alice.told(fx.PublishTx)[-1].tx) == alice.channel.local_commit.txid
     alice.do(FundingSpent(closes(alice)[0], HEIGHT + 2_000))  # it comes all the same
-    alice.do(Block(HEIGHT + 2_005))
-    assert alice.channel.phase is Phase.CLOSED
+    alice.do(NewBlock(HEIGHT + 2_005))
+    assert alice.channel.phase is ChannelLifecycle.CLOSED
 
 
 def test_a_simple_close_pays_more_when_the_chain_asks_for_more():
     pair = Pair(features=SIMPLE_CLOSE).ready()
     alice = pair.alice
-    alice.do(Shutdown(5, b"", Feerates(1_000, 253, 2_000)))
+    alice.do(StartMutualClose(5, b"", ClosingFeerates(1_000, 253, 2_000)))
     pair.settle()
-    alice.policy = Policy(close_feerate_per_kw=50_000)
+    alice.policy = ChannelAcceptanceLimits(close_feerate_per_kw=50_000)
     for height in range(HEIGHT + 7, HEIGHT + 30):
-        alice.do(Block(height))
+        alice.do(NewBlock(height))
         pair.settle()
     fees_sat = [offer.fee_satoshis for offer in alice.sent(bolt2.ClosingComplete)]
     assert fees_sat == [fee_sat(pair, 1_000), fee_sat(pair, 2_000)], "as far as the user allowed"
@@ -480,27 +493,27 @@ def test_a_simple_close_pays_more_when_the_chain_asks_for_more():
 
 def test_a_simple_close_may_move_to_another_script():
     pair = Pair(features=SIMPLE_CLOSE).ready()
-    pair.alice.do(Shutdown(5, b"", FEERATES))
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
     other = b"\0\x14" + b"n" * 20
-    pair.bob.do(Shutdown(6, other, Feerates(4_000, 253, 10_000)))
+    pair.bob.do(StartMutualClose(6, other, ClosingFeerates(4_000, 253, 10_000)))
     pair.settle()
     assert assert_valid(pair, closes(pair.alice)[-1])[other] > 390_000  # bolt2.closing_complete.our_scripts
-    pair.alice.do(Shutdown(7, b"", Feerates(5_000, 253, 10_000)))
+    pair.alice.do(StartMutualClose(7, b"", ClosingFeerates(5_000, 253, 10_000)))
     pair.settle()
     assert assert_valid(pair, closes(pair.alice)[-1])[other] == 400_000  # bolt2.closing_complete.new_script
 
 
 def test_both_moving_their_script_at_once_ends_in_warnings_and_a_reconnection_repairs_it():
     pair = Pair(features=SIMPLE_CLOSE).ready()
-    pair.alice.do(Shutdown(5, b"", FEERATES))
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
     scripts = [b"\0\x14" + letter * 20 for letter in (b"x", b"y")]
     for end, script in zip(pair.ends, scripts, strict=True):
-        end.do(Shutdown(6, script, Feerates(4_000, 253, 10_000)))
+        end.do(StartMutualClose(6, script, ClosingFeerates(4_000, 253, 10_000)))
     pair.settle()
     # bolt2.closing_complete.our_old_script
-    assert all("out of date" in end.told(fx.Disconnect)[0].reason for end in pair.ends)
+    assert all("out of date" in end.told(fx.DisconnectPeer)[0].reason for end in pair.ends)
     pair.disconnect()
     pair.reconnect()
     pair.settle()
@@ -508,11 +521,11 @@ def test_both_moving_their_script_at_once_ends_in_warnings_and_a_reconnection_re
         assert set(assert_valid(pair, tx)) == set(scripts)
 
 
-def test_who_has_nothing_lets_the_other_pay():
+def test_a_side_without_a_balance_lets_the_other_pay_the_fee():
     pair = Pair(features=SIMPLE_CLOSE).ready(push_msat=0)
-    pair.bob.do(Shutdown(5, b"", FEERATES))
+    pair.bob.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
-    assert phases(pair) == [Phase.CLOSING] * 2
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2
     assert len(closes(pair.bob)) == 1
     assert set(assert_valid(pair, closes(pair.bob)[0])) == {pair.alice.channel.shutdown_script}
 
@@ -521,11 +534,14 @@ def test_a_promised_script_is_kept_and_held_against_the_peer():
     features = msgspec.structs.replace(FEATURES, upfront_shutdown_script=True)
     pair = Pair(features=features).ready(alice=params("alice", commit_to_shutdown_script=True))
     other = b"\0\x14" + b"o" * 20
-    (reply,) = pair.alice.do(Shutdown(5, other, FEERATES))
+    (reply,) = pair.alice.do(StartMutualClose(5, other, FEERATES))
     assert "promised" in reply.error  # bolt2.shutdown.our_promise
-    effects = pair.bob.do(Received(bolt2.Shutdown(pair.bob.channel.channel_id, other)))
-    assert [type(effect) for effect in effects[:2]] == [fx.Send, fx.Disconnect]  # bolt2.shutdown.promise
-    assert pair.bob.channel.phase is Phase.NORMAL
+    effects = pair.bob.do(MessageReceived(bolt2.Shutdown(pair.bob.channel.channel_id, other)))
+    assert [type(effect) for effect in effects[:2]] == [
+        fx.SendMessage,
+        fx.DisconnectPeer,
+    ]  # bolt2.shutdown.promise
+    assert pair.bob.channel.phase is ChannelLifecycle.NORMAL
 
 
 def test_a_promised_script_binds_whatever_the_peers_features_say_later():
@@ -536,45 +552,45 @@ def test_a_promised_script_binds_whatever_the_peers_features_say_later():
     pair.reconnect()
     pair.settle()
     other = b"\0\x14" + b"thief".ljust(20, b".")
-    pair.alice.do(Received(bolt2.Shutdown(pair.alice.channel.channel_id, other)))
-    assert pair.alice.told(fx.Disconnect)
-    assert pair.alice.channel.phase is Phase.NORMAL
+    pair.alice.do(MessageReceived(bolt2.Shutdown(pair.alice.channel.channel_id, other)))
+    assert pair.alice.told(fx.DisconnectPeer)
+    assert pair.alice.channel.phase is ChannelLifecycle.NORMAL
 
 
 def test_a_script_of_no_standard_form_is_warned_of():
     pair = Pair().ready()
-    (reply,) = pair.alice.do(Shutdown(5, b"\x51", FEERATES))
+    (reply,) = pair.alice.do(StartMutualClose(5, b"\x51", FEERATES))
     assert reply.error == "the peer would not accept this script"  # bolt2.shutdown.our_script
-    effects = pair.bob.do(Received(bolt2.Shutdown(pair.bob.channel.channel_id, b"\x51")))
+    effects = pair.bob.do(MessageReceived(bolt2.Shutdown(pair.bob.channel.channel_id, b"\x51")))
     assert isinstance(effects[0].message, bolt1.Warning)  # bolt2.shutdown.script
-    assert pair.bob.channel.phase is Phase.NORMAL
+    assert pair.bob.channel.phase is ChannelLifecycle.NORMAL
 
 
 @BOTH
 def test_a_close_is_history_only_when_it_is_buried(features):
     pair = Pair(features=features).ready()
-    pair.alice.do(Shutdown(5, b"", FEERATES))
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
     tx = closes(pair.alice)[0]
     pair.alice.do(FundingSpent(tx, HEIGHT + 10))
-    pair.alice.do(Block(HEIGHT + 14))
-    assert pair.alice.channel.phase is Phase.CLOSING
+    pair.alice.do(NewBlock(HEIGHT + 14))
+    assert pair.alice.channel.phase is ChannelLifecycle.CLOSING
     pair.alice.do(FundingSpent(tx, 0))  # a reorganisation
-    pair.alice.do(Block(HEIGHT + 16))
-    assert pair.alice.channel.phase is Phase.CLOSING
+    pair.alice.do(NewBlock(HEIGHT + 16))
+    assert pair.alice.channel.phase is ChannelLifecycle.CLOSING
     pair.alice.do(FundingSpent(tx, HEIGHT + 16))
-    effects = pair.alice.do(Block(HEIGHT + 21))
-    assert effects == (fx.Store(), fx.Closed())
-    assert pair.alice.channel.phase is Phase.CLOSED
+    effects = pair.alice.do(NewBlock(HEIGHT + 21))
+    assert effects == (fx.StoreChannel(), fx.ChannelFullyClosed())
+    assert pair.alice.channel.phase is ChannelLifecycle.CLOSED
 
 
 def test_a_close_that_the_peer_completed_silently_is_recognised():
     pair = Pair().ready()
-    pair.alice.do(Shutdown(5, b"", FEERATES))
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle(until=lambda: bool(closes(pair.bob)))
     pair.alice.do(FundingSpent(closes(pair.bob)[0], HEIGHT + 10))
     assert pair.alice.channel.spent.kind == "mutual"
-    assert pair.alice.channel.phase is Phase.CLOSING
+    assert pair.alice.channel.phase is ChannelLifecycle.CLOSING
 
 
 def test_a_forced_close_stores_then_tells_then_publishes():  # bolt5.failing.publish
@@ -583,11 +599,11 @@ def test_a_forced_close_stores_then_tells_then_publishes():  # bolt5.failing.pub
     pair.settle()
     effects = pair.alice.do(ForceClose(7, "the operator asked for it"))
     kinds = [type(effect) for effect in effects]
-    assert kinds == [fx.Store, fx.Send, fx.Publish, fx.ForceClosed, fx.Reply]
+    assert kinds == [fx.StoreChannel, fx.SendMessage, fx.PublishTx, fx.ForceClosed, fx.CommandReply]
     tx = effects[2].tx
     assert transaction.txid(tx) == pair.alice.channel.local_commit.txid == pair.bob.channel.remote_commit.txid
     pair.settle()
-    assert pair.bob.channel.phase is Phase.FORCE_CLOSED
+    assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
     assert "operator" in pair.bob.channel.failure
     for end, kind in zip(pair.ends, ("local", "remote"), strict=True):
         end.do(FundingSpent(tx, HEIGHT + 20))
@@ -607,7 +623,7 @@ def test_the_peers_commitment_on_the_chain_ends_the_channel():
         before = pair.alice.channel
         pair.alice.do(FundingSpent(tx, HEIGHT + 9))
         assert pair.alice.channel.spent.kind == kind
-        assert pair.alice.channel.phase is Phase.FORCE_CLOSED
+        assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
         pair.alice.channel = before
 
 
@@ -615,7 +631,7 @@ def test_the_peers_signed_but_unacknowledged_commitment_is_known_too():  # bolt2
     pair = Pair().ready()
     pair.auto_sign = False
     pair.add(pair.alice)
-    pair.alice.do(Sign())
+    pair.alice.do(SignCommitment())
     pair.deliver(pair.alice)
     pair.deliver(pair.alice)
     pair.alice.do(FundingSpent(published(pair.bob.channel, pair.bob.keys), HEIGHT + 9))
@@ -625,8 +641,8 @@ def test_the_peers_signed_but_unacknowledged_commitment_is_known_too():  # bolt2
 
 def test_an_error_from_the_peer_closes_by_force_and_its_text_is_tamed():
     pair = Pair().ready()
-    pair.bob.do(Received(bolt1.Error(pair.bob.channel.channel_id, b"\x1b[31m" + b"x" * 1_000)))
-    assert pair.bob.channel.phase is Phase.FORCE_CLOSED
+    pair.bob.do(MessageReceived(bolt1.Error(pair.bob.channel.channel_id, b"\x1b[31m" + b"x" * 1_000)))
+    assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
     assert "\x1b" not in pair.bob.channel.failure
     assert len(pair.bob.channel.failure) < 300
     assert not pair.bob.sent(bolt1.Error)
@@ -636,10 +652,10 @@ def test_a_timed_out_htlc_closes_the_channel_after_a_grace():
     pair = Pair().ready()
     pair.add(pair.alice, expiry=HEIGHT + 100)
     pair.settle()
-    pair.alice.do(Block(HEIGHT + 101))
-    assert pair.alice.channel.phase is Phase.NORMAL  # bolt2.deadlines.offered
-    pair.alice.do(Block(HEIGHT + 102))
-    assert pair.alice.channel.phase is Phase.FORCE_CLOSED  # bolt2.deadlines.offered_passed
+    pair.alice.do(NewBlock(HEIGHT + 101))
+    assert pair.alice.channel.phase is ChannelLifecycle.NORMAL  # bolt2.deadlines.offered
+    pair.alice.do(NewBlock(HEIGHT + 102))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED  # bolt2.deadlines.offered_passed
 
 
 def test_a_failure_that_the_peer_never_signs_does_not_stop_the_clock():
@@ -649,19 +665,19 @@ def test_a_failure_that_the_peer_never_signs_does_not_stop_the_clock():
     pair.auto_sign = False
     pair.fail(pair.bob, htlc_id)
     pair.deliver(pair.bob)
-    pair.alice.do(Block(HEIGHT + 102))
-    assert pair.alice.channel.phase is Phase.FORCE_CLOSED
+    pair.alice.do(NewBlock(HEIGHT + 102))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 def test_a_fulfilled_htlc_that_the_peer_does_not_remove_closes_the_channel_in_time():
     pair = Pair().ready()
     htlc_id = pair.add(pair.alice, expiry=HEIGHT + 100)
     pair.settle()
-    pair.bob.do(Block(HEIGHT + 99))
-    assert pair.bob.channel.phase is Phase.NORMAL
+    pair.bob.do(NewBlock(HEIGHT + 99))
+    assert pair.bob.channel.phase is ChannelLifecycle.NORMAL
     pair.fulfill(pair.bob, htlc_id)
-    pair.bob.do(Block(HEIGHT + 82))  # bolt2.deadlines.received, bolt2.deadlines.received_passed
-    assert pair.bob.channel.phase is Phase.FORCE_CLOSED
+    pair.bob.do(NewBlock(HEIGHT + 82))  # bolt2.deadlines.received, bolt2.deadlines.received_passed
+    assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
     assert pair.bob.channel.received[htlc_id].resolution is not None
 
 
@@ -672,8 +688,8 @@ def test_no_channel_is_closed_for_less_than_it_costs(amount_msat):
     pair.settle()
     pair.fulfill(pair.bob, 0)
     for end in pair.ends:
-        end.do(Block(HEIGHT + 102))
-        assert end.channel.phase is Phase.NORMAL
+        end.do(NewBlock(HEIGHT + 102))
+        assert end.channel.phase is ChannelLifecycle.NORMAL
 
 
 def test_many_small_htlcs_are_worth_a_close_together():
@@ -681,8 +697,8 @@ def test_many_small_htlcs_are_worth_a_close_together():
     for seed in range(5):
         pair.add(pair.alice, 3_000_000, seed, expiry=HEIGHT + 100)
     pair.settle()
-    pair.alice.do(Block(HEIGHT + 102))
-    assert pair.alice.channel.phase is Phase.FORCE_CLOSED
+    pair.alice.do(NewBlock(HEIGHT + 102))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 def test_an_unsigned_htlc_is_dropped_by_a_forced_close():
@@ -701,7 +717,7 @@ def test_a_close_keeps_to_the_operators_cap_by_its_real_size(features, push_msat
     pair.bob.policy = msgspec.structs.replace(
         pair.bob.policy, close_feerate_per_kw=50_000, min_feerate_per_kw=253
     )
-    pair.alice.do(Shutdown(5, b"", Feerates(50_000, 5_000, 100_000).capped(limit_per_kw)))
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(50_000, 5_000, 100_000).capped(limit_per_kw)))
     pair.settle()
     script, own_sat = pair.alice.channel.closing.local_script, pair.alice.channel.local_msat // 1_000
     paid = [(own_sat - assert_valid(pair, tx)[script], tx) for tx in closes(pair.alice)]

@@ -3,9 +3,9 @@
 import pytest
 from channel_pair import HEIGHT, Pair
 
-from node.channel.closing.model import Feerates
-from node.channel.events import FundingSpent, Shutdown
-from node.channel.model import Phase
+from node.channel.closing.model import ClosingFeerates
+from node.channel.events import FundingSpent, StartMutualClose
+from node.channel.model import ChannelLifecycle
 from node.wire import bolt1, bolt2
 
 
@@ -13,12 +13,12 @@ from node.wire import bolt1, bolt2
 def test_a_close_that_has_confirmed_is_not_reestablished(height, reestablishes):
     pair = Pair().ready()
     alice = pair.alice
-    alice.do(Shutdown(2, alice.channel.shutdown_script, Feerates(1_000, 500, 2_000)))
+    alice.do(StartMutualClose(2, alice.channel.shutdown_script, ClosingFeerates(1_000, 500, 2_000)))
     pair.settle()
     alice.do(FundingSpent(alice.channel.closing.txs[-1], height))
     pair.disconnect()
     pair.reconnect()
     pair.settle()
     assert len(alice.sent(bolt2.ChannelReestablish)) == reestablishes
-    assert alice.channel.phase is Phase.CLOSING
+    assert alice.channel.phase is ChannelLifecycle.CLOSING
     assert not alice.sent(bolt1.Warning)

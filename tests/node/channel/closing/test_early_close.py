@@ -4,26 +4,28 @@ import pytest
 from channel_pair import FEATURES, FEERATES, HEIGHT, SIMPLE_CLOSE, Pair
 from msgspec.structs import replace
 
-from node.backend.wait_table import Wait
+from node.backend.wait_table import WaitKind
 from node.backend.waits.channel_waits import channel_waits
 from node.channel import effects as fx
 from node.channel.closing.legacy import begin_legacy
-from node.channel.closing.model import Closing, Feerates
+from node.channel.closing.model import ClosingFeerates, MutualCloseState
 from node.channel.closing.simple import begin_simple
-from node.channel.events import Received, Shutdown, Sign, UpdateFee
-from node.channel.model import Link, Phase
+from node.channel.events import MessageReceived, ProposeFeerate, SignCommitment, StartMutualClose
+from node.channel.model import ChannelLifecycle, PeerConnectivity
 from node.wire import bolt1, bolt2, codec
 
 BOTH = pytest.mark.parametrize("features", [FEATURES, SIMPLE_CLOSE], ids=["closing_signed", "simple_close"])
-RATES = Feerates(2_000, 253, 4_000)  # not the other side's, so that the fee is negotiated
+RATES = ClosingFeerates(2_000, 253, 4_000)  # not the other side's, so that the fee is negotiated
 
 
 def begin_negotiation(pair, end):
     """Whatever is still pending, and with the peer's script even if it was never received."""
-    closing = end.channel.closing or Closing(RATES, end.channel.shutdown_script)
+    closing = end.channel.closing or MutualCloseState(RATES, end.channel.shutdown_script)
     closing = replace(closing, remote_script=pair.other(end).channel.shutdown_script, started=True)
     begin = begin_simple if pair.features.simple_close else begin_legacy
-    end.channel, effects = begin(replace(end.channel, phase=Phase.NEGOTIATING, closing=closing), end.keys)
+    end.channel, effects = begin(
+        replace(end.channel, phase=ChannelLifecycle.NEGOTIATING, closing=closing), end.keys
+    )
     end.take(effects)
 
 
@@ -35,9 +37,9 @@ def settle_with_core_lightning(pair, peer):
     while True:
         ch, closing = peer.channel, peer.channel.closing
         is_done = closing and closing.shutdown_sent and closing.remote_script and ch.remote_next is None
-        if is_done and ch.link is Link.ONLINE and not closing.started:
+        if is_done and ch.link is PeerConnectivity.ONLINE and not closing.started:
             begin_negotiation(pair, peer)
-        ours.do(Sign())
+        ours.do(SignCommitment())
         if peer.outbox:
             pair.deliver(peer)
         elif not ours.outbox:
@@ -51,14 +53,14 @@ def settle_with_core_lightning(pair, peer):
 
 def cross_fee_update_with_shutdown(features):
     pair = Pair(features=features).ready()
-    pair.alice.do(UpdateFee(3_000))
-    pair.alice.do(Sign())
-    pair.bob.do(Shutdown(5, b"", RATES))
+    pair.alice.do(ProposeFeerate(3_000))
+    pair.alice.do(SignCommitment())
+    pair.bob.do(StartMutualClose(5, b"", RATES))
     return pair
 
 
 def assert_closed_together(pair):
-    assert [end.channel.phase for end in pair.ends] == [Phase.CLOSING] * 2, pair.transcript
+    assert [end.channel.phase for end in pair.ends] == [ChannelLifecycle.CLOSING] * 2, pair.transcript
     assert pair.alice.channel.closing.txs[-1] in pair.bob.channel.closing.txs
     assert not [error for end in pair.ends for error in end.sent(bolt1.Error)]
 
@@ -98,7 +100,7 @@ def test_an_accepter_that_never_signs_our_fee_update_gets_our_offer_after_a_reco
     pair = cross_fee_update_with_shutdown(FEATURES)
     settle_with_core_lightning(pair, pair.bob)
     assert not pair.alice.sent(bolt2.ClosingSigned), "other peers are about to sign"
-    assert waits(pair.alice) == [Wait.COMMITMENT_SIGNED]
+    assert waits(pair.alice) == [WaitKind.COMMITMENT_SIGNED]
     pair.disconnect()
     pair.reconnect()
     assert not settle_with_core_lightning(pair, pair.bob)
@@ -141,14 +143,14 @@ def test_no_htlc_is_accepted_once_we_have_stopped_signing():
     pair.reconnect()
     pair.deliver(pair.alice)
     add = bolt2.UpdateAddHtlc(pair.bob.channel.channel_id, 0, 5_000_000, bytes(32), HEIGHT + 99, bytes(1366))
-    pair.bob.do(Received(add))
+    pair.bob.do(MessageReceived(add))
     assert not pair.bob.channel.received
 
 
 @BOTH
 def test_a_closing_signature_stands_for_a_shutdown_that_is_not_retransmitted(features):
     pair = Pair(features=features).ready()
-    pair.bob.do(Shutdown(5, b"", RATES))
+    pair.bob.do(StartMutualClose(5, b"", RATES))
     pair.settle(until=lambda: pair.bob.channel.closing.shutdown_received)
     pair.disconnect()
     pair.reconnect()
@@ -162,13 +164,13 @@ def test_a_closing_signature_stands_for_a_shutdown_that_is_not_retransmitted(fea
 @BOTH
 def test_one_without_any_shutdown_is_ignored_until_a_reconnection(features):
     pair = Pair(features=features).ready()
-    pair.bob.do(Shutdown(5, b"", RATES))
+    pair.bob.do(StartMutualClose(5, b"", RATES))
     pair.deliver(pair.bob)
     assert isinstance(codec.decode(pair.alice.outbox.popleft()), bolt2.Shutdown)
     pair.settle()
     assert pair.bob.sent(bolt1.Warning)
-    assert not pair.bob.told(fx.Disconnect)
-    assert waits(pair.bob) == [Wait.SHUTDOWN]
+    assert not pair.bob.told(fx.DisconnectPeer)
+    assert waits(pair.bob) == [WaitKind.SHUTDOWN]
     pair.disconnect()
     pair.reconnect()
     pair.settle()
@@ -181,7 +183,7 @@ def test_none_is_signed_while_an_htlc_is_pending(features):
     alice, bob = pair.ends
     htlc_id = pair.add(alice)
     pair.settle()
-    bob.do(Shutdown(5, b"", FEERATES))
+    bob.do(StartMutualClose(5, b"", FEERATES))
     pair.settle()
     before = alice.channel, bob.channel
     begin_negotiation(pair, alice)
@@ -196,13 +198,13 @@ def test_none_is_signed_while_an_htlc_is_pending(features):
 
 def test_a_closing_sig_of_the_last_connection_is_ignored():
     pair = Pair(features=SIMPLE_CLOSE).ready()
-    pair.alice.do(Shutdown(5, b"", RATES))
+    pair.alice.do(StartMutualClose(5, b"", RATES))
     pair.settle(until=lambda: bool(pair.alice.sent(bolt2.ClosingSig) or pair.bob.sent(bolt2.ClosingSig)))
     late = pair.bob.sent(bolt2.ClosingSig)[0]
     pair.disconnect()
     pair.reconnect()
     pair.deliver(pair.bob)
-    pair.alice.do(Received(late))
+    pair.alice.do(MessageReceived(late))
     pair.settle()
     assert_closed_together(pair)
 
@@ -212,4 +214,4 @@ def test_a_closing_signature_for_a_channel_in_use_fails_it(features):
     pair = Pair(features=features).ready()
     begin_negotiation(pair, pair.alice)
     pair.deliver(pair.alice)
-    assert pair.bob.channel.phase is Phase.FORCE_CLOSED
+    assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED

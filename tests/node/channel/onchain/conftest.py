@@ -2,9 +2,9 @@
 
 import pytest
 
-from lnsim.chain.engine import Engine
+from lnsim.chain.engine import ValidationEngine
 
 
 @pytest.fixture(scope="module")
 def engine(tmp_path_factory):
-    return Engine(tmp_path_factory.mktemp("engine"))
+    return ValidationEngine(tmp_path_factory.mktemp("engine"))

@@ -6,21 +6,21 @@ from claim_checks import CLOSED_AT, WALLET, accepted
 from claim_steps import TYPES, confirm, later, pending, whats
 from msgspec.structs import replace
 
-from lnsim.chain.model import Coin
+from lnsim.chain.model import ChainUtxo
 from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import (
     SIGHASH_ALL,
     SIGHASH_SINGLE_ANYONECANPAY,
-    Input,
-    Output,
     Transaction,
+    TxIn,
+    TxOut,
     parse,
     weight,
 )
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.commitments import published
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.channel.onchain.claim_fees import BUDGET_PERCENT, LAST_BUDGET_PERCENT, TARGETS, feerate_per_kw
 from node.channel.onchain.claim_witness import signed
 from node.channel.onchain.claims import claims
@@ -52,7 +52,7 @@ def test_a_cheaters_htlc_transactions_are_punished_in_their_turn(engine, kind):
     for claim in claims(bob.channel, bob.keys):
         if claim.pays is None:
             continue
-        spent = Input(claim.txid, claim.output_index, claim.sequence)
+        spent = TxIn(claim.txid, claim.output_index, claim.sequence)
         # BOLT 3 lets it have other inputs and outputs; what counts is the place
         bare = Transaction(2, (spent,), (claim.pays,), claim.locktime).serialize()
         alice.do(
@@ -64,15 +64,15 @@ def test_a_cheaters_htlc_transactions_are_punished_in_their_turn(engine, kind):
             continue
         (second,) = [each for each in alice.channel.spent.second if each.txid == claim.txid]
         assert claim.deadline_height < second.height + alice.channel.local.to_self_delay
-        bare = Transaction(2, (Input(*claim.outpoint),), (Output(claim.sat, WALLET),), 0).serialize()
+        bare = Transaction(2, (TxIn(*claim.outpoint),), (TxOut(claim.sat, WALLET),), 0).serialize()
         tx = signed(alice.channel, alice.keys, claim, bare, 0)
-        assert not engine.refused_inputs(tx, [Coin(claim.sat, p2wsh(claim.script), CLOSED_AT, False)])
+        assert not engine.refused_inputs(tx, [ChainUtxo(claim.sat, p2wsh(claim.script), CLOSED_AT, False)])
     assert alice.told(fx.HtlcFulfilled)[-1].preimage == preimage(1), (
         "and its preimage is worth the upstream HTLC"
     )
 
 
-def test_of_two_alike_each_is_told_once():
+def test_each_of_two_identical_htlcs_is_failed_upstream_once():
     """Same hash, same amount, same expiry: two forwards, of which each owes its own upstream HTLC an answer."""
     pair = Pair().ready(ANCHORS)
     alice, bob = pair.ends
@@ -81,7 +81,7 @@ def test_of_two_alike_each_is_told_once():
     found = [claim for claim in claims(alice.channel, alice.keys) if claim.htlc_id is not None]
     assert sorted(claim.htlc_id for claim in found) == twins
     assert len({claim.output_index for claim in found}) == 2
-    timeout = Transaction(2, (Input(*found[0].outpoint, witness=(b"s", b"", b"s")),), (Output(1, WALLET),), 0)
+    timeout = Transaction(2, (TxIn(*found[0].outpoint, witness=(b"s", b"", b"s")),), (TxOut(1, WALLET),), 0)
     alice.do(ev.OutputSpent(found[0].output_index, timeout.serialize(), CLOSED_AT + 1))
     later(alice, CLOSED_AT + SETTLED_BLOCKS - alice.channel.height)
     assert [effect.htlc_id for effect in alice.told(fx.HtlcFailed)] == [found[0].htlc_id]
@@ -126,13 +126,13 @@ def test_a_preimage_after_our_timeout_was_undone_is_worth_the_upstream_htlc():  
     (htlc_id,) = pending(pair, 20_000_000)
     confirm(alice, published(bob.channel, bob.keys))
     (claim,) = [claim for claim in claims(alice.channel, alice.keys) if claim.htlc_id == htlc_id]
-    ours = Transaction(2, (Input(*claim.outpoint, witness=(b"s", b"", b"s")),), (Output(1, WALLET),), 0)
+    ours = Transaction(2, (TxIn(*claim.outpoint, witness=(b"s", b"", b"s")),), (TxOut(1, WALLET),), 0)
     alice.do(ev.OutputSpent(claim.output_index, ours.serialize(), CLOSED_AT + 1))
     later(alice, 3)
     alice.do(ev.OutputUnspent(claim.output_index))
     assert "timeout" in whats(alice)
     theirs = Transaction(
-        2, (Input(*claim.outpoint, witness=(b"", b"s", b"s", preimage(1), b"s")),), (Output(1, WALLET),), 0
+        2, (TxIn(*claim.outpoint, witness=(b"", b"s", b"s", preimage(1), b"s")),), (TxOut(1, WALLET),), 0
     )
     alice.do(ev.OutputSpent(claim.output_index, theirs.serialize(), 0))
     assert [effect.htlc_id for effect in alice.told(fx.HtlcFulfilled)] == [htlc_id]
@@ -166,9 +166,9 @@ def test_a_spend_that_nobody_can_have_made_ends_the_channel_and_raises_nothing(i
     if is_closed:
         alice.do(ev.ForceClose(7, "before"))
     funding = alice.channel.funding
-    stolen = Transaction(2, (Input(funding.txid, funding.output_index),), (Output(1, b"\x51"),), 0)
+    stolen = Transaction(2, (TxIn(funding.txid, funding.output_index),), (TxOut(1, b"\x51"),), 0)
     confirm(alice, stolen.serialize())
-    assert (alice.channel.spent.kind, alice.channel.phase) == ("unknown", Phase.FORCE_CLOSED)
+    assert (alice.channel.spent.kind, alice.channel.phase) == ("unknown", ChannelLifecycle.FORCE_CLOSED)
     assert whats(alice) == []
     assert "may be lost" in alice.told(fx.ForceClosed)[-1].reason
 
@@ -178,15 +178,15 @@ def test_the_channel_is_history_when_nothing_can_come_back():  # bolt5.general.r
     alice, bob = pair.ends
     confirm(alice, published(bob.channel, bob.keys))
     (claim,) = claims(alice.channel, alice.keys)
-    ours = Transaction(2, (Input(*claim.outpoint, witness=(b"s", b"s")),), (Output(1, WALLET),), 0)
+    ours = Transaction(2, (TxIn(*claim.outpoint, witness=(b"s", b"s")),), (TxOut(1, WALLET),), 0)
     later(alice, 300)
-    assert alice.channel.phase is Phase.FORCE_CLOSED, "our balance is still out there"
+    assert alice.channel.phase is ChannelLifecycle.FORCE_CLOSED, "our balance is still out there"
     alice.do(ev.OutputSpent(claim.output_index, ours.serialize(), alice.channel.height))
     later(alice, IRREVOCABLE_BLOCKS - 2)
-    assert alice.channel.phase is Phase.FORCE_CLOSED
+    assert alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
     later(alice, 1)
-    assert alice.channel.phase is Phase.CLOSED
-    assert alice.told(fx.Closed)
+    assert alice.channel.phase is ChannelLifecycle.CLOSED
+    assert alice.told(fx.ChannelFullyClosed)
 
 
 def test_an_htlc_that_the_chain_says_nothing_of_ends_with_its_channel():
@@ -199,13 +199,13 @@ def test_an_htlc_that_the_chain_says_nothing_of_ends_with_its_channel():
     confirm(alice, old)
     assert alice.channel.spent.kind == "own_old"
     (claim,) = claims(alice.channel, alice.keys)
-    punished = Transaction(2, (Input(*claim.outpoint, witness=(b"s", b"s")),), (Output(1, WALLET),), 0)
+    punished = Transaction(2, (TxIn(*claim.outpoint, witness=(b"s", b"s")),), (TxOut(1, WALLET),), 0)
     alice.do(ev.OutputSpent(claim.output_index, punished.serialize(), CLOSED_AT + 1))
     later(alice, expiry + IRREVOCABLE_BLOCKS - 2 - alice.channel.height)
     assert not alice.told(fx.HtlcFailed)
     later(alice, 1)
     assert [failed.htlc_id for failed in alice.told(fx.HtlcFailed)] == [htlc_id]
-    assert alice.channel.phase is Phase.CLOSED
+    assert alice.channel.phase is ChannelLifecycle.CLOSED
 
 
 # bolt5.revoked.htlcs
@@ -232,7 +232,7 @@ def test_the_bid_rises_with_the_deadline_up_to_what_the_claim_is_worth():
     pending(pair, 50_000_000)
     confirm(alice, published(bob.channel, bob.keys))
     (claim,) = [claim for claim in claims(alice.channel, alice.keys) if claim.htlc_id is not None]
-    bare = Transaction(2, (Input(*claim.outpoint),), (Output(claim.sat, WALLET),), 0).serialize()
+    bare = Transaction(2, (TxIn(*claim.outpoint),), (TxOut(claim.sat, WALLET),), 0).serialize()
     size = weight(signed(alice.channel, alice.keys, claim, bare, 0))
     deadline = claim.deadline_height
     bids = [feerate_per_kw(claim, size, height, ESTIMATES) for height in range(deadline - 60, deadline + 1)]
@@ -262,7 +262,7 @@ def test_an_htlc_that_was_never_committed_is_left_to_time_out():  # bolt5.htlcs.
     alice, bob = pair.ends
     pair.add(alice, 20_000_000, seed=1)
     pair.settle(until=lambda: bool(bob.sent(bolt2.RevokeAndAck)))
-    assert not bob.told(fx.HtlcReady)
+    assert not bob.told(fx.HtlcLockedIn)
     bob.do(ev.Fulfill(0, preimage(1)))
     confirm(bob, published(bob.channel, bob.keys))
     assert bob.channel.received, "it is in the commitment"
@@ -277,6 +277,6 @@ def test_nothing_can_be_added_to_an_htlc_transaction_that_we_signed():
     pending(pair, 20_000_000)
     confirm(alice, published(alice.channel, alice.keys))
     (claim,) = [claim for claim in claims(alice.channel, alice.keys) if claim.pays]
-    bare = Transaction(2, (Input(*claim.outpoint, claim.sequence),), (claim.pays,), claim.locktime)
+    bare = Transaction(2, (TxIn(*claim.outpoint, claim.sequence),), (claim.pays,), claim.locktime)
     witness = parse(signed(alice.channel, alice.keys, claim, bare.serialize(), 0)).inputs[0].witness
     assert [signature[-1] for signature in witness[1:3]] == [SIGHASH_SINGLE_ANYONECANPAY, SIGHASH_ALL]

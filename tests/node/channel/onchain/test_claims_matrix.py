@@ -12,7 +12,7 @@ from claim_checks import CLOSED_AT, WALLET, Life, Seen, accepted
 from msgspec.structs import replace
 
 from node.bitcoin.scripts import anchor, p2wsh
-from node.bitcoin.transaction import Input, Output, Transaction, parse, txid
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.onchain.spends import SETTLED_BLOCKS
@@ -30,10 +30,10 @@ def owned(seen: Seen, tx: bytes) -> set[int]:
 def told_once(seen: Seen, life: Life) -> None:
     """What became of the HTLCs that this side had offered, once their outputs are gone without a preimage."""
     for claim in seen.claims():
-        spend = Transaction(2, (Input(claim.txid, claim.output_index, witness=(b"s", b"", b"s")),), (), 0)
+        spend = Transaction(2, (TxIn(claim.txid, claim.output_index, witness=(b"s", b"", b"s")),), (), 0)
         seen.do(ev.OutputSpent(claim.output_index, _with_output(spend), CLOSED_AT + 1))
     for height in range(CLOSED_AT, CLOSED_AT + SETTLED_BLOCKS + 3):
-        seen.do(ev.Block(height))
+        seen.do(ev.NewBlock(height))
     failed = [e.htlc_id for e in seen.told if isinstance(e, fx.HtlcFailed | fx.HtlcDropped)]
     before = [e.htlc_id for e in seen.log if isinstance(e, fx.HtlcFulfilled | fx.HtlcFailed | fx.HtlcDropped)]
     assert len(failed) == len(set(failed)), "told once"
@@ -43,7 +43,7 @@ def told_once(seen: Seen, life: Life) -> None:
 
 
 def _with_output(tx: Transaction) -> bytes:
-    return replace(tx, outputs=(Output(1_000, WALLET),)).serialize()
+    return replace(tx, outputs=(TxOut(1_000, WALLET),)).serialize()
 
 
 # bolt5.general.resolve, bolt5.theirs.either

@@ -6,19 +6,19 @@ from claim_checks import CLOSED_AT, WALLET, accepted
 from claim_steps import TYPES, confirm, later, pending, whats
 from msgspec.structs import replace
 
-from lnsim.chain.model import Coin
-from node.bitcoin.transaction import Input, Output, Transaction, parse
+from lnsim.chain.model import ChainUtxo
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.closing.model import Feerates
+from node.channel.closing.model import ClosingFeerates
 from node.channel.commitments import published
-from node.channel.feerates import follow_chain
-from node.channel.model import Phase
-from node.channel.onchain.claim_fees import TARGETS, feerate_per_kw, push_feerate_per_kw
+from node.channel.feerates import with_recent_feerates
+from node.channel.model import ChannelLifecycle
+from node.channel.onchain.claim_fees import TARGETS, cpfp_feerate_per_kw, feerate_per_kw
 from node.channel.onchain.claim_witness import signed
 from node.channel.onchain.claims import claims
-from node.channel.onchain.spends import IRREVOCABLE_BLOCKS, PATIENCE_BLOCKS
-from node.channel.parameters import Policy
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS, SMALL_OUTPUT_WAIT_BLOCKS
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.crypto.hashes import sha256
 from node.wire import bolt1, bolt2
 
@@ -43,9 +43,9 @@ def test_of_two_with_one_hash_the_right_one_is_taken(kind, whose, amounts_msat):
 def take(end, names=(), *, foreign: int = 0, sat: int = 1_000) -> Transaction:
     """One transaction for all that this side can have of these kinds; `foreign` other inputs and outputs come first."""
     found = [claim for claim in claims(end.channel, end.keys) if not names or claim.what in names]
-    inputs = [Input(sha256(b"%d" % n), n, witness=(b"s", b"p")) for n in range(foreign)]
-    inputs += [Input(claim.txid, claim.output_index, claim.sequence) for claim in found]
-    outputs = [Output(sat, WALLET)] * foreign + [claim.pays or Output(claim.sat, WALLET) for claim in found]
+    inputs = [TxIn(sha256(b"%d" % n), n, witness=(b"s", b"p")) for n in range(foreign)]
+    inputs += [TxIn(claim.txid, claim.output_index, claim.sequence) for claim in found]
+    outputs = [TxOut(sat, WALLET)] * foreign + [claim.pays or TxOut(claim.sat, WALLET) for claim in found]
     locktime = max((claim.locktime for claim in found), default=0)
     tx = Transaction(2, tuple(inputs), tuple(outputs), locktime).serialize()
     for place, claim in enumerate(found, foreign):
@@ -63,7 +63,7 @@ def spent_by(end, tx: Transaction, height: int) -> None:
 def half_signed(pair: Pair) -> None:
     """Bob has Alice's signature for an HTLC, and his answer does not arrive."""
     pair.add(pair.alice, 30_000_000)
-    pair.alice.do(ev.Sign())
+    pair.alice.do(ev.SignCommitment())
     while pair.alice.outbox:
         pair.deliver(pair.alice)
     assert pair.bob.sent(bolt2.RevokeAndAck)
@@ -88,17 +88,17 @@ def test_any_close_that_both_have_signed_leaves_nothing_to_claim(features):
     pair = Pair(features=features).ready()
     alice = pair.alice
     for command, feerate in enumerate((1_000, 2_000)):
-        alice.do(ev.Shutdown(command, b"", Feerates(feerate, feerate, 4 * feerate)))
+        alice.do(ev.StartMutualClose(command, b"", ClosingFeerates(feerate, feerate, 4 * feerate)))
         pair.settle()
         pair.disconnect()
         pair.reconnect()
         pair.settle()
-    signed_by_both = {e.tx for end in pair.ends for e in end.told(fx.Publish) if e.why == "mutual close"}
+    signed_by_both = {e.tx for end in pair.ends for e in end.told(fx.PublishTx) if e.why == "mutual close"}
     assert signed_by_both
     for tx in signed_by_both:
         confirm(alice, tx)
         assert (alice.channel.spent.kind, whats(alice)) == ("mutual", [])
-        assert alice.channel.phase is Phase.CLOSING
+        assert alice.channel.phase is ChannelLifecycle.CLOSING
 
 
 def test_a_mutual_close_is_undone_and_a_revoked_commitment_comes():
@@ -108,9 +108,9 @@ def test_a_mutual_close_is_undone_and_a_revoked_commitment_comes():
     pending(pair, 20_000_000)
     pair.fulfill(bob, 0)
     pair.settle()
-    alice.do(ev.Shutdown(5, b"", FEERATES))
+    alice.do(ev.StartMutualClose(5, b"", FEERATES))
     pair.settle()
-    close = alice.told(fx.Publish)[-1].tx
+    close = alice.told(fx.PublishTx)[-1].tx
     confirm(alice, close)
     later(alice, 3)
     alice.do(ev.FundingSpent(close, 0))
@@ -166,8 +166,8 @@ def test_a_received_htlc_without_preimage_is_left_to_the_peer():
     expiry = bob.channel.received[htlc_id].cltv_expiry
     spent_by(bob, take(alice, ["htlc_timeout"]), expiry + 1)
     later(bob, expiry + IRREVOCABLE_BLOCKS - bob.channel.height)
-    assert bob.told(fx.HtlcSettled) == [fx.HtlcSettled(htlc_id, fulfilled=False)]
-    assert bob.channel.phase is Phase.CLOSED
+    assert bob.told(fx.ReceivedHtlcRemoved) == [fx.ReceivedHtlcRemoved(htlc_id, fulfilled=False)]
+    assert bob.channel.phase is ChannelLifecycle.CLOSED
 
 
 @pytest.mark.parametrize("fate", ["both time out", "one is taken"])
@@ -211,7 +211,7 @@ def test_an_htlc_without_any_output_is_decided_at_once(is_known):
     (htlc_id,) = pending(pair, 200_000)
     alice.do(ev.ForceClose(7, "now"))
     if is_known:  # it crossed our failure
-        alice.do(ev.Received(bolt2.UpdateFulfillHtlc(bob.channel.channel_id, htlc_id, preimage(1))))
+        alice.do(ev.MessageReceived(bolt2.UpdateFulfillHtlc(bob.channel.channel_id, htlc_id, preimage(1))))
     later(alice, 1)
     failed, fulfilled = alice.told(fx.HtlcFailed), alice.told(fx.HtlcFulfilled)
     assert [e.htlc_id for e in (fulfilled if is_known else failed)] == [htlc_id]
@@ -228,7 +228,7 @@ def test_a_peers_error_fails_nothing_that_it_fulfilled():
     (htlc_id,) = pending(pair, 20_000_000)
     pair.fulfill(bob, htlc_id)
     pair.settle(until=lambda: bool(alice.sent(bolt2.RevokeAndAck)[1:]))
-    alice.do(ev.Received(bolt1.Error(alice.channel.channel_id, b"I am out")))
+    alice.do(ev.MessageReceived(bolt1.Error(alice.channel.channel_id, b"I am out")))
     confirm(alice, published(alice.channel, alice.keys))
     later(alice, 300)
     assert [e.htlc_id for e in alice.told(fx.HtlcFulfilled)] == [htlc_id]
@@ -275,9 +275,9 @@ def test_a_cheaters_aggregated_transaction_is_punished_output_by_output(engine):
     found = [claim for claim in claims(alice.channel, alice.keys) if claim.what == "htlc_penalty"]
     assert [claim.output_index for claim in found] == [2, 3, 4, 5]
     for claim in found:
-        bare = Transaction(2, (Input(*claim.outpoint),), (Output(claim.sat, WALLET),), 0).serialize()
+        bare = Transaction(2, (TxIn(*claim.outpoint),), (TxOut(claim.sat, WALLET),), 0).serialize()
         paid = aggregate.outputs[claim.output_index]
-        coin = Coin(paid.sat, paid.script, CLOSED_AT + 1, False)
+        coin = ChainUtxo(paid.sat, paid.script, CLOSED_AT + 1, False)
         assert not engine.refused_inputs(signed(alice.channel, alice.keys, claim, bare, 0), [coin])
 
 
@@ -292,7 +292,7 @@ def test_a_fulfilment_that_is_half_signed_is_claimed_and_a_failure_is_not(kind, 
     commitment = published(holder.channel, holder.keys)
     pair.fulfill(bob, paid[0])
     pair.fail(bob, refused[0])
-    bob.do(ev.Sign())
+    bob.do(ev.SignCommitment())
     confirm(bob, commitment)
     assert [claim.sat for claim in claims(bob.channel, bob.keys) if "success" in claim.what] == [20_000]
 
@@ -306,10 +306,10 @@ def test_what_is_not_worth_its_fee_waits_for_lower_fees_and_not_for_ever():
     assert feerate_per_kw(claim, 547, alice.channel.height, dict.fromkeys(TARGETS, 12_500)) is None
     assert feerate_per_kw(claim, 547, alice.channel.height, dict.fromkeys(TARGETS, 253)) == 253
     spent_by(alice, take(alice, ["to_remote"]), CLOSED_AT + 1)
-    later(alice, PATIENCE_BLOCKS - 100)
-    assert alice.channel.phase is Phase.FORCE_CLOSED
+    later(alice, SMALL_OUTPUT_WAIT_BLOCKS - 100)
+    assert alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
     later(alice, 400)
-    assert alice.channel.phase is Phase.CLOSED
+    assert alice.channel.phase is ChannelLifecycle.CLOSED
     assert len(alice.told(fx.HtlcFailed)) == 1
 
 
@@ -317,7 +317,7 @@ def test_a_commitment_is_hurried_when_estimates_are_wrong():
     """They say that the least is enough, and no block takes it."""
     low = dict.fromkeys(TARGETS, 253)
     rates = [
-        push_feerate_per_kw(1_000_000, HEIGHT, 2_500, height, low)
+        cpfp_feerate_per_kw(1_000_000, HEIGHT, 2_500, height, low)
         for height in range(HEIGHT - 60, HEIGHT + 5)
     ]
     assert rates == sorted(rates)
@@ -328,22 +328,22 @@ def test_a_commitment_is_hurried_when_estimates_are_wrong():
 @pytest.mark.parametrize("whose", ["offered", "received"])
 def test_a_peer_that_raises_the_fee_does_not_make_a_close_too_dear(whose):
     """It opened the channel, and says what commitments cost: that must not be the measure of what we let it keep."""
-    hostile = End("alice", Policy(max_fee_ppm=1_000_000))
-    pair = Pair(hostile, End("bob", follow_chain(Policy(), [1_000]))).ready(
+    hostile = End("alice", ChannelAcceptanceLimits(max_fee_ppm=1_000_000))
+    pair = Pair(hostile, End("bob", with_recent_feerates(ChannelAcceptanceLimits(), [1_000]))).ready(
         ANCHORS, funding_sat=10_000_000, push_msat=5_000_000_000
     )
     alice, bob = pair.ends
     payer, payee = (bob, alice) if whose == "offered" else (alice, bob)
     htlc_id = pair.add(payer, 150_000_000)
     pair.settle()
-    alice.do(ev.UpdateFee(200_000))
+    alice.do(ev.ProposeFeerate(200_000))
     pair.settle()
     assert bob.channel.local_commit.feerate_per_kw == 200_000
     pair.disconnect()
     if payee is bob:
         bob.do(ev.Fulfill(htlc_id, preimage(1)))
     later(bob, HEIGHT + 200 + 3 - bob.channel.height)
-    assert bob.channel.phase is Phase.FORCE_CLOSED
+    assert bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
 
 
 @TYPES
@@ -371,7 +371,7 @@ def test_nobody_calls_a_key_of_ours_its_own(thief):
     )
     pair.open()
     pair.settle()
-    assert other.channel is None or other.channel.phase is Phase.FORGOTTEN
+    assert other.channel is None or other.channel.phase is ChannelLifecycle.FORGOTTEN
     assert (
         b"payment_basepoint is ours"
         in [message.data for end in pair.ends for message in end.sent(bolt1.Error)]
@@ -429,17 +429,17 @@ def test_an_absurd_estimate_costs_no_htlc():
 
 def test_nothing_is_entrusted_to_a_commitment_that_no_block_would_take():
     """Without anchors only its opener can raise what it pays. It does not, and waits for an HTLC to run out."""
-    rising = follow_chain(Policy(), [40_000])
+    rising = with_recent_feerates(ChannelAcceptanceLimits(), [40_000])
     pair = Pair().ready(STATIC, feerate_per_kw=2_500)
     alice, bob = pair.ends
     bob.policy = rising
     pair.add(alice, 20_000_000)
     pair.settle()
-    assert bob.told(fx.HtlcReady)[0].htlc.must_fail
+    assert bob.told(fx.HtlcLockedIn)[0].htlc.must_fail
     refused = bob.do(ev.Add(7, 20_000_000, sha256(b"hash"), HEIGHT + 100, ONION))
     assert "fee rate" in refused[0].error
     pair = Pair().ready(ANCHORS, feerate_per_kw=2_500)
     pair.bob.policy = rising
     pair.add(pair.alice, 20_000_000)
     pair.settle()
-    assert not pair.bob.told(fx.HtlcReady)[0].htlc.must_fail, "an anchor brings the rest"
+    assert not pair.bob.told(fx.HtlcLockedIn)[0].htlc.must_fail, "an anchor brings the rest"

@@ -4,17 +4,25 @@ import random
 
 from node.bitcoin.fees import DUST_P2WPKH_SAT
 from node.channel.onchain.claim_fees import fee_sat, paced
-from node.channel.onchain.fee_inputs import MAX_CHANGE_OUTPUTS, MAX_INPUTS, Need, Utxo, select
+from node.channel.onchain.fee_inputs import (
+    MAX_CHANGE_OUTPUTS,
+    MAX_INPUTS,
+    CandidateUtxo,
+    FeeRequirement,
+    select,
+)
 
 P2WPKH = b"\0\x14" + bytes(20)
 
 
 def utxos(*amounts_sat, **ancestors):
-    return [Utxo((bytes([n]) * 32, n), sat, P2WPKH, **ancestors) for n, sat in enumerate(amounts_sat)]
+    return [
+        CandidateUtxo((bytes([n]) * 32, n), sat, P2WPKH, **ancestors) for n, sat in enumerate(amounts_sat)
+    ]
 
 
 def need(feerate_per_kw=10_000, **changes):
-    return Need(**{"weight": 706, "feerate_per_kw": feerate_per_kw, "max_fee_sat": 10**6} | changes)
+    return FeeRequirement(**{"weight": 706, "feerate_per_kw": feerate_per_kw, "max_fee_sat": 10**6} | changes)
 
 
 def test_the_smallest_utxo_that_suffices_is_taken():

@@ -12,8 +12,8 @@ from typer.testing import CliRunner
 from node.cli import app
 from node.operations.doctor import backend as doctor_backend
 from node.operations.doctor import tor as doctor_tor
-from node.operations.doctor.checks import patient
-from node.operations.doctor.finding import Level
+from node.operations.doctor.checks import load_examined
+from node.operations.doctor.finding import Severity
 from node.runtime.addresses import join_address
 from node.runtime.config.tor import TorConfig
 
@@ -40,7 +40,7 @@ def test_the_kind_of_a_configuration_is_told_by_its_fields(tmp_path: Path):
     frontend, standalone = tmp_path / "f.yaml", tmp_path / "s.yaml"
     frontend.write_text("reconnect_s: 1")
     standalone.write_text("backend: {bitcoind: {user: a}}")
-    kinds = [patient(path, None).kind for path in (backend(tmp_path), frontend, standalone)]
+    kinds = [load_examined(path, None).kind for path in (backend(tmp_path), frontend, standalone)]
     assert kinds == ["backend", "frontend", "standalone"]
 
 
@@ -54,12 +54,12 @@ def test_a_backend_that_lacks_its_chain_and_shows_its_seed(tmp_path: Path):
     assert "BAD   chain:" in text
 
 
-def test_a_database_that_is_none(tmp_path: Path):
+def test_an_invalid_database_is_reported(tmp_path: Path):
     (tmp_path / "lnnode.sqlite").write_bytes(b"no database at all" * 100)
     assert "restore your backup" in said(backend(tmp_path))[1]
 
 
-def test_a_sound_database_shows_its_term(tmp_path: Path):
+def test_a_sound_database_shows_its_epoch(tmp_path: Path):
     db = sqlite3.connect(tmp_path / "lnnode.sqlite")
     db.execute("CREATE TABLE meta (key TEXT, value BLOB)")
     db.execute("INSERT INTO meta VALUES ('epoch', ?)", ((7).to_bytes(8, "big"),))
@@ -76,7 +76,7 @@ def test_a_frontend_that_reaches_no_backend(tmp_path: Path):
     assert "no backend can be reached" in text
 
 
-def test_a_port_that_somebody_has(tmp_path: Path):
+def test_a_port_in_use_is_reported(tmp_path: Path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         status, text = said(backend(tmp_path, admin=f"127.0.0.1:{port}"))
@@ -123,7 +123,7 @@ ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion:9735"
         (None, "BAD", "Connect call failed"),
     ],
 )
-async def test_a_proxy_that_is_none(answer: bytes | None, level: str, says: str):
+async def test_an_invalid_proxy_is_reported(answer: bytes | None, level: str, says: str):
     async def serve(reader, writer):
         await reader.readexactly(4)
         writer.write(answer)
@@ -137,14 +137,14 @@ async def test_a_proxy_that_is_none(answer: bytes | None, level: str, says: str)
     (lenient,) = [each async for each in doctor_tor.socks("tor.socks", address, elsewhere=True)]
     server.close()
     assert says in found.text
-    assert found.level is (Level.GOOD if level == "ok" else Level.BAD)
-    assert lenient.level is (Level.GOOD if level == "ok" else Level.WARNING)
+    assert found.level is (Severity.GOOD if level == "ok" else Severity.BAD)
+    assert lenient.level is (Severity.GOOD if level == "ok" else Severity.WARNING)
 
 
 def test_the_file_with_the_onion_address(tmp_path: Path):
     file = tmp_path / "address"
     (missing,) = doctor_tor.address_file(TorConfig(address_file=str(file)))
-    assert (missing.level, "is lntor running" in missing.mend) == (Level.WARNING, True)
+    assert (missing.level, "is lntor running" in missing.mend) == (Severity.WARNING, True)
     file.write_text(f"{ONION}\n")
     (there,) = doctor_tor.address_file(TorConfig(address_file=str(file)))
     assert there.text == f"tor.address_file: {ONION}, announced"

@@ -7,17 +7,17 @@ import pytest
 from databases import PostgresPlace
 from msgspec.structs import replace
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from node.backend.chain.wallet import choice
 from node.backend.store import identity, transfer
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
-from node.backend.store.store import Position
+from node.backend.store.store import CommitPosition
 from node.backend.store.tables import META
 from node.backend.store.watermark import Watermark
 from node.errors import Refused
 from node.operations.doctor import database as doctor_database
 from node.operations.doctor import wallet as doctor_wallet
-from node.operations.doctor.finding import Level
+from node.operations.doctor.finding import Severity
 from node.operations.doctor.state import node_id_of
 from node.runtime.config.model import BackendConfig, BitcoindConfig
 
@@ -35,7 +35,7 @@ def use(store, config) -> None:
 
 def failures(config) -> str:
     return " ".join(
-        each.text for each in doctor_database.database(config, time.time()) if each.level is Level.BAD
+        each.text for each in doctor_database.database(config, time.time()) if each.level is Severity.BAD
     )
 
 
@@ -51,7 +51,7 @@ def test_an_empty_postgresql_beside_a_used_sqlite_file(config):
 
 
 def test_sqlite_after_postgresql(config):
-    Watermark(config.directory, "postgres").note(node_id_of(config), Position(1, 1))
+    Watermark(config.directory, "postgres").note(node_id_of(config), CommitPosition(1, 1))
     assert "last ran on PostgreSQL" in failures(replace(config, database=""))
 
 
@@ -76,7 +76,7 @@ def test_after_an_interrupted_migration_only_the_database_that_can_start_passes(
 
 def test_a_database_behind_the_watermark(config):
     use(PostgresPlace(config.database).open(), config)
-    Watermark(config.directory, "postgres").note(node_id_of(config), Position(1, 50))
+    Watermark(config.directory, "postgres").note(node_id_of(config), CommitPosition(1, 50))
     assert "an older copy" in failures(config)
 
 
@@ -104,7 +104,7 @@ async def test_the_database_says_which_wallet_is_checked(config, is_on_sqlite):
     config = replace(
         config, database="" if is_on_sqlite else config.database, bitcoind=BitcoindConfig(wallet="old")
     )
-    chain = EmbeddedNode(time.time, blocks=1)
+    chain = EmbeddedBitcoind(time.time, blocks=1)
 
     def store():
         return (

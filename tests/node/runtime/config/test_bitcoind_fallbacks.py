@@ -5,7 +5,7 @@ import pytest
 from node.backend.members.standby_settings import standby_settings, standby_warnings
 from node.errors import Refused
 from node.operations.render.nftables import bitcoind_ports
-from node.runtime.config.bitcoind import BitcoindConfig, FallbackConfig, with_first
+from node.runtime.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig, with_first
 from node.runtime.config.cluster import ClusterConfig
 from node.runtime.config.loading import checked, load_backend
 from node.runtime.config.model import BackendConfig
@@ -15,7 +15,7 @@ SECOND = "url: 'http://10.0.0.2:8332', user: two, password: '0123', zmq: 'tcp://
 BOTH = BitcoindConfig(
     *("http://10.0.0.1:8332", "one", "p1"),
     wallet="hot",
-    fallbacks=(FallbackConfig("http://10.0.0.2:8332", "two", "0123", zmq="tcp://10.0.0.2:28332"),),
+    fallbacks=(BitcoindFallbackConfig("http://10.0.0.2:8332", "two", "0123", zmq="tcp://10.0.0.2:28332"),),
 )
 AS_SECTION = f"bitcoind: {{{FIRST}, fallbacks: [{{{SECOND}}}]}}"
 AS_LIST = f"bitcoind: [{{{FIRST}}}, {{{SECOND}}}]"
@@ -77,12 +77,12 @@ def test_a_standby_inherits_them_and_may_prefer_one():
     swapped = with_first(settings["bitcoind"], {"url": "http://10.0.0.2:8332"})
     own = checked(BackendConfig, settings | {"bitcoind": swapped}, "token").bitcoind
     assert (own.user, own.zmq, own.wallet) == ("two", "tcp://10.0.0.2:28332", "hot")
-    assert own.fallbacks == (FallbackConfig("http://10.0.0.1:8332", "one", "p1"),)
+    assert own.fallbacks == (BitcoindFallbackConfig("http://10.0.0.1:8332", "one", "p1"),)
 
 
 def test_a_standby_is_warned_of_a_fallback_on_the_leaders_host():
     local = BitcoindConfig(
-        BOTH.url, "one", fallbacks=(FallbackConfig("http://127.0.0.1:8332", cookie_file="/c"),)
+        BOTH.url, "one", fallbacks=(BitcoindFallbackConfig("http://127.0.0.1:8332", cookie_file="/c"),)
     )
     config = BackendConfig(
         bitcoind=local, database="postgresql://10.0.0.4/n", cluster=ClusterConfig(host="10.0.0.5")

@@ -119,7 +119,7 @@ def test_lnnode_answers_a_wrong_file_in_one_line_with_status_2(file, arguments: 
 
 
 @pytest.mark.parametrize("field", ["", "accept_mainnet_without_onchain_claims: true\n"])
-def test_mainnet_needs_no_word_of_its_own_and_the_former_one_does_no_harm(file, field) -> None:
+def test_mainnet_needs_no_opt_in_and_the_old_key_is_accepted(file, field) -> None:
     config = load(BackendConfig, Path(file(f"network: mainnet\n{field}bitcoind: {{user: u}}")))
     assert config.network == "mainnet"
 

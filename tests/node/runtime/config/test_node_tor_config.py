@@ -68,7 +68,9 @@ def test_a_mistake_is_named(file, text: str, says: str):
         ("DATABASE", "postgresql:///lnnode?hostaddr=1.2.3.4&host=localhost", False),
     ],
 )
-def test_where_tor_is_all_chain_and_database_are_near(file, field: str, value: str, near: bool):
+def test_tor_only_keeps_bitcoind_and_database_on_the_private_network(
+    file, field: str, value: str, near: bool
+):
     path = file(f"tor: {ONLY}")
     environment = {"LNNODE_BITCOIND__USER": "u", f"LNNODE_{field}": value.replace("'", "")}
     if near:

@@ -6,7 +6,7 @@ from urllib.request import urlopen
 import pytest
 
 from node.errors import Refused
-from node.runtime.histogram import Histogram
+from node.runtime.histogram import FixedHistogram
 from node.runtime.http.admin import admin
 from node.runtime.metrics import counters, gauge, histogram, registry
 from node.runtime.runtime import SystemRuntime
@@ -35,7 +35,7 @@ async def test_a_process_is_healthy_while_it_is_not_ready_and_says_why():
 
 
 async def test_metrics_are_read_when_they_are_asked_for():
-    value, took = [1], Histogram((0.1, 1.0))
+    value, took = [1], FixedHistogram((0.1, 1.0))
 
     def gather():
         yield gauge("lnnode_depth", "about it", value[0])

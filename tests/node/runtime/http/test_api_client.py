@@ -14,7 +14,7 @@ from node import certs
 from node.errors import Refused
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, TlsConfig
-from node.runtime.http.api_client import Api, NobodyAnswers, api_of, call
+from node.runtime.http.api_client import ApiAccess, BackendUnreachable, api_of, call
 from node.runtime.http.server import HttpServer
 
 
@@ -54,12 +54,12 @@ async def serving(place):
         await each.stop()
 
 
-async def ask(api: Api):
+async def ask(api: ApiAccess):
     return await asyncio.to_thread(call, api, "getinfo", height=5)
 
 
 async def test_a_backend_answers_over_tls(serving, place) -> None:
-    api = Api(await serving("main"), "pass word", str(place / "authority.pem"))
+    api = ApiAccess(await serving("main"), "pass word", str(place / "authority.pem"))
     assert await ask(api) == {"height": 5}
     with pytest.raises(Refused, match=r"^unauthorized$"):
         await ask(msgspec.structs.replace(api, password=""))
@@ -79,22 +79,22 @@ async def test_a_backend_answers_over_tls(serving, place) -> None:
         (None, "authority.pem", "wrong version number|record layer failure"),
     ],
 )
-async def test_who_is_no_backend_gets_no_password(serving, place, certificate, authority, says) -> None:
-    api = Api(await serving(certificate), "pass word", str(place / authority) if authority else "")
+async def test_the_password_is_sent_only_to_a_backend(serving, place, certificate, authority, says) -> None:
+    api = ApiAccess(await serving(certificate), "pass word", str(place / authority) if authority else "")
     with pytest.raises(Refused, match=says):
         await ask(api)
 
 
-def test_nobody_there_is_told_from_a_refusal() -> None:
-    with pytest.raises(NobodyAnswers, match="name its API with --api or --config"):
-        call(Api("unix:/nowhere/api.sock"), "getinfo")
+def test_an_unreachable_backend_differs_from_a_refusal() -> None:
+    with pytest.raises(BackendUnreachable, match="name its API with --api or --config"):
+        call(ApiAccess("unix:/nowhere/api.sock"), "getinfo")
 
 
 def test_a_configuration_says_where_its_api_is() -> None:
     tls = TlsConfig(certificate="a", key="b", authority="c")
     spoken = BackendConfig(api="10.0.0.1:9741", api_password="x", api_tls=True, tls=tls)
-    assert api_of(spoken) == Api("10.0.0.1:9741", "x", "c")
-    assert api_of(BackendConfig(data_dir="/d", tls=tls)) == Api("unix:/d/api.sock", "", "")
+    assert api_of(spoken) == ApiAccess("10.0.0.1:9741", "x", "c")
+    assert api_of(BackendConfig(data_dir="/d", tls=tls)) == ApiAccess("unix:/d/api.sock", "", "")
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_a_configuration_says_where_its_api_is() -> None:
         ("onion", {"ONION_PASSWORD": "x"}, "has no effect without api_password"),
     ],
 )
-def test_a_password_for_a_part_needs_one_for_the_rest(field, settings, says) -> None:
+def test_a_limited_password_requires_the_main_password(field, settings, says) -> None:
     environment = {f"LNNODE_API_{name}": value for name, value in settings.items()}
     with pytest.raises(Refused, match=f"api_{field}_password: {says}"):
         load(BackendConfig, None, {"LNNODE_BITCOIND__USER": "u", **environment})

@@ -23,9 +23,9 @@ from node.runtime.config.model import BackendConfig, FrontendConfig, TlsConfig
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import SystemRuntime
 from node.runtime.tls import certificates as made
-from node.runtime.tls.certificates import Role
+from node.runtime.tls.certificates import MemberRole
 from node.runtime.tls.listener import MAX_HANDSHAKES
-from node.runtime.tls.mutual import Tls, peer_of
+from node.runtime.tls.mutual import MutualTls, peer_of
 
 LOOPS = [asyncio.new_event_loop, uvloop.new_event_loop]
 PATIENCE_S = 10.0
@@ -59,12 +59,12 @@ def config(place: Path, name: str, **other: str) -> TlsConfig:
     return TlsConfig(**files | other)
 
 
-def backend(place: Path) -> Tls:
-    return Tls(config(place, "main"), Role.BACKEND, time.time)
+def backend(place: Path) -> MutualTls:
+    return MutualTls(config(place, "main"), MemberRole.BACKEND, time.time)
 
 
-def frontend(place: Path, name: str = "f1") -> Tls:
-    return Tls(config(place, name), Role.FRONTEND, time.time)
+def frontend(place: Path, name: str = "f1") -> MutualTls:
+    return MutualTls(config(place, name), MemberRole.FRONTEND, time.time)
 
 
 class End(asyncio.Protocol):
@@ -96,7 +96,7 @@ class End(asyncio.Protocol):
 class Port:
     """A backend's link port."""
 
-    def __init__(self, tls: Tls) -> None:
+    def __init__(self, tls: MutualTls) -> None:
         self.runtime = SystemRuntime(lambda *_: None)
         self.tls = tls
         self.ends: list[End] = []
@@ -118,7 +118,7 @@ class Port:
         self.came.set()
         return self.ends[-1]
 
-    async def connect(self, tls: Tls) -> End:
+    async def connect(self, tls: MutualTls) -> End:
         end = await self.runtime.connect(self.listener.address, End, tls=tls)
         assert isinstance(end, End)
         return end
@@ -141,7 +141,7 @@ def test_members_know_each_other_by_name(place, new_loop) -> None:
             other.transport.write(b"welcome")
             await end.until(lambda: end.got == b"welcome")
             assert peer_of(other.transport).name == "f1"
-            assert peer_of(other.transport).role is Role.FRONTEND
+            assert peer_of(other.transport).role is MemberRole.FRONTEND
             assert peer_of(end.transport).name == "main"
             assert end.transport.get_extra_info("ssl_object").version() == "TLSv1.3"
             end.transport.abort()
@@ -177,7 +177,7 @@ async def stranger(port: Port, context: ssl.SSLContext | None, says: bytes = b""
 
 @pytest.mark.parametrize("new_loop", LOOPS)
 @pytest.mark.parametrize("what", ["plain bytes", "silence", "no certificate", "TLS 1.2"])
-def test_a_stranger_is_let_go_without_a_trace(place, tmp_path, new_loop, what, monkeypatch) -> None:
+def test_a_client_without_a_certificate_is_disconnected(place, tmp_path, new_loop, what, monkeypatch) -> None:
     monkeypatch.setattr("node.runtime.tls.listener.HANDSHAKE_TIMEOUT_S", 0.5)
 
     async def work() -> None:
@@ -203,7 +203,7 @@ def test_a_stranger_is_let_go_without_a_trace(place, tmp_path, new_loop, what, m
 
 
 @pytest.mark.parametrize("new_loop", LOOPS)
-def test_strangers_who_hold_every_place_do_not_keep_members_out(place, new_loop) -> None:
+def test_unauthenticated_clients_cannot_lock_members_out(place, new_loop) -> None:
     async def work() -> None:
         async with Port(backend(place)) as port:
             _, host, number = split_address(port.listener.address)
@@ -221,7 +221,7 @@ def test_strangers_who_hold_every_place_do_not_keep_members_out(place, new_loop)
 
 
 @pytest.mark.parametrize("new_loop", LOOPS)
-def test_a_tls_hello_that_comes_drop_by_drop_has_its_time_and_no_more(place, new_loop, monkeypatch) -> None:
+def test_a_slow_tls_handshake_times_out(place, new_loop, monkeypatch) -> None:
     monkeypatch.setattr("node.runtime.tls.listener.HANDSHAKE_TIMEOUT_S", 0.3)
     hello = ssl.MemoryBIO()
     client = client_context(place, certificate=True).wrap_bio(ssl.MemoryBIO(), hello)
@@ -267,9 +267,13 @@ def bad_context(kind: str, place: Path, elsewhere: Path, tmp_path: Path) -> ssl.
     if kind == "unknown":
         context.load_cert_chain(elsewhere / "f1.pem", elsewhere / "f1.key")
         return context
-    authority = made.Issued((place / "authority.pem").read_bytes(), (place / "authority.key").read_bytes())
+    authority = made.IssuedCertificate(
+        (place / "authority.pem").read_bytes(), (place / "authority.key").read_bytes()
+    )
     then = dt.datetime.now(dt.UTC) - dt.timedelta(days=10 if kind == "expired" else 0)
-    issued = made.issue(authority, "f9", Role.BACKEND if kind == "wrong role" else Role.FRONTEND, then, 5)
+    issued = made.issue(
+        authority, "f9", MemberRole.BACKEND if kind == "wrong role" else MemberRole.FRONTEND, then, 5
+    )
     (tmp_path / "f9.pem").write_bytes(issued.certificate + issued.key)
     context.load_cert_chain(tmp_path / "f9.pem")
     return context
@@ -284,7 +288,7 @@ def bad_context(kind: str, place: Path, elsewhere: Path, tmp_path: Path) -> ssl.
     ],
 )
 @pytest.mark.parametrize("new_loop", LOOPS)
-def test_a_certificate_that_is_no_good_gets_nowhere(place, elsewhere, tmp_path, new_loop, kind, says) -> None:
+def test_an_invalid_certificate_is_rejected(place, elsewhere, tmp_path, new_loop, kind, says) -> None:
     async def work() -> None:
         async with Port(backend(place)) as port:
             with capture_logs() as lines:
@@ -300,7 +304,7 @@ def test_a_certificate_that_is_no_good_gets_nowhere(place, elsewhere, tmp_path, 
 
 
 @pytest.mark.parametrize("new_loop", LOOPS)
-def test_a_frontend_refuses_a_backend_that_is_none(place, new_loop) -> None:
+def test_a_frontend_refuses_a_server_without_the_backend_role(place, new_loop) -> None:
     """Another member's certificate on the backend's port: who took a frontend over can't play the backend."""
 
     async def work() -> None:
@@ -365,8 +369,8 @@ def test_one_certificate_for_all(tmp_path, place, new_loop) -> None:
     shared = config(tmp_path, "shared", **files)
 
     async def work() -> None:
-        async with Port(Tls(shared, Role.BACKEND, time.time)) as port:
-            end = await port.connect(Tls(shared, Role.FRONTEND, time.time))
+        async with Port(MutualTls(shared, MemberRole.BACKEND, time.time)) as port:
+            end = await port.connect(MutualTls(shared, MemberRole.FRONTEND, time.time))
             assert peer_of(end.transport).speaks_for("any name")
             with pytest.raises(ConnectionRefusedError, match=r"TLS: its certificate is invalid"):
                 await port.connect(frontend(place))
@@ -401,7 +405,7 @@ def test_certs_say_what_is_wrong(place, arguments, says) -> None:
         lnnode_certs(*arguments, "--dir", str(place))
 
 
-def test_keys_are_their_owners_alone(place) -> None:
+def test_key_files_are_readable_only_by_their_owner(place) -> None:
     for path in place.glob("*.key"):
         assert path.stat().st_mode & 0o077 == 0
 
@@ -438,24 +442,28 @@ def spoilt(kind: str, place: Path, tmp_path: Path) -> TlsConfig:
 )
 def test_a_mistake_is_named_with_field_file_and_remedy(place, tmp_path, kind, says) -> None:
     with pytest.raises(Refused, match=says):
-        Tls(spoilt(kind, place, tmp_path), Role.BACKEND, time.time)
+        MutualTls(spoilt(kind, place, tmp_path), MemberRole.BACKEND, time.time)
 
 
 def test_a_certificate_out_of_its_time_is_named(place) -> None:
     for days, says in ((1_000, "expired on"), (-1, "begins on .* check the clock")):
         with pytest.raises(Refused, match=says):
-            Tls(config(place, "main"), Role.BACKEND, lambda days=days: time.time() + days * 86_400)
+            MutualTls(
+                config(place, "main"), MemberRole.BACKEND, lambda days=days: time.time() + days * 86_400
+            )
 
 
-def test_a_list_of_another_authority_is_refused(place, elsewhere) -> None:
+def test_a_revocation_list_of_another_ca_is_refused(place, elsewhere) -> None:
     with pytest.raises(Refused, match="is not signed by the CA"):
-        Tls(config(place, "main", revoked=str(elsewhere / "revoked.pem")), Role.BACKEND, time.time)
+        MutualTls(
+            config(place, "main", revoked=str(elsewhere / "revoked.pem")), MemberRole.BACKEND, time.time
+        )
 
 
-def test_a_file_spoilt_later_leaves_in_force_what_was_read(place, tmp_path) -> None:
+def test_a_corrupted_file_leaves_the_loaded_credentials_in_force(place, tmp_path) -> None:
     copy = tmp_path / "revoked.pem"
     copy.write_bytes((place / "revoked.pem").read_bytes())
-    tls = Tls(config(place, "main", revoked=str(copy)), Role.BACKEND, time.time)
+    tls = MutualTls(config(place, "main", revoked=str(copy)), MemberRole.BACKEND, time.time)
     copy.write_text("half a li")
     with capture_logs() as lines:
         tls.sweep()

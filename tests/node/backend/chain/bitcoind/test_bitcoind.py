@@ -5,13 +5,18 @@ import asyncio
 import pytest
 from core_double import CoreDouble
 
-from lnsim.chain.embedded import EmbeddedNode
-from lnsim.chain.server import ChainServer, ServerOptions
-from node.backend.chain.bitcoind.chain_client import BlockId, ChainUnavailable, RpcError, UnspentOutput
-from node.backend.chain.bitcoind.client import Bitcoind
+from lnsim.chain.embedded import EmbeddedBitcoind
+from lnsim.chain.server import ChainServer, ChainServerOptions
+from node.backend.chain.bitcoind.chain_client import (
+    BitcoindRpcError,
+    BlockId,
+    ChainUnavailable,
+    UnspentOutput,
+)
+from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc, cookie
 from node.bitcoin.block import parse_block, parse_transaction, serialize_transaction
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 from node.runtime.http.client import HttpClient
 
 START_S = 1_700_000_000.0
@@ -22,14 +27,14 @@ FEERATE = 500
 
 @pytest.fixture
 async def server(tmp_path):
-    async with ChainServer(lambda: START_S, ServerOptions(datadir=tmp_path)) as server:
+    async with ChainServer(lambda: START_S, ChainServerOptions(datadir=tmp_path)) as server:
         yield server
 
 
 @pytest.fixture
 async def bitcoind(server, tmp_path):
     async with HttpClient(server.endpoint.rpc_url) as http:
-        yield Bitcoind(BitcoindRpc(http, cookie(tmp_path / ".cookie"), wallet=""))
+        yield BitcoindClient(BitcoindRpc(http, cookie(tmp_path / ".cookie"), wallet=""))
 
 
 async def test_blocks(server, bitcoind):
@@ -54,7 +59,7 @@ async def test_a_wallet_that_bitcoind_forgot_is_loaded(server, bitcoind):
 async def test_fund_broadcast_confirm(server, bitcoind):
     funded = await bitcoind.fund(P2WSH, 100_000, FEERATE)
     tx = parse_transaction(funded.tx)
-    assert tx.outputs[funded.output_index] == Output(100_000, P2WSH)
+    assert tx.outputs[funded.output_index] == TxOut(100_000, P2WSH)
     assert abs(funded.fee_sat * 1000 / tx.weight - FEERATE) < 5
     assert await bitcoind.txout(tx.txid, funded.output_index) is None
     assert await bitcoind.send_raw_transaction(funded.tx) == tx.txid
@@ -82,7 +87,7 @@ async def test_concurrent_funding_uses_different_coins(bitcoind):
 async def test_unlock_gives_coins_back(bitcoind):
     balance = await bitcoind.wallet_balance()
     funded = await bitcoind.fund(P2WSH, balance - 100_000, FEERATE)
-    with pytest.raises(RpcError, match="Insufficient funds"):
+    with pytest.raises(BitcoindRpcError, match="Insufficient funds"):
         await bitcoind.fund(P2WSH, 100_000, FEERATE)
     await bitcoind.unlock(funded.tx)
     await bitcoind.unlock(funded.tx)
@@ -90,8 +95,8 @@ async def test_unlock_gives_coins_back(bitcoind):
 
 
 async def test_refusals_are_typed(bitcoind):
-    ghost = serialize_transaction(2, [Input(b"\x11" * 32, 0)], [Output(1000, P2WSH)], 0)
-    with pytest.raises(RpcError, match="bad-txns-inputs-missingorspent") as caught:
+    ghost = serialize_transaction(2, [TxIn(b"\x11" * 32, 0)], [TxOut(1000, P2WSH)], 0)
+    with pytest.raises(BitcoindRpcError, match="bad-txns-inputs-missingorspent") as caught:
         await bitcoind.send_raw_transaction(ghost)
     assert caught.value.code == -25
 
@@ -103,7 +108,7 @@ async def test_fee_estimates_follow_the_chain(server, bitcoind):
 
 
 async def test_without_estimates_a_full_mempool_tells_what_it_takes():
-    node = EmbeddedNode(lambda: START_S)
+    node = EmbeddedBitcoind(lambda: START_S)
     core = CoreDouble(node)
     core.changes["estimatesmartfee"] = lambda _: {
         "errors": ["Insufficient data or no feerate found"],
@@ -151,7 +156,7 @@ OK = (200, b'{"id":0,"result":7,"error":null}')
 WARMING_UP = (500, b'{"id":0,"result":null,"error":{"code":-28,"message":"Loading block index"}}')
 
 
-async def test_patience_while_bitcoind_starts():
+async def test_calls_are_retried_with_backoff_while_bitcoind_starts():
     refused = ConnectionRefusedError("not yet")
     transport = Scripted(refused, refused, WARMING_UP, (503, b"Work queue depth exceeded"), OK)
     rpc, pauses = rpc_over(transport)
@@ -169,14 +174,14 @@ async def test_a_wallet_that_somebody_else_is_loading_is_waited_for():
     assert pauses == [0.1, 0.2]
 
 
-async def test_patience_ends():
+async def test_retries_stop_at_the_time_limit():
     rpc, pauses = rpc_over(Scripted(*[WARMING_UP] * 100), patience_s=5)
     with pytest.raises(ChainUnavailable, match="starting"):
         await rpc.call("getblockcount")
     assert 5 <= sum(pauses) < 8
 
 
-async def test_what_may_have_happened_is_not_repeated():
+async def test_only_idempotent_calls_are_retried_after_a_reset():
     transport = Scripted(ConnectionResetError("gone"), OK)
     rpc, _ = rpc_over(transport)
     with pytest.raises(ChainUnavailable):
@@ -192,7 +197,7 @@ async def test_a_timeout_is_reported():
 
 
 @pytest.mark.parametrize("answer", [(200, b"<html>"), (200, b"[]"), (500, b""), (401, b""), (403, b"")])
-async def test_answers_that_are_none(answer):
+async def test_malformed_responses_raise_chain_unavailable(answer):
     rpc, _ = rpc_over(Scripted(answer, answer))
     with pytest.raises(ChainUnavailable):
         await rpc.call("getblockcount")
@@ -219,7 +224,7 @@ async def test_batches_are_split_and_stay_in_order(bitcoind):
 
 
 async def test_the_local_client_is_the_same_client():
-    node = EmbeddedNode(lambda: START_S)
+    node = EmbeddedBitcoind(lambda: START_S)
     try:
         client = node.client("")
         assert (await client.best_block()).height == 110

@@ -14,11 +14,11 @@ from contract_kit import ELSEWHERE, NO_SUCH_HASH, Wallet, confirmed, mempool, pa
 from ledgers import sat
 
 import node
-from lnsim.chain.keys import Keys, address_of
+from lnsim.chain.keys import WalletKeys, address_of
 from lnsim.chain.rpc.protocol import METHODS
 from node.bitcoin import block_filter
 from node.bitcoin.block import parse_block
-from node.bitcoin.transaction import Output
+from node.bitcoin.transaction import TxOut
 from node.crypto.hashes import hash256
 
 
@@ -186,7 +186,7 @@ def test_after_a_lost_mempool_wallets_resubmit_what_was_not_abandoned(ledger):
     assert wallet.unspent() == [20_000], "the child of the lost parent keeps its coin"
 
 
-def test_the_protocol(ledger):
+def test_json_rpc_statuses_errors_and_batches(ledger):
     def posted(request, wallet=None):
         status, body = ledger.exchange(wallet, json.dumps(request).encode())
         return status, json.loads(body)
@@ -206,7 +206,7 @@ def test_the_protocol(ledger):
 
 
 def test_scantxoutset_finds_confirmed_outputs_by_descriptor(ledger):
-    keys = Keys(b"scanned")
+    keys = WalletKeys(b"scanned")
     paid = {
         kind: [keys.new_script(change=False, kind=kind) for _ in range(4)][-1]
         for kind in ("bech32", "bech32m")
@@ -239,7 +239,7 @@ def test_scantxoutset_finds_confirmed_outputs_by_descriptor(ledger):
 
 def test_block_filters_are_optional_and_hold_paid_and_spent_scripts(ledger):
     (coin,) = confirmed(ledger, 50_000)
-    send(ledger, spend(coin, to=ELSEWHERE, first=[Output(0, b"\x6a\x01a")]))
+    send(ledger, spend(coin, to=ELSEWHERE, first=[TxOut(0, b"\x6a\x01a")]))
     ledger.mine()
     tip, before = (ledger.rpc("getblockhash", ledger.height - n) for n in (0, 1))
     with refused(-1, "not enabled"):

@@ -3,9 +3,9 @@
 import pytest
 from contract_kit import ANYONES, ELSEWHERE, NO_SUCH_HASH, Tx, Wallet, confirmed, mempool, pay, send, spend
 
-from node.backend.chain.bitcoind.chain_client import BlockId, RpcError, UnspentOutput
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, BlockId, UnspentOutput
 from node.bitcoin.block import parse_block
-from node.bitcoin.transaction import Output
+from node.bitcoin.transaction import TxOut
 from node.errors import Refused
 
 FEERATE_PER_KW = 2_500
@@ -27,7 +27,7 @@ def client(ledger, wallet):
     return ledger.client_of(wallet.name)
 
 
-async def test_what_the_chain_lacks_is_none(ledger, client):
+async def test_unknown_blocks_and_transactions_return_none(ledger, client):
     (coin,) = confirmed(ledger, 50_000)
     txid, tip = coin.outpoint[0], await client.best_block()
     before, at_tip, after = await client.block_hashes([tip.height - 1, tip.height, tip.height + 1])
@@ -47,7 +47,7 @@ async def test_a_funding_is_locked_and_signed_and_can_be_sent_any_number_of_time
     (coin,) = wallet.given(500_000)
     funded = await client.fund(ELSEWHERE, 100_000, FEERATE_PER_KW)
     tx = Tx(funded.tx.hex()).parsed
-    assert (tx.outputs[funded.output_index], funded.fee_sat) == (Output(100_000, ELSEWHERE), 1_530)
+    assert (tx.outputs[funded.output_index], funded.fee_sat) == (TxOut(100_000, ELSEWHERE), 1_530)
     assert await client.locked() == {coin.outpoint}
     for _ in range(2):
         assert await client.send_raw_transaction(funded.tx) == tx.txid
@@ -62,7 +62,7 @@ async def test_a_funding_spends_the_named_coins_and_no_others(wallet, client):
     large, small, _ = wallet.given(300_000, 200_000, 900_000)
     funded = await client.fund(ELSEWHERE, 250_000, FEERATE_PER_KW, coins=[large.outpoint])
     assert Tx(funded.tx.hex()).outpoints == [large.outpoint]
-    with pytest.raises(RpcError, match="preselected"):
+    with pytest.raises(BitcoindRpcError, match="preselected"):
         await client.fund(ELSEWHERE, 250_000, FEERATE_PER_KW, coins=[small.outpoint])
     assert await client.locked() == {large.outpoint}
     await client.unlock(funded.tx)
@@ -73,14 +73,14 @@ async def test_a_cpfp_child_enters_with_confirmed_coins_and_with_unconfirmed_one
     """Before version 30 Core refuses the second as a package; the client then sends the two one by one."""
     (paying,) = wallet.given(100_000)
     for funding in confirmed(ledger, 500_000, 500_000):
-        parent = spend(funding, first=[Output(330, ANYONES)], fee=200)
+        parent = spend(funding, first=[TxOut(330, ANYONES)], fee=200)
         bare = spend(parent[0], paying, fee=3_000, to=await client.new_script())
         child = await client.sign(bare.raw, {parent[0].outpoint: UnspentOutput(330, ANYONES, 0)})
         for _ in range(2):
             await client.submit_package([parent.raw, child])
         assert {parent.txid, bare.txid} <= mempool(ledger)
         paying = bare[0]
-    with pytest.raises(RpcError, match="insufficient fee"):
+    with pytest.raises(BitcoindRpcError, match="insufficient fee"):
         await client.submit_package([parent.raw, spend(parent[0], parent[1]).raw])
 
 
@@ -109,7 +109,7 @@ async def test_a_failed_package_replacement_is_reported_with_its_own_reason(ledg
     (funding,) = confirmed(ledger, 500_000)
     send(ledger, spend(funding, fee=9_000, to=ELSEWHERE))
     ours = spend(funding)
-    with pytest.raises(RpcError, match="package RBF failed"):
+    with pytest.raises(BitcoindRpcError, match="package RBF failed"):
         await client.submit_package([ours.raw, spend(ours[0]).raw])
 
 
@@ -123,7 +123,7 @@ async def test_the_history_shows_what_a_claim_with_a_wallet_input_brought(ledger
 async def test_a_stranded_child_is_found_and_abandoned(ledger, wallet, client):
     (coin,) = wallet.given(100_000)
     (funding,) = confirmed(ledger, 500_000)
-    parent = send(ledger, spend(funding, first=[Output(330, ANYONES)], fee=200))
+    parent = send(ledger, spend(funding, first=[TxOut(330, ANYONES)], fee=200))
     child = wallet.send(spend(parent[0], coin, to=await client.new_script())).parsed
     entry = await client.mempool_entry(child.txid)
     assert (entry.fee_sat, entry.weight, entry.ancestors, entry.ancestor_fee_sat) == (
@@ -180,7 +180,7 @@ async def test_each_address_type_is_listed_and_can_fund_a_channel(ledger, client
     (account,) = (each for each in await client.wallet_accounts() if each.address_type == address_type)
     assert (account.path, account.receive_keys, account.change_keys) == (f"m/{purpose}'/1'/0'", 1, 1)
     assert account.xpub.startswith("tpub")
-    with pytest.raises(RpcError, match="Insufficient funds"):
+    with pytest.raises(BitcoindRpcError, match="Insufficient funds"):
         await client.fund(ELSEWHERE, 100_000, FEERATE_PER_KW, min_confirmations=2)
     funded = await client.fund(ELSEWHERE, 100_000, FEERATE_PER_KW, min_confirmations=1)
     entry = await client.mempool_entry(await client.send_raw_transaction(funded.tx))
@@ -189,7 +189,7 @@ async def test_each_address_type_is_listed_and_can_fund_a_channel(ledger, client
 
 async def test_a_quote_costs_what_the_payment_does_and_details_say_what_is_ours(wallet, client):
     (coin,) = wallet.given(500_000)
-    output, address = Output(100_000, ELSEWHERE), await client.new_address()
+    output, address = TxOut(100_000, ELSEWHERE), await client.new_address()
     accounts = await client.wallet_accounts()
     quote = await client.quote_payment(
         [output], FEERATE_PER_KW, (), less_fee=False, min_confirmations=1, change_address=address

@@ -10,9 +10,9 @@ import pytest
 from contract_kit import ANYONES, ELSEWHERE, NO_SUCH_HASH, Tx, Utxo, confirmed, mempool, refused, send, spend
 from ledgers import sat
 
-from node.bitcoin.transaction import Output
+from node.bitcoin.transaction import TxOut
 
-ANCHOR = [Output(330, ANYONES)]
+ANCHOR = [TxOut(330, ANYONES)]
 VSIZE = 96  # of `spend` with one input and one output
 
 
@@ -63,7 +63,7 @@ def test_what_sendrawtransaction_refuses(ledger, coins):
         (-25, "Fee exceeds maximum", spend(coin, fee=10_000 * VSIZE + 1)),
         (-26, "min relay fee not met", spend(coin, fee=0)),
         (-26, "in-belowout", spend(coin, fee=-1)),
-        (-26, "dust", spend(coin, first=[Output(329, ANYONES)])),
+        (-26, "dust", spend(coin, first=[TxOut(329, ANYONES)])),
         (-26, "non-final", spend(coin, locktime=ledger.height + 1)),
         (-26, "non-BIP68-final", spend(coin, sequence=2)),
         (-26, "version", spend(coin, version=4)),

@@ -20,7 +20,7 @@ from ledgers import sat
 
 from lnsim.chain.keys import address_of
 from node.bitcoin.signed_messages import secret_in
-from node.bitcoin.transaction import Output
+from node.bitcoin.transaction import TxOut
 
 ADDRESS = address_of(ELSEWHERE)
 
@@ -186,7 +186,7 @@ def test_funding_pays_its_feerate_and_places_the_change(wallet):
     assert wallet.sign(tx).vsize in (152, 153)
     assert wallet.locked() == set()
     less, fee_sat = wallet.fund(100_000, subtractFeeFromOutputs=[0])
-    assert (less.parsed.outputs, fee_sat) == ((Output(98_780, ELSEWHERE),), 1_220)
+    assert (less.parsed.outputs, fee_sat) == ((TxOut(98_780, ELSEWHERE),), 1_220)
 
 
 def test_change_below_the_discard_threshold_goes_to_the_fee(wallet):
@@ -325,7 +325,7 @@ def test_an_evicted_transaction_keeps_its_inputs_until_it_is_abandoned(ledger, w
 def test_a_cpfp_child_keeps_its_coin_when_its_foreign_parent_is_double_spent(ledger, wallet):
     (coin,) = wallet.given(100_000)
     (funding,) = confirmed(ledger, 500_000)
-    ours = send(ledger, spend(funding, first=[Output(330, ANYONES)]))
+    ours = send(ledger, spend(funding, first=[TxOut(330, ANYONES)]))
     child = wallet.send(spend(ours[0], coin, to=wallet.script()))
     ledger.mine_only(spend(funding, to=ELSEWHERE).raw)
     assert mempool(ledger) == set()

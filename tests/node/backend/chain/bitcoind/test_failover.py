@@ -9,18 +9,23 @@ import pytest
 from backend_bench import BenchRuntime
 from several_bitcoinds import NOW_S, FaultyServer, failing
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.chain.keys import address_of
 from lnsim.chain.rpc.protocol import call
 from lnsim.stages.world.loop import run
 from node.backend.chain.bitcoind import failover, monitor
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
-from node.backend.chain.bitcoind.chain_client import BlockId, ChainUnavailable, Disputed, RpcError
+from node.backend.chain.bitcoind.chain_client import (
+    BitcoindRpcError,
+    BlockId,
+    BroadcastDisputed,
+    ChainUnavailable,
+)
 from node.backend.chain.bitcoind.source import ANSWER_S
-from node.backend.chain.watch.block_follower import BlockDisconnected, BlockFollower
+from node.backend.chain.watch.block_follower import BlockFollower, DisconnectedBlock
 from node.bitcoin.block import parse_block, parse_transaction, serialize_transaction
 from node.bitcoin.scripts import p2wsh
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 from node.runtime.config.model import BackendConfig
 
 TICK_S = 0.05
@@ -32,7 +37,7 @@ COIN_SAT = 1_000_000
 @functools.cache
 def mined():
     """A chain whose last block pays three outputs that anyone can spend."""
-    node = EmbeddedNode(lambda: NOW_S, blocks=BLOCKS - 2)
+    node = EmbeddedBitcoind(lambda: NOW_S, blocks=BLOCKS - 2)
     node.mine()
     for _ in range(3):
         call(node.session(), "sendtoaddress", [address_of(ANYONES), "0.01"])
@@ -45,7 +50,7 @@ def mined():
 
 def spend(outpoint, sat=COIN_SAT, fee_sat=1_000):
     return serialize_transaction(
-        2, [Input(*outpoint, 0, witness=(b"\x51",))], [Output(sat - fee_sat, ANYONES)], 0
+        2, [TxIn(*outpoint, 0, witness=(b"\x51",))], [TxOut(sat - fee_sat, ANYONES)], 0
     )
 
 
@@ -72,7 +77,7 @@ class Pair:
     async def follow(self):
         with suppress(ChainUnavailable):
             self.undone += [
-                each async for each in self.follower.advance() if isinstance(each, BlockDisconnected)
+                each async for each in self.follower.advance() if isinstance(each, DisconnectedBlock)
             ]
 
     async def until(self, condition, within_s=60.0):
@@ -261,14 +266,14 @@ async def test_blocks_that_a_pruned_one_lacks_come_from_another(pair):
     assert await pair.client.block_txids(old.hash) == old.txids
     assert (await pair.client.state()).pruned_below is None
     pair.second.is_dead = True
-    with pytest.raises(RpcError, match="pruned"):
+    with pytest.raises(BitcoindRpcError, match="pruned"):
         await pair.client.block(old.hash)
 
 
 def without_witness(raw, block_hash, verbosity):
     block = parse_block(bytes.fromhex(raw))
     tx = block.transactions[-1]
-    bare = serialize_transaction(tx.version, [Input(*each.outpoint, 0) for each in tx.inputs], tx.outputs, 0)
+    bare = serialize_transaction(tx.version, [TxIn(*each.outpoint, 0) for each in tx.inputs], tx.outputs, 0)
     return raw.replace(tx.raw.hex(), bare.hex())
 
 
@@ -428,10 +433,10 @@ async def test_only_the_first_ones_block_filters_count(pair):
         ("accepts", "hangs", None),
         ("hangs", "accepts", None),
         ("dead", "accepts", None),
-        ("rejects", "rejects", RpcError),
-        ("rejects", "accepts", Disputed),
-        ("rejects", "hangs", Disputed),
-        ("hangs", "rejects", Disputed),
+        ("rejects", "rejects", BitcoindRpcError),
+        ("rejects", "accepts", BroadcastDisputed),
+        ("rejects", "hangs", BroadcastDisputed),
+        ("hangs", "rejects", BroadcastDisputed),
         ("dead", "dead", ChainUnavailable),
     ],
 )
@@ -445,7 +450,7 @@ async def test_a_broadcast_is_rejected_only_if_nobody_can_have_taken_it(pair, fi
     try:
         async with asyncio.timeout(ANSWER_S + 2 if first != "accepts" else TICK_S):
             await pair.client.send_raw_transaction(tx)
-    except (RpcError, ChainUnavailable) as raised:
+    except (BitcoindRpcError, ChainUnavailable) as raised:
         error = type(raised)
     assert error is told
     await asyncio.sleep(TICK_S)
@@ -493,7 +498,7 @@ async def test_no_fallback_gets_what_bitcoinds_wallet_does_not_know(pair, fault)
         pair.second.node.mine()
         await pair.reach(pair.second)
     pair.first.chain.mempool.min_sat_per_kvb = 100_000
-    with pytest.raises(RpcError):
+    with pytest.raises(BitcoindRpcError):
         await pair.client.bitcoind_wallet.send(spend(pair.coins[0]))
     await pair.passing(2)
     assert not pair.second.chain.mempool.entries

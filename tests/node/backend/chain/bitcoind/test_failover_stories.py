@@ -13,9 +13,9 @@ from several_bitcoinds import CoreNetwork, EmbeddedNetwork
 
 from lnsim.peers.foreign.driver import find
 from node.bitcoin.block import parse_transaction, serialize_transaction
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.crypto.hashes import sha256
 
 UTXO_SAT, HTLC_SAT = 1_000_000, 100_000
@@ -127,7 +127,7 @@ async def test_a_close_that_a_fallback_makes_up_changes_nothing(rig):
     await rig.bench.until(lambda: any(each.spender for each in watches.spends.values()))
     await rig.seen()
     assert rig.channel(rig.bob) == before
-    assert before.phase is Phase.NORMAL
+    assert before.phase is ChannelLifecycle.NORMAL
     rig.ledger.second.chain.submit(real.raw)
     await rig.bench.until(lambda: rig.channel(rig.bob).spent)
 
@@ -186,8 +186,8 @@ async def test_a_fallback_that_understates_a_utxo_does_not_turn_the_rest_into_a_
 async def test_a_spend_that_a_fallback_makes_up_does_not_hide_the_anchor_reserve(rig):
     await fail_over(rig)
     coins, second = await rig.ask("coins"), rig.ledger.second
-    inputs = [Input(bytes.fromhex(each["txid"])[::-1], each["output"]) for each in coins]
-    forged = serialize_transaction(2, inputs, [Output(1_000, b"\x51")], 0)
+    inputs = [TxIn(bytes.fromhex(each["txid"])[::-1], each["output"]) for each in coins]
+    forged = serialize_transaction(2, inputs, [TxOut(1_000, b"\x51")], 0)
     name = parse_transaction(forged).txid[::-1].hex()
     second.lies["getrawmempool"] = lambda found, *_: [*found, name]
     second.lies["getrawtransaction"] = lambda found, txid, *_: forged.hex() if txid == name else found

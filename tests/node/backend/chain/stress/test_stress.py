@@ -16,7 +16,7 @@ from node.bitcoin.transaction import parse
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.crypto.hashes import sha256
-from node.errors import Invalid, Missing, Refused
+from node.errors import DoesNotExist, Invalid, Refused
 from node.operations.stress import stress
 from node.runtime.config.stress import StressConfig
 from node.wire.features import ChannelType
@@ -209,7 +209,7 @@ async def test_bad_arguments_and_a_silent_wallet_are_refused(rig):
         await ask(feerate_per_kw=200)
     with pytest.raises(Invalid, match="cached"):
         await ask(feerate_per_kw=1_000, cached=True)
-    with pytest.raises(Missing, match="no channel with"):
+    with pytest.raises(DoesNotExist, match="no channel with"):
         await ask(node_id=rig.bob.node_id.hex())
     with pytest.raises(Refused, match="matches no peers"):
         await lnnode(rig.ask, stress, "zz")

@@ -6,7 +6,7 @@ import pytest
 from fee_bump_steps import EMBEDDED, mempool, texts_of_alarms, two_channels, until_we_close
 from wallets import ON_BOTH_WALLETS, ON_BUILTIN
 
-from node.bitcoin.transaction import Input, Output, Transaction
+from node.bitcoin.transaction import Transaction, TxIn, TxOut
 from node.channel import events as ev
 from node.channel.onchain.claim_witness import signed
 from node.crypto.hashes import sha256
@@ -313,8 +313,8 @@ async def test_a_rival_is_outbid_by_what_rbf_asks_for_and_within_the_budget(rig)
     claim = seen(half, ours.tx, ours.height)["timeout"]
 
     async def fees_after_a_rival_of(fee_sat):
-        paid = Output(claim.sat - fee_sat, b"\0\x14" + bytes(20))
-        bare = Transaction(2, (Input(*claim.outpoint, claim.sequence),), (paid,), claim.locktime).serialize()
+        paid = TxOut(claim.sat - fee_sat, b"\0\x14" + bytes(20))
+        bare = Transaction(2, (TxIn(*claim.outpoint, claim.sequence),), (paid,), claim.locktime).serialize()
         rig.ledger.rpc("sendrawtransaction", signed(half.channel, half.keys, claim, bare, 0).hex())
         for _ in range(3):
             rig.bench.backend.chain.sweeper.look()

@@ -9,12 +9,12 @@ from chain_rig import Rig
 from ledgers import sat
 from wallets import ON_BOTH_WALLETS, ONLY_BITCOIND, ONLY_BUILTIN, Watcher, answer, scanned
 
-from node.backend.chain.bitcoind.chain_client import ChainUnavailable, RpcError
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainUnavailable
 from node.backend.chain.wallet import scanner
 from node.backend.chain.wallet.choice import kind_of, stored_kind
 from node.backend.store.tables import WALLET_TRANSACTIONS
 from node.bitcoin.transaction import parse
-from node.errors import Already, Invalid, Misconfigured, Refused
+from node.errors import AlreadyDone, Invalid, Misconfigured, Refused
 from node.runtime.config.model import BackendConfig, BitcoindConfig
 from node.runtime.config.wallet import WalletConfig
 from node.wallet.addresses import CHANGE_WINDOW
@@ -199,7 +199,7 @@ async def test_a_withdrawal_that_went_out_is_not_reported_as_failed(rig):
 
     async def fails_afterwards(tx, **options):
         await send(tx, **options)
-        raise RpcError(-1, "the answer to a second try")
+        raise BitcoindRpcError(-1, "the answer to a second try")
 
     client.send_raw_transaction = fails_afterwards
     assert [await withdraw(rig, 300_000)] == mempool(rig)
@@ -416,7 +416,7 @@ async def test_a_reserve_in_one_utxo_can_be_split(rig):
     await answer(rig.bench, chain.reserve.look())
     assert (chain.reserve.utxos, chain.reserve.wanted_utxos()) == (1, 2)
     await answer(rig.bench, chain.manual.split_reserve(500))
-    with pytest.raises(Already):
+    with pytest.raises(AlreadyDone):
         await answer(rig.bench, chain.manual.split_reserve(500))
     await rig.blocks()
     await rig.bench.until(lambda: chain.reserve.utxos >= 2)

@@ -1,7 +1,7 @@
 """What the planner is told of unconfirmed UTXOs when bitcoind hangs, lacks their transaction, or may lie."""
 
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable, MempoolEntry, UnspentOutput, WalletCoin
-from node.backend.chain.wallet.fee_coins import MAX_DOUBTED_WEIGHT, Mempool
+from node.backend.chain.wallet.fee_coins import MAX_UNTRUSTED_WEIGHT, MempoolCache
 
 COINS = [
     WalletCoin((bytes([n]) * 32, 0), "", UnspentOutput(50_000, b"\x00\x14" + bytes(20), 0)) for n in range(3)
@@ -23,7 +23,7 @@ class Client:
 
 
 async def weights(client):
-    return [each.ancestor_weight for each in await Mempool(client).listed(COINS)]
+    return [each.ancestor_weight for each in await MempoolCache(client).listed(COINS)]
 
 
 async def test_a_bitcoind_that_hangs_costs_one_timeout_and_no_utxo():
@@ -37,4 +37,4 @@ async def test_a_utxo_whose_transaction_the_mempool_lacks_is_not_taken_for_confi
 
 async def test_the_ancestors_that_a_fallback_reports_are_bounded():
     assert await weights(Client(HEAVY)) == [400_000] * 3
-    assert await weights(Client(HEAVY, is_trusted=False)) == [MAX_DOUBTED_WEIGHT] * 3
+    assert await weights(Client(HEAVY, is_trusted=False)) == [MAX_UNTRUSTED_WEIGHT] * 3

@@ -9,10 +9,10 @@ from crash_story import DoomedStore
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from lnsim.chain.embedded import EmbeddedNode
-from node.backend.chain.wallet.fundings import KEY, Notes
+from lnsim.chain.embedded import EmbeddedBitcoind
+from node.backend.chain.wallet.fundings import KEY, UtxoLockRecord
 from node.bitcoin.transaction import parse
-from node.channel.model import Phase
+from node.channel.model import ChannelLifecycle
 from node.errors import Refused
 
 START_S = 1_760_000_000.0
@@ -23,7 +23,7 @@ COMMITS = 8
 @pytest.fixture
 def core():
     """A chain of its own: its wallet's locks are what the tests are about."""
-    node = EmbeddedNode(lambda: START_S, blocks=130)
+    node = EmbeddedBitcoind(lambda: START_S, blocks=130)
     yield CoreDouble(node)
     node.close()
 
@@ -82,7 +82,7 @@ async def comes_back(bench, core, users, peer):
     record = bench.record(peer)
     await bench.settle()
     bench.chain.mine(1)
-    await bench.until(lambda: record.channel.phase is not Phase.FUNDING_SIGNED)
+    await bench.until(lambda: record.channel.phase is not ChannelLifecycle.FUNDING_SIGNED)
     await bench.drop()
 
 
@@ -161,7 +161,7 @@ class Unhurried(CoreDouble):
 
 async def test_an_open_is_answered_once_bitcoind_has_the_transaction(tmp_path):
     """Whoever has a block made then finds the channel's funding in it."""
-    node = EmbeddedNode(lambda: START_S, blocks=130)
+    node = EmbeddedBitcoind(lambda: START_S, blocks=130)
     core = Unhurried(node)
     bench = await Bench(tmp_path / "node", core).start()
     peer = bench.peer("bob")
@@ -201,8 +201,8 @@ async def test_bitcoind_away_at_the_worst_moment_is_asked_again(core, users, tmp
 async def test_of_another_wallet_or_an_older_copy_nothing_is_unlocked(core, users, tmp_path):
     bench = await Bench(tmp_path / "node", core).start()
     for notes, is_older in (
-        (Notes(wallet="cold", ours=frozenset(users)), False),
-        (Notes(wallet="", ours=frozenset(users)), True),
+        (UtxoLockRecord(wallet="cold", ours=frozenset(users)), False),
+        (UtxoLockRecord(wallet="", ours=frozenset(users)), True),
     ):
         bench.backend.store.commit(
             [("INSERT OR REPLACE INTO meta VALUES (?, ?)", [(KEY, msgpack.encode(notes))])]
@@ -233,7 +233,7 @@ async def test_a_coin_of_a_legacy_address_funds_no_channel(core, users, tmp_path
     await bench.drop()
 
 
-async def test_whoever_has_legacy_coins_alone_is_told(core, users, tmp_path):
+async def test_a_wallet_with_only_legacy_utxos_gets_a_clear_error(core, users, tmp_path):
     legacy = b"\x76\xa9\x14" + bytes(20) + b"\x88\xac"
     core.changes["listunspent"] = lambda coins: [{**coin, "scriptPubKey": legacy.hex()} for coin in coins]
     bench = await Bench(tmp_path / "node", core).start()

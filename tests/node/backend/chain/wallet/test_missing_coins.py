@@ -4,10 +4,10 @@ import pytest
 from structlog.testing import capture_logs
 from wallets import ONLY_BUILTIN, answer
 
-from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.bitcoin.block import parse_transaction, serialize_transaction
-from node.bitcoin.transaction import Input, Output, parse
+from node.bitcoin.transaction import TxIn, TxOut, parse
 from node.crypto.hashes import sha256
 from node.runtime.config.wallet import WalletConfig
 from node.wallet.keys import KeyPath
@@ -16,7 +16,7 @@ pytestmark = [ONLY_BUILTIN, pytest.mark.parametrize("ledger", ["embedded"], indi
 PREIMAGE = b"p" * 32
 
 
-class Fallback(Bitcoind):
+class Fallback(BitcoindClient):
     is_trusted = False
 
 
@@ -147,7 +147,7 @@ async def test_a_deposit_that_only_a_fallback_reports_counts_once_it_confirms(ri
     rig.ledger.client = lambda _: client
     await rig.restart()
     backend, script = rig.bench.backend, rig.ledger.builtin.keys.script(KeyPath("bech32", False, 0))
-    made_up = serialize_transaction(2, [Input(b"\x01" * 32, 0, 0)], [Output(9_000_000, script)], 0)
+    made_up = serialize_transaction(2, [TxIn(b"\x01" * 32, 0, 0)], [TxOut(9_000_000, script)], 0)
     backend.wallets.transaction(parse_transaction(made_up))
     rig.ledger.rpc("sendtoaddress", rig.ledger.builtin.address(), 0.01)
     assert (await balance(rig), await rig.ask("transactions")) == ((0, 0), [])

@@ -14,7 +14,7 @@ from wallets import ON_BOTH_WALLETS, ONLY_BUILTIN, answer
 from lndapi.handlers.pending import summary
 from lndapi.protos.lightning_pb2 import ChannelCloseSummary
 from node.bitcoin.block import serialize_transaction
-from node.bitcoin.transaction import Input, Output, parse
+from node.bitcoin.transaction import TxIn, TxOut, parse
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.errors import Refused
@@ -66,8 +66,8 @@ async def funded_by_a_deposit(rig, conflict="deposit"):
 async def spend_elsewhere(rig, outpoint, coin_sat):
     """As another wallet with the node's keys would."""
     wallet = rig.bench.backend.wallet
-    output = Output(coin_sat - 20_000, await answer(rig.bench, wallet.new_script()))
-    return await answer(rig.bench, wallet.sign(serialize_transaction(2, [Input(*outpoint)], [output], 0), {}))
+    output = TxOut(coin_sat - 20_000, await answer(rig.bench, wallet.new_script()))
+    return await answer(rig.bench, wallet.sign(serialize_transaction(2, [TxIn(*outpoint)], [output], 0), {}))
 
 
 async def withdraw(rig, amount_sat, **options):

@@ -15,8 +15,8 @@ from wallets import Watcher, answer, setting
 
 from node.channel import events as ev
 from node.channel.feerates import for_close
-from node.channel.model import Phase
-from node.errors import Already, Refused
+from node.channel.model import ChannelLifecycle
+from node.errors import AlreadyDone, Refused
 from node.operations.wallet import wallet
 from node.operations.wallet_upkeep import migrate_wallet
 from node.schema.opening import ChannelOptions
@@ -70,7 +70,7 @@ async def test_the_coins_move_and_the_channel_stays(rig, amounts_sat):
         await rig.ask("finishmigration")
     assert (await move(rig))["needed_by"] == []
     await assert_moved(rig, 500_000)
-    assert rig.channel(rig.alice).phase is Phase.NORMAL
+    assert rig.channel(rig.alice).phase is ChannelLifecycle.NORMAL
     rows = await exported(rig.ask)
     assert total(rows, "wallet_sat") == await wallet_sat(rig.ask)
     assert (total(rows, what="deposit"), total(rows, what="withdrawal")) == (500_000, 0)
@@ -119,7 +119,7 @@ async def test_a_close_after_the_move_pays_the_built_in_wallet(rig):
     await rig.ask("migratewallet")
     await move(rig)
     before_sat = (await rig.ask("wallet"))["confirmed_sat"]
-    rig.bob.do(rig.bob.half, ev.Shutdown(7, b"", for_close(rig.bob.channel, rig.bob.policy)))
+    rig.bob.do(rig.bob.half, ev.StartMutualClose(7, b"", for_close(rig.bob.channel, rig.bob.policy)))
     await rig.bench.until(lambda: rig.ledger.rpc("getrawmempool"))
     assert rig.ledger.balance() == 0
     await rig.blocks()
@@ -236,7 +236,7 @@ async def test_a_locked_wallet_is_refused_before_anything_changes(rig):
     rig.ledger.rpc("encryptwallet", "secret", wallet=rig.ledger.wallet)
     with pytest.raises(Refused, match="walletpassphrase"):
         await rig.ask("migratewallet")
-    with pytest.raises(Already, match="no migration"):
+    with pytest.raises(AlreadyDone, match="no migration"):
         await rig.ask("finishmigration")
     assert rig.bench.backend.wallets.builtin is None
 

@@ -93,7 +93,7 @@ async def test_a_cooperative_close_by_the_peer_pays_to_todays_wallet(rig):
     rig.ledger.wallet = "new"
     await rig.restart()
     await rig.meet(alice)
-    alice.do(alice.half, ev.Shutdown(1, b"", for_close(alice.channel, alice.policy)))
+    alice.do(alice.half, ev.StartMutualClose(1, b"", for_close(alice.channel, alice.policy)))
     await rig.seen()
     await rig.blocks(1)
     assert rig.ledger.balance("new") > 399_000
@@ -201,7 +201,7 @@ async def test_our_shutdown_waits_while_the_wallet_may_be_lost(rig):
     rig.bench.changes["bitcoind"] = BitcoindConfig(wallet="lost", poll_interval_s=0.2)
     await rig.restart()
     await rig.meet(alice)
-    alice.do(alice.half, ev.Shutdown(1, b"", for_close(alice.channel, alice.policy)))
+    alice.do(alice.half, ev.StartMutualClose(1, b"", for_close(alice.channel, alice.policy)))
     await rig.blocks(1)
     assert mempool(rig) == []
     rig.ledger.create_wallet("lost")

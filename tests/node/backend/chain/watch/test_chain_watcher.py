@@ -8,21 +8,21 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from watched_chain import DEADLINE_S, P2WSH, START_S, Watch, funded, tip_of
 
-from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.chain.server import ChainServer
-from node.backend.chain.bitcoind.chain_client import BlockId, ChainUnavailable, RpcError
-from node.backend.chain.channel_lookup import ChannelLookup, FundingOutput
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, BlockId, ChainUnavailable
+from node.backend.chain.channel_lookup import ScidLookup, ScidOutput
 from node.backend.chain.watch.block_follower import (
-    TRANSACTIONS_A_TURN,
-    BlockConnected,
-    BlockDisconnected,
+    TRANSACTIONS_PER_YIELD,
     BlockFollower,
+    ConnectedBlock,
+    DisconnectedBlock,
     read_block,
 )
-from node.backend.chain.watch.look_back import WATCHES_AT_ONCE
-from node.backend.chain.watch.mempool_turns import MAX_PATIENT
-from node.backend.chain.watch.trail import Trail
-from node.backend.chain.watch.watches import Confirmed, NewTip, Spent, Unconfirmed, Unspent
+from node.backend.chain.watch.mempool_polling import MAX_PATIENT
+from node.backend.chain.watch.rescan import WATCHES_AT_ONCE
+from node.backend.chain.watch.trail import ProcessedBlocks
+from node.backend.chain.watch.watches import NewTip, OutpointSpent, OutpointUnspent, TxConfirmed, TxReorged
 from node.bitcoin.block import (
     HEADER_SIZE,
     compact_size,
@@ -30,23 +30,23 @@ from node.bitcoin.block import (
     parse_transaction,
     serialize_transaction,
 )
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import TxIn, TxOut
 from node.errors import Misconfigured
 from node.runtime.http.client import HttpClient
-from node.runtime.zmq_client import ZmqHints
+from node.runtime.zmq_client import ZmqSubscriber
 
 NEVER_S = 3600.0
 
 
 @pytest.fixture
 def node():
-    node = EmbeddedNode(lambda: START_S)
+    node = EmbeddedBitcoind(lambda: START_S)
     yield node
     node.close()
 
 
 async def test_a_full_block_leaves_others_their_turns(node):
-    raw, count = await node.client("").block(tip_of(node).hash), 10 * TRANSACTIONS_A_TURN
+    raw, count = await node.client("").block(tip_of(node).hash), 10 * TRANSACTIONS_PER_YIELD
     full = raw[:HEADER_SIZE] + compact_size(count) + count * raw[HEADER_SIZE + 1 :]
     turns = []
 
@@ -67,8 +67,8 @@ def respend(node, made, fee_sat):
     tx = parse_transaction(made.tx)
     raw = serialize_transaction(
         2,
-        [Input(*tx.inputs[0].outpoint, 0xFFFFFFFD)],
-        [Output(50 * 10**8 - fee_sat, wallet.keys.new_script(change=False))],
+        [TxIn(*tx.inputs[0].outpoint, 0xFFFFFFFD)],
+        [TxOut(50 * 10**8 - fee_sat, wallet.keys.new_script(change=False))],
         0,
     )
     return parse_transaction(wallet.sign(raw, {}))
@@ -85,15 +85,15 @@ async def test_the_follower_walks_forward_and_back(node):
     node.mine(3)
     steps = [(type(e), e.height) async for e in follower.advance()]
     assert steps == [
-        (BlockDisconnected, 113),
-        (BlockDisconnected, 112),
-        (BlockConnected, 112),
-        (BlockConnected, 113),
-        (BlockConnected, 114),
+        (DisconnectedBlock, 113),
+        (DisconnectedBlock, 112),
+        (ConnectedBlock, 112),
+        (ConnectedBlock, 113),
+        (ConnectedBlock, 114),
     ]
     node.chain.invalidate(node.chain.ledger.active[110])  # now the chain is shorter than where we are
     steps = [(type(e), e.height) async for e in follower.advance()]
-    assert steps == [(BlockDisconnected, height) for height in (114, 113, 112, 111, 110)]
+    assert steps == [(DisconnectedBlock, height) for height in (114, 113, 112, 111, 110)]
     assert follower.tip == tip_of(node)
 
 
@@ -106,7 +106,7 @@ async def test_the_follower_survives_a_reorg_between_two_steps(node):
         if event.height == 113 and len(seen) == 3:
             node.chain.invalidate(old[1])
             node.mine(1)
-    assert seen[3:] == [(BlockDisconnected, 113), (BlockDisconnected, 112), (BlockConnected, 112)]
+    assert seen[3:] == [(DisconnectedBlock, 113), (DisconnectedBlock, 112), (ConnectedBlock, 112)]
     assert follower.tip == tip_of(node)
 
 
@@ -120,7 +120,7 @@ async def test_another_chain_is_told_apart(node):
 @given(moves=st.lists(st.tuples(st.integers(0, 4), st.integers(1, 5)), max_size=6))
 async def test_wherever_the_chain_goes_the_events_lead_there(moves):
     """Replaying the events on a list of hashes gives the active chain."""
-    node = EmbeddedNode(lambda: START_S, blocks=3)
+    node = EmbeddedBitcoind(lambda: START_S, blocks=3)
     try:
         follower = BlockFollower(node.client(""), BlockId(0, node.chain.ledger.active[0]))
         replayed = [node.chain.ledger.active[0]]
@@ -129,7 +129,7 @@ async def test_wherever_the_chain_goes_the_events_lead_there(moves):
                 node.chain.invalidate(node.chain.ledger.active[-back])
             node.mine(forward)
             async for event in follower.advance():
-                if isinstance(event, BlockConnected):
+                if isinstance(event, ConnectedBlock):
                     assert event.block.previous == replayed[-1]
                     replayed.append(event.block.hash)
                 else:
@@ -145,11 +145,11 @@ async def test_confirmations_at_the_depth_asked_for(node):
     watch.watcher.watch_confirmed("one", txid=txid, min_depth=1, since_height=0)
     watch.watcher.watch_confirmed("three", script=P2WSH, min_depth=3, since_height=0)
     node.mine()
-    assert await watch.next() == Confirmed("one", 111, 1, made.tx, txid)
+    assert await watch.next() == TxConfirmed("one", 111, 1, made.tx, txid)
     node.mine()
     await watch.tip(112)
     node.mine()
-    assert await watch.next() == Confirmed("three", 111, 1, made.tx, txid)
+    assert await watch.next() == TxConfirmed("three", 111, 1, made.tx, txid)
 
 
 async def test_a_reorg_takes_a_confirmation_back_and_gives_it_again(node):
@@ -159,7 +159,7 @@ async def test_a_reorg_takes_a_confirmation_back_and_gives_it_again(node):
     node.mine(2)
     assert (await watch.next()).height == 111
     node.chain.invalidate(node.chain.ledger.active[111])
-    assert await watch.next() == Unconfirmed("funding")
+    assert await watch.next() == TxReorged("funding")
     node.chain.mine(node.miner_script, raws=[])
     node.mine(2)
     assert (await watch.next()).height == 112
@@ -171,13 +171,13 @@ async def test_a_spend_is_told_from_the_mempool_and_from_the_block(node):
     watch = Watch(node)
     outpoint = spender.inputs[0].outpoint
     watch.watcher.watch_spent("coin", *outpoint, since_height=111)
-    assert await watch.next() == Spent("coin", made.tx, spender.txid, None)
+    assert await watch.next() == OutpointSpent("coin", made.tx, spender.txid, None)
     node.mine()
-    assert await watch.next() == Spent("coin", made.tx, spender.txid, 111)
+    assert await watch.next() == OutpointSpent("coin", made.tx, spender.txid, 111)
     node.chain.invalidate(node.chain.tip.hash)
-    assert await watch.next() == Spent("coin", made.tx, spender.txid, None)
+    assert await watch.next() == OutpointSpent("coin", made.tx, spender.txid, None)
     node.chain.mempool.remove(spender.txid)
-    assert await watch.next() == Unspent("coin")
+    assert await watch.next() == OutpointUnspent("coin")
 
 
 async def test_a_replaced_spend_is_told_again(node):
@@ -189,7 +189,7 @@ async def test_a_replaced_spend_is_told_again(node):
     node.chain.submit(other.raw)
     assert (await watch.next()).txid == other.txid
     node.mine()
-    assert await watch.next() == Spent("coin", other.raw, other.txid, 111)
+    assert await watch.next() == OutpointSpent("coin", other.raw, other.txid, 111)
 
 
 async def test_watches_registered_after_the_fact_look_back(node):
@@ -239,22 +239,22 @@ async def test_the_present_does_not_wait_for_the_past(node):
     await watch.tip(219)
     assert len(read) < 130, "70 new blocks, and not yet all of the old ones"
     assert (await watch.next()).height == 111
-    assert isinstance(await watch.next(Trail), Trail)
+    assert isinstance(await watch.next(ProcessedBlocks), ProcessedBlocks)
     assert len(read) < 220, "no block is read twice, and none below the one looked for"
 
 
 async def test_how_far_all_was_told_is_known_once_nothing_is_looked_for(node):
     node.mine(5)
     watch = Watch(node)
-    await watch.next(Trail)
+    await watch.next(ProcessedBlocks)
     old = node.mine(2)
-    told = await watch.next(Trail)
+    told = await watch.next(ProcessedBlocks)
     assert told.height == 117
     node.chain.invalidate(old[0])
     node.mine(1)
     assert (await told.standing(node.client(""))).height == 115
     await watch.tip(116)
-    assert (await watch.next(Trail)).blocks[-1] == tip_of(node)
+    assert (await watch.next(ProcessedBlocks)).blocks[-1] == tip_of(node)
 
 
 async def test_what_was_told_in_a_former_life_is_told_only_once_it_changes(node):
@@ -264,10 +264,10 @@ async def test_what_was_told_in_a_former_life_is_told_only_once_it_changes(node)
     outpoint = parse_transaction(made.tx).inputs[0].outpoint
     watch.watcher.watch_confirmed("funding", txid=txid, min_depth=1, since_height=0, told_height=111)
     watch.watcher.watch_spent("coin", *outpoint, since_height=0, spender=made.tx, told_height=111)
-    await watch.next(Trail)
+    await watch.next(ProcessedBlocks)
     node.chain.invalidate(node.chain.ledger.active[111])
-    assert await watch.next() == Unconfirmed("funding")
-    assert await watch.next() == Spent("coin", made.tx, txid, None)
+    assert await watch.next() == TxReorged("funding")
+    assert await watch.next() == OutpointSpent("coin", made.tx, txid, None)
 
 
 async def test_forgotten_watches_are_silent(node):
@@ -277,7 +277,7 @@ async def test_forgotten_watches_are_silent(node):
     watch.watcher.watch_spent("gone", *outpoint, since_height=111)
     watch.watcher.watch_confirmed("gone too", txid=txid, min_depth=1, since_height=111)
     watch.watcher.watch_confirmed("kept", txid=txid, min_depth=1, since_height=111)
-    await watch.next(Spent)
+    await watch.next(OutpointSpent)
     watch.watcher.forget("gone")
     watch.watcher.forget("gone too")
     node.mine()
@@ -339,7 +339,7 @@ async def test_a_start_with_many_channels_is_no_request_for_each(node):
     coin = node.wallets.loaded[""].spendable()[0].outpoint
     for number in range(WATCHES_AT_ONCE + 1):
         watch.watcher.watch_spent(number, *coin, since_height=0)
-    await watch.next(Trail)
+    await watch.next(ProcessedBlocks)
     assert client.at_once["unspent"] == [WATCHES_AT_ONCE, 1]
 
 
@@ -361,12 +361,12 @@ async def test_hints_make_polling_unnecessary(node):
 
 async def test_over_http_and_zmq():
     async with ChainServer(lambda: START_S) as server, HttpClient(server.endpoint.rpc_url) as http:
-        from node.backend.chain.bitcoind.client import Bitcoind
+        from node.backend.chain.bitcoind.client import BitcoindClient
         from node.backend.chain.bitcoind.rpc import BitcoindRpc
 
         node = server.node
-        client = Bitcoind(BitcoindRpc(http, lambda: (server.endpoint.user, server.endpoint.password)))
-        hints = ZmqHints(server.endpoint.zmq)
+        client = BitcoindClient(BitcoindRpc(http, lambda: (server.endpoint.user, server.endpoint.password)))
+        hints = ZmqSubscriber(server.endpoint.zmq)
         watch = Watch(node, hints=hints, client=client, poll_s=0.5)
         txid, made = await funded(node)
         watch.watcher.watch_spent("coin", *parse_transaction(made.tx).inputs[0].outpoint, since_height=0)
@@ -405,12 +405,12 @@ async def test_an_unreachable_chain_is_asked_again(node):
 
 async def test_lookup_of_a_channel(node):
     client = node.client("")
-    lookup = ChannelLookup(client)
+    lookup = ScidLookup(client)
     txid, made = await funded(node)
     node.mine()
     vout = made.output_index
     scid = 111 << 40 | 1 << 16 | vout
-    assert await lookup.lookup_channel(scid) == FundingOutput(txid, vout, 100_000, P2WSH, unspent=True)
+    assert await lookup.lookup_channel(scid) == ScidOutput(txid, vout, 100_000, P2WSH, unspent=True)
     assert await lookup.lookup_channel(scid + 2) is None  # no such output
     assert await lookup.lookup_channel(111 << 40 | 2 << 16) is None  # no such transaction
     assert await lookup.lookup_channel(500 << 40 | 1 << 16) is None  # no such block
@@ -418,7 +418,7 @@ async def test_lookup_of_a_channel(node):
     change = 1 - vout
     wallet = node.wallets.loaded[""]
     raw = serialize_transaction(
-        2, [Input(txid, change)], [Output(10_000, wallet.keys.new_script(change=False))], 0
+        2, [TxIn(txid, change)], [TxOut(10_000, wallet.keys.new_script(change=False))], 0
     )
     await client.rpc.call("sendrawtransaction", wallet.sign(raw, {}).hex(), 0)
     assert (await lookup.lookup_channel(111 << 40 | 1 << 16 | change)).unspent  # the mempool does not count
@@ -445,7 +445,7 @@ async def test_a_notice_that_is_none_is_a_reason_to_look_and_no_more(node, parts
     """Whoever listens on that port may not be bitcoind."""
     with zmq.Context() as context, context.socket(zmq.PUB) as publisher:
         port = publisher.bind_to_random_port("tcp://127.0.0.1")
-        hints = ZmqHints(f"tcp://127.0.0.1:{port}")
+        hints = ZmqSubscriber(f"tcp://127.0.0.1:{port}")
         watch = Watch(node, hints=hints, poll_s=NEVER_S)
         news = asyncio.ensure_future(watch.next(NewTip))
         node.mine()
@@ -459,9 +459,9 @@ async def test_a_notice_that_is_none_is_a_reason_to_look_and_no_more(node, parts
         hints.close()
 
 
-def test_an_endpoint_that_is_none_is_named():
+def test_an_invalid_zmq_endpoint_is_named_in_the_error():
     with pytest.raises(Misconfigured, match=r"bitcoind\.zmq: tcp://nowhere: .*say tcp://HOST:PORT"):
-        ZmqHints("tcp://nowhere")
+        ZmqSubscriber("tcp://nowhere")
 
 
 class Refusing:
@@ -472,7 +472,7 @@ class Refusing:
 
     async def block_hashes(self, heights):
         self.asked += 1
-        raise RpcError(-1, "Block not available (pruned data)")
+        raise BitcoindRpcError(-1, "Block not available (pruned data)")
 
     block = block_hashes
 

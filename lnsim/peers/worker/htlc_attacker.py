@@ -1,0 +1,254 @@
+"""A peer that attacks HTLC timeouts on-chain with late preimages: by RBF, replacement cycling or pinning.
+
+The forwarding node claims these HTLCs back once they have expired. Its timeout transaction can be outbid,
+replaced by a transaction that is then evicted (replacement cycling), or kept out by a spend with a high
+absolute fee and too low a feerate to be mined (pinning). Each attack pays off if the forwarder learns the
+preimage too late to claim the HTLC upstream.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from node.backend.backend import Backend
+from node.backend.chain.bitcoind.bitcoind_wallet import wallet_of
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, Outpoint, UnspentOutput, WalletCoin
+from node.bitcoin.fees import script_dust_sat
+from node.bitcoin.scripts import p2wsh
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Transaction, TxIn, TxOut, parse, txid
+from node.channel.model import Channel, FulfillResolution
+from node.channel.onchain.claim_witness import signed
+from node.channel.onchain.claims import ClaimableOutput, claims
+from node.channel.onchain.spends import SETTLED_BLOCKS
+from node.crypto.derivation import ChannelKeys
+from node.crypto.hashes import sha256
+from node.errors import Refused
+
+VERSION = 2
+LOOK_S = 0.02  # between mempool polls: faster than the other side reacts
+GRIP_BLOCKS = 90  # after an HTLC's expiry: by then whoever forwarded it has claimed it upstream, or lost it
+LEAST_FEE_SAT = 500
+MAX_DOUBLINGS = 10  # of a fee, until the mempool has it
+PIN_FEERATE_PER_KW = 300  # relayed, and in no block: topology.chain.min_feerate_per_kw is above it
+PIN_SHARE = 1.2  # of the HTLCs' value: too much for the victim to replace
+FAMILY = 24  # descendants that a mempool takes of one transaction
+CLAIM_WEIGHT, COIN_WEIGHT, OUTPUT_WEIGHT = (
+    720,
+    440,
+    124,
+)  # of an HTLC's input and output; of a coin's, and the rest
+MAX_FILLING = 3_000  # outputs: 400,000 weight are relayed
+
+
+class HtlcAttack(Struct, frozen=True, forbid_unknown_fields=True):
+    """`way` is one of `lnsim.scenario.workloads.CONTESTS`."""
+
+    way: str
+    preimages: tuple[str, ...]
+
+
+class ContestedOutput(Struct, frozen=True):
+    """An HTLC output that one of the preimages can spend."""
+
+    channel: Channel  # as if it had been told the preimage
+    keys: ChannelKeys
+    claim: ClaimableOutput
+    expiry_height: int
+
+
+class HtlcAttacker:
+    """The node that it acts for is honest, and does not know the preimages."""
+
+    def __init__(self, backend: Backend, plan: HtlcAttack) -> None:
+        self._backend = backend
+        self._client = backend.client
+        self._way = plan.way
+        preimages = [bytes.fromhex(each) for each in plan.preimages]
+        self._preimages = {sha256(preimage): preimage for preimage in preimages}
+        self._pins: set[bytes] = set()  # txids
+        self._last = b""  # txid of the claim that is meant to be mined
+        self._script = b""
+        self._fee_sat = LEAST_FEE_SAT
+        self._known: list[ContestedOutput] = []
+
+    async def run(self) -> int:
+        """Attack until every HTLC is spent. Returns how often another claim was replaced or kept out."""
+        moves, seen_height = 0, self._height
+        while self._may_come() or self._height < seen_height + SETTLED_BLOCKS:
+            if prizes := list(self._prizes()) or await self._left():
+                self._known = prizes
+                # a block intervened, or the fee is too high by now: the next poll decides
+                with suppress(Refused):
+                    moves += await self._look(prizes)
+                seen_height = self._height  # blocks may have come meanwhile
+            await asyncio.sleep(LOOK_S)
+        return moves
+
+    @property
+    def _height(self) -> int:
+        return self._backend.chain.height
+
+    def _may_come(self) -> bool:
+        """Whether a channel holds one of the HTLCs, and no block its commitment."""
+        channels = [record.channel for record in self._backend.channels.by_id.values()]
+        return any(
+            htlc.payment_hash in self._preimages
+            for channel in channels
+            if channel.spent is None or not channel.spent.height
+            for htlc in channel.received.values()
+        )
+
+    def _prizes(self) -> Iterator[ContestedOutput]:
+        for record in self._backend.channels.by_id.values():
+            ours = {
+                key: replace(htlc, resolution=FulfillResolution(self._preimages[htlc.payment_hash]))
+                for key, htlc in record.channel.received.items()
+                if htlc.payment_hash in self._preimages
+            }
+            channel = replace(record.channel, received=record.channel.received | ours)
+            expiries = {self._preimages[htlc.payment_hash]: htlc.cltv_expiry for htlc in ours.values()}
+            for claim in claims(channel, record.keys) if ours else ():
+                if claim.items and claim.items[-1] in expiries:
+                    yield ContestedOutput(channel, record.keys, claim, expiries[claim.items[-1]])
+
+    async def _left(self) -> list[ContestedOutput]:
+        """Its node forgets a channel in which nothing is left that it knows of."""
+        outpoints = [prize.claim.outpoint for prize in self._known]
+        try:
+            there = [await self._client.txout(*outpoint, with_mempool=False) for outpoint in outpoints]
+        except Refused:
+            return self._known
+        return [prize for prize, output in zip(self._known, there, strict=True) if output is not None]
+
+    async def _look(self, prizes: Sequence[ContestedOutput]) -> int:
+        """React to what the mempool has; how many moves that took. Raises Refused."""
+        spenders = await self._client.mempool_spenders([prize.claim.outpoint for prize in prizes])
+        others = any(each is not None and each not in {*self._pins, self._last} for each in spenders)
+        expiry_height = min(prize.expiry_height for prize in prizes)
+        is_over = self._height >= expiry_height + GRIP_BLOCKS
+        if any(prize.claim.pays and not prize.channel.form.has_anchors for prize in prizes):
+            return await self._take_as_signed(prizes) if self._height >= expiry_height - 1 else 0
+        if is_over or self._way == "late":
+            if set(spenders) == {self._last} or not (others or is_over):
+                return 0  # a preimage that appears before the timeouts only helps the victim
+            self._last = await self._take(prizes)
+        elif others:
+            await self._cycle(prizes)
+        elif self._way != "cycle" and self._height >= expiry_height - 1 and None in spenders:
+            await self._pin(prizes)
+        else:
+            return 0
+        return 1
+
+    async def _take(self, prizes: Sequence[ContestedOutput]) -> bytes:
+        """All of them with one transaction, dearer than whatever is in its way."""
+        coin = await self._coin()
+        return await self._send(lambda fee_sat: self._claim(prizes, coin, fee_sat))
+
+    async def _take_as_signed(self, prizes: Sequence[ContestedOutput]) -> int:
+        """Without anchors their own commitment's HTLC transactions are what they are: no fee, and no company."""
+        for prize in prizes:
+            claim = prize.claim
+            spent = TxIn(claim.txid, claim.output_index, claim.sequence)
+            bare = Transaction(VERSION, (spent,), (claim.pays,) if claim.pays else (), claim.locktime)
+            tx = signed(prize.channel, prize.keys, claim, bare.serialize(), 0)
+            if txid(tx) not in self._pins:
+                self._pins.add(txid(tx))
+                await self._client.send_raw_transaction(tx)
+        return 0
+
+    async def _cycle(self, prizes: Sequence[ContestedOutput]) -> None:
+        """Others' claims give way to ours, and ours to something that spends a coin and no HTLC."""
+        coin = await self._coin()
+        await self._send(lambda fee_sat: self._claim(prizes, coin, fee_sat))
+        fee_sat = self._fee_sat
+        await self._send(lambda fee_sat: self._spend(coin.outpoint, coin.output, fee_sat, 0))
+        self._fee_sat = fee_sat  # of the claim: the next one has others in its way
+
+    async def _pin(self, prizes: Sequence[ContestedOutput]) -> None:
+        """Large or with a large family: to replace it costs more than there is to be had, and no block takes it."""
+        coin, value_sat = await self._coin(), sum(prize.claim.sat for prize in prizes)
+        least_sat = (len(prizes) * CLAIM_WEIGHT + COIN_WEIGHT) * PIN_FEERATE_PER_KW // 1_000
+        fee_sat = max(least_sat, int(value_sat * PIN_SHARE))
+        is_alone = self._way == "pin"
+        filling = _filling(fee_sat - least_sat) if is_alone else 0
+        tx = await self._claim(prizes, coin, fee_sat if is_alone else least_sat, filling)
+        self._pins.add(await self._client.send_raw_transaction(tx))
+        self._fee_sat = fee_sat + 2 * least_sat  # to replace it in the end
+        outpoint, left = (txid(tx), len(prizes)), parse(tx).outputs[len(prizes)]
+        for _ in range(0 if is_alone else FAMILY):
+            share_sat = max(fee_sat // FAMILY, COIN_WEIGHT * PIN_FEERATE_PER_KW // 1_000)
+            filling = _filling(share_sat - COIN_WEIGHT * PIN_FEERATE_PER_KW // 1_000)
+            child = await self._spend(outpoint, left, share_sat, filling)
+            await self._client.send_raw_transaction(child)
+            outpoint, left = (txid(child), 0), parse(child).outputs[0]
+
+    # transactions
+
+    async def _claim(
+        self, prizes: Sequence[ContestedOutput], coin: WalletCoin, fee_sat: int, filling: int = 0
+    ) -> bytes:
+        """The peer has signed each input of ours with the output at its place, and allows others (BOLT 3, anchors)."""
+        script = await self._wallet_script()
+        spent = [prize.claim for prize in prizes]
+        inputs = [TxIn(claim.txid, claim.output_index, claim.sequence) for claim in spent]
+        outputs = [claim.pays or TxOut(claim.sat, script) for claim in spent]
+        tx = Transaction(
+            VERSION,
+            (*inputs, TxIn(*coin.outpoint, REPLACEABLE_SEQUENCE)),
+            (*outputs, *_change(script, coin.output.sat - fee_sat, filling)),
+            0,
+        ).serialize()
+        previous = {claim.outpoint: UnspentOutput(claim.sat, p2wsh(claim.script), 1) for claim in spent}
+        tx = await wallet_of(self._client).sign(tx, previous)
+        for index, prize in enumerate(prizes):
+            tx = signed(prize.channel, prize.keys, prize.claim, tx, index)
+        return tx
+
+    async def _spend(
+        self, outpoint: Outpoint, coin: TxOut | UnspentOutput, fee_sat: int, filling: int
+    ) -> bytes:
+        """An output of the wallet, back to it."""
+        script = await self._wallet_script()
+        spent = TxIn(*outpoint, REPLACEABLE_SEQUENCE)
+        tx = Transaction(VERSION, (spent,), _change(script, coin.sat - fee_sat, filling), 0).serialize()
+        return await wallet_of(self._client).sign(tx, {outpoint: UnspentOutput(coin.sat, coin.script, 0)})
+
+    async def _send(self, make: Callable[[int], Awaitable[bytes]]) -> bytes:
+        """For twice as much each time, until the mempool has it; its txid. Raises Refused."""
+        for fee_sat in (self._fee_sat << doubling for doubling in range(MAX_DOUBLINGS)):
+            tx = await make(fee_sat)
+            with suppress(BitcoindRpcError):
+                name = await self._client.send_raw_transaction(tx)
+                self._fee_sat = fee_sat  # a fee that was needed once will be needed again, so start there
+                return name
+        raise Refused("the mempool has none of it")
+
+    async def _coin(self) -> WalletCoin:
+        """The largest that a block has: what replaces others may bring no other."""
+        coins = [coin for coin in await wallet_of(self._client).wallet_coins() if coin.output.confirmations]
+        if not coins:
+            raise Refused("no coins")
+        return max(coins, key=lambda coin: coin.output.sat)
+
+    async def _wallet_script(self) -> bytes:
+        if not self._script:
+            self._script = await wallet_of(self._client).new_script()
+        return self._script
+
+
+def _filling(fee_sat: int) -> int:
+    """Outputs that make a transaction as large as its fee is high."""
+    return min(MAX_FILLING, max(0, fee_sat) * 1_000 // PIN_FEERATE_PER_KW // OUTPUT_WEIGHT)
+
+
+def _change(script: bytes, sat: int, filling: int) -> tuple[TxOut, ...]:
+    """Raises Refused where the coin is too small for it."""
+    dust_sat = script_dust_sat(script)
+    left_sat = sat - filling * dust_sat
+    if left_sat < dust_sat:
+        raise Refused("the coin is too small")
+    return TxOut(left_sat, script), *(TxOut(dust_sat, script),) * filling

@@ -1,0 +1,200 @@
+"""Gathers the fee planner's input from the closing channels, the mempool and the wallets."""
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
+from node.backend.chain.publisher import CLAIM, TxPublisher
+from node.backend.chain.sweep.requests import UnconfirmedCommitment, commitment_of, htlc_of
+from node.backend.chain.sweep.sweep_txs import SweepableOutput, SweepTx, SweepTxTracker
+from node.backend.chain.wallet.fee_coins import EVICTED, MAX_UNTRUSTED_WEIGHT, FeeUtxoSource
+from node.backend.channels.channels import ChannelRecord
+from node.bitcoin.transaction import parse
+from node.channel.onchain.claims import ClaimableOutput
+from node.channel.onchain.fee_inputs import CandidateUtxo
+from node.channel.opening import output_script
+from node.errors import Refused
+from node.wallet.planner.model import (
+    ChannelExposure,
+    CommitmentFeeRequest,
+    FeeRequest,
+    HtlcFeeRequest,
+    PlannerInput,
+    ReplaceableTx,
+)
+
+R = TypeVar("R", bound=FeeRequest)
+
+
+class WalletFeeDemand(Struct, frozen=True, kw_only=True):
+    """What needs the wallet in one round of the sweeper, or may later."""
+
+    height: int
+    estimates: Mapping[int, int]
+    stuck: Sequence[UnconfirmedCommitment]  # each with an anchor
+    dues: Sequence[SweepableOutput]
+    later: Sequence[ClaimableOutput]  # HTLC transactions that no block may hold yet
+    exposures: Sequence[ChannelExposure]
+    reserve_sat: int
+
+    def targets(self) -> dict[Outpoint, UnconfirmedCommitment | SweepableOutput]:
+        """By the outpoint of the planner's request."""
+        found: dict[Outpoint, UnconfirmedCommitment | SweepableOutput] = {
+            due.claim.outpoint: due for due in self.dues
+        }
+        return found | {each.anchor.outpoint: each for each in self.stuck if each.anchor}
+
+
+class PlannerInputBuilder:
+    """One snapshot of the mempool and the wallets. Any broadcast makes it outdated."""
+
+    def __init__(
+        self,
+        client: ChainClient,
+        publisher: TxPublisher,
+        sweeps_in_flight: SweepTxTracker,
+        coins: FeeUtxoSource,
+        demand: WalletFeeDemand,
+    ) -> None:
+        self._client = client
+        self._publisher = publisher
+        self._sweeps = sweeps_in_flight
+        self._coins = coins
+        self._demand = demand
+        self._mempool = coins.mempool()
+        self._children: dict[Outpoint, bytes] = {}  # txids, by anchor
+        self._inputs: dict[bytes, list[CandidateUtxo]] = {}  # the wallet's, in our sweeps
+        self._withdrawals: dict[bytes, list[CandidateUtxo]] = {}
+        self._free: list[CandidateUtxo] = []
+        self._reserved: frozenset[Outpoint] = frozenset()
+        self.spends: dict[Outpoint, frozenset[Outpoint]] = {}  # of each child, by its anchor
+
+    async def look(
+        self, reserved: frozenset[Outpoint], known: Mapping[Outpoint, frozenset[Outpoint]]
+    ) -> None:
+        """`reserved`: UTXOs that fundings need. `known`: `spends` so far, for where bitcoind does not say."""
+        self._reserved, demand = reserved, self._demand
+        anchors = [each.anchor.outpoint for each in demand.stuck if each.anchor]
+        try:  # only we can spend our anchor while the commitment is unconfirmed
+            spenders = await self._client.mempool_spenders(anchors) if anchors else []
+        except Refused:
+            spenders = [bid.txid if (bid := self._sweeps.get(each)) else None for each in anchors]
+        self._children = {each: name for each, name in zip(anchors, spenders, strict=True) if name}
+        for anchor, name in self._children.items():
+            is_known = anchor in known and self._sweeps.is_ours(anchor, name)
+            self.spends[anchor] = known[anchor] if is_known else await self._spends(name)
+            await self._link(name, self.spends[anchor] - {anchor})
+        claimed = {due.claim.outpoint for due in demand.dues}
+        for due in demand.dues:
+            ours = due.spender if self._sweeps.is_ours(due.claim.outpoint, due.spender) else None
+            if ours and ours not in self._inputs:
+                await self._link(ours, await self._spends(ours) - claimed)
+        taken = reserved.union(self._publisher.claim_coins, *self.spends.values())
+        self._free = await self._coins.listed(self._mempool, taken)
+
+    async def _spends(self, name: bytes) -> frozenset[Outpoint]:
+        tx = self._publisher.claim(name)
+        with suppress(Refused):
+            tx = tx or await self._client.raw_transaction(name)
+        return frozenset(each.outpoint for each in parse(tx).inputs) if tx else frozenset()
+
+    async def _link(self, name: bytes, outpoints: Collection[Outpoint]) -> None:
+        self._inputs[name] = await self._coins.inputs_of(sorted(outpoints), self._mempool)
+        self._mempool.link(name, self._inputs[name])
+
+    async def look_for_withdrawals(self) -> bool:
+        """Whether there are any that a fee bump could replace."""
+        with suppress(Refused):
+            self._withdrawals = await self._coins.withdrawals(self._mempool, self._is_needed)
+        for name, inputs in self._withdrawals.items():
+            self._mempool.link(name, inputs)
+        return bool(self._withdrawals)
+
+    def _is_needed(self, outpoint: Outpoint) -> bool:
+        return outpoint in self._reserved or any(
+            map(self._publisher.is_funding, self._publisher.spenders_of(outpoint))
+        )
+
+    async def situation(self) -> PlannerInput:
+        demand, mempool = self._demand, self._mempool
+        # a child of a sweep would raise the price of its replacements, which only a deadline justifies
+        sweeps = frozenset(name for name, why in self._publisher.waiting.items() if why == CLAIM)
+        sweeps -= self._inputs.keys()
+        commitments = [await self._commitment(each) for each in demand.stuck]
+        pendings: dict[bytes, ReplaceableTx] = {}
+        htlcs = [htlc for due in demand.dues if (htlc := await self._htlc(due, pendings))]
+        return PlannerInput(
+            height=demand.height,
+            estimates=demand.estimates,
+            coins=[mempool.coin(each) for each in self._free],
+            commitments=[each if each.stakes else replace(each, avoided=sweeps) for each in commitments],
+            htlcs=[
+                *(each if each.deadline_height else replace(each, avoided=sweeps) for each in htlcs),
+                *(replace(htlc_of(each), locktime=each.from_height - 1) for each in demand.later),
+            ],
+            exposures=demand.exposures,
+            reserve_sat=demand.reserve_sat,
+            withdrawals=[
+                ReplaceableTx(txid=name, inputs=tuple(map(mempool.coin, inputs)))
+                if name == EVICTED
+                else await mempool.pending(name, inputs)
+                for name, inputs in self._withdrawals.items()
+            ],
+        )
+
+    async def _commitment(self, stuck: UnconfirmedCommitment) -> CommitmentFeeRequest:
+        found = replace(commitment_of(stuck), funding=await self._funding(stuck.record))
+        anchor, pending = found.outpoint, None
+        if (name := self._children.get(anchor)) is not None:
+            pending = await self._ours(anchor, name)
+            if pending.weight and not pending.is_doubted:
+                together = (found.fee_sat + pending.fee_sat) * 1_000 // (found.weight + pending.weight)
+                pending = replace(pending, feerate_per_kw=min(pending.feerate_per_kw, together))
+                self._sweeps.adopt(anchor, SweepTx(name, pending.feerate_per_kw))
+        elif found.feerate_per_kw > self._sweeps.last(anchor, 0)[0]:
+            self._sweeps.offered(anchor, found.feerate_per_kw)
+        return self._with_history(replace(found, pending=pending), stuck.record)
+
+    async def _funding(self, record: ChannelRecord) -> CandidateUtxo | None:
+        """The funding output while it is in the mempool."""
+        channel = record.channel
+        if (funding := channel.funding) is None or funding.height:
+            return None
+        if (entry := await self._mempool.entry(funding.txid)) is None:
+            return None
+        size = entry.ancestor_weight
+        if not self._client.is_trusted:
+            size = min(size, MAX_UNTRUSTED_WEIGHT)
+        outpoint = funding.txid, funding.output_index
+        return CandidateUtxo(
+            outpoint, channel.funding_sat, output_script(channel), size, entry.ancestor_fee_sat
+        )
+
+    async def _htlc(
+        self, due: SweepableOutput, pendings: dict[bytes, ReplaceableTx]
+    ) -> HtlcFeeRequest | None:
+        outpoint, name, pending = due.claim.outpoint, due.spender, None
+        if name is not None and self._sweeps.is_ours(outpoint, name):
+            pending = pendings[name] = pendings.get(name) or await self._ours(outpoint, name)
+        elif name is not None and not self._sweeps.is_left_to_peer(due):
+            pending = replace(await self._mempool.pending(name, ()), is_rival=True)
+        elif name is not None and self._client.is_trusted:  # a fallback may have made it up
+            return None
+        found = replace(htlc_of(due.claim), pending=pending, is_rejected=outpoint in self._sweeps.rejected)
+        return self._with_history(found, due.record)
+
+    async def _ours(self, outpoint: Outpoint, name: bytes) -> ReplaceableTx:
+        pending = await self._mempool.pending(name, self._inputs.get(name, ()))
+        if pending.weight and not pending.is_doubted:
+            return pending
+        known = self._sweeps.get(outpoint)  # an overstated feerate would end all bumping
+        return replace(pending, feerate_per_kw=known.feerate_per_kw if known and known.txid == name else 0)
+
+    def _with_history(self, request: R, record: ChannelRecord) -> R:
+        last_per_kw, is_passed_over = self._sweeps.last(request.outpoint, self._demand.height)
+        wished = self._sweeps.min_feerate(record)
+        return replace(request, wished_per_kw=wished, last_per_kw=last_per_kw, is_passed_over=is_passed_over)

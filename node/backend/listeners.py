@@ -1,0 +1,128 @@
+"""Dispatches channel and chain events to the parts of the backend that act on them."""
+
+from collections.abc import Callable, Collection
+
+from node.backend.books.events import EventBus
+from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.channels.openings import ChannelOpener
+from node.backend.channels.revocation_log_pruner import RevocationLogPruner
+from node.backend.graph.announcer import Announcer
+from node.backend.graph.graph_service import GraphService
+from node.backend.offers.offers import Bolt12Service
+from node.backend.peers.switchboard import Switchboard
+from node.backend.recovery.static_backups import StaticBackupWriter
+from node.backend.relay.htlcs import HtlcSwitch
+from node.channel import effects as fx
+from node.channel.model import ChannelLifecycle
+
+
+class ChannelListener:
+    """Implements `channels.ChannelEffectHandler`."""
+
+    def __init__(
+        self,
+        channels: ChannelRegistry,
+        events: EventBus,
+        switchboard: Switchboard,
+        openings: ChannelOpener,
+        announcer: Announcer,
+        past: RevocationLogPruner,
+        chain: ChainService,
+        wallets: WalletSelector,
+        offers: Bolt12Service,
+        backups: StaticBackupWriter,
+    ) -> None:
+        self._channels = channels
+        self._events = events
+        self._switchboard = switchboard
+        self._openings = openings
+        self._announcer = announcer
+        self._past = past
+        self._chain = chain
+        self._wallets = wallets
+        self._offers = offers
+        self._backups = backups
+        self.session_of = switchboard.session_of
+        self.end_session = switchboard.end_session
+
+    def fund(self, record: ChannelRecord, effect: fx.BuildFundingTx) -> None:
+        self._openings.fund(record, effect)
+
+    def release_funding(self, tx: bytes) -> None:
+        self._chain.release_funding(tx)
+
+    def watch_funding(self, record: ChannelRecord, effect: fx.WatchFunding) -> None:
+        self._chain.watches.watch_funding(record, effect)
+
+    def publish(self, tx: bytes, why: str) -> None:
+        self._chain.publish(tx, why)
+
+    def replied(self, reply: fx.CommandReply) -> None:
+        self._openings.replied(reply)
+
+    def phase_changed(self, record: ChannelRecord) -> None:
+        self._events.emit("channel", record)
+        if (fees := self._openings.take_fees(record)) is not None:
+            self._announcer.own_terms.set(record.channel.channel_id, fees)
+        self._announcer.phase_changed(record)
+        funding = record.channel.funding
+        if record.channel.phase is ChannelLifecycle.DATA_LOSS and funding is not None:
+            self._chain.publisher.forget((funding.txid, funding.output_index))  # it may be revoked
+
+    def claimable(self) -> None:
+        self._chain.sweeper.look()
+
+    def ready(self, record: ChannelRecord) -> None:
+        self._switchboard.channel_ready(record)
+        self._announcer.ready(record, self._switchboard.session_of(record.node_id))
+        if record.channel.is_zero_conf:  # the payment that it was opened for waits
+            self._channels.decider.usable(record)
+
+    def funding_moved(self, record: ChannelRecord) -> None:
+        self._announcer.index(record)
+
+    def announced(self, record: ChannelRecord, effect: fx.AnnounceChannel) -> None:
+        self._announcer.announced(record, effect)
+        if record.channel.short_channel_id is not None:
+            self._chain.watch_public(record.channel.short_channel_id)
+
+    def closed(self, record: ChannelRecord, reason: str) -> None:
+        self._announcer.forget(record)
+        if record.channel.channel_id not in self._channels.by_id:
+            self._chain.forget(record)
+            self._past.closed(record)
+            self._switchboard.left(record.node_id)
+
+    def data_lost(self) -> None:
+        self._backups.pause()
+
+    def on_database_stale(self) -> None:
+        self._offers.refunding.mark_database_stale()
+        self._wallets.distrust()
+
+
+class ChainListener:
+    """Implements `channels_on_chain.ChainHandler`."""
+
+    def __init__(
+        self, events: EventBus, htlcs: HtlcSwitch, keeper: GraphService, wake_migration: Callable[[], None]
+    ) -> None:
+        self._wake_migration = wake_migration
+        self._events = events
+        self._htlcs = htlcs
+        self._keeper = keeper
+
+    def tip(self, height: int, time_s: int | None) -> None:
+        self._events.emit("block", height)
+        self._htlcs.reach(height)
+        self._keeper.retry_early_announcements()
+        self._keeper.prune(height, time_s)
+        self._wake_migration()
+
+    def caught_up(self, unread: Collection[object]) -> None:
+        self._htlcs.caught_up(unread)
+
+    def public_spent(self, short_channel_id: int, height: int | None) -> None:
+        self._keeper.spent(short_channel_id, height)

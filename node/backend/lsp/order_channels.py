@@ -1,0 +1,183 @@
+"""Opens an LSP order's channel, watches its funding, and closes it if it is never paid for."""
+
+import math
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from node.backend.chain.bitcoind.chain_client import ChainClient
+from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.wallet.fundings import NOT_FUNDED
+from node.backend.channels.batch import FundingBatch, FundingRequests, FundingTxOptions
+from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.openings import ChannelOpener, ChannelOverrides, OpenTimedOut
+from node.backend.link.session import Session
+from node.backend.lsp.orders import LspOrderBook
+from node.backend.relay.channel_htlcs import INTERNAL
+from node.backend.wait_table import SALE_OPEN_S, WaitKind
+from node.channel import events as ev
+from node.channel.feerates import for_close
+from node.channel.model import ENDED, Channel, ChannelLifecycle
+from node.errors import Refused
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState
+from node.payment.lsps.prices import max_funding_fee_sat
+from node.runtime import logs
+from node.runtime.config.lsp import LspConfig
+from node.runtime.runtime import Runtime
+from node.wire.features import Feature
+
+SIGN_S = SALE_OPEN_S
+FORCE_CLOSE_BLOCKS = WaitKind.ORDER_CLOSE.deadline.blocks
+LOOK_S = 5.0  # between two looks into the mempool for a funding
+NOT_PUBLISHED = "bitcoind did not accept its funding transaction"
+
+log = logs.get("lsp")
+
+
+class UtxosContended(Refused):
+    """An open failed while another had the wallet's UTXOs: that one's change may fund it in a moment."""
+
+
+class OrderChannelOpener:
+    def __init__(
+        self,
+        runtime: Runtime,
+        client: ChainClient,
+        channels: ChannelRegistry,
+        openings: ChannelOpener,
+        orders: LspOrderBook,
+        chain: ChainService,
+        config: LspConfig,
+    ) -> None:
+        self._runtime = runtime
+        self._client = client
+        self.config = config
+        self._channels = channels
+        self._openings = openings
+        self._orders = orders
+        self._chain = chain
+        self._funding: set[int] = set()  # orders whose funding is being made, signed or broadcast
+        self._opened = 0
+        self._look_s: dict[int, float] = {}  # by order: when to look for its funding again
+
+    async def open(
+        self,
+        order: ChannelOrder,
+        session: Session,
+        capacity_sat: int,
+        choices: ChannelOverrides,
+        objection: Callable[[Channel], str],
+        *,
+        fee_msat: int,
+        announce: bool = False,
+    ) -> None:
+        """`objection`: why not to fund it after all, once the client has said its limits. Raises Refused."""
+        purse = FundingTxOptions(max_fee_sat=max_funding_fee_sat(fee_msat, self.config.chain_fee_percent))
+        async with self._chain.precedence.sale():
+            opened = self._opened
+            try:
+                await self._open(order, session, capacity_sat, choices, objection, purse, announce=announce)
+            except Refused as error:
+                is_contended = self._opened != opened or self._funding - {order.alias}
+                self._funding.discard(order.alias)
+                await self._chain.fundings.unlock_released()
+                # a timeout is final, or those that stall would keep each other going
+                if is_contended and not isinstance(error, OpenTimedOut):
+                    raise UtxosContended(str(error)) from error
+                raise
+            finally:
+                self._funding.discard(order.alias)
+            self._opened += 1
+        await self._look(order)
+
+    async def _open(
+        self,
+        order: ChannelOrder,
+        session: Session,
+        capacity_sat: int,
+        choices: ChannelOverrides,
+        objection: Callable[[Channel], str],
+        purse: FundingTxOptions,
+        *,
+        announce: bool,
+    ) -> None:
+        chain = self._chain
+
+        def fund(wants: FundingRequests) -> None:
+            ((record, _),) = wants
+            if why := objection(record.channel):
+                self._channels.tell(lambda: self._channels.apply_all([record], ev.AbandonOpening(why)))
+            elif chain.sweeper.open.lacking_sat:
+                # clients that never sign could keep the UTXOs locked for as long as they like
+                abandon = ev.AbandonOpening("force closes need the wallet's UTXOs for their fees", NOT_FUNDED)
+                self._channels.tell(lambda: self._channels.apply_all([record], abandon))
+            else:
+                self._funding.add(order.alias)
+                chain.fund(wants, purse)
+
+        async with chain.reserve.promise(capacity_sat):
+            if self._channels.delivery.session_of(order.node_id) is not session:
+                raise Refused("the client has disconnected")
+            anchors = session.features.supports(Feature.OPTION_ANCHORS)
+            record = await self._openings.open(
+                session,
+                funding_sat=capacity_sat,
+                push_msat=0,
+                feerate_per_kw=chain.commitment_feerate(anchors=anchors),
+                announce=announce,
+                kind=None,
+                batch=FundingBatch(self._channels, 1, fund, timeout_s=SIGN_S),
+                choices=replace(choices, alias=order.alias, memo=f"{order.protocol} order {order.order_id}"),
+            )
+        await chain.publisher.tried(record.channel.funded.funding.txid)
+
+    async def _look(self, order: ChannelOrder) -> None:
+        """Whether the funding is published. A broadcast's answer would be lost with a restart or a timeout."""
+        if (record := self._orders.channel(order)) is None:
+            return
+        self._look_s[order.alias], funding = math.inf, record.channel.funded.funding
+        try:
+            is_published = funding.height or await self._client.mempool_entry(funding.txid) is not None
+        except Refused as error:
+            log.debug("not_seen", error=str(error))
+            return
+        finally:
+            self._look_s[order.alias] = self._runtime.monotonic() + LOOK_S
+        order = self._orders.current(order)
+        if is_published and order.awaits_broadcast:
+            self._orders.put(replace(order, is_published=True))
+
+    async def is_missing(self, channel: Channel) -> bool:
+        """Whether bitcoind says that neither its mempool nor a block has the funding. No answer is no proof."""
+        return not await self._chain.has_funding(channel)
+
+    def _follow_fundings(self) -> None:
+        waiting = [each for each in self._orders.unpaid.values() if each.awaits_broadcast]
+        self._look_s = {each.alias: self._look_s.get(each.alias, 0.0) for each in waiting}
+        for order in waiting:
+            if self._runtime.monotonic() >= self._look_s[order.alias]:
+                self._look_s[order.alias] = math.inf
+                self._runtime.spawn(self._look(order), "funding of an order")
+
+    def sweep(self) -> None:
+        self._follow_fundings()
+        chain = self._chain
+        for order in list(self._orders.unpaid.values()):
+            record = self._orders.channel(order) if order.state is ChannelOrderState.FAILED else None
+            if (
+                record is None
+                or record.channel.phase in ENDED
+                or record.channel.phase is ChannelLifecycle.CLOSING
+            ):
+                continue
+            channel = record.channel
+            if (
+                chain.height >= order.failed_height + FORCE_CLOSE_BLOCKS
+                and not channel.restart.deferred_close_reason
+            ):
+                self._channels.apply_all([record], ev.ForceClose(INTERNAL, "the opening fee was not paid"))
+            elif channel.closing is None:
+                feerates = for_close(channel, self._channels.policy)
+                self._channels.apply_all(
+                    [record], ev.StartMutualClose(INTERNAL, chain.shutdown_script, feerates)
+                )

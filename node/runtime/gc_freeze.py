@@ -1,0 +1,18 @@
+"""Exempts a process's startup objects from garbage collection, whose full passes stall the event loop."""
+
+import gc
+
+# Allocations between two collections. With Python's 700, a batch of HTLCs is scanned several times before it
+# ends.
+YOUNG_OBJECTS = 10_000
+
+
+def freeze_gc() -> None:
+    """Exclude all current objects from later collections. Call it once the process is ready.
+
+    Each full collection takes a tenth of a second in a backend with a thousand channels, and more with a
+    graph.
+    """
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(YOUNG_OBJECTS)

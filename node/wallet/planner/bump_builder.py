@@ -1,0 +1,471 @@
+"""Plans one fee bump within a budget: its inputs, its fee, and the transactions that it replaces."""
+
+from collections import deque
+from collections.abc import Collection, Iterator, Sequence
+
+from msgspec.structs import replace
+
+from node.bitcoin.fees import DUST_P2WPKH_SAT
+from node.channel.deadlines import CONFIRMATION_BLOCKS
+from node.channel.onchain.claim_fees import (
+    BARE_WEIGHT,
+    INCREMENT_PER_KW,
+    TARGETS,
+    fee_sat,
+    is_urgent,
+    is_worth_bumping,
+)
+from node.channel.onchain.fee_inputs import (
+    MAX_CHANGE_OUTPUTS,
+    MIN_SPLIT_SAT,
+    CandidateUtxo,
+    FeeInputSelection,
+    FeeRequirement,
+    better,
+    replacement_sat,
+    select,
+    suffices,
+)
+from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, of_htlcs, wanted_per_kw
+from node.wallet.planner.model import (
+    ANCHOR_SAT,
+    WALLET_WEIGHT,
+    BumpObstacle,
+    CommitmentFeeRequest,
+    FeePlan,
+    PlannedBump,
+    PlannerInput,
+    ReplaceableTx,
+)
+from node.wallet.planner.pool import (
+    CHANGE_SCRIPT,
+    MAX_CHAIN,
+    MAX_NO_DEADLINE_CHAIN,
+    MAX_URGENT_CHAIN,
+    UtxoPool,
+    ancestry,
+)
+
+MIN_STEP_PERCENT = 105  # of the last feerate, while the goal is out of reach
+SLOW_CAP_PERCENT = 75  # of the cap, for raising a fee bump with heavy unconfirmed ancestors
+MAX_VICTIMS = 10  # transactions of others that one bump replaces
+
+Found = tuple[FeeInputSelection, tuple[ReplaceableTx, ...]]  # with what it replaces
+
+
+class BumpBuilder:
+    """Plans the fee bumps of one plan. Jobs are served in the order of their rank."""
+
+    def __init__(self, situation: PlannerInput, jobs: Sequence[BumpJob], plan: FeePlan) -> None:
+        self._situation, self._height, self._plan = situation, situation.height, plan
+        self.bids = [(job, job.bid) for job in jobs if job.bid]
+        self.pool = UtxoPool(situation.coins, (bid for _, bid in self.bids), situation.estimates[TARGETS[0]])
+        self.waiting = 0  # transactions that will want a UTXO, for which change is split
+        self.split_sat = 0  # what the job may spend on that
+        self.shortage = BumpObstacle.NO_FUNDS  # why a job gets too little
+        self._lifted_per_kw: dict[bytes, int] = {}  # by txid: the best package among its descendants
+        for _, bid in self.bids:
+            for name in ancestry(bid.inputs):
+                self._lifted_per_kw[name] = max(self._lifted_per_kw.get(name, 0), bid.feerate_per_kw)
+        timed = [bid for job, bid in self.bids if job.deadline_height is not None]
+        self._calm_fees_sat = sum(bid.fee_sat for job, bid in self.bids if job.deadline_height is None)
+        self._timed_txids = {bid.txid for bid in timed}
+        self._needed_txids = ancestry(coin for bid in timed for coin in bid.inputs)
+        self._settled_txids = set[bytes]()  # higher-ranked fee bumps that will confirm, and their ancestors
+        self._extended_txids = set[bytes]()  # have planned descendants
+        self._lesser = deque(reversed(self.bids))
+
+    def serve(self, job: BumpJob, budget_sat: int, most_sat: int, least_per_kw: int) -> tuple[int, int]:
+        """Plan the job's fee bump. Returns its fee, and the value of its wallet inputs.
+
+        `most_sat` may be spent only to reach the goal. Below `least_per_kw`, a batch drops its smallest
+        HTLCs.
+        """
+        self.waiting -= job.bid is None
+        if chosen := self._serve(job, budget_sat, most_sat, least_per_kw):
+            return chosen.fee_sat, chosen.fee_sat + sum(chosen.change_sat)
+        if (bid := job.bid) is None or self._is_evicted(bid):
+            return 0, 0
+        if job.reaches(bid.feerate_per_kw):
+            self._settled_txids |= {bid.txid, *ancestry(bid.inputs)}
+        return bid.fee_sat, sum(each.utxo.sat for each in bid.inputs)
+
+    def _serve(
+        self, job: BumpJob, budget_sat: int, most_sat: int, least_per_kw: int
+    ) -> FeeInputSelection | None:
+        request, bid = job.request, job.bid
+        assert request is not None, "the others are only saved for"
+        if request.is_blocked or (bid and job.deadline_height is None and bid.txid in self._needed_txids):
+            return None
+        if bid is not None and (self._is_evicted(bid) or bid.txid in self._extended_txids):
+            self._plan.is_partial = True
+            return None
+        known = self._known_per_kw(job)
+        if bid is None and self._is_hopeless(job, most_sat) and not job.reaches(known):
+            self._note_short(job, None)
+            return None
+        if not self._is_due(job, known, wanted := wanted_per_kw(job, self._situation)):
+            return None
+        part, found = job, self._best(job, known, wanted, budget_sat, most_sat)
+        if found is not None and found[0].feerate_per_kw >= wanted:
+            self._add(job, *found)
+            return found[0]
+        while len(part.htlcs) > 1 and (reached := found[0].feerate_per_kw if found else 0) < least_per_kw:
+            if not found:  # a replacement may be out of reach for all, and not for fewer
+                reached = min(least_per_kw // 2, most_sat * 1_000 // part.weight)
+            part = of_htlcs(part.htlcs[: max(1, len(part.htlcs) * reached // least_per_kw)], self._situation)
+            found = self._best(part, known, wanted_per_kw(part, self._situation), budget_sat, most_sat)
+        if found is not None and not self._is_gain(job, known, found[0].feerate_per_kw):
+            found = None
+        if not job.reaches(known) and (
+            part is not job or not found or not job.reaches(found[0].feerate_per_kw)
+        ):
+            self._note_short(job, found[0] if found and part is job else None)
+        elif part is not job:  # its transaction will confirm as it is
+            return None
+        if found is not None:
+            self._add(part, *found)
+        return found[0] if found else None
+
+    # whether to bump
+
+    def _is_hopeless(self, job: BumpJob, most_sat: int) -> bool:
+        """Whether a first bump cannot be funded. In a large spike this saves most jobs a futile search."""
+        if most_sat > 0 and not self.pool.is_empty(self._max_chain(job)):
+            return False
+        return job.deadline_height is None or next(self._replacement_candidates(job, most_sat), None) is None
+
+    def _known_per_kw(self, job: BumpJob) -> int:
+        """The current feerate, without a new bump."""
+        alone = job.request.feerate_per_kw if isinstance(job.request, CommitmentFeeRequest) else 0
+        if (bid := job.bid) is None:
+            return alone
+        return max(alone, bid.feerate_per_kw, self._lifted_per_kw.get(bid.txid, 0))
+
+    def _is_due(self, job: BumpJob, known: int, wanted: int) -> bool:
+        if job.bid is None:
+            return wanted > known
+        is_near = job.deadline_height is not None and job.deadline_height - self._height <= NEAR_BLOCKS
+        is_behind = is_near and not job.reaches(known)
+        return is_behind or is_worth_bumping(known, wanted)  # bolt5.failing.raise_fee
+
+    def _is_gain(self, job: BumpJob, known: int, reached: int) -> bool:
+        """A small step is none unless it reaches the goal, or each plan would pay for one more replacement."""
+        if job.bid is None or job.reaches(known):
+            return self._is_due(job, known, reached)
+        return job.reaches(reached) or reached * 100 >= known * MIN_STEP_PERCENT
+
+    def _note_short(self, job: BumpJob, chosen: FeeInputSelection | None) -> None:
+        assert job.request is not None, "the others are only saved for"
+        bid, rival = job.bid, None if job.bid else job.request.pending
+        paid_sat = chosen.fee_sat if chosen else bid.fee_sat if bid else 0
+        inputs = chosen.inputs if chosen else [each.utxo for each in bid.inputs] if bid else ()
+        is_capped = paid_sat + fee_sat(INCREMENT_PER_KW, job.weight) >= job.cap_sat and not job.wished_per_kw
+        if is_capped and not any(each.ancestor_weight for each in inputs):
+            return
+        obstacle = self.shortage
+        if rival and replacement_sat(self._need(job, 0, 0, (rival,)), job.weight) > job.cap_sat:
+            obstacle = BumpObstacle.OUTBID
+        elif job.deadline_height is not None or job.htlcs:
+            self._plan.lacking_sat += job.need_sat
+        for each in job.htlcs or (job.request,):
+            self._plan.obstacles[each.outpoint] = obstacle
+
+    # what to replace
+
+    def _best(self, job: BumpJob, known: int, wanted: int, budget_sat: int, most_sat: int) -> Found | None:
+        pending = job.request.pending if job.request else None
+        own = () if pending is None else (pending,)
+        is_doubted = pending is not None and pending.is_doubted
+        # a fallback bitcoind's figures for our own transaction are trusted only when time is short
+        is_believed = (
+            not (is_doubted and job.bid) or job.wished_per_kw or is_urgent(job.deadline_height, self._height)
+        )
+        chosen = self._select(job, wanted, budget_sat, own) if is_believed else None
+        if chosen is None and pending is not None and is_doubted:  # the other bitcoinds may take it
+            own = (replace(pending, fee_sat=0, weight=0, descendant_fee_sat=0),)
+            chosen = self._select(job, wanted, budget_sat, own)
+        if (chosen and job.reaches(chosen.feerate_per_kw)) or job.reaches(known):
+            return None if chosen is None else (chosen, own)
+        if most_sat > budget_sat or wanted > job.goal_per_kw:
+            chosen = self._select(job, job.goal_per_kw, most_sat, own) or chosen
+        if job.deadline_height is not None and not (chosen and job.reaches(chosen.feerate_per_kw)):
+            if job.parent_weight and not own and self._confirm_utxo(job, wanted, most_sat):
+                return None
+            for victims, freed_sat in self._replacement_candidates(job, most_sat):
+                if job.parent_weight and not own and any(each.weight for each in victims):
+                    if found := self._after_release(job, min(most_sat + freed_sat, job.most_sat), victims):
+                        return found, ()
+                    continue
+                found = self._select(job, job.goal_per_kw, most_sat + freed_sat, (*own, *victims))
+                if found is not None and job.reaches(found.feerate_per_kw):
+                    return found, (*own, *victims)
+            low_sat = 2 * fee_sat(job.goal_per_kw, job.weight)
+            if (
+                chosen
+                and chosen.ancestor_weight
+                and chosen.fee_sat > low_sat
+                and not job.is_last(self._height)
+            ):
+                # it misses the estimate anyway, and a replacement on a better UTXO would have to pay as much
+                chosen = self._select(job, job.goal_per_kw, low_sat, own)
+        return None if chosen is None else (chosen, own)
+
+    def _confirm_utxo(self, job: BumpJob, wanted: int, most_sat: int) -> bool:
+        """Before Bitcoin Core 30, a commitment below the mempool's minimum fee needs a child with confirmed UTXOs.
+
+        Once its child was rejected, a payment to ourselves lifts their parents by CPFP. Returns whether it planned one.
+        """
+        avoided = job.request.avoided if job.request else frozenset()
+        utxos = self.pool.unconfirmed(self._max_chain(job), ()) if avoided else []
+        utxos = [each for each in utxos if each.outpoint[0] in avoided]
+        if not utxos:
+            return False
+        known = max(each.ancestor_fee_sat * 1_000 // each.ancestor_weight for each in utxos)
+        if not is_worth_bumping(known, wanted):  # they confirm soon
+            return False
+        release, budget_sat = (
+            _release_for(job),
+            min(job.most_sat, (most_sat - job.need_sat + job.later_sat) // 2),
+        )
+        chosen = select(replace(self._need(release, wanted, budget_sat, ()), change_outputs=1), (), utxos)
+        if (
+            chosen is None
+            or not job.reaches(chosen.feerate_per_kw)
+            or not is_worth_bumping(known, chosen.feerate_per_kw)
+        ):
+            return False
+        self._add(release, chosen, ())
+        return True
+
+    def _after_release(
+        self, job: BumpJob, budget_sat: int, victims: Sequence[ReplaceableTx]
+    ) -> FeeInputSelection | None:
+        """A first child can replace nothing: its anchor is a new unconfirmed input (BIP 125).
+
+        So a payment to ourselves replaces the victims, and the child spends that. It is planned only if both are paid.
+        """
+        release = _release_for(job)
+        first = self._select(release, job.goal_per_kw, budget_sat, victims)
+        if first is None or first.feerate_per_kw < job.goal_per_kw:
+            return None
+        name, need = self._next_name(), self._need(job, job.goal_per_kw, budget_sat - first.fee_sat, ())
+        change = CandidateUtxo((name, 0), first.change_sat[0], CHANGE_SCRIPT, first.weight, first.fee_sat)
+        child = select(need, [change], [each for each in self.pool.largest() if each not in first.inputs])
+        if (
+            child is None
+            or not job.reaches(child.feerate_per_kw)
+            or child.feerate_per_kw <= self._known_per_kw(job)
+        ):
+            return None
+        self._add(release, first, tuple(victims))
+        self.pool.sort()
+        return child
+
+    def _replacement_candidates(
+        self, job: BumpJob, most_sat: int
+    ) -> Iterator[tuple[Sequence[ReplaceableTx], int]]:
+        """Yield transactions to replace for their UTXOs, least harmful first, and the budget freed."""
+        assert job.deadline_height is not None, "what can wait replaces nothing but its own bid"
+        lesser = (
+            self._lesser_than(job) if most_sat + self._calm_fees_sat >= job.least_sat - job.later_sat else []
+        )
+        for count, last in enumerate(lesser, 1):
+            for some in ([last], lesser[:count])[:count]:
+                yield (
+                    [bid for _, bid in some],
+                    sum(b.fee_sat for other, b in some if other.deadline_height is None),
+                )
+        if not self._situation.withdrawals:
+            return
+        is_late = job.deadline_height - self._height <= CONFIRMATION_BLOCKS
+        withdrawals = [
+            each
+            for each in self._situation.withdrawals
+            if (is_late or not each.weight) and self._is_free(each)
+        ]
+        withdrawals.sort(key=lambda each: (bool(each.weight), -sum(c.utxo.sat for c in each.inputs)))
+        for count, each in enumerate(withdrawals[:MAX_VICTIMS], 1):
+            for victims in ([each], withdrawals[:count])[:count]:
+                yield victims, sum(coin.utxo.sat for one in victims for coin in one.inputs)
+
+    def _lesser_than(self, job: BumpJob) -> list[tuple[BumpJob, ReplaceableTx]]:
+        """Of the lowest rank. What cannot be replaced now cannot later in this plan either, and is forgotten."""
+        found, at = list[tuple[BumpJob, ReplaceableTx]](), 0
+        while at < min(len(self._lesser), 4 * MAX_VICTIMS) and len(found) < MAX_VICTIMS:
+            other, bid = self._lesser[at]
+            if not self._is_free(bid):
+                del self._lesser[at]
+                continue
+            if other.request is not job.request and self._yields(other, bid, job):
+                found.append((other, bid))
+            at += 1
+        return found
+
+    def _yields(self, other: BumpJob, bid: ReplaceableTx, job: BumpJob) -> bool:
+        """Whether `other` gives up its UTXO. One that will confirm does so only for twice its value."""
+        is_lesser = 2 * other.value_sat <= job.value_sat or not other.reaches(bid.feerate_per_kw)
+        return other.deadline_height is None or is_lesser
+
+    def _is_free(self, bid: ReplaceableTx) -> bool:
+        """Whether replacing it frees a confirmed UTXO, and harms no job of a higher rank."""
+        is_needed = bid.txid in self._settled_txids or bid.txid in self._extended_txids
+        return not is_needed and not self._is_evicted(bid) and any(not c.ancestors for c in bid.inputs)
+
+    def _is_evicted(self, bid: ReplaceableTx) -> bool:
+        evicted = self.pool.evicted
+        return bid.txid in evicted or not evicted.isdisjoint(ancestry(bid.inputs))
+
+    # inputs and fee
+
+    def _need(
+        self, job: BumpJob, feerate_per_kw: int, max_fee_sat: int, replaced: Sequence[ReplaceableTx]
+    ) -> FeeRequirement:
+        request = job.request
+        funding = request.funding if job.parent_weight and isinstance(request, CommitmentFeeRequest) else None
+        replaced_sat = replaced_per_kw = 0
+        change_outputs = max(1, 2 + self.waiting - (self.pool.count or 1))
+        if change_outputs > 1:  # each costs an output now, and perhaps one more input later
+            change_outputs = min(
+                change_outputs, 1 + self.split_sat // (1 + fee_sat(feerate_per_kw, WALLET_WEIGHT))
+            )
+        if replaced:  # RBF makes each output expensive, but evicted descendants need change to rebuild on
+            is_parent = job.bid is not None and job.bid.descendant_fee_sat > job.bid.fee_sat
+            change_outputs = MAX_CHANGE_OUTPUTS // 2 if is_parent else 1
+            for each in replaced:
+                replaced_per_kw = max(replaced_per_kw, each.weight and each.fee_sat * 1_000 // each.weight)
+                if len(replaced) == 1 or ancestry(each.inputs).isdisjoint(other.txid for other in replaced):
+                    replaced_sat += each.descendant_fee_sat
+        return FeeRequirement(
+            weight=job.weight - WALLET_WEIGHT,
+            feerate_per_kw=feerate_per_kw,  # bolt5.failing.anchor
+            max_fee_sat=max_fee_sat,
+            paid_sat=job.paid_sat,
+            replaced_fee_sat=replaced_sat,
+            replaced_per_kw=replaced_per_kw,
+            parent_weight=job.parent_weight,
+            own_sat=job.parent_weight and ANCHOR_SAT,
+            needs_change=not job.htlcs,
+            change_outputs=change_outputs,
+            min_part_sat=max(MIN_SPLIT_SAT, job.need_sat),
+            unconfirmed=(funding,) if funding else (),
+        )
+
+    def _select(
+        self, job: BumpJob, wanted: int, budget_sat: int, replaced: Sequence[ReplaceableTx]
+    ) -> FeeInputSelection | None:
+        """None where nothing within the budget would be relayed."""
+        if job.htlcs or wanted > job.wished_per_kw:  # else the operator's feerate is the cap
+            budget_sat = min(budget_sat, job.most_sat)
+        if budget_sat <= 0 or budget_sat + job.paid_sat < fee_sat(MIN_FEERATE_PER_KW, job.weight) - 1:
+            return None
+        need = self._need(job, wanted, budget_sat, replaced)
+        if replaced and replacement_sat(need, job.weight) > budget_sat:
+            return None
+        chosen = self._inputs(job, need, replaced)
+        if chosen is not None and chosen.ancestor_weight and wanted > job.goal_per_kw:
+            flatter = min(wanted, wanted_per_kw(job, self._situation, chosen.ancestor_weight))
+            if not self._is_due(job, self._known_per_kw(job), flatter):
+                return None
+            if chosen.ancestor_weight > job.weight:  # leave room to replace it by one without those ancestors
+                budget_sat = min(budget_sat, job.cap_sat * SLOW_CAP_PERCENT // 100)
+            need = replace(need, feerate_per_kw=flatter, max_fee_sat=budget_sat)
+            chosen = select(need, chosen.inputs, ())
+        if chosen is None or not replaced:
+            return chosen
+        is_pressed = job.deadline_height is not None or job.wished_per_kw or job.bid is None
+        is_dear = not is_pressed and chosen.feerate_per_kw > wanted + INCREMENT_PER_KW
+        return None if is_dear or chosen.fee_sat < replacement_sat(need, chosen.weight) else chosen
+
+    def _inputs(
+        self, job: BumpJob, need: FeeRequirement, replaced: Sequence[ReplaceableTx]
+    ) -> FeeInputSelection | None:
+        own, pool = job.bid, self.pool
+        if own and len(replaced) == len(own.inputs) == 1 and not own.inputs[0].ancestors:
+            chosen = select(need, (own.inputs[0].utxo,), ())
+            if chosen and chosen.change_sat and chosen.change_sat[0] > DUST_P2WPKH_SAT:  # more would not help
+                return chosen
+        wanted_sat = max(fee_sat(need.feerate_per_kw, job.weight) - job.paid_sat, need.replaced_fee_sat)
+        free = pool.confirmed(min(wanted_sat + wanted_sat // 8, need.max_fee_sat) + DUST_P2WPKH_SAT)
+        chosen = self._inputs_from(job, need, replaced, free)
+        if len(free) == 1 and (not suffices(need, chosen) or (chosen and chosen.ancestor_weight)):
+            # that one was chosen by a guess, which leaves out RBF's feerate rule and an unconfirmed funding
+            return better(need, chosen, self._inputs_from(job, need, replaced, pool.largest()))
+        return chosen
+
+    def _inputs_from(
+        self,
+        job: BumpJob,
+        need: FeeRequirement,
+        replaced: Sequence[ReplaceableTx],
+        free: Sequence[CandidateUtxo],
+    ) -> FeeInputSelection | None:
+        own = job.bid
+        if not replaced or all(each.is_rival for each in replaced):
+            chosen = select(need, (), free)
+            if (
+                chosen is not None
+                and len(chosen.inputs) == 1
+                and chosen.feerate_per_kw >= need.feerate_per_kw
+            ):
+                return chosen
+            return better(need, chosen, select(need, (), [*free, *self._unconfirmed(job)]))
+        kept, unconfirmed, has_victims = list[CandidateUtxo](), list[CandidateUtxo](), False
+        for each in replaced:
+            confirmed = sorted((c.utxo for c in each.inputs if not c.ancestors), key=lambda utxo: -utxo.sat)
+            if own is not None and each.txid == own.txid:
+                kept += confirmed
+                unconfirmed = [coin.utxo for coin in each.inputs if coin.ancestors]
+            elif not each.is_rival:
+                kept, free, has_victims = [*kept, confirmed[0]], [*free, *confirmed[1:]], True
+        # a replacement may add no unconfirmed input (BIP 125), but it may drop one for a better
+        chosen = select(need, kept, free)
+        if unconfirmed and not has_victims:
+            chosen = better(need, chosen, select(need, [*kept, *unconfirmed], free))
+        return chosen
+
+    def _max_chain(self, job: BumpJob) -> int:
+        if job.deadline_height is None:
+            return MAX_NO_DEADLINE_CHAIN
+        return MAX_URGENT_CHAIN if is_urgent(job.deadline_height, self._height) else MAX_CHAIN
+
+    def _unconfirmed(self, job: BumpJob) -> list[CandidateUtxo]:
+        assert job.request is not None, "the others are only saved for"
+        avoided: Collection[bytes] = job.request.avoided
+        if job.deadline_height is None:  # a descendant would raise the price of each replacement
+            avoided = self._timed_txids.union(avoided) if avoided else self._timed_txids
+        return self.pool.unconfirmed(self._max_chain(job), avoided)
+
+    def _next_name(self) -> bytes:
+        return b"planned %d" % len(self._plan.bumps)
+
+    def _add(self, job: BumpJob, chosen: FeeInputSelection, replaced: tuple[ReplaceableTx, ...]) -> None:
+        pool, held = self.pool, {}
+        for each in replaced:
+            pool.evicted.add(each.txid)
+            for coin in each.inputs:
+                held[coin.utxo.outpoint] = coin
+            if each is not job.bid or each.descendant_fee_sat > each.fee_sat:
+                self._plan.is_partial = True
+        coins = [held.pop(u.outpoint) if u.outpoint in held else pool.take(u.outpoint) for u in chosen.inputs]
+        if held:
+            self._plan.is_partial = True
+        bump = PlannedBump(
+            name=self._next_name(),
+            commitment=job.request if isinstance(job.request, CommitmentFeeRequest) else None,
+            htlcs=job.htlcs,
+            is_release=not job.htlcs and not job.parent_weight,
+            selection=chosen,
+            replaces=replaced,
+        )
+        names = ancestry(coins)
+        self._extended_txids.update(names)
+        if job.deadline_height is not None:
+            self._timed_txids.add(bump.name)
+        pool.add(bump, coins, names)
+        self._plan.bumps.append(bump)
+
+
+def _release_for(job: BumpJob) -> BumpJob:
+    return replace(job, weight=BARE_WEIGHT + WALLET_WEIGHT, paid_sat=0, parent_weight=0)
