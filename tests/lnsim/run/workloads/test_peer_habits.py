@@ -105,7 +105,7 @@ def test_a_slow_signer_needs_its_time():
 def test_an_offer_whose_first_path_is_gone_needs_an_alarm_for_core_lightnings_sake():
     leaving = {"habit": "first_path"}, {"habit": "leaves"}
     assert run(*leaving, peers=3).complaints == []
-    with planted(alarms, "offer_troubles", lambda _: ()):
+    with planted(alarms, "offer_alarms", lambda _: ()):
         assert "cannot be paid" in unfinished(run(*leaving, peers=3))
 
 
