@@ -12,7 +12,7 @@ topology:
     gossips: {count: 4}
   chain: {block_interval_s: 5}
 workloads:
-  # The first minutes fill the node's largest caches (16,384 payment hashes, 50,000 changes of the graph).
+  # The first minutes fill the node's caches of keys and scripts, and most of its log of graph changes.
   - {run: payments, name: fill, payers: [shops], payees: [shops], users: 24, count: 15_000, keysend: 1, amount_msat: [1_000_000, 2_000_000]}
   - {run: gossip_storm, group: gossips, duration_s: 8m, rate_per_s: 110, duplicate: 0, invalid: 0}
   - {run: gossip_storm, group: gossips, start_s: 9m, rate_per_s: 2}
