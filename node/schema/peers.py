@@ -44,7 +44,7 @@ class PeerDetails(PeerSummary):
     errors: list[PeerErrorInfo]
 
 
-class PeerConnection(TypedDict):
+class PeerConnectionInfo(TypedDict):
     """A peer's connection, and the frontend that holds it."""
 
     node_id: str
@@ -84,7 +84,7 @@ class PeerCalls:
         """
 
     @call(Permission.ADMIN)
-    def connect(self, node_id: str, address: str = "", *, persistent: bool = False) -> PeerConnection:
+    def connect(self, node_id: str, address: str = "", *, persistent: bool = False) -> PeerConnectionInfo:
         """Connect to a peer. `node_id` may be ID@HOST:PORT; without an address, its known addresses are tried.
 
         A `persistent` peer is redialled like one with channels, also if this attempt fails, until `disconnect` or a

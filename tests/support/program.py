@@ -8,8 +8,9 @@ import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache
-from importlib import import_module, invalidate_caches
+from importlib import invalidate_caches
 from pathlib import Path
+from pkgutil import resolve_name
 from types import SimpleNamespace
 
 import pytest
@@ -21,7 +22,7 @@ PROJECT = Path(__file__).parents[2]
 PARTS = {
     "Backend": "node.backend.backend",
     "SqliteStore": "node.backend.store.sqlite_store",
-    "Bitcoind": "node.backend.chain.bitcoind.client",
+    "Bitcoind": "node.backend.chain.bitcoind.client:BitcoindClient",
     "BitcoindRpc": "node.backend.chain.bitcoind.rpc",
     "Frontend": "node.frontend.frontend",
     "BackendConfig": "node.runtime.config.model",
@@ -34,7 +35,8 @@ PARTS = {
 
 def program(parts: Mapping[str, str] = PARTS) -> SimpleNamespace:
     """Of whatever `node` is at this moment."""
-    return SimpleNamespace(**{name: getattr(import_module(place), name) for name, place in parts.items()})
+    places = {name: place if ":" in place else f"{place}:{name}" for name, place in parts.items()}
+    return SimpleNamespace(**{name: resolve_name(place) for name, place in places.items()})
 
 
 @cache

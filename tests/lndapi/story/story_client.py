@@ -22,7 +22,7 @@ SERVICES = {call.service.rpartition(".")[2]: call.service for call in CALLS}
 
 
 def declared(name: str):
-    """Of "Lsps2GetInfoRequest" or "WalletKit.ListUnspent". A bare name is Lightning's, if Lightning has it."""
+    """Of "GetInfo" or "WalletKit.ListUnspent". A bare name is Lightning's, if Lightning has it."""
     service, _, method = name.rpartition(".")
     for each in [service] if service else ["Lightning", *SERVICES]:
         with suppress(KeyError):

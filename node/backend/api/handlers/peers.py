@@ -17,7 +17,7 @@ from node.schema.call import Empty
 from node.schema.peers import (
     CustomMessage,
     MissedMessages,
-    PeerConnection,
+    PeerConnectionInfo,
     PeerDetails,
     PeerInfo,
     PeerSummary,
@@ -34,7 +34,7 @@ class PeerHandlers(Handlers):
         known = dict.fromkeys((*node.switchboard.peers, *node.channels.by_peer))
         return [peer_info(node.switchboard.peer(node_id), node.channels, node.graph) for node_id in known]
 
-    async def connect(self, *, node_id: str, address: str, persistent: bool) -> PeerConnection:
+    async def connect(self, *, node_id: str, address: str, persistent: bool) -> PeerConnectionInfo:
         if not address:
             node_id, _, address = node_id.partition("@")
         dialler, peer = self._node.dialler, arguments.node_id(node_id)
