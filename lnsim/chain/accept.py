@@ -51,7 +51,7 @@ class MempoolAcceptor:
         self.now = now
 
     def evaluate(self, tx: ChainTransaction) -> MempoolCandidate:
-        """All checks for a transaction alone; raises ValidationRejected."""
+        """Run all checks for a single transaction. Raises ValidationRejected."""
         found = self.prepare(tx)
         conflicts = self.mempool.conflicts(tx)
         self.check_min_fee(found.fee_sat, found.vsize)
@@ -68,7 +68,10 @@ class MempoolAcceptor:
     def prepare(
         self, tx: ChainTransaction, package: Sequence[ChainTransaction] = (), *, was_mined: bool = False
     ) -> MempoolCandidate:
-        """The checks that depend on neither fees nor ancestors. `package` holds the parents that come along."""
+        """The checks that depend on neither the mempool's minimum fee nor ancestors.
+
+        `package`: accompanying parents.
+        """
         ledger = self.ledger
         check_shape(tx)
         check_standard(tx)
@@ -91,7 +94,7 @@ class MempoolAcceptor:
         return found
 
     def check_min_fee(self, fee_sat: int, vsize: int) -> None:
-        """Of a transaction, or of a package together."""
+        """Check the minimum feerates for a transaction, or for a package as a whole."""
         floor = self.mempool.min_sat_per_kvb
         _check_fee("mempool min fee not met", fee_sat, vsize, floor, wants_fee=True)
         _check_fee("min relay fee not met", fee_sat, vsize, MIN_RELAY_SAT_PER_KVB, wants_fee=True)

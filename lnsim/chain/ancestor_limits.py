@@ -20,7 +20,7 @@ def check_ancestor_limits(
     evicted: set[bytes],
     package: Sequence[ChainTransaction] = (),
 ) -> None:
-    """Whether ancestors and descendants stay within Core's limits; `package` enters together with `tx`."""
+    """Raises ValidationRejected beyond Core's ancestor and descendant limits. `package` enters with `tx`."""
     ancestors = mempool.ancestors(tx)
     for member in package:
         ancestors |= mempool.ancestors(member)
@@ -48,7 +48,7 @@ def check_truc(
     conflicts: set[bytes],
     package: Sequence[ChainTransaction] = (),
 ) -> set[bytes]:
-    """Version 3 topology; the sibling that `tx` would have to replace, if there is one."""
+    """Check the TRUC topology rules. Returns the sibling that `tx` would evict, if there is one."""
     inputs = {i.txid for i in tx.inputs}
     unconfirmed = [mempool.entries[txid].tx for txid in mempool.parents(tx)]
     unconfirmed += [member for member in package if member.txid in inputs]

@@ -18,7 +18,7 @@ READ_BYTES = 1 << 20
 NOT_REACHED = 1
 UNAUTHORIZED = b"401"
 
-# Which arguments are JSON and not text, by method and position; a test holds it against the methods themselves.
+# The arguments that are JSON and not text, by method and position. A test compares this with the methods.
 JSON_ARGUMENTS: dict[str, tuple[int, ...]] = {
     "combinepsbt": (0,),
     "createrawtransaction": (0, 1, 2, 3),
@@ -110,7 +110,7 @@ def _value(method: str, position: int, text: str) -> object:
 
 
 def _ask(options: dict[str, str], method: str, params: list[object]) -> str:
-    """The body of the answer; with -rpcwait it is asked for until somebody listens."""
+    """Send the request, and return the response body. With -rpcwait, retry until the server listens."""
     body = json.dumps({"id": 1, "method": method, "params": params}).encode()
     wait_s = float(options.get("rpcwaittimeout") or "inf") if "rpcwait" in options else 0.0
     deadline = time.monotonic() + wait_s
@@ -155,7 +155,7 @@ def _credentials(options: dict[str, str]) -> str:
 
 
 def _shown(answer: str) -> str:
-    """Text as it is, null as nothing, all else as the JSON that came: its numbers would not survive a float."""
+    """The output: a string as it is, nothing for null, else the raw JSON, since floats would alter its numbers."""
     reply = json.loads(answer)
     if error := reply["error"]:
         text = f"error code: {error['code']}\nerror message:\n{error['message']}"

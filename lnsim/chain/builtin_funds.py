@@ -30,13 +30,16 @@ class BuiltinWalletTracker:
         self.scripts = set[bytes]()
 
     async def payments(self, coins: int, coin_sat: int) -> dict[str, str]:
-        """What `sendmany` takes to give the node these coins."""
+        """The `sendmany` amounts that fund the node with these UTXOs."""
         found = {(await self._node("newaddress"))["address"]: in_coins(coin_sat) for _ in range(coins)}
         await self.look_ahead()
         return found
 
     async def checked_sat(self) -> int:
-        """By `scantxoutset` and the mempool. It is a complaint if the node keeps reporting another balance."""
+        """The balance by `scantxoutset` and the mempool.
+
+        Complains if the node keeps reporting another one.
+        """
         found_sat = shown_sat = 0
 
         async def agree() -> bool:

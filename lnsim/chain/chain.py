@@ -66,7 +66,7 @@ class RegtestChain:
         shutil.rmtree(self._scratch, ignore_errors=True)
 
     def subscribe(self, listener: Callable[[Event], None]) -> Callable[[], None]:
-        """Call `listener` for every event, in order; the returned function ends that."""
+        """Call `listener` for every event, in order. Returns the function that unsubscribes it."""
         self._listeners.append(listener)
         return lambda: self._listeners.remove(listener)
 
@@ -84,7 +84,7 @@ class RegtestChain:
         return self.ledger.blocks.get(block_hash)
 
     def coin(self, outpoint: Outpoint, *, with_mempool: bool = True) -> ChainUtxo | None:
-        """The unspent output; with the mempool, also its outputs, and not what it spends."""
+        """The UTXO. `with_mempool` includes the mempool's outputs, and excludes those that it spends."""
         if not with_mempool:
             return self.ledger.coins.get(outpoint)
         return None if outpoint in self.mempool.spenders else self.gate.coin(outpoint)
@@ -100,7 +100,7 @@ class RegtestChain:
         return self.ledger.transactions(block)[position], block
 
     def fee_estimate(self, target: int) -> int:
-        """Sat per kvB for a confirmation within `target` blocks: the nearest target set that is not longer."""
+        """The estimate in sat/kvB: that of the largest configured target up to `target`."""
         if not self.fee_estimates:
             return max(DEFAULT_FEE_SAT_PER_KVB, self.mempool.min_sat_per_kvb)
         known = max((t for t in self.fee_estimates if t <= target), default=min(self.fee_estimates))
@@ -111,7 +111,10 @@ class RegtestChain:
     def follow_fees(
         self, schedule: Sequence[MarketFeerates], on_end: Callable[[], None] = lambda: None
     ) -> None:
-        """One entry for each block from the next on; then fees are as before. It ends a market that is under way."""
+        """Start a fee market with one entry per block from the next on, replacing any other.
+
+        Then fees revert.
+        """
         self._end_market()
         if schedule:
             before = MarketFeerates(
@@ -148,7 +151,7 @@ class RegtestChain:
         return self.enter(self.test(raw))
 
     def enter(self, candidate: MempoolCandidate) -> bytes:
-        """Take in what `test` just passed."""
+        """Add a candidate that `test` has just passed."""
         entry, left = self.gate.enter(candidate)
         self._tell_removed(left)
         self._tell(TransactionAdded(entry.tx, entry.sequence))
@@ -184,7 +187,7 @@ class RegtestChain:
     def mine(
         self, script: bytes, count: int = 1, raws: Sequence[bytes] | None = None, time_s: int | None = None
     ) -> list[bytes]:
-        """Make blocks now, paying `script`, with the best of the mempool or exactly `raws`; their hashes."""
+        """Mine blocks that pay `script`, from the mempool or with exactly `raws`. Returns their hashes."""
         hashes = []
         for _ in range(count):
             raw = self.template(script, raws, time_s)
@@ -214,7 +217,7 @@ class RegtestChain:
         return assemble(tip.hash, max(wanted_s, tip.median_time_s + 1), first, txs)
 
     def submit_block(self, raw: bytes) -> StoredBlock:
-        """Give a block to the engine and follow where it goes; raises ValidationRejected."""
+        """Submit a block to the engine, and follow its best chain. Raises ValidationRejected."""
         block = self.ledger.add(raw)
         self._follow()
         return block
@@ -249,7 +252,7 @@ class RegtestChain:
             self._move_market()
 
     def _clear(self, transactions: Sequence[ChainTransaction]) -> None:
-        """Take out what a block confirmed, and what can never be valid beside it."""
+        """Remove a block's transactions, and those that conflict with them, from the mempool."""
         for tx in transactions:
             self.mempool.remove(tx.txid)
         for tx in transactions:
@@ -257,7 +260,7 @@ class RegtestChain:
             self._tell_removed([e for txid in sorted(doomed) if (e := self.mempool.remove(txid))])
 
     def _refill(self, returning: Sequence[ChainTransaction]) -> None:
-        """After a reorg: what the lost blocks held comes first, then what waited, as far as still valid."""
+        """Rebuild the mempool after a reorg: the disconnected blocks' transactions first, then the old entries."""
         waiting = list(self.mempool.entries.values())
         for entry in waiting:
             self.mempool.remove(entry.tx.txid)

@@ -40,7 +40,7 @@ ESTIMATE_TARGETS = (
 )  # blocks; a change holds for all that a node may ask
 MAX_RPC_CALLS = 4  # at once: as many as Bitcoin Core before 29 has threads; its queue holds 16
 FIRST_TIP = bytes(32)  # before any reorg
-# Of getbalances: together, all that can be spent. The last came after version 31, and is negative.
+# The fields of getbalances that add up to the whole balance. The last came after version 31, and is negative.
 BALANCES = ("trusted", "untrusted_pending", "immature", "nonmempool")
 
 # (wallet's name, None for the chain itself; method; parameters) -> result. Raises CallFailed.
@@ -95,7 +95,7 @@ class ChainControl:
         await self._call(None, "setfeemarket", msgspec.to_builtins(list(schedule), str_keys=True))
 
     def track_builtin(self, name: str, node: Call, complain: Callable[[str], None]) -> BuiltinWalletTracker:
-        """From now on the node has the built-in wallet."""
+        """Track the node's built-in wallet from now on."""
         self.builtin[name] = BuiltinWalletTracker(
             partial(self._call, None), node, lambda why: complain(f"{name}: {why}")
         )
@@ -104,7 +104,10 @@ class ChainControl:
     async def fund_builtin(
         self, name: str, node: Call, purse: tuple[int, int], payer: str, complain: Callable[[str], None]
     ) -> None:
-        """Give a running node with the built-in wallet so many coins of so many sat, in the next block."""
+        """Fund a running node's built-in wallet in the next block.
+
+        `purse`: the number of UTXOs, and the sat of each.
+        """
         funds = self.track_builtin(name, node, complain)
         await self._call(payer, "sendmany", "", await funds.payments(*purse))
         await self.mine(1)
@@ -121,7 +124,7 @@ class ChainControl:
         return sum(1_000 * round(mine.get(kind, 0) * COIN) for kind in BALANCES)
 
     async def fees_sat(self, from_height: int, to_height: int) -> int:
-        """What the coinbases took above their subsidies: bitcoind's miner and ours leave nothing."""
+        """The coinbase values less the subsidies: bitcoind's miner and ours both claim all fees."""
         total_sat = 0
         for height in range(from_height, to_height + 1):
             coinbase = (await self._transactions(height))[0]
@@ -143,7 +146,7 @@ class ChainControl:
         return await self._call(None, "getblockhash", height)
 
     async def _estimate(self, target: int) -> Any:
-        """As text, for a float is no amount; None where the chain has none."""
+        """The fee estimate as a decimal string, to avoid float rounding; None if the chain has none."""
         rate = (await self._call(None, "estimatesmartfee", target)).get("feerate")
         return None if rate is None else f"{Decimal(rate):.8f}"
 
@@ -180,7 +183,7 @@ def rpc_calls(url: str, user: str, password: str) -> Call:
 
 
 def embedded(node: EmbeddedBitcoind) -> ChainControl:
-    """A chain in this process, without sockets and without waiting: each call is done before anybody else runs."""
+    """Control a chain in this process, without sockets. Calls never yield to the event loop."""
     return ChainControl(partial(_embedded_call, node))
 
 

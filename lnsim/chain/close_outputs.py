@@ -61,7 +61,7 @@ def scan_force_closes(transactions: Iterable[ChainTransaction]) -> ForceCloseOut
 
 
 def _taken(spent: Iterable[tuple[TxIn, _UnsweptOutput]]) -> Iterator[SpentHtlcOutput]:
-    """A penalty has neither a preimage nor nothing in its place: there the whole channel changes hands."""
+    """The HTLC spends among these inputs. Penalty spends are skipped, since they take the whole channel."""
     for each, output in spent:
         if not output.channel_id or len(each.witness) < 2:
             continue

@@ -21,7 +21,7 @@ class ClusterTransaction(Struct, frozen=True):
 
 
 def check_cluster(mempool: RegtestMempool, added: Sequence[ClusterTransaction], evicted: set[bytes]) -> None:
-    """All that is connected through parents and children counts, not only ancestors and descendants."""
+    """Check the cluster limits, which count all connected transactions and not only ancestors and descendants."""
     joined = _connected(mempool, _parents(mempool, added), evicted)
     vsize = mempool.fees_and_vsize(joined)[1] + sum(each.vsize for each in added)
     if len(joined) + len(added) > MAX_CLUSTER or vsize > MAX_CLUSTER_VSIZE:
@@ -58,7 +58,10 @@ def _connected(mempool: RegtestMempool, start: Iterable[bytes], without: set[byt
 
 
 def _chunks(members: Mapping[bytes, ClusterTransaction]) -> list[tuple[int, int]]:
-    """Fee and size of what is mined together, best first. By ancestor sets: Core's search can find a better order."""
+    """The fee and size of each chunk, best first.
+
+    It linearizes by ancestor sets; Core's search can do better.
+    """
     ancestors: dict[bytes, set[bytes]] = {}
 
     def with_ancestors(txid: bytes) -> set[bytes]:

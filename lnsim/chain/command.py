@@ -1,4 +1,4 @@
-"""`lnsim chain`: the embedded chain alone, for as long as it is wanted."""
+"""`lnsim chain`: runs the embedded chain as a server of its own."""
 
 import asyncio
 import signal

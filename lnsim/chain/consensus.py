@@ -19,7 +19,7 @@ NULL_OUTPOINT = (bytes(32), 0xFFFFFFFF)
 
 
 def check_shape(tx: ChainTransaction) -> None:
-    """What holds for a transaction alone."""
+    """The context-free checks, as in Core's `CheckTransaction`."""
     if not tx.inputs:
         raise ValidationRejected("bad-txns-vin-empty")
     if not tx.outputs:

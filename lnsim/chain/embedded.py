@@ -43,10 +43,10 @@ class EmbeddedBitcoind:
         self.chain.close()
 
     def restart(self, *, keep_mempool: bool = True, wallet_broadcast: bool = True) -> None:
-        """What a restart of bitcoind does, at once; the arguments are its -persistmempool and -walletbroadcast.
+        """Simulate a restart of bitcoind. The arguments are its -persistmempool and -walletbroadcast.
 
-        Coin locks are lost and encrypted wallets are locked. Only wallets marked `load_on_startup` are loaded, and
-        they put their unconfirmed transactions back into the mempool.
+        Coin locks are lost and encrypted wallets are locked. Only wallets marked `load_on_startup` are
+        loaded, and they put their unconfirmed transactions back into the mempool.
         """
         if not keep_mempool:
             for txid in list(self.chain.mempool.entries):

@@ -16,7 +16,7 @@ FLAGS = pbk.ScriptVerificationFlags.ALL
 
 
 class ValidationEngine:
-    """One chainstate. It cannot go back by itself: `restart` replays the blocks that shall stand."""
+    """One chainstate. It cannot invalidate blocks, so `restart` replays those that are to remain."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -27,7 +27,7 @@ class ValidationEngine:
         self._manager = self._open()
 
     def close(self) -> None:
-        """Give back its 32 MB now: its callbacks refer to it, so that it would wait for the garbage collector."""
+        """Free its 32 MB now: its callbacks form a reference cycle, which would wait for the garbage collector."""
         del self._manager, self._context, self._callbacks
 
     @property
@@ -40,7 +40,7 @@ class ValidationEngine:
         return bytes(self._manager.blocks[entry])
 
     def connect(self, raw: bytes) -> None:
-        """Have the engine check and store a block; raises ValidationRejected. Whether it became the tip says `tip`."""
+        """Validate and store a block. Raises ValidationRejected. `tip` shows whether it became the tip."""
         self._verdict = ""
         try:
             block = pbk.Block(raw)
@@ -63,7 +63,7 @@ class ValidationEngine:
             self.connect(raw)
 
     def refused_input(self, raw: bytes, spent: Sequence[ChainUtxo]) -> int | None:
-        """The first input whose script the engine refuses; None when all of them hold."""
+        """The index of the first input whose script fails; None if all are valid."""
         return next((n for n, holds in enumerate(self._verify(raw, spent)) if not holds), None)
 
     def refused_inputs(self, raw: bytes, spent: Sequence[ChainUtxo]) -> list[int]:

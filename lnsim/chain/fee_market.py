@@ -54,7 +54,7 @@ def schedule(
 
 
 def feerates_per_kw(trace: Trace) -> Iterator[int]:
-    """Of each block. From one point to the next the feerate changes by the same factor with every block."""
+    """The feerate of each block, interpolated geometrically between the points of the trace."""
     for (first, start), (last, end) in pairwise(trace):
         for block in range(last - first):
             yield round(start * (end / start) ** (block / (last - first)))
@@ -67,7 +67,7 @@ def _patience(target: int) -> float:
 
 
 def next_eviction(mempool: RegtestMempool) -> bytes | None:
-    """What a full mempool evicts next, with its descendants: as in Core, a child that pays keeps its parent in."""
+    """The next transaction that a full mempool evicts. As in Core, a CPFP child keeps its parent in."""
 
     def score(txid: bytes) -> float:
         entry = mempool.entries[txid]

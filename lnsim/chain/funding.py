@@ -80,7 +80,7 @@ def fund(
 
 
 def _fixed(wallet: EmbeddedWallet, i: TxIn, options: FundRawOptions) -> tuple[ChainUtxo, int]:
-    """A coin of ours is taken even if it is locked or spent, and another even if the mempool spends it."""
+    """A preselected input's UTXO and weight. Ours may be locked or spent, and others spent in the mempool."""
     if coin := wallet.own_output(i.outpoint):
         return coin, options.input_weights.get(i.outpoint, INPUT_WEIGHTS[len(coin.script)])
     coin = wallet.chain.gate.coin(i.outpoint)
@@ -102,7 +102,7 @@ def _fee(weight: int, options: FundRawOptions) -> int:
 
 
 def _bump_fee(mempool: RegtestMempool, outpoints: Sequence[Outpoint], options: FundRawOptions) -> int:
-    """What lifts the unconfirmed ancestors of these coins to the feerate: Core adds it to the fee unasked."""
+    """The fee that lifts these coins' unconfirmed ancestors to the feerate, which Core adds automatically."""
     parents = {txid for txid, _ in outpoints if txid in mempool}
     if not parents:
         return 0
@@ -126,7 +126,7 @@ def _bump_fee(mempool: RegtestMempool, outpoints: Sequence[Outpoint], options: F
 def _choose(
     wallet: EmbeddedWallet, taken: set[Outpoint], missing_sat: int, options: FundRawOptions
 ) -> list[EmbeddedWalletUtxo]:
-    """Confirmed coins before unconfirmed ones, as Core; among them Core draws lots, which a seeded world cannot."""
+    """Select confirmed coins first, as Core does. Unlike Core's, the choice among them is deterministic."""
     if missing_sat <= 0:
         return []
     if not options.add_inputs:
@@ -181,7 +181,7 @@ def _with_change(
     bump_sat: int,
     options: FundRawOptions,
 ) -> tuple[list[TxOut], int, int | None]:
-    """The outputs with change where it is worth an output; the fee; the change's place."""
+    """The outputs, with change unless it is too small, the fee, and the change's index."""
     fee_sat = _fee(weight + 4 * CHANGE_VSIZE, options) + bump_sat
     left_sat = have_sat - sum(o.sat for o in outputs)
     change_sat = left_sat if options.subtract_from else left_sat - fee_sat

@@ -34,7 +34,7 @@ class WalletHistory:
             self._spenders.setdefault(i.outpoint, []).append(known.tx.txid)
 
     def revive(self, txid: bytes) -> None:
-        """It was seen in the mempool or in a block."""
+        """Clear a transaction's abandoned and conflicted states: it was seen in the mempool or in a block."""
         self.abandoned.discard(txid)
         self._conflict_heights.pop(txid, None)
 
@@ -50,7 +50,10 @@ class WalletHistory:
         self._conflict_heights = {txid: at for txid, at in self._conflict_heights.items() if at < height}
 
     def abandon(self, txid: bytes) -> None:
-        """With its descendants; raises Refused for one that is confirmed, conflicted by a block, or in the mempool."""
+        """Abandon a transaction and its descendants.
+
+        Raises Refused if it is confirmed, conflicted or in the mempool.
+        """
         if self.depth(txid) != 0 or txid in self._chain.mempool:
             raise Refused("Transaction not eligible for abandonment")
         self.abandoned |= self._with_descendants(txid) - self._conflict_heights.keys()
@@ -67,7 +70,7 @@ class WalletHistory:
         return any(self.is_live(txid) for txid in self._spenders.get(outpoint, ()))
 
     def is_live(self, txid: bytes) -> bool:
-        """Whether it holds on to its inputs."""
+        """Whether its inputs count as spent."""
         if txid in self._chain.ledger.index or txid in self._chain.mempool:
             return True
         return not (txid in self.abandoned or txid in self._conflict_heights or self.mempool_conflicts(txid))
@@ -77,7 +80,7 @@ class WalletHistory:
         return {txid for i in tx.inputs for txid in self._spenders.get(i.outpoint, ())} - {tx.txid}
 
     def mempool_conflicts(self, txid: bytes) -> set[bytes]:
-        """What in the mempool double-spends it, or one of its unconfirmed ancestors in the wallet."""
+        """The mempool transactions that double-spend it, or one of its unconfirmed ancestors in the wallet."""
         found: set[bytes] = set()
         for each in _reachable(txid, self._unconfirmed_parents):
             found |= self._chain.mempool.conflicts(self.transactions[each].tx)

@@ -45,7 +45,7 @@ class UnlimitedMempoolChain(RegtestChain):
         return result
 
     def _relay(self, tx: ChainTransaction) -> None:
-        """Alone, or with the one parent that the other lacks, as Core does since version 28."""
+        """Relay it alone, or with the one parent that the other lacks, as Core does since version 28."""
         lacking = [self.mempool.entries[txid].tx.raw for txid in self.mempool.parents(tx) - self._known()]
         with suppress(ValidationRejected):
             if len(lacking) == 1:

@@ -77,7 +77,7 @@ class RegtestMempool:
         return {self.spenders[txid, vout] for vout in outputs if (txid, vout) in self.spenders}
 
     def ancestors(self, tx: ChainTransaction) -> set[bytes]:
-        """All unconfirmed transactions that `tx` rests on, without itself."""
+        """The unconfirmed ancestors of `tx`, without itself."""
         found: set[bytes] = set()
         todo = list(self.parents(tx))
         while todo:
@@ -88,7 +88,7 @@ class RegtestMempool:
         return found
 
     def descendants(self, txid: bytes) -> set[bytes]:
-        """All that rest on `txid`, without itself."""
+        """The descendants of `txid`, without itself."""
         found: set[bytes] = set()
         todo = list(self.children(txid))
         while todo:

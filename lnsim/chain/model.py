@@ -80,5 +80,5 @@ DEPTH = 6  # BOLT 7: confirmations before a channel may be announced
 
 
 def in_coins(sat: int) -> str:
-    """As the RPC takes amounts."""
+    """The amount in BTC, as the RPC takes it."""
     return f"{sat / COIN:.8f}"

@@ -28,7 +28,7 @@ class PackageResult(Struct, frozen=True):
 
 
 def check_package(txs: Sequence[ChainTransaction]) -> None:
-    """The package's form: bounded, sorted, without conflicts, and a child with its parents."""
+    """Check that a package is within the limits, sorted, and without duplicates or conflicts."""
     if len(txs) > MAX_PACKAGE:
         raise ValidationRejected("package-too-many-transactions")
     if sum(tx.weight for tx in txs) > MAX_PACKAGE_WEIGHT:
@@ -48,7 +48,10 @@ def check_package(txs: Sequence[ChainTransaction]) -> None:
 def submit_package(
     gate: MempoolAcceptor, txs: Sequence[ChainTransaction], max_sat_per_kvb: int = 0
 ) -> PackageResult:
-    """Take each alone where that works, and the rest together at their common feerate; raises ValidationRejected."""
+    """Accept each transaction alone if possible, and the rest at the package feerate.
+
+    Raises ValidationRejected.
+    """
     parents = {i.txid for i in txs[-1].inputs}
     if any(tx.txid not in parents for tx in txs[:-1]) or _parents_are_related(txs):
         raise ValidationRejected("package-not-child-with-parents")
@@ -90,7 +93,7 @@ def _capped(found: MempoolCandidate, max_sat_per_kvb: int) -> MempoolCandidate:
 
 
 def _check_coins(gate: MempoolAcceptor, txs: Sequence[ChainTransaction]) -> None:
-    """The child's other coins are in blocks: Core before version 30 takes no package without all that it spends."""
+    """The child's other inputs must be confirmed: before version 30, Core requires all unconfirmed parents."""
     own = {tx.txid for tx in txs}
     if any(i.txid not in own and i.outpoint not in gate.ledger.coins for i in txs[-1].inputs):
         raise ValidationRejected("package-not-child-with-unconfirmed-parents")
@@ -99,7 +102,7 @@ def _check_coins(gate: MempoolAcceptor, txs: Sequence[ChainTransaction]) -> None
 def _together(
     gate: MempoolAcceptor, txs: list[ChainTransaction], alone: PackageResult, max_sat_per_kvb: int
 ) -> PackageResult:
-    """After a failure, each transaction that is not to blame keeps the reason for which it was refused alone."""
+    """Accept these as a package. If one fails, the others keep the reasons for which they failed alone."""
     found: list[MempoolCandidate] = []
     try:
         for index, blamed in enumerate(txs):
@@ -125,7 +128,10 @@ def _together(
 
 
 def _evicted(gate: MempoolAcceptor, found: list[MempoolCandidate], fee_sat: int, vsize: int) -> set[bytes]:
-    """What the package pushes out: only one parent with one child, both without other families, may."""
+    """The transactions that the package replaces.
+
+    Package RBF needs one parent, one child and no other ancestors.
+    """
     mempool = gate.mempool
     *parents, child = [candidate.tx for candidate in found]
     conflicts: set[bytes] = set()

@@ -40,7 +40,7 @@ def check_replacement(
 
 
 def check_pays_for(name: str, fee_sat: int, vsize: int, evicted_fee_sat: int) -> None:
-    """The replacement pays what it evicts, and its own relay on top."""
+    """BIP 125 rules 3 and 4: a replacement pays the fees of what it evicts, plus its own relay fee."""
     if fee_sat < evicted_fee_sat:
         detail = f"less fees than conflicting txs; {btc(fee_sat)} < {btc(evicted_fee_sat)}"
         raise _insufficient(name, detail)

@@ -16,7 +16,7 @@ OP_1, OP_16 = 0x51, 0x60
 
 
 def cost(tx: ChainTransaction, coins: Sequence[ChainUtxo]) -> int:
-    """The transaction's signature operations: four for one outside a witness."""
+    """The sigop cost: an operation outside a witness counts four times."""
     total = sum(count(output.script, accurate=False) for output in tx.outputs) * WITNESS_SCALE
     for i, coin in zip(tx.inputs, coins, strict=True):
         total += count(i.script_sig, accurate=False) * WITNESS_SCALE
@@ -33,7 +33,7 @@ def cost(tx: ChainTransaction, coins: Sequence[ChainUtxo]) -> int:
 
 
 def check_sigops(tx: ChainTransaction, coins: Sequence[ChainUtxo]) -> int:
-    """The cost, where it is within Core's relay limits."""
+    """The sigop cost. Raises ValidationRejected beyond Core's relay limits."""
     for i, coin in zip(tx.inputs, coins, strict=True):
         if script_type(coin.script) == "scripthash":
             redeem = (pushes(i.script_sig) or [b""])[-1:]
@@ -46,7 +46,7 @@ def check_sigops(tx: ChainTransaction, coins: Sequence[ChainUtxo]) -> int:
 
 
 def charged_vsize(weight: int, sigops: int) -> int:
-    """The virtual size that fees are reckoned by, which many signature operations enlarge."""
+    """The sigop-adjusted virtual size, by which feerates are computed."""
     return (max(weight, sigops * BYTES_PER_SIGOP) + WITNESS_SCALE - 1) // WITNESS_SCALE
 
 

@@ -29,7 +29,7 @@ SCRIPT_FLAW = "non-mandatory-script-verify-flag"
 
 
 def check_standard(tx: ChainTransaction) -> None:
-    """What Core asks of a transaction before it looks at the coins."""
+    """Core's standardness checks that do not need the spent outputs."""
     if tx.version not in STANDARD_VERSIONS:
         raise ValidationRejected("version")
     if tx.weight > MAX_STANDARD_WEIGHT:
@@ -55,7 +55,7 @@ def check_standard(tx: ChainTransaction) -> None:
 
 
 def check_standard_inputs(tx: ChainTransaction, coins: Sequence[ChainUtxo]) -> None:
-    """What Core asks of the spent scripts and of the witnesses."""
+    """Core's standardness checks of the spent scripts and the witnesses."""
     for coin in coins:
         if script_type(coin.script) in ("nonstandard", "nulldata", "witness_unknown"):
             raise ValidationRejected("bad-txns-nonstandard-inputs")

@@ -22,7 +22,7 @@ class WalletRegistry:
         chain.subscribe(self._receive)
 
     def create(self, name: str) -> EmbeddedWallet:
-        """A new wallet; its keys follow from the book's seed and its name."""
+        """Create a wallet. Its keys are derived from the registry's seed and its name."""
         if name in self._known or len(self._known) >= MAX_WALLETS:
             raise KeyError(name)
         wallet = EmbeddedWallet(name, self._chain, sha256(self._seed + name.encode()).digest())
@@ -48,7 +48,7 @@ class WalletRegistry:
         self.loaded.pop(name).close()
 
     def rebroadcast(self) -> None:
-        """What Core's wallets do about once a day."""
+        """Rebroadcast unconfirmed transactions, as Core's wallets do about once a day."""
         for wallet in self.loaded.values() if self.broadcasts else ():
             wallet.resubmit()
 

@@ -16,7 +16,7 @@ HIGH_WATER_MARK = 10_000  # messages kept for a slow subscriber; then they are l
 
 
 class ZmqPublisher:
-    """A PUB socket; `receive` is a listener for Chain.subscribe and never blocks."""
+    """A PUB socket. `receive` is a listener for `RegtestChain.subscribe`, and never blocks."""
 
     def __init__(self) -> None:
         self._context = zmq.Context()

@@ -52,7 +52,7 @@ def fail(text: str, status: int = BAD_USAGE) -> NoReturn:
 
 @contextmanager
 def refusing() -> Iterator[None]:
-    """What is refused within ends the command, in one line. Also a decorator."""
+    """Turn a Refused into a one-line error and an exit. Also a decorator."""
     try:
         yield
     except Refused as error:

@@ -38,15 +38,15 @@ def run_world(
     may_be_stopped: bool = False,
     settling_s: float = MAX_SETTLING_S,
 ) -> RunResult:
-    """The same in every detail for the same scenario and seed; `trace_file` gets a line for each thing that happened.
+    """The same scenario and seed give an identical run. `trace_file` gets a line for each interaction.
 
-    A run that has not ended `settling_s` after its scenario has failed, also where it takes more than `most_s` of the
-    processor's time. Where it `may_be_stopped`, Ctrl-C ends the run and not its caller.
+    A run fails if it has not ended `settling_s` after its scenario, or if it takes more than `most_s` of CPU
+    time. If it `may_be_stopped`, Ctrl-C ends the run and not its caller.
     """
     began_s, begun = (
         time.perf_counter(),
         list[ScenarioRun](),
-    )  # for whoever has to tell of a run that did not end
+    )  # to report a run that did not end
 
     async def play() -> RunResult:
         clock = ScenarioClock()

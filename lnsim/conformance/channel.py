@@ -125,7 +125,7 @@ class ChannelChecker:
         self._owing_ready: set[int] = set()  # sides that must resend channel_ready
 
     def open(self, by: int, signature: bytes) -> None:
-        """Somebody signs the first commitment of the other. Raises BoltViolation."""
+        """Check one side's signature for the other's first commitment. Raises BoltViolation."""
         self._check(by, SignedUpdateCounts(), 0, signature, ())
 
     def reconnect(self) -> None:
@@ -133,7 +133,7 @@ class ChannelChecker:
         self._returning.clear()
 
     def hear(self, by: int, message: Update | Turn) -> None:
-        """Raises BoltViolation."""
+        """Check one message of side `by`. Raises BoltViolation."""
         match message:
             case bolt2.UpdateAddHtlc():
                 self._add(by, message)
@@ -246,7 +246,7 @@ class ChannelChecker:
     # commitments
 
     def _next(self, by: int) -> SignedUpdateCounts:
-        """What a signature of this side covers now: all that it said, and what it has acknowledged of the other."""
+        """The updates that this side's next signature covers: all of its own, and those that it has acknowledged."""
         own, other = self.halves[by], self.halves[1 - by]
         return SignedUpdateCounts(own.said, other.covered[own.revoked].own)
 
@@ -305,7 +305,7 @@ class ChannelChecker:
                 yield htlc
 
     def _balances(self, covered: SignedUpdateCounts, by: int) -> list[int]:
-        """Of us and of the peer, in a commitment that this side signs."""
+        """Our balance and the peer's, in a commitment that this side signs."""
         said = (covered.own, covered.others) if by == US else (covered.others, covered.own)
         found = list(self._base_msat)
         for htlc in self.htlcs:
@@ -320,7 +320,7 @@ class ChannelChecker:
         return [rate for place, rate in self._feerates if place < said][-1]
 
     def _forget(self) -> None:
-        """What both have settled for good is in the balances from now on; a lost message may take one step back."""
+        """Fold irrevocably removed HTLCs into the balances, one commitment late, since a lost message may undo one."""
         settled = [self._settled(side) for side in (US, PEER)]
         left = []
         for htlc in self.htlcs:
@@ -334,7 +334,7 @@ class ChannelChecker:
             del self._feerates[0]
 
     def _settled(self, side: int) -> int:
-        """So many of its updates are in every commitment that may still count."""
+        """The number of this side's updates that are in every commitment that may still be valid."""
         own, other = self.halves[side], self.halves[1 - side]
         with_other, with_own = own.covered.get(other.revoked - 1), other.covered.get(own.revoked - 1)
         return min(with_other.own, with_own.others) if with_other and with_own else 0
@@ -366,7 +366,7 @@ class ChannelChecker:
             self._returning.clear()
 
     def _undo(self, side: int, told: bolt2.ChannelReestablish) -> None:
-        """What the other side has not got, or no signature covers, was never said."""
+        """Roll back the updates that the other side has not received, or that no signature covers."""
         own = self.halves[side]
         own.signed = told.next_commitment_number - 1
         own.revoked = min(own.revoked, told.next_revocation_number)

@@ -138,7 +138,7 @@ def _outputs(
 
 
 def _htlc_fee_sat(terms: StaticChannelParams, state: CommitmentSpec, htlc: CommittedHtlc) -> int:
-    """Of the transaction that takes it further; with anchors whoever publishes that adds the fee."""
+    """The fee of the HTLC transaction. With anchors it is 0, and the broadcaster adds the fee."""
     weight = TIMEOUT_WEIGHT if htlc.offered else SUCCESS_WEIGHT
     return 0 if terms.has_anchors else state.feerate_per_kw * weight // 1_000
 
@@ -164,7 +164,7 @@ def _htlc_digest(
 
 
 def _number(terms: StaticChannelParams, number: int) -> tuple[int, int]:
-    """(sequence, locktime), in which the commitment's number hides."""
+    """The (sequence, locktime) that encode the obscured commitment number."""
     factor = int.from_bytes(sha256(terms.opener.payment + terms.accepter.payment)[-6:], "big")
     hidden = number ^ factor
     return 0x80 << 24 | hidden >> 24, 0x20 << 24 | hidden & 0xFFFFFF
@@ -194,7 +194,7 @@ def _multisig(one: bytes, other: bytes) -> bytes:
 
 
 def _delayed(state: CommitmentSpec, holder: SideParams, other: SideParams) -> bytes:
-    """To the holder after a while, or at once to whoever has the key of a revoked commitment."""
+    """The `to_local` script: to the holder after `to_self_delay`, or at once with the revocation key."""
     revocation = _revocation(other.revocation, state.point)
     delayed = _derived(holder.delayed, state.point)
     waits = _numbered(other.to_self_delay) + CSV + DROP
@@ -242,7 +242,7 @@ def _push(data: bytes) -> bytes:
 
 
 def _numbered(value: int) -> bytes:
-    """A positive number, as short as scripts want it."""
+    """A positive number in the minimal script encoding."""
     if value <= 16:
         return bytes((0x50 + value,))
     return _push(value.to_bytes(value.bit_length() // 8 + 1, "little"))

@@ -23,9 +23,9 @@ from node.wire import bolt1, bolt2
 from node.wire.codec import Message, Unknown, decode
 from node.wire.features import Feature, Features
 
-# BOLT 2, forwarding HTLCs, and BOLT 7, HTLC fees: what comes in by one channel against what goes out by another.
+# BOLT 2, forwarding HTLCs, and BOLT 7, HTLC fees: compares incoming HTLCs with outgoing ones.
 #
-# Looked at by payment hash. Where a node pays for itself nothing came in, and there is nothing to compare.
+# They are matched by payment hash. A node's own payment has no incoming HTLC, and is not checked.
 
 MAX_HASHES = 100_000  # remembered; a run makes thousands
 
@@ -47,7 +47,9 @@ class ForwardChecker:
     def __init__(
         self, asked: ForwardingPolicy, is_over: Callable[[bytes], bool], height: Callable[[], int] = int
     ) -> None:
-        """`is_over`: whether a channel, by its id, has ended on the chain: a peer that is gone is told nothing."""
+        """`is_over`: whether the channel with this id has closed on-chain, which no message shows if the peer
+        is gone.
+        """
         self._asked = asked
         self._is_over = is_over
         self._height = height
@@ -94,7 +96,10 @@ class ForwardChecker:
 def _join(
     htlcs: ByHash, dialogue: ChannelChecker, htlc: TrackedHtlc
 ) -> list[tuple[ChannelChecker, TrackedHtlc]]:
-    """All of this hash so far; one that is said again stands for itself."""
+    """Add an HTLC, and return all with its hash.
+
+    One that was rolled back is replaced by its retransmission.
+    """
     known = [each for each in htlcs.get(htlc.payment_hash, ()) if not each[1].is_undone]
     htlcs[htlc.payment_hash] = [*known, (dialogue, htlc)]
     return htlcs[htlc.payment_hash]
@@ -116,7 +121,7 @@ class ConformanceChecker:
     """Checks the messages of all peers of one node. `complain` is called once for each violation."""
 
     def __init__(self, complain: Callable[[str], None], forwards: ForwardChecker | None = None) -> None:
-        """`forwards`: who compares what comes in with what goes out, where somebody is to."""
+        """`forwards`: the checker of forwards, if they are to be checked."""
         self._complain = complain
         self._forwards = forwards
         self._sessions: dict[SessionName, TappedSession] = {}
@@ -129,7 +134,7 @@ class ConformanceChecker:
         self.on_failure: Callable[[bytes, int, bytes, bool], None] = lambda *_: None
 
     def link(self) -> "LinkTap":
-        """One more connection of a frontend."""
+        """Create the tap for a new connection of a frontend."""
         return LinkTap(self)
 
     def forget(self) -> None:
@@ -227,7 +232,7 @@ class ConformanceChecker:
 
 
 def _compare(forwards: ForwardChecker, dialogue: ChannelChecker, by: int, message: Update | Turn) -> None:
-    """What just came in, or went out, against what there is in other channels."""
+    """Check a new or failed HTLC against those in other channels."""
     match message:
         case bolt2.UpdateAddHtlc():
             (forwards.goes if by == US else forwards.came)(dialogue, dialogue.htlcs[-1])

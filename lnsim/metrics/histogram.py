@@ -47,7 +47,10 @@ class Histogram(Struct):
         return Histogram(dict(self.buckets), self.count, self.total, self.minimum, self.maximum)
 
     def since(self, earlier: "Histogram") -> "Histogram":
-        """What came after `earlier`, a copy of this one; least and largest are then known within a bucket only."""
+        """The observations since `earlier`, a copy of this one.
+
+        Minimum and maximum are exact only to a bucket.
+        """
         buckets = {
             bucket: count - earlier.buckets.get(bucket, 0)
             for bucket, count in self.buckets.items()
@@ -71,7 +74,7 @@ class Histogram(Struct):
         return 0.0
 
     def bars(self) -> list[tuple[float, float, int]]:
-        """From, to, how many: for a plot, ascending."""
+        """The (low, high, count) of each bucket, ascending."""
         return [(*_edges(bucket), self.buckets[bucket]) for bucket in sorted(self.buckets)]
 
 

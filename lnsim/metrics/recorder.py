@@ -20,7 +20,7 @@ class TimeWindow(Struct, frozen=True):
         return self.from_s <= at_s < self.until_s
 
     def shared_s(self, other: "TimeWindow") -> float:
-        """How long both last at once."""
+        """The length of the overlap of the two windows."""
         return max(0.0, min(self.until_s, other.until_s) - max(self.from_s, other.from_s))
 
 
@@ -101,7 +101,7 @@ class MetricsRecorder:
         return "" if mark is None else f" (after {mark.text}, {self._now() - mark.at_s:.3f} s before)"
 
     def count(self, name: str, by: float = 1, at_s: float | None = None) -> None:
-        """`at_s`: the moment that it belongs to, where that is not now. Nothing belongs to every moment."""
+        """`at_s`: the time that the count belongs to, if not now. A count of 0 goes to every window."""
         self._counters[name] = self._counters.get(name, 0) + by
         for window in self._open(at_s) if by else self._windows.values():
             window.count(name, by)
@@ -154,7 +154,10 @@ class MetricsRecorder:
         )
 
     def merge(self, snapshot: MetricsSnapshot) -> None:
-        """Add another process's counters and histograms. Do it once per process, at its end."""
+        """Add another process's counters and histograms.
+
+        The snapshot must not overlap one that was merged before.
+        """
         for name, value in snapshot.counters.items():
             self.count(name, value)
         for name, other in snapshot.histograms.items():
@@ -177,7 +180,7 @@ class MetricsRecorder:
         return dict(sorted((metrics | self._put).items()))
 
     def figure(self, name: str) -> float | None:
-        """One metric, or any percentile of what has some: ping.p99.9_s."""
+        """One metric, or any percentile of a histogram, such as ping.p99.9_s."""
         if name in self._put:
             return self._put[name]
         if name in self._counters:
@@ -191,7 +194,7 @@ class MetricsRecorder:
         return {name: it.tail[0][1] if it.tail else it.last for name, it in gauges if it.count}
 
     def _open(self, at_s: float | None = None) -> "Iterator[MetricsRecorder]":
-        """Of the windows that somebody asked for, those that a moment is in."""
+        """The recorders of the requested windows that contain this time."""
         if not self._windows:
             return
         moment_s = self._now() if at_s is None else at_s
@@ -259,7 +262,7 @@ class _BoundedSeries:
     def _telling(
         self, points: list[tuple[float, float]] | tuple[tuple[float, float], ...]
     ) -> tuple[float, float]:
-        """The one that stands out: thinning must hide neither a peak nor a gap."""
+        """The point furthest from the mean: thinning must hide neither a peak nor a gap."""
         mean = self.total / self.count
         return max(points, key=lambda point: abs(point[1] - mean))
 

@@ -10,7 +10,7 @@ MAX_POINTS = 400  # every pair has a slope, so a longer series is thinned
 
 
 def second_half(series: TimeSeries) -> TimeSeries:
-    """By time. What has reached its bound before is flat there."""
+    """The second half by time, in which a bounded series has already levelled off."""
     middle_s = (series.times[0] + series.times[-1]) / 2
     first = next(index for index, at_s in enumerate(series.times) if at_s >= middle_s)
     return TimeSeries(series.times[first:], series.values[first:])

@@ -46,14 +46,17 @@ class ProcessSampler:
         self._counts: dict[str, tuple[float, int]] = {}
         self._snapshots: dict[str, MetricsSnapshot] = {}
         self._empty_mb: dict[str, float] = {}  # memory of each process before anybody connected
-        self._most: dict[tuple[str, int], int] = {}  # sessions so far, of each life of a frontend
+        self._most: dict[tuple[str, int], int] = {}  # peak sessions, of each instance of a frontend
 
     def before(self, rows: Mapping[str, Sequence[MeasuredProcess]]) -> None:
         """Take the baseline: all processes are up, and no peer is connected."""
         self._empty_mb = {name: sum(child.usage().rss_mb for child in rows[name]) for name in rows}
 
     def processes(self, rows: Mapping[str, Sequence[MeasuredProcess]]) -> None:
-        """CPU in cores and memory of each row: one process, or several together. Who is down has no figures."""
+        """Sample CPU, in cores, and memory for each row of one or more processes.
+
+        Stopped ones are skipped.
+        """
         for name, children in rows.items():
             usages = [child.usage() for child in children if child.pid is not None]
             if not usages:
@@ -85,7 +88,7 @@ class ProcessSampler:
                 self._rate(f"{name}.{counted}", status[counted])
 
     def memory(self, frontends: Mapping[str, ChildProcess], info: NodeInfo) -> None:
-        """What a session costs each frontend, by the most it has held: memory once had is rarely given back."""
+        """Sample each frontend's memory per session, by its peak session count: memory is rarely given back."""
         for status in info["frontends"]:
             name = status["id"]
             child = frontends.get(name)
@@ -101,7 +104,7 @@ class ProcessSampler:
         self._recorder.sample("chain.height", height)
 
     def workers(self, stats: Mapping[str, Mapping[str, Any]]) -> None:
-        """From the workers' answers to `stats`, by their names; what they measured since goes in with the rest."""
+        """Merge the new measurements from the workers' answers to `stats`, which are keyed by worker name."""
         connected: Counter[str] = Counter()
         ready: Counter[str] = Counter()
         news = Histogram()
@@ -132,7 +135,7 @@ class ProcessSampler:
         return MetricsSnapshot(counters, histograms)
 
     def _rate(self, name: str, count: int) -> None:
-        """Per second since the last look; a process that was started anew counts from zero."""
+        """Sample a counter's rate since the last sample. A restarted process counts from zero."""
         now_s = self._clock()
         then_s, before = self._counts.get(name, (now_s, 0))
         self._counts[name] = now_s, count
@@ -151,7 +154,7 @@ async def answer_or_none(call: Awaitable[T]) -> T | None:
         return None
 
 
-# What the load generator itself takes of the machine, and whether that is what limits.
+# The load generator's own CPU use, and whether it is the bottleneck.
 
 BUSY_SHARE = 0.9  # of a core: a single-threaded process is saturated
 FULL_SHARE = 0.95  # of the machine
@@ -198,7 +201,7 @@ OURS = -1  # this process, beside the workers' numbers
 
 
 def _idle_s() -> float:
-    """CPU seconds that nobody wanted so far. What a host withholds from its guest is not among them."""
+    """The machine's idle CPU seconds so far. Steal time is not included."""
     times = psutil.cpu_times()
     return float(times.idle + getattr(times, "iowait", 0.0))
 

@@ -40,7 +40,7 @@ class LinkCertificates:
         return self._authority
 
     def section(self, name: str, role: MemberRole) -> dict[str, str]:
-        """The `tls` section of a member, its certificate made."""
+        """Issue a member's certificate, and return its `tls` section."""
         issued = issue(self._authority, name, role, _now(), DAYS)
         key = self._directory / f"{name}.key"
         key.touch(mode=0o600)
@@ -59,7 +59,7 @@ def _now() -> dt.datetime:
     return dt.datetime.now(dt.UTC).replace(microsecond=0)
 
 
-# The node's own page in a browser, and notes on it of what is done to the node.
+# The node's web page, with notes of the injected faults.
 
 PATIENCE_S = 10.0  # for a backend that is being killed: the note is sent when it is back
 PAUSE_S = 0.2
@@ -87,7 +87,7 @@ class HubStatusPage:
         return f"{LOOPBACK}:{self._port.number}"
 
     def note(self, text: str) -> None:
-        """Have everybody who watches read it, now or when the backend is back."""
+        """Post a note on the page, now or when the backend is back."""
         task = asyncio.get_running_loop().create_task(self._tell(text))
         self._telling.add(task)
         task.add_done_callback(self._telling.discard)
@@ -166,20 +166,20 @@ class NodeUnderTest:
 
     @property
     def link(self) -> str:
-        """Where the backend takes frontends in."""
+        """The address at which the backend listens for frontends."""
         if self._link_port is not None:
             return join_address(LOOPBACK, self._link_port.number)
         return f"unix:{self.directory / HUB / 'link.sock'}"
 
     def use_tls(self) -> None:
-        """Have the link be TLS over TCP; before it starts."""
+        """Use TLS over TCP for the link. Call it before the node starts."""
         self.certificates, self._link_port = (
             LinkCertificates(self.directory / "certs"),
             ReservedPort(LOOPBACK),
         )
 
     def serve_page(self) -> HubStatusPage:
-        """Have the node show itself in a browser; before it starts."""
+        """Serve the node's web page. Call it before the node starts."""
         self.page = HubStatusPage(self.api)
         return self.page
 
@@ -209,9 +209,9 @@ class NodeUnderTest:
         return height
 
     async def start_chain(self, purses: Mapping[str, InitialUtxos], more_sat: int = 0) -> None:
-        """A chain, and a wallet with coins in it for each name. Raises ProcessFailed, CallFailed.
+        """Start the chain, and fund a wallet for each name. Raises ProcessFailed, CallFailed.
 
-        `more_sat`: for whoever has a wallet of its own, and will be given that by `give`.
+        `more_sat`: extra funds for nodes with their own wallets, which `give` pays later.
         """
         directory = self.directory / "chain"
         directory.mkdir()
@@ -234,7 +234,7 @@ class NodeUnderTest:
             await self.mine(1)
 
     async def _coins(self, name: str, purse: InitialUtxos) -> list[tuple[str, str]]:
-        """A new wallet's addresses, and what each is to get."""
+        """Create a wallet, and return the addresses and amounts to fund it with."""
         await self.chain.call("createwallet", name)
         amount = in_coins(purse.coin_sat)
         return [(await self.wallet(name).call("getnewaddress"), amount) for _ in range(purse.coins)]
@@ -287,7 +287,7 @@ class NodeUnderTest:
                 held.close()
 
     def write(self, name: str, config: dict[str, Any]) -> str:
-        """The configuration of a process; its path."""
+        """Write a process's configuration file, and return its path."""
         path = self.directory / f"{name}.yaml"
         path.write_bytes(msgspec.yaml.encode(config))
         return str(path)
@@ -308,7 +308,7 @@ def peer_config(directory: Path, name: str, chain: dict[str, Any], flush_interva
 
 
 def bitcoind_config(chain: dict[str, Any], wallet: str) -> dict[str, Any]:
-    """How a node reaches the embedded chain, from that one's ready line."""
+    """A node's `bitcoind` section, from the chain's ready line."""
     return {
         "url": chain["rpc_url"],
         "user": chain["user"],

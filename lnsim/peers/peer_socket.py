@@ -30,7 +30,10 @@ class PeerSocket:
         return PeerSocket(*await asyncio.open_connection(host, port, limit=READ_BYTES), node_id)
 
     async def greet(self, init: bolt1.Init) -> bytes:
-        """Shake hands and send our init; returns the node's first message. Raises ConnectionError, MalformedMessage."""
+        """Do the handshake and send init.
+
+        Returns the node's first message. Raises ConnectionError, MalformedMessage.
+        """
         messages: list[bytes] = []
         while not self.noise.established:
             self._writer.write(self.noise.data_to_send())

@@ -14,7 +14,7 @@ from node.rpc.errors import ApiError, InvalidArgument
 from node.rpc.protocol import ApiAccess, ApiEndpoint
 from node.schema.api import AsyncApi
 
-STOPPING = 503  # the node's answer to who still waits when it ends
+STOPPING = 503  # the node's status for calls that are pending when it stops
 CALL_TIMEOUT_S = 120.0  # above any timeout that a call takes as its argument
 QUEUE_FULL = 503  # bitcoind's answer to a call that it did not take
 FIRST_PAUSE_S, MAX_PAUSE_S = 0.02, 1.0
@@ -61,7 +61,7 @@ class NodeApiClient:
         await self._pool.aclose()
 
     async def call(self, name: str, **arguments: Any) -> Any:
-        """Raises CallFailed with the node's own words."""
+        """Raises CallFailed with the node's error message."""
         try:
             return await self._connection.call(name, arguments, CALL_TIMEOUT_S)
         except ApiError as error:
@@ -79,11 +79,11 @@ class ChainRpcClient:
         self._ids = count(1)
 
     async def call(self, method: str, *params: Any) -> Any:
-        """Raises CallFailed with the chain's own words."""
+        """Raises CallFailed with the chain's error message."""
         return await self.request(method, params)
 
     async def request(self, method: str, params: Sequence[Any] | Mapping[str, Any]) -> Any:
-        """The same with arguments in a row or by their names."""
+        """As `call`, with positional or named parameters."""
         request = {"jsonrpc": "1.0", "id": next(self._ids), "method": method, "params": params}
         try:
             status, body = await self._post(msgspec.json.encode(request))
@@ -95,7 +95,7 @@ class ChainRpcClient:
         return answer["result"]
 
     async def _post(self, request: bytes) -> tuple[int, bytes]:
-        """Others share bitcoind's queue, so it may be full however few calls are ours. Raises ApiError."""
+        """Retry while bitcoind's work queue is full, which other clients can cause. Raises ApiError."""
         waited_s, pause_s = 0.0, FIRST_PAUSE_S
         while True:
             status, body = await AsyncApiConnection(ApiEndpoint(self._api)).post(

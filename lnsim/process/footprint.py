@@ -1,4 +1,4 @@
-"""What a running process holds, and its CPU time to the microsecond."""
+"""A running process's memory and file descriptors, and its CPU time to the microsecond."""
 
 import time
 
@@ -18,7 +18,7 @@ def footprint(pid: int | None) -> dict[str, float]:
 
 
 def cpu_s(pid: int | None) -> float:
-    """Of all its threads. Raises CallFailed."""
+    """The CPU time of all its threads. Raises CallFailed."""
     try:
         if psutil.LINUX:  # /proc counts in 10 ms; this is the id of clock_getcpuclockid(3)
             return time.clock_gettime(~_running(pid) << 3 | 2)

@@ -58,7 +58,7 @@ async def _streams(connection: Connection) -> tuple[asyncio.StreamReader, asynci
 
 
 def crash(task: str, error: BaseException) -> None:
-    """A fault of ours in a process that was started: end at once, so that nobody measures half of it."""
+    """Exit at once on an internal error in a child process, so that a half-working one is not measured."""
     logs.get("worker").error("task_failed", task=task, exc_info=error)
     os._exit(1)
 
@@ -152,7 +152,7 @@ class RemoteProcess:
         self._child = child
 
     async def call(self, target: str, name: str, arguments: Mapping[str, Any]) -> Any:
-        """Raises CallFailed with the other side's own words, or where the process is gone."""
+        """Raises CallFailed with the other side's error message, or if the process is gone."""
         if self._child is None or self._child.pid is None:
             raise CallFailed(f"{self.name} is not running")
         number = next(self._ids)

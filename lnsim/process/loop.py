@@ -22,7 +22,7 @@ def run(work: Coroutine[Any, Any, T]) -> T:
 
 
 def new_runtime() -> SystemRuntime:
-    """One whose background tasks, when they break, break the benchmark."""
+    """A runtime that reports failed background tasks to the loop's exception handler."""
     loop = asyncio.get_running_loop()
 
     def failed(name: str, error: BaseException) -> None:

@@ -287,7 +287,7 @@ class Supervisor:
         self._remember(child)
 
     async def restart(self, name: str) -> None:
-        """Stop one in order and start it again; returns when it is ready. Raises ProcessFailed if it does not come up."""
+        """Stop a process gracefully, start it again, and wait until it is ready. Raises ProcessFailed."""
         child = self.children[name]
         if child.is_up:  # else it was killed, and somebody is starting it already
             await child.stop()
@@ -308,7 +308,10 @@ class Supervisor:
             await asyncio.sleep(POLL_S)
 
     async def stop(self, names: Sequence[str] | None = None) -> None:
-        """Stop these, or all; frontends before the backend before the chain: the last started goes first."""
+        """Stop these processes, or all, concurrently.
+
+        For an ordered shutdown, call it once for each group.
+        """
         chosen = [self.children[name] for name in (names if names is not None else list(self.children))]
         for child in chosen:
             child.stopping = True

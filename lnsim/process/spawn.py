@@ -60,7 +60,8 @@ class SpawnedProcess(context.SpawnProcess):  # type: ignore[misc]  # multiproces
     def __init__(self, main: Callable[..., None], *arguments: Any, log: Path | None = None) -> None:
         """`log` gets its stdout and stderr; without one they are ours."""
         super().__init__(daemon=True)
-        # Unpickling imports modules for a second: by then it has to have its log, and die with us.
+        # Unpickling imports modules for a second, so it waits until the child has its log and its
+        # parent-death signal.
         self._work = bytes(reduction.ForkingPickler.dumps((main, arguments)))
         self._log = log
 
@@ -130,7 +131,7 @@ def _work(connection: Connection, work: Callable[[Any], Any]) -> None:
 
 
 def _end(connection: Connection, process: SpawnedProcess) -> int:
-    """Its exit status."""
+    """Stop a worker, and return its exit status."""
     process.terminate()
     process.join(STOP_GRACE_S)
     process.kill()

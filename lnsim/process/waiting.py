@@ -10,7 +10,10 @@ T = TypeVar("T")
 
 
 async def all_of(*works: Coroutine[Any, Any, T]) -> list[T]:
-    """Results of all at once, in order; when one fails or we are cancelled, the others end first."""
+    """Run concurrently, and return the results in order.
+
+    On a failure or cancellation, the others end first.
+    """
     tasks = [asyncio.create_task(work) for work in works]
     try:
         return await asyncio.gather(*tasks)
@@ -23,7 +26,7 @@ async def all_of(*works: Coroutine[Any, Any, T]) -> list[T]:
 async def wait_until(
     ready: Callable[[], Awaitable[bool]], timeout_s: float, what: str, pause_s: float = 0.05
 ) -> None:
-    """Ask again until the answer is true. Raises CallFailed that says what did not happen."""
+    """Poll until `ready` is true. Raises CallFailed, naming `what`, after the timeout."""
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + timeout_s
     while True:

@@ -27,7 +27,7 @@ from lnsim.scenario.metrics import nearest
 from node.errors import Refused
 
 MAX_NOTABLE = 24  # of figures that are told first
-# What a person asks first of two runs, after what the scenario expects.
+# The default key metrics, shown after those of the scenario's expectations.
 FIRST_ASKED = (
     "payments.success_ratio",
     "payments.settled_per_s",
@@ -157,7 +157,7 @@ def check_metrics(runs: Sequence[RunResult], asked: Sequence[str]) -> None:
 
 
 def _same_seed(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> list[tuple[RunResult, RunResult]]:
-    """A seed that a side repeats makes no pair."""
+    """Pair the runs by seed. A seed that a side repeats makes no pair."""
     first, second = (
         {run.seed: run for run in side if sum(other.seed == run.seed for other in side) == 1}
         for side in (ones, twos)
@@ -219,7 +219,7 @@ def _moved(each: MetricDifference) -> str:
 
 
 def notable(comparison: RunComparison) -> list[MetricDifference]:
-    """Expectations, then payments, then what changed most of that which is known to be good or bad."""
+    """The expectations, the key metrics, and then the largest changes for better or worse."""
     named = {each.metric.split()[0] for each in comparison.expected}
     others = {each.metric: each for each in comparison.differences if each.metric not in named}
     asked = [others.pop(metric) for metric in comparison.key_metrics if metric in others]

@@ -90,7 +90,7 @@ def _table(differences: Iterable[MetricDifference]) -> str:
 
 
 def over_time(one: RunResult, two: RunResult) -> list[PlotPanel]:
-    """Of every series that either run has."""
+    """A panel for every series that either run has."""
     runs = {"first": one, "second": two}
     panels = []
     for question in QUESTIONS:
@@ -131,7 +131,7 @@ def distributions(one: RunResult, two: RunResult) -> list[PlotPanel]:
 
 
 def marks(one: RunResult, two: RunResult) -> list[TimelineMark]:
-    """What both had at the same moments once; the rest with the run's name."""
+    """The marks of both runs: shared ones once, and the others with their run's name."""
     return [
         *(mark for mark in one.marks if mark in two.marks),
         *_own("first", one, two),

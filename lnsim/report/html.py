@@ -141,7 +141,7 @@ def _marks(marks: list[TimelineMark]) -> str:
 
 
 def metric_name(name: str) -> str:
-    """As code that may break at its dots and underscores."""
+    """A metric's name as HTML code that may wrap at its dots and underscores."""
     broken = re.sub(r"([._])", r"\1<wbr>", escape(name))
     return f"<code>{broken}</code>"
 

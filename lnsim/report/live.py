@@ -45,7 +45,10 @@ class WatchedRun(Struct, frozen=True):
 
 
 class LiveMetrics(Collector):
-    """Of the latest run that it was told to `watch`. It is collected in the server's threads, and only reads."""
+    """Collects the metrics of the latest run passed to `watch`.
+
+    It runs in the server's threads, and only reads.
+    """
 
     def __init__(self) -> None:
         self.url = ""
@@ -137,7 +140,7 @@ def _gauges(latest: Mapping[str, float]) -> Iterator[Metric]:
 
 
 def _add(family: HistogramMetricFamily, label: str, histogram: Histogram) -> None:
-    """Each of our narrow buckets goes where its middle is."""
+    """Add a histogram, assigning each of our buckets to a Prometheus bucket by its midpoint."""
     counts = [0] * (len(BOUNDS_S) + 1)
     for low, high, count in histogram.bars():
         counts[sum((low + high) / 2 > bound for bound in BOUNDS_S)] += count
@@ -192,7 +195,7 @@ def _listen(address: str, live: LiveMetrics) -> ThreadingHTTPServer:
                 self.wfile.write(body)
 
         def log_message(self, *_: Any, **__: Any) -> None:
-            """The terminal is the run's."""
+            """Log nothing, since the run uses the terminal."""
 
     class Server(ThreadingHTTPServer):
         address_family = socket.AF_INET6 if ":" in host else socket.AF_INET

@@ -50,7 +50,7 @@ class OutputFile(Struct, frozen=True):
 
 
 def writable(directory: Path, option: str) -> None:
-    """Before a run, so that it is not made for nothing. Raises Refused."""
+    """Check before a run that its output directory is writable. Raises Refused."""
     try:
         directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:

@@ -127,7 +127,7 @@ def distributions(result: RunResult) -> list[PlotPanel]:
 
 
 def distributed(histograms: dict[str, UnitHistogram]) -> list[str]:
-    """Names of those with something to show, the well known first."""
+    """The names of the non-empty histograms, the well-known ones first."""
     shown = [name for name, measured in histograms.items() if measured.histogram.maximum > MIN_SHOWN]
     order = list(TITLES)
     return sorted(shown, key=lambda name: (order.index(name) if name in TITLES else len(order), name))
@@ -147,7 +147,7 @@ def spelled(part: str) -> str:
 
 
 def line(name: str, colour: str, series: TimeSeries, *, fill: bool = False) -> PlotLine:
-    """With a hole where nothing was measured for long: a line drawn across it would be a lie."""
+    """A line with a gap where nothing was measured for long, since drawing across it would mislead."""
     steps = sorted(after - before for before, after in pairwise(series.times))
     longest_s = max(3 * steps[len(steps) // 2], 2.5) if steps else math.inf
     x: list[float] = []
@@ -175,7 +175,7 @@ def timed_panel(
 
 
 def answers(question: PanelSpec, names: Iterable[str]) -> list[tuple[str, str]]:
-    """What each line is called, and its series; as the roles are listed, then by number: f2 before f10."""
+    """The (label, series name) of each line, in the order of ROLES and then by number: f2 before f10."""
     found = [(match["part"], name) for name in names if (match := re.fullmatch(question.pattern, name))]
     order = list(ROLES)
 
@@ -187,7 +187,10 @@ def answers(question: PanelSpec, names: Iterable[str]) -> list[tuple[str, str]]:
 
 
 def figures(metric: str, values: Sequence[float]) -> tuple[str, ...]:
-    """Least, mean, most. A process may use several cores, so those are told as numbers."""
+    """Minimum, mean and maximum.
+
+    CPU use may exceed one core, so it is shown as a number and not a percentage.
+    """
     known = (min(values), sum(values) / len(values), max(values))
     if metric.endswith("cpu_share"):
         return tuple(f"{figure:.2f}" for figure in known)
@@ -214,12 +217,15 @@ def distribution_title(name: str) -> str:
 
 
 def bars(histogram: Histogram, among: Histogram | None = None) -> tuple[list[float], list[float | None]]:
-    """Steps of a distribution: from each x on, so many percent of all. Those `among` others share their steps."""
+    """A distribution as steps: the percentage of samples from each x on.
+
+    `among` sets the bar edges to share.
+    """
     whole = among or histogram
     ends = whole.bars()
     first = next(low for low, high, _ in ends if high > 0)
     wanted = min(max(2 * math.isqrt(whole.count), MIN_BARS), MAX_BARS)
-    # two buckets of the histogram at least: finer bars would be combs
+    # a bar covers at least two histogram buckets, or the plot would look like a comb
     width = max((ends[-1][1] / first) ** (1 / wanted), 1.044)
     counts: dict[int, float] = {}
     for low, high, count in histogram.bars():

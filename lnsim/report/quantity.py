@@ -72,7 +72,7 @@ def number(value: float) -> str:
 
 
 def _percent(share: float) -> str:
-    """Rounding never makes it all or nothing."""
+    """A percentage that never rounds to 0 or 100."""
     text = f"{share * 100:.2f}".rstrip("0").removesuffix(".")
     if text in ("0", "100") and share not in (0, 1):
         return "<0.01 %" if text == "0" else ">99.99 %" if share < 1 else "100 %"

@@ -46,7 +46,7 @@ class RunResult(Struct, frozen=True, kw_only=True):
 
     @property
     def settled_nothing(self) -> bool:
-        """Although payments were started."""
+        """Whether payments were started, and none settled."""
         return bool(self.metrics.get("payments.attempted")) and not self.metrics.get("payments.settled")
 
     def figure(self, metric: str) -> float | None:

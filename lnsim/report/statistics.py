@@ -134,7 +134,7 @@ def holm(p_values: Mapping[str, float]) -> dict[str, float]:
 
 
 def others_share(run: RunResult) -> float:
-    """Of the machine, what neither the node nor the generator took; 0 where that is not known, as in the world."""
+    """The share of the machine that other programs used; 0 if it is unknown, as in world mode."""
     busy = run.metrics.get("machine.busy_share.mean")
     if busy is None:
         return 0.0
@@ -144,7 +144,7 @@ def others_share(run: RunResult) -> float:
 
 
 def _least_deviation(metric: str, values: Sequence[float]) -> float:
-    """Of logarithms, if all values are positive."""
+    """The lower bound on the standard deviation; of the logarithms, if all values are positive."""
     size = fmean(map(abs, values)) or 1.0
     return _min_deviation(metric, values, size) / (size if min(values) > 0 else 1.0)
 

@@ -15,7 +15,7 @@ class TimeLeftEstimator:
         return time.perf_counter() - self._began_s
 
     def told(self, done_share: float) -> str:
-        """`done_share` is from 0 to 1. With a comma before it; empty while nothing can be said."""
+        """The time left, after a comma; empty while it is unknown. `done_share` is from 0 to 1."""
         if (done := min(done_share, 1.0) - self._began_share) <= 0:
             return ""
         return f", {format_duration(self.passed_s * max(0.0, 1 - done_share) / done)} left"

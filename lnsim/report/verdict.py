@@ -105,7 +105,10 @@ def _failures(result: RunResult) -> list[RenderableType]:
 
 
 def found(check: Check) -> str:
-    """What the run had where the check looked. An expectation's text begins with its metric, which has the unit."""
+    """A check's measured value, formatted.
+
+    An expectation's text begins with its metric, which has the unit.
+    """
     if check.value is None:
         return "" if check.holds or not COMPARED.search(check.text) else "not measured"
     if isinstance(check.value, str):

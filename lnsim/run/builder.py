@@ -78,7 +78,7 @@ class NetworkBuilder:
         self._has_strangers = stage.hub is None or any(g.spec.implementation != OURS for g in self._whole)
 
     async def build(self, *, spread: bool = False, hurry: bool = False) -> None:
-        """`spread`: every frontend gets a session. Raises CallFailed that says what did not come about.
+        """Raises CallFailed, naming the step that failed. `spread`: every frontend gets a session.
 
         `hurry`: our nodes reconnect, since that exchanges at once the gossip that would wait for two flushes.
         """
@@ -97,7 +97,7 @@ class NetworkBuilder:
             await all_of(*(self._crowd(group) for group in self._light))
 
     async def spread(self) -> None:
-        """While a frontend has no session, whoever dialled the fullest one dials again. Raises CallFailed."""
+        """While a frontend has no session, reconnect a peer of the fullest one. Raises CallFailed."""
         for _ in range(MAX_MOVES):
             peers = await calls(self._everyone[HUB]).peers()
             held = {peer["node_id"]: peer["frontend"] for peer in peers if peer["frontend"]}
@@ -111,10 +111,10 @@ class NetworkBuilder:
             await _reconnect(movable[0])
 
     def _ties(self) -> list[PlannedConnection]:
-        """To the node under test, but for those who have channels with others only; and along these.
+        """The connections to make: one along each channel between peers, and one from each peer to the hub.
 
-        A leaf always dials, whichever side opens the channel, since it gets its gossip from the node that it
-        has dialled.
+        A peer that has channels only with other peers does not connect to the hub. A leaf always dials,
+        whichever side opens the channel, since it gets its gossip from the node that it has dialled.
         """
         elsewhere = {name for edge in self._between for name in (edge.opener, edge.acceptor)}
         return [
@@ -141,7 +141,7 @@ class NetworkBuilder:
         return PlannedConnection(name, node, other, peer.node_id, peer.address)
 
     def _channels(self) -> list[Opening]:
-        """Who opens one with whom, and on which terms."""
+        """The channels to open: the opener's connection and the parameters of each."""
         todo: list[Opening] = [
             (self._tie(node.name, HUB), group.spec.channels)
             for turn in range(max(_each(group) for group in self._whole))
@@ -153,7 +153,7 @@ class NetworkBuilder:
         return [(tie, for_leaf(spec) if self._leaves & {tie.name, tie.other} else spec) for tie, spec in todo]
 
     async def _open(self) -> None:
-        """All channels, a bounded number at once, confirmed as they come."""
+        """Open all channels in bounded batches, and confirm each batch."""
         todo = self._channels()
         funded = 0
         for part in self._batches(todo):
@@ -189,7 +189,7 @@ class NetworkBuilder:
                 await calls(self._everyone[node]).setfees(channel_id=made["channel_id"], **policy)
 
     def _batches(self, todo: list[Opening]) -> Iterator[list[Opening]]:
-        """In order, and each within what any node of the run lets be pending."""
+        """Split the opens, in order, into batches that are within every node's limits on pending channels."""
         topology = self._stage.scenario.topology
         configs = [
             msgspec.convert(topology.cluster.channels | own, ChannelConfig)
@@ -208,7 +208,7 @@ class NetworkBuilder:
             yield batch
 
     async def _confirm(self) -> int:
-        """Blocks until all are usable: an open is answered while its transaction is on its way to the chain."""
+        """Mine until all channels are usable: `open` returns before its funding transaction is in the mempool."""
         for _ in range(TRIES - 1):
             height = await self._mine(DEPTH)
             with contextlib.suppress(CallFailed):
@@ -219,7 +219,7 @@ class NetworkBuilder:
         return height
 
     async def _mine(self, blocks: int) -> int:
-        """Returns once everybody has seen them: Core Lightning may take a second for each, and falls behind."""
+        """Mine, and wait until other implementations have seen it: Core Lightning may take a second a block."""
         height = await chain_of(self._stage).mine(blocks)
         slow = [node for group in self._whole for node in group.nodes if group.spec.implementation != OURS]
 
@@ -248,7 +248,7 @@ class NetworkBuilder:
             raise CallFailed(f"{failure}: {', '.join(missing.values())}") from failure
 
     async def _learn(self) -> None:
-        """Gossip reaches everyone: each can route to each."""
+        """Wait until every node has all public channels in its graph."""
         wanted = sum(spec.announce for _, spec in self._channels())
         if not wanted:
             return
@@ -272,7 +272,7 @@ class NetworkBuilder:
         self._say("good", "gossip complete")
 
     async def _learn_one_by_one(self) -> None:
-        """Of a large graph nobody is asked for all of it; only nodes of ours can be asked for less."""
+        """With a large graph, query each channel instead of the whole graph. Only our nodes support that."""
         if self._has_strangers:
             return
         nodes = self._everyone.values()
@@ -285,14 +285,14 @@ class NetworkBuilder:
         self._say("good", "gossip complete")
 
     async def _nudge(self, turn: int) -> None:
-        """Blocks, and a fresh connection: then nodes say again what was lost on somebody before."""
+        """Mine a block, and reconnect once, so that nodes resend gossip that a peer has dropped."""
         await self._mine(1)
         if turn == 0:
             await all_of(*map(_reconnect, self._ties()))
             await self._usable()
 
     def _is_complete(self, channels: list[GraphChannel], wanted: int) -> bool:
-        """All that the run opened is known with both sides' terms; what a foreign node has besides is its own affair."""
+        """Whether the graph has all of the run's channels with both policies. Other channels are ignored."""
         ends = {self._stage.hub_id, *(node.node_id for node in self._nodes)}
         ours = [channel for channel in channels if {channel["node_1"], channel["node_2"]} <= ends]
         return len(ours) >= wanted and all(all(channel["updates"]) for channel in ours)
@@ -331,7 +331,7 @@ def _retrying(tie: PlannedConnection) -> AsyncApi:
 
 
 async def _again(tie: PlannedConnection, name: str, **arguments: Any) -> Any:
-    """A few tries: peers that all come at once meet limits that are meant for strangers."""
+    """Call with retries: peers that all connect at once hit the node's DoS limits."""
     for turn in range(TRIES - 1):
         with contextlib.suppress(CallFailed):
             return await tie.node.call(name, **arguments)

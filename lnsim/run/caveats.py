@@ -43,7 +43,7 @@ def caveats(
 
 
 def _nothing_settled(scenario: Scenario, metrics: Mapping[str, float]) -> Iterator[str]:
-    """Of the run, or else of each workload and stage: the invariants hold just as well when nothing works."""
+    """Warn if no payment of the run, or of a workload or stage, settled: the invariants hold then, too."""
     for scope in sorted(scopes(scenario), key=lambda each: each != ALL):
         started = metrics.get(f"{scope}payments.attempted", 0)
         if started and not metrics.get(f"{scope}payments.settled"):
@@ -59,7 +59,7 @@ def _nothing_settled(scenario: Scenario, metrics: Mapping[str, float]) -> Iterat
 
 
 def generator_lag(metrics: Mapping[str, float]) -> str:
-    """Empty where payments started on time."""
+    """A warning if the load generator started payments late, or else an empty string."""
     p99_s, max_s = (metrics.get(f"generator.lag.{figure}", 0.0) for figure in ("p99_s", "max_s"))
     if p99_s < MAX_P99_LAG_S and max_s < MAX_LAG_S:
         return ""
@@ -70,7 +70,7 @@ def generator_lag(metrics: Mapping[str, float]) -> str:
 
 
 def _interrupted(name: str, metrics: Mapping[str, float]) -> Iterator[str]:
-    """The slowest turns are the likeliest to be cut off, and then they are missing from the script's percentiles."""
+    """Warn if the end interrupted a slow iteration of a script, which is then missing from its percentiles."""
     cut_off = f"{name}.{INTERRUPTED}.max_s"
     measured = [
         value
@@ -86,7 +86,7 @@ def _interrupted(name: str, metrics: Mapping[str, float]) -> Iterator[str]:
 
 
 def _spread(scenario: Scenario, series: Mapping[str, TimeSeries]) -> Iterator[str]:
-    """Frontends share one port, and the kernel picks one for each connection."""
+    """Warn of sessions spread unevenly: frontends share one port, and the kernel picks one per connection."""
     sampled = ((name, series.get(f"{name}.sessions")) for name in frontends(scenario))
     sessions = {name: found.values[0] for name, found in sampled if found is not None}
     least, most = min(sessions.values(), default=0), max(sessions.values(), default=0)

@@ -120,7 +120,7 @@ class WorkloadTasks:
         await asyncio.wait([self.begin(work, name) for work in works], timeout=for_s)
 
     async def wait(self, timeout_s: float) -> bool:
-        """For those that there are now; whether none is left."""
+        """Wait for the current tasks. Returns whether none is left."""
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=timeout_s)
         return not self._tasks

@@ -30,7 +30,7 @@ PAGE = 10_000  # the most that the API returns at once
 
 
 class PaymentRateSampler:
-    """Payments of each second, as series; warm-up included."""
+    """Samples payment rates into time series each second, including the warm-up."""
 
     def __init__(self, recorder: MetricsRecorder, clock: ScenarioClock) -> None:
         self.in_flight = 0
@@ -45,7 +45,7 @@ class PaymentRateSampler:
         self._latencies.observe(latency_s)
 
     async def run(self) -> None:
-        """Until cancelled. It asks no node, so a node that stalls leaves no gap."""
+        """Sample until cancelled. It queries no node, so a node that stalls leaves no gap."""
         try:
             while True:
                 await asyncio.sleep(SAMPLE_S)
@@ -94,7 +94,7 @@ class PaymentRateSampler:
 
 
 def summarize(recorder: MetricsRecorder, scopes: Mapping[str, TimeWindow], lasted: TimeWindow) -> None:
-    """Put totals, ratios and rates of payments beside what they are made of."""
+    """Derive the totals, ratios and rates of payments from their counters, and record them."""
     for scope, window in scopes.items():
         prefix = f"{scope}payments."
         if not recorder.has_counter(f"{prefix}attempted"):

@@ -62,7 +62,7 @@ class ExpectationChecker:
                 yield text
 
     def checks(self, lasted_s: float) -> list[Check]:
-        """At the end. Afterwards the recorder has all ratios and rates, too."""
+        """The final checks. Afterwards the recorder has all ratios and rates, too."""
         checks = [Check(each.text, each.holds, each.value) for each in self.standings(lasted_s)]
         if dropped := self._recorder.counter(UNEXPECTED_DROPS):
             found = f"{dropped:,.0f} of {self._recorder.figure('payments.offered'):,.0f}"
@@ -94,12 +94,12 @@ class ExpectationChecker:
         return _figure(recorder, wanted.metric)
 
     def _may_be_final(self, wanted: Expectation, now_s: float) -> bool:
-        """Before its value is asked for, which costs more."""
+        """A cheap test of whether the outcome can be final, before the costlier value is computed."""
         turns = grows(wanted.metric) or shrinks(wanted.metric, wanted.bound)
         return turns or self._is_over(wanted, now_s)
 
     def _is_over(self, wanted: Expectation, now_s: float) -> bool:
-        """Nothing more can come that it is about: its time has passed, and what was begun in it has ended."""
+        """Whether the value is final: its time window has passed, and all payments started in it have ended."""
         scope = next((each for each in self._scopes if each and wanted.metric.startswith(each)), ALL)
         recorder, until_s = self._recorder, self._scopes[scope].until_s
         if wanted.window is not None and wanted.window in self._within:
@@ -110,7 +110,7 @@ class ExpectationChecker:
 
 
 def _figure(recorder: MetricsRecorder, metric: str) -> float | None:
-    """None without samples: that none of no payments failed proves nothing."""
+    """The metric's value, or None without samples: zero failures out of zero payments proves nothing."""
     counters = trials(metric)
     if counters and not any(map(recorder.counter, counters)):
         return None
@@ -119,7 +119,7 @@ def _figure(recorder: MetricsRecorder, metric: str) -> float | None:
 
 
 def _is_beyond(wanted: Expectation, value: float | None) -> bool:
-    """It has passed its bound, and never comes back."""
+    """Whether a monotonic metric has crossed its bound, and so can never meet it again."""
     if value is None or wanted.holds(value):
         return False
     if grows(wanted.metric):

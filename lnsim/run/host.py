@@ -15,13 +15,13 @@ class HubHost(Protocol):
 
     @property
     def reports(self) -> Sequence[PaymentLine | InvoiceLine]:
-        """The payment and invoice events that the hub's API has published, in all of its lives."""
+        """The payment and invoice events that the hub's API has published, across all restarts."""
         ...
 
     def rpc_errors(self, share: float, methods: Collection[str]) -> AbstractContextManager[None]: ...
 
     def bitcoind_down(self, *, freezes: bool = False) -> AbstractContextManager[None]:
-        """The one that the hub uses now."""
+        """Stop or freeze the bitcoind that the hub uses now."""
         ...
 
     @property
@@ -36,7 +36,7 @@ class HubHost(Protocol):
     def load_wallet(self) -> None: ...
 
     def wallet_sat(self) -> int:
-        """What the hub's wallet has by the chain and the mempool, whatever the wallet itself believes."""
+        """The hub's wallet balance according to the chain and the mempool, and not to the wallet's own records."""
         ...
 
     def copy_disk(self) -> None:
@@ -51,7 +51,7 @@ class HubHost(Protocol):
         ...
 
     def mine_commitment(self, peer: str, channel_id: str) -> None:
-        """A block with the peer's commitment alone, unless a block has closed the channel already."""
+        """Mine a block with only the peer's commitment, unless the funding output is already spent."""
         ...
 
     def rpc(self, wallet: str | None, method: str, *params: Any) -> Any:
@@ -73,7 +73,7 @@ class HubHost(Protocol):
         ...
 
     def judge_claims(self) -> OracleVerdict:
-        """At the end of a run with a fee market."""
+        """Run the claim oracle, at the end of a run with a fee market."""
         ...
 
     def forfeited_msat(self) -> int:

@@ -132,7 +132,7 @@ class PaymentRunner:
         self._everywhere.count("to_offers", 0)
 
     async def prepare(self, payees: Iterable[str], invoices: dict[str, str] | None = None) -> None:
-        """From now on they are paid without invoices and retries."""
+        """Switch these payees to prepared payments, which have no invoice of their own and no retries."""
         known = invoices or {}
         names = [name for name in payees if name not in known]
         made = await asyncio.gather(
@@ -196,7 +196,10 @@ class PaymentRunner:
         return outcome
 
     async def _route(self, payer: str, result: MeasuredOutcome) -> str:
-        """Asked for after the payment was timed. Empty where the payer cannot say, as other implementations."""
+        """A settled payment's route, queried after it was timed.
+
+        Empty for payers of other implementations.
+        """
         paths = [result["path"]] if "path" in result else []
         if not paths:
             with contextlib.suppress(CallFailed):
@@ -235,7 +238,7 @@ class PaymentRunner:
         return PaymentMetrics(self._recorder, self._scopes + stage, due_s)
 
     async def _pay(self, payment: PlannedPayment) -> tuple[int, Result, float]:
-        """Amount, the node's answer, and how long it took."""
+        """Pay. Returns the amount, the node's answer and the payer's service time."""
         payer, amount_msat = self._context.node(payment.payer), payment.amount_msat
         if invoice := self._invoices.get(payment.payee):
             return amount_msat, *await _timed(payer.call("send", bolt11=invoice, amount_msat=amount_msat))
@@ -260,7 +263,7 @@ class PaymentRunner:
         )
 
     async def _offer(self, payment: PlannedPayment) -> str:
-        """The payee's, for any amount. A node without announced channels has blinded paths in both kinds."""
+        """The payee's offer for any amount. Without announced channels, both kinds have blinded paths."""
         key = payment.payee, payment.kind
         if key not in self._offers:
             made = await calls(self._context.node(payment.payee)).createoffer(
@@ -283,7 +286,7 @@ class PaymentRunner:
         return result
 
     async def _large_msat(self, payment: PlannedPayment) -> int:
-        """More than any one channel of the payer holds, less than all of them together; 0 if there is no such amount."""
+        """An amount above the payer's largest channel and below the sum of all; 0 if there is none."""
         channels = await calls(self._context.node(payment.payer)).channels()
         spendable = [channel["spendable_msat"] for channel in channels if channel["usable"]]
         largest, most = max(spendable, default=0), int(sum(spendable) * MAX_SPENDABLE_SHARE)
@@ -298,7 +301,7 @@ class PaymentRunner:
 
 
 async def _timed(call: Awaitable[Result]) -> tuple[Result, float]:
-    """With how long it took, as measured beside the payer's node where it is in another process."""
+    """The result and its duration. A payer in another process measures the duration itself."""
     loop = asyncio.get_running_loop()
     began_s = loop.time()
     result = await call

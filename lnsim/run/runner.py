@@ -94,7 +94,7 @@ class ScenarioRun:
         self.stage = stage
         self.phase = "starting"
         self.context: RunContext | None = None  # once the workloads begin
-        self._first_block: int | None = None  # that the books read; None: as far back as a reorg may go
+        self._first_block: int | None = None  # of the balance checks; None: as far back as a reorg may go
         self._origin = origin
         self._say = say
         self._complaints: list[str] = []
@@ -203,7 +203,7 @@ class ScenarioRun:
         await self._check(ledger, before, after, given_up, *more)
 
     async def _confirm_all(self, ledger: ExpectedBalances) -> None:
-        """The books know no fee that is in no block."""
+        """Confirm pending transactions, since the balance checks count only the fees in blocks."""
         stage, chain = self.stage, self.stage.chain
         if chain is None:
             return
@@ -233,7 +233,7 @@ class ScenarioRun:
         before: balances.BalanceSnapshot,
         after: balances.BalanceSnapshot,
     ) -> tuple[balances.BalanceSnapshot, list[Found]]:
-        """Count the forwards, and try further payments: the books after these, and what they showed."""
+        """Count the forwards, and make the final test payments. Returns the new balances and the findings."""
         stage, stuck, left = self.stage, list[str](), list[str]()
         # a lost database takes its history along
         if ledger.recoverable_msat is None and not after.complaints:
@@ -275,7 +275,7 @@ class ScenarioRun:
     async def _count_losses(
         self, ledger: ExpectedBalances, before: balances.BalanceSnapshot, after: balances.BalanceSnapshot
     ) -> None:
-        """What closes by force may cost."""
+        """Record what force closes cost, so that the balance checks allow for it."""
         if not ledger.forced:
             return
         ledger.drop_unconfirmed_breaches(after.remains.commitments)
@@ -286,7 +286,10 @@ class ScenarioRun:
         count("closes.unclaimed_msat", sum(msat for _, msat in ledger.unclaimed))
 
     async def _workloads(self, context: RunContext, timeline: Timeline | None) -> int:
-        """All of the scenario's, and what they began to its end; blocks and samples beside them. How many never ended."""
+        """Run all workloads and their tasks, while mining and sampling.
+
+        Returns how many tasks never ended.
+        """
         beside = []
         if timeline is None:
             beside = [asyncio.create_task(context.rates.run()), asyncio.create_task(self._sample())]
@@ -321,7 +324,7 @@ class ScenarioRun:
                 group.create_task(_runner(context, workload, number), name=f"workload {number}")
 
     async def _bury(self, context: RunContext) -> None:
-        """Payments may hang on the chain, and end with its blocks."""
+        """Mine until force closes are resolved, since payments may be waiting for them."""
         ledger, chain = context.ledger, chain_of(self.stage)
         spec = self.stage.scenario.topology.chain
         reorgs = ClaimReorger(chain, spec.claim_reorgs, self.stage.recorder) if spec.claim_reorgs else None
@@ -337,7 +340,10 @@ class ScenarioRun:
             await wait_for_others(ledger.nodes, chain, ledger.first_block, ledger.forced)
 
     async def _judging(self) -> None:
-        """To the end of the scenario; raises EndedEarly where that can't hold, and nobody wants to wait for it."""
+        """Check expectations until the scenario ends.
+
+        With `fail_fast`, raises EndedEarly once one cannot hold.
+        """
         duration_s = self.stage.scenario.duration_s
         while (now_s := self._clock.now_s()) < duration_s:
             await self._clock.until(min(now_s + SAMPLE_S, duration_s))
@@ -398,7 +404,7 @@ def _forwards_alone(scenario: Scenario) -> bool:
 
 
 def _first(failures: BaseException) -> BaseException:
-    """A workload's own failure, out of the groups that tasks wrap it in."""
+    """The first exception inside nested exception groups."""
     while isinstance(failures, BaseExceptionGroup):
         failures = failures.exceptions[0]
     return failures

@@ -162,7 +162,7 @@ class ScriptRunner(WorkloadRunner[Script]):
 
 
 async def _dismiss(user: asyncio.Task[None], activity: UserActivity) -> None:
-    """A user who waits for a payment gets its outcome first: the slowest would otherwise go unmeasured."""
+    """Cancel a user, after its pending payments have ended: the slowest would otherwise go unmeasured."""
     if activity.payments:
         await asyncio.wait(activity.payments)
         await asyncio.wait([user], timeout=LAST_WORDS_S)

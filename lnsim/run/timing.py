@@ -33,13 +33,14 @@ class RateRamp(Struct, frozen=True):
     lasts_s: float
 
     def events(self, at_s: float) -> float:
-        """How many are to be expected from then to its end."""
+        """The expected number of events from `at_s` to the end of the ramp."""
         return (self._per_s(at_s) + self.to_per_s) / 2 * (self.lasts_s - at_s)
 
     def until(self, at_s: float, events: float) -> float:
-        """When so many are to be expected since `at_s`; they are fewer than there are to come."""
+        """The time by which `events` are expected since `at_s`. They must be fewer than those that remain."""
         now_per_s, grows = self._per_s(at_s), (self.to_per_s - self.from_per_s) / self.lasts_s
-        # the area under the line, solved for its width; below the root a falling rate may be a hair under nothing
+        # solve the area under the line for its width; with a falling rate, rounding can make the radicand
+        # negative
         return at_s + 2 * events / (now_per_s + math.sqrt(max(0.0, now_per_s**2 + 2 * grows * events)))
 
     def _per_s(self, at_s: float) -> float:

@@ -34,7 +34,7 @@ from node.gossip.validation import MAX_HEIGHT
 
 DAY_S = 24 * 3600
 WEEK_S = 7 * DAY_S
-# at the week's begin: at its end there is still a day until it is stale
+# the age at the start of the week, so that at its end an update is still a day from being stale
 MAX_AGE_S = STALE_AFTER_S - WEEK_S - DAY_S
 BATCH_ROWS = 20_000  # in one transaction
 LENGTH_SIZE = 2  # of a message, in a file
@@ -51,7 +51,7 @@ class PreloadedGraphSize(Struct, frozen=True):
 
 
 def deltas(spec: GraphSpec, seed: int, now_s: float, cache: Path | None = None) -> Iterator[Delta]:
-    """All that makes up the graph. Its first time in a week takes 20 s at full size. Raises Refused."""
+    """The deltas of the graph, cached for a week. Generating them takes 20 s at full size. Raises Refused."""
     cache = cache or cache_directory()
     name = f"background-{_name(spec)}-{seed}-"
     path = cache / f"{name}{newest_s(now_s)}.msgpack"
@@ -77,14 +77,17 @@ def preload_graph(store: Store, graph: Iterable[Delta]) -> PreloadedGraphSize:
 
 
 def shape_of(spec: GraphSpec, seed: int) -> GraphShape:
-    """The channels and policies in a gossip file. Raises Refused for a file that has none."""
+    """The graph's channels and policies, generated or from a gossip file.
+
+    Raises Refused for a file without any.
+    """
     if spec.file:
         return _shape_of_file(Path(spec.file).expanduser())
     return shape(seed, spec.channels, node_count(spec))
 
 
 def node_count(spec: GraphSpec) -> int:
-    """Of a graph that is generated: as asked for, or as many as the real graph has for so many channels."""
+    """The nodes of a generated graph: as specified, or in the real graph's proportion to the channels."""
     return spec.nodes or max(MIN_NODES, min(spec.channels, round(spec.channels * NODES / CHANNELS)))
 
 
@@ -120,7 +123,10 @@ def _bytes_of(path: Path) -> bytes:
 
 
 def _shape_of_file(path: Path) -> GraphShape:
-    """The newest update of each direction counts; of nodes there is nothing to learn but their channels."""
+    """The graph in a gossip file, with the newest update of each direction.
+
+    Node announcements are ignored.
+    """
     channels: dict[int, gossip.ChannelAnnouncementFields] = {}
     updates: dict[tuple[int, int], gossip.ChannelUpdateFields] = {}
     for raw in _messages_of(path):
@@ -157,7 +163,7 @@ def _columns(
     channels: dict[int, gossip.ChannelAnnouncementFields],
     updates: dict[tuple[int, int], gossip.ChannelUpdateFields],
 ) -> GraphShape:
-    """Nodes are numbered as they appear; a capacity is not announced, but what may be forwarded is."""
+    """Nodes are numbered as they appear. Gossip has no capacity, so the larger htlc_maximum_msat is used."""
     numbers: dict[bytes, int] = {}
     ids = sorted(channels)
     ends = [

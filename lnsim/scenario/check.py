@@ -48,7 +48,7 @@ from node.errors import Refused
 from node.runtime.config.model import BackendConfig, ChannelConfig, FeeConfig
 from tor.config import HealthCheckConfig, OnionServiceConfig
 
-# Of all channels: wallets get up to ten times that, of a chain that pays half as much for a block after every 150.
+# Of all channels. Wallets need up to ten times that, and regtest's subsidy halves every 150 blocks.
 MAX_TOTAL_SAT = 70_000_000_000
 MAX_COINS_SAT = 10 * MAX_TOTAL_SAT  # of all wallets: the coinbases of the first 140 blocks
 MAX_WALLET_SAT = 2_000_000_000
@@ -79,7 +79,7 @@ OURS_OF_TOR = frozenset(
 
 
 def check(scenario: Scenario) -> None:
-    """Raises Refused with the path of what does not fit: the first thing of the topology, else one of each line."""
+    """Raises Refused with field paths: the topology's first error, or else one per workload and expectation."""
     for path, complaint in running_complaints(scenario) if scenario.topology.nodes else _topology(scenario):
         raise Refused(f"{path}: {complaint}")
     if lines := [f"{path}: {complaint}" for path, complaint in _lines(scenario)]:
@@ -87,7 +87,7 @@ def check(scenario: Scenario) -> None:
 
 
 def _lines(scenario: Scenario) -> Complaints:
-    """What is wrong in a workload may have others of its fields look wrong, too: the first is told."""
+    """Only a workload's first error is reported, since it may make other fields look wrong too."""
     grouped = as_groups(scenario)
     names = {WARMUP.rstrip(".")} if scenario.warmup_s else set[str]()
     if scenario.warmup_s >= scenario.duration_s:
@@ -235,7 +235,7 @@ def _neighbour(path: str, spec: PeersSpec, scenario: Scenario) -> Complaints:
 
 
 def _bitcoind(scenario: Scenario) -> Complaints:
-    """What a real one can't be told."""
+    """The settings that a real bitcoind does not support."""
     yield from cluster_only(scenario, "topology.chain.bitcoind is set", "has no real bitcoind")
     if scenario.topology.chain.min_feerate_per_kw is not None:
         yield "topology.chain.min_feerate_per_kw", "a real bitcoind fills its blocks by itself"
@@ -489,7 +489,7 @@ def _one_of(field: str, value: str, known: tuple[str, ...]) -> Complaints:
 
 
 def _exposed(workload: wl.Kill | wl.Restart | wl.Pause, scenario: Scenario) -> tuple[str, ...]:
-    """Processes that this can be done to."""
+    """The processes that this fault can target."""
     topology = scenario.topology
     backends = (wl.BACKEND, wl.STANDBY) if topology.cluster.standby else (wl.BACKEND,)
     peers = killable_peers(topology, scenario.modes if isinstance(workload, wl.Kill) else ())
@@ -497,7 +497,7 @@ def _exposed(workload: wl.Kill | wl.Restart | wl.Pause, scenario: Scenario) -> t
 
 
 def _simulated(field: str, groups: tuple[str, ...], scenario: Scenario) -> Complaints:
-    """For what no API offers: somebody within the peer's process does it."""
+    """Require simulated peers, for workloads that need code inside the peer's process and not only its API."""
     yield from _ours(field, groups, scenario)
     for name in groups:
         if name in clustered(scenario.topology):
@@ -517,7 +517,7 @@ def _stages(workload: wl.Payments, scenario: Scenario) -> Complaints:
 
 
 def _names(workload: wl.Workload, taken: set[str]) -> Complaints:
-    """What metrics begin with."""
+    """Check the names of a workload and its stages, which are the prefixes of metrics."""
     if not isinstance(workload, wl.Payments | wl.Script):
         return
     stages = enumerate(workload.stages if isinstance(workload, wl.Payments) else ())
@@ -531,7 +531,7 @@ def _names(workload: wl.Workload, taken: set[str]) -> Complaints:
 def _ours(
     field: str, groups: Iterable[str], scenario: Scenario, able: AbstractSet[str] = frozenset({OURS})
 ) -> Complaints:
-    """For what nodes of other implementations are not told to do, but for those that are `able`."""
+    """Require groups whose implementation is in `able`; by default only ours."""
     for name in groups:
         spec = scenario.topology.peers.get(name)
         if spec is not None and spec.implementation not in able:
@@ -640,7 +640,7 @@ def _ends(workload: wl.Payments | wl.Hodl, scenario: Scenario) -> Complaints:
 
 
 def _payers(field: str, names: tuple[str, ...], scenario: Scenario) -> Complaints:
-    """Whoever can pay, and be paid."""
+    """Require the hub or groups with channels, which can pay and be paid."""
     if not names:
         yield field, f"a list of groups with channels, or {wl.HUB}"
     for name in names:

@@ -22,7 +22,7 @@ def process_names(node: str, frontends: int) -> list[str]:
 
 
 def other_processes(topology: Topology) -> list[str]:
-    """Of all peers that are clusters."""
+    """The process names of all peers that are clusters."""
     return [
         process
         for group, spec in clustered(topology).items()

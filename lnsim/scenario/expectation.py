@@ -59,12 +59,12 @@ class Expectation(Struct, frozen=True):
         return ""
 
     def holds(self, value: float | None) -> bool:
-        """A metric that the run did not produce fulfils nothing."""
+        """False for a metric that the run did not produce."""
         return value is not None and bool(COMPARISONS[self.comparison](value, self.bound))
 
 
 def parse(text: str) -> Expectation:
-    """Raises Refused for what is no such line."""
+    """Raises Refused for an invalid expectation."""
     if found := LINE.fullmatch(" ".join(text.split())):
         metric, comparison, written, *moments = found.groups()
         bound = _bound(written, metric)
@@ -80,7 +80,7 @@ def parse(text: str) -> Expectation:
 
 
 def _bound(written: str, metric: str) -> tuple[float, str] | None:
-    """In the metric's own unit, and what it measures. Raises Refused for an amount with two readings."""
+    """The bound in the metric's unit, and its dimension. Raises Refused for an ambiguous amount."""
     suffix = _suffix(metric)
     if NUMBER.fullmatch(written) or (GROUPED.fullmatch(written) and UNITS.get(suffix) in (None, "sat")):
         return float(re.sub("[,_]", "", written)), ""

@@ -39,7 +39,10 @@ def rounded_msat(amount_msat: int) -> int:
 
 
 def check_leaves(scenario: Scenario, written: Written) -> None:
-    """Of a scenario that is right otherwise. Raises Refused with the path of the first thing that Electrum can't do."""
+    """Check an otherwise valid scenario.
+
+    Raises Refused with the path of the first thing that Electrum cannot do.
+    """
     if _groups(scenario.topology):
         of_topology = _topology(scenario.topology, written["topology"])
         for path, complaint in chain(of_topology, _workloads(scenario, written)):
@@ -111,5 +114,6 @@ def _workloads(scenario: Scenario, written: Written) -> Complaints:
                     "Electrum cannot handle an HTLC that crosses its shutdown; pay another group",
                 )
         if isinstance(workload, wl.ForceClose) and workload.group in groups:
-            # its output of a commitment is a coin of its wallet as it is: the books would call it left behind
+            # its to_remote output is already a UTXO of its wallet, which the balance checks would count as
+            # unswept
             yield f"{path}.group", "a run can't account for Electrum's forced closes; name another group"

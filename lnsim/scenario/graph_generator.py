@@ -158,7 +158,7 @@ def _degrees(channels: int, nodes: int) -> Ints:
 
 
 def _ends(rng: np.random.Generator, channels: int, nodes: int) -> Ints:
-    """Pair the nodes' free places: first each node with one already connected, then whatever is left."""
+    """Pair the nodes' channel ends: first each node with one that is already connected, then the rest at random."""
     degrees = _degrees(channels, nodes)
     draws = rng.random(nodes)
     places = [0] * int(degrees[0])

@@ -99,7 +99,7 @@ def _resolved(raw: Any) -> Any:
 
 
 def _beside(path: Path, workload: Workload) -> Workload:
-    """A Python file is looked for where the scenario is, wherever we are."""
+    """Resolve a script's path relative to the scenario file, and not to the working directory."""
     if not isinstance(workload, Script):
         return workload
     return msgspec.structs.replace(workload, file=str(path.resolve().parent / workload.file))
@@ -115,7 +115,7 @@ def dump(scenario: Scenario) -> str:
 
 
 def settings(text: str) -> dict[str, str]:
-    """Each field of a file that is not at its default, by its path; nothing for what is no scenario."""
+    """A file's fields that differ from their defaults, by path; empty if it is not a valid scenario."""
     try:
         scenario = msgspec.convert(_resolved(parse_yaml(text, "scenario")), Scenario)
     except (Invalid, msgspec.ValidationError):

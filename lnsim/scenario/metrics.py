@@ -161,7 +161,7 @@ def grows(name: str) -> bool:
 
 
 def shrinks(name: str, bound: float) -> bool:
-    """Whether it can only become less, below this bound: a share of all never comes back to all."""
+    """Whether it can only decrease, as far as this bound goes: a success ratio never returns to 100%."""
     return name.endswith(".min") or (name.endswith("success_ratio") and bound >= 1)
 
 
@@ -173,7 +173,7 @@ def trials(name: str) -> list[str]:
 
 
 def _usual(name: str) -> str:
-    """Where there are some percentiles, there are all."""
+    """Map any percentile to p50, since a metric that has one percentile has all."""
     asked = PERCENTILE.fullmatch(name)
     return f"{asked['name']}.p50_{asked['unit']}" if asked else name
 

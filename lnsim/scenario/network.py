@@ -75,7 +75,7 @@ def killable_peers(topology: Topology, modes: Sequence[str] = ()) -> list[str]:
 
 
 def wallets(topology: Topology) -> dict[str, tuple[int, int]]:
-    """Of all whole nodes by name: how many coins of how many sat; enough for what each will fund, and some to spare."""
+    """The number and size of each full node's UTXOs: enough for the channels that it funds, and some to spare."""
     opens, largest_sat = Counter[str](), Counter[str]()
     for edge in edges(topology):
         opens[edge.opener] += 1
@@ -104,7 +104,7 @@ def buyers(scenario: Scenario) -> list[str]:
 
 
 def peer_settings(scenario: Scenario, name: str, hub_id: str) -> dict[str, dict[str, Any]]:
-    """`node_settings`, and a buyer's trust in the hub."""
+    """`node_settings`, plus zero-conf trust in the hub for a wallet that buys its channel."""
     settings: dict[str, dict[str, Any]] = {**node_settings(scenario.topology, name)}
     if name in buyers(scenario):
         settings["channels"] = settings["channels"] | {"zero_conf_peers": [hub_id]}
@@ -112,7 +112,7 @@ def peer_settings(scenario: Scenario, name: str, hub_id: str) -> dict[str, dict[
 
 
 def wallet_kind(scenario: Scenario) -> str:
-    """Of the node under test."""
+    """The wallet kind of the node under test."""
     cluster = scenario.topology.cluster
     if named := cluster.wallet_kind or cluster.backend.get("wallet", {}).get("kind"):
         return str(named)
@@ -133,7 +133,7 @@ def node_settings(topology: Topology, name: str) -> dict[str, dict[str, int]]:
 
 
 def pairs_of(between: BetweenSpec, topology: Topology) -> Iterator[tuple[str, str]]:
-    """Names of those who open a channel, and with whom."""
+    """The (opener, acceptor) names of each channel."""
     layers = [[HUB] if group == HUB else node_names(group, topology.peers[group]) for group in between.of]
     nodes = list(chain.from_iterable(layers))
     match between.shape:
@@ -152,7 +152,7 @@ def pairs_of(between: BetweenSpec, topology: Topology) -> Iterator[tuple[str, st
 
 
 def _dealt(here: Sequence[str], there: Sequence[str]) -> Iterator[tuple[str, str]]:
-    """Nobody is left out, and none has more than one above the others."""
+    """Pair the two layers round-robin: every node gets a channel, and counts differ by at most one."""
     return (
         zip(here, cycle(there), strict=False)
         if len(here) >= len(there)
@@ -161,7 +161,7 @@ def _dealt(here: Sequence[str], there: Sequence[str]) -> Iterator[tuple[str, str
 
 
 def _public(nodes: Sequence[str]) -> list[tuple[str, str]]:
-    """As many have how many channels as in the public network; the first ones have the most."""
+    """Channels with the public network's degree distribution. The first nodes have the most."""
     from lnsim.scenario.graph_generator import CHANNELS, NODES, shape  # noqa: PLC0415 - numpy only where it is wanted
 
     if len(nodes) < 2:

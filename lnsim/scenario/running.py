@@ -30,7 +30,10 @@ HIDDEN = "..."
 
 
 def is_driven(spec: NodeSpec) -> bool:
-    """Whether it names an API. Any other is one of these again, by its `id`, or can only be paid by keysend."""
+    """Whether the entry has an API.
+
+    Any other is a second name of such a node, or can only be paid by keysend.
+    """
     return bool(spec.implementation)
 
 

@@ -12,7 +12,7 @@ WARMUP = "warmup."  # payments that are due before warmup_s, which are in no oth
 
 
 def scopes(scenario: Scenario) -> dict[str, TimeWindow]:
-    """By what their metrics' names begin with, and when they are begun."""
+    """The time window in which each scope's payments start, by the prefix of its metrics."""
     found = {ALL: TimeWindow(0.0, scenario.duration_s)}
     for workload in scenario.workloads:
         if isinstance(workload, wl.Payments | wl.Script) and (name := name_of(workload)):

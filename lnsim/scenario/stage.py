@@ -65,7 +65,7 @@ class StageChain(Protocol):
         ...
 
     async def set_feerate(self, feerate_per_kw: int | None) -> None:
-        """What the chain estimates from now on; None: what it did at first."""
+        """Set the chain's fee estimates. None restores the initial ones."""
         ...
 
     async def fill_blocks(self, feerate_per_kw: int) -> None:
@@ -95,19 +95,19 @@ class OnionServiceControl(Protocol):
     address: str  # ADDRESS.onion:PORT
 
     async def restart(self) -> None:
-        """Its tor: stopped in order, and started again; returns once its descriptor is out anew."""
+        """Restart tor gracefully, and wait until its descriptor is published again."""
         ...
 
     async def kill(self, for_s: float) -> None:
-        """Its tor: at once, and started again after so long; returns as `restart` does."""
+        """Kill tor and start it again after `for_s`. Returns as `restart` does."""
         ...
 
     async def cut_control(self, for_s: float) -> None:
-        """What lntor has to tor is closed, and refused for so long."""
+        """Close lntor's control connection to tor, and refuse a new one for `for_s`."""
         ...
 
     async def close_circuits(self) -> int:
-        """All that the service's clients have; returns how many there were."""
+        """Close all circuits of the service's clients, and return their number."""
         ...
 
 
@@ -155,11 +155,11 @@ class Stage(ABC):
         return Counter()
 
     async def footprint(self) -> dict[str, float]:
-        """What the node under test holds, by the names of `lnsim.scenario.metrics.HELD`. Raises CallFailed."""
+        """The node's resource use, by the names of `lnsim.scenario.metrics.HELD`. Raises CallFailed."""
         raise _not_ours("the target's memory")
 
     async def cost_of(self, call: Callable[[], Awaitable[object]]) -> float:
-        """What its backend spends during the call, in a unit of the stage's own. Raises CallFailed."""
+        """The backend's CPU cost of the call, in a unit that depends on the stage. Raises CallFailed."""
         raise _not_ours("the target's CPU time")
 
     def random(self, name: str) -> random.Random:
@@ -169,11 +169,11 @@ class Stage(ABC):
     # Faults. Only a stage that started the node under test can disturb it.
 
     async def kill(self, what: str) -> None:
-        """At once, as SIGKILL; it is started again after a while."""
+        """Kill a process, as SIGKILL does. It is restarted after a pause."""
         raise _not_ours(what)
 
     async def restart(self, what: str) -> None:
-        """Stopped in order, and started again; returns when it is back."""
+        """Stop a process gracefully, start it again, and wait until it is back."""
         raise _not_ours(what)
 
     async def pause(self, what: str, for_s: float) -> None:
@@ -187,7 +187,7 @@ class Stage(ABC):
         raise _not_ours(frontend)
 
     async def set_disk_delay(self, delay_s: float) -> None:
-        """Of each of the backend's commits; 0 for none."""
+        """Add this delay to each of the backend's commits; 0 for none."""
         raise _not_ours("the target's disk")
 
     async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
@@ -207,13 +207,13 @@ def chain_of(stage: Stage) -> StageChain:
 
 
 async def fill_blocks(chain: StageChain, scenario: Scenario) -> None:
-    """Before any node looks at fees. Raises CallFailed."""
+    """Apply the scenario's minimum block feerate, before any node reads fees. Raises CallFailed."""
     if (feerate_per_kw := scenario.topology.chain.min_feerate_per_kw) is not None:
         await chain.fill_blocks(feerate_per_kw)
 
 
 def onion_of(stage: Stage) -> OnionServiceControl:
-    """For faults of tor: the file's check lets them through only where there is one."""
+    """The stage's onion service. Validation allows tor faults only in scenarios that have one."""
     onion = stage.onion
     assert onion is not None, "a fault of tor was let through without a tor"
     return onion

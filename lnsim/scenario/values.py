@@ -42,14 +42,14 @@ _type_info = cache(inspect.type_info)
 
 
 def seconds_of(text: str) -> float | None:
-    """None for what is no duration with a unit."""
+    """The seconds in a duration with a unit; None for any other text."""
     if not DURATION.fullmatch(text):
         return None
     return float(sum(Decimal(number) * SECONDS_PER[unit] for number, unit in PART.findall(text)))
 
 
 def per_second(text: str) -> float | None:
-    """None for what is no rate with a unit."""
+    """The rate per second in a rate with a unit; None for any other text."""
     found = RATE.fullmatch(text)
     return found and float(Decimal(found[1]) * (1_000 if found[2] else 1) / SECONDS_PER[found[3]])
 

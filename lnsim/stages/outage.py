@@ -14,7 +14,10 @@ class DatabaseOutage:
 
     @contextmanager
     def around(self, *, is_away: bool) -> Iterator[None]:
-        """Commit within. The first transaction of an outage is taken and its answer lost; the others do not arrive."""
+        """Wrap a commit.
+
+        An outage's first transaction commits but loses its reply; later ones fail uncommitted.
+        """
         if is_away and self._has_begun:
             raise StoreUnavailable("the database is away")
         self._has_begun = is_away

@@ -57,7 +57,7 @@ class LocalWorkerHost:
 
 
 class ProcessStage(Stage):
-    """To start: `_hire`, then `_populate` once the node under test is up."""
+    """The base of stages with real processes. To start: `_hire`, then `_populate` once the node is up."""
 
     def __init__(
         self,
@@ -86,7 +86,10 @@ class ProcessStage(Stage):
         return self._supervisor.left_over()
 
     async def sample(self) -> None:
-        """Everything is asked at once, and whoever does not answer has no figures this time. Processes only, while it starts."""
+        """Sample everything concurrently, skipping what does not answer.
+
+        During startup, only CPU and memory.
+        """
         self.gauges.processes(self.rows())
         if self._is_started:
             self._generator.sample(self.workers_host.measured(), here=self.workers_host.is_here)
@@ -97,7 +100,7 @@ class ProcessStage(Stage):
         return {WORKERS: self.workers_host.measured()}
 
     async def _sample_node(self) -> None:
-        """What the node under test tells, where it can be asked."""
+        """Sample the metrics of the node under test, on stages that have its API."""
 
     async def _sample_chain(self) -> None:
         if self.chain is not None and (height := await answer_or_none(self.chain.height())) is not None:
@@ -110,7 +113,7 @@ class ProcessStage(Stage):
         self.gauges.workers({str(number): answer for number, answer in enumerate(answers) if answer})
 
     def _purses(self) -> dict[str, InitialUtxos]:
-        """Enough coins for what each peer in a worker will fund, and some to spare."""
+        """The initial UTXOs of each peer in a worker: enough for the channels that it funds, and some to spare."""
         purses = wallets(self.scenario.topology)
         whole = [(group, spec) for group, spec in self._peers.items() if spec.channels is not None]
         return {
@@ -118,7 +121,7 @@ class ProcessStage(Stage):
         }
 
     async def _hire(self) -> None:
-        """All workers up, nobody in them. Raises ProcessFailed, CallFailed."""
+        """Start the workers, still without peers. Raises ProcessFailed, CallFailed."""
         host = self.workers_host
         self._crews = assign_workers(
             self._peers, await host.open(), 1 if host.is_durable else FEWEST_NODES_EACH
@@ -126,7 +129,7 @@ class ProcessStage(Stage):
         self._workers = await host.start(len(self._crews))
 
     async def _populate(self) -> None:
-        """Everybody there, and watched. Raises CallFailed."""
+        """Start the peers in their workers, and begin to time their reconnections. Raises CallFailed."""
         self.groups = await populate(
             self._workers, self._crews, self._peers, self.seed, self._node_config, self._swarm_config
         )
@@ -148,7 +151,7 @@ class ProcessStage(Stage):
             remove_run_directory(self._place)
 
     def _say(self, kind: str, text: str) -> None:
-        """What a process or its supervisor found bad counts against the run."""
+        """Report a message. A bad one from a process or the supervisor fails the run."""
         if kind == "bad" and len(self.complaints) < MAX_COMPLAINTS:
             self.complaints.append(text)
         self._tell(kind, text)

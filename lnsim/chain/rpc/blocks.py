@@ -151,7 +151,7 @@ def getindexinfo(session: RpcContext, index_name: str = "") -> Any:
 
 @method
 def getpeerinfo(session: RpcContext) -> Any:
-    """Nobody: this chain is its own network."""
+    """Always empty: this chain has no peers."""
     return []
 
 

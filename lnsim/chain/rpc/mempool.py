@@ -180,25 +180,28 @@ def estimatesmartfee(session: RpcContext, conf_target: int, estimate_mode: str =
 
 @method
 def setfeeestimate(session: RpcContext, conf_target: int, feerate: Decimal | str) -> Any:
-    """Ours, not Core's: set what `estimatesmartfee` answers for a target, in BTC/kvB."""
+    """Not in Core: set the answer of `estimatesmartfee` for a target, in BTC/kvB."""
     session.chain.fee_estimates[conf_target] = sat_of(feerate)
 
 
 @method
 def setblockmintxfee(session: RpcContext, feerate: Decimal | str) -> Any:
-    """Ours, not Core's, where it is an option: what blocks made here take at least, in BTC/kvB."""
+    """Not an RPC in Core, but the option -blockmintxfee: set the minimum feerate of blocks, in BTC/kvB."""
     session.chain.block_min_sat_per_kvb = sat_of(feerate)
 
 
 @method
 def setmempoolminfee(session: RpcContext, feerate: Decimal | str) -> Any:
-    """Ours, not Core's, where a full mempool raises it: what a transaction must pay to enter, in BTC/kvB."""
+    """Not in Core, where a full mempool raises it: set the mempool's minimum feerate, in BTC/kvB."""
     session.chain.mempool.min_sat_per_kvb = sat_of(feerate)
 
 
 @method
 def setfeemarket(session: RpcContext, schedule: list[Any]) -> Any:
-    """Ours, not Core's: the `MarketFeerates` of each block to come. When they are over, wallets rebroadcast what was evicted."""
+    """Not in Core: set the `MarketFeerates` of the next blocks.
+
+    Afterwards wallets rebroadcast what was evicted.
+    """
     try:
         fees = msgspec.convert(schedule, list[MarketFeerates], str_keys=True)
     except msgspec.ValidationError as error:

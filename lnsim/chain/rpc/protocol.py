@@ -45,13 +45,13 @@ METHODS: dict[str, Method] = {}
 
 
 def method(function: Method) -> Method:
-    """Offer a function under its own name; its first parameter is the session."""
+    """Register a function as the RPC method of its name. Its first parameter is the `RpcContext`."""
     METHODS[function.__name__] = function
     return function
 
 
 def answer(body: bytes, session: RpcContext) -> tuple[int, bytes]:
-    """Answer one HTTP body; the status and the body. Never raises for what a client can send."""
+    """The HTTP status and body that answer a request body. No client input makes it raise."""
     try:
         request = _decoder.decode(body)
     except msgspec.DecodeError:
@@ -129,7 +129,7 @@ def _bind(name: str, function: Method, params: Json) -> dict[str, Json]:
 
 @cache
 def _parameters(function: Method) -> tuple[_RpcParameter, ...]:
-    """Of one of the methods, without the session."""
+    """A method's parameters, without the `RpcContext`."""
     declared = list(inspect.signature(function).parameters.values())[1:]
     return tuple(_RpcParameter(p.name, _kinds(p.annotation), p.default is p.empty) for p in declared)
 

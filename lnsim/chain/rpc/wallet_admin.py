@@ -68,7 +68,7 @@ def unloadwallet(
 
 @method
 def restart(session: RpcContext) -> Any:
-    """Ours, not Core's: the wallets as after a restart of bitcoind."""
+    """Not in Core: reset the wallets as a restart of bitcoind does."""
     session.wallets.restart()
 
 

@@ -195,7 +195,7 @@ def listlockunspent(session: RpcContext) -> Any:
 
 
 def _check_lock(wallet: EmbeddedWallet, outpoint: Outpoint, *, unlock: bool, persistent: bool) -> None:
-    """Also to unlock: an input that `fundrawtransaction` locked may be refused here."""
+    """Unlocking is checked too, so an input that `fundrawtransaction` locked may be refused here."""
     known = wallet.transactions.get(outpoint[0])
     if known is None:
         raise RpcMethodError(PARAMETER, "Invalid parameter, unknown transaction")

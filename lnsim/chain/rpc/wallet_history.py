@@ -149,7 +149,7 @@ def _details(
     with_change: bool = False,
     with_conflicted: bool = False,
 ) -> list[dict[str, Any]]:
-    """What it sends, then what it receives."""
+    """The `send` entries, then the `receive` entries."""
     tx, depth = known.tx, wallet.history.depth(known.tx.txid)
     category = "receive"
     if is_coinbase(tx):

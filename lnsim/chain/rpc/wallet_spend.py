@@ -219,7 +219,7 @@ def sat_per_kvb(sat_per_vb: Any) -> int:
 
 
 def _bare(hexstring: str, *, is_witness: bool | None) -> tuple[int, tuple[TxIn, ...], tuple[TxOut, ...], int]:
-    """A transaction that may still lack inputs, whose bytes then can also look like the witness form."""
+    """Parse a transaction that may have no inputs, in which case its bytes can look like the segwit form."""
     raw = raw_of(hexstring)
     if raw[4:5] == b"\x00" and not is_witness:
         try:

@@ -131,7 +131,7 @@ def bench(
 
 
 def _possible() -> Iterator[str]:
-    """All that this machine can run; what is left out is said."""
+    """The benchmarks that this machine can run. The others are reported on stderr."""
     for name, benchmark in BENCHMARKS.items():
         if lacks := benchmark.lacks():
             typer.echo(f"lnsim: `{name}` is left out: it needs {lacks}", err=True)
@@ -142,7 +142,7 @@ def _possible() -> Iterator[str]:
 def _aimed(
     plan: plans.BenchmarkPlan, targets: Sequence[str], chain: str, cookie: Path | None, pids: Sequence[int]
 ) -> plans.BenchmarkPlan:
-    """Raises Refused for what makes no sense together."""
+    """The plan with its targets. Raises Refused for options that conflict."""
     if bool(targets) != bool(chain):
         raise Refused("--target and --chain go together: channels with another node need its regtest chain")
     if pids and len(targets) != 1:
@@ -157,7 +157,7 @@ def _refuse(text: str) -> NoReturn:
 
 
 def measure(names: list[str], plan: plans.BenchmarkPlan) -> dict[str, Figures]:
-    """Run them one after the other; who watches sees on stderr which one is running."""
+    """Run the benchmarks in order, with progress on stderr."""
     console, time = Console(stderr=True), TimeLeftEstimator()
     figures: dict[str, Figures] = {}
     for done, name in enumerate(names):
@@ -189,7 +189,7 @@ def _show(figures: dict[str, Figures], plan: plans.BenchmarkPlan) -> None:
 
 
 def _rounded(figures: Figures) -> Figures:
-    """Five digits say more than is known."""
+    """Round to five significant digits, which is more than the measurements' precision."""
 
     def rounded(value: Figures | str | float) -> Figures | str | float:
         if isinstance(value, dict):

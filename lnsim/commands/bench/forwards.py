@@ -41,7 +41,7 @@ WARM_UP_S = 1.0
 TLS_IN_FLIGHT = 50
 TURNS = 4  # of each kind of link
 
-# A benchmark says when these are made and how many at once, and when the scenario ends.
+# A benchmark sets the start and concurrency of these payments, and ends the scenario.
 PAYMENTS = Payments(payers=("payer",), payees=("payee",), amount_msat=(AMOUNT_MSAT, AMOUNT_MSAT), keysend=1.0)
 SCENARIO = Scenario(
     duration_s=MAX_DURATION_S,
@@ -93,7 +93,7 @@ async def perform(stage_of: Callable[[MetricsRecorder], Awaitable[Stage]], measu
 async def pay(
     context: RunContext, users: Sequence[int], seconds: float, invoices: dict[str, str] | None = None
 ) -> LoadResult:
-    """So many payments in flight for each workload of the scenario, in order. Raises CallFailed where none settled."""
+    """Keep `users[i]` payments of workload i in flight for `seconds`. Raises CallFailed if none settles."""
     lines = list[PaymentLogLine]()
     context.payment_log, began_s = lines.append, context.clock.now_s()
     workloads = []
@@ -147,7 +147,7 @@ async def run_tls(plan: BenchmarkPlan) -> Figures:
 
 
 async def on_a_cluster(plan: BenchmarkPlan, name: str, measure: Measure, *, tls: bool = False) -> Figures:
-    """`measure` begins once payments have gone through for a while. Raises Refused."""
+    """Run `measure` on a cluster, after a warm-up with payments. Raises Refused."""
 
     async def stage_of(recorder: MetricsRecorder) -> Stage:
         stage = ClusterStage(SCENARIO, SEED, recorder, QuietDisplay().say, directory=plan.scratch(name))

@@ -44,13 +44,13 @@ from lnsim.stages.target.target import RelayProcess
 from node.runtime.release import release
 
 ONE_LOAD = (RelayLoad(2, 100),)
-# Some nodes are bound by a delay, some by the HTLCs that a channel takes, some by the size of a commitment.
+# Some nodes are limited by a batching delay, some by a channel's HTLC slots, some by the commitment's size.
 SWEEP = (RelayLoad(2, 40), *ONE_LOAD, RelayLoad(2, 400), RelayLoad(8, 200), RelayLoad(8, 600))
 PUSHED = 0.9  # of a payee's channel: what can be forwarded to it
 SPARE = 2.5  # times the payments that the best rate so far would need: none is made while others are measured
 CATCH_UP_S = 0.2  # of single payments after a load: they wait for what the relay has put off, and the next load does not
 POLL_S = 0.5
-HINTS_TIMEOUT_S = 60.0  # until a node has told its peers what it asks for a forward
+HINTS_TIMEOUT_S = 60.0  # until a node has sent its peers its channel_update
 OURS = "lnsim"
 
 
@@ -115,7 +115,7 @@ async def _rival(name: str, rival: RivalConfig, loads: Sequence[RelayLoad], seco
 
 
 def _scenario(loads: Sequence[RelayLoad], capacity_sat: int, *, on_bitcoind: bool = False) -> Scenario:
-    """Each peer is a group. Each load has a workload for each of its payers, which so has its own payments in flight."""
+    """Each peer is a group. Each payer of each load has a workload, and so its own payments in flight."""
     channel = ChannelsSpec(capacity_sat=capacity_sat, balance=0.0, announce=False)
     pairs = range(max(load.peers for load in loads))
     peers = {f"payer{n}-": PeersSpec(count=1, channels=channel) for n in pairs}
@@ -178,7 +178,7 @@ def _users(loads: Sequence[RelayLoad], number: int) -> list[int]:
 async def _prepare(
     context: RunContext, users: Sequence[int], invoices: Mapping[str, str], count: int
 ) -> None:
-    """So many payments in all are ready at the payers of a load."""
+    """Prepare `count` payments in total at the payers of a load."""
     ways = [
         (payer, invoices[payee])
         for spec, in_flight in zip(context.stage.scenario.workloads, users, strict=False)
@@ -191,7 +191,7 @@ async def _prepare(
 
 
 async def _hinted(payee: PeerNode) -> str:
-    """An invoice that shows the way, once the relay has told what it asks for. Raises CallFailed."""
+    """An invoice with a route hint, once the payee has the relay's channel_update. Raises CallFailed."""
     bolt11 = ""
 
     async def shows_the_way() -> bool:
@@ -210,7 +210,7 @@ async def _measure(
     seconds: float,
     invoices: dict[str, str],
 ) -> Figures:
-    """One load, and what it took of the relay, the generator and the machine."""
+    """Run one load, and measure the CPU use of the relay, the load generator and the machine."""
     assert isinstance(context.stage, ProcessStage), "benchmarks run in real processes"
     workers, recorder = context.stage.workers_host.measured(), MetricsRecorder(time.monotonic)
     gauge = LoadGeneratorSampler(recorder, time.monotonic)
@@ -249,7 +249,7 @@ NOTES = (
 
 
 def relays(figures: Mapping[str, Mapping[str, Any]]) -> RenderableType:
-    """Of `run`: each node at its best load, all loads, the settings, and where the generator was what limited."""
+    """Render the result of `run`: each node's best load, all loads, the settings, and generator warnings."""
     table = _table("node", *COLUMNS)
     for name, found in figures.items():
         table.add_row(
@@ -285,7 +285,7 @@ def _loads(figures: Mapping[str, Mapping[str, Any]]) -> list[RenderableType]:
 
 
 def _context(figures: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
-    """What the figures are to be read against."""
+    """Lines of context: the cryptographic lower bound, throughput ratios and settings."""
     ours = figures[OURS]
     if floor_ms := ours.get("floor_cpu_ms"):
         times = ours["relay_cpu_ms"] / floor_ms

@@ -25,7 +25,10 @@ OPTION = "--against"
 
 
 class RivalConfig(Struct, frozen=True):
-    """No setting may give up durability. All log warnings only, as our node does here."""
+    """Another implementation's settings.
+
+    None may reduce durability. All nodes log only warnings, as ours does.
+    """
 
     kind: type[NodeDriver]
     settings: tuple[str, ...]
@@ -93,7 +96,7 @@ def choose(names: Iterable[str], tunings: Iterable[str] = ()) -> dict[str, Rival
 
 @asynccontextmanager
 async def running(name: str, rival: RivalConfig) -> AsyncIterator[RunningRival]:
-    """Up and with coins, which some need before they accept an anchor channel. Raises Refused."""
+    """Start and fund the node: some need UTXOs before they accept an anchor channel. Raises Refused."""
     hub = NodeUnderTest(make_run_directory("rival"), 0, QuietDisplay().say)
     hub.chain_program = BitcoindProcess(require("bitcoind", OPTION))
     driver = None

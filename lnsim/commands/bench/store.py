@@ -75,7 +75,7 @@ def _rate(work: Callable[[], object], seconds: float) -> float:
 
 
 def _sync(path: Path) -> Callable[[], object]:
-    """In place, as a log that is written again and again: a file that grows syncs its size too."""
+    """Overwrite in place, like a reused write-ahead log: a growing file would also sync its size."""
     block, turn = os.urandom(SYNC_BYTES), count()
     path.write_bytes(bytes(SYNC_BYTES * SYNC_BLOCKS))
 

@@ -44,7 +44,7 @@ class CapacityResult(Struct, frozen=True):
 
 
 def rate_of(scenario: Scenario) -> float:
-    """Of all its payment workloads together. Raises Refused where there is none to vary."""
+    """The total rate of the payment workloads. Raises Refused if there is none to vary."""
     for number, workload in enumerate(scenario.workloads):
         if isinstance(workload, wl.Payments) and (workload.stages or workload.count):
             raise Refused(f"workloads[{number}]: capacity varies rate_per_s; leave stages and count out")
@@ -54,7 +54,7 @@ def rate_of(scenario: Scenario) -> float:
 
 
 def at_rate(scenario: Scenario, rate_per_s: float) -> Scenario:
-    """Its workloads keep their proportions."""
+    """The scenario at this total rate. Its workloads keep their proportions."""
     factor = rate_per_s / rate_of(scenario)
     workloads = (
         replace(each, rate_per_s=(each.rate_per_s or 0.0) * factor) if _has_rate(each) else each
@@ -124,7 +124,10 @@ def _trial(scenario: Scenario, rate_per_s: float, result: RunResult, unloaded_s:
 
 
 def _shortfall(result: RunResult, in_flight: float) -> str:
-    """`in_flight`: how many there would be on average without a backlog; it is Poisson distributed."""
+    """Why the rate was not sustained, or empty.
+
+    `in_flight`: the Poisson mean of payments without a backlog.
+    """
     offered, dropped, settled = (
         result.metrics.get(f"payments.{name}", 0.0) for name in ("offered", "dropped", "settled_in_window")
     )

@@ -92,7 +92,7 @@ class BreachDemo:
             self.theft = None
 
     async def _punish(self, thief: PeerNode, channel_id: str) -> None:
-        """One block for the theft, one for the penalty."""
+        """Mine one block for the breach, and one for the penalty."""
         assert self.theft is not None
         await asyncio.sleep(PACE_S)
         self._say("info", f"block {await chain_of(self._stage).mine(1)} confirms the breach")
@@ -119,7 +119,7 @@ class BreachDemo:
         return [claim for close in closes if close["channel_id"] == channel_id for claim in close["claims"]]
 
     async def _begin_anew(self, thief: PeerNode) -> None:
-        """It has coins left, and the picture needs it."""
+        """Open a new channel from the breaching peer, which has funds left, so that it stays in the diagram."""
         half_msat = CAPACITY_SAT * SAT // 2
         hub_id = self._stage.hub_id
         made = await calls(thief).open(

@@ -78,7 +78,7 @@ class DemoRun(ScenarioRun):
         self._missed = dict.fromkeys(range(len(options.faults)), "the demo ended before")  # kills, and why
 
     async def perform(self, show: Show) -> dict[str, Any]:
-        """Raises DemoStopped, or CallFailed where it broke off."""
+        """Raises DemoStopped, or CallFailed if the run was aborted."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, self._stop.set)
@@ -123,7 +123,7 @@ class DemoRun(ScenarioRun):
             await self._tor.finish()
 
     async def _bury(self, context: RunContext) -> None:
-        """A theft was followed to its penalty: only payments that it stranded need the hundred blocks more."""
+        """A breach was followed to its penalty, so only payments that it stranded need another hundred blocks."""
         if not await context.background.wait(CALM_S):
             await super()._bury(context)
 
@@ -134,7 +134,7 @@ class DemoRun(ScenarioRun):
         before: BalanceSnapshot,
         after: BalanceSnapshot,
     ) -> tuple[BalanceSnapshot, list[Found]]:
-        """Whoever quits does not wait for further payments."""
+        """Skip the final test payments, so that quitting is quick."""
         ledger.has_guests = bool(self._watch.guests)
         return after, []
 
@@ -147,7 +147,7 @@ class DemoRun(ScenarioRun):
         *more: Found,
     ) -> None:
         after = replace(after, fees_sat=after.fees_sat - self._gift_fees_sat)
-        if not ledger.forced:  # anybody may use the chain: without a close, channels alone tell, to the msat
+        if not ledger.forced:  # guests may use the chain: without a close, check only channels
             before, after = (replace(each, wallets_msat={}, fees_sat=0) for each in (before, after))
         await super()._check(ledger, before, after, given_up, *more)
         await self.stage.sample()
@@ -159,7 +159,7 @@ class DemoRun(ScenarioRun):
         }
 
     async def _refill(self) -> None:
-        """A frontend that is back gets a peer again: in a real network others would come, here nobody else does."""
+        """Move a peer to a restarted frontend: unlike a real network, the demo has no new peers to fill it."""
         while True:
             await asyncio.sleep(REFILL_S)
             if self._tor is None and all(map(self.stage.is_up, self.stage.frontends)):
@@ -201,10 +201,10 @@ class DemoRun(ScenarioRun):
         if self.stage.cluster.page is not None and kind != "info" and self.phase == "running":
             self.stage.cluster.page.note(text)
 
-    # disturbances
+    # faults
 
     def press(self, key: str) -> None:
-        """A key of the view."""
+        """Handle a key press in the view."""
         if key == "q":
             self._stop.set()
         elif key == "t" and self._tor is not None and self.phase == "running":
@@ -221,7 +221,7 @@ class DemoRun(ScenarioRun):
             self._tell("info", str(error))
 
     async def _cheat(self) -> BreachState:
-        """Payments wait until nothing is on its way. Raises Refused, CallFailed."""
+        """Start a breach, pausing payments until none is in flight. Raises Refused, CallFailed."""
         if (context := self.context) is None or self.phase != "running":
             raise Refused("no payments are running")
         was_paused, context.is_paused = context.is_paused, True
@@ -263,7 +263,7 @@ class DemoRun(ScenarioRun):
             del self._missed[number]
 
     async def _obey(self, command: Command) -> Command:
-        """Of another terminal."""
+        """Handle a command from another terminal."""
         if not self.stage.hub_id:
             return {"error": "the demo is still starting"}
         try:
@@ -279,7 +279,7 @@ class DemoRun(ScenarioRun):
         return self._addresses()
 
     async def _fund(self, address: str, amount_sat: int) -> Command:
-        """A guest's wallet gets coins of the miner's."""
+        """Pay a guest's address from the miner's wallet."""
         miner = self.stage.cluster.miner
         txid = await miner.call("sendtoaddress", address, in_coins(amount_sat))
         if self.context is not None:
@@ -316,7 +316,7 @@ class DemoRun(ScenarioRun):
             for name in self.stage.frontends
         ]
         broken = {check.text for check in result.invariants if not check.holds}
-        # what a kill that was not carried out was to show was not shown
+        # a kill that was not carried out fails the demo, since its effect was not shown
         missed = [f"{faults[number]} not carried out: {why}" for number, why in self._missed.items()]
         return {
             "seed": result.seed,
@@ -351,7 +351,7 @@ class DemoRun(ScenarioRun):
 
 
 async def perform(options: DemoOptions, show: Show) -> dict[str, Any]:
-    """A demo from start to end, in a directory of its own; SIGINT and SIGTERM end it in order."""
+    """Run a demo in a directory of its own. SIGINT and SIGTERM stop it gracefully."""
     place = make_run_directory()
     try:
         return await DemoRun(options, place).perform(show)
@@ -360,7 +360,10 @@ async def perform(options: DemoOptions, show: Show) -> dict[str, Any]:
 
 
 async def _first_of(first: Coroutine[Any, Any, T], *others: Coroutine[Any, Any, Any]) -> T | None:
-    """All at once until one ends or fails, and the others are cancelled; the result of `first` if it has ended."""
+    """Run all until one ends or fails, and cancel the others.
+
+    Returns the result of `first` if it has ended.
+    """
     tasks = [asyncio.create_task(work) for work in (first, *others)]
     try:
         ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

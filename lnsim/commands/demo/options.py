@@ -75,7 +75,7 @@ class DemoOptions(Struct, frozen=True, kw_only=True):
 
 
 def scenario_of(options: DemoOptions) -> Scenario:
-    """Everybody pays everybody. Its kills are not workloads: they are those that a key or a command makes."""
+    """Every node pays every other. Kills are not workloads: they come from keys, commands and --kill."""
     topology = star(NAMES[: options.peers], ONION if options.tor else DIRECT)
     channels = ChannelsSpec(capacity_sat=CAPACITY_SAT)
     others = {name: PeersSpec(count=1, implementation=name, channels=channels) for name in options.neighbours}
@@ -114,7 +114,7 @@ def scenario_of(options: DemoOptions) -> Scenario:
 
 
 def star(names: Sequence[str], through: str = DIRECT) -> Topology:
-    """Each peer has one channel with the hub, opened by whoever dials."""
+    """Each peer has one channel with the hub, opened by the side that dials."""
     dialled = names[1::2][:MAX_DIALLED]
     dialling = SinglePeerSpec(channels=ChannelsSpec(capacity_sat=CAPACITY_SAT), through=through)
     return Topology(
@@ -135,7 +135,7 @@ def duration(text: str) -> float:
 
 
 def fault(text: str) -> ScheduledKill:
-    """What "frontend@8s" says. Raises Refused."""
+    """Parse a --kill such as "frontend@8s". Raises Refused."""
     what, at, when = text.partition("@")
     if not at or not (what in ("frontend", "backend", TOR) or re.fullmatch(r"f[1-9]", what)):
         raise Refused(f'"{text}" is not a valid --kill; use frontend@8s, f1@8s, backend@8s or tor@8s')
@@ -143,7 +143,7 @@ def fault(text: str) -> ScheduledKill:
 
 
 def implementations(text: str) -> tuple[str, ...]:
-    """What "lnd,cln" names. Raises Refused."""
+    """Parse a --with such as "lnd,cln". Raises Refused."""
     names = tuple(dict.fromkeys(name.strip() for name in text.split(",") if name.strip()))
     known = [name for name in IMPLEMENTATIONS if name != OURS]
     for name in names:
@@ -153,7 +153,7 @@ def implementations(text: str) -> tuple[str, ...]:
 
 
 def check_faults(options: DemoOptions) -> None:
-    """Raises Refused for the first that these options leave no room for."""
+    """Raises Refused for the first --kill that these options make impossible."""
     for each in options.faults:
         if each.what == TOR and not options.tor:
             raise Refused(f"{each}: needs --tor")

@@ -111,7 +111,7 @@ class DemoMonitor:
         return sessions
 
     async def look(self, for_s: float, *, tells_blocks: bool) -> None:
-        """Poll once, and keep polling for so long for the peers that are disconnected."""
+        """Poll once, and keep polling for `for_s` while any peer is disconnected."""
         failures, self._failures = self._failures, Counter()
         for reason, count in failures.most_common():  # in one line: a killed frontend causes many
             self._notes.append(EventLine(self.now_s(), "bad", reason, failed=count))
@@ -145,7 +145,8 @@ class DemoMonitor:
         self._held = held
         own = {node.node_id: node.name for group in self._stage.groups.values() for node in group.nodes}
         for node_id in held.keys() - own.keys() - self.guests.keys():
-            # Electrum's gossip is fetched by strangers; beside a guest the books prove less
+            # Electrum's gossip feed connects as an unknown peer; counting it as a guest would weaken the
+            # balance checks
             if len(self.guests) < MAX_GUESTS and (node_id in self._channels or not self._has_leaves):
                 name = self.guests[node_id] = f"guest{len(self.guests) + 1}"
                 self._peers[name] = PeerState(name=name)
@@ -211,11 +212,11 @@ class DemoTor:
         }
 
     def restart(self) -> bool:
-        """Begin to restart its tor; False where it is away, or was never there."""
+        """Begin to restart tor. False if it is down, or has not started yet."""
         return self._disturb(self._site.restart, "tor restarted")
 
     def kill(self) -> bool:
-        """The same as a crash would do it."""
+        """As `restart`, but kill tor as a crash would."""
         return self._disturb(lambda: self._site.kill(TOR_DOWN_S), "tor killed")
 
     async def finish(self) -> None:

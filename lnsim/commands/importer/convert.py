@@ -131,7 +131,7 @@ def _capacity_sat(channel: ImportedChannel) -> int:
 
 
 def _policy(policy: Policy | None) -> Policy:
-    """Within what our nodes can announce."""
+    """The policy, clamped to what our nodes can announce."""
     if policy is None:
         return Policy(disabled=True)
     most_msat = policy.htlc_maximum_msat

@@ -18,7 +18,7 @@ SIM_LN_KEYS = frozenset({"nodes", "sim_network", "activity"})
 
 
 def as_scenario_text(path: Path) -> tuple[str, list[str]] | None:
-    """With the notes of its conversion. None for any other file, such as a scenario. Raises Refused."""
+    """The scenario text and conversion notes. None for any other file, such as a scenario. Raises Refused."""
     found = read_foreign(path) if path.suffix == ".json" or polar.is_network(path) else None
     if found is None:
         return None

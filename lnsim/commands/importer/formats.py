@@ -43,7 +43,7 @@ class ImportedNetwork(Struct, frozen=True):
 
 
 def read(path: Path) -> ImportedNetwork:
-    """The format is told by the content. Raises Refused."""
+    """Detect the format from the content, and read the file. Raises Refused."""
     text = _text(path)
     with _explained(path):
         keys = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
@@ -57,7 +57,7 @@ def read(path: Path) -> ImportedNetwork:
 
 
 def read_json(path: Path) -> dict[str, Any]:
-    """Of a public graph, which is large, only the keys. Raises Refused."""
+    """The file's JSON; for a public graph, which is large, only its keys. Raises Refused."""
     text = _text(path)
     with _explained(path):
         keys = msgspec.json.decode(text, type=dict[str, msgspec.Raw])

@@ -16,7 +16,7 @@ from node.inputs.addresses import expand_home
 from node.inputs.text import quoted
 
 DURATION_S = 60.0
-# The keys by which sim-ln tells a node's implementation, in its order.
+# The keys by which sim-ln detects a node's implementation, in its order.
 KEYS = {
     "lnd": ("address", "macaroon", "cert"),
     "cln": ("address", "ca_cert", "client_cert", "client_key"),
@@ -118,7 +118,7 @@ def scenario_of(running: ImportedRunningNodes) -> tuple[Scenario, list[str]]:
 
 
 def _others(running: ImportedRunningNodes) -> Iterator[tuple[str, NodeSpec]]:
-    """What activities name besides the nodes' ids: their pubkeys or aliases, or destinations in the graph."""
+    """The names in activities that are no node's `id`: other pubkeys or aliases, or destinations in the graph."""
     known = {label.lower() if NODE_ID.fullmatch(label) else label for label, _ in running.nodes}
     named = (label for each in running.activity for label in (each.source, each.destination))
     for label in dict.fromkeys(each.lower() if NODE_ID.fullmatch(each) else each for each in named):

@@ -26,7 +26,10 @@ Pair = tuple[str, str]
 
 
 def scenario_of(forwards: Sequence[RecordedForward], lasts_s: float | None = None) -> Scenario:
-    """`lasts_s`: of the replay; without it a minute, or more where that would be too much at once. Raises Refused."""
+    """`lasts_s`: the replay's duration.
+
+    The default is a minute, or more to limit the rate. Raises Refused.
+    """
     if len(forwards) < MIN_FORWARDS:
         raise Refused(
             f"{len(forwards)} forwards are too few for a replay, {MIN_FORWARDS} make one: try a longer --last"
@@ -63,7 +66,7 @@ def scenario_of(forwards: Sequence[RecordedForward], lasts_s: float | None = Non
 
 
 def _pairs(forwards: Sequence[RecordedForward]) -> dict[Pair, list[RecordedForward]]:
-    """The busiest first, with names that say nothing."""
+    """The forwards by pair of channels, the busiest first, under anonymous names."""
     by_channels: defaultdict[Pair, list[RecordedForward]] = defaultdict(list)
     for each in forwards:
         by_channels[each.in_channel, each.out_channel].append(each)
@@ -94,7 +97,7 @@ def _moved_sat(pairs: dict[Pair, list[RecordedForward]]) -> dict[str, tuple[floa
 
 
 def _peers(name: str, pays_sat: float, is_paid_sat: float, smaller: float) -> PeersSpec:
-    """With room for all of it, on the side that it comes from."""
+    """A peer whose channel has the liquidity for all of its payments in each direction."""
     own_sat, our_sat = (SPARE * smaller * sat + MIN_CAPACITY_SAT / 2 for sat in (pays_sat, is_paid_sat))
     capacity_sat, balance = int(_rounded(own_sat + our_sat)), round(our_sat / (own_sat + our_sat), 1)
     channels = ChannelsSpec(capacity_sat=capacity_sat, balance=min(max(balance, 0.1), 0.9))
@@ -108,7 +111,7 @@ def _amounts_msat(found: Sequence[RecordedForward], smaller: float) -> tuple[int
 
 
 def _stages(rates_per_s: Sequence[float], lasts_s: float) -> tuple[float | None, tuple[RateStage, ...]]:
-    """Straight lines between the means of neighbours; and where the first of them begins, if not at nothing."""
+    """The first rate, or None if it is 0, and stages that ramp between the means of neighbouring rates."""
     between = [(one + two) / 2 for one, two in pairwise(rates_per_s)]
     first_per_s, *ends_per_s = (_rounded(rate, 2) for rate in (rates_per_s[0], *between, rates_per_s[-1]))
     duration_s = math.floor(1_000 * lasts_s / len(rates_per_s)) / 1_000  # together no longer than the whole
@@ -118,5 +121,5 @@ def _stages(rates_per_s: Sequence[float], lasts_s: float) -> tuple[float | None,
 
 
 def _rounded(value: float, digits: int = 1) -> float:
-    """To so many digits that count."""
+    """Round to this many significant digits."""
     return round(value, digits - 1 - math.floor(math.log10(value))) if value else 0.0

@@ -46,7 +46,7 @@ class RunModeOptions(Struct, frozen=True, kw_only=True):
         web: bool = False,
         live: LiveMetrics | None = None,
     ) -> "RunModeOptions":
-        """Raises Refused for what makes no sense, or not together."""
+        """Raises Refused for invalid or conflicting options."""
         if world and ray:
             raise Refused("--world: runs in one process; leave --ray out")
         if listen and (world or target):
@@ -160,7 +160,7 @@ async def _in_processes(
 
 
 def _host(where: RunModeOptions, show: ProgressDisplay) -> WorkerHost | None:
-    """Where the peers live, if not in processes of this machine. Raises Refused."""
+    """The Ray host of the peers, or None for local processes. Raises Refused."""
     if not where.ray:
         return None
     try:

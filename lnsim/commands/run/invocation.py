@@ -46,7 +46,7 @@ class ScenarioSource(Struct, frozen=True):
 
 
 def shown(scenario: Scenario) -> str:
-    """As a report has it."""
+    """The scenario's text for a report, without passwords."""
     return dump(without_passwords(scenario))
 
 

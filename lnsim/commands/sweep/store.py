@@ -70,7 +70,7 @@ def _place(directory: Path, variant: ScenarioVariant, turn: int) -> Path:
 
 
 def _write(data: bytes, file: Path) -> None:
-    """Whole or not at all, wherever the sweep is killed."""
+    """Write atomically, since the sweep may be killed at any time."""
     partial = file.with_suffix(".partial")
     reports.write_file(data, partial)
     partial.replace(file)

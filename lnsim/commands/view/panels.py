@@ -106,7 +106,7 @@ def _process(row: ProcessState, frontend: FrontendState | None, commits_per_s: f
 
 
 def payments(scene: ViewSnapshot, width: int, height: int) -> list[Text]:
-    """The sparkline between what a person asks first and the counts."""
+    """The payments panel: rate and latency, the sparkline, and the counts."""
     state = scene.payments
     first = Text.assemble(
         (f"{state.latest_per_s:.0f}", style.STRONG), (" per second" if width >= ROOMY else "/s", style.DIM),
@@ -125,7 +125,7 @@ def payments(scene: ViewSnapshot, width: int, height: int) -> list[Text]:
 
 
 def expected(progress: ScenarioProgress, width: int) -> list[Text]:
-    """Each expectation with where it stands now; many can only be told at the end."""
+    """Each expectation with its current status. Many are decided only at the end."""
     lines = []
     for each in progress.standings:
         now = "" if each.value is None else f"{each.value:.4g}"
@@ -167,7 +167,7 @@ def _channel(peer: PeerState, index: int, width: int) -> Text:
 
 
 def _stolen(theft: BreachState, now_s: float, width: int) -> Text:
-    """What the old state would give the thief; then the penalty runs over all of it."""
+    """A breach's row: the amount claimed by the revoked commitment, and then the penalty's progress."""
     name = Text(f"{theft.thief:<8}", style.BAD)
     size = max(6, width - 26)
     if theft.seized_s is None:

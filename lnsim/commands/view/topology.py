@@ -222,7 +222,7 @@ def _comet(canvas: TerminalCanvas, road: list[Point], head: int, tail: Style, st
 def _draw_theft(
     canvas: TerminalCanvas, scene: ViewSnapshot, theft: BreachState, places: DiagramLayout
 ) -> None:
-    """The thief goes straight to the chain, past everybody; the penalty brings all of it to the backend."""
+    """Draw the breach from the peer straight to the chain, and then the penalty from the chain to the backend."""
     chain = (places.chain_x + CHAIN_WIDTH / 2, places.middle + 0.4)
     thief = (places.peer_edge - 0.5, places.peers[theft.thief] + 0.4)
     if theft.seized_s is None:

@@ -49,7 +49,7 @@ def render(scene: ViewSnapshot, width: int, height: int) -> Text:
 
 
 def _progress(scene: ViewSnapshot, progress: ScenarioProgress, width: int) -> list[Text]:
-    """What a scenario claims, how far it is, and above that where what happened."""
+    """The scenario's header, its claim, and a progress bar with the event marks above it."""
     duration_s, room = progress.duration_s, width - 2
     header = Text.assemble(
         (" ↯ lnsim run ", style.HUB_STRONG),
@@ -111,7 +111,7 @@ def _keys(scene: ViewSnapshot, keys: tuple[tuple[str, str], ...], gap: str) -> T
 
 
 def _onion(scene: ViewSnapshot, width: int, height: int) -> list[Text]:
-    """How the onion service is, and its address."""
+    """The onion service's status and address."""
     tor = scene.tor
     if tor is None:
         return []

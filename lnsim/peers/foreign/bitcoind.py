@@ -26,7 +26,10 @@ class BitcoindProcess:
         self._ports = [ReservedPort(LOOPBACK) for _ in range(3)]
 
     async def start(self, supervisor: Supervisor, directory: Path, blocks: int) -> dict[str, Any]:
-        """So many blocks that pay the miner; the ready line that `lnsim chain` would have. Raises ProcessFailed, CallFailed."""
+        """Start it and mine `blocks`.
+
+        Returns a ready line like `lnsim chain`'s. Raises ProcessFailed, CallFailed.
+        """
         rpc, zmq_blocks, zmq_transactions = (port.number for port in self._ports)
         at = BitcoindAccess(
             port=rpc,
@@ -74,12 +77,15 @@ def cli_for(bitcoind: str | None) -> str:
 
 
 async def version(chain: ChainRpcClient) -> str:
-    """As it tells its peers."""
+    """The user agent that it sends to its peers."""
     return str((await chain.call("getnetworkinfo"))["subversion"]).strip("/")
 
 
 def command(path: str, directory: Path, at: BitcoindAccess, *, txindex: bool = True) -> Sequence[str]:
-    """Wallets make addresses that channels can be funded from: Bitcoin Knots would make others by itself."""
+    """Its command line.
+
+    It sets bech32 addresses, which can fund channels: Bitcoin Knots defaults to others.
+    """
     return [
         path,
         "-regtest",

@@ -139,7 +139,7 @@ class CoreLightningDriver(NodeDriver):
         return await self._paid("pay", bolt11=bolt11, retry_for=PAYMENT_S, maxfee=MAX_FEE_MSAT)
 
     async def offer(self, amount_msat: int, description: str, first_node_id: str = "") -> str:
-        """Its blinded paths begin at the peer `first_node_id`, or else where it likes."""
+        """Create an offer. `first_node_id`, if given, is the introduction node of its blinded paths."""
         hidden = {"fronting_nodes": [first_node_id]} if first_node_id else {}
         made = await self.call("offer", amount=f"{amount_msat}msat", description=description, **hidden)
         return str(made["bolt12"])
@@ -178,11 +178,11 @@ class CoreLightningDriver(NodeDriver):
         await self.call("setchannel", id="all", feebase=base_msat, feeppm=ppm, enforcedelay=0)
 
     async def announced_nodes(self) -> list[str]:
-        """Whose node_announcement it has."""
+        """The ids of the nodes whose node_announcement it has."""
         return [node["nodeid"] for node in (await self.call("listnodes"))["nodes"] if "alias" in node]
 
     async def edges(self) -> list[GraphEdge]:
-        """It tells each direction by itself."""
+        """`listchannels` has one entry for each direction; merge them."""
         known: dict[str, GraphEdge] = {}
         for found in (await self.call("listchannels"))["channels"]:
             ends = min(found["source"], found["destination"]), max(found["source"], found["destination"])

@@ -64,7 +64,7 @@ class PeerChannel(Struct, frozen=True, kw_only=True):
 
 
 def parse_scid(text: str | None) -> int | None:
-    """From BLOCKxTXxOUTPUT."""
+    """Parse a short channel id of the form BLOCKxTXxOUTPUT."""
     block, tx, output = map(int, (text or "0x0x0").split("x"))
     return (block << 40 | tx << 16 | output) or None
 
@@ -117,7 +117,7 @@ class NodeDriver(ABC):
     within_msat: ClassVar[int] = 0  # how exactly it tells its balances
 
     def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess) -> None:
-        """`path`: of its program; it keeps what it has in `directory`."""
+        """`path`: its program. `directory`: its data directory."""
         self.path = path
         self.name = name
         self.directory = directory
@@ -134,12 +134,12 @@ class NodeDriver(ABC):
 
     @property
     def port(self) -> int:
-        """Where peers reach it."""
+        """The port at which it listens for peers."""
         return self._listens.number
 
     @classmethod
     def lacks(cls) -> str:
-        """What this machine lacks besides the program, with the remedy."""
+        """Any missing prerequisite besides the program, with the remedy; empty if there is none."""
         return ""
 
     async def leave(self) -> None:
@@ -150,14 +150,14 @@ class NodeDriver(ABC):
         self._commanded.close()
 
     def _session(self) -> aiohttp.ClientSession:
-        """For those that are driven over HTTP."""
+        """The HTTP session of drivers that use HTTP."""
         if self._http is None:
             self._http = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(CALL_S))
         return self._http
 
     @property
     def environment(self) -> Mapping[str, str]:
-        """What its process needs there, beside ours."""
+        """Additional environment variables for its process."""
         return {}
 
     def adapt(self, child: ChildProcess) -> None:
@@ -184,7 +184,7 @@ class NodeDriver(ABC):
 
     @abstractmethod
     async def height(self) -> int:
-        """Of the last block that it has taken in."""
+        """The height of the last block that it has processed."""
 
     @abstractmethod
     async def new_address(self) -> str: ...
@@ -224,7 +224,7 @@ class NodeDriver(ABC):
 
     @abstractmethod
     async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
-        """The same without an invoice."""
+        """Pay by keysend and wait for the result; raises PaymentFailed."""
 
     @abstractmethod
     async def sent(self) -> list[SentPayment]:
@@ -244,7 +244,10 @@ class HoldInvoiceDriver(Protocol):
         ...
 
     async def settle(self, preimage: str) -> None:
-        """Raises CallFailed with the code `invoice_not_held` where nothing has come."""
+        """Settle a hold invoice.
+
+        Raises CallFailed with the code `invoice_not_held` if no HTLC has arrived.
+        """
         ...
 
     async def cancel(self, payment_hash: str) -> None: ...
@@ -263,7 +266,7 @@ class BitcoindWalletDriver(NodeDriver):
         return f"http://{self.bitcoin.host}:{self.bitcoin.port}/wallet/{self.name}"
 
     async def open_wallet(self) -> None:
-        """Before the node starts for the first time."""
+        """Create the wallet, before the node starts for the first time."""
         await self.bitcoin.wallet(None).call("createwallet", self.name)
 
     async def new_address(self) -> str:
@@ -274,7 +277,7 @@ class BitcoindWalletDriver(NodeDriver):
         return sum(round(mine[kind] * COIN) for kind in BALANCES)
 
 
-# Where other people's programs are: in PATH, or where an environment variable each says.
+# External programs are found by these environment variables, or else in PATH.
 
 VARIABLES = {
     "bitcoind": "BITCOIND",

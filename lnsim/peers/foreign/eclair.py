@@ -77,7 +77,8 @@ class EclairDriver(BitcoindWalletDriver):
             "router.channel-spent-splice-delay": 1,  # else it routes over closed channels for 72 blocks
         }
         lines = [f'eclair.{name} = "{value}"' for name, value in settings.items()]
-        # else it says for an hour how little it had when the channel was new, and sends no more in one part
+        # otherwise it announces a new channel's low balance as its maximum for an hour, and sends no larger
+        # part
         lines.append("eclair.channel.channel-update.balance-thresholds = []")
         return "\n".join([*lines, *(f"eclair.{setting}" for setting in self.settings)])
 
@@ -148,7 +149,7 @@ class EclairDriver(BitcoindWalletDriver):
         return await self._paid("payinvoice", invoice=bolt11)
 
     async def offer(self, amount_msat: int, description: str, first_node_id: str = "") -> str:
-        """Its blinded paths begin at `first_node_id`, or else at itself."""
+        """Create an offer. The introduction node of its blinded paths is `first_node_id`, or else itself."""
         hidden = {"blindedPathsFirstNodeId": first_node_id} if first_node_id else {}
         made = await self.call("createoffer", amountMsat=amount_msat, description=description, **hidden)
         return str(made["encoded"])
@@ -179,7 +180,7 @@ class EclairDriver(BitcoindWalletDriver):
         return SettledPayment(last["paymentHash"], status["paymentPreimage"], status.get("feesPaid"))
 
     async def sent(self) -> list[SentPayment]:
-        """It lists those that settled."""
+        """Eclair lists only settled payments."""
         return [
             SentPayment(
                 found["paymentHash"],
@@ -197,11 +198,11 @@ class EclairDriver(BitcoindWalletDriver):
         await self.call("updaterelayfee", nodeIds=",".join(peers), **terms)
 
     async def announced_nodes(self) -> list[str]:
-        """Whose node_announcement it has."""
+        """The ids of the nodes whose node_announcement it has."""
         return [node["nodeId"] for node in await self.call("nodes")]
 
     async def edges(self) -> list[GraphEdge]:
-        """Its updates name no nodes, and its channels no updates."""
+        """Join `allchannels`, which has the node ids, with `allupdates`."""
         updates = await self.call("allupdates")
         told = {(update["shortChannelId"], update["channelFlags"]["isNode1"]) for update in updates}
         return [

@@ -54,12 +54,12 @@ class LoopbackProxy:
         self._ports: dict[asyncio.StreamWriter, int] = {}  # where each client's connection leads
 
     async def start(self) -> int:
-        """Its port."""
+        """Start listening, and return the port."""
         self._server = await asyncio.start_server(self._serve, LOOPBACK, 0)
         return int(self._server.sockets[0].getsockname()[1])
 
     def cut(self, port: int) -> None:
-        """All that leads there."""
+        """Close all connections to this port."""
         for client, leads_to in self._ports.items():
             if leads_to == port:
                 client.close()
@@ -92,9 +92,10 @@ async def _pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -
             await writer.drain()
 
 
-# A light peer that asks one node for all gossip, and passes it on unchanged to another that can't ask.
+# A light peer that requests all gossip from one node, and relays it unchanged to another that cannot.
 #
-# Electrum 4.3 compresses its queries with zlib, which BOLT 7 has forbidden since; it checks and takes what it is told unasked.
+# Electrum 4.3 compresses its queries with zlib, which BOLT 7 has since forbidden. It does validate and accept
+# unsolicited gossip.
 
 AGAIN_S = 1.0
 HANDSHAKE_S = 10.0
@@ -127,7 +128,7 @@ class GossipFeedHandler(ConnectionHandler):
 
 
 async def feed(source: PeerAddress, fed: PeerAddress, chain_hash: bytes) -> NoReturn:
-    """Until cancelled; from the beginning whenever either of them was lost."""
+    """Relay gossip until cancelled. Starts over whenever either connection is lost."""
     while True:
         over = asyncio.Event()
         with contextlib.suppress(OSError):  # it is offline just now
@@ -142,7 +143,7 @@ async def feed(source: PeerAddress, fed: PeerAddress, chain_hash: bytes) -> NoRe
 
 @contextlib.asynccontextmanager
 async def _dialled(node: PeerAddress, end: GossipFeedHandler) -> AsyncIterator[LightConnection]:
-    """Past its init, or lost already. Raises OSError."""
+    """A connection that has exchanged init, or is already lost. Raises OSError."""
     loop = asyncio.get_running_loop()
     secret, ephemeral = secrets.token_bytes(SECRET_SIZE), secrets.token_bytes(SECRET_SIZE)
     handshake = HandshakeInitiator(secret, ephemeral, bytes.fromhex(node.node_id))
@@ -233,7 +234,7 @@ class ElectrumDriver(NodeDriver):
         return f"Electrum {await self._call('version')}"
 
     async def height(self) -> int:
-        """One less while it has the header, and not yet what the block means for its wallet."""
+        """Its height, less one while it has the header but its wallet has not synced the block."""
         height = int((await self._call("getinfo"))["blockchain_height"])
         return height if await self._call("is_synchronized") else height - 1
 
@@ -245,7 +246,7 @@ class ElectrumDriver(NodeDriver):
         return sum(int(Decimal(balance.get(kind, 0)) * COIN) for kind in ("confirmed", "unconfirmed"))
 
     async def connect(self, node_id: str, host: str, port: int) -> None:
-        """Its gossip is that of the first node that it dials."""
+        """Connect. The first node that it dials becomes its source of gossip."""
         self._dialled[node_id] = port
         if self._feed is None:
             source, fed = PeerAddress(node_id, host, port), PeerAddress(self.node_id, self.host, self.port)
@@ -259,7 +260,7 @@ class ElectrumDriver(NodeDriver):
         await wait_until(is_through, CONNECT_S, f"{self.name}: a connection to {node_id}")
 
     async def disconnect(self, node_id: str) -> None:
-        """It has no call for that."""
+        """Cut the connection at the proxy, since Electrum has no disconnect call."""
         if node_id not in self._dialled:
             raise CallFailed(f"{self.name}: only what it has dialled itself can be cut")
         self._proxy.cut(self._dialled[node_id])
@@ -299,7 +300,7 @@ class ElectrumDriver(NodeDriver):
         await self._call("close_channel", channel_point=points[channel_id], force=force)
 
     async def invoice(self, amount_msat: int | None, description: str = "") -> str:
-        """Each unpaid one takes an address: `force` makes more of these."""
+        """Each unpaid invoice uses up an address, so `force` is set to create more."""
         made = await self._call(
             "add_request", amount=_in_coins(amount_msat or 0), memo=description, force=True
         )
@@ -318,7 +319,7 @@ class ElectrumDriver(NodeDriver):
         raise PaymentFailed(reason, [{"log": line} for line in paid["log"]])
 
     async def _fee_msat(self, payment_hash: str) -> int:
-        """Of a payment that has settled. Raises CallUnanswered, so that nobody takes it for failed."""
+        """A settled payment's fee. Raises CallUnanswered, so that the payment is not taken for failed."""
         fees_msat: dict[str, int] = {}
 
         async def is_told() -> bool:
@@ -332,7 +333,10 @@ class ElectrumDriver(NodeDriver):
         return fees_msat[payment_hash]
 
     async def _fees_msat(self) -> dict[str, int]:
-        """By payment hash. Only its history tells them: as less than nothing while parts are out."""
+        """Fees by payment hash.
+
+        Only its history has them, and they are negative while parts are in flight.
+        """
         return {
             each["payment_hash"]: each["fee_msat"]
             for each in await self._call("lightning_history")
@@ -354,7 +358,10 @@ class ElectrumDriver(NodeDriver):
 
 
 def _in_coins(msat: int) -> str:
-    """Raises CallFailed for what it would round down without a word."""
+    """The amount in BTC.
+
+    Raises CallFailed for a fraction of a satoshi, which Electrum would silently drop.
+    """
     if msat % SAT:
         raise CallFailed(f"Electrum takes whole satoshis, not {msat} msat")
     return f"{Decimal(msat // SAT) / COIN:f}"
@@ -367,7 +374,7 @@ def _sent(invoice: Json, fee_msat: int | None) -> SentPayment:
 
 
 def _channel(found: Json, funding_sat: int | None) -> PeerChannel:
-    """It tells no capacity, balances rounded down and with what is pending in them, and of HTLCs their sums alone."""
+    """Electrum reports no capacity, balances that are rounded down and include HTLCs, and only HTLC sums."""
     capacity_sat = funding_sat or found["local_balance"] + found["remote_balance"]
     offered_sat, received_sat = found["local_unsettled_sent"], found["remote_unsettled_sent"]
     return PeerChannel(

@@ -80,7 +80,7 @@ class ScriptIndex:
         return self.mempool.get(txid) or self.transactions[txid]
 
     def output_sat(self, outpoint: str) -> int | None:
-        """Of "txid:index"; None while that is not in a block."""
+        """The value of the output "txid:index"; None while it is unconfirmed."""
         txid, _, index = outpoint.partition(":")
         tx = self.transactions.get(bytes.fromhex(txid)[::-1])
         return None if tx is None else tx.outputs[int(index)].sat
@@ -230,7 +230,7 @@ class ElectrumServer:
         self._running: tuple[asyncio.Server, asyncio.Task[None]] | None = None
 
     async def start(self) -> int:
-        """Its port. Raises CallFailed."""
+        """Start listening, and return the port. Raises CallFailed."""
         await self.refresh()
         server = await asyncio.start_server(self._serve, LOOPBACK, 0, limit=MAX_LINE_BYTES)
         self._running = server, asyncio.create_task(self._poll(), name="chain for Electrum")
@@ -269,7 +269,7 @@ class ElectrumServer:
                 client.notify()
 
     async def _changed_blocks(self) -> tuple[int, list[Block]]:
-        """How many of our blocks still stand, and those that follow them."""
+        """The number of our blocks that are still in the best chain, and the new blocks after them."""
         fresh: list[Block] = []
         heights = {block.hash: height for height, block in enumerate(self.index.blocks)}
         cursor = bytes.fromhex(await self.rpc.call("getbestblockhash"))[::-1]

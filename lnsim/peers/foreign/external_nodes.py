@@ -69,16 +69,16 @@ class ExternalNodes:
 
     @property
     def names(self) -> Sequence[str]:
-        """Of the processes that were started."""
+        """The names of the processes that were started."""
         return [name for name in self._drivers if name in self._started]
 
     @property
     def total_sat(self) -> int:
-        """What they will be given."""
+        """The total that their wallets will be funded with."""
         return sum(count * sat for count, sat in (self._wallets[node.name] for node in self.nodes))
 
     def chain(self, call: Call) -> ExternalWalletsChainControl:
-        """As a run commands it: these nodes' coins are asked of themselves."""
+        """The run's chain control, which asks these nodes themselves for their wallet balances."""
         return ExternalWalletsChainControl(call, self._drivers)
 
     def rows(self) -> dict[str, Sequence[MeasuredProcess]]:
@@ -86,7 +86,7 @@ class ExternalNodes:
         return {name: [self._started[name]] for name in self.names}
 
     async def start(self, hub: NodeUnderTest, say: Callable[[str, str], None]) -> None:
-        """All of them up, with coins, on a chain that is there. Raises ProcessFailed, CallFailed."""
+        """Start and fund all nodes. The chain must be up. Raises ProcessFailed, CallFailed."""
         if not self._specs:
             return
         bitcoind = bitcoind_of(hub)
@@ -113,7 +113,7 @@ class ExternalNodes:
 
 
 async def start_node(driver: NodeDriver, hub: NodeUnderTest, *, restart: bool = False) -> ExternalProgram:
-    """Its process, ready and in the care of the hub's supervisor. Raises ProcessFailed."""
+    """Start a node under the hub's supervisor, and wait until it is ready. Raises ProcessFailed."""
     child = ExternalProgram(
         driver.name, await driver.command(), hub.directory, driver.is_ready, driver.start_s
     )

@@ -123,7 +123,7 @@ class LdkDriver(BitcoindWalletDriver):
         return found[0]
 
     async def _news(self) -> None:
-        """Until something has come. Raises CallUnanswered where nothing will."""
+        """Wait for the next event. Raises CallUnanswered if the process has ended."""
         if self._is_over:
             raise CallUnanswered(f"{self.name} has ended")
         await self._changed.wait()
@@ -142,7 +142,7 @@ class LdkDriver(BitcoindWalletDriver):
         else:
             answer.set_result(message["result"])
 
-    # what a driver does
+    # NodeDriver
 
     async def version(self) -> str:
         return f"LDK {json.loads(PACKAGE.read_text())['version']} (npm)"
@@ -169,7 +169,7 @@ class LdkDriver(BitcoindWalletDriver):
         announce: bool | None = None,
         **options: Any,
     ) -> str:
-        """What is not said here, `anchors` and `announced` among it, is as the node was started."""
+        """Options that are not given, such as `anchors` and `announced`, default to the node's startup options."""
         if kind:
             options["anchors"] = kind == "anchors"
         if announce is not None:
@@ -220,7 +220,7 @@ class LdkDriver(BitcoindWalletDriver):
         return await self.outcome(await self._sent(bolt11=bolt11, **options), timeout_s)
 
     async def _sent(self, **options: Any) -> Json:
-        """Ask again while LDK finds no route: an HTLC that is being removed, or an update that it has not read yet."""
+        """Retry while LDK finds no route: an HTLC may still be being removed, or a channel_update be unread."""
         sent: Json = {}
 
         async def begun() -> bool:
@@ -244,7 +244,7 @@ class LdkDriver(BitcoindWalletDriver):
         return await self.outcome(await self.do("keysend", peer=node_id, amount_msat=amount_msat), timeout_s)
 
     async def outcome(self, sent: Mapping[str, Any], timeout_s: float = PAYMENT_S) -> SettledPayment:
-        """How a payment ends that `do("pay", ...)` and its like began."""
+        """Wait for the result of a payment that `do("pay", ...)` or a similar command started."""
         payment_id = sent["payment_id"]
 
         def over(event: Json) -> bool:
@@ -264,7 +264,7 @@ class LdkDriver(BitcoindWalletDriver):
         return SettledPayment(end["payment_hash"], end["preimage"], end["fee_msat"], max(1, parts))
 
     async def sent(self) -> list[SentPayment]:
-        """Nobody is cut off from it who could ask again."""
+        """Always empty: a caller loses a result only when the process ends, and then it cannot be queried."""
         return []
 
     async def edges(self) -> list[GraphEdge]:
@@ -279,7 +279,7 @@ def _matches(event: Json, name: str, fields: Mapping[str, object]) -> bool:
 
 
 def _channel(fields: Json) -> PeerChannel:
-    """What each side can send leaves out its reserve; of a side that has less than that the other one tells."""
+    """LDK's capacities exclude the reserve. A balance below the reserve is derived from the other side's."""
     capacity_msat = fields["capacity_sat"] * 1_000
     scid, pending_msat = fields["short_channel_id"], fields["pending_msat"]
     if fields["outbound_msat"]:

@@ -149,7 +149,7 @@ class Lnd(NodeDriver):
         return str(made["payment_request"])
 
     async def blinded_invoice(self, amount_msat: int, real_hops: int = 1) -> str:
-        """With blinded paths (bLIP 39) that have so many nodes before this one."""
+        """An invoice with blinded paths (bLIP 39) that have `real_hops` nodes before this one."""
         paths = {"min_num_real_hops": real_hops, "num_hops": real_hops + 1}
         terms = {"is_blinded": True, "blinded_path_config": paths}
         return str((await self.post("/v1/invoices", value_msat=str(amount_msat), **terms))["payment_request"])
@@ -167,7 +167,7 @@ class Lnd(NodeDriver):
         )
 
     async def _send(self, **order: object) -> SettledPayment:
-        """Ask again while nothing is sent: a channel counts as active before LND finds routes through it."""
+        """Retry while no HTLC is sent: a channel counts as active before LND finds routes through it."""
         terms = {
             "timeout_seconds": PAYMENT_S,
             "fee_limit_msat": str(MAX_FEE_MSAT),
@@ -201,7 +201,7 @@ class Lnd(NodeDriver):
             raise CallFailed(f"{self.name}: fees: {answer['failed_updates']}")
 
     async def announced_nodes(self) -> list[str]:
-        """Whose node_announcement it has."""
+        """The ids of the nodes whose node_announcement it has."""
         return [node["pub_key"] for node in (await self.get("/v1/graph"))["nodes"] if node["last_update"]]
 
     async def edges(self) -> list[GraphEdge]:
@@ -235,7 +235,7 @@ def _words(answer: Json) -> str:
 
 
 def _channel(found: Json) -> PeerChannel:
-    """It tells whole satoshis, and leaves out what the opener has to keep for the commitment's fee."""
+    """LND reports whole satoshis, and leaves the commitment fee out of the opener's balance."""
     kinds = {word: kind for kind, word in KINDS.items()}
     capacity_sat, pending_sat = int(found["capacity"]), int(found["unsettled_balance"])
     local_sat, remote_sat = int(found["local_balance"]), int(found["remote_balance"])

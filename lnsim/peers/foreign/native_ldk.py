@@ -145,7 +145,7 @@ class LdkNodeDriver(NodeDriver):
         ]
 
     async def announced_nodes(self) -> list[str]:
-        """Whose node_announcement it has."""
+        """The ids of the nodes whose node_announcement it has."""
         return list((await self.call("graph"))["nodes"])
 
     async def edges(self) -> list[GraphEdge]:
@@ -154,7 +154,7 @@ class LdkNodeDriver(NodeDriver):
 
 
 def _channel(found: Json) -> PeerChannel:
-    """It does not tell of HTLCs, so balances hold only at rest."""
+    """ldk-node does not report HTLCs, so balances are right only while none is in flight."""
     local_sat = found["local_sat"] + ANCHORS_SAT * found["opener"]
     return PeerChannel(
         channel_id=found["channel_id"],

@@ -49,7 +49,7 @@ class ExternalNodeAdapter:
         self._numbers = count(1)
 
     def begin(self, driver: NodeDriver) -> None:
-        """It is ready."""
+        """Attach the driver of a node that is ready."""
         self._begun = driver
         self.node_id = driver.node_id
         self.address = join_address(driver.host, driver.port)
@@ -75,7 +75,7 @@ class ExternalNodeAdapter:
             await self._driver.connect(node_id, host, port)
 
     async def disconnect(self, *, node_id: str) -> None:
-        """Returns once it is so: LND shows a peer for a while after it was told."""
+        """Disconnect, and wait until the peer is gone: LND lists it for a while longer."""
         await self._driver.disconnect(node_id)
 
         async def is_gone() -> bool:
@@ -107,7 +107,7 @@ class ExternalNodeAdapter:
         await self._driver.close(await self._own_id(channel_id), force=True)
 
     async def _own_id(self, channel_id: str) -> str:
-        """As the driver takes it."""
+        """The driver's own id for this channel."""
         for channel in await self._driver.channels():
             if _channel_id(channel.funding) == channel_id:
                 return channel.channel_id
@@ -127,7 +127,7 @@ class ExternalNodeAdapter:
         hold: bool = False,
         payment_hash: str = "",
     ) -> View:
-        """They choose how long it is good for; all of them take an hour or more."""
+        """`expiry_s` is ignored: each implementation uses its default, which is an hour or more."""
         if hold:
             bolt11 = await self._holding.hold_invoice(amount_msat, description, payment_hash)
         else:
@@ -160,7 +160,7 @@ class ExternalNodeAdapter:
         return await self._run(order, self._driver.keysend(node_id, amount_msat))
 
     async def payments(self, *, count: int = MAX_PAYMENTS) -> list[View]:
-        """The newest first. Of those that were cut off the node itself knows the end, once it is back."""
+        """The newest first. The outcomes of interrupted calls are looked up at the node, once it is back."""
         if any(view["status"] == LOST for view in self._payments.values()):
             told = await self._driver.sent()
             self._find(told, is_out=any(channel.offered for channel in await self._driver.channels()))
@@ -168,7 +168,10 @@ class ExternalNodeAdapter:
         return [{**view, "status": "pending"} if view["status"] == LOST else view for view in newest]
 
     def _find(self, told: Sequence[SentPayment], *, is_out: bool) -> None:
-        """What is not there was never sent. Core Lightning may call pending what died with it: no HTLC `is_out` then."""
+        """Resolve interrupted payments from the node's list. One that is not listed was never sent.
+
+        Core Lightning may list a payment as pending after a crash. It has failed unless an HTLC `is_out`.
+        """
         left = {each.payment_hash: each for each in told}
         for view in self._payments.values():
             if view["status"] != LOST:
@@ -196,7 +199,7 @@ class ExternalNodeAdapter:
         return {"alias": self.name, "block_height": height, "graph": {"channels": len(edges)}}
 
     async def _run(self, order: View, paying: Awaitable[SettledPayment]) -> View:
-        """To its end, whether or not somebody still waits for the answer."""
+        """Run a payment to its end, even if the caller is cancelled."""
         return await asyncio.shield(asyncio.ensure_future(self._book(order, paying)))
 
     async def _book(self, order: View, paying: Awaitable[SettledPayment]) -> View:
@@ -225,14 +228,14 @@ class ExternalNodeAdapter:
 
 
 def _alike(view: View, left: dict[str, SentPayment]) -> SentPayment | None:
-    """A payment without an invoice: its hash was chosen by a node that could not tell it any more."""
+    """Match an interrupted keysend by destination and amount, since the node never reported its hash."""
     wanted = view["destination"], view["amount_msat"]
     found = [each for each in left.values() if (each.destination, each.amount_msat) == wanted]
     return left.pop(found[0].payment_hash) if found and not view["payment_hash"] else None
 
 
 def _view(channel: PeerChannel, within_msat: int) -> View:
-    """As our API shows a channel."""
+    """The channel in the format of our API."""
     kept_msat = channel.capacity_sat * 1_000 // KEPT_SHARE
     return {
         "channel_id": _channel_id(channel.funding),
@@ -255,13 +258,13 @@ def _view(channel: PeerChannel, within_msat: int) -> View:
 
 
 def _opened_id(said: str) -> str:
-    """Of what a driver says of a new channel: LND names its funding, the others its id."""
+    """The channel id from a driver's result of an open: LND returns the funding outpoint, the others the id."""
     found = CHANNEL_ID.search(said)
     return _channel_id(said) if ":" in said or found is None else found[0]
 
 
 def _channel_id(funding: str) -> str:
-    """BOLT 2: the funding's id as it is hashed, its last two bytes changed by the output's number."""
+    """BOLT 2: the funding txid in internal byte order, XORed with the output index."""
     txid, _, index = funding.partition(":")
     as_hashed = int.from_bytes(bytes.fromhex(txid)[::-1])
     return f"{as_hashed ^ int(index):064x}"

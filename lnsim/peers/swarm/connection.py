@@ -222,7 +222,7 @@ class LightConnection(asyncio.Protocol):
             self._socket.resume_reading()
 
     def stop_reading(self) -> None:
-        """Leave everything that comes from now on in the socket."""
+        """Stop reading from the socket."""
         if self._socket is not None:
             self._socket.pause_reading()
 

@@ -42,7 +42,7 @@ class DialRequester(Protocol):
 
     @property
     def circuit(self) -> str:
-        """The name of its own circuit, where it comes through a tor."""
+        """The name of its own Tor circuit, if it dials through tor."""
         ...
 
     def dial(self, settled: asyncio.Future[None]) -> LightConnection:
@@ -54,7 +54,7 @@ class SwarmDialler:
     """The dial queue of one swarm."""
 
     def __init__(self, runtime: Runtime, addresses: Sequence[str], socks: str = "") -> None:
-        """`socks`: the proxy that knows the way to the addresses. Raises Refused for what is no address."""
+        """`socks`: the proxy to dial through, if any. Raises Refused for an invalid address."""
         for address in (*addresses, *([socks] if socks else [])):
             split_address(address)
         self._runtime = runtime
@@ -71,7 +71,7 @@ class SwarmDialler:
         self._pump()
 
     def dial_again(self, caller: DialRequester) -> None:
-        """After a pause that grows with its failures."""
+        """Dial after a backoff that grows with the caller's failures."""
         pause_s = back_off_s(caller.failures, self._runtime.random)
         asyncio.get_running_loop().call_later(pause_s, self.dial, caller)
 
@@ -81,7 +81,7 @@ class SwarmDialler:
         return DialTarget(address, SocksProxy(self._socks, circuit, PASSWORD) if self._socks else None)
 
     def stop(self) -> None:
-        """Begin nothing any more, and give up what is under way."""
+        """Stop dialling, and cancel the attempts in progress."""
         self._stopped = True
         self._queue.clear()
         for task in self._tasks:
@@ -120,6 +120,6 @@ async def attempt(
 
 
 def back_off_s(failures: int, chance: random.Random) -> float:
-    """50 ms, doubled with each failure up to 2 s, and half of it more or less."""
+    """50 ms, doubled with each failure up to 2 s, with a jitter of 50%."""
     full_s = min(MAX_BACK_OFF_S, FIRST_BACK_OFF_S * (1 << min(failures, MAX_DOUBLINGS)))
     return full_s * (0.5 + chance.random())

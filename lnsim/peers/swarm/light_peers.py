@@ -55,12 +55,12 @@ class LightPeer(ConnectionHandler):
 
     @property
     def circuit(self) -> str:
-        """The same on every connection of this peer, and nobody else's."""
+        """The name of its Tor circuit: unique to this peer, and the same for all of its connections."""
         return sha256(self.secret).hexdigest()[:CIRCUIT_SIZE]
 
     @property
     def session(self) -> LightConnection | None:
-        """Its connection, where that is past the init messages."""
+        """Its connection, once init messages have been exchanged."""
         return self.connection if self._connected else None
 
     def dial(self, settled: asyncio.Future[None]) -> LightConnection:
@@ -68,7 +68,7 @@ class LightPeer(ConnectionHandler):
         return self.connection
 
     def dismiss(self) -> None:
-        """Leave for good."""
+        """Disconnect, and do not reconnect."""
         self.wanted = False
         if self.connection is not None:
             self.connection.abort()
@@ -153,7 +153,7 @@ class PingTracker:
         return found
 
 
-# What any Lightning node takes; of all this a light peer does the first two, gossip, and counts onion messages.
+# Features that any Lightning node accepts. A light peer only queries gossip and counts onion messages.
 FEATURES = Features.of(
     optional=(
         Feature.OPTION_DATA_LOSS_PROTECT,
@@ -227,11 +227,11 @@ class LightPeerPool:
             await self._changed.wait()
 
     def ready(self) -> list[LightPeer]:
-        """Everybody who is connected now."""
+        """The peers that are connected now."""
         return [peer for peer in self.peers if peer.session is not None]
 
     def add(self) -> LightPeer:
-        """One more, with keys of its own, on its way in."""
+        """Add a peer with a new key, and start dialling."""
         if self._sweeping is None:
             self._sweeping = self._runtime.spawn(self._sweep(), "pings")
         peer = LightPeer(self, self._runtime.entropy(SECRET_SIZE))
@@ -293,7 +293,7 @@ class LightPeerPool:
     def begin_sync(
         self, peer: LightPeer, ids: SharedShortIds | None, messages: int | None
     ) -> GraphDownload | None:
-        """Ask for the whole graph; None where the peer is gone, or at it already."""
+        """Start to download the whole graph. None if the peer is disconnected or already downloading."""
         if peer.session is None or peer.sync is not None:
             return None
         peer.sync = GraphDownload(self._place.chain_hash, self._runtime.monotonic(), messages, ids)
@@ -301,7 +301,7 @@ class LightPeerPool:
         return peer.sync
 
     def end_sync(self, peer: LightPeer, sync: GraphDownload) -> None:
-        """Back to what it heard before: what is new, or nothing."""
+        """Restore the gossip filter from before the download: new gossip only, or none."""
         if peer.sync is not sync:
             return
         peer.sync = None
@@ -315,7 +315,7 @@ class LightPeerPool:
         if not peer.wanted:
             return
         now_s = self._runtime.monotonic()
-        # A node that hangs up on everybody as soon as they are in must not be hammered.
+        # Back off from a node that disconnects every peer right after init.
         steady = was_ready and now_s - peer.since_s > MAX_BACK_OFF_S
         peer.failures = 0 if steady else peer.failures + 1
         if was_ready:
@@ -352,7 +352,7 @@ class LightPeerPool:
 
     def _propagated(self, peer: LightPeer, sent_s: float) -> None:
         took_s = self._runtime.now() - sent_s
-        # what was sent before it came is the backlog of its filter
+        # gossip that was sent before the peer connected is its filter's backlog, and is not timed
         if took_s <= self._runtime.monotonic() - peer.since_s:
             self._recorder.observe("gossip.propagation", max(took_s, 0.0))
 

@@ -51,7 +51,7 @@ class MisbehavingPeers:
         traffic: SwarmTraffic,
         http: Sequence[str],
     ) -> None:
-        """`http`: where the node answers such requests; without, half of one goes where peers come in."""
+        """`http`: the node's HTTP addresses. Without any, half requests go to its peer port."""
         self._runtime = runtime
         self._recorder = recorder
         self._place = place
@@ -64,7 +64,7 @@ class MisbehavingPeers:
     async def run(
         self, per_s: float, duration_s: float, ways: tuple[str, ...], max_open: int, bound_s: float
     ) -> None:
-        """Raises Refused for a way that there is not."""
+        """Raises Refused for an unknown misbehaviour."""
         for way in ways:
             if way not in ALL_WAYS:
                 raise Refused(f"{way!r} is no way to be rude; there are {', '.join(ALL_WAYS)}")
@@ -104,7 +104,7 @@ class MisbehavingPeers:
             self._recorder.observe(f"rude.{way}", self._runtime.monotonic() - began_s)
 
     async def _say(self, way: str) -> bool:
-        """Bytes instead of a handshake, or of its end; returns once the node has hung up."""
+        """Send garbage, or part of a handshake or request, and wait until the node disconnects."""
         chance = self._runtime.random
         where = self._way()
         if way == "half_request":
@@ -126,7 +126,7 @@ class MisbehavingPeers:
         return True
 
     async def _with_session(self, way: str) -> bool:
-        """Misbehave past the init messages; returns once the node has hung up: whether it had let us in."""
+        """Misbehave after init until the node disconnects. Returns whether init was exchanged."""
         peer = MisbehavingPeer(self._recorder)
         settled = asyncio.get_running_loop().create_future()
         handshake = self._place.handshake(self._runtime, self._runtime.entropy(SECRET_SIZE))
@@ -140,5 +140,5 @@ class MisbehavingPeers:
         return peer.was_ready
 
     def _way(self) -> DialTarget:
-        """On a circuit of its own each time, where it comes through a tor."""
+        """The address to dial. Through tor, each connection has its own circuit."""
         return self._dialler.way(f"rude{self._begun}")

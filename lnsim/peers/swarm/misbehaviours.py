@@ -67,7 +67,7 @@ class FakeChannel:
         return self._sent(self._first)
 
     def receive(self, raw: bytes) -> Sequence[bytes]:
-        """What to say to a message of the node; nothing to one that has nothing to do with this channel."""
+        """The replies to a message of the node; none if it is unrelated to this channel."""
         try:
             message = decode(raw)
         except MalformedMessage:
@@ -96,7 +96,7 @@ class FakeChannel:
 
 
 def announcement(chain_hash: bytes, runtime: Runtime) -> bytes:
-    """A channel_announcement with four good signatures, of an output that is there and no channel."""
+    """A channel_announcement with four valid signatures, whose short channel id names no funding output."""
     nodes = sorted((runtime.entropy(SECRET_SIZE) for _ in range(2)), key=public_key)
     secrets = [*nodes, runtime.entropy(SECRET_SIZE), runtime.entropy(SECRET_SIZE)]
     block, output = runtime.random.randrange(1, MAX_BLOCK), runtime.random.randrange(1 << 16)
@@ -151,7 +151,7 @@ async def again(peer: MisbehavingPeer, every_s: float, act: Callable[[], None]) 
 
 
 def flood(connection: LightConnection, raws: Sequence[bytes]) -> None:
-    """A node that does not read any more holds up what we send: that much stays in our memory, and no more."""
+    """Send unless the write buffer is full, which bounds our memory if the node has stopped reading."""
     if connection.writable:
         connection.send(raws)
 
@@ -259,7 +259,7 @@ async def invented_funding(
 async def invented_announcement(
     connection: LightConnection, peer: MisbehavingPeer, place: SwarmTarget, runtime: Runtime
 ) -> None:
-    """Well-formed, signed by all four keys, and about outputs that are no channels."""
+    """Send well-formed channel_announcements, signed by all four keys, for channels that do not exist."""
 
     def burst() -> None:
         flood(connection, [announcement(place.chain_hash, runtime) for _ in range(ANNOUNCEMENTS_AT_ONCE)])
@@ -309,7 +309,7 @@ async def _fake_open(
 
 @cache
 def _query_for_all(chain_hash: bytes) -> bytes:
-    """For as many ids as a message holds, of channels that there are not."""
+    """A query_short_channel_ids of maximum size, for channels that do not exist."""
     return encode(bolt7.QueryShortChannelIds(chain_hash, encode_ids(range(1, MAX_QUERIED_IDS + 1))))
 
 

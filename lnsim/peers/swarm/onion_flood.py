@@ -29,7 +29,7 @@ class OnionMessageSender:
         self._built: dict[tuple[str, bytes], bytes] = {}
 
     async def run(self, per_s: float, duration_s: float, ramp_s: float, ways: Sequence[str]) -> None:
-        """What finds no peer that can write is counted as held."""
+        """Send at this rate. Messages for which no peer is writable are counted as held."""
         draw, count = self._runtime.random, self._recorder.count
         for figure in ("sent", "held", "received"):
             count(f"onion_messages.{figure}", 0)

@@ -7,7 +7,7 @@ TICK_S = 0.02
 
 
 async def pace(per_s: float, duration_s: float, ramp_s: float = 0.0) -> AsyncIterator[int]:
-    """Yield how many are due now, never 0; from nothing to the full rate in `ramp_s`, over after `duration_s`."""
+    """Yield the number of events due, never 0, for `duration_s`. The rate ramps up from 0 over `ramp_s`."""
     loop = asyncio.get_running_loop()
     began_s, done = loop.time(), 0
     while True:
@@ -22,7 +22,7 @@ async def pace(per_s: float, duration_s: float, ramp_s: float = 0.0) -> AsyncIte
 
 
 def due_by(passed_s: float, per_s: float, ramp_s: float) -> float:
-    """How many events of a rate that grows for `ramp_s` belong to the time that has passed."""
+    """The number of events due after `passed_s`, at a rate that ramps up over `ramp_s`."""
     if passed_s < ramp_s:
         return per_s * passed_s * passed_s / (2 * ramp_s)
     return per_s * (passed_s - ramp_s / 2)

@@ -19,7 +19,7 @@ _UPDATE = CHANNEL_UPDATE.to_bytes(2, "big")
 
 
 def stamp(now_s: float) -> bytes:
-    """What belongs behind the fields of an update that is sent now."""
+    """The TLV record to append to an update that is sent now."""
     return _RECORD + _VALUE.pack(round(now_s * 1e6))
 
 
@@ -29,7 +29,7 @@ def with_bad_signature(raw: bytes) -> bytes:
 
 
 def stamped_s(raw: bytes) -> float | None:
-    """When this message was sent, if it is an update of a storm; 0 for one that was spoilt."""
+    """The send time of a storm's update; 0 for an invalid one, and None for any other message."""
     if len(raw) != _SIZE or raw[:2] != _UPDATE or raw[CHANNEL_UPDATE_SIZE:_VALUE_AT] != _RECORD:
         return None
     microseconds: int = _VALUE.unpack_from(raw, _VALUE_AT)[0]

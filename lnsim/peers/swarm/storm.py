@@ -55,7 +55,7 @@ class UpdateGenerator:
         return ChannelUpdate.number.to_bytes(TYPE_SIZE, "big") + signature + body
 
     def _advance(self) -> None:
-        """Once around, and every direction gets a later second."""
+        """Move to the next direction. After a full pass, the timestamp advances by a second."""
         self._next += 1
         if self._next == len(self._rows):
             self._next = 0

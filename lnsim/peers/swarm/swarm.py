@@ -49,7 +49,7 @@ class LocalSwarm:
     """It uses only a `Runtime`, so it runs on real sockets and in a deterministic simulation."""
 
     def __init__(self, runtime: Runtime, group: str, config: SwarmConfig, recorder: MetricsRecorder) -> None:
-        """Raises Refused for what is no address."""
+        """Raises Refused for an invalid address."""
         self.group = group
         self._runtime = runtime
         self._config = config
@@ -70,7 +70,7 @@ class LocalSwarm:
         self._storm_timestamp = 0  # of two updates about one direction, the one with the later second counts
 
     async def call(self, name: str, arguments: dict[str, Any]) -> Result:
-        """A command by its name. Raises Refused for what is none, or not so."""
+        """Run a command by name. Raises Refused for an unknown command or wrong arguments."""
         commands: dict[str, Command] = {
             "connect": self.connect,
             "drop": self.drop,
@@ -91,7 +91,7 @@ class LocalSwarm:
         return await running
 
     async def connect(self, per_s: float, count: int | None = None) -> Result:
-        """Keep so many connected from now on; returns once all are, or have not managed for a while."""
+        """Keep `count` peers connected from now on. Returns once all are, or after a timeout."""
         wanted = self._config.count if count is None else count
         crowd = self._crowd
         await crowd.shrink(wanted)
@@ -128,9 +128,10 @@ class LocalSwarm:
         return {"replaced": replaced}
 
     async def sync(self, queries: float, messages: int | None = None, timeout_s: float = 120.0) -> Result:
-        """Every peer asks for the whole graph at once, that share by queries, the others by a filter.
+        """Every peer downloads the whole graph at once: the share `queries` by gossip queries, others by a
+        filter.
 
-        A filter's backlog is through after so many `messages`, or once nothing more comes.
+        A filter's backlog is complete after `messages` messages, or once nothing more arrives.
         """
         crowd, recorder = self._crowd, self._recorder
         ready = crowd.ready()
@@ -188,7 +189,7 @@ class LocalSwarm:
         return result
 
     def _blow(self, storm: StormGenerator, due: int) -> int:
-        """Send what is due, through all peers in turn; returns how many found nobody to take them."""
+        """Send the due updates round-robin. Returns how many were not sent because no peer was writable."""
         sessions = [peer.session for peer in self._crowd.ready()]
         takers = [session for session in sessions if session is not None and session.writable]
         if not takers:
@@ -233,7 +234,7 @@ class LocalSwarm:
         }
 
     async def stop(self) -> Result:
-        """Everybody leaves, and nobody comes back."""
+        """Disconnect all peers for good."""
         self._rude.stop()
         self._dialler.stop()
         await self._crowd.shrink(0)

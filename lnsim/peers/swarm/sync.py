@@ -78,7 +78,7 @@ class GraphDownload:
         return (encode(bolt7.QueryChannelRange(self._chain_hash, 0, EVER)),)
 
     def receive(self, raw: bytes, now_s: float) -> bytes | None:
-        """One message; what to send next. Raises MalformedMessage."""
+        """Process one message, and return the next one to send. Raises MalformedMessage."""
         kind = raw[:2]
         if kind in _ANNOUNCEMENTS:
             self.messages += 1
@@ -96,7 +96,7 @@ class GraphDownload:
         return None
 
     def check(self, now_s: float) -> None:
-        """Now and then: whether a filter's backlog has run dry."""
+        """Call periodically: marks the download complete once a filter's backlog has gone quiet."""
         if self._ids is None and self._wanted is None and self._listed:
             self.complete = self.complete or now_s - self.last_s >= QUIET_S
 

@@ -11,8 +11,8 @@ from node.channel.commitments import published
 from node.channel.model import SAT, LocalCommit
 from node.errors import Refused
 
-# The node signs our commitment of this number only once it has our revocation of the one before the last: that of the last may
-# still be on its way, and without it nobody can punish us.
+# The node signs our commitment N only once it has our revocation of N-2. That of N-1 may still be in flight,
+# and without it the node cannot penalize us.
 SURELY_REVOKED = 2
 
 
@@ -66,7 +66,7 @@ class BreachingPeer:
 
 
 def gain_sat(kept: SavedCommitment, newest: LocalCommit) -> int:
-    """What an old state would bring, in whole satoshis: the chain knows no others. 0 where it may not be revoked."""
+    """The gain from an old commitment, in whole satoshis as on-chain. 0 if it may not be revoked yet."""
     if kept.number + SURELY_REVOKED > newest.number:
         return 0
     return (kept.local_msat - newest.local_msat) // SAT

@@ -30,12 +30,15 @@ class FastPathPeer(LeanPeer):
         super().__init__(backend.runtime, self._record.channel, self._record.keys, policy, backend.features)
 
     async def begin(self, address: str) -> None:
-        """The node's own connections are closed. Raises Refused where the node under test does not go on with the channel."""
+        """Call it with the node's own connections closed.
+
+        Raises Refused if the channel is not reestablished.
+        """
         await self.connect(address)
         self._courier.set_sender(self)
 
     async def end(self) -> None:
-        """Leave the channel to the node. Raises Refused where it does not come to rest."""
+        """Hand the channel back to the node. Raises Refused if its pending updates do not finish."""
         lean = await self.disconnect()
         self._courier.set_sender(None)
         self._record.channel = lean.to_channel(self._record.channel)

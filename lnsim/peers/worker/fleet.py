@@ -19,15 +19,15 @@ class WorkerHost(Protocol):
     is_durable: bool  # its nodes sync their databases, and have a worker each where there is room
 
     async def open(self) -> int:
-        """Get at it; how many workers it has room for. Raises CallFailed."""
+        """Connect to the host, and return how many workers it has room for. Raises CallFailed."""
         ...
 
     async def start(self, count: int) -> Sequence[WorkerHandle]:
-        """That many workers, ready. Raises ProcessFailed, CallFailed."""
+        """Start this many workers, and wait until they are ready. Raises ProcessFailed, CallFailed."""
         ...
 
     def measured(self) -> Sequence[MeasuredProcess]:
-        """What the workers use of it."""
+        """The workers' processes, for measuring CPU and memory."""
         ...
 
     async def stop(self) -> None: ...

@@ -53,9 +53,11 @@ class PeerQuirks:
         self._rules.append(self._unless_pending)
 
     async def stall(self, *, message: str, connections: int) -> None:
-        """From such a message on it says nothing about that channel, on so many connections, and answers pings.
+        """Withhold this message and all later ones of its channel, on this many connections, but answer
+        pings.
 
-        So does LND when a link's goroutine hangs: `syncChanStates` in htlcswitch/link.go waits without a deadline.
+        So does LND when a link's goroutine hangs: `syncChanStates` in htlcswitch/link.go waits without a
+        deadline.
         """
         known = frozenset(self._backend.channels.by_id)
         self._rules.append(partial(self._unless_stalled, MESSAGES[message], connections, known))
@@ -87,7 +89,7 @@ class PeerQuirks:
         _hook(messenger, "send", send_once)
 
     async def refuse_connections(self, *, node_id: str) -> None:
-        """To a node that it has no open channel with any more, it is gone; to others it is still there."""
+        """Refuse connections with this node, a former channel peer, and stay reachable for all others."""
         board, peer = self._backend.switchboard, NodeId(bytes.fromhex(node_id))
         ready = board.ready
 
@@ -165,7 +167,7 @@ class PeerQuirks:
             return False
         if type(message) is not kind or (session not in self._stalled and len(self._stalled) >= connections):
             return True
-        # the other side cannot miss what it does not wait for
+        # a stall shows only for a message that the other side waits for
         if kind is bolt2.ChannelReady and channel.channel_id in known:
             return True
         if kind is bolt2.Shutdown and channel.closing is not None and channel.closing.is_ours:

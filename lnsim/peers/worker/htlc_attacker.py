@@ -92,7 +92,7 @@ class HtlcAttacker:
         return self._backend.chain.height
 
     def _may_come(self) -> bool:
-        """Whether a channel holds one of the HTLCs, and no block its commitment."""
+        """Whether one of the HTLCs is in a channel whose commitment has not confirmed."""
         channels = [record.channel for record in self._backend.channels.by_id.values()]
         return any(
             htlc.payment_hash in self._preimages
@@ -115,7 +115,10 @@ class HtlcAttacker:
                     yield ContestedOutput(channel, record.keys, claim, expiries[claim.items[-1]])
 
     async def _left(self) -> list[ContestedOutput]:
-        """Its node forgets a channel in which nothing is left that it knows of."""
+        """The known outputs that are still unspent.
+
+        The node forgets a channel once it has nothing to claim.
+        """
         outpoints = [prize.claim.outpoint for prize in self._known]
         try:
             there = [await self._client.txout(*outpoint, with_mempool=False) for outpoint in outpoints]
@@ -124,7 +127,7 @@ class HtlcAttacker:
         return [prize for prize, output in zip(self._known, there, strict=True) if output is not None]
 
     async def _look(self, prizes: Sequence[ContestedOutput]) -> int:
-        """React to what the mempool has; how many moves that took. Raises Refused."""
+        """React to the mempool, and return the number of moves made. Raises Refused."""
         spenders = await self._client.mempool_spenders([prize.claim.outpoint for prize in prizes])
         others = any(each is not None and each not in {*self._pins, self._last} for each in spenders)
         expiry_height = min(prize.expiry_height for prize in prizes)
@@ -144,12 +147,12 @@ class HtlcAttacker:
         return 1
 
     async def _take(self, prizes: Sequence[ContestedOutput]) -> bytes:
-        """All of them with one transaction, dearer than whatever is in its way."""
+        """Claim all outputs in one transaction, which replaces any conflicting spend by RBF."""
         coin = await self._coin()
         return await self._send(lambda fee_sat: self._claim(prizes, coin, fee_sat))
 
     async def _take_as_signed(self, prizes: Sequence[ContestedOutput]) -> int:
-        """Without anchors their own commitment's HTLC transactions are what they are: no fee, and no company."""
+        """Without anchors, HTLC transactions are broadcast as presigned: they cannot be fee-bumped or batched."""
         for prize in prizes:
             claim = prize.claim
             spent = TxIn(claim.txid, claim.output_index, claim.sequence)
@@ -161,7 +164,7 @@ class HtlcAttacker:
         return 0
 
     async def _cycle(self, prizes: Sequence[ContestedOutput]) -> None:
-        """Others' claims give way to ours, and ours to something that spends a coin and no HTLC."""
+        """Replacement cycling: replace the victim's claims with ours, then ours with a spend of no HTLC."""
         coin = await self._coin()
         await self._send(lambda fee_sat: self._claim(prizes, coin, fee_sat))
         fee_sat = self._fee_sat
@@ -169,7 +172,7 @@ class HtlcAttacker:
         self._fee_sat = fee_sat  # of the claim: the next one has others in its way
 
     async def _pin(self, prizes: Sequence[ContestedOutput]) -> None:
-        """Large or with a large family: to replace it costs more than there is to be had, and no block takes it."""
+        """Pin with a large transaction or many descendants: too costly to replace, at a feerate too low to mine."""
         coin, value_sat = await self._coin(), sum(prize.claim.sat for prize in prizes)
         least_sat = (len(prizes) * CLAIM_WEIGHT + COIN_WEIGHT) * PIN_FEERATE_PER_KW // 1_000
         fee_sat = max(least_sat, int(value_sat * PIN_SHARE))
@@ -191,7 +194,7 @@ class HtlcAttacker:
     async def _claim(
         self, prizes: Sequence[ContestedOutput], coin: WalletCoin, fee_sat: int, filling: int = 0
     ) -> bytes:
-        """The peer has signed each input of ours with the output at its place, and allows others (BOLT 3, anchors)."""
+        """Build the claim. The peer signed each input with SIGHASH_SINGLE|ANYONECANPAY (BOLT 3, anchors)."""
         script = await self._wallet_script()
         spent = [prize.claim for prize in prizes]
         inputs = [TxIn(claim.txid, claim.output_index, claim.sequence) for claim in spent]
@@ -211,14 +214,14 @@ class HtlcAttacker:
     async def _spend(
         self, outpoint: Outpoint, coin: TxOut | UnspentOutput, fee_sat: int, filling: int
     ) -> bytes:
-        """An output of the wallet, back to it."""
+        """A transaction that spends a wallet output back to the wallet."""
         script = await self._wallet_script()
         spent = TxIn(*outpoint, REPLACEABLE_SEQUENCE)
         tx = Transaction(VERSION, (spent,), _change(script, coin.sat - fee_sat, filling), 0).serialize()
         return await wallet_of(self._client).sign(tx, {outpoint: UnspentOutput(coin.sat, coin.script, 0)})
 
     async def _send(self, make: Callable[[int], Awaitable[bytes]]) -> bytes:
-        """For twice as much each time, until the mempool has it; its txid. Raises Refused."""
+        """Broadcast, doubling the fee until the mempool accepts it. Returns the txid. Raises Refused."""
         for fee_sat in (self._fee_sat << doubling for doubling in range(MAX_DOUBLINGS)):
             tx = await make(fee_sat)
             with suppress(BitcoindRpcError):
@@ -228,7 +231,7 @@ class HtlcAttacker:
         raise Refused("the mempool has none of it")
 
     async def _coin(self) -> WalletCoin:
-        """The largest that a block has: what replaces others may bring no other."""
+        """The largest confirmed UTXO: a replacement may not add unconfirmed inputs (BIP 125)."""
         coins = [coin for coin in await wallet_of(self._client).wallet_coins() if coin.output.confirmations]
         if not coins:
             raise Refused("no coins")
@@ -241,12 +244,12 @@ class HtlcAttacker:
 
 
 def _filling(fee_sat: int) -> int:
-    """Outputs that make a transaction as large as its fee is high."""
+    """The number of padding outputs that bring a transaction with this fee down to the pinning feerate."""
     return min(MAX_FILLING, max(0, fee_sat) * 1_000 // PIN_FEERATE_PER_KW // OUTPUT_WEIGHT)
 
 
 def _change(script: bytes, sat: int, filling: int) -> tuple[TxOut, ...]:
-    """Raises Refused where the coin is too small for it."""
+    """The change and padding outputs. Raises Refused if the UTXO is too small."""
     dust_sat = script_dust_sat(script)
     left_sat = sat - filling * dust_sat
     if left_sat < dust_sat:

@@ -40,7 +40,7 @@ class LeanHtlc:
     __slots__ = ("amount_msat", "id", "is_offered", "is_paid", "payment_hash", "terms")
 
     def __init__(self, number: int, terms: HtlcOutput) -> None:
-        """`terms`: as our own commitment has them."""
+        """`terms`: the HTLC as it is in our own commitment."""
         self.id = number
         self.is_offered = terms.offered
         self.amount_msat = terms.amount_msat
@@ -145,7 +145,7 @@ class LeanChannel:
 
     @property
     def unsigned(self) -> int:
-        """Of these, those that the peer has not seen a signature for."""
+        """The number of offered HTLCs that no commitment_signed of ours covers yet."""
         return len(self._said.offered)
 
     @property
@@ -154,16 +154,16 @@ class LeanChannel:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether both have signed and revoked all that there was."""
+        """Whether no HTLC is left, and both sides have signed and revoked everything."""
         sides = self._ours, self._theirs
         return self._remote_next is None and all(side.is_signed and not side.htlcs for side in sides)
 
     def abandoned(self) -> list[LeanHtlc]:
-        """The connection is over, and with it all that was offered."""
+        """The offered HTLCs that are unresolved, to fail when the connection is lost."""
         return list(self._offered.values())
 
     def offer(self, event: Add) -> LeanHtlc | str:
-        """Add an HTLC as soon as the peer has a slot for it, or say why that can't be."""
+        """Add an HTLC as soon as the peer has a slot for it, or return why it cannot be added."""
         if self._theirs.local_msat - self._waiting_msat - event.amount_msat < self._least_msat:
             return "not enough balance above reserve and fees"
         terms = HtlcOutput(True, event.amount_msat, event.payment_hash, event.cltv_expiry)
@@ -204,7 +204,7 @@ class LeanChannel:
             self._say(bolt2.UpdateFailHtlc(self._channel.channel_id, htlc.id, reason, attribution))
 
     def sign(self) -> None:
-        """Commit to everything that has come together; only where it `wants_to_sign`."""
+        """Send commitment_signed for all pending updates. Call it only if `wants_to_sign`."""
         number, point = self._remote.number + 1, self._next_point
         commitment = self._build(number, point, local=False)
         self._say(signing.signed(self._channel, self._keys, commitment, point))
@@ -254,7 +254,7 @@ class LeanChannel:
         return htlc
 
     def _receive_signature(self, message: bolt2.CommitmentSigned) -> None:
-        """Take over our next commitment and give up the one before; the peer's takes over what the peer said."""
+        """Accept our next commitment, revoke the previous one, and apply the peer's updates to its commitment."""
         self._number += 1
         self._signed = message
         if self._number % CHECKED_EVERY == 0:
@@ -292,7 +292,10 @@ class LeanChannel:
             self._holder.arrived(htlc, self._arrived.pop(htlc))
 
     def _check(self, message: bolt2.CommitmentSigned) -> CommitmentTransaction:
-        """Our newest commitment, and whether the peer's signatures are good for it."""
+        """Build our newest commitment, and verify the peer's signatures for it.
+
+        Raises if they are invalid.
+        """
         point = per_commitment_point(self._keys.commitment_seed, self._number)
         commitment = self._build(self._number, point, local=True)
         commitments.check_signatures(

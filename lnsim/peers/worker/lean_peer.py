@@ -59,7 +59,7 @@ class LeanPeer(ConnectionHandler, HtlcListener):
         self._connection = LightConnection(self, SwarmTraffic(), handshake, init, settled)
 
     async def connect(self, address: str) -> None:
-        """Raises Refused where the node under test does not go on with the channel."""
+        """Raises Refused if the node under test does not reestablish the channel."""
         try:
             await self._runtime.connect(address, lambda: self._connection)
         except OSError as error:
@@ -67,14 +67,14 @@ class LeanPeer(ConnectionHandler, HtlcListener):
         await self._until(lambda: self._lean is not None, "nobody says where the channel stands")
 
     async def disconnect(self) -> LeanChannel:
-        """The channel, once it is at rest. Raises Refused where it does not come to rest."""
+        """Wait until the channel is idle, disconnect, and return it. Raises Refused if it stays busy."""
         await self._until(lambda: self._lean is not None and self._lean.is_quiet, "HTLCs have no end")
         assert self._lean is not None, "it has just come to rest"
         self._connection.abort()
         return self._lean
 
     def add(self, event: ev.Add) -> LeanHtlc | str:
-        """Offer an HTLC, or say why that can't be."""
+        """Offer an HTLC, or return why it cannot be offered."""
         assert self._lean is not None, "nobody pays before it has begun"
         self._awaited = max(0, self._awaited - 1)
         htlc = self._lost or self._lean.offer(event)
@@ -131,7 +131,7 @@ class LeanPeer(ConnectionHandler, HtlcListener):
             self._lean = LeanChannel(self._channel, self._keys, self, self._out.append)
 
     def _step(self, event: ev.ChannelInput) -> None:
-        """On a value that the node never sees."""
+        """Step our own copy of the channel, which the peer's node never sees."""
         self._channel, effects = step(self._channel, event, self._keys, self._policy)
         self._out += [encode(effect.message) for effect in effects if isinstance(effect, fx.SendMessage)]
         self._wake()
@@ -139,7 +139,7 @@ class LeanPeer(ConnectionHandler, HtlcListener):
     # messages
 
     def _wake(self) -> None:
-        """Speak once whoever is woken by what just came has had its turn."""
+        """Flush two loop iterations later, so that tasks woken by the received messages can add updates first."""
         if not self._is_due:
             self._is_due = True
             loop = asyncio.get_running_loop()

@@ -32,7 +32,7 @@ def light_store(config: BackendConfig) -> Store:
 
 
 class _SingleTransactionStore(SqliteStore):
-    """Keeps one transaction open for the node's whole life, so a row that changes often is written once."""
+    """Keeps one transaction open until the node stops, so a row that changes often is written once."""
 
     def _prepare(self) -> None:
         super()._prepare()
@@ -53,7 +53,7 @@ class _SingleTransactionStore(SqliteStore):
 
 
 class LightRuntime(SystemRuntime):
-    """One for each peer: its Unix sockets are its own."""
+    """A runtime for one peer, with in-memory Unix sockets that are private to it."""
 
     def __init__(self, on_failure: Callable[[str, BaseException], None]) -> None:
         super().__init__(on_failure)
@@ -153,13 +153,13 @@ class _InMemoryTransport(asyncio.Transport):
         return sum(map(len, self.other.arrived))
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """There is none: both ends share their memory."""
+        """There is no limit: both ends are in the same process."""
 
     def is_closing(self) -> bool:
         return self._closing
 
     def close(self) -> None:
-        """Both ends hear of it after what was written."""
+        """Both ends get `connection_lost`, after the data that was written."""
         if not self._closing:
             loop = asyncio.get_running_loop()
             loop.call_soon(self.other.lose)

@@ -67,7 +67,7 @@ class SwarmHandle:
         self._parts = tuple(parts)
 
     async def call(self, name: str, **arguments: Any) -> Any:
-        """Every part does its share; numbers of the answers are summed. Raises CallFailed."""
+        """Call every shard with its share of the arguments, and merge the answers. Raises CallFailed."""
         shares = split(arguments, [part.count for part in self._parts])
         calls = [
             part.worker.call(self._group, name, own) for part, own in zip(self._parts, shares, strict=True)
@@ -76,7 +76,7 @@ class SwarmHandle:
 
 
 def split(arguments: Mapping[str, Any], counts: Sequence[int]) -> list[dict[str, Any]]:
-    """The arguments for each part: rates and numbers of peers by its size, all others as they are."""
+    """The arguments for each shard: rates and counts in proportion to its size, all others unchanged."""
     total = sum(counts)
     shares: list[dict[str, Any]] = []
     for end, count in zip(accumulate(counts), counts, strict=True):
@@ -125,7 +125,7 @@ class WorkerAssignment(Struct, frozen=True):
 
 
 def hosted(scenario: Scenario) -> dict[str, PeersSpec]:
-    """The groups that live in workers: ours of the topology that are no clusters, and rude ones where needed."""
+    """The groups that run in workers: our own peers that are not clusters, and misbehaving ones if needed."""
     peers = {
         group: spec
         for group, spec in scenario.topology.peers.items()
@@ -150,9 +150,9 @@ def assign_workers(peers: Peers, most: int, fewest_nodes: int = FEWEST_NODES_EAC
 
 
 def _numbers(nodes: int, light: int, most: int, fewest_nodes: int) -> tuple[int, int]:
-    """Workers for nodes, and for light peers: what they need, the larger number cut first where that is too many.
+    """The numbers of workers for nodes and for light peers. Above `most`, the larger number is cut first.
 
-    One process is one core at most, and payments are what keeps cores busy: nodes have all that are left.
+    A process uses at most one core, and payments are the CPU-heavy load, so nodes get all spare workers.
     """
     for_nodes, for_light = -(-nodes // NODES_EACH), -(-light // LIGHT_PEERS_EACH)
     for_nodes = max(for_nodes, min(-(-nodes // fewest_nodes), most - max(for_light, 1)))
@@ -224,7 +224,10 @@ class ClusteredPeer:
         self._api = api
 
     async def call(self, name: str, **arguments: Any) -> Any:
-        """What only reads waits for a backend that is away; anything else may have been done. Raises CallFailed."""
+        """Read-only calls are retried while the backend is down; others may have taken effect.
+
+        Raises CallFailed.
+        """
         for _ in range(MAX_RETRIES if is_read_only(name) else 0):
             try:
                 return await self._api.call(name, **arguments)

@@ -75,12 +75,12 @@ class HtlcSender(Protocol):
     """Adds outgoing HTLCs to a channel."""
 
     def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
-        """Add an HTLC; its key, or why the channel does not take it."""
+        """Add an HTLC. Returns its key, or why the channel rejects it."""
         ...
 
 
 class PreparedPayer:
-    """Implements `htlcs.Payer` and `htlcs.Payee`, and passes other HTLCs on to the node's own."""
+    """An `OutgoingPaymentHandler` and `IncomingPaymentHandler`. It passes other HTLCs to the node's own."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -147,7 +147,7 @@ class PreparedPayer:
         return {**_result(letter, ending.reason), "failed_at": hop, "failure_code": code}
 
     def _take(self, way: CachedRoute, amount_msat: int) -> PreparedPayment:
-        """One that was prepared, unless that was for another amount or long ago; else made now."""
+        """The next prepared payment for this amount and the current height, or else a new one."""
         while way.letters:
             letter = way.letters.popleft()
             if letter.height == self._htlcs.height and letter.route[-1].amount_msat == amount_msat:
@@ -189,7 +189,7 @@ class PreparedPayer:
         return way
 
     def _doubt(self, bolt11: str) -> None:
-        """The next payment looks for another way, if there can be any."""
+        """Drop the cached route, unless the fast path is in use, which has only one channel."""
         if self._road is self._htlcs:
             self._ways.pop(bolt11, None)
 
@@ -269,7 +269,7 @@ class PreparedPayer:
 
 
 def _as_offered(offer: RawHtlc) -> PreparedPayment:
-    """At height 0, so that its expiry deltas are the expiries."""
+    """Build the onion of a `RawHtlc`. The height is 0, so that the expiry deltas are absolute expiries."""
     route = tuple(
         PathHop(
             bytes.fromhex(hop.node_id),
@@ -303,7 +303,7 @@ def _end(ended: asyncio.Future[HtlcOutcome], ending: HtlcOutcome) -> None:
 
 
 def _result(letter: PreparedPayment, reason: str) -> Result:
-    """As the node's own payments are told."""
+    """The result in the format of the node's own payments."""
     return {
         "status": "failed" if reason else "settled",
         "payment_hash": letter.payment_hash.hex(),

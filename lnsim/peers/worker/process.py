@@ -26,7 +26,7 @@ from node.runtime.runtime import SystemRuntime
 
 
 def main(connection: Connection, is_durable: bool, clock: Path | None = None) -> None:
-    """Unless `is_durable`, its nodes sync no disk: the generator leaves that to the node that it measures."""
+    """Unless `is_durable`, its nodes skip fsync, which leaves the disk to the node under test."""
     if clock is not None:
         follow(clock)
     raise_file_limit()
@@ -51,7 +51,7 @@ LOG_LEVEL = "warning"
 
 
 class RayWorker:
-    """All methods but the first are coroutines, so it is an asynchronous actor: calls run beside each other."""
+    """An asynchronous Ray actor, whose calls run concurrently: all methods but `__init__` are coroutines."""
 
     def __init__(self) -> None:
         raise_file_limit()
@@ -60,7 +60,7 @@ class RayWorker:
         self._place: Path | None = None
 
     async def begin(self) -> int:
-        """Its process's id."""
+        """Create the worker, and return its pid."""
         self._place = Path(await asyncio.to_thread(tempfile.mkdtemp, prefix="lnsim-ray-"))
         self._worker = PeerWorker(lambda _name: LightRuntime(crash), store=light_store)
         return os.getpid()
@@ -83,7 +83,7 @@ class RayWorker:
         return times.user + times.system, process.memory_info().rss / 1e6
 
     async def stop(self) -> None:
-        """Everybody in it ends in order, and nothing of them is left on its machine."""
+        """Stop all peers gracefully, and remove their files from this machine."""
         if self._worker is not None:
             await self._worker.stop()
         if self._place is not None:

@@ -54,7 +54,7 @@ class RayWorkerHandle:
         return msgspec.json.decode(answer)
 
     async def look(self) -> None:
-        """What it used so far, for `usage`."""
+        """Refresh the figures that `usage` returns."""
         try:
             cpu_s, rss_mb = await self._actor.usage.remote()
         except RayError:
@@ -90,7 +90,8 @@ class RayHost:
         """Raises CallFailed where there is no such cluster."""
         try:
             await self._reach()
-            # not in a thread: Ray wants the main one; a second, in which nobody is connected yet
+            # not in a thread, since Ray needs the main one; it blocks for a second, before any peer is
+            # connected
             ray.init(
                 address=self._address, log_to_driver=False, logging_level="error", configure_logging=False
             )
@@ -101,7 +102,7 @@ class RayHost:
         return max(len(alive) + 1, int(sum(node["Resources"].get("CPU", 1) for node in alive)))
 
     async def _reach(self) -> None:
-        """Ray itself would try for minutes."""
+        """Check that the address is reachable, since Ray itself would retry for minutes."""
         if self._address != AUTO:
             _, host, port = split_address(self._address)
             async with asyncio.timeout(REACH_TIMEOUT_S):
@@ -142,5 +143,5 @@ class RayHost:
 
 
 def _words(error: BaseException) -> str:
-    """Ray's errors begin with what happened, and go on for a page."""
+    """The first line of an error: Ray's go on for a page."""
     return (str(error).strip().splitlines() or [type(error).__name__])[0]

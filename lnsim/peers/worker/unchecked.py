@@ -30,7 +30,10 @@ class UncheckedRequests:
         quantity: int | None = None,
         is_signed: bool = True,
     ) -> bool:
-        """Whether an invoice comes for this invoice request. Unless it `is_signed`, another key signs it."""
+        """Whether this invoice request gets an invoice.
+
+        Unless `is_signed`, it is signed with the wrong key.
+        """
         wanted, entropy = pasted.parse_offer(offer), self._parts.runtime.entropy
         secret = entropy(32)
         ours = InvoiceRequestFields(

@@ -85,7 +85,10 @@ class PeerWorker:
         chain: ChainFactory | None = None,
         store: Callable[[BackendConfig], Store] = open_store,
     ) -> None:
-        """`runtime` and `chain` by the name of the peer; without `chain`, a node asks the bitcoind of its configuration."""
+        """`runtime` and `chain` are factories by peer name.
+
+        Without `chain`, a node uses its configured bitcoind.
+        """
         began_s = asyncio.get_running_loop().time()
         self._runtime = runtime
         self._chain = chain
@@ -103,7 +106,7 @@ class PeerWorker:
         self._watch: asyncio.Task[None] | None = None
 
     async def call(self, target: str, name: str, arguments: Arguments) -> Any:
-        """The command's answer, as plain data. Raises CallFailed with words for whatever is refused or fails."""
+        """The command's answer, as plain data. Raises CallFailed if it is refused or fails."""
         try:
             return await self._call(target, name, arguments)
         except (Refused, msgspec.ValidationError, TypeError, TimeoutError, OSError) as error:
@@ -113,11 +116,11 @@ class PeerWorker:
 
     @property
     def nodes(self) -> Mapping[str, StandaloneNode]:
-        """By name; for whoever shares their process."""
+        """The nodes by name, for callers in the same process."""
         return self._nodes
 
     async def stop(self) -> None:
-        """Everything in here ends in order."""
+        """Stop all peers gracefully."""
         if self._watch is not None:
             self._watch.cancel()
         await asyncio.gather(*(swarm.stop() for swarm in self._swarms.values()))
@@ -179,7 +182,10 @@ class PeerWorker:
         return server
 
     async def revive(self, name: str) -> None:
-        """A node whose process was killed, where it was: for whoever has given it another."""
+        """Restart a stopped or killed node at its old address.
+
+        After a kill, the caller supplies a new runtime.
+        """
         self._cheaters.pop(name, None)
         self._habits.pop(name, None)
         self._silences.pop(name, None)
@@ -234,7 +240,10 @@ class PeerWorker:
         return result
 
     async def _silence(self, target: str, *, begins: bool) -> None:
-        """Its backend goes on, and hears of the chain alone. Silences that overlap end with the last."""
+        """Stop or restart a node's frontend; its backend still follows the chain.
+
+        Overlapping silences nest.
+        """
         frontend, before = self._nodes[target].frontend, self._silences[target]
         self._silences[target] = before + 1 if begins else max(0, before - 1)
         if begins and before == 0:
@@ -243,7 +252,7 @@ class PeerWorker:
             await frontend.start()
 
     async def _express(self, target: str, node_id: str = "", address: str = "") -> None:
-        """With an address it begins, without one it ends."""
+        """Begin the fast path if there is an address, or else end it."""
         node = self._nodes[target]
         if address:
             await node.frontend.stop()
@@ -260,7 +269,7 @@ class PeerWorker:
             self._watch = self._runtime(RUNTIME).spawn(self._watch_sessions(hub_id), "watch sessions")
 
     async def _watch_sessions(self, hub_id: bytes) -> None:
-        """Time every node's way back to the hub: from the last look with a session to the first one with the next."""
+        """Time each node's reconnections to the hub: from the last poll with a session to the first with the next."""
         loop = asyncio.get_running_loop()
         held: dict[str, tuple[Session, float]] = {}
         while True:

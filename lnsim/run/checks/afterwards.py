@@ -28,7 +28,7 @@ INVOICE_EXPIRY_S = 3_600
 Channels = Mapping[str, list[ChannelInfo]]  # by name of the node
 REST_S = 2.0  # a payment ends for its payer before both ends of each channel have settled it
 ROUNDS = 4  # the first one fills what is empty after a start
-# What is meant to grow: history, and what is bounded elsewhere.
+# Containers that may grow: history, and those that are bounded elsewhere.
 HISTORY = frozenset(
     {
         "table invoices",
@@ -81,7 +81,7 @@ async def pay_all(ledger: ExpectedBalances, channels: Channels, draw: random.Ran
 
 
 async def _until_paid(ledger: ExpectedBalances, payer: str, payee: str) -> str:
-    """Why it never settled, or nothing; also where those who paid before have used up the room."""
+    """Retry a payment, and return why it never settled. Empty if it did, or if its liquidity is used up."""
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + PATIENCE_S
     while reason := await pay(ledger, payer, payee):
@@ -94,7 +94,7 @@ async def _until_paid(ledger: ExpectedBalances, payer: str, payee: str) -> str:
 
 
 async def _has_room(ledger: ExpectedBalances, payer: str, payee: str) -> bool:
-    """As it is now; so it is said to be where a node doesn't answer."""
+    """Whether a route has the liquidity now. True if a node does not answer."""
     try:
         channels = await asyncio.gather(*(calls(node).channels() for node in ledger.nodes.values()))
     except CallFailed:
@@ -103,7 +103,10 @@ async def _has_room(ledger: ExpectedBalances, payer: str, payee: str) -> bool:
 
 
 async def pay(ledger: ExpectedBalances, payer: str, payee: str) -> str:
-    """One payment, booked; why it did not settle, or nothing. Raises CallFailed if it never ends."""
+    """Make and record one payment.
+
+    Returns why it failed, or an empty string. Raises CallFailed if it hangs.
+    """
     try:
         made = await calls(ledger.nodes[payee]).invoice(
             amount_msat=AMOUNT_MSAT, description="afterwards", expiry_s=INVOICE_EXPIRY_S
@@ -125,7 +128,7 @@ def can_pay(payer: str, payee: str, channels: Channels) -> bool:
 
 
 def _reached(payer: str, rooms: Mapping[str, Collection[str]]) -> set[str]:
-    """All whom it can pay."""
+    """All nodes that the payer can pay."""
     reached, todo = {payer}, [payer]
     while todo:
         new = [name for name in rooms[todo.pop()] if name not in reached]
@@ -135,7 +138,10 @@ def _reached(payer: str, rooms: Mapping[str, Collection[str]]) -> set[str]:
 
 
 def _rooms(channels: Channels) -> dict[str, set[str]]:
-    """To whom each node can hand a payment. Both ends have to say so: each keeps back what its own rules want."""
+    """The peers that each node has the liquidity to pay.
+
+    Both ends must agree, since each has its own reserves.
+    """
     ends: dict[str, list[tuple[str, ChannelInfo]]] = {}
     for name, own in channels.items():
         for channel in own:
@@ -169,7 +175,7 @@ async def leaks(stage: Stage, ledger: ExpectedBalances, channels: Channels) -> l
 
 
 def _growing(seen: Sequence[Counter[str]]) -> Iterator[str]:
-    """By the same in each round."""
+    """The containers that grow by the same amount in every round."""
     for name in sorted(seen[-1].keys() - HISTORY):
         steps = {after[name] - before[name] for before, after in pairwise(seen[1:])}
         if len(steps) == 1 and (more := steps.pop()) > 0:

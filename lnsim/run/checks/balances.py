@@ -26,7 +26,7 @@ PHASE_CLOSED = "closed"  # and deep enough
 MAX_REORG = 100  # that a scenario may ask for: blocks from before the run may hold others after it
 MAX_ROUNDING_MSAT = 2_000  # of a channel that closes: whole satoshis go to each side's wallet
 
-# Of an output that nobody took: a claim costs up to 2,800 sat, and is made where it costs half of the value at most.
+# The largest output that may stay unclaimed: a claim costs up to 2,800 sat, and at most half of the value.
 MAX_LEFT_SAT = 5_600
 
 ENDING = (PHASE_CLOSING, PHASE_FORCED)
@@ -35,7 +35,7 @@ Channels = dict[str, list[ChannelInfo]]  # by name of the node
 
 
 class ForeignChannel(ChannelInfo):
-    """Of another implementation, which reports its balances no finer than this."""
+    """A channel of another implementation, whose balances are exact only to `within_msat`."""
 
     within_msat: NotRequired[int]
 
@@ -54,7 +54,7 @@ class BalanceSnapshot(Struct, frozen=True):
         return sum(self.remains.left_sat)
 
     def wealth_msat(self, name: str) -> int:
-        """What a node has: in its wallet, and on its side of channels that are open."""
+        """A node's wallet balance, plus its local balance in open channels."""
         in_channels_msat = sum(int(c["local_msat"]) for c in self.channels[name] if _is_open(c))
         return self.wallets_msat.get(name, 0) + in_channels_msat
 
@@ -111,7 +111,7 @@ async def read(
 
 def _at_rest(channel: ChannelInfo, closed: frozenset[str]) -> bool:
     if channel["channel_id"] in closed:
-        # claims are waited for before, and with what others call a close our end of it
+        # claims were waited for earlier; other implementations report every closing state as OTHER
         return bool(channel["phase"] in (PHASE_FORCED, PHASE_CLOSED, OTHER))
     return bool(channel["usable"]) and not htlcs(channel)
 
@@ -142,7 +142,7 @@ def htlcs_left(books: BalanceSnapshot) -> dict[str, int]:
 def lost_channels(
     before: BalanceSnapshot, after: BalanceSnapshot, ledger: ExpectedBalances
 ) -> list[tuple[str, str]]:
-    """Node and id of those that are no longer open, though the run did not close them."""
+    """The node and id of each channel that is no longer open, though the run did not close it."""
     gone = sorted(open_channels(before) - open_channels(after))
     return [(name, channel_id) for name, channel_id in gone if channel_id not in ledger.closed]
 
@@ -187,7 +187,7 @@ def refined(channels: Channels) -> Channels:
 
 
 def _ends(channels: Channels) -> dict[str, list[tuple[str, ChannelInfo]]]:
-    """Of each open channel, with the names of their nodes."""
+    """The ends of each open channel, with the names of their nodes."""
     ends: dict[str, list[tuple[str, ChannelInfo]]] = {}
     for name, own in channels.items():
         for channel in own:

@@ -27,9 +27,11 @@ class ClaimReorger:
     async def undo(
         self, before: Views, closes: Callable[[], Awaitable[Views | None]], blocks: int, height: int
     ) -> int:
-        """Take the last `blocks` back if they confirmed a claim that was open `before`; returns the height.
+        """Reorg out the last `blocks` if they confirmed a claim that was pending `before`.
 
-        Raises CallFailed where a node goes on taking it for confirmed.
+        Returns the height.
+
+        Raises CallFailed if a node still treats the claim as confirmed.
         """
         if not self._count or not all(close["depth"] for close in before):
             return height

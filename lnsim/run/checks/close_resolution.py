@@ -116,7 +116,7 @@ async def wait_for_others(
 async def _mine(
     nodes: Mapping[str, CallableNode], chain: StageChain, forced: Collection[str], blocks: int = AT_ONCE
 ) -> int:
-    """The next blocks, and time for everybody to act on them."""
+    """Mine the next blocks, and give every node time to act on them."""
     height = await chain.mine(blocks)
     with contextlib.suppress(CallFailed):  # what can't be had without blocks, as the depth of a new channel
         await wait_until(lambda: _follow(nodes, height, forced), BLOCK_TIMEOUT_S, "block seen", POLL_S)
@@ -127,9 +127,10 @@ async def _mine(
 async def _payees_decide(
     nodes: Mapping[str, CallableNode], forced: Collection[str]
 ) -> Sequence[PendingHtlc] | None:
-    """A payee waits a minute for missing parts: in that time hundreds of blocks would come, and HTLCs expire.
+    """Wait for payees to resolve incomplete MPP sets, before mining goes on.
 
-    Returns the HTLCs that are pending then, if all have decided.
+    They wait a minute for missing parts, in which hundreds of blocks would expire the HTLCs. Returns the
+    HTLCs that are still pending, or None if a payee has not decided in time.
     """
     htlcs: list[PendingHtlc] = []
 
@@ -149,9 +150,9 @@ async def _payees_decide(
 
 
 async def _left(nodes: Mapping[str, CallableNode], forced: Collection[str]) -> Views | None:
-    """Closes that are not over yet; None where there is more to come, or nobody can tell.
+    """The unresolved force closes. None if a node has not seen a close yet, or does not answer.
 
-    A node forgets a channel once it is closed for good; what isn't worth its fee it keeps until fees fall.
+    A node forgets a channel once it is fully resolved, but keeps uneconomical outputs until fees fall.
     """
     try:
         answers = await asyncio.gather(*(calls(node).closes() for node in nodes.values()))
@@ -164,13 +165,13 @@ async def _left(nodes: Mapping[str, CallableNode], forced: Collection[str]) -> V
 
 
 def _is_dust(close: ForceCloseInfo) -> bool:
-    """Whether all that is left of a channel would cost more than it brings."""
+    """Whether a buried close has only uneconomical outputs left."""
     claims = close["claims"]
     return close["depth"] > BURIED_BLOCKS and bool(claims) and all(c["state"] == TOO_SMALL for c in claims)
 
 
 def _waits(close: ForceCloseInfo, full_per_kw: int, height: int) -> bool:
-    """Whether blocks as full as this will never take what is left: it bids less, or so does what is in its way."""
+    """Whether no remaining claim can confirm at this minimum feerate: it pays less, or a conflicting spend does."""
     claims = close["claims"]
     return (
         close["depth"] > BURIED_BLOCKS

@@ -115,7 +115,7 @@ def claim_cost_msat(scenario: Scenario) -> int:
 
 
 def _unclaimed(scenario: Scenario, ledger: ExpectedBalances) -> Iterator[str]:
-    """Of a cheater the whole channel is taken; else only what is worth less than the fee of a claim may be lost."""
+    """Forwards that were paid and not claimed upstream. Breaches and uneconomical HTLCs are excused."""
     worth_msat = claim_cost_msat(scenario)
     for payer, msat in ledger.unclaimed:
         if payer == HUB:
@@ -134,7 +134,7 @@ async def lost_invoices(ledger: ExpectedBalances) -> AsyncIterator[str]:
 
 
 async def _inside(stage: Stage) -> list[str]:
-    """What is on its way arrives in a while."""
+    """The inconsistencies between processes that remain after messages in flight have had time to arrive."""
     seen: list[str] = []
 
     async def agree() -> bool:
@@ -147,9 +147,10 @@ async def _inside(stage: Stage) -> list[str]:
 
 
 async def _graphs(stage: Stage, closed: int) -> list[str]:
-    """Every frontend's copy is the backend's; every peer that is a node knows as many channels.
+    """Every frontend's graph must equal the backend's, and every full peer must know as many channels.
 
-    Others may still have those that were closed: LDK, for one, is not told what the chain says of its graph.
+    Other implementations may still have closed channels: LDK, for one, does not check its graph against the
+    chain.
     """
     if stage.hub is None:
         return []
@@ -218,7 +219,7 @@ async def _contradictions(ledger: ExpectedBalances) -> AsyncIterator[str]:
 async def _forwards(
     nodes: Mapping[str, CallableNode], passed: Counter[tuple[int, int]]
 ) -> AsyncIterator[str]:
-    """What the node between them earned with, and no payer knows of; or the other way round."""
+    """Forwards of the hub that match no settled payment, and settled payments that match no forward."""
     told = await _listed(calls(nodes[HUB]).forwards(count=MAX_SEARCHED)) if HUB in nodes else []
     for forward in told:
         passed[forward["in_msat"], forward["out_msat"]] -= 1

@@ -20,7 +20,7 @@ class ExpectedBalances:
     def __init__(
         self, nodes: Mapping[str, CallableNode], node_ids: Mapping[str, str], *, hub_alone: bool = True
     ) -> None:
-        """`hub_alone`: nobody else forwards; otherwise nobody here knows whose the fees of a payment are."""
+        """`hub_alone`: only the hub forwards. Otherwise it is unknown which node earned a payment's fees."""
         self.nodes = nodes
         self.node_ids = node_ids
         self.names = {node_id: name for name, node_id in node_ids.items()}
@@ -84,11 +84,14 @@ class ExpectedBalances:
         return True
 
     def payee_of(self, payment: PaymentInfo) -> str:
-        """Or nothing. The destination that a payer knows of a blinded offer is no node's id."""
+        """The payee's name, or an empty string.
+
+        For a blinded offer, the payer's `destination` is not a node id.
+        """
         return self.offers.get(payment.get("offer_id") or "") or self.names.get(payment["destination"], "")
 
     def overpaid(self, payee: str, msat: int) -> None:
-        """What its payer counts as a fee, and no forwarder took: the fee of a blinded path is rounded up."""
+        """Record an amount that the payer counts as a fee but the payee received: a blinded path's fee rounds up."""
         self.moved_msat[payee] += msat
         self._totals[payee].update(received_msat=msat)
         if self.hub_alone:
@@ -98,7 +101,7 @@ class ExpectedBalances:
             self.earned_msat -= msat
 
     def totals(self, name: str) -> dict[str, int]:
-        """What the settled payments of the run were to this node, by the names that its own books have for it."""
+        """A node's expected totals from the run's settled payments, by the field names of its daily totals."""
         known = TOTALS if self.hub_alone else TOTALS[:-1]  # of a network, balances show who earned what
         return {field: self._totals[name][field] for field in known}
 
@@ -116,7 +119,7 @@ class ExpectedBalances:
         self._unknown.add(payer)
 
     def pushed(self, opener: str, msat: int) -> None:
-        """What a peer gave the node under test with a channel, or on-chain."""
+        """Record a transfer from a peer to the node under test, as `push_msat` or on-chain."""
         self.moved_msat[opener] -= msat
         self.moved_msat[HUB] += msat
 
@@ -154,7 +157,7 @@ class ExpectedBalances:
         return None if self.recoverable_msat is None else self.recoverable_msat - self._hub_sent_msat
 
     async def learn_withdrawals(self) -> None:
-        """The receiving wallet tells what arrived: a call that failed may have been executed."""
+        """Read what arrived from the receiving wallets, since a `withdraw` call that failed may have been executed."""
         for address, peer in self.withdrawals.items():
             shown = await calls(self.nodes[peer]).transactions()
             paid = [each for each in shown if address in each["addresses"] and each["confirmations"] > 0]
@@ -171,10 +174,10 @@ class ExpectedBalances:
     async def learn_unclaimed(self, taken: Collection[SpentHtlcOutput] = ()) -> None:
         """After a force close, a payer may report a failure for a payment that arrived. Ask payee and chain."""
         for payment_hash, (payer, payee) in self._failed.items() if self.forced else ():
-            # what arrived for a hash that was paid at another try is that payment's
+            # if another attempt with this hash settled, the received amount belongs to that one
             if payment_hash in self._settled or (payee == HUB and payment_hash in self.judged):
                 continue
-            # the hub decides by what it learns downstream, and has no excuse but what the chain shows
+            # the hub learns the outcome from downstream, so only an on-chain claim can excuse it
             if payer == HUB:
                 amount_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=True)
             else:
@@ -192,7 +195,7 @@ class ExpectedBalances:
             await self._learn_returnable(name)
 
     async def _arrived_msat(self, payment_hash: str, payee: str, taken: Collection[SpentHtlcOutput]) -> int:
-        """What a payee has of a payment. Of what was stranded in a closed channel the chain has the last word."""
+        """The amount that the payee received. For HTLCs in a closed channel, the chain decides."""
         on_chain_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=True)
         try:
             received = await calls(self.nodes[payee]).received(payment_hash=payment_hash)
@@ -205,7 +208,10 @@ class ExpectedBalances:
     def _on_chain_msat(
         self, payment_hash: str, payee: str, taken: Collection[SpentHtlcOutput], *, with_preimage: bool
     ) -> int:
-        """Of HTLCs in the payee's channels. Of a cheater's the whole channel has changed hands."""
+        """The value of this hash's HTLC spends in the payee's channels.
+
+        0 for a breacher, who lost the whole channel.
+        """
         wanted = ripemd160(bytes.fromhex(payment_hash))
         found = (
             each.sat
@@ -217,9 +223,12 @@ class ExpectedBalances:
         return 1_000 * sum(found)
 
     async def _learn_returnable(self, payer: str) -> None:
-        """Of a payment in parts one tells the preimage. Another may come back: one without an output in a commitment that
-        ended its payee's channel, which lost it to the fee. And one without an output in the payer's own is over for it at
-        once: what it then sends again its payee has twice, where no invoice says that it was paid.
+        """Compute the tolerances for trimmed HTLCs of settled multi-part payments.
+
+        One part reveals the preimage, and another may be refunded: it was trimmed from the commitment that
+        closed the payee's channel, and went to fees. A part that was trimmed from the payer's own commitment
+        fails at once, and is sent again. The payee of a keysend, which has no invoice to mark as paid, then
+        receives it twice.
         """
         for found in await calls(self.nodes[payer]).payments(count=MAX_ASKED):
             if found["status"] == "settled" and found["parts"] > 1:

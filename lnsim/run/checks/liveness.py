@@ -33,7 +33,7 @@ class UnfinishedOperation(NamedTuple):
 async def unfinished(
     stage: Stage, ledger: ExpectedBalances, patience_s: float, *, mines: bool = False
 ) -> list[str]:
-    """What is neither finished nor named by an alarm after so long. `mines`: blocks, while a funding needs them."""
+    """The operations that are unfinished and have no alarm after `patience_s`. `mines`: confirm fundings."""
     if stage.hub is None:
         return []
     loop, pause_s = asyncio.get_running_loop(), FIRST_PAUSE_S
@@ -99,7 +99,10 @@ async def _payments(ledger: ExpectedBalances) -> AsyncIterator[UnfinishedOperati
 
 
 async def _orders(ledger: ExpectedBalances) -> AsyncIterator[UnfinishedOperation]:
-    """An order that waits for its payment is like an open invoice. So is an unpaid JIT channel, while it is usable."""
+    """The unfinished LSP orders.
+
+    Those awaiting payment do not count, nor does a usable, unpaid JIT channel.
+    """
     hub = ledger.nodes[HUB]
     if orders := await calls(hub).lsp_orders(state="opened"):
         usable = {each["channel_id"] for each in await calls(hub).channels() if each["usable"]}
@@ -115,7 +118,7 @@ async def _public(
     ours = _simulated(stage)
     usable = [each for each in channels if each["usable"] and ledger.names[each["node_id"]] in ours]
     public = [each for each in usable if each["announce"] and each["depth"] >= ANNOUNCE_DEPTH]
-    # of a background graph a peer is not told everything
+    # with a background graph, a peer does not receive all gossip
     peers = (
         [] if stage.scenario.topology.graph else sorted({ledger.names[each["node_id"]] for each in usable})
     )
@@ -136,7 +139,7 @@ async def _public(
 
 
 async def _offers(stage: Stage, ledger: ExpectedBalances) -> AsyncIterator[UnfinishedOperation]:
-    """By the peer that tries least, of those that have the balance."""
+    """The hub's offers for which no invoice can be fetched, by the least persistent peer that has the balance."""
     if HUB not in ledger.offers.values():
         return
     channels = {name: await calls(node).channels() for name, node in ledger.nodes.items()}

@@ -12,7 +12,7 @@ OFFERS = "each offer was paid what its payers report, and stored nothing unpaid"
 
 
 async def reconcile_offers(ledger: ExpectedBalances) -> list[str]:
-    """Book what payees got of the fees of their blinded paths, and return what does not fit."""
+    """Record the blinded-path fees that payees kept, and return the discrepancies."""
     found: list[str] = []
     for payee in sorted(set(ledger.offers.values())):
         node = ledger.nodes[payee]

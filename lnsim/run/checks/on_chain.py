@@ -18,7 +18,7 @@ POLL_S = 0.5
 
 
 async def learn_dead_fundings(ledger: ExpectedBalances, host: HubHost, recorder: MetricsRecorder) -> None:
-    """Channels that can never open, because a block has spent an input of their funding. Raises CallFailed."""
+    """Record the channels whose funding was double-spent by a confirmed transaction. Raises CallFailed."""
     violations = ledger.violations.setdefault(OWN_FUNDINGS, [])
     fundings: dict[str, str | None] = {}
 
@@ -40,7 +40,7 @@ async def learn_dead_fundings(ledger: ExpectedBalances, host: HubHost, recorder:
 
 
 async def find_frozen_utxos(ledger: ExpectedBalances) -> None:
-    """At the end every funding has confirmed, or is long dead, so none may hold on to a UTXO. A lease shows that."""
+    """Check, by leasing each UTXO, that none is still locked: every funding has confirmed or long been dead."""
     if not ledger.unfunded:
         return
     hub, violations = ledger.nodes[HUB], ledger.violations.setdefault(NOT_FROZEN, [])
@@ -52,7 +52,7 @@ async def find_frozen_utxos(ledger: ExpectedBalances) -> None:
 
 
 async def finish_migration(ledger: ExpectedBalances, host: HubHost, chain: StageChain) -> None:
-    """Blocks until the coins have moved. Raises CallFailed."""
+    """Mine until the wallet migration has moved all UTXOs. Raises CallFailed."""
 
     async def is_over() -> bool:
         await chain.mine(1)

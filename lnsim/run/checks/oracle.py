@@ -37,7 +37,7 @@ class HtlcAtRisk(Struct, frozen=True, kw_only=True):
 
 
 class ChainHistory(Struct, frozen=True, kw_only=True):
-    """A run's blocks, feerates, broadcasts and HTLCs. Lists are indexed by height."""
+    """A run's blocks, feerates, broadcasts and HTLCs. `blocks` and the feerates are indexed by height."""
 
     blocks: Sequence[Sequence[ChainTransaction]]
     taken_per_kw: Mapping[int, int]  # by each block
@@ -80,7 +80,7 @@ class _ClaimCosts(Struct, frozen=True):
 
 
 def judge(history: ChainHistory) -> OracleVerdict:
-    """It is a complaint if the hub claims less in time than its wallet could have paid for at the highest feerate."""
+    """Report a violation if the hub claimed less in time than its wallet could afford at the peak feerate."""
     spends = {i.outpoint: (h, tx) for h, txs in enumerate(history.blocks) for tx in txs for i in tx.inputs}
     closes = list(_closes(history.htlcs, spends))
     htlcs = [htlc for close in closes for htlc in close.htlcs]
@@ -110,7 +110,7 @@ def judge(history: ChainHistory) -> OracleVerdict:
     )
 
 
-# What happened
+# Observed closes and fees
 
 Spends = Mapping[Outpoint, tuple[int, ChainTransaction]]  # in blocks, with their heights
 
@@ -137,7 +137,7 @@ def _late(close: _ObservedClose, spends: Spends) -> Iterable[HtlcAtRisk]:
 
 
 def _fees_sat(history: ChainHistory, spends: Spends) -> int:
-    """Of the hub's confirmed transactions that spend an anchor or an HTLC, or prepare for that."""
+    """The fees of the hub's confirmed transactions that spend an anchor or an HTLC, or free a UTXO for that."""
     outputs = {(tx.txid, n): o for txs in history.blocks for tx in txs for n, o in enumerate(tx.outputs)}
     of_htlcs = {(spends[h.funding][1].txid, h.sat) for h in history.htlcs if h.funding in spends}
     return sum(
@@ -153,13 +153,13 @@ def _fees_sat(history: ChainHistory, spends: Spends) -> int:
     )
 
 
-# What the wallet had
+# The wallet's funds
 
 Wallet = list[tuple[int, int]]  # UTXOs: the sat of each, and the weight of its unconfirmed parent
 
 
 def _wallets(history: ChainHistory, heights: range, since_height: int) -> list[Wallet]:
-    """After each of these blocks, if no close had taken a fee from it since `since_height`."""
+    """The wallet after each of these blocks, as if it had paid no fees for closes since `since_height`."""
     utxos: dict[Outpoint, int] = {}
     spent: set[Outpoint] = set()
     found, fees_sat = [], 0
@@ -186,7 +186,7 @@ def _after(
     spent: set[Outpoint],
     history: ChainHistory,
 ) -> Wallet:
-    """Once the last versions of the operator's transactions have confirmed."""
+    """The wallet as it will be once the latest versions of the operator's transactions have confirmed."""
     utxos = {outpoint: (sat, 0) for outpoint, sat in confirmed.items()}
     last = {i.outpoint: tx.txid for tx in sent for i in tx.inputs}
     for tx in sent:
@@ -212,13 +212,13 @@ def _is_claim(tx: ChainTransaction) -> bool:
 
 
 def _spendable_sat(wallet: Wallet, feerate_per_kw: int) -> float:
-    """Less what each UTXO costs to spend; the first input is in the price of a claim."""
+    """The wallet's value less the fee to spend each UTXO. The first input is part of a claim's cost."""
     net = [sat - feerate_per_kw * (INPUT_WEIGHT + parent_weight) / 1_000 for sat, parent_weight in wallet]
     useful = [sat for sat in net if sat > 0]
     return sum(useful) + feerate_per_kw * INPUT_WEIGHT / 1_000 if useful else 0.0
 
 
-# What it could have bought
+# The claims that the wallet could afford
 
 
 def _known_in_time(closes: Iterable[_ObservedClose]) -> list[_ObservedClose]:
@@ -230,14 +230,14 @@ def _known_in_time(closes: Iterable[_ObservedClose]) -> list[_ObservedClose]:
 
 
 def _at_peak(close: _ObservedClose, feerate_per_kw: int) -> _ClaimCosts:
-    """Each HTLC with a transaction of its own, and with a child even if the commitment needs none."""
+    """The costs with one transaction per HTLC, and with a CPFP child even if the commitment needs none."""
     claim_sat = MARGIN * feerate_per_kw * (HTLC_WEIGHT + FEE_INPUT_WEIGHT) / 1_000
     cpfp_sat = max(close.cpfp_sat(feerate_per_kw), feerate_per_kw * CHILD_WEIGHT / 1_000)
     return _ClaimCosts(MARGIN * cpfp_sat, claim_sat, claim_sat)
 
 
 def _cheapest(close: _ObservedClose, history: ChainHistory) -> _ClaimCosts:
-    """The best block for the commitment, and the best one after it for one transaction with all HTLCs."""
+    """The costs in the cheapest block for the commitment, and the cheapest later one for a batch of all HTLCs."""
     first = history.closed_heights.get(close.htlcs[0].funding, close.htlcs[0].from_height) + 1
     last = min(htlc.deadline_height for htlc in close.htlcs)
     rates = [history.taken_per_kw[h] for h in range(first, last + 1) if h in history.taken_per_kw]

@@ -112,7 +112,7 @@ def _disagreements(
 def _timed_out_msat(
     ledger: ExpectedBalances, payment_hash: str, payee: str, taken: Collection[SpentHtlcOutput]
 ) -> int:
-    """The largest HTLC of this hash that went back to its sender from a channel of the payee."""
+    """The largest HTLC with this hash that timed out on-chain, in a channel of the payee."""
     wanted = ripemd160(bytes.fromhex(payment_hash))
     lost = (
         each.sat
@@ -139,7 +139,7 @@ class PaymentTotals(Struct, frozen=True):
 
 
 async def read_totals(nodes: Mapping[str, CallableNode]) -> dict[str, PaymentTotals]:
-    """By name; without those that keep no such books."""
+    """The totals by node name, without the nodes that keep no daily totals."""
     found = {}
     for name, node in nodes.items():
         try:
@@ -166,7 +166,7 @@ def attribute_fees(
 def false_totals(
     before: Mapping[str, PaymentTotals], after: Mapping[str, PaymentTotals], ledger: ExpectedBalances
 ) -> Iterator[str]:
-    """Nothing is known of payments that were decided on the chain, or made by guests."""
+    """The totals that do not match the run's payments. Skipped after force closes or outside payments."""
     for name in sorted(before.keys() & after.keys()) if not (ledger.forced or ledger.has_guests) else ():
         told = after[name].since(before[name])
         for field, there in ledger.totals(name).items():

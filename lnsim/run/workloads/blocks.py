@@ -14,7 +14,7 @@ OnChain = wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
 
 
 async def mine_every(context: RunContext, interval_s: float) -> None:
-    """Until cancelled."""
+    """Mine a block every `interval_s` until cancelled, except during block stalls."""
     while True:
         await asyncio.sleep(interval_s)
         if not context.block_stalls:

@@ -64,14 +64,14 @@ class ChannelChurnRunner(WorkloadRunner[ChannelChurn]):
         await asyncio.gather(self._close(node, channel_id), self._interrupt(node))
 
     async def _interrupt(self, node: PeerNode) -> None:
-        """A fault at a time of its own would hardly ever hit these moments."""
+        """Disconnect during the open or the close, which an independently timed fault would rarely hit."""
         if self._spec.interrupted and self._draw.random() < self._spec.interrupted:
             await asyncio.sleep(self._draw.uniform(0.0, MAX_EXCHANGE_S))
             with contextlib.suppress(CallFailed):  # it is offline already
                 await calls(node).disconnect(node_id=self._stage.hub_id)
 
     async def _close(self, node: PeerNode, channel_id: str) -> None:
-        """Again until it took: the link may be down just then."""
+        """Close with retries, since the peer may be disconnected just then."""
 
         async def asked() -> bool:
             try:

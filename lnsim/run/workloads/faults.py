@@ -58,7 +58,7 @@ class FaultRunner(RepeatingRunner[Simple]):
         await self._stage.set_link(what, LinkState.OPEN)
 
     async def _which(self, what: str) -> str:
-        """`frontend` is any of them that is there, and has peers if one has: nobody notices the others' loss."""
+        """Resolve `frontend` to a running one, preferably with sessions: the loss of an idle one tests nothing."""
         if what != wl.ANY_FRONTEND:
             return what
         up = [name for name in self._stage.frontends if self._stage.is_up(name)]

@@ -95,7 +95,7 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
     async def _with_channel(
         self, *, may_be_offline: bool = False, but: Collection[str] = ()
     ) -> tuple[PeerNode, str] | None:
-        """Any peer of the group that has a usable channel, or an open one while the hub is away, and one of these."""
+        """A random peer and one of its usable channels. With `may_be_offline`, any open channel will do."""
         for node in self._draw.sample(self._peers, len(self._peers)):
             channels = [c for c in await calls(node).channels() if c["channel_id"] not in but]
             if found := [c for c in channels if c["usable"] or (may_be_offline and c["phase"] == PHASE_OPEN)]:
@@ -103,7 +103,7 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
         return None
 
     async def _close(self, node: PeerNode, channel_id: str, *, by_hub: bool) -> None:
-        """Again until it took: the backend may be down just then."""
+        """Force-close with retries, since the backend may be down just then."""
         closer = self._context.node(HUB if by_hub else node.name)
 
         async def asked() -> bool:
@@ -126,7 +126,7 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
             await asyncio.sleep(POLL_S)
 
     async def _cheat(self) -> None:
-        """As soon as somebody has something to gain."""
+        """Publish a revoked commitment as soon as a peer would gain from one."""
 
         async def stolen() -> bool:
             for node in self._draw.sample(self._peers, len(self._peers)):
@@ -166,7 +166,10 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
         self._recorder.count("closes.withheld")
 
     async def _entrust(self, node: PeerNode, spec: wl.Withhold | wl.Contest) -> HeldPayment | None:
-        """A payment that the peer holds. It is a task of its own: it ends with blocks."""
+        """Pay a hold invoice of the peer.
+
+        The payment is a background task, since it resolves only on-chain.
+        """
         payer = self._draw.choice([n for n in self._context.names(spec.payers) if n != node.name])
         preimage, amount_msat = self._draw.randbytes(32), self._draw.randint(*spec.amount_msat)
         payment_hash = hashlib.sha256(preimage).hexdigest()
@@ -189,7 +192,10 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
         return HeldPayment(preimage, payment_hash, tuple(dict.fromkeys(htlc["channel_id"] for htlc in htlcs)))
 
     async def _contest(self, spec: wl.Contest) -> None:
-        """The peer's node is told nothing: somebody beside it has the preimages, and the wallet."""
+        """Attack held HTLCs on-chain.
+
+        The attacker has the preimages and the wallet; the peer's node knows nothing.
+        """
         found = await self._with_channel()
         if found is None:
             return
@@ -248,7 +254,7 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
             host_of(self._stage).mine_commitment(node.name, channel_id)
 
     async def _expect_alarm(self, channel_id: str, expiry_height: int) -> None:
-        """Until the commitment confirms; should its HTLCs come close to their expiry first, the operator must be told."""
+        """Check that the hub raises an alarm if the commitment is still unconfirmed when its HTLCs near expiry."""
         hub, violations = self._context.node(HUB), self._ledger.violations.setdefault(LATE_ALARM, [])
         while True:
             await asyncio.sleep(POLL_S)
@@ -268,7 +274,7 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
             return
 
     async def _hold(self, payer: str, payee: str, preimage: bytes, hop: dict[str, Any]) -> bool:
-        """One HTLC over this hop for a hold invoice; whether it has arrived."""
+        """Send one HTLC over this hop to a hold invoice. Returns whether it has arrived."""
         payment_hash, node = hashlib.sha256(preimage).hexdigest(), self._context.node(payee)
         try:
             made = await calls(node).invoice(
@@ -296,11 +302,11 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
         return False
 
     def _telling(self, name: str) -> AsyncApi:
-        """For calls whose results are not read."""
+        """An API client that retries, for calls whose results are not read."""
         return AsyncApi(partial(self._tell, name))
 
     async def _tell(self, name: str, call: str, **arguments: Any) -> None:
-        """Again while the node is down; a refusal is its answer."""
+        """Retry a call while the node is down. A refusal counts as an answer."""
 
         async def is_answered() -> bool:
             try:
@@ -314,7 +320,12 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
     # peers that are gone
 
     async def _vanish(self, node: PeerNode, holding: Collection[str]) -> None:
-        """Gone until its channels are history. Those without the HTLC would wait for ever: the operator closes them."""
+        """Take the peer offline until its channels are resolved.
+
+        The hub force-closes those without the HTLC.
+
+        It does so as an operator would, since they would otherwise wait for ever.
+        """
         channels = {c["channel_id"]: None for c in await calls(node).channels()}
         for channel_id in holding:
             self._ledger.force_closed(node.name, channel_id)
@@ -326,7 +337,7 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
         self._context.background.begin(self._return(node, frozenset(channels)), "silence")
 
     async def _return(self, node: PeerNode, channels: frozenset[str]) -> None:
-        """With the graph to catch up on, once nothing of these channels is left."""
+        """Reconnect the peer, so that it catches up on gossip, once these channels are fully resolved."""
 
         async def over() -> bool:
             try:
@@ -339,7 +350,10 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
         await wait_until(lambda: self._connected(node), ASK_TIMEOUT_S, "back", POLL_S)
 
     async def _left(self, node: PeerNode, channels: frozenset[str]) -> bool:
-        """Whether the hub has any of them. For an HTLC worth less than a close no node makes one: the operator does."""
+        """Whether the hub still has any of the channels. Force-closes those with a long expired HTLC.
+
+        No node closes by itself for an HTLC that is worth less than the close, so the operator must.
+        """
         hub = self._context.node(HUB)
         left = [c for c in await calls(hub).channels() if c["channel_id"] in channels]
         for htlc in (

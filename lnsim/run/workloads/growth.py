@@ -71,7 +71,7 @@ class GrowthRunner(WorkloadRunner[Growth]):
         return self._settled + others
 
     async def _costs(self) -> dict[str, float]:
-        """As multiples of decoding an invoice, which reads no state: a busy machine slows both alike."""
+        """The cost of each call, as a multiple of decoding an invoice: a busy machine slows both alike."""
         invoice = partial(self._hub.call, "invoice", amount_msat=1_000, description="soak", expiry_s=EXPIRY_S)
         reference = partial(self._hub.call, "decode", bolt11=(await invoice())["bolt11"])
         first, second = self._context.names([self._spec.group])[:2]

@@ -37,7 +37,7 @@ class HoldInvoiceRunner(WorkloadRunner[Hodl]):
                 await asyncio.sleep(RETRY_S)
 
     async def _hold(self) -> bool:
-        """One payment from offer to end; False where it was never held, as a node was away or refused."""
+        """Make one held payment. False if it was never held, because a node was down or refused it."""
         draw, ledger = self._draw, self._ledger
         began_s = self._context.clock.now_s()
         payer, payees = (

@@ -124,7 +124,7 @@ class DataLossRunner(WorkloadRunner[DataLoss]):
         )
 
     async def _peers_channels(self) -> list[tuple[str, ChannelInfo]]:
-        """With the hub, as the peers see them."""
+        """The peers' channels with the hub, as the peers report them."""
         ledger = self._ledger
         return [
             (name, channel)

@@ -83,7 +83,7 @@ class InvalidHtlcsRunner(WorkloadRunner[InvalidHtlcs]):
         self._recorder.fail(f"{way}: {reason}")
 
     async def _forward(self, peer: PeerNode, way: str) -> RawHtlc:
-        """A keysend through the hub, wrong in this way. Raises CallFailed."""
+        """Build a keysend through the hub that breaks this rule. Raises CallFailed."""
         ledger, fees = self._ledger, self._fees
         onward = [
             c
@@ -104,7 +104,7 @@ class InvalidHtlcsRunner(WorkloadRunner[InvalidHtlcs]):
         return offer
 
     async def _final(self, peer: PeerNode, way: str) -> RawHtlc:
-        """For an invoice of the hub, wrong in this way. Raises CallFailed."""
+        """Build an HTLC for an invoice of the hub that breaks this rule. Raises CallFailed."""
         preimage = self._draw.randbytes(32).hex()
         made = await calls(self._hub).invoice(amount_msat=AMOUNT_MSAT, preimage=preimage)
         invoice = await calls(peer).decode(bolt11=made["bolt11"])

@@ -85,7 +85,7 @@ class PaymentGenerator:
         return "multipart" if share < self._spec.keysend + self._spec.multipart else "invoice"
 
     def _richness(self, name: str) -> int:
-        """What a node won so far; the hub, with all the channels, counts as one that broke even."""
+        """A node's net receipts so far. The hub, which has all the channels, counts as 0."""
         return 0 if name == HUB else self._balance[name]
 
 
@@ -155,7 +155,7 @@ class PaymentsWorkloadRunner(WorkloadRunner[Payments]):
                 return
 
     def _slopes(self) -> Iterator[RateRamp]:
-        """Each as its stage begins."""
+        """The rate ramp of each stage. A stage is marked on the time axis when its ramp is requested."""
         rate_per_s = self._spec.rate_per_s or 0.0
         for stage, window in timed(self._spec):
             text = f"{stage.name or 'payments'}: {rate_per_s:g} to {stage.rate_per_s:g}/s"

@@ -54,7 +54,7 @@ class PeerHabitRunner(WorkloadRunner[PeerHabit]):
         self._stall_blocks()
 
     def _stall_blocks(self) -> None:
-        """A scenario's blocks take seconds. At that pace HTLCs would expire within deadlines that are minutes."""
+        """Stop mining: with a block every few seconds, HTLCs would expire before deadlines of minutes pass."""
         self._context.block_stalls += not self._stalls_blocks
         self._stalls_blocks = True
 
@@ -144,7 +144,10 @@ class PeerHabitRunner(WorkloadRunner[PeerHabit]):
         return channel_id
 
     async def _introduction_nodes(self) -> list[PeerNode]:
-        """The hub publishes a blinded offer: the peers of the group at which its first `paths` paths begin."""
+        """Create a blinded offer at the hub.
+
+        Returns the group's introduction nodes of its first `paths` paths.
+        """
         hub = self._context.node(HUB)
         try:
             made = await _insisting(hub).createoffer(description="lnsim", blinded=True)
@@ -181,7 +184,7 @@ class PeerHabitRunner(WorkloadRunner[PeerHabit]):
 
 
 async def _close(node: CallableNode, channel_id: str) -> None:
-    """An earlier try may have taken effect."""
+    """Close with retries, checking the channel's phase since an earlier try may have taken effect."""
     for _ in range(TRIES):
         with suppress(CallFailed):
             await calls(node).close(channel_id=channel_id)
@@ -199,7 +202,7 @@ def _insisting(node: CallableNode) -> AsyncApi:
 
 
 async def _insist(node: CallableNode, name: str, **arguments: Any) -> Any:
-    """Raises CallFailed with the last reason."""
+    """Call with retries. Raises CallFailed with the last error."""
     for _ in range(TRIES - 1):
         with suppress(CallFailed):
             return await node.call(name, **arguments)

@@ -1,4 +1,4 @@
-"""Long times in a world: the nodes' clocks jump ahead, and the blocks of that time are mined."""
+"""The workload that skips time in a simulation: clocks jump ahead, and that time's blocks are mined."""
 
 import asyncio
 

@@ -120,7 +120,7 @@ class WalletMigrationRunner(WorkloadRunner[wl.MigrateWallet]):
 
 
 def _lowest_sat_per_vbyte(host: HubHost) -> int:
-    """That the mempool takes."""
+    """The lowest whole feerate that the mempool accepts."""
     return int(host.rpc(None, "getmempoolinfo")["mempoolminfee"] * COIN // 1_000) + 1
 
 

@@ -69,7 +69,7 @@ class WithdrawalRunner(RepeatingRunner[Withdraw]):
         return txid
 
     async def _watch(self, txid: str, address: str) -> None:
-        """As an operator does, who pays again once a confirmed fee bump has replaced the last version."""
+        """Watch a withdrawal as an operator would, who pays again once the hub reports it as replaced."""
         stage, context = self._stage, self._context
         while isinstance(stage, StageWithHost) and context.clock.now_s() < stage.scenario.duration_s:
             await asyncio.sleep(POLL_S)

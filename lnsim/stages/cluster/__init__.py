@@ -1,1 +1,1 @@
-"""A cluster of real processes: started, measured, killed, and none left behind."""
+"""Starts, measures, kills and cleans up a cluster of real processes."""

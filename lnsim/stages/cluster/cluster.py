@@ -13,7 +13,7 @@ from lnsim.process.waiting import all_of
 
 
 class DedicatedPeer(HostedNode):
-    """One simulated peer that has a worker to itself, and syncs its database."""
+    """A simulated peer in a worker process of its own, whose database is durable."""
 
     _worker: RemoteProcess
 
@@ -46,7 +46,7 @@ class ManualCluster(NodeUnderTest):
         self.peers = [DedicatedPeer(name) for name in peers]
 
     async def start(self) -> None:
-        """Everything up: the chain first, all others at once. Raises ProcessFailed."""
+        """Start the chain, then all other processes concurrently. Raises ProcessFailed."""
         await all_of(self._start_hub(), *(peer.spawn(self.supervisor) for peer in self.peers))
         await all_of(*map(self._begin, self.peers))
 

@@ -37,7 +37,7 @@ class ProxySocket(asyncio.Protocol):
     transport: asyncio.Transport
 
     def __init__(self, link: "ProxiedLink", other: "ProxySocket | None" = None) -> None:
-        """Without `other` it is a frontend's socket, for which the backend has yet to be dialled."""
+        """Without `other`, this is a frontend's socket, and the backend has yet to be dialled."""
         self._link = link
         self.other = other
         self._loop = asyncio.get_running_loop()
@@ -71,13 +71,13 @@ class ProxySocket(asyncio.Protocol):
             self.other.move()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """What is held is still delivered."""
+        """Buffered data is still delivered."""
         self._is_lost = True
         self.move()
-        self.resume_writing()  # what waited for room here is dropped
+        self.resume_writing()  # data that waited for this socket is dropped
 
     def follow(self, setting: LinkCondition) -> None:
-        """What is held goes by the new rule: at once where there is no delay any more."""
+        """Apply the new delay to buffered data too: without a delay, it is sent at once."""
         latest_s = self._loop.time() + setting.delay_s
         self._held = deque((min(due_s, latest_s), data) for due_s, data in self._held)
         self.move()
@@ -149,7 +149,7 @@ class LinkProxy:
     """The links of all frontends, by name."""
 
     def __init__(self, runtime: Runtime, backend: str, addresses: Mapping[str, str]) -> None:
-        """`backend`: its address, and after a comma that of its standby."""
+        """`backend`: its address, followed by a comma and the standby's address if there is one."""
         self._links = {name: ProxiedLink(runtime, address, backend) for name, address in addresses.items()}
 
     async def start(self) -> None:

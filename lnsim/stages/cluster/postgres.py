@@ -19,11 +19,11 @@ DEBIAN = Path("/usr/lib/postgresql")
 USER = "lnnode"
 UNPRIVILEGED = "nobody"  # the server refuses to run as root
 START_S = 60.0
-LEASE_S = 60.0  # of whoever fills it before the run, and gives it back
+LEASE_S = 60.0  # held while the graph is preloaded before the run
 
 
 def binaries() -> Path | None:
-    """Where the server's programs are: Debian keeps them out of the PATH."""
+    """The directory of the server's programs, which Debian keeps out of the PATH."""
     found = shutil.which("postgres")
     versions = sorted(DEBIAN.glob("*/bin/postgres"), key=lambda path: int(path.parts[-3]))
     return Path(found).parent if found else versions[-1].parent if versions else None
@@ -35,7 +35,7 @@ class PostgresServer:
     _server: ExternalProgram  # from `start` on
 
     def __init__(self, asked_by: str) -> None:
-        """Raises Refused with the remedy where this machine lacks something."""
+        """Raises Refused, with the remedy, if PostgreSQL or psycopg is not installed."""
         found = binaries()
         if found is None:
             raise Refused(
@@ -73,7 +73,7 @@ class PostgresServer:
         argv = [str(self._bin / "postgres"), "-D", str(self._data), "-k", str(self._directory), "-h", ""]
         self._server = ExternalProgram(NAME, argv, logs, self._is_ready, START_S)
         self._server.user = self._user
-        # as a crash: it waits for no client, and recovers from its log
+        # SIGQUIT acts like a crash: the server waits for no client, and recovers from its write-ahead log
         self._server.stop_signal = signal.SIGQUIT
         await supervisor.supervise(self._server)
 
@@ -87,7 +87,7 @@ class PostgresServer:
                 await self._server.start()
 
     def open(self) -> Store:
-        """As a backend has it, before there is any."""
+        """Create the schema, take the lease and open the store, before any backend runs."""
         from node.backend.store import lease, postgres_store  # noqa: PLC0415 - what they import is of an extra
 
         postgres_store.prepare(self.url)
@@ -99,7 +99,7 @@ class PostgresServer:
         shutil.rmtree(self._directory, ignore_errors=True)
 
     async def _is_ready(self) -> bool:
-        """As pg_ctl finds out."""
+        """Read postmaster.pid, as pg_ctl does."""
         with contextlib.suppress(OSError):
             return (self._data / "postmaster.pid").read_text().rstrip().endswith("ready")
         return False

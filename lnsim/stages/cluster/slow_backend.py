@@ -19,7 +19,7 @@ DELAY_FILE, AWAY_FILE = "commit_delay_s", "away"
 
 
 class SlowStore(SqliteStore):
-    """Sleeps before each commit, in the thread that commits: what waits for the disk waits longer."""
+    """A store that sleeps before each commit, in the committing thread, and can simulate an outage."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory / DATABASE)
@@ -41,7 +41,7 @@ def read_delay(path: Path) -> float:
 
 
 def write_delay(directory: Path, delay_s: float) -> None:
-    """At once, and never half written."""
+    """Write the delay file atomically."""
     new = directory / f"{DELAY_FILE}.new"
     new.write_text(str(delay_s))
     new.replace(directory / DELAY_FILE)

@@ -81,7 +81,7 @@ class ClusterStage(ProcessStage):
         web: bool = False,
         directory: Path | None = None,
     ) -> None:
-        """Peers reach us at `listen`. `web`: the node shows itself in a browser, and what is done to it."""
+        """Peers reach us at `listen`. `web`: serve the node's web page, with notes of the injected faults."""
         topology = scenario.topology
         self._neighbours = ExternalNodes(topology)
         bitcoind = require("bitcoind", "topology.chain.bitcoind") if topology.chain.bitcoind else None
@@ -128,7 +128,7 @@ class ClusterStage(ProcessStage):
         self._started(f"backend, {len(self.frontends)} frontends and {len(self._workers)} workers up")
 
     async def stop(self) -> None:
-        """Everything down, after a last look at what the workers measured."""
+        """Sample the workers' metrics a last time, and stop all processes."""
         await self._sample_workers()
         try:
             await self.workers_host.stop()
@@ -161,7 +161,7 @@ class ClusterStage(ProcessStage):
             self.gauges.memory({name: self._child(name) for name in self.frontends}, info)
 
     def _tell_marks(self) -> None:
-        """Whoever watches the page reads what was done to the node."""
+        """Post new marks, such as faults, as notes on the node's web page."""
         marks, self._marks_told = self.recorder.marks[self._marks_told :], len(self.recorder.marks)
         if self.cluster.page is not None:
             for mark in marks:
@@ -189,7 +189,7 @@ class ClusterStage(ProcessStage):
         return self._pair.is_led if self._pair and what == BACKEND else self._child(what).is_up
 
     async def set_link(self, frontend: str, state: LinkState, delay_s: float = 0.0) -> None:
-        """Raises CallFailed where the scenario has no link faults: then there is nothing between the two."""
+        """Raises CallFailed if the scenario has no link faults, since no link proxy runs then."""
         if self._links is None:
             raise CallFailed("links can be changed where the scenario has a workload `run: link`")
         await self._links.call(frontend, "set", {"state": state.value, "delay_s": delay_s})
@@ -260,7 +260,7 @@ class ClusterStage(ProcessStage):
         }
 
     def _plant(self, now: Callable[[], float]) -> None:
-        """Everybody knows the graph from the start: dozens of nodes that learn it at once are another scenario."""
+        """Preload the graph into every database: dozens of nodes that sync it at once would be another scenario."""
         graph = self.scenario.topology.graph
         assert graph is not None
         config = BackendConfig(data_dir=str(self._place / "graph"))
@@ -337,7 +337,7 @@ class ClusterStage(ProcessStage):
     # the onion service
 
     def _onion_site(self) -> "RunOnionService | None":
-        """Raises Refused where the scenario has one and this machine has no tor."""
+        """Raises Refused if the scenario has an onion service and tor is not installed."""
         settings = self.scenario.topology.cluster.tor
         if settings is None:
             return None
@@ -396,7 +396,7 @@ class ClusterStage(ProcessStage):
 
 
 class PeerClusters:
-    """`start` them once the chain is there; `close` once their processes are stopped."""
+    """The peers that are clusters. `start` once the chain is up; `close` once their processes are stopped."""
 
     def __init__(self, topology: Topology, listen: str) -> None:
         groups = clustered(topology).items()

@@ -1,4 +1,4 @@
-"""Two backends of the node under test as real processes: both stand by, and whichever has the lease leads."""
+"""Two backends of the node under test as real processes: the one that holds the lease is the leader."""
 
 import os
 from collections.abc import Callable, Mapping
@@ -19,7 +19,10 @@ from node.backend.store.term import TAKEN_OVER
 
 
 class BackendPair:
-    """Also a `lnsim.process.api_client.CallableNode`, whose calls go to the leader."""
+    """A leader and its standby.
+
+    Also a `lnsim.process.api_client.CallableNode`, whose calls go to the leader.
+    """
 
     def __init__(self, hub: NodeUnderTest, took_over: Callable[[str], None]) -> None:
         self.leader = BACKENDS[0]  # or was last
@@ -44,7 +47,7 @@ class BackendPair:
         return await NodeApiClient(f"unix:{self._home(self.leader) / 'api.sock'}").call(name, **arguments)
 
     async def start(self, database: str, more: Callable[[str], Mapping[str, Any]]) -> None:
-        """`more`: for the configuration of each, by its name. Raises ProcessFailed, CallFailed."""
+        """`more` returns additional configuration for a backend's name. Raises ProcessFailed, CallFailed."""
         hub = self._hub
         share_seed(hub.directory / HUB, os.urandom(SEED_SIZE))
         for name in BACKENDS:
@@ -67,7 +70,10 @@ class BackendPair:
         await wait_until(is_led, READY_TIMEOUT_S, "a backend leads")
 
     def _leads(self, name: str, line: bytes) -> None:
-        """The first line of each says that it stands by; this is the second."""
+        """Handle a backend's second line of output, which says that it leads.
+
+        The first says that it stands by.
+        """
         ready = msgspec.json.decode(line)
         if name != self.leader:
             self._took_over(name)
@@ -84,7 +90,7 @@ class _BackendProcess(ChildProcess):
 
 
 def share_seed(directory: Path, seed: bytes) -> None:
-    """A data_dir within it for each backend, with the same seed."""
+    """Create a data_dir in `directory` for each backend, with the same seed."""
     for name in BACKENDS:
         (directory / name).mkdir(parents=True)
         load_seed(directory / name, seed, first=True)

@@ -32,17 +32,17 @@ class OutageTracker:
         self._away: tuple[float, float] | None = None
 
     def fault(self, now_s: float) -> None:
-        """Something happens now that leaves tor running."""
+        """Record a fault that leaves tor running."""
         self.close()
         self._fault_s = now_s
 
     def tor_away(self, since_s: float, now_s: float) -> None:
-        """Tor is down now; its way back counts from `since_s`."""
+        """Record that tor is down. Its recovery is timed from `since_s`."""
         self.close()
         self._away = since_s, now_s
 
     def tried(self, began_s: float, now_s: float, *, came_through: bool) -> None:
-        """A connection was ready, or failed, just now."""
+        """Record a connection attempt that has just succeeded or failed."""
         if self._away is not None and came_through and began_s >= self._away[1]:
             self._observe("onion.reachable", now_s - self._away[0])
             self._away = None
@@ -50,7 +50,7 @@ class OutageTracker:
             self._failing_s = max(self._failing_s, began_s - self._fault_s)
 
     def close(self) -> None:
-        """The last fault has done what it will."""
+        """Finish measuring the last fault."""
         if self._fault_s is not None:
             self._observe("onion.failing", self._failing_s)
         self._fault_s, self._failing_s = None, 0.0
@@ -88,7 +88,7 @@ class _ProbeHandler(ConnectionHandler):
 
 
 class OnionServiceProbe:
-    """`run` until cancelled. Counts onion.streams and onion.streams_failed, and tells `outages` of each."""
+    """`run` until cancelled. Counts onion.streams and onion.streams_failed, and reports each to `outages`."""
 
     def __init__(
         self,

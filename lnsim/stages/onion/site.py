@@ -31,9 +31,9 @@ from tor.errors import PermanentError, TransientError
 from tor.errors import PermanentError as NoTor
 from tor.testnet import RELAYS, TorNetwork
 
-# The private Tor network of a run, for an event loop: what blocks runs in a thread of its own.
+# An asyncio wrapper for a run's private Tor network. Blocking calls run in a dedicated thread.
 #
-# One and the same thread for all of it: the kernel ends a tor with the thread that started it (`tor.daemon`).
+# It is always the same thread: the kernel ends a tor when the thread that started it exits (`tor.daemon`).
 
 T = TypeVar("T")
 
@@ -59,20 +59,20 @@ class RunTorNetwork:
 
     @property
     def socks(self) -> str:
-        """Where clients come in."""
+        """The SOCKS address of the clients' tor."""
         return f"{LOOPBACK}:{self.network.socks_port}"
 
     @property
     def control(self) -> str:
-        """Where the service's tor takes commands."""
+        """The control socket of the service's tor."""
         return f"unix:{self.network.service.control_socket}"
 
     def bootstrapped(self) -> int:
-        """How far the service's tor says to have come, in percent."""
+        """The bootstrap progress of the service's tor, in percent."""
         return self.network.service.bootstrapped() if self.up else 0
 
     async def start(self) -> None:
-        """The whole network, in some ten seconds. Raises ProcessFailed."""
+        """Start the network, which takes about ten seconds. Raises ProcessFailed."""
         try:
             await self._start()
         except (
@@ -89,7 +89,7 @@ class RunTorNetwork:
         await self._do(self._network.__enter__)
 
     async def stop(self) -> None:
-        """Also in the middle of `start`."""
+        """Stop the network. It may be called while `start` is running."""
         self._ended = True
         if self._network is not None:
             self.up = False
@@ -108,13 +108,13 @@ class RunTorNetwork:
         await self._do(service.stop)  # which waits until it is gone
 
     async def begin(self) -> None:
-        """Returns once it is up. Raises ProcessFailed."""
+        """Start the service's tor, and wait until it has bootstrapped. Raises ProcessFailed."""
         service = self.network.service
         await self._do(service.start)
         await self._do(lambda: service.wait_bootstrapped(100, BOOTSTRAP_S))
 
     async def close_circuits(self) -> int:
-        """All circuits of the service's clients; how many there were."""
+        """Close all circuits of the service's clients, and return their number."""
 
         def work() -> int:
             with self.network.service.control() as control:
@@ -125,7 +125,7 @@ class RunTorNetwork:
         return await self._do(work)
 
     async def streams(self) -> int:
-        """Connections that clients have through the service."""
+        """The number of established client streams to the service."""
 
         def work() -> int:
             with self.network.client.control() as control:
@@ -135,10 +135,10 @@ class RunTorNetwork:
         return await self._do(work)
 
     async def forget(self) -> None:
-        """The clients' tor asks for descriptors anew, and uses new circuits for new connections.
+        """Send NEWNYM: the clients' tor fetches descriptors again, and uses new circuits for new connections.
 
-        Without that, whoever asked while the service was away would not ask again for a quarter of an hour. tor does it at
-        most once in ten seconds, and later where it is told earlier.
+        Otherwise a client that asked while the service was down would not ask again for a quarter of an hour.
+        tor acts on it at most once in ten seconds, and delays an earlier signal.
         """
 
         def work() -> None:
@@ -176,7 +176,7 @@ class TorProcess:
 
 
 def _closed(control: ControlConnection, circuit: str) -> bool:
-    """One that has ended meanwhile can't be closed."""
+    """Close a circuit. False if it has already ended."""
     assert re.fullmatch(r"\d+", circuit), "tor numbers its circuits"
     try:
         control.ask(f"CLOSECIRCUIT {circuit}")
@@ -195,7 +195,10 @@ Say = Callable[[str, str], None]
 
 
 class RunOnionService:
-    """Implements `lnsim.scenario.stage.OnionServiceControl`. `open`, `watch`, use, `close`."""
+    """Implements `lnsim.scenario.stage.OnionServiceControl`.
+
+    `open`, optionally `start_probe`, use, `close`.
+    """
 
     _control: RemoteProcess  # from `open` on
 
@@ -227,18 +230,18 @@ class RunOnionService:
 
     @property
     def socks(self) -> str:
-        """Where whoever comes by the onion address asks the clients' tor to connect."""
+        """The SOCKS address through which clients reach the onion address."""
         return self.tors.socks
 
     def frontend_config(self, name: str) -> dict[str, Any]:
-        """Tor comes by a port of each frontend's own, and says of each connection which circuit it is of."""
+        """Tor connects to a separate port of each frontend, and sends the circuit id with each connection."""
         return {
             "proxy_listen": self._target(name),
             "proxy_from": [LOOPBACK],
         }
 
     def peer_config(self) -> dict[str, str]:
-        """The section `tor` of a peer that comes by the onion address, and by no other that it may hear of."""
+        """The `tor` section of a peer that dials the onion address only, whatever other addresses it learns."""
         return {"socks": self.socks, **dict.fromkeys(("ipv4", "ipv6", "dns"), "never")}
 
     async def open(self) -> None:
@@ -268,7 +271,7 @@ class RunOnionService:
         self._tasks.append(asyncio.create_task(probe.run(), name="onion probe"))
 
     async def close(self) -> None:
-        """Everything down that the supervisor does not know."""
+        """Stop everything that the supervisor does not manage."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -285,7 +288,7 @@ class RunOnionService:
     # faults
 
     def target_down(self) -> None:
-        """A frontend is about to be disturbed."""
+        """Record that a fault is about to hit a frontend."""
         self._outages.fault(self._runtime.monotonic())
 
     async def restart(self) -> None:
@@ -317,7 +320,7 @@ class RunOnionService:
         return closed
 
     async def _back(self, uploads: int) -> None:
-        """Tor again, and its clients with it: those who asked too early would not ask again."""
+        """Restart tor, then send the clients NEWNYM: those that asked too early would not ask again."""
         await self.tors.begin()
         await self._published(uploads + DIRECTORIES)
         await self.tors.forget()
@@ -366,7 +369,7 @@ class RunOnionService:
             await asyncio.sleep(LOOK_S)
 
     async def _look(self) -> bool:
-        """Whether lntor answered."""
+        """Poll lntor's status. Returns whether it answered."""
         try:
             picture = await asyncio.to_thread(admin.call, self._admin, "GET", "/status")
         except (TransientError, PermanentError):

@@ -10,7 +10,7 @@ from lnsim.process.process import ResourceUsage
 from lnsim.scenario.model import NodeSpec
 
 LOCAL_PORT = re.compile(r"(?:https?://)?(?:localhost|127\.[0-9.]+|\[::1\]):([0-9]+)/?")
-# Who may listen for each implementation. Anything else forwards the port, as Docker and SSH do.
+# The process names of each implementation. Any other listener forwards the port, as Docker and SSH do.
 PROGRAMS = {"lnd": "lnd|litd", "cln": "lightningd|cln-.*", "eclair": "java", "lnsim": "lnnode|[Pp]ython.*"}
 GONE = (psutil.NoSuchProcess, psutil.AccessDenied)
 
@@ -24,7 +24,7 @@ class LocalProcess:
 
     @staticmethod
     def of(nodes: Mapping[str, NodeSpec]) -> "dict[str, LocalProcess]":
-        """Of those nodes whose API a process that we may look at serves."""
+        """The processes by node name, of the nodes whose API is served by a local process that we can inspect."""
         found = {}
         for name, spec in nodes.items():
             port = LOCAL_PORT.fullmatch(spec.address)

@@ -53,7 +53,7 @@ LISTING_S = 10.0  # a node may answer a payment before it lists it
 
 
 class RunningNodesStage(Stage):
-    """Without a hub, a chain or processes of its own."""
+    """A stage of already running nodes. It has no hub, chain or processes of its own."""
 
     def __init__(
         self, scenario: Scenario, seed: int, recorder: MetricsRecorder, nodes: Mapping[str, RunningNode]
@@ -85,7 +85,10 @@ class RunningNodesStage(Stage):
 
 
 class RunningNodesRun(ScenarioRun):
-    """Nothing is built, and balances are not reconciled: others may use these nodes too."""
+    """A run among running nodes.
+
+    It builds no network, and reconciles no balances: others may use them too.
+    """
 
     stage: RunningNodesStage
 
@@ -196,7 +199,7 @@ async def _info(name: str, spec: NodeSpec, client: RunningNodeClient) -> Running
 
 
 def _driven_names(specs: Mapping[str, NodeSpec], infos: Mapping[str, RunningNodeInfo]) -> dict[str, str]:
-    """For each name of a node that has an API, the name that it has the API under: an `id` may repeat one of them."""
+    """Map each name of a node with an API to the entry that has the API: another entry's `id` may name it too."""
     found = {name: name for name in infos}
     for name in specs.keys() - infos.keys():
         label = specs[name].id

@@ -32,7 +32,10 @@ REGTEST = "regtest"
 
 
 class TargetChain(ChainControl):
-    """Implements `lnsim.scenario.stage.StageChain`. Each peer's wallet is of this run alone: a chain may have seen others."""
+    """Implements `lnsim.scenario.stage.StageChain`.
+
+    Wallet names have the run's id: the chain may be reused.
+    """
 
     def __init__(self, endpoint: ChainEndpoint, run_id: str) -> None:
         self.endpoint = endpoint
@@ -42,11 +45,11 @@ class TargetChain(ChainControl):
         super().__init__(self._rpc)
 
     def wallet(self, name: str) -> str:
-        """The wallet's name on the chain, of the peer of that name."""
+        """The name of this peer's wallet in bitcoind."""
         return f"lnsim-{self._run_id}-{name}"
 
     async def check(self, *, changes_fees: bool) -> None:
-        """Raises Refused with one line of why a run can't use it."""
+        """Raises Refused, with a one-line reason, if a run cannot use this chain."""
         try:
             info = await self._rpc(None, "getblockchaininfo")
             if changes_fees:
@@ -79,13 +82,13 @@ class TargetChain(ChainControl):
             await self.mine(COINBASE_MATURITY)
 
     async def leave(self) -> None:
-        """Unload what wallets there are of this run."""
+        """Unload this run's wallets."""
         while self._wallets:
             await self._rpc(None, "unloadwallet", self._wallets.pop())
 
 
 def _blocks(purse: InitialUtxos, height: int) -> int:
-    """How many from this height on pay that much: a coin each, more where blocks pay less than a coin."""
+    """The number of blocks after `height` whose subsidies fund these UTXOs; at least one for each UTXO."""
     blocks = sat = 0
     while (blocks < purse.coins or sat < purse.coins * purse.coin_sat) and blocks <= MAX_BLOCKS:
         blocks += 1
@@ -100,7 +103,7 @@ LAST_GREETING_S = 15.0  # a node that was loaded may need a while to take somebo
 
 
 class TargetStage(ProcessStage):
-    """Without a hub to ask and without processes to disturb."""
+    """The stage of a `--target` run, which has neither the node's API nor its processes."""
 
     def __init__(
         self,
@@ -114,7 +117,7 @@ class TargetStage(ProcessStage):
         chain: TargetChain | None = None,
         host: WorkerHost | None = None,
     ) -> None:
-        """`network`: as its greeting said."""
+        """`network`: the one that the node named in its init."""
         super().__init__(scenario, seed, recorder, say, host)
         self.hub_id = target.node_id
         self.hub_address = target.address
@@ -128,7 +131,7 @@ class TargetStage(ProcessStage):
         self._started(f"{len(self._workers)} workers up, aimed at {self.hub_id[:16]} on {self._network}")
 
     async def stop(self) -> None:
-        """After a last look at what the workers measured; what was opened is closed, and the target must still be there."""
+        """Sample the workers, close the run's channels, and check that the target still accepts connections."""
         await self._sample_workers()
         try:
             await self._close_channels()
@@ -141,7 +144,7 @@ class TargetStage(ProcessStage):
             self._leave_place()
 
     def spare(self, pid: int) -> None:
-        """The target is a child of this process: what it starts meanwhile is not left over by the run."""
+        """The target is a child of this process: do not count its children as left behind by the run."""
         self._supervisor.spared.append(psutil.Process(pid))
 
     # the peers
@@ -171,7 +174,7 @@ class TargetStage(ProcessStage):
     # the end
 
     async def _close_channels(self) -> None:
-        """Leave the target without channels whose other end is gone for good, as far as that goes."""
+        """Close the run's channels where possible, so that the target keeps none with a peer that is gone."""
         nodes = [node for group in self.groups.values() for node in group.nodes]
 
         async def closed() -> bool:
@@ -190,7 +193,7 @@ class TargetStage(ProcessStage):
                 self._tell("info", f"channels are left at the target: {failure or 'it takes too long'}")
 
     async def _greet_again(self) -> None:
-        """It was there at first, so it is to be there at the end."""
+        """Check that the target still completes a handshake at the end of the run."""
         why = ""
 
         async def is_there() -> bool:

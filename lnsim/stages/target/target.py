@@ -74,7 +74,7 @@ class TargetNode(Struct, frozen=True):
 
 
 class ChainEndpoint(Struct, frozen=True):
-    """The RPC of a bitcoind on regtest, or of what speaks like one."""
+    """The JSON-RPC endpoint of a regtest bitcoind, or of a compatible server."""
 
     url: str
     user: str
@@ -114,7 +114,7 @@ def _cookie(path: Path) -> tuple[str, str]:
 
 
 def check(scenario: Scenario, *, has_chain: bool) -> None:
-    """Raises Refused with the path of the first thing that can't be had of a node that was not started here."""
+    """Raises Refused with the path of the first scenario field that an external node cannot support."""
     if "cluster" not in scenario.modes:
         raise Refused(
             f"modes: a target is loaded as in cluster mode, and this makes sense in {scenario.modes[0]} mode only"
@@ -184,7 +184,7 @@ def _of_workload(workload: wl.Workload, path: str, *, has_chain: bool) -> Iterat
 
 
 async def greet(target: TargetNode) -> str:
-    """Exchange init messages with it; the network to load it on. Raises Refused with one line of why not."""
+    """Exchange init messages with the node, and return its network. Raises Refused with a one-line reason."""
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT_S):
             init = await _init(target)
@@ -225,7 +225,7 @@ def network_of(target: TargetNode, networks: bytes | None) -> str:
     )
 
 
-# The processes of a node that somebody else started: what they have used so far.
+# The CPU time of an external node's processes.
 
 SUBDAEMON = re.compile("lightning_")  # Core Lightning's: one of them has the port, the daemon is its parent
 
@@ -238,7 +238,10 @@ class RelayProcess:
 
     @staticmethod
     def of(address: str, pids: Iterable[int] = ()) -> "RelayProcess":
-        """Named by their ids, or found by the port that one of them listens at. Raises Refused."""
+        """The processes with these pids, or else the one that listens at the address's port.
+
+        Raises Refused.
+        """
         try:
             processes = [psutil.Process(pid) for pid in pids]
         except psutil.NoSuchProcess as error:
@@ -250,7 +253,10 @@ class RelayProcess:
         return str(self._processes[0].name())
 
     def cpu_s(self) -> float:
-        """User and system, of children that have ended too. Raises Refused where the node has ended."""
+        """User and system CPU time, including children that have exited.
+
+        Raises Refused if the node has exited.
+        """
         try:
             return sum(map(_used_s, self._processes))
         except psutil.NoSuchProcess as error:
@@ -258,7 +264,7 @@ class RelayProcess:
 
 
 def _used_s(process: psutil.Process) -> float:
-    """With its children: those that have ended are in its own figures."""
+    """The CPU time of a process and its children. Those that have exited are in the process's own times."""
     used_s = _own_s(process)
     for child in process.children(recursive=True):
         with suppress(psutil.NoSuchProcess):

@@ -39,7 +39,7 @@ class WorldApi:
 
     @property
     def backend(self) -> Backend | None:
-        """The one that leads."""
+        """The leading backend, if there is one."""
         runtime = self._leading()
         return None if runtime is None else self._serving[runtime]
 
@@ -50,7 +50,7 @@ class WorldApi:
         return None
 
     async def call(self, name: str, **arguments: Any) -> Any:
-        """Raises CallFailed with the node's words, Unreachable where nobody answers."""
+        """Raises CallFailed with the node's error message, or CallUnanswered if no answer comes."""
         await asyncio.sleep(self._random.uniform(*LATENCY_S))
         runtime = self._leading()
         if runtime is None:
@@ -79,7 +79,7 @@ class WorldApi:
 
 
 async def _and_die(answering: Callable[[], Awaitable[None]], name: str, runtime: WorldRuntime) -> None:
-    """Where that is the moment that a kill waits for: whoever has the answer relies on it."""
+    """Answer, then kill the backend if this is its chosen kill point: the caller now relies on the answer."""
     await answering()
     if not is_read_only(name) and runtime.is_due(KillPoint.AFTER_ANSWER):
         runtime.process.kill()
@@ -88,7 +88,7 @@ async def _and_die(answering: Callable[[], Awaitable[None]], name: str, runtime:
 async def _answer(
     backend: Backend, name: str, arguments: dict[str, Any], answer: "asyncio.Future[Any]"
 ) -> None:
-    """Within the backend's process; says what its API would say."""
+    """Run a call in the backend's process, and answer as its HTTP API would."""
     try:
         found = await _outcome(backend, name, arguments)
     except (Refused, TypeError) as error:

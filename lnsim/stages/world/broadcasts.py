@@ -25,7 +25,7 @@ HTLC_TX_ITEMS = 5  # of its witness
 
 
 class BroadcastChecker:
-    """Sees every transaction that enters the mempool."""
+    """Checks every transaction that enters the mempool."""
 
     def __init__(self, chain: WorldChain, backends: Callable[[], Mapping[str, Backend]]) -> None:
         self.overpaid: list[str] = []
@@ -116,7 +116,7 @@ class BroadcastChecker:
             )
 
     def _is_channels(self, outpoint: Outpoint) -> bool:
-        """Whether it is P2WSH: the change of an HTLC transaction is not."""
+        """Whether the output is P2WSH, which the change of an HTLC transaction is not."""
         coin = self._chain.gate.coin(outpoint)
         return coin is not None and coin.script[:2] == b"\0\x20"
 

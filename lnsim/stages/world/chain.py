@@ -32,7 +32,7 @@ from node.backend.chain.bitcoind.source import Server
 from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.runtime.config.model import BackendConfig
 
-# The hub's bitcoind, as its own connection to the shared chain. It can fail calls, restart and lose its
+# The hub's bitcoind, modelled as its connection to the shared chain. It can fail calls, restart and lose its
 # wallet.
 
 METHOD = re.compile(rb'"method": ?"(\w+)"')
@@ -47,7 +47,7 @@ class FaultyBitcoind:
     def __init__(
         self, node: EmbeddedBitcoind, wallet: str, chance: random.Random, chain: RegtestChain | None = None
     ) -> None:
-        """`chain`: where it has a mempool of its own."""
+        """`chain`: given if this bitcoind has a mempool of its own."""
         self.chain = chain or node.chain
         self.failures = 0  # calls that a fault has failed
         self._node = node
@@ -78,7 +78,7 @@ class FaultyBitcoind:
 
     @contextmanager
     def down(self, *, freezes: bool = False) -> Iterator[None]:
-        """The mempool is the network's, and stays."""
+        """Stop or freeze it for the duration of the block. The mempool is the network's, and survives."""
         if not freezes:
             self._unload()
         with self._while("frozen" if freezes else "down"):
@@ -145,7 +145,7 @@ class FaultyBitcoind:
 
 
 def _error(body: bytes, code: int, message: str) -> tuple[int, bytes]:
-    """For the call, or for each call of a batch."""
+    """A JSON-RPC error response for the call, or for each call of a batch."""
     request = msgspec.json.decode(body)
     failure = {"result": None, "error": {"code": code, "message": message}}
     if isinstance(request, list):
@@ -164,9 +164,11 @@ class WorldChain:
     """Funds the wallets, and makes a chain client for each process."""
 
     def __init__(self, world: World, blocks: int, bitcoinds: int = 1, *, evicts: bool = False) -> None:
-        """`blocks` beyond the first hundred are coins of 50 BTC that can be given away.
+        """`blocks`: the initial height.
 
-        Where the network's mempool `evicts`, the hub's fallbacks have a larger one.
+        Each block beyond the first hundred gives 50 BTC to fund wallets with.
+
+        If the network's mempool `evicts`, the hub's fallback bitcoinds have a larger one.
         """
         self.node = EmbeddedBitcoind(world.now, datadir=world.directory, blocks=blocks)
         self.on_publish: Callable[[str, bytes], None] = lambda *_: None  # whose wallet, and the transaction
@@ -200,7 +202,7 @@ class WorldChain:
     def client(
         self, wallet: str, runtime: WorldRuntime, config: BackendConfig | None = None
     ) -> tuple[ChainClient, ChainNotifications]:
-        """The production client and its notices, both gone with the process."""
+        """The production chain client and its notifications. Both end with the process."""
         if wallet == HUB and config is not None and len(self.bitcoinds) > 1:
             servers = [
                 Server(f"bitcoind{n + 1}", *self._connect(wallet, runtime, n))
@@ -294,7 +296,7 @@ class _DelayedRpcTransport:
         return answered
 
     def _round_trip(self, path: str, body: bytes) -> Reply:
-        """Two timers, which wake the caller only once: most of a world's turns are these."""
+        """Use two timers, and wake the caller only once: these are most of a simulation's callbacks."""
         reply: Reply = self._loop.create_future()
         self._loop.call_later(self._random.uniform(*RPC_LATENCY_S), self._arrive, path, body, reply)
         return reply

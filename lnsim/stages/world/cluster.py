@@ -38,9 +38,9 @@ from node.wire.ids import ChannelId
 RECONNECT_S = 0.1
 # A session's flow-control window, chosen per simulation: with a small one, leaked credit shows soon.
 WINDOWS_BYTES = (8_192, SessionSettings().session_window_bytes)
-CHUNKS_BYTES = (200, CHUNK_BYTES)  # and so with the graph, of which these networks have little
-FIRST_COMMITS = 4  # and reads of a backend's life: a recovery stores its channels within them
-SHARED = "postgresql://world"  # nobody dials it; a backend that has one lets frontends wait for its standby
+CHUNKS_BYTES = (200, CHUNK_BYTES)  # likewise for graph chunks, since these graphs are small
+FIRST_COMMITS = 4  # and reads after a start: a recovery stores its channels within them
+SHARED = "postgresql://world"  # never dialled; with a URL, frontends wait for the standby
 
 
 class WorldEnvironment(Struct, frozen=True):
@@ -53,7 +53,7 @@ class WorldEnvironment(Struct, frozen=True):
 
 
 class WorldCluster:
-    """Mutable: `start`, use, `stop`."""
+    """One node's simulated processes. Mutable: `start`, use, `stop`."""
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class WorldCluster:
         self._spec = spec
         self._config = config
         self._database = self._share() if spec.standby else None
-        self._store: WorldStore | None = None  # without a standby: of the backend's last life
+        self._store: WorldStore | None = None  # without a standby: that of the latest instance
         self._terms = 0
         self._doomed_lives = 0
         self._started: Backend | None = None  # the last whose start succeeded
@@ -103,7 +103,7 @@ class WorldCluster:
             await service.start()
 
     async def stop(self) -> None:
-        """The leader last, or the other would take over."""
+        """Stop all processes: the leader last, or the standby would take over."""
         for name in (*self.frontends, *sorted(self.backends, key=self._leader.__eq__)):
             await self.services[name].stop()
         if self._database is not None:
@@ -112,7 +112,7 @@ class WorldCluster:
     # faults
 
     def service(self, what: str) -> WorldService:
-        """`backend` is the one that leads, or did last; `standby` the other."""
+        """`backend` names the current or last leader, and `standby` the other backend."""
         if what == STANDBY:
             return next(self.services[name] for name in self.backends if name != self._leader)
         return self.services[self._leader if what in self.backends else what]
@@ -177,7 +177,7 @@ class WorldCluster:
 
     def _take_over(self, runtime: WorldRuntime, store: LeasedStore) -> WorldProgram:
         process = runtime.process
-        if not store.is_deposed:  # it may have stood still since
+        if not store.is_deposed:  # it may have been paused since
             if process.name != self._leader:
                 self._ground.took_over(process.name)
             self._leader = process.name
@@ -232,7 +232,10 @@ class WorldCluster:
         return _FrontendProgram(frontend)
 
     def _is_over(self, channel_id: bytes) -> bool:
-        """As the backend has it; while that is away it says nothing that could be wrong."""
+        """Whether the backend has the channel as closed.
+
+        True while the backend is down, since it sends nothing.
+        """
         backend = self.api.backend
         record = None if backend is None else backend.channels.by_id.get(ChannelId(channel_id))
         return record is None or record.channel.phase in ENDED
@@ -258,7 +261,7 @@ class _BackendProgram:
 
 
 class _StandbyProgram:
-    """`lnnode backend --standby`: ready at once, and a backend when the lease is its own."""
+    """`lnnode backend --standby`: ready at once, and starts a backend when it acquires the lease."""
 
     def __init__(
         self,
@@ -311,7 +314,7 @@ STUTTER_EVERY_S = 0.1
 
 
 async def _stutter(frontend: Frontend) -> None:
-    """Within its process, for ever: the newest message of each session that the backend has not acknowledged yet."""
+    """Keep resending each session's newest unacknowledged message to the backend."""
     write = place(frontend, "uplink._write")
     while True:
         await asyncio.sleep(STUTTER_EVERY_S)

@@ -1,7 +1,8 @@
-"""Simulates PostgreSQL for two backends: a shared database with a leader lease.
+"""The databases of a simulation: SQLite stores without fsync, and a model of PostgreSQL with a lease.
 
-The lease row and the check in each transaction are modelled on `node.backend.store.lease`. The node's own
-code decides for how long a backend may act as the leader.
+`WorldStore` is the store of a backend without a standby. With a standby, both backends share one in a
+`SharedDatabase`, each through a `LeasedStore`. The lease row and the check in each transaction are modelled
+on `node.backend.store.lease`. The node's own code decides for how long a backend may act as the leader.
 """
 
 import asyncio
@@ -19,7 +20,7 @@ from node.backend.store.tables import Parameters
 from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, LeaseTimer, taken_over
 from node.runtime.config.stored import RECORD, REPORT_PREFIX
 
-# The backend's simulated store: the real one on a file without fsync, which a kill closes.
+# The SQLite stores: the real one, on a file without fsync. A kill closes it.
 
 
 class UnsyncedStore(SqliteStore):
@@ -35,7 +36,7 @@ class UnsyncedStore(SqliteStore):
 
 
 class WorldStore(UnsyncedStore):
-    """Writes its commits to the trace, and can be made unreachable."""
+    """The real SQLite store, unsynced. It writes its commits to the trace, and can be made unreachable."""
 
     def __init__(self, path: Path, trace: WorldTrace, owner: str) -> None:
         super().__init__(path)
@@ -52,7 +53,7 @@ class WorldStore(UnsyncedStore):
 
 
 def _names_hosts(row: tuple[object, ...]) -> bool:
-    """The rows of the settings name a backend by this machine's host name and the run's temporary directory."""
+    """Whether a settings row names a backend by host name and temporary directory, which differ between runs."""
     return bool(row) and isinstance(row[0], str) and (row[0] == RECORD or row[0].startswith(REPORT_PREFIX))
 
 
@@ -61,7 +62,7 @@ LOOK_S = 0.1  # between a standby's polls of the lease; a real one is notified, 
 
 
 class SharedDatabase:
-    """Outlives the backends."""
+    """The tables and the leader lease that two backends share. It outlives them."""
 
     def __init__(self, tables: Store) -> None:
         self.tables = tables
@@ -71,7 +72,7 @@ class SharedDatabase:
         self.away_for: frozenset[str] = frozenset()  # processes that get no answer
 
     async def lead(self, runtime: WorldRuntime, period_s: float) -> "LeasedStore":
-        """Returns once the lease is this process's, which renews it from then on."""
+        """Wait until this process acquires the lease, which it renews from then on."""
         while True:
             asked_s = runtime.monotonic()
             if store := await runtime.run_blocking(LANE, partial(self._take, runtime, period_s)):
@@ -88,7 +89,7 @@ class SharedDatabase:
 
 
 class LeasedStore(Store):
-    """The shared database as one backend has it, for one epoch."""
+    """One backend's connection to the shared database, for one lease epoch."""
 
     def __init__(self, database: SharedDatabase, runtime: WorldRuntime, term: LeaseTimer) -> None:
         self.epoch = database.epoch
@@ -120,7 +121,7 @@ class LeasedStore(Store):
             await asyncio.sleep(self._term.period_s * (RENEW_SHARE if is_renewed else RETRY_SHARE))
 
     def _renewed(self) -> bool:
-        """Also once it has run out, as long as nobody took over."""
+        """Renew the lease. An expired one is renewed too, unless another backend has taken over."""
         if self._is_away:
             return False
         if self.is_deposed:

@@ -144,7 +144,10 @@ class WorldHost:
     # the disk
 
     def copy_disk(self) -> None:
-        """No commit is half done between two turns of the loop, so the files fit together."""
+        """Copy the data directory.
+
+        No commit is in progress between two callbacks, so the files are consistent.
+        """
         shutil.copytree(self._hub.directory, self._copy)
 
     async def lose_disk(self, restore: str, down_s: float, kills: int = 0) -> None:
@@ -172,7 +175,7 @@ class WorldHost:
             self.reports.append(event)
 
     def _decode(self, channel_id: bytes, htlc_id: int, reason: bytes, by_hub: bool) -> None:
-        """An update_fail_htlc passes the hub's link; where its receiver is the payer, try it with the payer's secrets."""
+        """Check that the payer can decrypt an update_fail_htlc on the hub's link, if the payer is its receiver."""
         key = HtlcKey(ChannelId(channel_id), True, htlc_id)
         for name, backend in self._backends().items():
             found = backend.sending.parts.get(key) if (name != HUB) is by_hub else None
@@ -203,7 +206,7 @@ class WorldHost:
     def _unspendable(self) -> Iterator[str]:
         locked: Collection[tuple[bytes, int]] = self._wallet.locked
         known = {coin.outpoint for coin in self._wallet.coins()}
-        if self.builtin is not None:  # its balance is checked with the books
+        if self.builtin is not None:  # the balance checks cover its balance
             backend, known = self._backends().get(HUB), set(self._utxos())
             locked = () if backend is None else inspect(backend).locked_utxos
         for outpoint, sat in self._utxos().items():

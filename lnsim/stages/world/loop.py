@@ -28,7 +28,7 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 MAX_TURNS_AT_ONCE = 1_000_000  # callbacks without any time passing: more is a livelock
-RESOLUTION_S = 1e-9  # of the clock: whoever sleeps for what rounding left over would never get there
+RESOLUTION_S = 1e-9  # of the clock: a shorter sleep, left by rounding, would never advance it
 MIN_CANCELLED = 200  # timers, before it is worth while to clear them out
 MAX_TASKS_NAMED = 20
 
@@ -141,7 +141,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return turn
 
     def again(self, turns: list[ScheduledCallback]) -> None:
-        """Run these deferred callbacks ahead of all others."""
+        """Queue these deferred callbacks again, behind those that are ready and ahead of all timers."""
         self._next.extend(turns)
 
     def end_by(self, until_s: float) -> None:
@@ -155,7 +155,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return CallbackInterrupted(text)
 
     def timer_cancelled(self) -> None:
-        """It may be on the heap still, or due already: the count is an estimate, for when to clear up."""
+        """Count a cancelled timer.
+
+        It may have left the heap, so the count only estimates when to compact it.
+        """
         self._cancelled_timers += 1
 
     def create_task(
@@ -179,7 +182,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
         raise RuntimeError("a virtual world has no threads: use Runtime.run_blocking")
 
     def _run_once(self) -> None:
-        """All that is due now, else on to the next timer. The base class's own loop calls this again and again."""
+        """Run all ready callbacks, or advance to the next timer.
+
+        The base class's `run_forever` calls this.
+        """
         following = self._next
         if not following:
             self._advance()
@@ -229,12 +235,12 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 following.append(turn)
 
     def _coming(self) -> str:
-        """Whose turns are next: of tasks by what they run, of others by their callbacks."""
+        """The next callbacks, for an error message. Those of a task are named by the task."""
         owners = [getattr(turn.callback, "__self__", turn.callback) for turn in self._next]
         return ", ".join(sorted({repr(owner) for owner in owners})[:MAX_TASKS_NAMED])
 
     def _waiting(self) -> str:
-        """Those who look at the world from outside, and where each of them is; then, by name, what processes run."""
+        """The waiting tasks: first those of no process, with their stacks, then the processes' tasks by name."""
         tasks = sorted(asyncio.all_tasks(self), key=lambda task: task.get_name())
         names = [describe_task(task) for task in tasks if task in self._visitors]
         names += [task.get_name() for task in tasks if task not in self._visitors]
@@ -242,10 +248,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return ", ".join(names[:MAX_TASKS_NAMED]) + rest
 
     def _write_to_self(self) -> None:
-        """Nobody sleeps in a selector."""
+        """There is no selector to wake."""
 
     def _process_events(self, event_list: Any) -> None:
-        """There are none."""
+        """There are no I/O events."""
 
 
 def run(work: Coroutine[Any, Any, T], until_s: float = math.inf) -> T:
@@ -279,7 +285,7 @@ def format_frames(frames: list[FrameType]) -> str:
 
 
 def stack(frame: FrameType | None) -> list[FrameType]:
-    """What runs, the outermost first."""
+    """The frames of a call stack, the outermost first."""
     found = []
     while frame is not None:
         found.append(frame)
@@ -288,7 +294,7 @@ def stack(frame: FrameType | None) -> list[FrameType]:
 
 
 def _frames(waiting: Any) -> Iterator[FrameType]:
-    """Of coroutines that wait for each other; at the end is a future, which has none."""
+    """The frames of a chain of awaiting coroutines. It ends at a future, which has no frame."""
     while waiting is not None:
         frame = getattr(waiting, "cr_frame", None) or getattr(waiting, "gi_frame", None)
         if frame is None:
@@ -304,10 +310,10 @@ LOOK_S = 30.0  # of the processor's time, in which some time of the world has to
 
 @contextlib.contextmanager
 def patience(loop: VirtualLoop, most_s: float = math.inf) -> Iterator[None]:
-    """`most_s` of the processor's time for all of it: another's load on the machine doesn't count.
+    """Limit a simulation to `most_s` of CPU time, so that other load on the machine does not count.
 
-    Whatever runs is interrupted, again and again, until the loop ends with Stuck. In the main thread only, which is where
-    worlds live.
+    The running callback is interrupted repeatedly, until the loop ends with SimulationStuck. It works only in
+    the main thread, where simulations run.
     """
     if threading.current_thread() is not threading.main_thread():
         yield

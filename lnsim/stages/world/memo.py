@@ -51,7 +51,7 @@ def memoized(function: Function) -> Function:
 
 @contextmanager
 def memoizing() -> Iterator[None]:
-    """Meanwhile every module that has one of the `PURE` functions calls it through a cache."""
+    """Within the block, every module that has one of the `PURE` functions calls it through a cache."""
     caches = [(function, memoized(function)) for function in PURE]
     modules = [vars(module) for name, module in list(sys.modules.items()) if name.startswith(PACKAGES)]
     swaps = [

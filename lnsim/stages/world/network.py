@@ -37,7 +37,7 @@ Place = tuple[str, int]  # of a listener: a path and 0, or a host and its port
 
 
 class WorldListener:
-    """A bound address; closed by its owner, or with it."""
+    """A bound address. It is closed by its owner, or when that process ends."""
 
     def __init__(
         self, network: "WorldNetwork", owner: TransportOwner, place: Place, factory: ProtocolFactory
@@ -106,7 +106,7 @@ class WorldNetwork:
     async def connect(
         self, owner: TransportOwner, address: str, factory: ProtocolFactory
     ) -> asyncio.Protocol:
-        """Raises OSError where nobody answers, Refused for what is no address."""
+        """Raises OSError if nothing listens there, and Refused for an invalid address."""
         kind, name, port = split_address(address)
         waiting: asyncio.Future[WorldTransport] = self._loop.create_future()
         low_s, high_s = UNIX_LATENCY_S if kind == "unix" else TCP_LATENCY_S
@@ -131,7 +131,7 @@ class WorldNetwork:
         waiting: asyncio.Future[WorldTransport],
         latency_s: tuple[float, float],
     ) -> None:
-        """The wish to connect is there: whoever listens takes it."""
+        """Handle a connection request that has reached its address: a listener accepts it, or it is refused."""
         if waiting.done():
             return
         there = self._listeners.get(place) or self._listeners_of_any_host(place)
@@ -200,7 +200,7 @@ class WorldNetwork:
         self.link(one, other).clogged = True
 
     def delay(self, one: str, other: str, delay_s: float) -> None:
-        """Everything takes so much longer."""
+        """Add this delay to everything that is sent between the two."""
         self.link(one, other).delay_s = delay_s
 
     def mend(self, one: str, other: str) -> None:

@@ -26,7 +26,7 @@ class WorldPeers:
     """A `WorkerHandle` for the worker that hosts them. A call to a peer is lost if that peer is killed."""
 
     def __init__(self, world: World, chain: WorldChain, plant: Callable[[Store], None]) -> None:
-        """`plant`: puts what everybody knows into a new database."""
+        """`plant`: preloads the background graph into a new database."""
         self.worker = PeerWorker(self._runtime, self._client, self._store)
         self._world = world
         self._chain = chain
@@ -37,7 +37,7 @@ class WorldPeers:
         self._are_wanted = True
 
     async def call(self, target: str, name: str, arguments: Mapping[str, Any]) -> Any:
-        """Whoever asks a peer that is down waits for it; one that was asked before it went may have done it, or not."""
+        """A call to a peer that is down waits for it. A call that a kill interrupts may have taken effect."""
         while target in self.worker.nodes:
             if target in self._up:
                 await self._up[target].wait()
@@ -88,7 +88,7 @@ class WorldPeers:
         await self.worker.revive(name)
         self._up[name].set()
 
-    # what the worker asks for
+    # factories for the worker
 
     def _runtime(self, name: str) -> WorldRuntime:
         if name not in self._runtimes:

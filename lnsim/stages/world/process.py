@@ -86,7 +86,7 @@ class WorldProcess:
     # running
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
-        """Within this process, wherever it is called from."""
+        """Start a task in this process, from any context."""
         return self._loop.create_task(work, name=f"{self.name}: {name}", context=self.context)
 
     def background(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
@@ -114,7 +114,10 @@ class WorldProcess:
     # faults
 
     def kill(self) -> None:
-        """At once, as SIGKILL. What it wrote to the network still arrives; nothing of it acts any more."""
+        """Kill it at once, like SIGKILL.
+
+        Data that it has sent still arrives, but none of its code has any effect.
+        """
         if self.state is ProcessStatus.OVER:
             return
         self.state, self.is_open = ProcessStatus.OVER, False
@@ -148,6 +151,6 @@ class WorldProcess:
 
 
 def _abandon(task: asyncio.Task[Any]) -> None:
-    """Its clean-up may wait for ever for a part of its dead process, which is no fault."""
+    """Cancel a task of a dead process. Its clean-up may never finish, which is not an error."""
     task._log_destroy_pending = False  # type: ignore[attr-defined]  # no public way  # noqa: SLF001 - same
     task.cancel()

@@ -23,7 +23,7 @@ OTHER_LANES_S = (0.000_1, 0.002)
 
 
 class KillPoint(Enum):
-    """The points where a kill best exposes premature promises: something is decided, but not yet known."""
+    """The points at which a kill best exposes a missing write: something is decided, but not yet known to all."""
 
     BEFORE_COMMIT = 1
     AFTER_COMMIT = 2

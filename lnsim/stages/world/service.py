@@ -83,7 +83,7 @@ class WorldService:
             await kill_sometime(self.runtime, self._chance)
 
     def keep_down(self, for_s: float) -> None:
-        """Kill it at once if it runs; nothing starts it for so long."""
+        """Kill it at once if it runs, and do not restart it for `for_s`."""
         self._not_before_s = self._world.loop.time() + for_s
         if self.runtime is not None:
             self.runtime.process.kill()

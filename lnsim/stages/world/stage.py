@@ -149,7 +149,7 @@ class WorldStage(Stage):
         self.world.close()
 
     async def inspect(self) -> Sequence[str]:
-        """What does not fit together within the processes."""
+        """The inconsistencies in the internal state of the processes."""
         backends = self._backends()
         if away := [f"{name}: the backend is away" for name in self._clusters if name not in backends]:
             return away
@@ -217,16 +217,16 @@ class WorldStage(Stage):
         return runtime.process
 
     def frontend(self, name: str) -> Frontend:
-        """Of the life that is up, or was last."""
+        """The running instance of a frontend, or else its last one."""
         return self._hub.fronts[name]
 
     def _backends(self) -> dict[str, Backend]:
-        """Of all nodes that are up."""
+        """The backends of all nodes that are up, by name."""
         own = {name: backend for name, each in self._clusters.items() if (backend := each.api.backend)}
         return own | self._peers.backends()
 
     def _track_builtin(self) -> BuiltinWalletTracker:
-        """After a migration."""
+        """Start to track the hub's built-in wallet, after a wallet migration."""
         self._control.migrated.add(HUB)
         return self._control.track_builtin(HUB, self._hub.api.call, self.world.complain)
 
@@ -249,7 +249,7 @@ class WorldStage(Stage):
         )
 
     async def sample(self) -> None:
-        """Whoever does not answer has no figures this time."""
+        """Sample the gauges, skipping a backend that does not answer."""
         info = await answer_or_none(calls(self._hub.api).getinfo())
         if info is not None:
             self._gauges.backend(info, self.frontends)
@@ -298,7 +298,7 @@ class WorldStage(Stage):
     # the processes
 
     def _make_clusters(self) -> dict[str, WorldCluster]:
-        """By the names of their nodes, that under test first."""
+        """The clusters by node name, the node under test first."""
         topology = self.scenario.topology
         ground = WorldEnvironment(self.world, self._chain, self._plant, partial(note_takeover, self.recorder))
         specs = {HUB: topology.cluster}
@@ -328,7 +328,10 @@ class WorldStage(Stage):
         )
 
     def _plant(self, store: Store) -> None:
-        """Everybody knows the graph from the start, as in a cluster; to a peer that looks at the chain all of it is a lie."""
+        """Preload the background graph, as in cluster mode.
+
+        Its channels have no funding outputs on the chain.
+        """
         if (graph := self.scenario.topology.graph) is not None:
             self._deltas = self._deltas or tuple(deltas(graph, self.seed, self.world.now()))
             preload_graph(store, self._deltas)

@@ -16,7 +16,7 @@ class WorldTrace:
         self.lines = 0
 
     def note(self, source: str, target: str, kind: str, data: bytes = b"") -> None:
-        """`data` counts with its length and a checksum."""
+        """Add a line. It has the length and CRC-32 of `data`."""
         line = b"%.9f %s %s %s %d %08x\n" % (
             self._now(),
             source.encode(),

@@ -48,11 +48,11 @@ class TransportOwner(Protocol):
     def is_over(self) -> bool: ...
 
     def busy_for(self) -> float:
-        """How long until it can take in what arrives now."""
+        """The seconds until it can process newly arrived data."""
         ...
 
     def occupy(self, size: int) -> None:
-        """It takes in so many bytes now, and is busy for a while."""
+        """Account for the CPU time of processing `size` received bytes."""
         ...
 
     def dies_at_write(self) -> bool:
@@ -110,7 +110,7 @@ class OneWayPipe:
         self.target: WorldTransport
 
     def carry(self, item: Item) -> None:
-        """What is sent at one moment arrives at one moment, never before what was sent earlier."""
+        """Send an item. Items that are sent at the same time arrive together, and never out of order."""
         now_s = self._loop.time()
         if now_s != self._put_s:
             took_s = self._latency_s * (1.0 + JITTER * self._random.random()) + self._link.delay_s
@@ -206,7 +206,7 @@ class WorldTransport(asyncio.Transport):
     # connection setup
 
     def begin(self, factory: ProtocolFactory) -> None:
-        """Let a new protocol have this end."""
+        """Create this end's protocol, and call its `connection_made`."""
         protocol = self._protocol = factory()
         self._trace.note(self.other.owner.name, self.owner.name, "open")
         protocol.connection_made(self)
@@ -372,7 +372,7 @@ class WorldTransport(asyncio.Transport):
         self._lose(None)
 
     def _lose(self, error: Exception | None) -> None:
-        """At once, whatever is unsent."""
+        """Close at once, and drop unsent data."""
         self._closing = True
         self._drop_inbox()
         self._unsent.clear()

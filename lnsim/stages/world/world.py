@@ -54,7 +54,7 @@ class World:
         return WorldRuntime(self.loop, self.network, self.trace, process, str(self.seed))
 
     def reader(self) -> WorldRuntime:
-        """A runtime for read-only use of node code. It is no process of the world, and leaves no trace."""
+        """A runtime for read-only use of node code. It is not a simulated process, and is not traced."""
         nobody = WorldProcess(self.loop, self.network, "reader", 0, lambda _: None)
         return WorldRuntime(self.loop, self.network, self.trace, nobody, str(self.seed))
 
@@ -91,7 +91,7 @@ class World:
 
 
 def _make_directory() -> Path:
-    """Named by our process. What those left that were killed is removed first: it is a hundred megabytes each."""
+    """Make a directory named by our pid. First remove those of killed processes: each is about 100 MB."""
     place = MEMORY if MEMORY.is_dir() else Path(tempfile.gettempdir())
     for old in place.glob(f"{PREFIX}*"):
         pid = old.name.removeprefix(PREFIX).partition("-")[0]

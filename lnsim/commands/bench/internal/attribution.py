@@ -29,7 +29,7 @@ ROUNDS, FORWARDS_A_ROUND = 9, 200
 
 
 class _StubUpstream:
-    """A channel with one HTLC, which answers leave as it is. Implements `answers.Htlcs`."""
+    """A channel with one HTLC, which its resolution leaves unchanged. Implements `ReceivedHtlcAccess`."""
 
     def __init__(self) -> None:
         channel = ChannelPair(LocalNodeSecrets(SECRET, SECRET), 0, 0).live(0)
@@ -75,7 +75,7 @@ async def run(plan: BenchmarkPlan) -> Figures:
 
 
 def _answer_ms() -> float:
-    """Noting when an HTLC came and whether it is blinded, and looking that up for its fulfill."""
+    """The CPU time to record an HTLC's arrival time and blinding, and to look them up for its fulfill."""
     answers = HtlcResponder(_StubUpstream(), process_time, SECRET)
     key = HtlcKey(ChannelId(SECRET), False, 0)
     htlc = relay.IncomingHtlc(key=key, amount_msat=1, payment_hash=SECRET, cltv_expiry=0, onion=b"")

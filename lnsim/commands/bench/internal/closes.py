@@ -88,7 +88,7 @@ async def _run(plan: BenchmarkPlan) -> Figures:
 
 
 def _ignore(kind: str, text: str) -> None:
-    """Whatever goes wrong shows in the figures' absence."""
+    """Ignore a report: any failure shows as missing figures."""
 
 
 async def _channels(hub: NodeUnderTest, directory: Path, count: int) -> list[PreparedClose]:

@@ -84,7 +84,7 @@ async def _added_ms(directory: Path, batch: int, filled: int) -> float:
 
 
 def _onions() -> Iterator[tuple[IncomingHtlc, DecodedOnion, int]]:
-    """Each with the height at which it arrives. The log looks at an onion's HMAC and expiry alone."""
+    """Onions, each with its arrival height. The replay log reads only an onion's HMAC and expiry."""
     draw = random.Random(0)
     for number in count():
         height = HEIGHT + number // ONIONS_A_BLOCK

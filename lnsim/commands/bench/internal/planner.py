@@ -85,7 +85,7 @@ def _closes(draw: random.Random, channels: int) -> tuple[list[CommitmentFeeReque
 
 
 def _next_block(situation: PlannerInput, bumps: list[PlannedBump]) -> PlannerInput:
-    """The mempool has these, and no block."""
+    """The next block's input, in which these bumps are in the mempool and unconfirmed."""
     coins = {each.utxo.outpoint: each for each in situation.coins}
     htlcs = {each.outpoint: each for each in situation.htlcs}
     for bump in bumps:

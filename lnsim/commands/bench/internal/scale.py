@@ -44,7 +44,7 @@ async def unchecked(
 
 
 async def _start(cluster: NodeUnderTest) -> ChildProcess:
-    """After it was stopped; returns once it says that it is ready."""
+    """Start the stopped backend with a stall monitor, and wait until it is ready."""
     child = ChildProcess(
         BACKEND, [*watched_backend.ARGV, str(cluster.directory / "backend.yaml")], cluster.directory
     )
@@ -54,7 +54,7 @@ async def _start(cluster: NodeUnderTest) -> ChildProcess:
 
 
 async def _restart(context: RunContext) -> tuple[ChildProcess, Figures]:
-    """Start it, timed. Then payer and payee are back, and a block is heard of: that comes after all that a start asks of the chain."""
+    """Time a start, then wait for payer, payee and a new block, which follows the start's chain queries."""
     cluster, began_s = forwards.cluster_of(context), time.monotonic()
     child = await _start(cluster)
     figures = {"start_s": time.monotonic() - began_s, "start_cpu_s": child.usage().cpu_s}
@@ -124,7 +124,7 @@ async def _with_channels(context: RunContext, seconds: float) -> Figures:
 
 
 async def _share(child: ChildProcess, seconds: float) -> float:
-    """What it takes of a core."""
+    """The process's CPU use over this time, in cores."""
     began_s, before_s = time.monotonic(), child.usage().cpu_s
     await asyncio.sleep(seconds)
     return (child.usage().cpu_s - before_s) / (time.monotonic() - began_s)
@@ -170,7 +170,7 @@ async def _with_history(context: RunContext, seconds: float, htlcs: int, ended: 
 
 
 def _fill(path: Path, htlcs: int, ended: int) -> float:
-    """What a transaction takes afterwards."""
+    """Fill the database, and return the median time of a commit afterwards."""
     store = SqliteStore(path)
     try:
         for sql, rows in ((REVOCATION_LOG.put, _gone(htlcs)), (FORWARDED.put, _forwarded(ended))):
@@ -188,7 +188,7 @@ def _fill(path: Path, htlcs: int, ended: int) -> float:
 
 
 def _gone(count: int) -> Iterator[Parameters]:
-    """All channels at work at once, as they are."""
+    """Revocation log rows, interleaved across the channels as in real use."""
     channel_ids = [ChannelId(os.urandom(32)) for _ in range(USED_CHANNELS)]
     for place in range(count):
         number = place // USED_CHANNELS
@@ -203,7 +203,7 @@ def _gone(count: int) -> Iterator[Parameters]:
 
 
 def _forwarded(count: int, days: int = DAYS) -> Iterator[Parameters]:
-    """Evenly over the last days."""
+    """Forward rows, spread evenly over the last `days`."""
     now_us = time.time_ns() // 1_000
     for place in range(count, 0, -1):
         number = now_us - place * days * DAY_US // count

@@ -106,7 +106,7 @@ def _pay(
 
 
 def _summary(outcomes: dict[str, list[SenderResult]]) -> Figures:
-    """Fees are of the payments that every sender completed: the others are the dear ones."""
+    """Fees count only payments that every sender completed, since the others are the expensive ones."""
     is_common = [all(each.is_paid for each in same) for same in zip(*outcomes.values(), strict=True)]
     figures: Figures = {"payments": len(is_common)}
     for name, found in outcomes.items():
@@ -121,7 +121,7 @@ def _summary(outcomes: dict[str, list[SenderResult]]) -> Figures:
 
 
 def misses(found: Figures) -> list[str]:
-    """Of the goal, for one model and amount."""
+    """The goals that are missed, for one balance model and amount."""
     ours, baseline = found["ours"], found["baseline"]
     goals = {
         "paid": ours["paid_percent"] >= baseline["paid_percent"],

@@ -66,7 +66,10 @@ class BenchmarkGraph:
         return bool(self.enabled[edge] and fits and in_msat - out_msat >= self.fee_msat(edge, out_msat))
 
     def gossip(self) -> tuple[NetworkGraph, list[bytes]]:
-        """As a node holds it, unsigned, and the id of each node. Ids ascend with the numbers, so directions agree."""
+        """The unsigned `NetworkGraph`, and each node's id.
+
+        Ids ascend with the node numbers, so directions agree.
+        """
         ids = sorted(public_key(sha256(number.to_bytes(4, "big"))) for number in range(self.nodes))
         graph = NetworkGraph(REGTEST)
         columns = (self.delta, self.minimum_msat, self.base_msat, self.ppm, self.maximum_msat)

@@ -66,7 +66,7 @@ def hide(network: BenchmarkGraph, model: str, seed: int) -> HiddenState:
 def orders(
     network: BenchmarkGraph, hidden: HiddenState, amount_sat: int, seed: int, *, one_payer: bool
 ) -> Iterator[PaymentTask]:
-    """To payees that a maximum flow reaches, over channels that each ask less than the fee limit."""
+    """Payments to payees that a maximum flow reaches, over channels whose fees are each within the limit."""
     rng, amount_msat, us = np.random.default_rng([seed, amount_sat]), amount_sat * 1000, network.nodes
     good = network.enabled & ~hidden.is_offline[network.source] & ~hidden.is_offline[network.target]
     good &= network.minimum_msat <= amount_msat
@@ -147,7 +147,7 @@ class SimulatedNetwork:
         return sum(htlc.amounts_msat[-1] for htlc in self.arrived.values()) == self.amount_msat
 
     def end(self) -> int:
-        """Move the balances, or give them back; the fee."""
+        """Settle or refund the arrived HTLCs, and return the fee."""
         is_paid = self.is_paid
         for htlc in self.arrived.values():
             for edge, amount_msat in htlc.held:

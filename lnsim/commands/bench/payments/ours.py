@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 
 class NodeSender(RouteFinder):
-    """Carries out effects as `Sending` does. Only its own channels are stand-ins."""
+    """Carries out effects as `PaymentSender` does. Only its own channels are stubs."""
 
     def __init__(self, network: BenchmarkGraph) -> None:
         graph, self._ids = network.gossip()
@@ -115,7 +115,7 @@ class NodeSender(RouteFinder):
         self._oracle.offer(part.part_id, peer, edges, [hop.amount_msat for hop in part.route])
 
     def _sliced(self, work: Work[T]) -> T:
-        """Run it, and time the slices into which `Searches` would cut it."""
+        """Run the work, and time the slices into which `RouteSearchQueue` would cut it."""
         while True:
             began_s, spent_us = cpu_s(), 0
             try:

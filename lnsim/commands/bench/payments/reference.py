@@ -68,7 +68,7 @@ class BaselineSender:
         self._held[part.edges] -= part.amounts_msat[1:]
 
     def _fill(self, oracle: SimulatedNetwork, parts: dict[int, _ReferencePart]) -> None:
-        """Send what is missing, as far as there are routes."""
+        """Send the remaining amount, as far as there are routes."""
         while amount_msat := oracle.amount_msat - sum(part.amounts_msat[-1] for part in parts.values()):
             if oracle.sent >= MAX_SENT_PARTS or oracle.now_s >= oracle.deadline_s:
                 return

@@ -58,7 +58,7 @@ class RunningNodeClient(ABC):
 
     @abstractmethod
     async def aliases(self) -> dict[str, str]:
-        """Of the nodes in its graph, by node id."""
+        """The aliases of the nodes in its graph, by node id."""
 
     @abstractmethod
     async def invoice(self, amount_msat: int, description: str) -> str: ...

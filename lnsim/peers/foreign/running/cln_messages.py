@@ -45,7 +45,7 @@ METHODS: Mapping[str, tuple[str, Fields, Fields]] = {
 
 @cache
 def message_types(method: str) -> tuple[type[Message], type[Message]]:
-    """Of its request and its response."""
+    """The protobuf classes of a method's request and response."""
     file, pool = (
         descriptor_pb2.FileDescriptorProto(name="cln", syntax="proto3"),
         descriptor_pool.DescriptorPool(),

@@ -115,7 +115,7 @@ class CoreLightningClient(RunningNodeClient):
         return await self._send({"xkeysend": params, "keysend": params}, timeout_s)
 
     async def _send(self, methods: dict[str, dict[str, Any]], timeout_s: float) -> FinalPaymentResult:
-        """By the first of the methods that it has: new releases have dropped the old ones."""
+        """Pay with the first of these methods that the node has: new releases have dropped the old ones."""
         for method, params in methods.items():
             if method in self._missing:
                 continue

@@ -133,11 +133,11 @@ def _rejected(error: CallFailed) -> FinalPaymentResult:
 
 
 def _capacity_sat(commitment: dict[str, Any]) -> int:
-    """Releases before 0.13 have it within the funding transaction."""
+    """Releases before 0.13 have the capacity inside `fundingTx`."""
     return int(commitment.get("fundingAmount") or commitment["fundingTx"]["amountSatoshis"])
 
 
 def _reason(failures: list[dict[str, Any]]) -> str:
-    """Of the last attempt: a summary's message, a local failure's, or a remote one's."""
+    """The failure message of the last attempt, from a summary, a local failure or a remote failure."""
     last = failures[-1] if failures else {}
     return str(last.get("failureMessage") or last.get("t") or last.get("e", {}).get("failureMessage") or "")

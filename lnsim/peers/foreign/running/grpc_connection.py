@@ -1,4 +1,4 @@
-"""A gRPC connection over TLS, whose failures are those of any other call."""
+"""A gRPC connection over TLS, which raises CallFailed and CallUnanswered like any other client."""
 
 import re
 from collections.abc import Callable, Iterator

@@ -80,7 +80,7 @@ class LndClient(RunningNodeClient):
     async def _send(
         self, request: router.SendPaymentRequest, payment_hash: bytes, timeout_s: float
     ) -> FinalPaymentResult:
-        """With its updates, because an error before the first of them means that nothing was sent."""
+        """Stream the payment's updates, because an error before the first one means that nothing was sent."""
         request.timeout_seconds, request.fee_limit_msat = math.ceil(timeout_s), NO_FEE_LIMIT_MSAT
         updates: list[ln.Payment] = []
         try:

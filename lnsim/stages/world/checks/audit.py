@@ -57,7 +57,10 @@ class StateAudit:
         complain: Callable[[str], None],
         has_lost_data: Callable[[], bool] = bool,
     ) -> None:
-        """`backends`: those that are there, by name, the node under test first. `runtime`: for one that only reads."""
+        """`backends`: the running ones by name, the node under test first.
+
+        `runtime`: makes a read-only runtime.
+        """
         self._backends = backends
         self._runtime = runtime
         self._complain = complain
@@ -78,7 +81,7 @@ class StateAudit:
                 return
 
     def published(self, name: str, tx: bytes) -> None:
-        """A node hands this to its bitcoind right now."""
+        """Check a transaction that a node is broadcasting right now."""
         backend = self._backends().get(name)
         with suppress(StoreUnavailable):
             for complaint in premature(backend, tx) if backend else ():
@@ -91,7 +94,7 @@ class StateAudit:
                 yield from (f"{name}: {complaint}" for complaint in contradictions(backend))
 
     def _ends(self) -> list[str]:
-        """What would be lost if channels ended by force now."""
+        """The problems that a force close of any channel would have now."""
         if self._has_lost_data():
             return []  # the two ends of a channel no longer have the same state
         settled = {
@@ -107,7 +110,7 @@ class StateAudit:
             return [f"a channel could not end by force: {error!r}"]
 
     async def look(self, name: str) -> list[str]:
-        """What one node has in memory and not in its database, once no write is pending."""
+        """The differences between one node's memory and its database, once no write is pending."""
         while (backend := self._backends().get(name)) is not None:
             if backend.running and backend.journal.is_settled:
                 try:
@@ -163,7 +166,7 @@ def contradictions(backend: Backend) -> Iterator[str]:
 
 
 def _sums(channel: Channel) -> Iterator[str]:
-    """Running sums, held against what they are of."""
+    """Compare the cached totals of both next commitments with a recount of their HTLCs."""
     for local, view in ((True, channel.local_view), (False, channel.remote_view)):
         offered, received = views.select(channel, views.NEXT, local=local)
         rate = views.next_feerate(channel, local=local)
@@ -179,7 +182,7 @@ def _sums(channel: Channel) -> Iterator[str]:
 
 
 def _unsaid(backend: Backend, state: Inspection, channel: Channel) -> Iterator[str]:
-    """What nobody will say any more, unless the peer happens to reconnect."""
+    """Updates and signatures that are due, and that will not be sent unless the peer reconnects."""
     if channel.link is not PeerConnectivity.ONLINE:
         return
     timer = cast(
@@ -201,7 +204,7 @@ def _is_pending(timer: ScheduledCallback | None) -> bool:
 
 
 def _unowned(backend: Backend, state: Inspection, channel: Channel) -> Iterator[str]:
-    """Each HTLC is of interest to somebody until it is decided."""
+    """Each unresolved HTLC must belong to a forward, a payment or a pending decision."""
     payer = backend.htlcs.payer
     owned = {
         *state.forwards,
@@ -210,7 +213,7 @@ def _unowned(backend: Backend, state: Inspection, channel: Channel) -> Iterator[
     }
     for htlc in channel.offered.values():
         key = HtlcKey(channel.channel_id, True, htlc.id)
-        is_given_up = (  # upstream, since no force close would decide it
+        is_given_up = (  # failed upstream, since no force close would resolve it
             channel.height > htlc.cltv_expiry
             and htlc.amount_msat < views.dust(channel, local=True).offered_msat
         )
@@ -287,7 +290,7 @@ class _NullChain:
 
 
 def _known(backend: Backend) -> Known:
-    """All that has to outlive a kill, as far as it does."""
+    """All state that must survive a kill, without its transient parts."""
     state = inspect(backend)
     # an invoice that has expired stays in memory until the next sweep, and a start does not load it
     soon_s = backend.runtime.now() + 1
@@ -313,18 +316,18 @@ def _channels(by_id: Mapping[ChannelId, ChannelRecord]) -> Mapping[Any, Any]:
 
 
 def _resumed(channel: Channel) -> Channel:
-    """As it is once the connection is lost; blocks are told again."""
+    """The channel as after a disconnection, without heights: blocks are replayed after a restart."""
     offline, _ = disconnected(channel)
     return replace(offline, height=0, restart=replace(offline.restart, grace_until_height=0))
 
 
 def _forwards(ties: Mapping[HtlcKey, ForwardCircuit]) -> Mapping[Any, Any]:
-    """That one failed is kept with the HTLC upstream."""
+    """Without the `failed` flag, which is stored with the upstream HTLC."""
     return {key: replace(tie, failed=False) for key, tie in ties.items()}
 
 
 def _invoices(rows: Mapping[bytes, InvoiceRecord]) -> Mapping[Any, Any]:
-    """Without blinded invoices that are paid in part: their HTLCs bring them back."""
+    """Without partly paid blinded invoices, which are restored from their HTLCs."""
     return {
         key: _promised(row) if row.state.phase is IncomingPhase.OPEN else row
         for key, row in rows.items()
@@ -338,7 +341,7 @@ def _has_expired(row: InvoiceRecord, now_s: float) -> bool:
 
 
 def _promised(row: InvoiceRecord) -> InvoiceRecord:
-    """Parts that wait for others arrive again, and with them their entries in the list of HTLCs."""
+    """Without the parts of an incomplete MPP set: they are replayed, and so are their entries in `htlcs`."""
     bare = replace(row.state, parts=(), total_msat=0, deadline_s=None, release_height=None)
     return replace(row, state=bare, htlcs=())
 

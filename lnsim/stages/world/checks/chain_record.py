@@ -82,7 +82,7 @@ class ChainRecorder:
 def htlcs_with_deadlines(
     hub: Backend, height: int
 ) -> Iterator[tuple[tuple[Outpoint, bool, int], HtlcAtRisk]]:
-    """Incoming ones whose preimage the hub has, and forwarded ones. Each by its funding, direction and id."""
+    """Incoming HTLCs whose preimage the hub has, and forwarded ones, keyed by funding, direction and id."""
     channels = [record.channel for record in hub.channels.by_id.values()]
     upstream = {htlc.payment_hash: htlc.cltv_expiry for each in channels for htlc in each.received.values()}
     for channel in channels:

@@ -42,7 +42,7 @@ class _ChannelCopy(Struct, frozen=True):
 
 
 class _OldCommitment(Struct, frozen=True):
-    """A commitment that its holder could publish once, and the hashes of its HTLCs."""
+    """An earlier commitment transaction, and the payment hashes of its HTLCs."""
 
     tx: bytes
     number: int
@@ -57,7 +57,7 @@ class ForceCloseDryRun:
         self._turn = 0
 
     def complaints(self, backends: Mapping[str, Backend]) -> Iterator[str]:
-        """The problems found, for backends without pending writes. Raises StoreAway."""
+        """The problems found, for backends without pending writes. Raises StoreUnavailable."""
         ends: dict[ChannelId, list[_ChannelCopy]] = {}
         for name, backend in backends.items():
             for channel_id, record in backend.channels.by_id.items():
@@ -72,7 +72,7 @@ class ForceCloseDryRun:
             yield from (f"should {holder.name} end {channel_id.hex()[:8]}: {each}" for each in found)
 
     def _now(self, channel_id: ChannelId, holder: _ChannelCopy, other: _ChannelCopy) -> Iterator[str]:
-        """With its newest commitment, where that holds HTLCs and was not tried before."""
+        """Dry-run the holder's latest commitment, if it has HTLCs and was not tried before."""
         channel, kept = holder.record.channel, self._kept.setdefault((channel_id, holder.name), [])
         offered, received = views.select(channel, views.SIGNED, local=True)
         number = channel.funded.local_commit.number
@@ -95,7 +95,7 @@ class ForceCloseDryRun:
         yield from _too_late(holder)
 
     def _once(self, channel_id: ChannelId, holder: _ChannelCopy, other: _ChannelCopy) -> Iterator[str]:
-        """With one that it has revoked, once the channel itself knows nothing of its HTLCs any more."""
+        """Dry-run the holder's revoked commitments, once their HTLCs have left the channel's state."""
         channel, kept = other.record.channel, self._kept[channel_id, holder.name]
         there = {htlc.payment_hash for htlc in (*channel.offered.values(), *channel.received.values())}
         for old in list(kept):
@@ -110,7 +110,7 @@ class ForceCloseDryRun:
 
 
 def _ended(end: _ChannelCopy, tx: bytes) -> Channel:
-    """A copy of the channel, once the next block holds this commitment."""
+    """A copy of the channel after this commitment has confirmed in the next block."""
     ended, _ = _step(end, end.record.channel, ev.FundingSpent(tx, end.record.channel.height + 1))
     if (number := breach_awaiting_log(ended)) is not None:
         rows = REVOCATION_LOG_OF_NUMBER.read(end.backend.store, ended.channel_id, number, number)
@@ -119,7 +119,7 @@ def _ended(end: _ChannelCopy, tx: bytes) -> Channel:
 
 
 def _ownerless(channel: Channel, tx: bytes, taken: Iterable[ClaimableOutput]) -> Iterator[str]:
-    """Each output but the anchors is to be had by somebody."""
+    """Every output except the anchors must be claimed by one side."""
     anchors = {p2wsh(anchor(party.funding_pubkey)) for party in (channel.local, channel.remote)}
     owned = {claim.output_index for claim in taken}
     for index, output in enumerate(parse(tx).outputs):
@@ -128,7 +128,7 @@ def _ownerless(channel: Channel, tx: bytes, taken: Iterable[ClaimableOutput]) ->
 
 
 def _unheard(end: _ChannelCopy, ended: Channel) -> Iterator[str]:
-    """Whoever takes an HTLC with its preimage shows that to us."""
+    """The node must extract the preimage when the peer spends an HTLC output with it."""
     asked = {each: replace(ended.offered[each], payment_hash=sha256(PREIMAGE)) for each in _open(ended)}
     shown = replace(ended, offered=ended.offered | asked)
     _, effects = _step(end, shown, _spend(ended, 0, PREIMAGE))
@@ -137,7 +137,7 @@ def _unheard(end: _ChannelCopy, ended: Channel) -> Iterator[str]:
 
 
 def _untold(end: _ChannelCopy, ended: Channel, ours: Sequence[ClaimableOutput]) -> Iterator[str]:
-    """What we took back ourselves is failed upstream, while there is time."""
+    """An HTLC that the node has timed out on-chain must be failed upstream in time."""
     after, told = ended, list[fx.Effect]()
     for claim in ours:
         after, effects = _step(end, after, _spend(ended, claim.output_index, b""))
@@ -153,7 +153,7 @@ def _untold(end: _ChannelCopy, ended: Channel, ours: Sequence[ClaimableOutput]) 
 
 
 def _too_soon(end: _ChannelCopy, ended: Channel, ours: Iterable[ClaimableOutput]) -> Iterator[str]:
-    """While its output is there the peer may take an HTLC, however deep the commitment is."""
+    """An HTLC must not be failed while its output is unspent, at any depth: the peer can still claim it."""
     there = {claim.htlc_id for claim in ours}.intersection(_open(ended))
     for blocks in (1, SETTLED_BLOCKS + 1) if there else ():
         for effect in _step(end, ended, ev.NewBlock(ended.height + blocks))[1]:
@@ -162,7 +162,7 @@ def _too_soon(end: _ChannelCopy, ended: Channel, ours: Iterable[ClaimableOutput]
 
 
 def _mistimed(end: _ChannelCopy, ended: Channel) -> Iterator[str]:
-    """Each claim is made in the first block that can hold it, and is due before somebody else can take it."""
+    """Each claim must start at the first valid height, and have its deadline before the peer can spend it."""
     assert ended.spent is not None, "it ends with a commitment"
     known = {
         key: replace(each, resolution=FulfillResolution(PREIMAGE)) for key, each in ended.received.items()
@@ -189,7 +189,7 @@ def _mistimed(end: _ChannelCopy, ended: Channel) -> Iterator[str]:
 
 
 def _mispriced(claim: ClaimableOutput) -> Iterator[str]:
-    """By the manual: the estimate while there is time, then more with each block, up to a share of the value."""
+    """Check the documented fee curve: the estimate at first, then rising each block up to a share of the value."""
     weight, deadline, before = sweep_weight([claim]), claim.deadline_height, 0
     for left in (60, 30, LAST_BLOCKS + 1, 0) if deadline else (60,):
         bid = feerate_per_kw(claim, weight, (deadline or 0) - left, ESTIMATES_PER_KW) or 0
@@ -207,7 +207,7 @@ def _mispriced(claim: ClaimableOutput) -> Iterator[str]:
 
 
 def _too_late(end: _ChannelCopy) -> Iterator[str]:
-    """BOLT 2, cltv_expiry_delta: with a peer that says no more, what is worth a close has one by its deadline."""
+    """BOLT 2, cltv_expiry_delta: with a silent peer, an HTLC worth a force close must cause one by its deadline."""
     channel = end.record.channel
     if channel.is_broadcast_unsafe:
         return
@@ -233,7 +233,7 @@ def _too_late(end: _ChannelCopy) -> Iterator[str]:
 
 
 def _open(channel: Channel) -> list[int]:
-    """Offered HTLCs of which nobody knows the end."""
+    """The ids of the unresolved offered HTLCs."""
     return [htlc.id for htlc in channel.offered.values() if htlc.resolution is None]
 
 

@@ -37,7 +37,7 @@ class _ClaimedOutput(Struct, frozen=True):
 
 
 class FeeCapChecker:
-    """Sees every transaction that enters the mempool."""
+    """Checks every transaction that enters the mempool."""
 
     def __init__(self, chain: WorldChain, backends: Callable[[], Mapping[str, Backend]]) -> None:
         self.exceeded: list[str] = []

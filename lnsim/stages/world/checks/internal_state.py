@@ -66,7 +66,7 @@ def wrong_fee_failures(hub: Backend, first_base_msat: int) -> Iterator[str]:
 
 
 def missed_gossip(hub: Backend, peers: Mapping[str, Backend]) -> Iterator[str]:
-    """What the hub knows of the network and a peer of its does not, or the other way round."""
+    """The differences between the hub's graph and those of its connected peers."""
     for name, peer in peers.items():
         if hub.switchboard.session_of(peer.node_id) is None:
             continue  # its last channel was closed, and it heard no more
@@ -84,7 +84,7 @@ def _graphs(who: str, one: NetworkGraph, other: NetworkGraph) -> Iterator[str]:
 
 
 def _said(graph: NetworkGraph) -> dict[bytes, bytes]:
-    """What nodes say of themselves, whenever they said it: one that says the same again waits for its turn."""
+    """Node announcements without signature and timestamp, since the relay of an unchanged one is delayed."""
     found = {}
     for node in graph.nodes.values():
         raw = node.announcement or bytes(72)
@@ -102,7 +102,7 @@ def _differences(who: str, what: str, here: Mapping[Key, Any], there: Mapping[Ke
 
 
 def _sessions(name: str, backend: Backend, frontends: Frontends) -> Iterator[str]:
-    """What one end of the link has is at the other, and nothing is on its way between them."""
+    """Both ends of each link must have the same sessions, with no message in flight between them."""
     known = {
         (peer.session.link.frontend_id, peer.session.number): peer.session
         for peer in backend.switchboard.peers.values()
@@ -159,7 +159,7 @@ def leaked_state(backend: Backend, frontends: Mapping[str, Frontend]) -> Iterato
 
 
 def _kept(process: Backend | Frontend) -> Iterator[tuple[str, object]]:
-    """Only what is in a container can pile up."""
+    """The members of all containers in a process, since only containers can leak."""
     for where, value in attributes_within(process):
         if isinstance(value, CONTAINERS):
             yield from ((where, each) for each in members(value))
@@ -167,7 +167,7 @@ def _kept(process: Backend | Frontend) -> Iterator[tuple[str, object]]:
 
 # Sessions must survive: a peer that is only connected must not notice faults of the backend.
 
-# Faults behind the frontends, or of other peers.
+# Workloads that disturb only the backend or other peers, and not the frontends.
 BEHIND = (
     wl.Payments,
     wl.Hodl,
@@ -200,7 +200,7 @@ BEHIND = (
 
 
 def may_lose_sessions(scenario: Scenario) -> bool:
-    """Whether anything in it ends sessions of light peers, or may: frontends and links that are disturbed, storms."""
+    """Whether a workload may end light peers' sessions, as frontend faults, link faults and storms do."""
     return not all(_is_behind(workload, scenario) for workload in scenario.workloads)
 
 

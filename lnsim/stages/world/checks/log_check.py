@@ -28,7 +28,10 @@ class ErrorLogChecker:
         honest: Callable[[], Collection[str]],
         has_lost_data: Callable[[], bool] = bool,
     ) -> None:
-        """`honest`: ids of nodes that keep to the rules. `has_lost_data`: whether the node under test has."""
+        """`honest`: the ids of nodes that follow the protocol.
+
+        `has_lost_data`: whether the hub has lost data.
+        """
         self._has_lost_data = has_lost_data
         self._complain = complain
         self._honest = honest

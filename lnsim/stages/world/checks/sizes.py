@@ -25,7 +25,7 @@ SCALARS = frozenset({bytes, int, str, float, bool, type(None)})
 
 
 def sizes(backend: Backend) -> Counter[str]:
-    """By `Class.attribute`, all objects of a class together; tables by `table NAME`."""
+    """Container lengths by `Class.attribute`, summed over instances, and row counts by `table NAME`."""
     found: Counter[str] = Counter()
     for name, value in attributes_within(backend):
         if isinstance(value, CONTAINERS):
@@ -70,7 +70,7 @@ def attributes_within(process: object) -> Iterator[tuple[str, Any]]:
 
 
 def place(process: object, path: str) -> Any:
-    """What is there, also where a part of the node keeps it to itself."""
+    """Read a dotted attribute path, which may be private."""
     return attrgetter(path)(process)
 
 
@@ -84,7 +84,7 @@ def _attributes(thing: Any) -> Iterator[tuple[str, Any]]:
 
 
 def members(value: Any) -> Iterator[Any]:
-    """What a value is made of, as far as it is a container of ours to look into."""
+    """The keys and values of a mapping, the items of another container, or else the value itself."""
     if isinstance(value, Mapping):
         yield from value.keys()
         yield from value.values()
