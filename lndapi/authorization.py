@@ -16,7 +16,8 @@ from node.runtime import logs
 
 WRONG_MACAROON_S = 1.0  # delay after each wrong macaroon, against guessing
 
-# Each kind of long call has its own limit, over REST and gRPC together. The servers have room for all, and for more.
+# Each kind of long call has its own limit, over REST and gRPC together. The servers allow the sum, plus short
+# calls.
 MAX_PAYMENTS = 2_048  # calls that wait for the payment that they began
 MAX_WATCHES = 2_048  # streams about one invoice or payment
 MAX_SUBSCRIPTIONS = 128  # all other endless streams: a console has about ten
@@ -33,7 +34,7 @@ class CallAuthorizer:
         self._open = Counter[str]()
 
     async def admit(self, node: HandlerContext, call: RpcMethod, text: str, host: str) -> HandlerContext:
-        """`node` for this caller. `text`: the macaroon in hex. Raises LndError, with LND's texts."""
+        """Check the macaroon (`text`, in hex), and return this caller's context. Raises LndError with LND's texts."""
         if not call.permissions:
             return node._replace(client_host=host, held=frozenset())
         if not text:

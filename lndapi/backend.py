@@ -34,7 +34,7 @@ ANSWER_LOST = "the node's answer was lost, and the call may have been carried ou
 
 
 class BackendClient:
-    """The transport under `Node.api`. `async with` it."""
+    """The transport under `HandlerContext.api`. Use it with `async with`."""
 
     def __init__(self, address: str, password: str = "", authority: str = "") -> None:
         """Raises Refused."""
@@ -80,7 +80,7 @@ class BackendClient:
 
 
 def _failed(error: ApiError, if_unanswered: str) -> LndError:
-    """The text of a failure is the node's own; how we reach it is nobody's business outside."""
+    """Convert an API error. The node's own text is passed on, but connection details are hidden from clients."""
     if isinstance(error.__cause__, TimeoutError):
         return LndError(GrpcCode.DEADLINE_EXCEEDED, "the node has not answered yet")
     status = error.status or (400 if isinstance(error, InvalidArgument) else 0)

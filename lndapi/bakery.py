@@ -127,7 +127,7 @@ def _identifier(nonce: bytes, root_key_id: int, permissions: Collection[str]) ->
 
 
 def _identified(identifier: bytes) -> tuple[int, frozenset[str]]:
-    """The root key and the permissions that it claims. Raises LndError."""
+    """The root key id and the permissions in a macaroon's identifier. Raises LndError."""
     if (role := identifier.decode(errors="replace")) in ROLES:  # as earlier releases baked them
         return DEFAULT_ID, ROLES[role]
     if not identifier.startswith(ID_VERSION):

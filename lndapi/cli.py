@@ -105,7 +105,7 @@ async def _serve(settings: LndApiConfig) -> None:
 
 
 def _rpc_server() -> "type[GrpcServer]":
-    """Raises Refused where its extra is missing, which is asked first: the node may be long in coming."""
+    """Import the gRPC server, before the long wait for the node. Raises Refused if its extra is missing."""
     try:
         from lndapi.rpc import GrpcServer  # noqa: PLC0415 - what it takes is an extra
     except ImportError as error:
@@ -114,7 +114,7 @@ def _rpc_server() -> "type[GrpcServer]":
 
 
 async def _network(backend: BackendClient, address: str, stop: asyncio.Event) -> str | None:
-    """The chain that the node is on, once it answers; None: we are to stop. Raises Refused where it never will."""
+    """Wait for the node, and return its network; None if stopped. Raises Refused on a permanent error."""
     waits = False
     while not stop.is_set():
         try:

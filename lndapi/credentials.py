@@ -52,7 +52,7 @@ class CredentialFiles:
 
 
 def _certificate(key: ec.EllipticCurvePrivateKey, names: list[str], now: dt.datetime) -> x509.Certificate:
-    """Signed by itself, and so an authority too: clients are handed this file as the one to believe."""
+    """A self-signed certificate that is also a CA, since clients use this file as their trust root."""
     name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "lnnode, speaking LND's API")])
     public = key.public_key()
     usage = dict.fromkeys(("digital_signature", "key_encipherment", "key_cert_sign"), True)

@@ -2,7 +2,7 @@
 
 from enum import IntEnum
 
-MAX_NAME_LENGTH = 100  # of a client's word that an error repeats
+MAX_NAME_LENGTH = 100  # of a client's field name in an error
 
 
 class GrpcCode(IntEnum):

@@ -37,7 +37,7 @@ class ClientSubscription(Generic[Line_co]):
                 self._events.put_nowait(event)
 
     def fail(self, why: LndError) -> None:
-        """Nothing comes after this."""
+        """End the subscription with this error, discarding unread events."""
         while not self._events.empty():
             self._events.get_nowait()
         self._events.put_nowait(why)

@@ -41,7 +41,7 @@ NAMES = {even + odd: name for even, name in PAIRS.items() for odd in (0, 1)} | {
 
 
 def feature_map(bits: int | Iterable[int]) -> dict[int, ln.Feature]:
-    """Of a bit field, or of the numbers of its bits."""
+    """LND's feature map, from a bit field or from bit numbers."""
     numbers = [bit for bit in range(bits.bit_length()) if bits >> bit & 1] if isinstance(bits, int) else bits
     return {
         bit: ln.Feature(name=NAMES.get(bit, "unknown"), is_required=bit % 2 == 0, is_known=bit in NAMES)

@@ -28,7 +28,7 @@ class FieldRules(Struct, frozen=True):
     refuses: Mapping[str, str]  # the reason that the client is given
 
     def rule(self, path: str) -> tuple[FieldRule, str]:
-        """With its reason."""
+        """The rule for a field, and its reason."""
         while path:
             if path in self.refuses:
                 return FieldRule.REFUSE, self.refuses[path]
@@ -40,7 +40,7 @@ class FieldRules(Struct, frozen=True):
         return FieldRule.REFUSE, ""
 
     def check(self, message: Message, prefix: str = "") -> None:
-        """Raises Failed."""
+        """Check a request against the rules. Raises LndError."""
         for unknown in UnknownFieldSet(message):  # type: ignore[attr-defined]  # its stub lacks __iter__
             if unknown.data:
                 ignore(self.call, f"{prefix}field {unknown.field_number}")

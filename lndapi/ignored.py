@@ -4,7 +4,7 @@ from lndapi.errors import MAX_NAME_LENGTH
 from node.inputs.text import printable
 from node.runtime import logs
 
-MAX_LOGGED = 1_000  # different keys in the life of a process
+MAX_LOGGED = 1_000  # distinct keys per process
 
 log = logs.get("lnd-api")
 
@@ -12,7 +12,7 @@ _logged: set[tuple[str, str]] = set()
 
 
 def ignore(call: str, key: str) -> None:
-    """Without its value, which may be a secret."""
+    """Log an ignored key once, without its value, which may be a secret."""
     key = printable(key[:MAX_NAME_LENGTH])
     if (call, key) not in _logged and len(_logged) < MAX_LOGGED:
         _logged.add((call, key))

@@ -1,6 +1,7 @@
 """Macaroons in their V2 binary format: an identifier, caveats, and an HMAC chain that starts at a root key.
 
-Whoever holds one can add caveats, and nobody can remove them. `lncli` adds a timeout to each call. Error texts are LND's.
+Any holder can add caveats, and nobody can remove them. `lncli` adds a timeout to each call. Error texts are
+LND's.
 """
 
 import hashlib
@@ -35,7 +36,7 @@ def make(key: bytes, name: bytes) -> bytes:
 
 
 def read(data: bytes) -> Macaroon:
-    """Unverified. Raises Failed."""
+    """Parse a macaroon without verifying it. Raises LndError."""
     try:
         return _read(data)
     except (ValueError, IndexError) as error:
@@ -43,7 +44,7 @@ def read(data: bytes) -> Macaroon:
 
 
 def verify(found: Macaroon, key: bytes, caller: CaveatContext) -> None:
-    """Raises Failed."""
+    """Check the signature and the caveats. Raises LndError."""
     if not hmac.compare_digest(_signed(key, found.name, found.caveats), found.signature):
         raise request_error("verification failed: signature mismatch after caveat verification")
     for caveat in found.caveats:
@@ -64,7 +65,7 @@ def _signed(key: bytes, name: bytes, caveats: tuple[bytes, ...]) -> bytes:
 
 
 def _objection(caveat: str, caller: CaveatContext) -> str:
-    """Empty if the caveat holds. Raises ValueError."""
+    """Why the caveat is not satisfied; empty if it is. Raises ValueError."""
     condition, _, argument = caveat.partition(" ")
     match condition:
         case "time-before":
@@ -94,7 +95,7 @@ def _field(kind: int, data: bytes) -> bytes:
 
 
 def _read(data: bytes) -> Macaroon:
-    """Raises ValueError and IndexError for what is no macaroon, and for one that others have to confirm."""
+    """Raises ValueError or IndexError for a malformed macaroon, or one with a third-party caveat."""
     if len(data) > MAX_SIZE or data[0] != VERSION:
         raise ValueError("no macaroon of ours")
     (name, *caveats), at = _sections(data, 1)
@@ -105,7 +106,7 @@ def _read(data: bytes) -> Macaroon:
 
 
 def _sections(data: bytes, at: int) -> tuple[list[bytes], int]:
-    """The name in each, until one is empty: first that of the macaroon, then the caveats."""
+    """The identifiers of the sections, the macaroon's and then its caveats', and the offset after them."""
     names: list[bytes] = []
     while data[at] != END:
         name = None
@@ -125,7 +126,7 @@ def _sections(data: bytes, at: int) -> tuple[list[bytes], int]:
 def _take(data: bytes, at: int) -> tuple[int, bytes, int]:
     """A field's kind and value, and where the next begins."""
     kind, size, at = data[at], data[at + 1], at + 2
-    if size >= 0x80:  # seven bits a byte, the lowest first
+    if size >= 0x80:  # a varint: seven bits a byte, the lowest first
         size, at = size & 0x7F | data[at] << 7, at + 1
     if at + size > len(data) or size >= MAX_SIZE:
         raise ValueError("it breaks off")

@@ -26,7 +26,7 @@ class HandlerContext(NamedTuple):
 
     @property
     def api(self) -> AsyncApi:
-        """The calls of the node's own API. They raise Failed."""
+        """The calls of the node's own API. They raise LndError."""
         return AsyncApi(self.ask, self._lines)
 
     def within(self, answer_s: float) -> AsyncApi:

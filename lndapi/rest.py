@@ -86,7 +86,7 @@ def status_of(error: LndError) -> dict[str, Any]:
 
 
 async def _stream(lines: Lines, request: Request) -> Response:
-    """A JSON object a line. The status is that of the first, as LND has it: until then, nothing is sent."""
+    """Stream one JSON object per line. As in LND, nothing is sent before the first, which sets the HTTP status."""
     beginning, leaving = asyncio.ensure_future(_first(lines)), asyncio.ensure_future(request.receive())
     try:
         await asyncio.wait((beginning, leaving), return_when=asyncio.FIRST_COMPLETED)

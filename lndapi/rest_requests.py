@@ -24,7 +24,7 @@ def has_body(match: RestMatch, method: str) -> bool:
 
 
 def request_of(match: RestMatch, method: str, query: Iterable[tuple[str, str]], body: bytes | str) -> Message:
-    """The path overrides the query, and that the body. Raises Failed."""
+    """Build the request. The path overrides the query, which overrides the body. Raises LndError."""
     call, fields = match.call, _object(body)
     texts: dict[str, list[str]] = {}
     for name, text in query:
@@ -48,7 +48,7 @@ def _object(body: bytes | str) -> dict[str, Any]:
 def _put(fields: dict[str, Any], cls: type[Message], path: list[str], texts: list[str]) -> bool:
     """Sets a field that the URL names, as JSON would have it: `a.b=1` within a message, `a[b]=1` in a map.
 
-    Whether there is such a field. Raises Failed.
+    Returns whether there is such a field. Raises LndError.
     """
     name, _, key = path[0].removesuffix("]").partition("[")
     slot = by_name(cls).get(name)

@@ -29,7 +29,7 @@ class GrpcServer:
     def __init__(
         self, node: HandlerContext, gate: CallAuthorizer, keyring: CredentialFiles, address: str
     ) -> None:
-        """Takes its address at once. Raises Refused where it can't have it."""
+        """Binds the address at once, or raises Refused."""
         options = [
             ("grpc.max_receive_message_length", MAX_REQUEST_BYTES),
             ("grpc.so_reuseport", 0),
@@ -68,7 +68,7 @@ def _handler(node: HandlerContext, gate: CallAuthorizer, call: RpcMethod) -> Any
         return await gate.admit(node, call, given if isinstance(given, str) else "", _host(context.peer()))
 
     async def heard(messages: AsyncIterator[bytes]) -> AsyncIterator[Message]:
-        """Each is read once the last one is done with; the others wait with the client."""
+        """Decode the client's stream one message at a time, which applies backpressure."""
         async for data in messages:
             yield decode(call.request, data)
 
@@ -99,11 +99,11 @@ def _handler(node: HandlerContext, gate: CallAuthorizer, call: RpcMethod) -> Any
 
 
 async def _refuse(context: Any, error: LndError) -> bytes:
-    """Ends the call: gRPC raises what it alone catches."""
+    """Abort the call. `context.abort` raises an exception that gRPC catches."""
     await context.abort(STATUS[int(error.code)], error.text)
     return b""
 
 
 def _host(peer: str) -> str:
-    """From "ipv4:HOST:PORT" or "ipv6:[HOST]:PORT", as gRPC names who calls."""
+    """The host in gRPC's peer string, "ipv4:HOST:PORT" or "ipv6:[HOST]:PORT"."""
     return unquote(peer).partition(":")[2].rpartition(":")[0].strip("[]")

@@ -147,7 +147,7 @@ async def _requests(match: RestMatch, method: str, inbox: WebSocketInbox) -> Asy
 
 
 def _last(status: int, text: str) -> web.Response:
-    """Nothing else is served on this connection."""
+    """An error response that closes the connection."""
     response = web.Response(status=status, text=text)
     response.force_close()
     return response

@@ -88,7 +88,7 @@ def issue_member(
 
 
 def _role_of(place: Path, name: str) -> MemberRole:
-    """That of its newest certificate: a renewal must not turn a backend into a frontend."""
+    """The role in the member's current certificate, so that a renewal does not turn a backend into a frontend."""
     current = place / f"{name}.pem"
     earlier = [each for each in _issued(place) if member_of(each).name == name]
     if earlier and current.exists():
@@ -142,7 +142,7 @@ def _line(certificate: x509.Certificate, state: str) -> None:
 
 
 def _show_settings(place: Path, name: str, authority: str) -> None:
-    """What the member's configuration says; the files go along."""
+    """Print the `tls` section for the member's configuration."""
     typer.echo("tls:")
     typer.echo(f"  certificate: {place / name}.pem")
     typer.echo(f"  key: {place / name}.key")
@@ -166,7 +166,7 @@ def _issued(place: Path) -> list[x509.Certificate]:
 
 
 def _keep(place: Path, name: str, issued: IssuedCertificate) -> None:
-    """The key first, so that no certificate is ever without; nobody else may read it."""
+    """Write the key before the certificate, so that no certificate lacks its key. Both are owner-only."""
     write_private(place / f"{name}.key", issued.key)
     write_private(place / f"{name}.pem", issued.certificate)
 

@@ -47,7 +47,7 @@ T = TypeVar("T")
 
 WRONG_CONFIGURATION = REFUSED
 FAILED = 1
-# How long the loop may keep the interpreter from a thread that has just synced the disk: every message waits for it.
+# How long the loop may hold the GIL from a thread that has just finished an fsync, which every message waits for.
 SWITCH_INTERVAL_S = 0.0005
 
 app = typer.Typer(
@@ -100,7 +100,7 @@ def backend(
 
 @contextmanager
 def _fields_of(config: Path | None) -> Iterator[None]:
-    """What is wrong with a field names the file as well."""
+    """Add the file's name to errors about its fields."""
     try:
         yield
     except Misconfigured as error:
@@ -135,7 +135,7 @@ def frontend(config: ConfigFile = None) -> None:
 
 
 def _certified_name(settings: FrontendConfig) -> str:
-    """What a frontend's certificate calls it: the backend takes it under no other name."""
+    """The name in a frontend's certificate. The backend admits it under no other."""
     from node.runtime.tls.certificates import MemberRole, member_of, read_certificate
 
     if not settings.tls.configured:
@@ -420,7 +420,7 @@ class NodeProcess(Protocol):
 
 
 async def _start(*parts: NodeProcess) -> bool:
-    """One after the other; True once all have."""
+    """Start the parts in order, and return True."""
     for part in parts:
         await part.start()
     return True

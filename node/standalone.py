@@ -32,7 +32,7 @@ START_TIMEOUT_S = 30.0
 
 
 def chain_client(config: BitcoindConfig) -> tuple[ChainClient, HttpClient]:
-    """Bitcoind as configured, and the connection to close in the end."""
+    """A client of the configured bitcoind, and its HTTP connection, which the caller closes."""
     http = HttpClient(config.url)
     rpc = BitcoindRpc(http, credentials(config), wallet=config.wallet or None)
     return BitcoindClient(rpc), http
@@ -102,7 +102,7 @@ async def lead(
     standby: bool,
     on_waiting: OnWaiting | None = None,
 ) -> Store:
-    """The database that the configuration names, once it is ours; `opened`: one of this host's. Raises Refused."""
+    """Open the configured database, waiting for the lease on PostgreSQL. `opened` opens a local one. Raises Refused."""
     if not config.database:
         if standby:
             raise Refused("--standby: two backends share a PostgreSQL database; set `database`")

@@ -25,7 +25,7 @@ Drain = Callable[[str, bool], None]
 
 
 def application(picture: Picture, drain: Drain, registry: CollectorRegistry) -> Starlette:
-    """All that its owner may ask."""
+    """The full admin application, for the owner-only Unix socket."""
 
     async def show(_: Request) -> Response:
         return JSONResponse(picture())
@@ -48,7 +48,7 @@ def application(picture: Picture, drain: Drain, registry: CollectorRegistry) -> 
 
 
 def metrics_application(registry: CollectorRegistry) -> Starlette:
-    """What a port may show."""
+    """The metrics-only application, for a TCP port."""
     return Starlette(routes=[Route("/metrics", _metrics(registry))])
 
 
@@ -60,7 +60,7 @@ def _metrics(registry: CollectorRegistry) -> Callable[[Request], Response]:
 
 
 def listen_unix(path: Path) -> socket.socket:
-    """A socket that only its owner can open. Raises PermanentError where it can't be, or where another lntor answers."""
+    """Listen on an owner-only Unix socket. Raises PermanentError if that fails, or if another lntor answers there."""
     if path.is_socket() and _answers(path):
         raise PermanentError(
             f"admin.socket: {path}: another lntor listens there; end it, or give this one its own"
@@ -110,7 +110,7 @@ class _AdminConnection(http.client.HTTPConnection):
 
 
 def call(path: str, method: str, request: str) -> dict[str, Any]:
-    """Ask a running lntor. Raises TransientError where none answers, Refused where it says no."""
+    """Call a running lntor. Raises TransientError if none answers, and PermanentError if it refuses."""
     caller = _AdminConnection(path)
     try:
         caller.request(method, request)

@@ -79,7 +79,7 @@ def _remedy(target: TargetConfig) -> str:
 
 
 async def _backends(config: LntorConfig) -> list[TorFinding]:
-    """Each is asked, so that a standby's wrong password is seen before it leads."""
+    """Check every backend, so that a standby's wrong password is found before it leads."""
     settings, announce = config.backend, config.service.announce
     found, silent = [], []
     for api in settings.apis:
@@ -183,7 +183,7 @@ def _bootstrap(connection: ControlConnection, config: LntorConfig) -> Iterator[T
 
 
 def _clock(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFinding]:
-    """A tor takes no consensus from the future or long past; a wrong clock also breaks descriptors without a word."""
+    """Check the clock: tor rejects a future or expired consensus, and a wrong clock silently breaks descriptors."""
     try:
         begin, end = (
             datetime.strptime(connection.get_info(f"consensus/{which}"), "%Y-%m-%d %H:%M:%S")
@@ -218,7 +218,7 @@ def _reach(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFi
 
 
 def _twin(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFinding]:
-    """In ephemeral mode a running lntor would look like one."""
+    """Check for a duplicate service in this tor. Not in ephemeral mode, where a running lntor would look like one."""
     if config.service.mode == "directory":
         try:
             service.refuse_duplicate(connection, config.service, connection.get_conf("HiddenServiceOptions"))
@@ -227,7 +227,7 @@ def _twin(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFin
 
 
 def _elsewhere(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFinding]:
-    """Whether another tor serves the same key: only the network knows, and a running lntor can compare more of it."""
+    """Check whether another tor serves the same key, by the HSDirs and by what a running lntor has seen."""
     if config.service.mode != "directory":
         yield from _told_by_lntor(config)
         return
@@ -255,7 +255,7 @@ def _elsewhere(connection: ControlConnection, config: LntorConfig) -> Iterator[T
 def _told_by_lntor(config: LntorConfig) -> Iterator[TorFinding]:
     try:
         ago_s = admin.call(config.admin.socket, "GET", "/status")["served_elsewhere_ago_s"]
-    except (PermanentError, TransientError):  # none runs, or it is not ours to ask
+    except (PermanentError, TransientError):  # none runs, or we lack permission
         return
     if ago_s is not None and ago_s < duplicate_check.PUBLISHED_AGAIN_S:
         yield TorFinding(BAD, "key", f"{ELSEWHERE} (seen {ago_s:.0f} s ago)")

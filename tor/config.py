@@ -19,9 +19,9 @@ from node.inputs.settings import typed
 from node.inputs.yaml_files import read_yaml
 from tor.errors import PermanentError
 
-MAX_APIS = 8  # a backend and its standbys, each of which may take its time to say no
-MAX_PORT_LINES = 256  # weights repeat lines; a list in tor is no place for thousands
-# tor reads a target as a word of a line: what would end the word has no place in a path.
+MAX_APIS = 8  # a backend and its standbys, each of which may time out
+MAX_PORT_LINES = 256  # a weight repeats its line, and tor's list must stay small
+# tor parses a target as one word of a line, so a path must have no separators.
 PLAIN_PATH = re.compile(r"/[\w./@:+,-]+")
 CLIENT_KEY = "^[A-Za-z2-7]{52}$"
 
@@ -287,7 +287,7 @@ def _check_service(service: OnionServiceConfig) -> None:
 
 
 def _check_backend(backend: BackendApiConfig) -> None:
-    """Whoever hears the password can have any address announced: it is not for a network to hear."""
+    """Check the backend settings. The password can announce any address, so it must not cross a network in clear."""
     if len(backend.apis) > MAX_APIS:
         raise PermanentError(f"backend.api: more than {MAX_APIS}; name those of one node")
     if not backend.apis and (backend.authority or backend.password_file):
@@ -374,7 +374,7 @@ def first_line(path: str, field: str) -> str:
 
 @contextmanager
 def _as_refusal(prefix: str = "") -> Iterator[None]:
-    """The parsers that we share with the node raise its exception."""
+    """Convert the node's `Invalid`, raised by the shared parsers, to PermanentError."""
     try:
         yield
     except Invalid as error:

@@ -18,7 +18,7 @@ import stem.socket
 from tor.errors import PermanentError, TransientError
 
 CLOSED = ""
-# The third: in SAFECOOKIE tor proves that it knows the cookie, too.
+# AuthSecurityFailure too: in SAFECOOKIE, tor also proves that it knows the cookie.
 WRONG_COOKIE = (
     stem.connection.IncorrectCookieValue,
     stem.connection.IncorrectCookieSize,
@@ -38,7 +38,7 @@ class TorCommandError(Exception):
 
 
 class _ControlSocket(stem.socket.ControlSocket):  # type: ignore[misc]  # stem has no types
-    """stem's socket, with a time limit until `limit` lifts it: for connecting and authenticating."""
+    """stem's socket, with a timeout for connecting and authenticating, until `unlimited` lifts it."""
 
     def __init__(self, address: str, timeout_s: float) -> None:
         super().__init__()
@@ -78,7 +78,7 @@ class ControlConnection:
         cookie_file: str = "",
         on_event: OnEvent = lambda _: None,
     ) -> None:
-        """Raises TransientError where nobody answers in time, Refused where authentication can't work."""
+        """Raises TransientError if tor does not answer in time, and PermanentError if authentication cannot work."""
         self.address = address
         self.timeout_s = timeout_s
         self._on_event = on_event
@@ -96,7 +96,7 @@ class ControlConnection:
         threading.Thread(target=self._read, name="tor control", daemon=True).start()
 
     def ask(self, command: str) -> list[str]:
-        """The lines of tor's answer, without "OK". Raises TorCommandError, or Unavailable when it says nothing in time."""
+        """The lines of tor's answer, without "OK". Raises TorCommandError, or TransientError on a timeout or close."""
         with self._turn:
             try:
                 self._socket.send(command)
@@ -166,7 +166,7 @@ def _assignment(name: str, value: str | None) -> str:
 
 
 def _authenticate(control: _ControlSocket, password: str, cookie_file: str) -> tuple[str, str]:
-    """Use the best method that tor offers and we have something for; its name, and tor's version."""
+    """Authenticate by the best usable method. Returns its name and tor's version."""
     offered = stem.connection.get_protocolinfo(control)
     methods = {str(method).upper() for method in offered.auth_methods}
     cookie = cookie_file or offered.cookie_path
@@ -195,7 +195,7 @@ def _authenticate(control: _ControlSocket, password: str, cookie_file: str) -> t
 
 @contextlib.contextmanager
 def _explained(address: str, timeout_s: float) -> Iterator[None]:
-    """What stem and the system raise while connecting, said in our words, with a remedy."""
+    """Convert errors while connecting to our own, with a remedy."""
     try:
         yield
     except stem.connection.IncorrectPassword as error:

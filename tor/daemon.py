@@ -18,7 +18,7 @@ POLL_S = 0.03
 START_S = 40.0
 END_S = 5.0
 
-# Every process of the network, whatever its part.
+# The torrc lines of every process in the network.
 BASE = """
 TestingTorNetwork 1
 RunAsDaemon 0
@@ -33,7 +33,7 @@ Inside = Callable[[], AbstractContextManager[None]]
 
 
 class TorDaemon:
-    """A tor with a directory of its own. `lines` is what its torrc holds beside what every process has."""
+    """A tor process with its own directory. `lines` are added to the common torrc."""
 
     def __init__(self, name: str, directory: Path, lines: Iterable[str], inside: Inside) -> None:
         self.name = name
@@ -92,7 +92,7 @@ class TorDaemon:
         return ""
 
     def bootstrapped(self) -> int:
-        """How far it says to have come, in percent."""
+        """Its logged bootstrap progress, in percent."""
         return max(map(int, re.findall(r"Bootstrapped (\d+)%", self.log_text())), default=0)
 
     def wait_bootstrapped(self, percent: int, timeout_s: float) -> None:
@@ -116,7 +116,7 @@ class TorDaemon:
         return TransientError(f"tor {self.name}: {what}: {why}; its log ends:\n{self.log_text()[-1_500:]}")
 
     def signal(self, number: signal.Signals) -> None:
-        """SIGHUP reads the torrc again, SIGSTOP makes it hang, SIGKILL is an accident."""
+        """Send a signal: SIGHUP reloads the torrc, SIGSTOP simulates a hang and SIGKILL a crash."""
         os.kill(self.pid, number)
 
     def stop(self) -> None:
@@ -133,5 +133,5 @@ class TorDaemon:
 
 
 def ending_with_us(command: list[str]) -> list[str]:
-    """The command, so that the kernel ends it with the thread that started it, even if that one is killed."""
+    """Wrap a command so that the kernel kills it when the thread that started it ends, even by a kill."""
     return ["setpriv", "--pdeathsig", "KILL", *command] if shutil.which("setpriv") else command

@@ -35,7 +35,7 @@ class HsDirResponse(Struct, frozen=True):
 
 
 def parse(text: str) -> OnionDescriptor | None:
-    """None for what is no descriptor, or was never published."""
+    """Parse a descriptor. None if the text is not one, or it was never published."""
     certificate, revision = CERTIFICATE.search(text), REVISION.search(text)
     if certificate is None or revision is None or int(revision.group(1)) == 0:
         return None
@@ -49,7 +49,7 @@ def parse(text: str) -> OnionDescriptor | None:
 
 
 def answer(event: str) -> HsDirResponse | None:
-    """What tor's event HS_DESC_CONTENT tells; None where no directory was asked."""
+    """Parse an HS_DESC_CONTENT event. None if no HSDir was asked."""
     words = event.partition("\n")[0].split()
     if len(words) < CONTENT_WORDS:
         return None
@@ -60,7 +60,7 @@ def answer(event: str) -> HsDirResponse | None:
 
 
 def fingerprint(name: str) -> str:
-    """A relay's, out of the long name that tor's events have; empty for UNKNOWN."""
+    """A relay's fingerprint, from its long name in tor's events; empty for UNKNOWN."""
     found = DIRECTORY.match(name)
     return found.group(1) if found else ""
 

@@ -20,8 +20,8 @@ from msgspec.structs import replace
 
 from tor.descriptor import HsDirResponse, OnionDescriptor, fingerprint, key_of
 
-MAX_PERIODS = 4  # a tor publishes for two; of an older one nobody asks
-MAX_TAKERS = 16  # a period has 8 directories unless the network is told otherwise; one is enough
+MAX_PERIODS = 4  # a tor publishes for two periods; older ones are not fetched
+MAX_TAKERS = 16  # a period has 8 HSDirs by default; one is enough
 MAX_ROUNDS = 64  # HSDirs with uploads that are not answered yet
 
 
@@ -50,7 +50,7 @@ Event = DescriptorCreated | UploadStarted | UploadAccepted | UploadFailed
 
 
 class DescriptorPeriod(Struct, frozen=True):
-    """A blinded key; `takers` have a descriptor that our tor published or a later one; `first` was seen there."""
+    """One time period. `takers`: HSDirs that hold our descriptor or a later one. `first`: the first seen at one."""
 
     blinded_key: bytes
     takers: tuple[str, ...] = ()
@@ -66,7 +66,7 @@ class UploadRound(Struct, frozen=True):
 
 
 class OwnDescriptors(Struct, frozen=True):
-    """`life` grows when earlier records become void. `asked_for` is the period that clients last asked for."""
+    """`life` is a counter that grows when earlier records become void. `asked_for`: the period that clients fetch."""
 
     life: int = 0
     periods: tuple[DescriptorPeriod, ...] = ()
@@ -75,7 +75,7 @@ class OwnDescriptors(Struct, frozen=True):
 
 
 class DescriptorOwner(Enum):
-    UNKNOWN = auto()  # nothing is known yet that it could be compared with
+    UNKNOWN = auto()  # there is nothing to compare it with yet
     OURS = auto()
     ANOTHERS = auto()
 
@@ -174,7 +174,7 @@ def is_foreign(found: OnionDescriptor, own: OnionDescriptor) -> bool:
 def _first(
     asked: OwnDescriptors, directory: str, found: OnionDescriptor, own: OnionDescriptor | None
 ) -> OnionDescriptor | None:
-    """What `found` is to be compared with: what our tor shows, or was seen first; itself, where our tor's has been."""
+    """The reference for `found`: our tor's descriptor, else the first seen, else `found` if its HSDir accepted ours."""
     if own is not None and own.blinded_key == found.blinded_key:
         return own
     period = _period(asked, found.blinded_key)
@@ -192,7 +192,7 @@ def _sent(ours: OwnDescriptors, directory: str, key: bytes) -> OwnDescriptors:
 
 
 def _taken(ours: OwnDescriptors, directory: str) -> OwnDescriptors:
-    """Only when it has taken all that it was sent is it known that it has taken each."""
+    """Count an accepted upload. Tor does not say which, so they count only once the HSDir has accepted all."""
     before = next((each for each in ours.rounds if each.directory == directory), None)
     if before is None:
         return ours

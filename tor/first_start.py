@@ -29,14 +29,17 @@ class FirstStartCheck:
     def __init__(self, config: LntorConfig) -> None:
         self._config = config
         self._place = Path(config.service.directory)
-        # tor alone tells the address of a key file; an ephemeral service has one only once it is published.
+        # An ephemeral service is not checked: only tor derives the address from a key file, once it is
+        # published.
         self._admitted = config.service.mode != "directory"
         self._noted = ""
         self._met = False
         self._asked = 0
 
     def admit(self, connection: ControlConnection) -> None:
-        """Raises ServedElsewhereError while another tor answers, Unavailable while that can't be asked yet."""
+        """Raises ServedElsewhereError while another tor answers, and TransientError while that cannot be
+        checked yet.
+        """
         if not self._admitted:
             self._meet(connection)
             self._admitted = True

@@ -18,7 +18,7 @@ SYNC_S = 2.0
 def targets_of(
     roster: LntorRoster, service: OnionServiceConfig
 ) -> tuple[tuple[TargetConfig, ...], dict[str, str]]:
-    """The targets, and by name why the other frontends are none."""
+    """The targets, and the skipped frontends by name with the reason."""
     targets: dict[str, TargetConfig] = {}
     skipped = {}
     for frontend in sorted(roster.frontends, key=lambda each: each.name):
@@ -55,7 +55,7 @@ def with_members(config: LntorConfig) -> LntorConfig:
 
 
 class RosterFollower:
-    """`problem`: why the last attempt failed, if it did."""
+    """Polls the leader for the roster. `problem`: why the last attempt failed, if it did."""
 
     def __init__(self, member: MembershipClient, service: OnionServiceConfig) -> None:
         self.problem = ""

@@ -114,7 +114,7 @@ def _checked(settings: dict[str, Any]) -> LntorConfig:
 
 
 def _existing(path: Path, options: LntorInitOptions) -> LntorConfig:
-    """It may have been edited, so it is kept."""
+    """Load the existing configuration, which is kept since it may have been edited."""
     config = load(path)
     if not config.cluster.directory:
         raise PermanentError(
@@ -147,7 +147,7 @@ def _check_tor(config: LntorConfig, say: Say) -> None:
 
 
 def _make(folder: Path, mode: int) -> None:
-    """Whatever the umask: Tor's user must get through."""
+    """Create a directory and its parents, with modes that let Tor's user through whatever the umask."""
     try:
         for each in reversed([folder, *folder.parents]):
             if not each.exists():

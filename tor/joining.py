@@ -163,7 +163,7 @@ class MembershipClient:
         return key
 
     def ask(self) -> LntorRoster:
-        """The leader's roster. Nothing is written, and the leader takes it for no sign of life."""
+        """Fetch the leader's roster. Nothing is written, and the leader does not count it as a sign of life."""
         return self._call("sync", {"trusts": self.trusts(), "probe": True}, LntorRoster)
 
     def sync(self) -> LntorRoster:
@@ -253,7 +253,7 @@ def _by_fingerprint(bundle: bytes) -> dict[str, str]:
 
 
 def _pinned(address: str, token: LntorJoinToken) -> str:
-    """Those of a server's CA certificates that the token names. Nothing secret is sent to get them."""
+    """Fetch the server's CA certificates, and return those that the token pins. No secret is sent."""
     _, bundle = _request(address, _context(None), "GET", "ca", None)
     pinned = "".join(pem for fingerprint, pem in _by_fingerprint(bundle).items() if fingerprint in token.ca)
     if not pinned:

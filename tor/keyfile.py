@@ -64,7 +64,7 @@ def read_key(path: Path) -> bytes | None:
 
 
 def write_key(path: Path, key: bytes) -> None:
-    """Keep a key, whole or not at all, for its owner's eyes alone. Raises PermanentError where that is not possible."""
+    """Write a key atomically, readable only by its owner. Raises PermanentError."""
     write_atomically(path, HEADER + key, 0o600)
 
 
@@ -88,7 +88,7 @@ def write_atomically(path: Path, data: bytes, mode: int) -> None:
 
 
 def _sync(directory: Path) -> None:
-    """Or a power cut could bring back a certificate that the backend has retired."""
+    """Fsync a directory, or a power cut could bring back a certificate that the backend has retired."""
     handle = os.open(directory, os.O_RDONLY)
     try:
         os.fsync(handle)
@@ -97,7 +97,7 @@ def _sync(directory: Path) -> None:
 
 
 def check_directory(directory: Path) -> None:
-    """A service directory that is there holds a sound key, or none yet. Raises PermanentError."""
+    """Raise PermanentError unless the service directory holds a valid key, or none yet."""
     try:
         public = (directory / PUBLIC_FILE).read_bytes()
     except FileNotFoundError:
@@ -150,7 +150,7 @@ def _served_file(place: Path) -> Path:
 
 
 def _served_here(address: str) -> str:
-    """Of no use on another host: whoever copies a key may copy what lies beside it."""
+    """The marker's text. It names this host, because the file may be copied along with the key."""
     try:
         host = MACHINE_ID.read_text().strip()
     except OSError:
@@ -159,7 +159,7 @@ def _served_here(address: str) -> str:
 
 
 def lock(path: Path) -> IO[bytes]:
-    """Hold the one right to serve a key on this host. Raises TransientError while another lntor has it."""
+    """Take this host's exclusive lock on a key. Raises TransientError while another lntor holds it."""
     try:
         file = path.open("ab")
     except OSError as error:

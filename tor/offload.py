@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 async def run_in_thread(work: Callable[[], T], timeout_s: float) -> T:
-    """What `work` returns or raises; TimeoutError when it takes too long (its thread is left to itself)."""
+    """Run `work` and return its result. Raises TimeoutError if it takes too long, and abandons the thread."""
     loop = asyncio.get_running_loop()
     answer: asyncio.Future[T] = loop.create_future()
 

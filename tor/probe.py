@@ -9,7 +9,7 @@ MAX_STATUS_LINE = 256
 
 
 async def probe(target: TargetConfig, timeout_s: float) -> tuple[bool, str]:
-    """Whether the target may be given connections, and why not. Never raises for what a network does."""
+    """Whether the target is healthy, and if not, why. Network errors are not raised."""
     try:
         async with asyncio.timeout(timeout_s):
             if target.health:

@@ -90,7 +90,7 @@ def _step(state: AnnounceState, event: Event, now_s: float) -> tuple[AnnounceSta
                 return state, ()
             return AnnounceState(state.announce, address, api=state.api, busy=state.busy), ()
         case AnnounceSucceeded() | AnnounceFailed() if event.address != state.address:
-            return replace(state, busy=False), ()  # of an address that we no longer have
+            return replace(state, busy=False), ()  # about a former address
         case AnnounceSucceeded():
             return _told(state, event, now_s)
         case AnnounceFailed(why=why):

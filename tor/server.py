@@ -101,7 +101,7 @@ class LntorServer:
         self.post(service_state.DrainTarget(address, on))
 
     def _hold_key(self) -> Any:
-        """Nobody else on this host serves our key, and it is sound."""
+        """Lock the key against other lntors on this host, and validate it."""
         settings = self.config.service
         place = Path(settings.directory if settings.mode == "directory" else settings.key_file)
         try:
@@ -168,7 +168,7 @@ class LntorServer:
             self.publisher.post(PublisherTick())
 
     def _reload(self) -> None:
-        """SIGHUP: the targets of the configuration file; all else stays until a restart."""
+        """On SIGHUP, reload the targets from the configuration file. Other changes need a restart."""
         try:
             fresh = load(self._path)
         except PermanentError as error:
@@ -221,7 +221,7 @@ class LntorServer:
         self.post(service_state.ControlLost(why))
 
     async def _attend(self) -> None:
-        """Connect, and ask tor again and again what it has, at once when it says that something changed."""
+        """Connect to tor and poll its state, also at once after each of its change events."""
         loop = asyncio.get_running_loop()
 
         def told(text: str) -> None:
@@ -274,7 +274,7 @@ class LntorServer:
         return await run_in_thread(work, MAX_ASKS * self.config.control.timeout_s + more_s)
 
     def _told(self, text: str) -> None:
-        """An event of tor."""
+        """Handle an asynchronous event from tor."""
         if text == CLOSED:
             self._wake.set()
             return
@@ -296,7 +296,7 @@ class LntorServer:
             self._log.error("not_remembered", why=str(error))
 
     def _announce(self, address: str | None) -> None:
-        """Have the file of the announced address say so: the backend reads it there."""
+        """Write or remove `service.address_file`, from which the backend reads the address."""
         settings = self.config.service
         if not settings.address_file:
             return

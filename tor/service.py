@@ -16,7 +16,9 @@ OWN_CLIENTS = "lntor-"  # files of ours among a directory's authorized clients
 
 
 def connect(config: LntorConfig, on_event: OnEvent) -> ControlConnection:
-    """A connection to a tor that can hold the service. Raises PermanentError for one that can't, Unavailable for none."""
+    """Connect to tor and check that it can host the service. Raises PermanentError if not, TransientError if
+    it is away.
+    """
     control = config.control
     connection = ControlConnection(
         control.address,
@@ -153,7 +155,7 @@ def _apply_ephemeral(
 
 
 def ephemeral_addresses(connection: ControlConnection, *, own: bool = False) -> set[str]:
-    """Services of this control connection, and unless only its `own` are meant those that live without one."""
+    """The ephemeral services of this control connection, and unless `own`, the detached ones."""
     found: set[str] = set()
     for key in ("onions/current",) if own else ("onions/current", "onions/detached"):
         try:
@@ -166,7 +168,7 @@ def ephemeral_addresses(connection: ControlConnection, *, own: bool = False) -> 
 def observe_service(
     connection: ControlConnection, service: OnionServiceConfig, address: str
 ) -> tuple[tuple[str, ...] | None, int]:
-    """The ports that tor has for the service (ephemeral: any, while it is there), and clients' circuits."""
+    """The service's ports in tor (empty if ephemeral, None if absent), and the number of client circuits."""
     circuits = connection.get_info("circuit-status").count("PURPOSE=HS_SERVICE_REND")
     if service.mode == "directory":
         return service_options.ports_of(
@@ -183,7 +185,7 @@ def remove_service(connection: ControlConnection, service: OnionServiceConfig) -
 
 
 def _place_files(directory: Path, service: OnionServiceConfig) -> None:
-    """Clients that are let in, and the address of an onionbalance in front, where tor looks for them."""
+    """Write the authorized clients and the Onionbalance address into the service directory."""
     if not service.authorized_clients and not service.onion_balance_master and not directory.exists():
         return
     _own_directory(directory)
@@ -218,7 +220,7 @@ def _place(path: Path, text: str) -> None:
 
 
 def _give(path: Path) -> None:
-    """What root makes belongs to the owner of where it is, who is tor."""
+    """As root, give the path to the owner of its directory, who is tor's user."""
     if os.geteuid() == 0:
         owner = path.parent.stat()
         os.chown(path, owner.st_uid, owner.st_gid)

@@ -6,12 +6,12 @@ from tor.config import OnionServiceConfig
 
 Options = list[tuple[str, str]]
 
-# A target that every connection fails at once: for when nothing may be given to any frontend.
+# A target at which every connection fails at once, for when no frontend may be used.
 NOWHERE = "unix:/nonexistent/lntor"
 
 
 def port_lines(port: int, targets: Iterable[tuple[str, int]]) -> tuple[str, ...]:
-    """One line for each share of each (target, weight): tor draws among the lines."""
+    """One port line per unit of each target's weight: tor picks a line at random."""
     return tuple(f"{port} {target}" for target, weight in targets for _ in range(weight))
 
 
@@ -56,7 +56,7 @@ def directory_of(block: Options) -> str:
 
 
 def merged(current: Options, directory: str, block: Options) -> Options:
-    """All services of a tor with ours replaced or added; an empty block leaves it out. tor takes all or none."""
+    """All of a tor's services, with ours replaced, added or (for an empty block) removed. SETCONF needs them all."""
     others = [each for each in blocks(current) if directory_of(each) != directory.rstrip("/")]
     return [option for each in others for option in each] + block
 

@@ -49,7 +49,7 @@ def status(
 
 
 def text(picture: dict[str, Any]) -> str:
-    """The same for people."""
+    """The status as text."""
     tor = picture["tor"]
     lines = [
         f"address     {picture['address'] or 'not known yet'}",
@@ -113,7 +113,7 @@ def _target(target: dict[str, Any]) -> str:
 
 
 def _elsewhere(state: ServiceState) -> bool:
-    """Nobody can see that the other has ended; until what it published is forgotten, it may not have."""
+    """Whether another tor may still serve the key. Its end cannot be seen until its descriptor has expired."""
     return state.elsewhere_s is not None and time.monotonic() - state.elsewhere_s < PUBLISHED_AGAIN_S
 
 

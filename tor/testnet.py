@@ -23,7 +23,7 @@ from tor.namespace import NetworkNamespace
 RELAYS = 3
 START_S = 90.0
 JOIN_S = 60.0
-# Long, since hidden service directories change every 24 of them; the vote itself is triggered.
+# Long, since HSDirs rotate every 24 intervals. The first vote is triggered explicitly.
 VOTING_INTERVAL_S = 1_800
 ONIONBALANCE_INTERVAL_S = 20  # what `onionbalance --is-testnet` takes for granted
 TRIGGERED_INTERVAL_S = 5
@@ -42,7 +42,7 @@ ServerDNSResolvConfFile /dev/null
 ServerDNSAllowBrokenConfig 1
 VanguardsLiteEnabled 0
 TestingMinTimeToReportBandwidth 1 day
-"""  # The last: or one relay would report a bandwidth before the others, and be taken for every hop.
+"""  # The last line: else the first relay to report bandwidth is chosen for every hop.
 AUTHORITY = f"""
 AuthoritativeDirectory 1
 V3AuthoritativeDirectory 1
@@ -122,7 +122,7 @@ class TorNetwork:
             each.wait_bootstrapped(100, START_S)
 
     def join(self, name: str, *lines: str, wait: bool = True) -> TorDaemon:
-        """One more tor that is no relay; up when this returns, unless it is not waited for."""
+        """Start another tor that is not a relay, and with `wait`, wait until it has bootstrapped."""
         daemon = self._daemon(name, *lines)
         daemon.start()
         if wait:
@@ -203,9 +203,9 @@ class TorNetwork:
     def _vote_late(self, authority: TorDaemon) -> None:
         """Have the next vote a whole long interval from now, instead of at the next half hour of the clock.
 
-        A tor numbers its descriptors by the seconds since its consensus's twenty-four rounds began. Where the next
-        consensus is of another rhythm than the first, two tors of one key that hold one each count from different
-        moments, and directories refuse the descriptors of whoever counts less.
+        A tor numbers its descriptors by the seconds since its consensus's twenty-four rounds began. If the
+        next consensus has a different schedule from the first, two tors with one key may count from different
+        moments, and HSDirs refuse the descriptors with the lower numbers.
         """
         with authority.control() as control:
             control.set_conf(
@@ -217,7 +217,7 @@ class TorNetwork:
 
 
 def _wait_microdescriptors(relay: TorDaemon, count: int) -> None:
-    """Clients ask a relay for these; one that finds none waits for long. What it says of its bootstrap may lag."""
+    """Wait until a relay has all microdescriptors, or its clients would wait long. Its bootstrap status may lag."""
 
     def has_all() -> bool:
         files = relay.directory.glob("cached-microdescs*")

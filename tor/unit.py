@@ -79,7 +79,7 @@ def systemctl(*words: str) -> None:
 
 
 async def feed_watchdog() -> None:
-    """Say that lntor has started, then that its loop still turns. Returns where systemd asks for no pings."""
+    """Send READY=1, then watchdog pings. Returns if systemd asks for no pings."""
     address, period_us = os.environ.get("NOTIFY_SOCKET", ""), os.environ.get("WATCHDOG_USEC", "")
     if not address.startswith(("/", "@")):
         return
@@ -87,7 +87,7 @@ async def feed_watchdog() -> None:
         sender.settimeout(1.0)
         state = b"READY=1"
         while True:
-            with contextlib.suppress(OSError):  # systemd reports pings that stay away
+            with contextlib.suppress(OSError):  # systemd reports missing pings
                 sender.sendto(state, "\0" + address[1:] if address.startswith("@") else address)
             if not period_us.isdecimal() or not int(period_us):
                 return

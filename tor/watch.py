@@ -31,7 +31,7 @@ class DuplicateKeyMonitor:
         self._log = structlog.get_logger()
 
     def hear(self, text: str) -> None:
-        """An event HS_DESC of our service."""
+        """Handle an HS_DESC event of our service."""
         event = descriptor_tracking.parse_hs_desc(text)
         if event is None:
             return
@@ -43,7 +43,7 @@ class DuplicateKeyMonitor:
             self._wake.set()
 
     def forget(self) -> None:
-        """The control connection has gone, and perhaps its tor."""
+        """Discard the records: the control connection was lost, and tor may have restarted."""
         self._ours = descriptor_tracking.after_tor_restart(self._ours)
 
     async def run(self, address: Callable[[], str], post: Callable[[service_state.Event], None]) -> None:

@@ -55,14 +55,16 @@ def _values(slot: ProtoField, value: Any) -> Any:
 
 
 def from_plain(cls: type[M], data: object, ignore: Ignore = None) -> M:
-    """A message from decoded JSON. `ignore` is given each unknown key that has a value; without it, they are refused. Raises Failed."""
+    """A message from decoded JSON. Unknown keys with a value go to `ignore`, or are refused without it.
+    Raises LndError.
+    """
     if not isinstance(data, Mapping):
         raise invalid("the body: an object is needed")
     return json_format.ParseDict(_checked(cls, data, "", ignore), cls())
 
 
 def _checked(cls: type[Message], data: Mapping[str, Any], prefix: str, ignore: Ignore) -> dict[str, Any]:
-    """Without nulls and unknown keys, and certain to parse."""
+    """Validate a JSON object so that it is certain to parse, and drop its nulls and unknown keys."""
     fields: dict[str, Any] = {}
     taken: dict[str, str] = {}
     for name, value in data.items():

@@ -14,7 +14,7 @@ def encode(message: Message) -> bytes:
 
 
 def decode(cls: type[M], data: bytes) -> M:
-    """Raises Failed."""
+    """Raises LndError."""
     try:
         return cls.FromString(data)
     except DecodeError as error:

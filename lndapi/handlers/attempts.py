@@ -135,7 +135,7 @@ def shown_route(view: RouteInfo) -> ln.Route:
 
 
 def _hop(here: HopInfo, after: HopInfo) -> ln.Hop:
-    """`after`: what the node of this hop sends on; the last one keeps it."""
+    """`after` is the next hop, which has what this node forwards; for the last hop, that hop itself."""
     fee_msat = here["amount_msat"] - after["amount_msat"]
     return ln.Hop(
         chan_id=short_channel_id(here["short_channel_id"]),
@@ -151,7 +151,7 @@ def _hop(here: HopInfo, after: HopInfo) -> ln.Hop:
 
 
 def _failure(attempt: AttemptInfo) -> ln.Failure:
-    """A stranger wrote the message: what cannot be read of it is left out."""
+    """Convert an attempt's failure. The message is untrusted, so what cannot be decoded is left out."""
     code = FAILURE_CODES.get(attempt["onion_failure"] or "", ln.Failure.UNKNOWN_FAILURE)
     try:
         said: object = bolt4.decode_failure(bytes.fromhex(attempt["failure_message"] or ""))

@@ -108,6 +108,6 @@ async def subscribe_channel_backups(
 
 
 def _cause(error: NodeRefusedError) -> str:
-    """For a backup that does not open, clients look for LND's words."""
+    """The error text: LND's for a backup that cannot be decrypted, since clients match it."""
     is_unreadable = error.error_code == ErrorCode.INVALID_ARGUMENT
     return "chacha20poly1305: message authentication failed" if is_unreadable else error.text

@@ -55,7 +55,8 @@ async def channel_events(node: HandlerContext) -> AsyncGenerator[Update]:
             now_s = time.monotonic()
             if event is not None:
                 watched |= dict.fromkeys(_concerned(event, known), now_s + WATCH_S)
-                if event["kind"] == "peer" and not event["connected"]:  # it may be back before the next look
+                # it may reconnect before the next poll
+                if event["kind"] == "peer" and not event["connected"]:
                     for update in _disconnected(known.get(event["node_id"], {})):
                         yield update
             if now_s >= look_s:
@@ -107,7 +108,7 @@ async def _look(
 
 
 def _changes(before: ChannelSnapshot, view: ChannelDetails) -> Iterator[Update]:
-    """Also of the stages that it passed between two looks."""
+    """The events since the last snapshot, including those of stages that were passed between two polls."""
     now = _seen(view)
     if now.stage is ChannelStage.UNFUNDED:
         return

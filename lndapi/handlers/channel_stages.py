@@ -16,7 +16,7 @@ TXID_DIGITS = 64
 
 
 class ChannelStage(IntEnum):
-    """In the order of a channel's life."""
+    """LND's lifecycle stages, in order."""
 
     UNFUNDED = 0  # in no list
     PENDING_OPEN = 1
@@ -63,7 +63,7 @@ def in_order(views: list[ChannelDetails], wanted: ChannelStage) -> list[ChannelD
 
 
 async def channel_at(node: HandlerContext, point: ln.ChannelPoint) -> ChannelDetails | None:
-    """Of any age. Raises Failed where the point is malformed."""
+    """The channel with this funding outpoint, open or closed. Raises LndError if the point is malformed."""
     txid = bytes.fromhex(txid_of(point))[::-1]
     if point.output_index > 0xFFFF:
         return None

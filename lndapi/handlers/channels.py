@@ -161,13 +161,13 @@ def _constraints(limits: ChannelLimits) -> ln.ChannelConstraints:
 
 
 def channel_point(view: ChannelInfo) -> str:
-    """TXID:OUTPUT of an entry of `channels`; without a transaction, nothing."""
+    """The funding outpoint (TXID:OUTPUT) of an entry of `channels`; empty without a funding transaction."""
     txid = view["funding_txid"]
     return f"{txid}:{funding_output(view['channel_id'], txid)}" if txid else ""
 
 
 def funding_output(channel_id: str, funding_txid: str) -> int:
-    """A channel's id is its transaction's with the number of the output mixed in (BOLT 2)."""
+    """The funding output index, which BOLT 2 XORs into the txid to make the channel id."""
     return int(channel_id[-4:], 16) ^ int.from_bytes(bytes.fromhex(funding_txid)[1::-1], "big")
 
 
@@ -205,8 +205,8 @@ async def open_channel_sync(node: HandlerContext, request: ln.OpenChannelRequest
 async def open_channel(
     node: HandlerContext, request: ln.OpenChannelRequest
 ) -> AsyncIterator[ln.OpenStatusUpdate]:
-    """That its transaction is sent, and that the channel can be used."""
-    stream_id = secrets.token_bytes(32)  # it only ties the two updates together
+    """Stream two updates: when the funding is broadcast, and when the channel is usable."""
+    stream_id = secrets.token_bytes(32)  # it only correlates the two updates
     async with node.news.listen("channel") as events:
         point = await open_channel_sync(node, request)
         pending = ln.PendingUpdate(txid=point.funding_txid_bytes, output_index=point.output_index)
@@ -263,7 +263,7 @@ async def batch_open_channel(
 
 
 def _wanted(order: Order, node_id: str, *, is_all: bool = False) -> ChannelRequest:
-    """With `is_all`, its `funding_sat` is 0. In the order, zero means the default, as in LND."""
+    """Convert LND's request, in which zero means the default. With `is_all`, `funding_sat` is 0."""
     if not is_all:
         _check_amounts(order)
     if order.remote_max_htlcs > MAX_HTLCS:
@@ -309,7 +309,7 @@ def _check_amounts(order: Order) -> None:
 
 
 async def _explain(node: HandlerContext, wanted: Sequence[ChannelRequest], min_confirmations: int) -> None:
-    """Raises LND's words for why the node has refused, where clients look for them."""
+    """After a refusal by the node, raise LND's error text for the causes that clients match."""
     own_id = (await node.api.getinfo())["node_id"]
     for each in wanted:
         if each.funding_sat and each.funding_sat < LND_MIN_FUNDING_SAT:

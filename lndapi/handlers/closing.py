@@ -22,7 +22,7 @@ FIRST_LOOK_S, LOOK_S = 0.05, 1.0  # between polls of a closing channel
 async def close_channel(
     node: HandlerContext, request: ln.CloseChannelRequest
 ) -> AsyncIterator[ln.CloseStatusUpdate]:
-    """Each closing transaction as it is signed, and the one that confirms."""
+    """Stream each closing transaction as it is signed, and then the one that confirms."""
     if not request.HasField("channel_point"):
         raise request_error("must specify channel point in close channel")
     if request.force:

@@ -59,7 +59,7 @@ def _channel_fees(view: ChannelDetails, terms: LocalPolicy) -> ln.ChannelFeeRepo
 
 
 async def _earned_sat(node: HandlerContext, days: list[DayTotals], last: int) -> int:
-    """In the last so many times 24 hours: the daily totals, and the forwards of the day on which that span begins."""
+    """The fees earned in the last `last` times 24 hours: daily totals, plus the forwards of the partial first day."""
     since_s = now_s() - last * DAY_S
     first_day = int(since_s // DAY_S)
     earned_msat = sum(day["forward_fees_msat"] for day in days if day["day"] > first_day)
@@ -79,7 +79,7 @@ async def _earned_sat(node: HandlerContext, days: list[DayTotals], last: int) ->
 async def update_channel_policy(
     node: HandlerContext, request: ln.PolicyUpdateRequest
 ) -> ln.PolicyUpdateResponse:
-    """For one channel, or for each that is open; what went wrong with one is told of that one."""
+    """Update one channel or all open ones. Failures are reported per channel."""
     if request.WhichOneof("scope") is None:
         raise request_error("unknown scope: <nil>")
     wanted = _wanted(request)
@@ -118,7 +118,7 @@ async def _update(
 
 
 def _beyond_limits(wanted: SetFeesArguments, terms: LocalPolicy, limits: ChannelLimits) -> str:
-    """The node would announce the nearest amounts that the peer allows, instead of those asked for."""
+    """Why the HTLC limits are invalid, if they are. The node would silently clamp them to what the peer allows."""
     least = wanted.get("htlc_minimum_msat", terms["htlc_minimum_msat"])
     most = wanted.get("htlc_maximum_msat", terms["htlc_maximum_msat"])
     if least < (limit := limits["htlc_minimum_msat"]):
@@ -164,7 +164,7 @@ def _wanted(request: ln.PolicyUpdateRequest) -> SetFeesArguments:
 async def update_chan_status(
     node: HandlerContext, request: router_pb2.UpdateChanStatusRequest
 ) -> router_pb2.UpdateChanStatusResponse:
-    """Whatever is enabled is announced as disabled all the same while its peer is away."""
+    """Enable or disable a channel. It is announced as disabled anyway while its peer is offline."""
     view = await stages.channel_at(node, request.chan_point)
     if view is None or stages.stage(view) > ChannelStage.WAITING_CLOSE:
         raise request_error(f"edge not found: op={stages.point_name(request.chan_point)}")

@@ -30,7 +30,7 @@ class _ForwardsArguments(TypedDict, total=False):
 async def forwarding_history(
     node: HandlerContext, request: ln.ForwardingHistoryRequest
 ) -> ln.ForwardingHistoryResponse:
-    """Of those in a span of time that use the named channels, `index_offset` are passed over."""
+    """The forwards in a time range that use the named channels, skipping `index_offset` of them."""
     found = await _forwards(node, request)
     events = [_event(view) for view in found]
     if request.peer_alias_lookup:
@@ -67,7 +67,7 @@ async def _forwards(node: HandlerContext, request: ln.ForwardingHistoryRequest) 
 
 
 async def _aliases(node: HandlerContext, channels: set[str | None]) -> dict[str | None, str]:
-    """Of the peers of those that are still open."""
+    """The peer aliases of those of these channels that are still open."""
     peers = {view["short_channel_id"]: view["node_id"] for view in await node.api.channels()}
     names = {
         node_id: await _alias(node, node_id) for node_id in {peers[each] for each in channels & peers.keys()}

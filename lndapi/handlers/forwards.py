@@ -31,7 +31,7 @@ class AnswerForwardArguments(TypedDict):
 async def htlc_interceptor(
     node: HandlerContext, answers: AsyncIterator[router_pb2.ForwardHtlcInterceptResponse]
 ) -> AsyncIterator[router_pb2.ForwardHtlcInterceptRequest]:
-    """Until the client leaves, or says what makes no sense: it may come back, and hears again of all that waits."""
+    """Runs until the client leaves or sends an invalid answer. If it returns, all held HTLCs are sent again."""
     coming = asyncio.Queue[InterceptedHtlc | Ended]()
     channels: dict[int, str] = {}  # the node's ids, by the client's
     tasks = (
@@ -54,7 +54,7 @@ async def htlc_interceptor(
 
 
 async def _tell(node: HandlerContext, coming: asyncio.Queue[InterceptedHtlc | Ended]) -> None:
-    """One after the other: for a client that reads slowly they wait at the node."""
+    """Queue intercepted HTLCs one at a time, so that for a slow client they wait at the node."""
     try:
         async with aclosing(node.api.intercept()) as lines:
             async for line in lines:
@@ -100,7 +100,7 @@ async def _hear(
 
 
 def _decided(answer: router_pb2.ForwardHtlcInterceptResponse) -> AnswerForwardArguments:
-    """Raises LndError for what the node can't promise."""
+    """Convert the client's resolution. Raises LndError for what the node does not support."""
     match answer.action:
         case router_pb2.SETTLE:
             return {"action": "settle", "preimage": answer.preimage.hex()}

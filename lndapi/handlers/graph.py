@@ -171,7 +171,7 @@ def _unspent(channels: Iterable[GraphChannelDetails]) -> list[LndEdge]:
 async def _with_ours(
     node: HandlerContext, own_id: str, public: list[LndEdge], of: str | None = None
 ) -> list[LndEdge]:
-    """By short channel id. What gossip lacks of our own channels is added; `of`: only those of this node."""
+    """The edges by short channel id, with our channels added where gossip lacks them. `of`: only that node's."""
     edges = {each.short_channel_id: each for each in public}
     for view in await node.api.channeldetails(node_id=None if of == own_id else of):
         name, terms, close = view["short_channel_id"], view["terms"], view["close"]

@@ -26,7 +26,7 @@ DEFAULT_EXPIRY_S, MAX_EXPIRY_S = 86_400, 365 * 86_400  # these and the next thre
 MAX_MEMO_BYTES = 1_024
 MIN_CLTV_EXPIRY = 24
 MAX_HINTS = 20
-EXPIRY_LOOK_S = 5.0  # between looks at an invoice that has expired by our clock, and not yet by the node's
+EXPIRY_LOOK_S = 5.0  # between polls of an invoice that has expired by our clock, but not the node's
 UNKNOWN_INVOICE = "unable to locate invoice"
 PENDING = (ln.Invoice.OPEN, ln.Invoice.ACCEPTED)
 INVOICE_FIELDS = "memo value value_msat description_hash expiry cltv_expiry fallback_addr route_hints private"
@@ -207,7 +207,7 @@ async def _shown(node: HandlerContext, view: InvoiceInfo) -> ln.Invoice:
 
 
 async def _with_preimages(node: HandlerContext, views: list[InvoiceInfo]) -> list[InvoiceInfo]:
-    """Those of unpaid invoices too, but unlike in LND only for callers that could have chosen them."""
+    """Add the preimages of unpaid invoices. Unlike in LND, only callers with invoices:write get them."""
     unpaid = [view for view in views if not view["preimage"] and not view["hold"]]
     if not unpaid or not node.may("invoices:write"):
         return views
@@ -267,7 +267,7 @@ async def _page(
 async def subscribe_invoices(
     node: HandlerContext, request: ln.InvoiceSubscription
 ) -> AsyncIterator[ln.Invoice]:
-    """Each when it is made and when it is paid; first what came after the indexes that the client names."""
+    """Stream each invoice when it is created and when it is settled, after a replay from the client's indexes."""
     async with node.news.listen("invoice") as events:
         added, settled = min(request.add_index, MAX_INDEX), min(request.settle_index, MAX_INDEX)
         while added and (page := await _page(node, after=added, count=MAX_LISTED)):
@@ -292,7 +292,7 @@ async def subscribe_invoices(
 async def subscribe_single_invoice(
     node: HandlerContext, request: invoices_pb2.SubscribeSingleInvoiceRequest
 ) -> AsyncIterator[ln.Invoice]:
-    """As it is now, or once it is made, and as it changes, until it is settled or canceled."""
+    """Stream an invoice's current state (once it exists) and each change, until it is settled or canceled."""
     payment_hash = request_fields.sized(request.r_hash)
     async with node.news.listen("invoice", payment_hash=payment_hash) as events:
         try:

@@ -66,7 +66,7 @@ async def list_permissions(node: HandlerContext, _: ln.ListPermissionsRequest) -
 async def check_macaroon_permissions(
     node: HandlerContext, request: ln.CheckMacPermRequest
 ) -> ln.CheckMacPermResponse:
-    """As in LND, an IP caveat is compared with the address of whoever asks."""
+    """As in LND, an IP caveat is compared with the caller's address."""
     needed, uri = _texts(request.permissions), request.fullMethod
     if request.check_default_perms_from_full_method:
         cannot = "cannot check default permissions from full method"

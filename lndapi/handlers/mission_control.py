@@ -69,7 +69,7 @@ async def import_mission_control(
 
 
 def _pair(pair: router_pb2.PairHistory) -> ImportedPair:
-    """Raises Failed."""
+    """Convert and validate an imported pair. Raises LndError."""
     source, target, seen = (
         request_fields.vertex(pair.node_from),
         request_fields.vertex(pair.node_to),

@@ -104,7 +104,7 @@ async def get_version(node: HandlerContext, request: version_pb2.VersionRequest)
 
 @serve("lnrpc.Lightning.GetDebugInfo", refuses={"include_log": "the log is on the backend's host"})
 async def get_debug_info(node: HandlerContext, _: ln.GetDebugInfoRequest) -> ln.GetDebugInfoResponse:
-    """What this is; configuration and log are the operator's alone."""
+    """Only the implementation and version: configuration and log are for the operator alone."""
     info = await node.api.getinfo()
     return ln.GetDebugInfoResponse(config={"implementation": "lnnode", "version": info["version"]})
 

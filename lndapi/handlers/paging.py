@@ -23,7 +23,7 @@ class TimeRange(NamedTuple):
 
     @classmethod
     def of(cls, since_s: int, until_s: int) -> "TimeRange":
-        """Raises Failed."""
+        """Raises LndError."""
         if since_s >= until_s > 0:
             raise request_error(f"start date({since_s}) must be before end date({until_s})")
         return cls(since_s, until_s)

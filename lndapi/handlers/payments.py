@@ -38,7 +38,7 @@ _cancelling: set[asyncio.Task[None]] = set()  # the loop keeps only weak referen
 
 
 class PaymentTarget(NamedTuple):
-    """Whom to pay, and how much: from an invoice, or from the request's own fields."""
+    """The payee and amount, from an invoice or from the request's own fields."""
 
     node_id: str
     payment_hash: str
@@ -67,7 +67,7 @@ async def send_payment(
 async def paying(
     node: HandlerContext, request: router_pb2.SendPaymentRequest
 ) -> AsyncGenerator[PaymentDetails]:
-    """The payment at each change, until its end. Other payments of the same hash, before or after, have other indexes."""
+    """Start a payment, and yield each change until it ends. Its index tells it from others of the same hash."""
     payment_hash, start = _prepared(node, request)
     async with node.news.listen("attempt", payment_hash=payment_hash) as events:
         index = (await _start(node, request, start))["index"]
@@ -162,7 +162,7 @@ def _of_invoice(request: router_pb2.SendPaymentRequest) -> PaymentTarget:
 
 
 def _of_dest(request: router_pb2.SendPaymentRequest) -> PaymentTarget:
-    """A keysend, a probe, or the terms of an invoice one by one."""
+    """The target of a keysend, a probe, or an invoice given as separate fields."""
     amount_msat, node_id = (
         request_fields.msat(request.amt, request.amt_msat),
         request_fields.vertex(request.dest),
@@ -196,7 +196,7 @@ def _check_shards(request: router_pb2.SendPaymentRequest, payee: PaymentTarget) 
 async def _start(
     node: HandlerContext, request: router_pb2.SendPaymentRequest, start: Start
 ) -> PaymentDetails:
-    """The node checks expiry and payee, since it first tells whether the hash is paid or in flight."""
+    """Start the payment. The node checks expiry and payee, since a paid or in-flight hash must be reported first."""
     try:
         return await ask_to_pay(start())
     except LndError as error:
@@ -241,7 +241,7 @@ async def found_payment(node: HandlerContext, payment_hash: str) -> PaymentDetai
 async def track_payment(
     node: HandlerContext, request: router_pb2.TrackPaymentRequest
 ) -> AsyncIterator[ln.Payment]:
-    """As it is, and at each change until its end."""
+    """Stream the payment's current state, and each change until it ends."""
     payment_hash = request_fields.sized(request.payment_hash)
     async with node.news.listen("attempt", payment_hash=payment_hash) as events:
         first = view = await found_payment(node, payment_hash)
@@ -253,7 +253,7 @@ async def track_payment(
 
 
 async def _next(events: ClientSubscription[AttemptLine], view: PaymentDetails) -> PaymentDetails:
-    """Events lag behind answers: an older one tells of a state that has passed, or of an earlier payment."""
+    """The next event newer than `view`. Events lag behind answers, so older ones are skipped."""
     while (event := await anext(events))["number"] <= view["number"]:
         pass
     return event

@@ -13,12 +13,12 @@ from node.schema.peers import PeerDetails
 
 KEY_SIZE = 33
 CONNECT_S = 120  # LND's default
-FIRST_TRY_S = 1.0  # for a permanent peer: enough to hear of a malformed address
+FIRST_TRY_S = 1.0  # for a permanent peer: enough to detect a malformed address
 FIRST_CUSTOM_TYPE = 32_768
 
 
 def checked_key(text: str) -> str:
-    """In lower case."""
+    """Validate a public key in hex, and return it in lower case."""
     try:
         key = bytes.fromhex(text)
     except ValueError as error:

@@ -100,7 +100,7 @@ def _status_flags(view: ChannelDetails) -> str:
 
 
 def _closer(view: ChannelDetails) -> ln.Initiator.ValueType:
-    """Who began the cooperative close, and whose commitment ended the channel."""
+    """The close initiator, from who began the cooperative close and whose commitment was used."""
     close = stages.close_of(view)
     by_us = {close["cooperative"]["begun_by_us"]} if close["cooperative"] else set()
     if close["kind"] not in ("mutual", "awaited"):

@@ -47,7 +47,7 @@ def fee_cap(limit_msat: int) -> int:
 
 
 def sized(data: bytes, what: str = "hash", size: int = 32) -> str:
-    """In hex."""
+    """Check the length of a byte field, and return it in hex."""
     if len(data) != size:
         raise request_error(f"invalid {what} length of {len(data)}, want {size}")
     return data.hex()

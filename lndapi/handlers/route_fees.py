@@ -52,7 +52,7 @@ async def estimate_route_fee(
 async def _probe_invoice(
     node: HandlerContext, invoice: Bolt11Invoice, timeout_s: int
 ) -> router_pb2.RouteFeeResponse:
-    """A private payee may be asleep behind its LSP, so then the probe ends there. The dearest LSP counts."""
+    """Probe an invoice. A private payee may be offline, so then its LSPs are probed, and the highest fee counts."""
     if not (amount_msat := invoice.amount_msat):
         raise request_error("payment request amount must be greater than 0")
     if invoice.blinded_paths:

@@ -54,7 +54,7 @@ class LastHopArguments(request_fields.PayeeRecords):
     refuses={"blinded_payment_paths": NOT_BLINDED},
 )
 async def query_routes(node: HandlerContext, request: ln.QueryRoutesRequest) -> ln.QueryRoutesResponse:
-    """Without mission control, as in LND, the cheapest route, and its success is taken for certain."""
+    """As in LND, without mission control this returns the cheapest route, with a success probability of 1."""
     source = (
         request_fields.vertex(request_fields.unhexed(request.source_pub_key))
         if request.source_pub_key
@@ -177,7 +177,7 @@ async def _our_channel(node: HandlerContext, chan_id: int) -> ChannelInfo | None
 async def build_route(
     node: HandlerContext, request: router_pb2.BuildRouteRequest
 ) -> router_pb2.BuildRouteResponse:
-    """Over the nodes that the client names; without an amount, for the least that they forward."""
+    """Build a route over the given nodes. Without an amount, use the smallest that they forward."""
     if not request.hop_pubkeys:
         raise request_error("no hops specified")
     nodes = [request_fields.vertex(each) for each in request.hop_pubkeys]
@@ -233,7 +233,7 @@ def _no_channel(position: int) -> LndError:
     },
 )
 async def send_to_route(node: HandlerContext, request: router_pb2.SendToRouteRequest) -> ln.HTLCAttempt:
-    """One HTLC, and its end. Calls with the same hash and `mpp_record` are the parts of one payment."""
+    """Send one HTLC and wait for its result. Calls with the same hash and `mpp_record` form one MPP payment."""
     if not request.HasField("route"):
         raise request_error("unable to send, no routes provided")
     if not request.route.hops:
@@ -294,7 +294,7 @@ def _for_payee(route: ln.Route) -> LastHopArguments:
 
 
 async def _hops(node: HandlerContext, route: ln.Route) -> list[RouteHop]:
-    """What arrives at each node. Raises LndError."""
+    """Convert LND's hops to the amount and expiry that arrive at each node. Raises LndError."""
     *arriving, kept = [(route.total_amt_msat, route.total_time_lock)] + [
         (hop.amt_to_forward_msat, hop.expiry) for hop in route.hops
     ]

@@ -9,7 +9,7 @@ from lndapi.protos import lightning_pb2 as ln
 from node.bitcoin.addresses import networks_of
 
 MIN_FEERATE_PER_KW = 253
-KW_PER_VBYTE = 250  # thousandths of a weight unit: a rate in sat/kw is so many times that in sat/vbyte
+KW_PER_VBYTE = 250  # sat/kw per sat/vB
 MAX_TARGET_BLOCKS = 1_008  # LND too uses this estimate for longer targets
 MAX_CONFIRMATIONS = 9_999_999
 MAX_LABEL_BYTES = 500
@@ -80,7 +80,7 @@ def check_account(name: str, field: str = "account") -> None:
         raise unsupported(field, f"the wallet has only the account {ACCOUNT!r}")
 
 
-# After the node has refused: the causes for which clients look for LND's words.
+# Called after a refusal by the node, to raise LND's text for the causes that clients match.
 
 
 async def check_addresses(node: HandlerContext, addresses: Iterable[str], prefix: str = "") -> None:

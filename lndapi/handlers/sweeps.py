@@ -32,7 +32,7 @@ async def pending_sweeps(node: HandlerContext, _: kit.PendingSweepsRequest) -> k
 
 
 async def _sweeps(node: HandlerContext) -> list[tuple[ChannelDetails, PendingSweep]]:
-    """Each with its channel."""
+    """The pending sweeps, each with its channel."""
     closing = [view for view in await node.api.channeldetails() if view["close"]]
     return [(view, sweep) for view in closing for sweep in stages.close_of(view)["sweeps"]]
 

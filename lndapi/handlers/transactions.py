@@ -88,7 +88,7 @@ async def _transaction(node: HandlerContext, txid: str) -> ln.Transaction | None
 async def subscribe_transactions(
     node: HandlerContext, request: ln.GetTransactionsRequest
 ) -> AsyncIterator[ln.Transaction]:
-    """Each when the wallet first sees it, and when a block takes it."""
+    """Stream each transaction when the wallet first sees it, and when it confirms."""
     spending.check_account(request.account)
     known = {each["txid"]: each["block_hash"] for each in await _listed(node, WATCHED_OUTPUTS)}
     while True:
@@ -153,7 +153,7 @@ def _height(entry: TransactionInfo) -> int:
 
 
 async def channel_labels(node: HandlerContext) -> dict[str, str]:
-    """What LND writes on the transactions of its channels, by txid. Accounting tools parse these."""
+    """LND's labels for channel transactions, by txid. Accounting tools parse them."""
     labels = {}
     for view in await node.api.channeldetails(closed=True):
         number, close = short_channel_id(view["short_channel_id"]), view["close"]

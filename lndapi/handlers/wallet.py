@@ -286,7 +286,7 @@ def _lease_id(holder: str) -> bytes:
     hints=spending.SELECTION_HINT,
 )
 async def send_coins(node: HandlerContext, request: ln.SendCoinsRequest) -> ln.SendCoinsResponse:
-    """The anchor reserve stays."""
+    """`send_all` leaves the anchor reserve in the wallet."""
     if request.send_all and request.amount:
         raise request_error("amount set while SendAll is active")
     more, coins = await _purse(node, request), spending.coins(request.outpoints)
@@ -327,7 +327,7 @@ async def _purse(
 
 
 async def _explain(node: HandlerContext, outputs: Mapping[str, int | None], min_confirmations: int) -> None:
-    """Raises LND's words for why the node has refused, where clients look for them."""
+    """After a refusal by the node, raise LND's error text for the causes that clients match."""
     await spending.check_addresses(node, outputs)
     amounts_sat = [each for each in outputs.values() if each is not None]
     if min(amounts_sat, default=0) < 0:

@@ -51,7 +51,7 @@ __all__ = [
 
 # Both sides of every channel that one backend keeps busy; about 600 bytes each.
 MAX_KNOWN_SIDES = 16_384
-# Those of closed channels are asked for at every block, three times each; about 700 bytes.
+# Keys of closed channels are needed three times at every block; about 700 bytes each.
 MAX_KNOWN_POINTS = 4_096
 
 _VERSION = b"\x02\0\0\0"
@@ -97,7 +97,7 @@ class CommitmentTransaction(Struct, frozen=True):
     tx: bytes
     txid: bytes
     sighash: bytes
-    htlcs: tuple[HtlcTransaction, ...]  # of the untrimmed ones, in output order
+    htlcs: tuple[HtlcTransaction, ...]  # of the untrimmed HTLCs, in output order
     holder_sat: int
     other_sat: int
     fee_sat: int
@@ -169,9 +169,9 @@ def commitment_points(
     *,
     has_htlcs: bool = True,
 ) -> CommitmentKeys:
-    """The points of the holder's commitment that has this per-commitment point (the holder's own).
+    """Derive the keys of the holder's commitment from the holder's per-commitment point.
 
-    Without HTLCs their two points are left empty.
+    Without HTLCs, the two HTLC keys are left empty.
     """
     return CommitmentKeys(
         holder_htlc=derive_public_key(holder_htlc_basepoint, per_commitment_point) if has_htlcs else b"",
@@ -262,7 +262,7 @@ def _htlc_outputs(
 def _payable_sat(
     side: CommitmentParams, feerate_per_kw: int, holder_msat: int, other_msat: int, untrimmed_count: int
 ) -> tuple[int, int]:
-    """What is left of both balances after the opener's costs; nothing where it would be dust."""
+    """Both balances after the opener has paid the fee and anchors; 0 for one below the dust limit."""
     cost_sat = opener_cost_sat(side.form, feerate_per_kw, untrimmed_count)  # bolt3.commitment.opener_pays
     holder_sat = holder_msat // 1000 - (cost_sat if side.holder_is_opener else 0)
     other_sat = other_msat // 1000 - (0 if side.holder_is_opener else cost_sat)
@@ -281,7 +281,7 @@ def _balance_outputs(
 def _anchor_outputs(
     fixed: _StaticCommitmentData, anchor_sat: int, holder_sat: int, other_sat: int, has_htlcs: bool
 ) -> list[CommitmentOutput]:
-    """An anchor for each side that has something to hurry for: a balance, or HTLCs."""
+    """An anchor for each side that has a balance output, or for both if there are HTLC outputs."""
     anchors = ((holder_sat, fixed.holder_anchor_script), (other_sat, fixed.other_anchor_script))
     return [(anchor_sat, script, 0, NO_HTLC, b"") for sat, script in anchors if sat or has_htlcs]
 
@@ -289,7 +289,7 @@ def _anchor_outputs(
 def _transaction(
     side: CommitmentParams, fixed: _StaticCommitmentData, number: int, outputs: Sequence[CommitmentOutput]
 ) -> tuple[bytes, bytes]:
-    """The unsigned transaction and what both sides sign of it (BIP 143)."""
+    """The unsigned transaction and its BIP 143 sighash."""
     obscured = (number ^ fixed.obscuring_factor) & _LOW_48_BITS
     sequence = _HIGH_SEQUENCE | obscured >> 24
     locktime = _HIGH_LOCKTIME | obscured & _LOW_24_BITS

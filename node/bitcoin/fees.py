@@ -9,7 +9,7 @@ from node.bitcoin.formats import CommitmentFormat
 from node.bitcoin.scripts import OP_0, is_op_return
 
 HTLC_OUTPUT_WEIGHT = 172
-MAX_KNOWN_COSTS = 4_096  # a forward asks seven times, for the same few
+MAX_KNOWN_COSTS = 4_096  # a forward looks up the same few values seven times
 
 # A fee that rises trims more HTLCs of a channel without anchors. Dust is counted as if the feerate had
 # already risen by a quarter, and to 10 sat per virtual byte at least, so that no update_fee surprises.
@@ -38,13 +38,13 @@ def commitment_weight(form: CommitmentFormat, untrimmed_count: int) -> int:
 
 
 def commitment_fee_sat(form: CommitmentFormat, feerate_per_kw: int, untrimmed_count: int) -> int:
-    """The base fee, which the opener pays; what is trimmed or rounded away comes on top of it."""
+    """The base fee, which the opener pays. Trimmed and rounded amounts go to fees on top of it."""
     return feerate_per_kw * commitment_weight(form, untrimmed_count) // 1000  # bolt3.fees.commitment
 
 
 @lru_cache(maxsize=MAX_KNOWN_COSTS)
 def opener_cost_sat(form: CommitmentFormat, feerate_per_kw: int, untrimmed_count: int) -> int:
-    """All that leaves the opener's balance for the commitment's sake: the base fee and both anchors."""
+    """The opener's total cost of a commitment: the base fee and both anchors."""
     return commitment_fee_sat(form, feerate_per_kw, untrimmed_count) + 2 * form.anchor_sat
 
 
@@ -86,7 +86,7 @@ def dust_feerate_per_kw(feerate_per_kw: int) -> int:
 def dust_exposure_msat(
     dust_limit_sat: int, form: CommitmentFormat, feerate_per_kw: int, htlcs: Iterable[HtlcOutput]
 ) -> int:
-    """What this commitment would give to miners in trimmed HTLCs, should the feerate rise by the margin."""
+    """The total of the HTLCs that this commitment would trim if the feerate rose by the margin."""
     raised = dust_feerate_per_kw(feerate_per_kw)
     return sum(
         htlc.amount_msat

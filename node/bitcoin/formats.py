@@ -9,16 +9,14 @@ from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, SIGHASH_ALL, SIGHASH_
 class CommitmentFormat(Struct, frozen=True, kw_only=True):
     """The weights, anchor value, CSV delay and sighash type of one commitment format."""
 
-    name: str  # as the API says it
+    name: str  # as the API shows it
     weight: int  # without HTLCs
-    # of the HTLC transactions, which pay a fee of the commitment's rate; 0: whoever publishes them adds it
+    # of the HTLC transactions, which pay the commitment's feerate; 0: zero-fee, the broadcaster adds the fee
     timeout_weight: int
     success_weight: int
-    anchor_sat: int  # one for each side; 0: none, and no way to add to the fee
-    delay_blocks: (
-        int  # before anything but an anchor may be spent: what could hold the commitment up waits for it
-    )
-    other_sighash: int  # what the side that is not the holder signs of HTLC transactions
+    anchor_sat: int  # one for each side; 0: no anchors, and so no CPFP
+    delay_blocks: int  # CSV delay on all outputs but the anchors, so that they cannot be used for pinning
+    other_sighash: int  # the counterparty's sighash type on HTLC transactions
 
     @property
     def has_anchors(self) -> bool:
@@ -27,7 +25,7 @@ class CommitmentFormat(Struct, frozen=True, kw_only=True):
 
     @property
     def sequence(self) -> int:
-        """Of an input that spends an output of the other side's commitment."""
+        """The nSequence of an input that spends an output of the counterparty's commitment."""
         return self.delay_blocks or REPLACEABLE_SEQUENCE
 
     def to_remote(self, point: bytes) -> tuple[bytes, bytes]:

@@ -14,8 +14,8 @@ from node.bitcoin.fees import HtlcOutput, htlc_fee_sat
 from node.bitcoin.formats import CommitmentFormat
 from node.bitcoin.transaction import SIGHASH_ALL
 
-# An output of a commitment, so that sorting puts it where BOLT 3 wants it: amount, scriptpubkey, expiry
-# (0 where there is none); then the HTLC's place among those given (or NO_HTLC), and the witness script.
+# A commitment output, as a tuple that sorts in BOLT 3 order: amount, scriptpubkey, expiry (0 if none), then
+# the HTLC's index among those given (or NO_HTLC), and the witness script.
 CommitmentOutput = tuple[int, bytes, int, int, bytes]
 NO_HTLC = -1
 
@@ -35,7 +35,7 @@ _pack_sighash_end = Layout("<Q4s32sII").pack
 class HtlcTransaction(Struct, frozen=True):
     """An unsigned second-stage HTLC transaction, and the sighash that the counterparty signs."""
 
-    htlc_index: int  # the HTLC's place among those given to build_commitment
+    htlc_index: int  # the HTLC's index among those given to build_commitment
     output_index: int
     tx: bytes
     sighash: bytes

@@ -39,7 +39,7 @@ MAX_OP_RETURN_DATA = 80
 MIN_OP_RETURN_DATA = 6
 
 
-# An HTLC is in six commitments or more, and many have the same expiry. About 250 bytes each.
+# Cache size: an HTLC is in six commitments or more, and many share an expiry. About 250 bytes each.
 MAX_KNOWN_HTLCS = 16_384
 
 hash_in_script = lru_cache(maxsize=MAX_KNOWN_HTLCS)(ripemd160)  # of a payment hash
@@ -116,7 +116,7 @@ class HtlcScriptTemplates(Struct, frozen=True):
         return self.received_by(hash_in_script(payment_hash), cltv_expiry)
 
     def offered_by(self, payment_hash160: bytes) -> bytes:
-        """By the hash that is in the script."""
+        """The offered HTLC script for the RIPEMD-160 of a payment hash."""
         return self.offered_head + payment_hash160 + self.offered_tail
 
     def received_by(self, payment_hash160: bytes, cltv_expiry: int) -> bytes:

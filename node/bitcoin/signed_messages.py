@@ -51,7 +51,7 @@ def signer(message: bytes, signature: str) -> bytes | None:
 
 
 def scripts_of(point: bytes) -> list[bytes]:
-    """Those that this key alone can spend: P2PKH, and for a compressed key P2WPKH, nested P2WPKH and P2TR."""
+    """The scripts that this key alone can spend: P2PKH, and if compressed, P2WPKH, nested P2WPKH and P2TR."""
     hashed = wally.WALLY_SCRIPT_HASH160
     legacy = bytes(wally.scriptpubkey_p2pkh_from_bytes(point, hashed))
     if len(point) != wally.EC_PUBLIC_KEY_LEN:

@@ -12,13 +12,13 @@ from msgspec import Struct
 from node.errors import MalformedMessage
 
 SIGHASH_ALL = wallycore.WALLY_SIGHASH_ALL
-# BOLT 3: what signs the other side's HTLC transactions of an anchor channel, so that fees can be added later
+# BOLT 3: the sighash type for the counterparty's HTLC transactions with anchors, so that it can add fees
 SIGHASH_SINGLE_ANYONECANPAY = wallycore.WALLY_SIGHASH_SINGLE | wallycore.WALLY_SIGHASH_ANYONECANPAY
 
 FINAL_SEQUENCE = 0xFFFFFFFF
 REPLACEABLE_SEQUENCE = 0xFFFFFFFD
 
-# A peer may take hundreds of HTLCs with one transaction of 400 kB, and each of them asks for it.
+# Cache size. A peer may claim hundreds of HTLCs in one 400 kB transaction, and each HTLC looks it up.
 MAX_KNOWN = 8
 
 _WITH_WITNESS = wallycore.WALLY_TX_FLAG_USE_WITNESS
@@ -60,7 +60,7 @@ class Transaction(Struct, frozen=True, gc=False):
 
 @lru_cache(maxsize=MAX_KNOWN)
 def parse(data: bytes) -> Transaction:
-    """Read a serialized transaction; MalformedMessage when it is none."""
+    """Parse a serialized transaction. Raises MalformedMessage."""
     _load(
         data
     )  # only to validate: libwally hands out witness items one call at a time, and there may be millions
@@ -163,7 +163,7 @@ def _outputs(raw: bytes, at: int) -> tuple[tuple[TxOut, ...], int]:
 
 
 def _witness(raw: bytes, at: int) -> tuple[tuple[bytes, ...], int]:
-    """An item that is cut short shows at the next read: the locktime comes last."""
+    """Read one input's witness. A truncated item fails the next read, since the locktime always follows."""
     count, at = read_count(raw, at)
     items = []
     for _ in range(count):

@@ -5,7 +5,7 @@ import sys
 
 import wallycore  # noqa: F401 - its binding registers what is kept below
 
-# The binding's destructor reads memory that is gone when the interpreter ends, which turned a clean end into a
-# segmentation fault (pytest's, for one). What is never released is never destroyed.
+# The SWIG binding's destructor reads freed memory at interpreter exit, which causes a segmentation fault (in
+# pytest, for one). An extra reference keeps it from running.
 _BINDING = sys.modules["swig_runtime_data4"].type_pointer_capsule
 ctypes.pythonapi.Py_IncRef(ctypes.py_object(_BINDING))

@@ -30,14 +30,14 @@ _SHA256 = SHA256()
 # Positions, in words. Every forward passes here, so the words are gathered by table, in one call each time.
 *_ROW_STARTS, _END = accumulate(range(MAX_HOPS, 0, -1), initial=MAX_HOPS)
 _OWN_ROW = slice(_ROW_STARTS[0], _ROW_STARTS[1])
-# What a hop passes on, and where to: each hold time and each row moves by one, and a row loses its first HMAC.
+# Where each word moves at a hop: hold times and rows shift by one, and each row loses its first HMAC.
 _MOVES = {hop: hop + 1 for hop in range(MAX_HOPS - 1)} | {
     _ROW_STARTS[row - 1] + 1 + column: _ROW_STARTS[row] + column
     for row in range(1, MAX_HOPS)
     for column in range(MAX_HOPS - row)
 }
 _MOVES_BACK = {after: before for before, after in _MOVES.items()}
-# A word that comes from nowhere is taken from behind the data.
+# A word without a source is read from the position after the data.
 _UPSTREAM = np.array([_MOVES_BACK.get(word, _END) for word in range(_END)])
 _DOWNSTREAM = np.array([_MOVES.get(word, _END) for word in range(_END)])
 # What each HMAC of the own row covers: the hold times up to its distance, and the same column of the later rows.
@@ -68,7 +68,7 @@ def attribute(shared_secret: bytes, hold_ms: int, downstream: bytes | None, pack
 
 
 def _hmacs(shared_secret: bytes, packet: bytes, covered: Iterable[bytes]) -> bytes:
-    """Of the packet followed by each of `covered`, not yet truncated. They share the hashing of key and packet."""
+    """The untruncated HMACs of the packet followed by each of `covered`. Key and packet are hashed once."""
     shared = HMAC(onion_key(b"um", shared_secret), _SHA256)
     shared.update(packet)
     macs = []
@@ -82,7 +82,7 @@ def _hmacs(shared_secret: bytes, packet: bytes, covered: Iterable[bytes]) -> byt
 def verify(
     shared_secrets: Sequence[bytes], data: bytes, packet: bytes = b"", *, is_fulfill: bool = False
 ) -> VerifiedAttribution:
-    """As the origin. `packet`: a failure's return packet, or a fulfillment_payload, as it arrived.
+    """Verify attribution data as the payer. `packet`: the failure packet or fulfillment_payload, as it arrived.
 
     A hop's HMACs are valid for any distance at or beyond that of the last hop that added data, so the route's length serves.
     """

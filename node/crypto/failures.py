@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from node.crypto.hashes import hmac_sha256
 from node.crypto.onionkeys import onion_key, xor_stream
 
-# BOLT 4, erring node: message and padding together, so that the length tells nothing
+# BOLT 4, erring node: the length of message plus padding, so that the size reveals nothing
 PADDED_LENGTH = 256
-# BOLT 4, origin node: always as many rounds as the longest route has hops, so that timing tells nothing
+# BOLT 4, origin node: always decrypt this many times, so that timing does not reveal the route's length
 MAX_ROUTE_HOPS = 27
 
 _HMAC_LENGTH = 32

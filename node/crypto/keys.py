@@ -1,8 +1,8 @@
 """ECDSA, ECDH and point arithmetic on secp256k1, as thin calls into libsecp256k1.
 
-Points are 33 compressed bytes, secrets and digests 32, and signatures 64 (compact, low S). A wrong length in
-our own data is a bug and fails an assertion; bad data from a peer gives a return value. Only the cache of
-parsed points is shared between calls, so any thread may call.
+Points are 33 compressed bytes, secrets and digests 32, and signatures 64 (compact, low S). Verification
+reports bad data by its return value; the other functions raise ValueError. Only the cache of parsed points is
+shared between calls, so any thread may call.
 """
 
 from collections.abc import Iterable
@@ -192,6 +192,8 @@ def _serialized(point: Any) -> bytes:
 
 
 def _must(done: object) -> None:
-    """What peers send was checked at the edge: here an invalid point or secret is our own bug."""
+    """Raise ValueError for an invalid point or secret: our own bug, unless a peer's key came unchecked, as to
+    `ecdh`.
+    """
     if not done:
         raise ValueError("invalid point, secret or scalar")

@@ -6,7 +6,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from node.crypto.hashes import hkdf, hmac_sha256
 
 SALT_SIZE = 32
-SEAL_SIZE = SALT_SIZE + 16  # by which sealed bytes are longer
+SEAL_SIZE = SALT_SIZE + 16  # overhead of `seal`
 NONCE = bytes(12)  # each key is used once
 
 

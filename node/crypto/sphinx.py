@@ -95,7 +95,7 @@ def build(
     data, mac = xor_stream(onion_key(b"pad", session_key), bytes(size)), _NO_HMAC
     for frame, stream, secret in zip(reversed(frames), reversed(streams), reversed(secrets), strict=True):
         data = _xor((frame + mac + data)[:size], stream[:size])
-        if filler:  # the last hop comes first, and its tail is what the others will have pushed there
+        if filler:  # the last hop is built first, and its tail is the filler
             data, filler = data[: -len(filler)] + filler, b""
         mac = hmac_sha256(onion_key(b"mu", secret), data + associated_data)
     return b"".join((b"\0", public_key(session_key), data, mac)), secrets
@@ -113,7 +113,7 @@ def _shared_secrets(session_key: bytes, node_ids: Sequence[bytes]) -> tuple[byte
 
 
 def _filler(streams: Sequence[bytes], frames: Sequence[bytes], size: int) -> bytes:
-    """What the forwarding hops' peeling will have shifted into the tail that the last hop sees."""
+    """BOLT 4's filler: the bytes that the forwarding hops shift into the tail of the last hop's onion."""
     filler = b""
     for stream, frame in zip(streams, frames, strict=False):
         grown = filler + bytes(len(frame) + _HMAC_LENGTH)

@@ -14,7 +14,8 @@ from node.runtime.token_bucket import TokenBucket
 MAX_TRACKED = 100_000  # addresses; beyond that, the least recently seen is forgotten
 ADDRESS_BURST_S = 3.0  # seconds of unused rate that an address may save up
 IPV6_SITE_BITS = 64
-# What tor tells in a PROXY line with HiddenServiceExportCircuitID haproxy: the last 32 bits number the circuit.
+# The source addresses in tor's PROXY headers (HiddenServiceExportCircuitID haproxy). The last 32 bits are the
+# circuit id.
 TOR_CIRCUITS = ipaddress.IPv6Network("fc00:dead:beef:4dad::/64")
 UNLIMITED = LimitShares(0, 1 << 31, 1 << 31, 1e9, 0.0)  # in force until the backend sends shares
 
@@ -72,7 +73,7 @@ class ConnectionLimiter:
 
     @property
     def shares(self) -> int:
-        """The number of the shares that are in force."""
+        """The sequence number of the `LimitShares` in force."""
         return self._shares.number
 
     def enter(self, address: str, now_s: float, make_room: Callable[[], bool] = lambda: False) -> str:
@@ -206,7 +207,7 @@ class GossipReplyLimiter:
 
 @lru_cache(maxsize=4_096)
 def site(address: str) -> str:
-    """What counts as one address: an IPv4 address, an IPv6 /64, a circuit of an onion service."""
+    """The key for per-address limits: an IPv4 address, an IPv6 /64, or a circuit of an onion service."""
     ip = _ip(address)
     if ip is None:
         return ""
@@ -215,9 +216,9 @@ def site(address: str) -> str:
     return str(ipaddress.ip_network((ip, IPV6_SITE_BITS), strict=False).network_address)
 
 
-@lru_cache(maxsize=4_096)  # asked for each message of a stranger
+@lru_cache(maxsize=4_096)  # called for each message of a stranger
 def _ip(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """The address in "HOST:PORT", IPv4 also where it comes dressed up as IPv6; None for what is none."""
+    """Parse the IP address of "HOST:PORT", or return None. IPv4-mapped IPv6 addresses become IPv4."""
     host = address.rpartition(":")[0] if not address.endswith("]") and address.count(":") else address
     for each in (host, address):
         try:

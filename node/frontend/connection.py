@@ -98,8 +98,8 @@ class PeerConnection(asyncio.Protocol):
         self.send_window = SendWindow(frontend.limits.session_window_bytes)
         self.receive_window = ReceiveWindow()
         self.unanswered = 0  # announcements that wait for their verdicts, see `frontend.gossip`
-        self.starved = False  # it has used up its gossip budget, so replies wait
-        self.queries = 0.0  # allowance used up, see `frontend.gossip`
+        self.starved = False  # its gossip reply budget is used up, so replies wait
+        self.queries = 0.0  # query budget used, see `frontend.gossip`
         self.ended = False
         self.suspended = False  # no backend has adopted it yet, so its messages wait
         self._acts: ActBuffer | None = ActBuffer()
@@ -109,7 +109,7 @@ class PeerConnection(asyncio.Protocol):
         self._socket: asyncio.Transport | None = None
         self._out: list[bytes] = [first_act] if first_act else []
         self.is_stranger = True  # until the backend says that it has channels
-        self._allowance: TokenBucket | None = None  # of a stranger that has said something
+        self._allowance: TokenBucket | None = None  # a stranger's rate limit, created on first use
         self._holds: set[PauseReason] | None = None
         self._writable = True
 
@@ -164,7 +164,7 @@ class PeerConnection(asyncio.Protocol):
         self._frontend.uplink.sent(self)
         self._frontend.answers.resume(self)
 
-    # the handshake, whose acts go to the backend
+    # the handshake
 
     def _handshake(self, data: bytes) -> None:
         assert self._acts is not None
@@ -313,15 +313,15 @@ class PeerConnection(asyncio.Protocol):
             self.hold(PauseReason.CREDIT)
 
     def _afford(self, raw: bytes) -> bool:
-        """Whether a stranger may have the backend deal with this."""
-        if raw[:2] == PEER_STORAGE:  # kept for peers with channels alone
+        """Charge a stranger's rate limit for a message. Returns whether it may go to the backend."""
+        if raw[:2] == PEER_STORAGE:  # stored only for peers with channels
             return False
         frontend = self._frontend
         now_s = frontend.runtime.monotonic()
         if self._allowance is None:
             self._allowance = frontend.strangers.allowance(now_s)
         if raw[:2] == CHANNEL_UPDATE and not frontend.strangers.has_spare(self._allowance, now_s):
-            # it relays gossip of channels that we lack, which is no fault and not for the backend
+            # it relays gossip of channels that we lack: harmless, and of no use to the backend
             return False
         if not frontend.strangers.spend(self._allowance, self.address, raw, now_s):
             if raw[:2] != ONION_MESSAGE:  # those may get lost (BOLT 4, onion messages)
@@ -343,7 +343,7 @@ class PeerConnection(asyncio.Protocol):
             self._socket.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
 
     def send(self, raws: list[bytes]) -> None:
-        """Queue messages; those of one turn of the loop share a write."""
+        """Queue messages. Those of one event loop iteration go out in one write."""
         if not raws or self._transport is None:
             return
         if not self._out:
@@ -416,10 +416,10 @@ class PeerConnection(asyncio.Protocol):
         """Whether reading is paused."""
         return self._holds is not None
 
-    # the end
+    # timeouts and closing
 
     def check(self, now_s: float, pong_size: int) -> None:
-        """Once a second: pings, timeouts."""
+        """Send pings and enforce timeouts. Called once a second."""
         if self.session is None:
             if now_s - self.since_s > self._frontend.limits.handshake_timeout_s:
                 self.close("handshake timeout")
@@ -438,7 +438,7 @@ class PeerConnection(asyncio.Protocol):
         self.send(self.session.messages_to_send())
 
     def close(self, cause: str, message: bytes = b"") -> None:
-        """End it, `message` first. Safe to call again."""
+        """Send `message`, if any, and close the connection. Idempotent."""
         if self.ended:
             return
         self.ended = True

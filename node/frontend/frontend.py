@@ -52,14 +52,13 @@ from node.runtime.tls.certificates import MemberRole
 from node.wire.features import Features
 
 SWEEP_INTERVAL_S = BEAT_INTERVAL_S
-REFUSED_HOLD_S = 3.0  # a few tries: one of several backends may lead
-# After a silence: it may be that only we are cut off, and a backend that lives has given these sessions up by then.
+REFUSED_HOLD_S = 3.0  # time for a few retries: another of the backends may be the leader
 MAX_EARLY = 500  # sockets that wait for a backend to run their handshake: about a second's worth
 MAX_UNREAD_BYTES = 64 << 20  # written for strangers and not read by them, all together
-MAX_PONG_SIZE = 256  # asked for in our pings: some cover traffic, little cost
+MAX_PONG_SIZE = 256  # requested in our pings: cheap cover traffic
 
 _VERDICTS = frozenset(GossipVerdict)
-NUMBER_BITS = 24  # of a session's number, below the second at which its frontend started
+NUMBER_BITS = 24  # low bits of a session number; the high bits are the frontend's start time in seconds
 
 TRAFFIC_PER_BEAT = 100  # sessions
 
@@ -78,7 +77,7 @@ class Frontend:
         *,
         share_port: bool = True,
     ) -> None:
-        """`share_port`: with the other frontends of this host."""
+        """`share_port`: share the listening port with the other frontends of this host."""
         self.runtime = runtime
         self._share_port = share_port
         self.id = frontend_id
@@ -104,7 +103,7 @@ class Frontend:
         self.turns = ReadScheduler()
         self._shaking: PendingHandshakes[PeerConnection] = PendingHandshakes()
         self._proxies = IpNetworks(config.proxy_from)
-        self._counted = (now_s, 0, 0)  # when, accepted and served until then
+        self._counted = (now_s, 0, 0)  # at the last status: time, connections accepted, bytes served
         self._outgoing = OutboundConnector(runtime, config)
         self.uplink.capabilities = (*self._outgoing.capabilities, DRAINS, KNOWS, ONIONS, REDIALS)
         self.gossip = FrontendGossip(runtime, self.uplink, self.connections, self.answers)
@@ -114,7 +113,7 @@ class Frontend:
         self.messages_out = 0
         self.bytes_in = 0
         self.bytes_out = 0
-        self._unreported: list[int] = []  # sessions whose traffic the next beats report
+        self._unreported: list[int] = []  # sessions whose traffic the next heartbeats report
         self.endings = DisconnectCounts()
         self.draining: DrainSchedule | None = None
         self._emptied = asyncio.Event()
@@ -141,7 +140,7 @@ class Frontend:
             self._tasks.append(spawn(self.sync.follow(self._take_roster), "cluster"))
 
     def _take_roster(self, roster: Roster) -> None:
-        """What the cluster says adds to the configuration."""
+        """Add the roster's backends, proxies and exempt addresses to the configured ones."""
         self._backends[:] = links_of(self._config, roster) or self._backends
         self._proxies = IpNetworks((*self._config.proxy_from, *roster.proxy_from))
         self.admission.exempt = IpNetworks((*self._config.limits_exempt, *roster.limits_exempt))
@@ -156,22 +155,22 @@ class Frontend:
             task.cancel()
         self.uplink.abort()
         self.gossip.current = False
-        async with self._opening:  # a port on its way sees that it is not wanted any more
+        async with self._opening:  # wait for a listener that is still being opened
             self._close_port()
 
     @property
     def address(self) -> str:
-        """Where peers connect, once it listens."""
+        """The address for peers; empty until it listens."""
         return "" if self._listener is None else self._listener.address
 
     @property
     def proxy_address(self) -> str:
-        """Where load balancers connect, once it listens."""
+        """The address for load balancers; empty until it listens."""
         return "" if self._proxy_listener is None else self._proxy_listener.address
 
     @property
     def held(self) -> int:
-        """Sessions that wait for a backend to adopt them."""
+        """The number of sessions that wait for a backend to adopt them."""
         return sum(1 for connection in self.connections.values() if connection.suspended)
 
     # the link
@@ -189,7 +188,7 @@ class Frontend:
             ping_timeout_s=message.limits.ping_timeout_s,
         )
         self.gossip.configure(message)
-        if message.protocol < PRESENTING:  # it would not know the sessions that we hold
+        if message.protocol < PRESENTING:  # this backend is too old to adopt held sessions
             self._end_held("backend lost")
         early, self._early = self._early, {}
         for connection in early.values():
@@ -205,7 +204,7 @@ class Frontend:
         return self._outgoing.socks
 
     def _take_up_handshakes(self, message: Welcome) -> None:
-        """With the node's key, and leave to use it, strangers' handshakes are run here."""
+        """Run inbound handshakes locally, if we have the node key and the backend allows it."""
         self._local = None
         if self._key is None:
             return
@@ -249,7 +248,9 @@ class Frontend:
             self._away_until_s = min(self._away_until_s, self.runtime.monotonic() + REFUSED_HOLD_S)
 
     def _check_away(self, now_s: float) -> None:
-        """Nothing waits for ever: without a backend no peer can be served, and there may be other nodes' frontends."""
+        """Close held sessions after a timeout. No peer can be served without a backend, and other frontends
+        may have one.
+        """
         if self._away_until_s is None:
             return
         if self.uplink.is_up and not any(c.suspended for c in self.connections.values()):
@@ -374,7 +375,7 @@ class Frontend:
         return ""
 
     def _admit(self, connection: PeerConnection) -> str:
-        """One word for why there is no room for it."""
+        """Admit an inbound connection: "", or one word for why it is rejected."""
         address = connection.address
         cause = self.admission.enter(address, self.runtime.monotonic(), self._crowd_out)
         if not cause:
@@ -382,7 +383,7 @@ class Frontend:
         return cause
 
     def _crowd_out(self) -> bool:
-        """A newcomer is worth more than a connection that is half open in a crowd."""
+        """Evict a pending handshake of the busiest subnet to make room. Returns whether there was one."""
         other = self._shaking.eviction_candidate()
         if other is not None:
             other.close("crowded out")
@@ -448,7 +449,7 @@ class Frontend:
             self.uplink.dial_failed(message.dial, str(error))
 
     def _shed(self) -> None:
-        """Strangers that ask and do not read cost memory, bounded over all of them: the largest debts go first."""
+        """Bound the total of strangers' write buffers, by closing those with the most unread bytes."""
         slow = [each for each in self.connections.values() if each.is_stranger and not each.writable]
         slow.sort(key=lambda each: each.unread_bytes)
         owed = sum(each.unread_bytes for each in slow)
@@ -458,7 +459,7 @@ class Frontend:
             worst.close("slow reader")
 
     async def _sweep(self) -> None:
-        """One timer for all: pings and timeouts, flushes, signs of life on the link."""
+        """The single periodic timer: pings, timeouts, gossip flushes and link heartbeats."""
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
             now_s = self.runtime.monotonic()
@@ -483,5 +484,5 @@ class Frontend:
 
 
 async def _refuse_key(ours: bytes, theirs: bytes) -> None:
-    """As a task, so that the process ends with it: no other backend will do either."""
+    """Run as a task, so that the error ends the process: every backend would have the same mismatch."""
     raise Refused(f"node_key: is that of node {ours.hex()}, the backend is {theirs.hex()}; take its key")

@@ -78,7 +78,7 @@ class FrontendGossip:
         self._repairs = MissedGossip()
         self._renewals = GossipRateLimiter()
         self._inbox = GossipInbox(self._take, self._overflow)
-        self._offers: dict[int, tuple[bytes, float]] = {}  # what waits for a verdict, and since when
+        self._offers: dict[int, tuple[bytes, float]] = {}  # awaiting a verdict, and since when
         self.verdict_s = FixedHistogram()
         self._syncs: dict[int, sync.GossipSync] = {}
         self._mute: set[int] = set()  # peers that left a query open: they get no other
@@ -101,7 +101,7 @@ class FrontendGossip:
         self._offer_again()
 
     def _offer_again(self) -> None:
-        """What the backend before did not decide, this one does: no peer that sent it waits in vain."""
+        """Resend the announcements that the previous backend left without a verdict."""
         offers, self._offers = self._offers, {}
         for raw, since_s in offers.values():
             self._offers[self._backend.offer(0, raw)] = (raw, since_s)
@@ -109,7 +109,7 @@ class FrontendGossip:
             self._offers[self._backend.offer(0, raw)] = (raw, self._runtime.monotonic())
 
     def _want(self, after: int) -> None:
-        """Ask for all changes after this one; from -1 on it is the whole graph, which may be an empty one."""
+        """Request all deltas after this sequence number. -1 requests a snapshot, which may be empty."""
         self.current = False
         self._next_graph = NetworkGraph(self.graph.chain_hash) if after < 0 else None
         self._backend.graph_wanted(after)
@@ -146,7 +146,7 @@ class FrontendGossip:
         self.current = True
 
     def _say_own_news(self, before: NetworkGraph) -> None:
-        """What this node said while no frontend listened, as a backend does that comes back with other fees or addresses."""
+        """Relay our own gossip that changed while the link was down, such as new fees or addresses after a restart."""
         for channel in self.graph.channels.values():
             if self._node_id not in (channel.node_id_1, channel.node_id_2):
                 continue
@@ -220,19 +220,19 @@ class FrontendGossip:
             self._release(raw)
 
     def _release(self, announcement: bytes) -> None:
-        """What came too early for this channel is looked at again, also where its sender is gone."""
+        """Recheck the messages stashed for this channel, even if their senders have disconnected."""
         for held in self._pending.release(announcement):
             if check(self.graph, held.raw, int(self._runtime.now())) is GossipVerdict.ACCEPTED:
                 self._submit(held.origin, held.raw)
 
     def _miss(self, raw: bytes, origins: Iterable[int]) -> None:
-        """Nobody looked at it: those who sent it will be asked for it."""
+        """Record a message that was dropped unvalidated, to query its senders for it later."""
         for origin in origins:
             if origin in self._connections:
                 self._repairs.miss(origin, raw, self._runtime.monotonic())
 
     def _blame(self, origins: Iterable[int]) -> None:
-        """security: to invent channels is cheap, and each has the backend ask its chain several times."""
+        """security: throttle strangers that announce fake channels, since each costs several chain lookups."""
         for origin in origins:
             if (connection := self._connections.get(origin)) and connection.is_stranger:
                 self._throttle(connection, REFUTED_COST)
@@ -269,7 +269,7 @@ class FrontendGossip:
         self.unanswered.discard(connection.number)
 
     def receive(self, connection: PeerConnection, raw: bytes) -> None:
-        """A BOLT 7 message. Raises MalformedMessage or PeerFault for the connection to deal with."""
+        """Handle a BOLT 7 message. Raises MalformedMessage or PeerFault, which the connection handles."""
         kind = int.from_bytes(raw[:2], "big")
         if kind <= gossip.CHANNEL_UPDATE or kind in REPLIES:
             self._inbox.put(connection, raw)
@@ -277,7 +277,7 @@ class FrontendGossip:
             self._query(connection, raw)
 
     def _take(self, connection: PeerConnection, raw: bytes) -> None:
-        """What waited in the inbox."""
+        """Process one message from the inbox."""
         if int.from_bytes(raw[:2], "big") <= gossip.CHANNEL_UPDATE:
             self._announcement(connection, raw)
             return
@@ -286,7 +286,9 @@ class FrontendGossip:
         self._sync(connection, sync.ReplyReceived(message))
 
     def _overflow(self, connection: PeerConnection, raw: bytes) -> None:
-        """A lost reply is a sync that ends by the clock; a lost announcement is asked for."""
+        """Handle a message that the inbox dropped. An announcement is queried again; a lost reply times the
+        sync out.
+        """
         if int.from_bytes(raw[:2], "big") <= gossip.CHANNEL_UPDATE:
             gossip.check_size(raw)
             self._miss(raw, (connection.number,))
@@ -313,13 +315,13 @@ class FrontendGossip:
             connection.close("query flood", warning("too many queries at once"))
 
     def _throttle(self, connection: PeerConnection, cost: int = 1) -> None:
-        """Queries have a rate; above it the peer is not read for a while (security: query amplification)."""
+        """Rate-limit queries by pausing reads from the peer (security: query amplification)."""
         connection.queries += cost
         if connection.queries > 4 * self._queries_per_s:
             connection.hold(PauseReason.QUERIES)
 
     def _announcement(self, connection: PeerConnection, raw: bytes) -> None:
-        gossip.check_size(raw)  # bytes that are no message end the session
+        gossip.check_size(raw)  # a malformed message ends the session
         if self._aggregation.knows(raw):  # no need to check its signatures again
             self._submit(connection.number, raw)
             return
@@ -346,7 +348,9 @@ class FrontendGossip:
             connection.send([warning(f"gossip: {verdict.name.lower()}")])
 
     def _ask_for_channel(self, connection: PeerConnection, update: bytes) -> None:
-        """We may have pruned it, and other implementations relay only the update with which it comes back."""
+        """Query an unknown channel. We may have pruned it, and other implementations relay only the update
+        that revives it.
+        """
         if connection.is_stranger or update[111] & gossip.DISABLE:
             return
         short_channel_id = int.from_bytes(gossip.update_channel(update), "big")
@@ -417,7 +421,7 @@ class FrontendGossip:
                 case _:
                     assert_never(effect)
 
-    # time
+    # timers
 
     def sweep(self) -> None:
         """Run the timers. Called once a second."""
@@ -444,7 +448,7 @@ class FrontendGossip:
                 self._sync(connection, sync.SyncTick())
 
     def _repair(self, now_s: float) -> None:
-        """Ask again for what was missed."""
+        """Query again for missed gossip."""
         for number, first_block in self._repairs.due(now_s):
             connection = self._connections.get(number)
             if number in self._syncs:  # it may have passed this block already
@@ -464,7 +468,7 @@ class FrontendGossip:
             connection.release(PauseReason.QUERIES)
 
     def _flush(self, number: int, now_s: float) -> bool:
-        """False where its turn stays due: until init is through, until the socket has room."""
+        """Send a peer its pending gossip. False if it must wait for init or for room in its socket."""
         connection = self._connections.get(number)
         if connection is None:
             self._rebroadcast.leave(number)
@@ -476,7 +480,7 @@ class FrontendGossip:
 
 
 def _check_size(delta: Delta) -> None:
-    """Raises MalformedMessage where the bytes in a change are not what it says: nothing below looks again."""
+    """Raise MalformedMessage if a delta's message is truncated or of the wrong type. Later code does not check."""
     match delta:
         case ChannelAdded(raw):
             kind, wanted = gossip.check_size(raw), gossip.CHANNEL_ANNOUNCEMENT

@@ -33,7 +33,7 @@ class GossipInbox:
     def __init__(
         self, look: Callable[[PeerConnection, bytes], None], miss: Callable[[PeerConnection, bytes], None]
     ) -> None:
-        """`look` deals with a message, and may raise what ends its session; `miss` hears what found no room."""
+        """`look` processes a message, and may raise to end the session. `miss` is called for dropped messages."""
         self._look_at = look
         self._miss = miss
         self._turns: dict[PeerConnection, _PeerQueue] = {}  # round-robin order
@@ -77,7 +77,7 @@ class GossipInbox:
             asyncio.get_running_loop().call_soon(self._look)
 
     def _look(self) -> None:
-        """At a little, one message of each peer after the other; then everything else has its turn."""
+        """Process a few messages round-robin, then yield to the event loop."""
         self._is_due = False
         for _ in range(MESSAGES_PER_TURN):
             if not self._turns:

@@ -8,7 +8,7 @@ from node.peer.handshake import HandshakeFailed, HandshakeResponder
 from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime
 
-HANDSHAKES_PER_S = 2_000  # more than a core does
+HANDSHAKES_PER_S = 2_000  # more than one core can do
 
 
 class HandshakeUplink(Protocol):

@@ -6,7 +6,7 @@ from node.link.messages import LimitShares
 from node.runtime.config.limits import LimitsConfig
 from node.runtime.onion_budget import OnionMessageBudget
 
-MAX_AHEAD_BYTES = 32 * 1024  # unwritten, on the link or to a peer: with more, an onion message is dropped
+MAX_AHEAD_BYTES = 32 * 1024  # with more unsent bytes, to the backend or a peer, messages are dropped
 CAUSES = ("peer_rate", "node_rate", "backend_busy", "peer_busy")
 
 
@@ -38,7 +38,7 @@ class OnionMessageLimiter:
         return not self._count("out", "peer_busy" if ahead_bytes > MAX_AHEAD_BYTES else "")
 
     def demand_per_s(self, now_s: float) -> float:
-        """Since the last call; this frontend's share of the node's limit follows it."""
+        """The inbound rate since the last call. It determines this frontend's share of the node's limit."""
         before_s, asked = self._reported
         self._reported = (now_s, self.budget.asked)
         return (self.budget.asked - asked) / max(now_s - before_s, 0.001)

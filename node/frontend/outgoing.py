@@ -13,7 +13,7 @@ from node.runtime.runtime import ProtocolFactory, Runtime
 from node.runtime.socks import SocksProxy
 
 SECRET_SIZE = 32
-NAME_DIGITS = 32  # of a user name: too many to meet another peer's
+NAME_DIGITS = 32  # of a SOCKS user name: enough to avoid collisions between peers
 
 
 class OutboundConnector:
@@ -24,11 +24,11 @@ class OutboundConnector:
         self._config = config
         self._secret = b""
         self._dialling = DialPolicy()
-        self.leaks = ""  # why no port may be opened
+        self.leaks = ""  # the tor.only violation, if any, that keeps the ports closed
 
     @property
     def capabilities(self) -> tuple[str, ...]:
-        """For the Hello."""
+        """The dialling capabilities to announce in `Hello`."""
         own = (OWN_PROXY,) if self._config.socks else ()
         return (*self._config.reaches, PROXIES, *own)
 
@@ -88,5 +88,5 @@ def tor_only_violation(config: FrontendConfig) -> str:
 
 
 async def _refuse(why: str) -> None:
-    """As a task, so that the process ends with it, before it has opened its port: every backend would say so."""
+    """Run as a task, so that the error ends the process before it opens its port. Every backend would refuse it."""
     raise Refused(why)

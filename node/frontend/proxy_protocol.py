@@ -22,7 +22,7 @@ class ProxyHeaderProtocol(asyncio.Protocol):
     def __init__(
         self, frontend: ConnectionContext[PeerConnection], trusted: IpNetworks, *, only_trusted: bool
     ) -> None:
-        """`only_trusted`: who is not a load balancer has no business here; otherwise it is a peer itself."""
+        """`only_trusted`: reject connections that are not from a load balancer, instead of treating them as peers."""
         self._frontend = frontend
         self._trusted = trusted
         self._only_trusted = only_trusted

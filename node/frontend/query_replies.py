@@ -12,11 +12,11 @@ from typing import Protocol
 from node.frontend.admission import GossipReplyLimiter
 from node.runtime.runtime import Runtime
 
-SLICE_BYTES = 64 * 1024  # made and encrypted together: about a millisecond
-SLICE_S = 0.002  # ... or what was made by then
+SLICE_BYTES = 64 * 1024  # built and encrypted at once: about a millisecond
+SLICE_S = 0.002  # time limit for building a slice
 MAX_QUEUED = 20  # queries of one peer; honest ones send one at a time, and a filter
-MAX_WAITING = 2_000  # queries of all: of up to 64 KiB each, 128 MB at the very most
-STRANGERS_PAUSE = 2.0  # times a slice's duration: the pause that is left for other work
+MAX_WAITING = 2_000  # queries of all peers: up to 64 KiB each, so 128 MB at most
+STRANGERS_PAUSE = 2.0  # pause after a stranger's slice, as a multiple of its duration
 
 
 class QueryingPeer(Protocol):
@@ -77,7 +77,7 @@ class QueryReplyQueue:
         self.waiting -= len(self._due.pop(asker, ()))
 
     def _turn(self) -> None:
-        """One slice, then the loop does what else there is to do."""
+        """Send one slice, then yield to the event loop."""
         known, strangers = self._turns
         start_s = self._runtime.monotonic()
         while known or strangers:
@@ -93,7 +93,7 @@ class QueryReplyQueue:
             asyncio.get_running_loop().call_later(STRANGERS_PAUSE * spent_s, self._turn)
 
     def _serve(self, asker: QueryingPeer, start_s: float) -> bool:
-        """Whether there was anything to send; what can't go on now waits for `resume`."""
+        """Send the peer one slice. False if it cannot take one now; `resume` then schedules it again."""
         queue = self._due.get(asker)
         if queue is None or not asker.writable:
             return False

@@ -9,7 +9,7 @@ from collections import deque
 from typing import Protocol
 
 MUCH_BYTES = 64 * 1024  # up to two thousand messages: some 5 ms
-PAUSE = 2.0  # times what the chunk before took
+PAUSE = 2.0  # as a multiple of the time that the last chunk took
 
 
 class BusyConnection(Protocol):

@@ -10,9 +10,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol
 
-# of one frontend: an offered channel takes the backend milliseconds, and payments wait that long
+# per frontend: an open_channel takes the backend milliseconds, and payments wait that long
 MAX_UNDER_WAY = 2
-REST = 1.0  # times what the backend took for the message before
+REST = 1.0  # pause, as a multiple of the time that the backend took for the last message
 
 
 class StrangerConnection(Protocol):

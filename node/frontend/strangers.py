@@ -26,7 +26,7 @@ class StrangerRateLimiter:
     """The token buckets of strangers' sessions and addresses."""
 
     def __init__(self, now_s: float, is_exempt: Callable[[str], bool]) -> None:
-        """`is_exempt`: addresses behind which many peers are."""
+        """`is_exempt`: whether an address is exempt from per-address limits, because many peers share it."""
         self._is_exempt = is_exempt
         self._sites: dict[str, TokenBucket] = {}
 
@@ -35,13 +35,13 @@ class StrangerRateLimiter:
         return TokenBucket(BURST, now_s)
 
     def spend(self, allowance: TokenBucket, address: str, raw: bytes, now_s: float) -> bool:
-        """Account for a message to the backend; False if the session has used up what it may."""
+        """Charge a message to its session and its address. False if the session has exceeded its limit."""
         allowance.refill(now_s, PER_S, BURST)
         allowance.level -= self.charge(address, raw, now_s)
         return allowance.level >= 0
 
     def charge(self, address: str, raw: bytes, now_s: float) -> int:
-        """Account for a message to its address alone; its cost."""
+        """Charge a message to its address only, and return its cost."""
         cost = DEAR_COST if raw[:2] in DEAR else 1 + len(raw) // MESSAGE_BYTES
         if not self._is_exempt(address):
             self._of_site(address, now_s).level -= cost

@@ -53,8 +53,8 @@ from node.runtime.runtime import Runtime
 from node.runtime.tls.mutual import MutualTls
 from node.wire.features import Feature, Features
 
-CONNECT_TIMEOUT_S = 3.0  # a host that is gone does not even refuse
-WELCOME_TIMEOUT_S = 3.0  # from the connection on; a backend that is there answers in milliseconds
+CONNECT_TIMEOUT_S = 3.0  # a host that is down sends no reset
+WELCOME_TIMEOUT_S = 3.0  # after connecting; a live backend answers in milliseconds
 
 log = logs.get("uplink")
 
@@ -91,7 +91,7 @@ class BackendLink(asyncio.Protocol):
         self._id = frontend_id
         self._version = version
         self._transport: asyncio.Transport | None = None
-        self._gathered: list[bytes] | None = None  # frames that go together
+        self._gathered: list[bytes] | None = None  # frames buffered for one write
         self._reader = frames.FrameReader()
         self._lost = asyncio.Event()
         self._acks: dict[int, int] = {}
@@ -107,13 +107,13 @@ class BackendLink(asyncio.Protocol):
         self.capabilities: tuple[str, ...] = ()
         self.heard_s = 0.0
         self._beat_s = 0.0
-        self._turned_away = False  # this connection ended with a reason
+        self._turned_away = False  # this connection ended with LinkRejected
         self.welcomes = 0
         self._takes_onion_frames = False
 
     @property
     def queue_bytes(self) -> int:
-        """What waits to be written to the backend."""
+        """The number of bytes that wait to be written to the backend."""
         return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     @property
@@ -294,7 +294,7 @@ class BackendLink(asyncio.Protocol):
                 assert_never(message)
 
     def _first(self, message: ToFrontend) -> None:
-        """Before its welcome a backend has no say: it may be one whose term is over."""
+        """Handle a message before Welcome. Commands are refused, since the backend may be a deposed leader."""
         if isinstance(message, Welcome):
             self._welcome(message)
         elif isinstance(message, LinkRejected):
@@ -305,7 +305,7 @@ class BackendLink(asyncio.Protocol):
             raise MalformedMessage(f"{type(message).__name__} before the welcome")
 
     def _welcome(self, message: Welcome) -> None:
-        """Fenced: a backend whose term is over is not obeyed."""
+        """Accept a Welcome, unless its epoch is older than one already seen (fencing)."""
         if message.epoch < self.highest_epoch:
             raise MalformedMessage(f"epoch {message.epoch} is over, {self.highest_epoch} was seen")
         if not PROTOCOL_MIN <= message.protocol <= PROTOCOL_MAX:
@@ -325,10 +325,10 @@ class BackendLink(asyncio.Protocol):
                 [c.held() for c in self._handler.connections.values() if c.suspended]
             ):
                 self._control(part)
-        self._control(self._handler.status())  # a frontend that is drained is not dialled through
+        self._control(self._handler.status())  # so that the backend does not dial through a draining frontend
 
     def _adopted(self, connection: PeerConnection, sequence: int) -> None:
-        """The backend goes on behind this message of the peer's: it gets what came since."""
+        """Resume a held session: resend the peer's messages after `sequence` to the backend."""
         if not connection.suspended:
             raise MalformedMessage(f"session {connection.number} was not presented")
         connection.suspended = False
@@ -366,7 +366,7 @@ class BackendLink(asyncio.Protocol):
             self._control(SessionAcks(tuple(self._acks.items())))
             self._acks.clear()
 
-    # what connections ask for
+    # called by peer connections
 
     def handshake_started(self, connection: PeerConnection, act: bytes) -> None:
         self._control(HandshakeStarted(connection.number, connection.address, act))
@@ -382,7 +382,7 @@ class BackendLink(asyncio.Protocol):
         self._control(SessionReady(connection.number, init, connection.address))
 
     def message(self, connection: PeerConnection, raw: bytes) -> None:
-        """Hand over what a peer sent; it is kept until the backend acknowledges it."""
+        """Send a peer's message to the backend, and keep it until it is acknowledged."""
         sequence = connection.send_window.sent(len(raw), raw)
         if not connection.suspended:
             self._write(frames.peer(connection.number, sequence, raw))
@@ -399,7 +399,7 @@ class BackendLink(asyncio.Protocol):
         self._flush_acks()
 
     def _take_over(self, connection: PeerConnection) -> None:
-        """What the backend sent is on its way to the peer; while that reads slowly, no more is taken over."""
+        """Acknowledge the backend's messages for this peer, unless the peer is slow to read (backpressure)."""
         if connection.suspended:
             return
         if connection.writable and connection.receive_window.sequence:

@@ -15,7 +15,7 @@ from node.gossip.validation import MAX_FUTURE_S, is_signed_by
 
 VERDICT_TIMEOUT_S = 60  # a chain lookup takes milliseconds; a restart of the backend a few seconds
 BLOCK_TIMEOUT_S = 3_600  # for the few blocks that an announcement may be early
-ACCEPTED_FOR_S = 120  # how long an accepted message may take to come back as a change of the graph
+ACCEPTED_FOR_S = 120  # how long an accepted message may take to come back as a graph delta
 MAX_PROCESSING = 10_000
 MAX_PER_ORIGIN = 500  # a peer that floods fills its own share only
 MAX_AWAITED_CHANNELS = 1_000
@@ -34,8 +34,8 @@ class SubmitResult(Enum):
 class _PendingVerdict(Struct):
     raw: bytes
     deadline_s: float
-    seen_from: set[int] = field(default_factory=set)  # who has it, so that it is not sent back
-    waiting: set[int] = field(default_factory=set)  # who is to be answered
+    seen_from: set[int] = field(default_factory=set)  # sessions that have it: not relayed to them
+    waiting: set[int] = field(default_factory=set)  # sessions that wait for the verdict
 
 
 class GossipDeduplicator:
@@ -137,7 +137,7 @@ class _AwaitedChannel(Struct):
     node_ids: tuple[bytes, bytes]
     deadline_s: float
     held: list[StashedMessage] = field(default_factory=list)
-    early: bytes = b""  # the announcement, where the backend waits for its block
+    early: bytes = b""  # the announcement, if the backend waits for its confirmations
 
 
 class GossipStash:
@@ -167,7 +167,7 @@ class GossipStash:
         return True
 
     def postpone(self, announcement: bytes, now_s: float) -> None:
-        """The backend takes this channel in once its block is deep enough."""
+        """Keep the stash longer: the backend accepts this channel once it has enough confirmations."""
         awaited = self._by_channel.get(
             gossip.channel_fields(announcement).short_channel_id.to_bytes(8, "big")
         )
@@ -180,7 +180,7 @@ class GossipStash:
         return [awaited.early for awaited in self._by_channel.values() if awaited.early]
 
     def hold(self, graph: NetworkGraph, raw: bytes, origin: int, now_s: float) -> bool:
-        """Keep a message whose channel is unknown yet awaited."""
+        """Stash a message whose channel_announcement awaits its verdict. Returns whether it was kept."""
         kind = gossip.check_size(raw)
         if kind == gossip.CHANNEL_UPDATE:
             awaited = self._by_channel.get(gossip.update_channel(raw))
@@ -200,13 +200,13 @@ class GossipStash:
         return True
 
     def release(self, announcement: bytes) -> tuple[StashedMessage, ...]:
-        """The verdict on this channel_announcement is in: what to check again now, oldest first."""
+        """Remove and return the messages stashed for this channel_announcement, oldest first."""
         key = gossip.channel_fields(announcement).short_channel_id.to_bytes(8, "big")
         awaited = self._by_channel.get(key)
         return self._forget(awaited) if awaited is not None else ()
 
     def expire(self, now_s: float) -> tuple[StashedMessage, ...]:
-        """What was held for announcements whose verdict never came."""
+        """Remove and return the messages stashed for announcements whose verdict timed out."""
         overdue = [awaited for awaited in self._by_channel.values() if awaited.deadline_s <= now_s]
         return tuple(held for awaited in overdue for held in self._forget(awaited))
 

@@ -19,7 +19,7 @@ STALE_AFTER_S = 14 * 24 * 3600  # BOLT 7, pruning: two weeks
 FORGET_SPENT_AFTER_BLOCKS = 72  # BOLT 7, channel_announcement: time for a splice to be announced
 
 NO_TIMES = bytes(8)
-UNKNOWN_CAPACITY_SAT = 21_000_000 * 100_000_000  # of a channel that nobody looked up: no more than there is
+UNKNOWN_CAPACITY_SAT = 21_000_000 * 100_000_000  # of a channel that was not looked up: all bitcoin
 
 
 class AnnouncedChannel(Struct, frozen=True, gc=False):
@@ -43,7 +43,7 @@ class AnnouncedChannel(Struct, frozen=True, gc=False):
         return self.node_id_2 if direction else self.node_id_1
 
     def timestamp(self, direction: int) -> int:
-        """Of the last update in this direction, 0 where there is none."""
+        """The timestamp of this direction's channel_update, or 0 if there is none."""
         return int.from_bytes(self.timestamps[4 * direction : 4 * direction + 4], "big")
 
 
@@ -87,8 +87,8 @@ class ChannelRemoved(Struct, frozen=True, tag=True, gc=False):
     short_channel_id: int
 
 
-# What changes a graph. Applying one twice, or a little late, changes nothing more: a snapshot taken in slices and
-# the deltas that happened meanwhile lead to the same graph.
+# A change to the graph. Applying one twice or slightly late is harmless, so a snapshot taken in slices plus
+# the deltas of that time give the same graph.
 Delta = ChannelAdded | ChannelUpdated | NodeAnnounced | ChannelSpent | ChannelRemoved
 
 
@@ -101,12 +101,12 @@ class NetworkGraph:
         self.nodes: dict[bytes, AnnouncedNode] = {}
         self.spent: dict[int, int] = {}  # short_channel_id -> height of the spending block
         self.sequence = 0  # of the last delta; the two ends of a link compare it
-        self.newest = bytes(4)  # timestamp of any message that was ever kept: nothing here is later
+        self.newest = bytes(4)  # the highest timestamp of any message ever kept
         self._ordered: list[int] = []
         self._unordered: list[int] = []
 
     def apply(self, delta: Delta) -> bool:
-        """Count one delta and carry it out; False where it was nothing new."""
+        """Apply a delta and advance the sequence number. False if it changed nothing."""
         self.sequence += 1
         match delta:
             case ChannelAdded(announcement, capacity_sat):
@@ -173,7 +173,9 @@ class NetworkGraph:
         return True
 
     def mark_spent(self, short_channel_id: int, height: int | None) -> bool:
-        """From now on the channel is neither served nor relayed; `forget_spent` removes it later."""
+        """Mark a channel as spent, so that it is neither served nor relayed, until `buried` lists it. None
+        unmarks it.
+        """
         if short_channel_id not in self.channels or self.spent.get(short_channel_id) == height:
             return False
         if height is None:
@@ -197,9 +199,9 @@ class NetworkGraph:
     def stale(self, now_s: int, own_id: bytes) -> list[int]:
         """The channels to prune: those whose older channel_update is more than two weeks old.
 
-        BOLT 7, pruning: a direction that never had an update does not count; without any, the channel stays,
-        since its announcement bears no time (it is not relayed either). Nor does a channel of `own_id` go: that
-        it exists we know better than any update.
+        BOLT 7, pruning: a direction that never had an update does not count. A channel without any update
+        stays, since its announcement has no timestamp (it is not relayed either). Channels of `own_id` are
+        never pruned, since we know that they exist.
         """
         oldest = (now_s - STALE_AFTER_S).to_bytes(4, "big")
         found = []
@@ -226,7 +228,7 @@ class NetworkGraph:
         ]
 
     def after(self, short_channel_id: int, most: int) -> list[int]:
-        """Up to `most` short_channel_ids above the given one: how a cursor walks a graph that changes."""
+        """Up to `most` short_channel_ids above the given one, for iterating over a graph that changes."""
         self._order()
         start = bisect_right(self._ordered, short_channel_id)
         return self._ordered[start : start + most]
@@ -253,14 +255,14 @@ class NetworkGraph:
             yield ChannelSpent(channel.short_channel_id, height)
 
     def _order(self) -> None:
-        """Sort in what was added: nearly sorted data, so that this costs little more than walking it."""
+        """Sort in the ids that were added. The list is nearly sorted, so this takes about linear time."""
         if self._unordered:
             self._ordered += self._unordered
             self._ordered.sort()
             self._unordered.clear()
 
     def _join(self, node_id: bytes) -> bytes:
-        """Count a channel of this node; return the one bytes object that stands for the node."""
+        """Count a channel of this node, and return the node id's interned bytes object."""
         node = self.nodes.get(node_id)
         if node is None:
             self.nodes[node_id] = AnnouncedNode(node_id, 1)

@@ -37,5 +37,5 @@ def is_ahead(announcement: bytes, height: int) -> bool:
 
 
 def _due_height(announcement: bytes) -> int:
-    """From which height on a channel has all its confirmations."""
+    """The height at which the channel has enough confirmations."""
     return gossip.block_height(gossip.channel_fields(announcement).short_channel_id) + MIN_CONFIRMATIONS - 1

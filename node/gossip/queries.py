@@ -34,8 +34,8 @@ WANT_ALL = 31
 MAX_IDS_PER_REPLY = (MAX_MESSAGE_SIZE - 60) // ID_SIZE
 MAX_EXTENDED_IDS_PER_REPLY = (MAX_MESSAGE_SIZE - 60) // (3 * ID_SIZE)
 MAX_ANSWER_AGE_S = 10.0
-MAX_ANSWERS = 8  # kept for others: of a whole graph 1.3 MB each
-SLICE = 256  # channels that a cursor looks up at a time: its place in the order is searched once for so many
+MAX_ANSWERS = 8  # cached replies: 1.3 MB each for the whole graph
+SLICE = 256  # channels per slice; the cursor's position is bisected once for each
 
 
 def encode_ids(short_channel_ids: Sequence[int]) -> bytes:
@@ -158,7 +158,7 @@ def matching(graph: NetworkGraph, wanted: GossipTimestampFilter) -> Iterator[byt
     message marks the end of a slice, where the caller may pause, since there may be nothing to send for a
     long time.
     """
-    # "from now on", as most ask
+    # most filters ask only for future gossip
     later_than_all = wanted.first_timestamp > int.from_bytes(graph.newest, "big")
     if wanted.chain_hash != graph.chain_hash or later_than_all:
         return

@@ -12,7 +12,7 @@ from node.gossip.dedupe import StashedMessage
 from node.gossip.graph import NetworkGraph
 
 MAX_AT_ONCE = 4  # per interval: enough to correct a fee, or to come back after a short outage
-MAX_RENEWED = 100_000  # channels and nodes, some 20 MB; beyond, the oldest is forgotten
+MAX_RENEWED = 100_000  # channels and nodes, some 20 MB; beyond that, the oldest is forgotten
 
 
 class _RateWindow(Struct):

@@ -1,7 +1,7 @@
 """Reads the fields of serialized gossip messages at fixed offsets, without decoding the whole message.
 
-A graph holds 170 thousand of these messages and hands them on unchanged, so they are never turned into values.
-Only `check_size` looks at lengths: whatever enters the graph has passed through it once.
+A graph holds 170 thousand of these messages and relays them unchanged, so they are never decoded into
+objects. Only `check_size` checks lengths: every message in the graph has passed it once.
 """
 
 import struct
@@ -16,8 +16,8 @@ NODE_ANNOUNCEMENT = 257
 CHANNEL_UPDATE = 258
 
 # Offsets count the two bytes of the type number.
-SIGNATURES_END = 2 + 4 * 64  # channel_announcement: what its four signatures sign begins here
-SIGNATURE_END = 2 + 64  # the other two: the same for their one signature
+SIGNATURES_END = 2 + 4 * 64  # channel_announcement: where the signed data begins
+SIGNATURE_END = 2 + 64  # the same for node_announcement and channel_update
 CHANNEL_UPDATE_SIZE = 138
 CHANNEL_ANNOUNCEMENT_SIZE = 432  # without features
 NODE_ANNOUNCEMENT_SIZE = 142  # without features and addresses

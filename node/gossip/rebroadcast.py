@@ -13,14 +13,14 @@ from node.wire.bolt7 import GossipTimestampFilter
 FLUSH_INTERVAL_S = 60.0  # BOLT 7, rebroadcasting
 MAX_RECORDS = 100_000  # some five hours of the public network; a peer that is further behind can still query
 MAX_WAITING_ANNOUNCEMENTS = 10_000
-DROPPED_AT_ONCE = 1_000  # where the log is full: shifting it is not done for each record
+DROPPED_AT_ONCE = 1_000  # when the log is full, so that it is not shifted for each record
 MAX_PER_FLUSH = 2_000  # messages handed out at once; `flush` tells whether more are left
 # Most peers filter from now on, but a message signed just before may reach us later: each hop takes a minute.
 ON_ITS_WAY_S = 600
 
 
 class _LogEntry(Struct, gc=False):
-    about: bytes  # channel, channel and direction, or node: a newer record about the same replaces this one
+    about: bytes  # replacement key: channel, channel and direction, or node
     raw: bytes | None  # None: replaced
     timestamp: int
     own: bool
@@ -30,9 +30,7 @@ class _LogEntry(Struct, gc=False):
 class _PeerCursor(Struct):
     next_flush_s: float
     position: int  # sequence number of the next record to look at
-    relayed_from: (
-        int  # what is older than the filter was served as backlog; our own records are sent all the same
-    )
+    relayed_from: int  # earlier records were served as backlog; our own are sent regardless
     wanted: GossipTimestampFilter | None = None
 
 
@@ -50,7 +48,7 @@ class RebroadcastLog:
         self.interval_s = interval_s
         self._log: list[_LogEntry] = []
         self._base = 0  # sequence number of the first record in the log
-        self._newest: dict[bytes, int] = {}  # what a message is about -> sequence number of its record
+        self._newest: dict[bytes, int] = {}  # replacement key -> sequence number of its record
         self._waiting: dict[bytes, _LogEntry] = {}  # channel_announcements without an update so far
         self._peers: dict[int, _PeerCursor] = {}
         self._trim_at_s = 0.0
@@ -109,7 +107,7 @@ class RebroadcastLog:
                 self._log[place - self._base].raw = None
 
     def due(self, now_s: float) -> tuple[int, ...]:
-        """The peers whose turn to be flushed has come, the longest due first; also drops what everyone has passed."""
+        """The peers that are due for a flush, the longest due first. Also trims the records that all have passed."""
         if now_s >= self._trim_at_s:
             self._trim_at_s = now_s + self.interval_s
             self._trim()
@@ -121,7 +119,7 @@ class RebroadcastLog:
         return tuple([peer for _, peer in sorted(due)])
 
     def flush(self, peer: int, now_s: float) -> GossipBatch:
-        """Take what this peer is to get. The next turn is an interval later, unless `more` is left."""
+        """Take the peer's next batch. Its next flush is an interval later, unless the batch has `more`."""
         cursor = self._peers[peer]
         end = self._base + len(self._log)
         position = max(cursor.position, self._base)

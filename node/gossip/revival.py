@@ -21,7 +21,7 @@ def revives(graph: NetworkGraph, update: bytes, now_s: float) -> bool:
 
 
 def messages_of(graph: NetworkGraph, short_channel_id: int) -> list[bytes]:
-    """All that a node needs to take the channel in again, in the order of BOLT 7."""
+    """The channel's announcement, updates and node_announcements, in the order of BOLT 7."""
     channel = graph.channels.get(short_channel_id)
     if channel is None or short_channel_id in graph.spent:
         return []

@@ -46,7 +46,7 @@ class GossipSync(Struct, frozen=True, kw_only=True):
     """The state of one sync. Wanted ids and flags are kept in their wire encoding."""
 
     chain_hash: bytes
-    extended: bool  # the peer offers gossip_queries_ex: it can tell timestamps and takes flags
+    extended: bool  # the peer has gossip_queries_ex: timestamps and query flags
     first_block: int = 0
     wants_news: bool = True  # False: the filter is already set, and only this range is compared
     phase: SyncPhase = SyncPhase.NEW
@@ -122,7 +122,7 @@ def step(
 
 
 def _abandon(sync: GossipSync, reason: str) -> tuple[GossipSync, tuple[Effect, ...]]:
-    """It may know no queries, as LDK knows none for ids: a filter has it tell everything all the same."""
+    """Give up, and request all gossip with a filter: the peer may not support queries (LDK has none for ids)."""
     everything = GossipTimestampFilter(sync.chain_hash, 0, ALL_BLOCKS)
     sends = (SendQuery(everything),) if sync.wants_news else ()
     return replace(sync, phase=SyncPhase.FAILED), (*sends, SyncAbandoned(reason))
@@ -131,7 +131,7 @@ def _abandon(sync: GossipSync, reason: str) -> tuple[GossipSync, tuple[Effect, .
 def _receive(
     sync: GossipSync, message: ReplyChannelRange | ReplyShortChannelIdsEnd, graph: NetworkGraph, now_s: float
 ) -> tuple[GossipSync, tuple[Effect, ...]]:
-    """Take a reply that we wait for; one unasked for, or about another chain, changes nothing."""
+    """Handle an awaited reply. Unsolicited ones, and those for another chain, are ignored."""
     if message.chain_hash != sync.chain_hash:
         return sync, ()
     if sync.phase is SyncPhase.RANGE and isinstance(message, ReplyChannelRange):
@@ -174,7 +174,7 @@ def _receive_range(
 
 
 def _check_reply(sync: GossipSync, ids: tuple[int, ...]) -> None:
-    """What no network needs: a peer could go on for ever."""
+    """Limit the replies and ids of one query, since a peer could send them for ever."""
     if sync.replies >= MAX_REPLIES:
         raise PeerFault("reply_channel_range never ends")
     if sync.named + len(ids) > MAX_IDS:
@@ -184,7 +184,7 @@ def _check_reply(sync: GossipSync, ids: tuple[int, ...]) -> None:
 def _wanted(
     reply: ReplyChannelRange, ids: tuple[int, ...], graph: NetworkGraph, now_s: float
 ) -> tuple[bytes, bytes]:
-    """Which of these channels to ask for, and what about each."""
+    """The short_channel_ids to query, and the query flags of each."""
     times = queries.decode_timestamps(reply.timestamps) if reply.timestamps is not None else None
     sums = queries.decode_pairs(reply.checksums) if reply.checksums is not None else None
     for pairs in (times, sums):
@@ -218,7 +218,7 @@ def _is_stale(times: tuple[int, ...], oldest: int) -> bool:
 def _newer(
     channel: AnnouncedChannel, times: tuple[int, ...], checksums: tuple[int, ...] | None, oldest: int
 ) -> int:
-    """Flags for the updates that the peer has newer and, where it can tell, different."""
+    """The query flags for updates that are newer at the peer, and differ by checksum or are due for renewal."""
     flags = 0
     for direction, want in ((0, queries.WANT_UPDATE_1), (1, queries.WANT_UPDATE_2)):
         if times[direction] <= max(channel.timestamp(direction), oldest):
@@ -231,7 +231,7 @@ def _newer(
 
 
 def _ask_ids(sync: GossipSync, now_s: float) -> tuple[GossipSync, tuple[Effect, ...]]:
-    """The next piece of what is wanted; after the last one, the filter that starts the stream of news."""
+    """Query the next batch of ids. After the last, send the gossip_timestamp_filter for new gossip."""
     if not sync.wanted_ids:
         since = max(0, int(sync.started_s) - OVERLAP_S)
         news = GossipTimestampFilter(sync.chain_hash, since, ALL_BLOCKS - since)  # bolt7.filter.chain
@@ -250,7 +250,7 @@ def _ask_ids(sync: GossipSync, now_s: float) -> tuple[GossipSync, tuple[Effect, 
 
 
 def _query(sync: GossipSync, ids: bytes, flags: bytes) -> QueryShortChannelIds:
-    """BOLT 7, query_short_channel_ids: in ascending order, and LND takes none twice."""
+    """Build a query_short_channel_ids: ascending (BOLT 7), and without duplicates, which LND rejects."""
     wanted: dict[bytes, int] = {}
     for start, flag in zip(range(0, len(ids), queries.ID_SIZE), flags, strict=True):
         short_channel_id = ids[start : start + queries.ID_SIZE]

@@ -18,7 +18,7 @@ from node.gossip.graph import STALE_AFTER_S, UNKNOWN_CAPACITY_SAT, NetworkGraph
 MAX_FUTURE_S = 24 * 3600  # clocks differ; an update from the far future could not be replaced for as long
 MIN_CONFIRMATIONS = 6  # BOLT 7, channel_announcement
 MAX_ASSUMED_CHANNELS = 200_000  # four times the public network: invented ones cost memory for ever
-MAX_HEIGHT = (1 << 23) - 1  # of a block: as far as the arrays of node.pathfinding.topology reach
+MAX_HEIGHT = (1 << 23) - 1  # the highest block that fits the arrays of node.pathfinding.topology
 
 # address descriptor type -> its length without the type byte
 _ADDRESS_SIZES = {1: 6, 2: 18, 3: 12, 4: 37}
@@ -28,7 +28,7 @@ _DNS_HOSTNAME = 5
 class GossipVerdict(IntEnum):
     """The result of validating a gossip message. The numbers are sent on the link: never reuse one."""
 
-    ACCEPTED = 0  # by a frontend: worth the backend's attention; by the backend: part of the graph now
+    ACCEPTED = 0  # by a frontend: worth offering to the backend; by the backend: added to the graph
     DUPLICATE = 1  # we have exactly this already
     STALE = 2  # we have something newer, or it is older than two weeks
     MALFORMED = 3
@@ -36,7 +36,7 @@ class GossipVerdict(IntEnum):
     WRONG_CHAIN = 5
     UNKNOWN_CHANNEL = 6  # no channel that it could belong to
     TOO_FAR_IN_FUTURE = 7
-    PRIVATE = 8  # a channel_update not to be forwarded: for the owner of the channel alone
+    PRIVATE = 8  # a channel_update with dont_forward: only for the channel's peer
     UNSUITABLE = 9  # well-formed and signed, but we neither keep nor relay it
     NOT_ON_CHAIN = 10  # no such output, or it is spent
     WRONG_FUNDING = 11  # the output is not the one that the announced keys would make
@@ -78,7 +78,7 @@ def admit(
 ) -> GossipVerdict:
     """The backend's verdict on a message that a frontend accepted; `funding` belongs to a channel_announcement.
 
-    security: signatures are checked again, for a frontend may lie, and the others relay what is in the graph.
+    security: signatures are checked again, because a frontend may lie, and the others relay the graph.
     """
     kind = gossip.check_size(raw)
     if kind == gossip.CHANNEL_ANNOUNCEMENT:
@@ -106,7 +106,7 @@ def is_signed_by(raw: bytes, node_id: bytes) -> bool:
 
 
 def _signed(graph: NetworkGraph, raw: bytes, verdict: GossipVerdict) -> GossipVerdict:
-    """The verdict on what is signed by all who should have; what was refused is refused without a look."""
+    """Check the signatures of a message that is accepted so far. Other verdicts are returned unchanged."""
     if verdict is not GossipVerdict.ACCEPTED:
         return verdict
     kind = gossip.check_size(raw)
@@ -136,7 +136,7 @@ def _check_channel(graph: NetworkGraph, raw: bytes) -> GossipVerdict:
     if fields.chain_hash != graph.chain_hash:  # bolt7.channel_announcement.chain
         return GossipVerdict.WRONG_CHAIN
     if fields.short_channel_id in graph.channels:
-        # whatever differs in a second announcement of an output, the first was checked against the chain
+        # a second announcement may differ, but the first was checked against the chain
         return GossipVerdict.DUPLICATE
     if fields.node_id_1 >= fields.node_id_2 or gossip.block_height(fields.short_channel_id) == 0:
         return GossipVerdict.MALFORMED
@@ -153,7 +153,7 @@ def _check_node(graph: NetworkGraph, raw: bytes, now_s: int) -> GossipVerdict:
 
 
 def _update_novelty(graph: NetworkGraph, raw: bytes, now_s: int) -> GossipVerdict:
-    """Everything about a channel_update that costs no signature check."""
+    """All checks of a channel_update except its signature."""
     if raw[66:98] != graph.chain_hash:  # bolt7.channel_update.chain
         return GossipVerdict.WRONG_CHAIN
     timestamp = gossip.update_timestamp(raw)
@@ -166,7 +166,8 @@ def _update_novelty(graph: NetworkGraph, raw: bytes, now_s: int) -> GossipVerdic
         return GossipVerdict.UNKNOWN_CHANNEL  # bolt7.channel_update.unknown
     known = channel.update(raw[111] & 1)
     if known is not None and raw[106:110] <= known[106:110]:  # bolt7.channel_update.novelty
-        # BOLT 7, channel_update: the same again, perhaps signed anew, is ignored; so is what is older or contradicts
+        # BOLT 7, channel_update: ignore a repeat (even with a new signature), an older update or a
+        # conflicting one
         return GossipVerdict.DUPLICATE if gossip.same_update(raw, known) else GossipVerdict.STALE
     if len(raw) > gossip.MAX_CHANNEL_UPDATE_SIZE:
         return GossipVerdict.UNSUITABLE

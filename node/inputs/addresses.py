@@ -50,7 +50,7 @@ def check_address(address: str, field: str) -> None:
 
 
 def check_announceable(address: str, field: str) -> None:
-    """Raises Invalid for what no peer can dial."""
+    """Raise Invalid for an address that no peer can dial."""
     kind, host, _ = parse_address(address, field)
     if kind == "unix":
         raise Invalid(f"{field}: {address}: peers can't reach a Unix socket")

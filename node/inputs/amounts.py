@@ -93,7 +93,7 @@ def _number(number: str, suffix: str, scale: int, problem: str) -> Fraction:
 
 
 def _spelled(msat: Fraction) -> str:
-    """In a form that has one reading."""
+    """Format an amount unambiguously."""
     if msat % MSAT_PER["sat"] == 0:
         return f"{int(msat) // MSAT_PER['sat']:,} sat"
     return f"{int(msat):,} msat" if msat.denominator == 1 else f"{float(msat):g} msat"

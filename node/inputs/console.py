@@ -32,7 +32,7 @@ def reporting(program: str) -> Iterator[None]:
         fail(program, str(error), FAILED if isinstance(error, FatalError) else REFUSED)
     except OSError as error:
         if error.filename is None and error.errno != errno.ENOSPC:
-            raise  # of no file that the user named, so a bug of ours
+            raise  # not about a user's file, so it is our bug
         remedy = _FILE_REMEDIES.get(error.errno or 0, "check the path")
         status = FAILED if error.errno == errno.ENOSPC else REFUSED
         fail(program, f"{error.filename or 'cannot write'}: {error.strerror}; {remedy}", status)

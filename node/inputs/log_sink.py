@@ -21,7 +21,7 @@ class LogSink:
     def __init__(self, stream: TextIO | None) -> None:
         self._stream = stream  # None: the process was started with it closed
         self._lock = threading.RLock()
-        self._waiting: deque[tuple[bytes, int]] = deque()  # each with the lines that are lost if it is
+        self._waiting: deque[tuple[bytes, int]] = deque()  # each with the number of lines lost if it fails
         self._waiting_bytes = 0
         self._thread: threading.Thread | None = None
         self._is_mid_line = False
@@ -59,7 +59,7 @@ class LogSink:
         return self._stream is not None and self._stream in (sys.__stdout__, sys.__stderr__)
 
     def _pass_on(self, line: str, lines: int) -> None:
-        """To a stand-in for stderr, such as a live view's."""
+        """Write to a replacement for stderr, such as a live view."""
         try:
             if self._stream is not None:
                 self._stream.write(line)

@@ -69,7 +69,7 @@ def _text(text: str, kinds: list[inspect.Type], path: str) -> Any:
 
 
 def _whole_number(text: str, path: str, *, is_number: bool) -> int | None:
-    """Of the forms that YAML 1.1 and people read differently. Only a number's field shows its value."""
+    """Parse integer forms that YAML 1.1 reads as octal or base 60. Errors show the value only for numeric fields."""
     if BASE_60.fullmatch(text):
         remedy = "write a plain number" if is_number else f"write a plain number, or {QUOTE}"
         raise Invalid(f"{path}: YAML reads digits with colons in base 60; {remedy}")

@@ -1,7 +1,7 @@
 """The YAML parser of all programs. Errors name the line but never the value, which may be a secret.
 
-What YAML 1.1 would read as something surprising stays text here, as `UnquotedScalar`; `yaml_fields.resolve` decides by the
-field's type.
+Scalars that YAML 1.1 would read surprisingly stay text, as `UnquotedScalar`. `yaml_fields.resolve` converts
+them by their field's type.
 """
 
 import re
@@ -98,7 +98,7 @@ def _explained(text: str, source: str) -> Iterator[None]:
 
 
 def _syntax(error: yaml.MarkedYAMLError, text: str) -> str:
-    """Our own words, since PyYAML's show pieces of the value."""
+    """Describe a syntax error ourselves, since PyYAML's messages show pieces of the value."""
     mark, begun = error.problem_mark, error.context_mark
     line = text.split("\n")[min(mark.line, text.count("\n"))] if mark else ""
     if mark and text[mark.index : mark.index + 1] == "\t":

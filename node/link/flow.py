@@ -11,7 +11,7 @@ class SendWindow:
     __slots__ = ("_pending", "limit", "sequence", "unacked_bytes")
 
     def __init__(self, limit: int, sequence: int = 0) -> None:
-        """`sequence` is the last that was sent before, and taken over."""
+        """`sequence` is the last sequence number that was already sent and acknowledged."""
         self.limit = limit
         self.sequence = sequence
         self.unacked_bytes = 0
@@ -56,7 +56,7 @@ class ReceiveWindow:
     __slots__ = ("sequence",)
 
     def __init__(self, sequence: int = 0) -> None:
-        """`sequence` is the last that came before."""
+        """`sequence` is the last sequence number that was already received."""
         self.sequence = sequence
 
     def receive(self, sequence: int) -> bool:

@@ -91,7 +91,7 @@ def split_graph(body: bytes) -> tuple[int, bytes]:
 
 
 def decode_to_backend(body: bytes) -> ToBackend:
-    """Raises MalformedMessage for what no frontend of ours would send."""
+    """Decode a frontend's control message. Raises MalformedMessage."""
     try:
         return _to_backend.decode(body)
     except msgspec.MsgspecError as error:
@@ -99,7 +99,7 @@ def decode_to_backend(body: bytes) -> ToBackend:
 
 
 def decode_to_frontend(body: bytes) -> ToFrontend:
-    """Raises MalformedMessage for what no backend of ours would send."""
+    """Decode a backend's control message. Raises MalformedMessage."""
     try:
         return _to_frontend.decode(body)
     except msgspec.MsgspecError as error:

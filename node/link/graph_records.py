@@ -35,7 +35,7 @@ def encode_delta(delta: Delta) -> bytes:
 
 
 def decode_deltas(data: bytes) -> Iterator[Delta]:
-    """The changes in `data`. Raises MalformedMessage where a record is cut or of an unknown kind."""
+    """Decode the deltas in `data`. Raises MalformedMessage for a truncated or unknown record."""
     at, end, head = 0, len(data), _RECORD.size
     unpack = _RECORD.unpack_from
     while at < end:

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Iterator
 from node.link.frames import MAX_FRAME
 from node.link.messages import HeldSession, HeldSessions
 
-MAX_PRESENT_BYTES = MAX_FRAME // 4  # of one message: the backend looks at other links in between
-OVERHEAD_BYTES = 128  # of a session, its init and address apart
+MAX_PRESENT_BYTES = MAX_FRAME // 4  # per message, so that the backend can serve other links in between
+OVERHEAD_BYTES = 128  # per session, besides its init and address
 
 
 def held_session_batches(sessions: Iterable[HeldSession]) -> Iterator[HeldSessions]:

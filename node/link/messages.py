@@ -13,13 +13,13 @@ PROTOCOL_MIN = 1
 PROTOCOL_MAX = 2
 PRESENTING = 2  # from this version on, held sessions are adopted; before, they end with the link
 
-DRAINS = "drain"  # capability of a frontend that understands Drain
-PROXIES = "proxy"  # of one that does as Welcome.dialling says
-KNOWS = "known"  # of one that understands Known
-# Of one that limits onion messages and understands ONION frames; a backend does if it announces the feature.
+DRAINS = "drain"  # capability of a frontend that understands DrainFrontend
+PROXIES = "proxy"  # capability: follows Welcome.dialling
+KNOWS = "known"  # capability: understands PeerHasChannels
+# Capability: limits onion messages and understands ONION frames. A backend does if it announces the feature.
 ONIONS = "onion_messages"
-REDIALS = "dialling"  # of one that understands DialPolicyChanged
-OWN_PROXY = "own_proxy"  # of one that knows a SOCKS proxy by itself
+REDIALS = "dialling"  # capability: understands DialPolicyChanged
+OWN_PROXY = "own_proxy"  # capability: has its own SOCKS proxy configured
 
 MAX_FRONTEND_ID = 64  # characters; names a process in logs and metrics
 
@@ -28,7 +28,7 @@ Key = Annotated[bytes, Meta(min_length=32, max_length=32)]
 Point = Annotated[bytes, Meta(min_length=33, max_length=33)]
 Count = Annotated[
     int, Meta(ge=0, le=1 << 62)
-]  # also a session's number: both go into columns of 64 bits, signed
+]  # also session numbers: both are stored in signed 64-bit columns
 Interval = Annotated[float, Meta(gt=0)]
 
 
@@ -46,7 +46,7 @@ class SessionSettings(msgspec.Struct, frozen=True):
     ping_timeout_s: float = 30.0
     beat_interval_s: float = 1.0
     beat_timeout_s: float = 3.0
-    silent_hold_s: float = 3.0  # for sessions of a silent link: by then the next leader has taken over
+    silent_hold_s: float = 3.0  # after a heartbeat timeout; the next leader has taken over by then
     queries_per_s: Interval = 5.0
     flush_interval_s: Interval = 60.0
     max_write_buffer_bytes: int = 4_194_304
@@ -145,17 +145,17 @@ class FrontendStatus(ControlMessage, frozen=True, tag="status"):
     handshakes: int = 0
     connections_per_s: float = 0.0
     gossip_bytes_per_s: float = 0.0
-    shares: int = 0  # the last Shares that came
+    shares: int = 0  # number of the last LimitShares received
     draining: bool = False
     ready: bool = True
-    traffic: tuple[SessionTraffic, ...] = ()  # of some sessions; each has its turn
+    traffic: tuple[SessionTraffic, ...] = ()  # of some sessions, in rotation
     onion_messages_per_s: float = 0.0
 
 
 class LimitShares(ControlMessage, frozen=True, tag="shares"):
     """A frontend's share of the node-wide limits. Sent only to frontends with the capability for it.
 
-    What holds for one address or one peer is the same for all frontends.
+    Per-address and per-peer limits are the same for all frontends.
     """
 
     number: int

@@ -69,7 +69,7 @@ def statement(
 
 
 def _reconciled(rows: Iterator[StatementRow], ledger: LedgerInfo, now_s: float) -> Iterator[StatementRow]:
-    """With a last row for whatever the channels hold and no record explains, so that it is never hidden."""
+    """Append an adjustment row for any channel balance that no record explains, so that it is never hidden."""
     unexplained_msat = ledger["channels_msat"]
     for row in rows:
         unexplained_msat -= row.channels_msat
@@ -93,7 +93,7 @@ def _reconciled(rows: Iterator[StatementRow], ledger: LedgerInfo, now_s: float) 
 def _rows(
     node: CommandClient, ledger: LedgerInfo, period: StatementPeriod, after: int, *, each_forward: bool
 ) -> Iterator[StatementRow]:
-    """All that the node has, except payments and invoices numbered up to `after`."""
+    """All rows, except the payments and invoices numbered up to `after`."""
     yield from map(_on_chain, ledger["entries"])
     yield from _payments(node, after, ledger["number"])
     for each in ledger["stranded"]:
@@ -178,7 +178,7 @@ def _pages(read: Callable[..., list[T]], number: Callable[[T], int], after: int,
 
 
 def _number(time_s: float) -> int:
-    """Below that of every entry from this time on."""
+    """An entry number below that of every entry from this time on."""
     return max(0, int(time_s) * US_PER_S - 1)
 
 

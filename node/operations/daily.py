@@ -32,7 +32,7 @@ ANSWER_MARGIN_S = 10.0  # beyond the time that a payment may take
 LOOKUP_S = 5.0
 FETCH_S = 30.0  # for the invoice of an offer
 OPEN_ANSWER_S = 90.0  # the slowest peer has a minute
-CLOSED_PHASES = ("closing", "force_closed", "data_loss")  # nothing more is negotiated in them
+CLOSED_PHASES = ("closing", "force_closed", "data_loss")  # phases in which nothing more is negotiated
 SHOWN = 20  # payments and invoices, unless more are asked for
 AMOUNT_HELP = "Amount in satoshis, or with a unit: 50,000, 50k, 1.5M, 1500msat, 0.01btc."
 
@@ -124,7 +124,7 @@ def _bitcoinds(found: list[BitcoindInfo]) -> dict[str, str]:
 
 
 def _holdings(node: CommandClient) -> dict[str, str]:
-    """Each satoshi once: what a close has paid is the wallet's."""
+    """The balances of open and closing channels. What a close has already paid counts for the wallet only."""
     known = node.channels()
     live = [each for each in known if each["phase"] not in CLOSED_PHASES]
     live_msat = sum(each["balance_msat"] for each in live)
@@ -458,7 +458,7 @@ def _asked(received: InvoiceInfo) -> str:
 
 @contextmanager
 def _unless_in_flight(node: CommandClient, payment_hash: str) -> Iterator[None]:
-    """A payment that the payee holds must not read like a failure, or people pay another way as well."""
+    """Report a payment in flight as such: if it read like a failure, the user might pay again another way."""
     try:
         yield
     except Refused as error:
@@ -477,7 +477,7 @@ def _unless_in_flight(node: CommandClient, payment_hash: str) -> Iterator[None]:
 
 
 def _print_outcome(result: PaymentOutcome, *, as_json: bool) -> None:
-    """Exit status 1 where the payment failed: nothing left us then."""
+    """Print the result. Exits with status 1 if the payment failed, in which case nothing was paid."""
     if as_json:
         print_json(result)
     elif result["status"] == "settled":
@@ -492,7 +492,7 @@ def _print_outcome(result: PaymentOutcome, *, as_json: bool) -> None:
 
 
 def channel_name(channel: ChannelIds) -> str:
-    """Until it has a short channel id: both ends of its id, since those of one funding transaction begin alike."""
+    """The short channel id, or else both ends of the channel id: those of one funding transaction begin alike."""
     return channel["short_channel_id"] or f"{channel['channel_id'][:10]}..{channel['channel_id'][-4:]}"
 
 

@@ -59,7 +59,7 @@ def migrate(
 
 
 def _url(settings: BackendConfig, to: str) -> str:
-    """Of the PostgreSQL database at either end. No message repeats it: it may hold a password."""
+    """The URL of the PostgreSQL database, whether source or target. Errors never show it: it may hold a password."""
     if to in ("", SQLITE):
         if not settings.database:
             remedy = (
@@ -77,7 +77,7 @@ def _url(settings: BackendConfig, to: str) -> str:
 
 
 def become_owner(directory: Path) -> None:
-    """Files that root wrote there would be unreadable for the backend."""
+    """As root, switch to the directory's owner, since the backend could not read files that root wrote."""
     try:
         owner = directory.stat()
     except OSError as error:

@@ -57,7 +57,7 @@ class CommandClient(BlockingApi):
     def at(
         cls, api: str, password: str = "", authority: str = "", config: Path | None = None
     ) -> "CommandClient":
-        """`config` gives what is left empty."""
+        """A client for this API. Empty arguments are taken from `config`."""
         from node.runtime.http.api_client import ApiAccess, api_in, call  # noqa: PLC0415 - a frontend never needs it
 
         filed = ApiAccess("") if config is None else api_in(config)

@@ -52,5 +52,5 @@ def dialable(address: str) -> str:
 
 
 def printable(text: str) -> str:
-    """Another host's text must not steer the terminal."""
+    """Replace control characters, so that another host's text cannot control the terminal."""
     return "".join(each if each.isprintable() else "?" for each in text)

@@ -30,7 +30,7 @@ def custom_records(message: str | None, records: list[str]) -> dict[str, str]:
 
 
 def purpose(payment: InvoiceInfo | PaymentInfo) -> str:
-    """What an invoice or a payment of the API says of itself: its description, its message, its other records."""
+    """The description, payer note, message and other custom records of an invoice or payment."""
     records = dict(payment["custom_records"])
     message = _readable(records.pop(MESSAGE_TYPE, ""))
     others = (f"{number}={_readable(value)}" for number, value in records.items())

@@ -23,7 +23,7 @@ from node.runtime.config.default_files import find_node_configs
 from node.runtime.config.loading import load_backend
 from node.schema.backup import RecoveryProgress
 
-PEER_STORAGE_S = 10.0  # a peer brings it right after init
+PEER_STORAGE_S = 10.0  # a peer sends it right after init
 NOT_FOR_RECOVERY = ("seed", "builtin_wallet")  # options of `init`
 
 FromWords = Annotated[
@@ -190,7 +190,7 @@ def _refuse_setup(setup: dict[str, Any], config: Path) -> None:
 
 
 def _checked(words_file: Path | None, backups: Sequence[Path]) -> tuple[bytes, bytes]:
-    """The seed, and one backup from all that it opens, before anything is written."""
+    """Read the seed, and merge the backups that it decrypts, before anything is written."""
     from node.backend.store.identity import backup_secret  # noqa: PLC0415 - a frontend never needs it
     from node.crypto.derivation import node_secret  # noqa: PLC0415 - as above
     from node.crypto.keys import public_key  # noqa: PLC0415 - as above
@@ -214,7 +214,7 @@ def _set_up(
 
 
 def _put_back(config: Path, secret: bytes, sealed: bytes, birthday: int | None) -> bool:
-    """Seed and backup, for a configuration that was written by hand. Returns whether the node runs."""
+    """Restore seed and backup for a configuration that was written by hand. Returns whether the node runs."""
     from node.backend.store.identity import write_durably  # noqa: PLC0415 - a frontend never needs it
     from node.operations.launch import seed  # noqa: PLC0415 - as above
     from node.runtime.http.api_client import BackendUnreachable  # noqa: PLC0415 - as above
@@ -297,7 +297,7 @@ def _import(node: CommandClient, backup: Path) -> None:
 
 
 def _connect(node: CommandClient, peers: Sequence[str]) -> list[str]:
-    """Why some could not be reached; one that answers is enough."""
+    """Connect to the peers, and return the errors. One that answers is enough."""
     failures = []
     for each in peers:
         try:

@@ -163,14 +163,14 @@ def rebalance(
 
 
 def _scope(seen: FeePolicies, name: str) -> PolicyScope:
-    """What a user's word stands for. Raises Refused where it could be several, or none."""
+    """Resolve a name to a channel, a peer or the default. Raises Refused if it matches several or none."""
     if name == DEFAULT:
         return PolicyScope()
     channels = [
         PolicyScope(channel_id=each["channel_id"]) for each in seen["channels"] if is_named(each, name)
     ]
     peers = {each["node_id"] for each in seen["channels"]} | {each["node_id"] for each in seen["peers"]}
-    if len(name) == NODE_ID_DIGITS:  # of whom there is no channel yet
+    if len(name) == NODE_ID_DIGITS:  # a peer may have no channel yet
         peers.add(name)
     found = [*channels, *(PolicyScope(node_id=each) for each in peers if name and each.startswith(name))]
     if len(found) != 1:
@@ -197,7 +197,7 @@ def _only(seen: FeePolicies, scope: PolicyScope) -> Policies:
 
 
 def _print(node: CommandClient, seen: Policies) -> None:
-    """With how much of each channel is ours: what fees are to steer."""
+    """Print the policies with each channel's local balance share, which fees are meant to steer."""
     ours = {c["channel_id"]: f"{c['local_msat'] // (c['capacity_sat'] * 10)} %" for c in node.channels()}
     print_table(
         ("channel", "peer", "local", "base", "ppm", "delta", "min", "max", "discount", "set for"),
@@ -218,7 +218,7 @@ def _rows(seen: Policies, ours: dict[str, str]) -> Iterator[tuple[str, ...]]:
 
 
 def _terms(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: ValueSources) -> Iterable[str]:
-    """In satoshis, and "-" for what is not said."""
+    """A policy's table cells, in satoshis, with "-" for an unset value."""
     off_msat: int = each.get("inbound_discount_base_msat", 0)
     off_ppm: int = each.get("inbound_discount_ppm", 0)
     ppm: int | str = each.get("ppm", "-")
@@ -237,7 +237,7 @@ def _terms(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: ValueSourc
 
 
 def _nearer(sources: ValueSources) -> str:
-    """Which terms are not the default's; whether it is disabled is said already."""
+    """Which values are set for the channel or the peer. `disabled` is shown separately."""
     named = {name: source for name, source in sources.items() if name != "disabled"}
     places = {
         place: dict.fromkeys(SHORT.get(name, name) for name, source in named.items() if source == place)

@@ -40,7 +40,7 @@ class SelfCheckReport(Struct, frozen=True):
 async def answer(
     config: BackendConfig | FrontendConfig | None, now_s: float, *, has_api: bool = False, socks: str = ""
 ) -> bytes:
-    """`config` is None for a backend that leads: it has nothing to prove. `has_api`: a standby holds that port.
+    """Run the self-check. `config` is None for the leader, which has none. `has_api`: a standby holds that port.
 
     `socks`: the proxy that a frontend dials through.
     """

@@ -15,7 +15,7 @@ def route_along(
     final_expiry_delta: int,
     last: RouteHintChannel | None = None,
 ) -> Route | str:
-    """The route over one of our channels and then the cheapest public ones, or where it breaks off.
+    """The route over one of our channels and then the cheapest public ones, or an error message.
 
     `last`: the channel to the last node, in place of a public one.
     """

@@ -60,7 +60,7 @@ class FailureUpdates:
         return gossip.update_fields(raw) if raw is not None and is_signed_by(raw, node_id) else None
 
     def _is_news(self, key: tuple[int, int], raw: bytes, node_id: bytes) -> bool:
-        """Whether the graph has nothing newer, and the node may speak for this side of the channel."""
+        """Whether the update is newer than the graph's, and this node owns that direction of the channel."""
         channel = self._graph.channels.get(key[0])
         if channel is None:
             return True

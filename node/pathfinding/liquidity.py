@@ -28,7 +28,7 @@ MAX_NODES = 5_000
 
 UNIFORM_SHARE = 0.5  # of the prior; the rest is bimodal
 STUCK_SHARE = 0.01  # of channels, which fail for any amount
-TRUST = 0.995  # in an upper bound that was just seen
+TRUST = 0.995  # confidence in a fresh upper bound
 MIN_CHANCE = 1e-4  # no observation rules a channel out, since it may be the only route
 
 OFFLINE = 0.05  # the chance for a node of which nothing is known
@@ -43,10 +43,10 @@ _KEY = np.dtype([("id", ">u8"), ("direction", "u1")])
 
 class _BalanceBounds(NamedTuple):
     lower_msat: float = 0.0
-    moved_msat: float = 0.0  # by our payments, out of this side; the prior is of the balance before that
-    seen_s: float = 0.0  # of these two
+    moved_msat: float = 0.0  # sent by our payments from this side; the prior applies to the balance before
+    seen_s: float = 0.0  # time of the two fields above
     upper_msat: float = inf
-    failed_s: float = 0.0  # of the upper bound
+    failed_s: float = 0.0  # time of the upper bound
 
 
 class _NodeScore(NamedTuple):
@@ -117,14 +117,14 @@ class LiquidityScorer:
         )
 
     def edge_rows(self, topology: RoutingGraph) -> Ints:
-        """For `chances`; 0 where nothing is known."""
+        """The score table's row for each edge, for `chances`; 0 for an edge without observations."""
         return self.balances.rows_in(topology, len(topology.source))
 
     def row(self, short_channel_id: int, direction: int) -> int:
         return self.balances.row(_key(short_channel_id, direction))
 
     def carried_msat(self, row: int) -> float:
-        """What a channel is known to have carried, which it must be larger than."""
+        """The amount that a channel is known to have carried: a lower bound of its capacity."""
         lower, moved, *_ = self.balances.values[row].tolist()
         return float(lower + abs(moved))
 
@@ -171,7 +171,7 @@ class LiquidityScorer:
                 self.balances.put(key, known._replace(moved_msat=0.0))
 
     def _lacked(self, topology: RoutingGraph, seen: LiquidityObservation, now_s: float) -> None:
-        """BOLT 4, non-strict forwarding: the node would have used a parallel channel that asks no more."""
+        """Record a liquidity failure, also for parallel channels that are no dearer (BOLT 4, non-strict forwarding)."""
         short_channel_id, direction = seen.channel.short_channel_id, seen.channel.direction
         self.observe(short_channel_id, direction, seen.amount_msat + seen.held_msat, now_s, succeeded=False)
         if edges := topology.edges_of(short_channel_id):

@@ -7,18 +7,18 @@ import numpy as np
 from node.pathfinding.topology import RoutingGraph
 
 MAX_RELAYS = 6
-MAX_EDGES = 20_000  # looked at in one search: some 10 ms
+MAX_EDGES = 20_000  # visited in one search: some 10 ms
 
 
 class MessagePathSearch:
-    """Breadth first from the destination, until it meets our peers."""
+    """A breadth-first search from the destination to our peers."""
 
     def __init__(self, topology: RoutingGraph, source: bytes, relays: Callable[[bytes], bool]) -> None:
         """`relays`: whether a node announces that it relays onion messages."""
         self._topology = topology
         self._source = source
         self._relays = relays
-        self.edges = 0  # looked at so far
+        self.edges = 0  # visited so far
 
     def alternatives(
         self, destination: bytes, is_peer: Callable[[bytes], bool]
@@ -67,7 +67,7 @@ class MessagePathSearch:
             level = further
 
     def _neighbours(self, node: int) -> list[int]:
-        """A channel is disabled when its nodes are not connected."""
+        """The neighbours over enabled channels. A disabled channel means that its nodes are not connected."""
         topology = self._topology
         start, end = np.searchsorted(topology.target, (node, node + 1))
         self.edges += int(end - start)

@@ -1,7 +1,7 @@
 """The last success and failure of our payments between each pair of nodes: LND's mission control.
 
-Pathfinding weighs channels by `Liquidity`. This is the same experience by pairs of nodes, as tools read and import it,
-and with the failures that say nothing about a balance.
+Pathfinding weighs channels by `LiquidityScorer`. This holds the same results by node pair, as LND's tools
+read and import them, and includes the failures that say nothing about a balance.
 """
 
 from collections.abc import Sequence
@@ -12,7 +12,7 @@ from msgspec.structs import astuple, replace
 from node.pathfinding.score_table import Changed
 
 MAX_PAIRS = 20_000  # beyond that, the least recently used pair is evicted
-RECENT_S = 300.0  # for so long a failure keeps a pair out of the routes that a tool asks for
+RECENT_S = 300.0  # how long a failure excludes a pair from the routes that tools query
 NODE_ID_SIZE = 33
 
 Pair = tuple[bytes, bytes]  # from, to
@@ -52,7 +52,7 @@ class PairHistory:
         self.put(pair, replace(known, failure_msat=amount_msat, failure_s=at_s, success_msat=success_msat))
 
     def merge(self, pair: Pair, other: PairResult) -> None:
-        """Take over what is newer than our own experience."""
+        """Import the results that are newer than ours."""
         known = self.get(pair)
         if other.failure_s > known.failure_s:
             self.failed(pair, other.failure_msat, other.failure_s)
@@ -69,7 +69,7 @@ class PairHistory:
             self._tell(oldest, None)
 
     def restore(self, key: bytes, values: Sequence[float]) -> None:
-        """From what `changed` was told."""
+        """Load a pair from the key and values that were passed to `changed`."""
         success_msat, success_s, failure_msat, failure_s = values
         self.results[key[:NODE_ID_SIZE], key[NODE_ID_SIZE:]] = PairResult(
             success_msat=int(success_msat),

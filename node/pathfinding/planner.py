@@ -33,8 +33,8 @@ MAX_PARTS = 64
 MIN_PART_MSAT = 10_000  # below, a part's fees and slots cost more than it carries
 MAX_SEARCHES = 96  # for one request, all parts together: some 0.3 s
 SPLITS = (2, 3, 5, 8)  # the amount is divided by each in turn, while more parts could still be cheaper
-SHRINK = 0.7  # of a piece that finds no path
-LOCAL_RESERVE = 50  # one part in so many of a channel's balance is left for the fees of the next nodes
+SHRINK = 0.7  # factor for a part that finds no path
+LOCAL_RESERVE = 50  # 1/N of a local channel's balance is left for routing fees
 
 Path = tuple[PathEdge, ...]  # the first is a channel of ours
 Plan = list[tuple[Path, int]]  # with the msat that each delivers
@@ -52,7 +52,7 @@ class RoutePlanner:
         self._searches = 0
 
     def plan(self) -> Work[Plan]:
-        """The whole amount on one path, or the best division of it; empty where there is none."""
+        """Plan the whole amount on one path, or its best split. Empty if there is no route."""
         request = self._request
         whole = yield from self._find(request.amount_msat, request.max_fee_msat)
         best: Plan = [] if whole is None else [(whole, request.amount_msat)]
@@ -119,7 +119,7 @@ class RoutePlanner:
         return (*first, *usual, *last)
 
     def _pieces(self, count: int, *, shares_fee: bool) -> Work[Plan]:
-        """Route the amount in so many pieces, shrinking what does not fit; pieces on one path are joined if it allows.
+        """Route the amount in `count` parts, shrinking those that do not fit. Parts on one path merge if possible.
 
         With `shares_fee`, each piece may spend only its share of the fee limit.
         """
@@ -156,7 +156,7 @@ class RoutePlanner:
         return parts
 
     def _divide(self, pieces: Plan, paths: list[Path]) -> Work[tuple[float, Plan]]:
-        """The best division near `pieces`, after its expected cost. Their paths join `paths`, which it may use too."""
+        """The expected cost and the best split near `pieces`. It adds their paths to `paths`, and may use all."""
         request, places = self._request, []
         for path, _ in pieces:
             place = next(
@@ -213,7 +213,7 @@ class RoutePlanner:
         return fits
 
     def _unfit(self, steps: Sequence[PathEdge], route: Route) -> PathEdge | None:
-        """The first channel that does not take exactly its amount."""
+        """The first channel that cannot carry its exact amount, if any."""
         for at, (step, hop) in enumerate(zip(steps, route, strict=True)):
             least_msat, most_msat = self._htlc_range_msat(step, is_ours=not at)
             if not least_msat <= hop.amount_msat <= min(most_msat, self._room_msat(step, is_ours=not at)):
@@ -249,7 +249,7 @@ class RoutePlanner:
 
 
 def route_of(steps: Sequence[PathEdge], amount_msat: int, expiry_delta: int) -> Route:
-    """Walk back from the payee: each node but the first asks its fee for what it sends on."""
+    """Compute amounts and CLTV deltas backwards from the payee, adding each forwarding node's fee."""
     hops: list[PathHop] = []
     for step in reversed(steps):
         hops.append(PathHop(step.node_id, step.short_channel_id, amount_msat, expiry_delta))

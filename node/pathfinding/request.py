@@ -9,7 +9,7 @@ from node.pathfinding.search import (
     Channel,
 )
 
-MAX_EXPIRY_DELTA = 2016  # blocks: two weeks of locked money is what others accept too
+MAX_EXPIRY_DELTA = 2016  # blocks: two weeks, which other implementations accept too
 
 
 class PathHop(Struct, frozen=True):
@@ -28,10 +28,10 @@ class LocalChannel(Struct, frozen=True):
     """A channel of ours that could take an HTLC now."""
 
     node_id: bytes  # of the peer
-    short_channel_id: int  # as the first hop of a route is to name it
+    short_channel_id: int  # the id to use in a route's first hop
     spendable_msat: int
     htlc_minimum_msat: int = 0
-    other_ids: tuple[int | None, ...] = ()  # by which a route hint may name it
+    other_ids: tuple[int | None, ...] = ()  # other ids that a route hint may use for it
 
 
 class RouteHintChannel(Protocol):
@@ -63,15 +63,13 @@ class RouteRequest(Struct, frozen=True, kw_only=True):
     route_hints: Sequence[Sequence[RouteHintChannel]] = ()
     excluded_channels: Collection[tuple[int, int]] = frozenset()  # (short_channel_id, direction)
     excluded_nodes: Collection[bytes] = frozenset()
-    limits_msat: Mapping[
-        Channel, int
-    ] = {}  # what it may carry at most, `pending` included, as attempts showed
+    limits_msat: Mapping[Channel, int] = {}  # upper bounds learned from attempts, `pending` included
     excluded_pairs: Collection[tuple[bytes, bytes]] = frozenset()  # (from, to)
     last_hop: bytes | None = None  # the node before the payee
     time_preference: float = 0.0
     by_fee_alone: bool = False  # however unlikely the route is to succeed
     pending: Sequence[Route] = ()  # the payment's parts in flight
-    busy_msat: dict[Channel, int] = {}  # what the HTLCs of all our payments hold
+    busy_msat: dict[Channel, int] = {}  # in flight for all our payments
     htlc_ranges_msat: Mapping[int, tuple[int, int]] = {}  # of hinted channels, where known
 
 

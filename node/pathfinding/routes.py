@@ -53,9 +53,9 @@ def find_routes(
 def finding_routes(
     topology: RoutingGraph, liquidity: LiquidityScorer, request: RouteRequest, now_s: float
 ) -> Work[tuple[Route, ...]]:
-    """Routes whose parts add up to the amount, all limits kept; none where there is no such set.
+    """Find routes whose parts add up to the amount within all limits, or none.
 
-    To ourselves, one that comes back by the channel of a route hint.
+    A payment to ourselves gets a circular route that returns over the channel of a route hint.
     """
     if request.amount_msat <= 0:
         return ()
@@ -82,7 +82,7 @@ def finding_routes(
 def _find_circle(
     topology: RoutingGraph, liquidity: LiquidityScorer, request: RouteRequest, now_s: float
 ) -> Work[tuple[Route, ...]]:
-    """A route to the peer that a last channel is with, and then that channel; of several, the cheapest."""
+    """The cheapest circular route: a route to the peer of a hinted last channel, and then that channel."""
     ways_back = [
         hint[0]
         for hint in request.route_hints
@@ -151,7 +151,7 @@ def _is_allowed(request: RouteRequest, source: bytes, target: bytes) -> bool:
 
 
 def _tails(topology: RoutingGraph, request: RouteRequest) -> tuple[Tail, ...]:
-    """Route hints as (node where the hint begins, steps to the payee), those that exclusions leave.
+    """The route hints that are not excluded, each as (first node, edges to the payee).
 
     A route hint starts where the public graph ends. For a public channel, the graph has a newer policy, the
     capacity and past failures.

@@ -8,9 +8,9 @@ import numpy as np
 from node.pathfinding.topology import Floats, Ints, RoutingGraph
 
 Locate = Callable[[RoutingGraph, Sequence[bytes]], Ints]
-Changed = Callable[[bytes, Sequence[float] | None], None]  # with None: the key is gone
+Changed = Callable[[bytes, Sequence[float] | None], None]  # None: the key was evicted
 
-UNKNOWN = 0  # the row of every key without one
+UNKNOWN = 0  # the row for all unknown keys
 
 
 class ScoreTable:
@@ -26,8 +26,8 @@ class ScoreTable:
         self._limit, self._locate = limit, locate
         self._rows: OrderedDict[bytes, int] = OrderedDict()
         self._placed: Ints = np.zeros(0, np.int64)
-        self._placed_in: Ints | None = None  # a column of that topology, which no other build has
-        self._unplaced: list[bytes] = []  # keys that came or went since
+        self._placed_in: Ints | None = None  # identifies the topology build that `_placed` is for
+        self._unplaced: list[bytes] = []  # keys added or evicted since
 
     def __len__(self) -> int:
         return len(self._rows)

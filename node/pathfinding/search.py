@@ -15,13 +15,13 @@ from node.pathfinding.topology import Floats, Ints, RoutingGraph
 from node.pathfinding.work import Work
 
 MAX_HOPS = 20  # BOLT 4: an onion of 1,300 bytes has room for some twenty
-RISK_PER_BLOCK = 2e-9  # what a msat locked up for a block costs, in the few payments that get stuck
+RISK_PER_BLOCK = 2e-9  # cost per msat and block of being locked up, since a few payments get stuck
 ATTEMPT_MSAT, ATTEMPT_SHARE = 50_000, 0.0005  # what a failed attempt costs us
-PROMPT_HOLD_S = 1.0  # any node may hold an HTLC so long
-HOLD_PER_ATTEMPT_S = 10.0  # so much longer is as bad as a failed attempt
-HINT_CAPACITY = 10  # times what we ask of it: a route hint does not tell its channel's size
+PROMPT_HOLD_S = 1.0  # hold time without a penalty
+HOLD_PER_ATTEMPT_S = 10.0  # extra hold time that costs as much as a failed attempt
+HINT_CAPACITY = 10  # assumed, times our amount: route hints give no capacity
 MAX_BUSY = 1_000  # channels with HTLCs of other payments that a search considers, the most recently used
-STEP_US = 100  # what a few dozen calls of numpy take, however small the arrays
+STEP_US = 100  # the fixed cost of a few dozen NumPy calls
 
 Channel = tuple[int, int]  # short_channel_id, direction
 
@@ -30,7 +30,7 @@ class CostWeights(Struct, frozen=True):
     """The cost of a failed attempt, of a block of CLTV delta and of a hop, in msat, for one amount."""
 
     attempt_msat: float  # what a failed attempt costs us
-    block_msat: float  # what a block costs by which the money may be locked up longer
+    block_msat: float  # the cost of one more block of CLTV delta
     hop_msat: float
 
 
@@ -44,10 +44,10 @@ def attempt_msat(amount_msat: int, time_preference: float) -> float:
 def profiles(
     amount_msat: int, max_fee_msat: int, max_expiry_delta: int, attempt_msat: float
 ) -> tuple[CostWeights, ...]:
-    """In the order to be tried: well balanced; twice cheaper, where the fee was too high; and within all limits at once.
+    """The cost weights to try in order: balanced, two that favour low fees, and one that weighs all limits.
 
-    The last one scales blocks and hops so that a path which uses up one limit costs as much as one that uses up the
-    fee: what it finds has the best chance to keep them all.
+    The last scales blocks and hops so that using up either limit costs as much as using up the fee limit. Its
+    path has the best chance of meeting them all.
     """
     risk_msat = amount_msat * RISK_PER_BLOCK
     return (
@@ -59,7 +59,7 @@ def profiles(
 
 
 SHORTEST_EXPIRY = CostWeights(0, 1e15, 1)  # blocks outweigh any fee
-LOWEST_FEE = CostWeights(0, 1e-6, 1e-3)  # balances are no concern; blocks and hops only break ties
+LOWEST_FEE = CostWeights(0, 1e-6, 1e-3)  # ignores liquidity; blocks and hops only break ties
 
 
 class PathEdge(Struct, frozen=True):
@@ -120,9 +120,9 @@ class PathSearch:
             self._online[payee], self._delay[payee] = 1.0, 0.0  # the same for every route
         self._usable = topology.enabled
         self._limits_msat: Mapping[Channel, int] = {}
-        self._reserved_msat: dict[Channel, int] = {}  # by this payment
-        self._busy_msat: Mapping[Channel, int] = {}  # by all of ours
-        self._in_use: dict[Channel, int] = {}  # the edge of each public channel in those three
+        self._reserved_msat: dict[Channel, int] = {}  # by this payment's parts
+        self._busy_msat: Mapping[Channel, int] = {}  # by all our payments
+        self._in_use: dict[Channel, int] = {}  # edge positions of the public channels in the three above
         self._priced: _CostMatrix | None = None
 
     def exclude(
@@ -139,7 +139,7 @@ class PathSearch:
                 self._usable[edges[direction]] = False
 
     def exclude_pairs(self, pairs: Collection[tuple[bytes, bytes]], last_hop: bytes | None) -> Work[None]:
-        """After `exclude`: leave out the channels from one node to another, and those to the payee but `last_hop`'s."""
+        """Exclude these node pairs, and all channels to the payee except from `last_hop`. Call it after `exclude`."""
         topology, index = self.topology, self.topology.index
         for source, target in pairs:
             if source in index and target in index:
@@ -157,7 +157,7 @@ class PathSearch:
             yield 5
 
     def reserve(self, channel: Channel, amount_msat: int) -> None:
-        """A part uses this channel, so that the next parts find so much less in it; a negative amount undoes that."""
+        """Reserve liquidity in a channel for one part. A negative amount releases it."""
         self._reserved_msat[channel] = self._reserved_msat.get(channel, 0) + amount_msat
         self._note(channel)
 
@@ -184,7 +184,9 @@ class PathSearch:
         return float(self.topology.minimum_msat[step.edge]), float(self.topology.maximum_msat[step.edge])
 
     def chances(self, steps: Sequence[PathEdge], amounts_msat: Floats) -> Floats:
-        """For each channel of others and each amount in its row: that it has the balance and its far end is online."""
+        """For each remote channel and each amount in its row, the probability of enough liquidity and an
+        online far end.
+        """
         topology, liquidity, columns = self.topology, self._liquidity, []
         for step in steps:
             row, held_msat = liquidity.row(*step.channel), self._held_msat(step.channel)
@@ -265,7 +267,7 @@ class PathSearch:
         return costs
 
     def _costs_now(self, priced: _CostMatrix, banned: Collection[int]) -> Floats:
-        """With what parts have taken since the edges were priced; inf: impossible."""
+        """The edge costs, adjusted for liquidity reserved since they were computed. Unusable edges cost inf."""
         if not len(priced.edges) or not (self._in_use or banned):
             return priced.costs
         topology, amount_msat = self.topology, priced.amount_msat
@@ -304,7 +306,7 @@ class PathSearch:
         return ends
 
     def _distances(self, priced: _CostMatrix, costs: Floats, ends: Ends) -> tuple[Floats, Ints]:
-        """For each node its distance from the payee and the node that follows, by one more node behind all ends."""
+        """Each node's distance to the payee and its next hop. Dijkstra starts at a virtual node behind all ends."""
         index, count = self.topology.index, len(self.topology.node_ids)
         last = sorted((index[node], cost) for node, (cost, _) in ends.items() if node in index)
         matrix = csr_array(

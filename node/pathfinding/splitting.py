@@ -1,7 +1,7 @@
 """MPP splitting: a local search for the division among paths with the lowest expected cost per msat.
 
-Each part costs an attempt. One that arrives also costs its fee, and for good one of the payment's few slots
-for parts. Paths that share a channel share its balance. As in a min-cost flow, a division is also charged for
+Each part costs an attempt. One that arrives also costs its fee, and permanently uses one of the payment's few
+part slots. Paths that share a channel share its balance. As in a min-cost flow, a split is also charged for
 the probability that not all of it arrives.
 """
 
@@ -15,25 +15,25 @@ from node.pathfinding.search import STEP_US
 from node.pathfinding.topology import Bools, Floats, Ints
 from node.pathfinding.work import Work
 
-UNITS = 128  # of the amount, in which it is divided
-SHIFTS = (2, 8, 24, UNITS)  # units that one move takes from one path to another, as far as there are any
+UNITS = 128  # the amount is split in this many units
+SHIFTS = (2, 8, 24, UNITS)  # units that one move shifts between paths, if available
 MAX_MOVES = 16
 MIN_GAIN = 0.002  # of a move, as a share of the expected cost
-BATCH = 40_000  # divisions times channels, which are rated in about a millisecond
+BATCH = 40_000  # splits times channels that are rated in about a millisecond
 
 PLACE_ATTEMPTS = 12.0  # the cost of all remaining part slots together, in attempts
 COMPLETION_ATTEMPTS = 1.0  # for each factor of e by which it is less likely that all parts arrive
 IMPOSSIBLE = -50.0  # as the logarithm of a chance
-BREACH = 100.0  # added to a rating for each limit that is broken, so that the search can find its way out
+BREACH = 100.0  # penalty for each violated limit; finite, so that the search can recover
 
 
 class PathCosts(NamedTuple):
     """Each path's success probability and fee, with a column for each number of units from 0 to UNITS."""
 
     channels: Sequence[Sequence[int]]  # of each path, as rows of `log_chances`
-    log_chances: Floats  # that a channel carries so much in all
+    log_chances: Floats  # that a channel can carry this total
     fees_msat: Floats  # of a path
-    is_allowed: Bools  # as one part on a path
+    is_allowed: Bools  # whether a path can carry this amount as one part
 
 
 class MppSplitter:
@@ -47,7 +47,9 @@ class MppSplitter:
         self._starts = np.cumsum([0, *map(len, paths.channels[:-1])])
 
     def improve(self, units: Ints) -> Work[tuple[float, Ints]]:
-        """The best division that is near this one, after its expected cost in attempts: inf if it breaks a limit."""
+        """Local search from this split. Returns the expected cost in attempts (inf if over a limit) and the
+        best split.
+        """
         loads = units @ self._uses
         rating = float(self._rate(units[None], loads[None])[0])
         for _ in range(MAX_MOVES):
@@ -96,11 +98,11 @@ def place_attempts(max_parts: int) -> float:
 
 
 def whole_attempts(chance: float, fee_attempts: float, max_parts: int) -> float:
-    """What the undivided amount costs, on the scale of `MppSplitter.improve`."""
+    """The expected cost of sending the amount in one part, on the scale of `MppSplitter.improve`."""
     chance = max(chance, 1e-12)
     return 1 / chance + place_attempts(max_parts) + fee_attempts - COMPLETION_ATTEMPTS * log(chance)
 
 
 def least_attempts(parts: int, max_parts: int) -> float:
-    """What a division into so many parts costs if they are certain and free."""
+    """The lower bound on the cost of this many parts: no failures and no fees."""
     return parts * (1 + place_attempts(max_parts))

@@ -36,7 +36,7 @@ Floats = NDArray[np.float64]
 Ints = NDArray[np.int64]
 Bools = NDArray[np.bool_]
 
-MAX_ID = (1 << 63) - 1  # what the arrays hold; no real height comes near, while an alias may be anything
+MAX_ID = (1 << 63) - 1  # the arrays' limit; only an alias can exceed it
 
 _KNOWN = Features.of(optional=tuple(Feature))
 # channel_flags, then the policy, as they lie in a channel_update from byte 111 on
@@ -62,12 +62,12 @@ class RoutingGraph:
         self._rebuilt_s = float("-inf")
         self._is_stale = True
         self.version = 0  # of the edges' positions
-        self._rebuild: Work[None] | None = None  # the one under way,
-        self._missed: list[Delta] = []  # and what has changed since it began
+        self._rebuild: Work[None] | None = None  # the rebuild in progress
+        self._missed: list[Delta] = []  # deltas since it began
         finish(self._rebuilding())
 
     def apply(self, delta: Delta) -> None:
-        """Follow a change that the graph has just taken over."""
+        """Mirror a delta that was just applied to the graph."""
         if self._rebuild is not None:
             self._missed.append(delta)
         match delta:
@@ -81,7 +81,7 @@ class RoutingGraph:
                 self._is_stale = True
 
     def expire(self) -> None:
-        """The graph has changed as a whole: whoever searches next waits for a rebuild."""
+        """Force a rebuild before the next search, because the whole graph has changed."""
         self._is_stale, self._rebuilt_s = True, float("-inf")
 
     def update(self, raw: bytes) -> None:
@@ -154,7 +154,7 @@ class RoutingGraph:
         ]
 
     def _rebuilding(self) -> Work[None]:
-        """Until its last step, the old arrays stay in use."""
+        """Rebuild the arrays. The old ones stay in use until the last step."""
         self._is_stale = False
         graph, built = self._graph, copy(self)
         channels, nodes, spent = list(graph.channels.values()), list(graph.nodes.values()), set(graph.spent)
@@ -244,7 +244,7 @@ class RoutingGraph:
         self.delta[edges] = rows["delta"]
         self.minimum_msat[edges] = rows["minimum"]
         self.maximum_msat[edges] = rows["maximum"]
-        # where nobody looked the capacity up, what a channel offers to forward is the best guess
+        # if the capacity was not looked up, htlc_maximum_msat is the best estimate
         self.capacity_msat[edges] = np.where(
             self._is_assumed[edges], rows["maximum"], self.capacity_msat[edges]
         )

@@ -16,7 +16,7 @@ MAX_EARLY_BYTES = ACT_THREE_SIZE + MAX_PACKET_SIZE
 
 
 class ActBuffer:
-    """Collects what the socket gives during the handshake and hands out exact acts; bounded."""
+    """A bounded buffer for the bytes received during the handshake, from which whole acts are taken."""
 
     __slots__ = ("_bytes",)
 
@@ -38,7 +38,7 @@ class ActBuffer:
         return act
 
     def rest(self) -> bytes:
-        """What came behind the last act: it belongs to the transport. Empties the buffer."""
+        """Remove and return the bytes after the last act, which belong to the transport."""
         rest = bytes(self._bytes)
         self._bytes.clear()
         return rest
@@ -63,7 +63,7 @@ class NoiseConnection:
         return self._transport is not None
 
     def receive(self, data: bytes) -> list[bytes]:
-        """Take whatever the socket gave; return the messages that are now complete.
+        """Take received bytes, and return the messages that are now complete.
 
         Raises HandshakeFailed or MalformedMessage: the connection is unusable from there on.
         """
@@ -85,7 +85,7 @@ class NoiseConnection:
         self._out += self._transport.encrypt(messages)
 
     def data_to_send(self) -> bytes:
-        """What has to go out on the socket now; each byte is given once."""
+        """Remove and return the bytes to write to the socket."""
         data = bytes(self._out)
         self._out.clear()
         return data

@@ -52,7 +52,7 @@ class HandshakeResult(Struct, frozen=True):
 
 
 class _Handshake:
-    """What both roles share: the Noise state, reading and writing one act. Dead after its first failure."""
+    """The Noise state and act framing that both roles share. Unusable after its first failure."""
 
     __slots__ = ("_acts_done", "_noise", "_symmetric", "result")
 
@@ -117,12 +117,12 @@ def _static(secret: bytes) -> KeyPair:
 
 @lru_cache(maxsize=MAX_STATIC_KEYS)
 def _awaiting(static_secret: bytes) -> Any:
-    """The Noise state that every handshake of this responder begins with: to be copied, never used."""
+    """The initial Noise state of all handshakes of this responder. Copy it before use."""
     return _begun(_static(static_secret), None)
 
 
 def _begun(static: KeyPair, remote_static: KeyPair | None) -> Any:
-    """The Noise state before act one; who knows its peer is the initiator."""
+    """The Noise state before act one: the initiator's if `remote_static` is given, else the responder's."""
     noise: Any = _twin(_PROTOCOL)
     noise.prologue = PROLOGUE
     noise.initiator = remote_static is not None
@@ -132,7 +132,7 @@ def _begun(static: KeyPair, remote_static: KeyPair | None) -> Any:
 
 
 def _copied(state: Any) -> Any:
-    """A Noise state of its own, in everything that a handshake changes."""
+    """Copy the parts of a Noise state that a handshake mutates."""
     noise = _twin(state)
     noise.handshake_state = handshake = _twin(state.handshake_state)
     noise.symmetric_state = handshake.symmetric_state = symmetric = _twin(state.symmetric_state)
@@ -143,14 +143,14 @@ def _copied(state: Any) -> Any:
 
 
 def _twin(thing: T) -> T:
-    """`copy.copy` of a plain object, without its search for how that is done."""
+    """A faster `copy.copy` for a plain object."""
     twin = object.__new__(type(thing))
     twin.__dict__.update(thing.__dict__)
     return twin
 
 
 class HandshakeInitiator(_Handshake):
-    """The side that dials, and knows whom: `act_one()`, then `act_two(...)`, then `result` is there."""
+    """The initiator's side: call `act_one()`, then `act_two(...)`, which sets `result`."""
 
     __slots__ = ()
     wanted = ACT_TWO_SIZE
@@ -169,12 +169,12 @@ class HandshakeInitiator(_Handshake):
         return self._write(3)
 
     def receive(self, message: bytes) -> bytes:
-        """The one act that this side gets, `wanted` bytes; the answer to send."""
+        """Take act two (`wanted` bytes), and return act three."""
         return self.act_two(message)
 
 
 class HandshakeResponder(_Handshake):
-    """The side that is dialled: `act_one(...)`, then `act_three(...)`, then `result` is there."""
+    """The responder's side: call `act_one(...)`, then `act_three(...)`, which sets `result`."""
 
     __slots__ = ("_ephemeral_secret",)
 
@@ -199,7 +199,7 @@ class HandshakeResponder(_Handshake):
         return ACT_ONE_SIZE if self._acts_done == 0 else ACT_THREE_SIZE
 
     def receive(self, message: bytes) -> bytes:
-        """Whichever act comes next, `wanted` bytes; the answer to send, empty after act three."""
+        """Take the next act (`wanted` bytes), and return the reply, which is empty after act three."""
         if self._acts_done == 0:
             return self.act_one(message)
         self.act_three(message)

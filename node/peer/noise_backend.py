@@ -25,7 +25,7 @@ class KeyPair(Struct, frozen=True):
 
     @classmethod
     def from_public_bytes(cls, point: bytes) -> "KeyPair":
-        """Take a point unchecked: the ECDH that every received key goes through at once refuses a bad one."""
+        """Take a public key unchecked: every received key is used in an ECDH at once, which rejects an invalid one."""
         return cls(None, point)
 
     def __repr__(self) -> str:
@@ -87,6 +87,6 @@ def secp256k1_backend() -> NoiseBackend:
     backend.keypairs["secp256k1"] = KeyPair
     backend.ciphers["ChaChaPoly"] = ChaChaPoly
     backend.hashes["SHA256"] = Sha256
-    backend.hmac = hashes.hmac_sha256  # asked for, and unused: the next line does its work
+    backend.hmac = hashes.hmac_sha256  # required but unused, since hkdf is replaced too
     backend.hkdf = _hkdf
     return backend

@@ -5,7 +5,7 @@ from node.wire.codec import decode, encode
 
 # Long enough for every diagnosis seen in the wild, short enough that a peer cannot flood a log line by line.
 MAX_NOTICE_CHARACTERS = 400
-# By byte. Looked up, since a peer may send thousands of warnings a second.
+# The escaped form of each byte. A table, since a peer may send thousands of warnings a second.
 _SHOWN = tuple([chr(b) if 32 <= b <= 126 and b != 0x5C else f"\\x{b:02x}" for b in range(256)])
 
 

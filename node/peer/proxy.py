@@ -1,7 +1,7 @@
 """Parses PROXY protocol headers (versions 1 and 2), by which a load balancer names its client. Sans-IO.
 
-After HAProxy's proxy-protocol.txt. A receiver decides from whom it takes such a header: whoever may send one may
-claim any address.
+Follows HAProxy's proxy-protocol.txt. Accept a header only from trusted senders, since it can claim any
+address.
 """
 
 import ipaddress
@@ -45,7 +45,7 @@ class ProxyHeaderParser:
         self._bytes = b""
 
     def receive(self, data: bytes) -> ParsedProxyHeader | None:
-        """None while more is needed. Raises MalformedMessage for what is no header, as soon as that shows."""
+        """The header, or None while it is incomplete. Raises MalformedMessage as soon as the bytes cannot be one."""
         self._bytes += data
         start = self._bytes[: len(SIGNATURE)]
         if SIGNATURE.startswith(start):
@@ -95,12 +95,12 @@ def _line(line: bytes) -> str:
 
 
 def _addresses(family: int, body: bytes) -> str:
-    """The source in a header of version 2; what follows the addresses are TLVs, which say nothing that we need."""
+    """The source address of a version 2 header. The TLVs after the addresses are ignored."""
     if family == _INET:
         return _joined(IPv4Address(body[:4]), int.from_bytes(body[8:10], "big"))
     if family == _INET6:
         return _joined(IPv6Address(body[:16]), int.from_bytes(body[32:34], "big"))
-    return ""  # a Unix socket, or a family to come
+    return ""  # a Unix socket, or an unknown family
 
 
 def _joined(ip: ipaddress.IPv4Address | ipaddress.IPv6Address, port: int) -> str:

@@ -37,7 +37,7 @@ _BACKEND: tuple[type[Message], ...] = (
     bolt1.PeerStorage,
     bolt1.PeerStorageRetrieval,
     bolt4.OnionMessage,
-    # looks like gossip, and is a channel's
+    # defined in BOLT 7, but part of the channel protocol
     bolt7.AnnouncementSignatures,
     *(message for message in BY_NUMBER.values() if message.__module__ == bolt2.__name__),
 )
@@ -51,7 +51,7 @@ _ROUTES_BY_TYPE_BYTES = {message.number.to_bytes(2, "big"): where for message, w
 
 
 def route(message: bytes) -> MessageDestination:
-    """Where these bytes go. Raises MalformedMessage where there is no type to go by."""
+    """The destination of a raw message. Raises MalformedMessage if it is too short to have a type."""
     found = _ROUTES_BY_TYPE_BYTES.get(message[:2])
     if found is None:
         # BOLT 1: an unknown odd message may be ignored, an unknown even one may not
@@ -61,10 +61,10 @@ def route(message: bytes) -> MessageDestination:
 
 
 def is_lsps(message: bytes) -> bool:
-    """The one custom message that a peer without channels has reason to send: it is how a wallet gets one."""
+    """Whether this is an LSPS message, the only custom one that a peer without channels needs (to buy one)."""
     return message_type(message) == LSPS_TYPE
 
 
 def is_custom(message: bytes) -> bool:
-    """Whether a program behind the backend may want a message that the node itself ignores."""
+    """Whether this is a custom message, which the node ignores but an API client may want."""
     return message_type(message) >= FIRST_CUSTOM_TYPE

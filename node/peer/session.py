@@ -17,7 +17,7 @@ from node.wire.features import MAX_FEATURE_BYTES, Feature, Features
 CHAIN_HASH_SIZE = 32
 # BOLT 7's longest address descriptor: type, length, 255 bytes of host name, port.
 MAX_REMOTE_ADDR_SIZE = 259
-# BOLT 1, ping: from here on no pong is wanted (and none would fit).
+# BOLT 1, ping: with this num_pong_bytes or more, no pong is sent (none would fit).
 NO_PONG = 65_532
 # Honest peers ping every 10 to 60 s; some do so in a burst after a reconnection.
 MAX_PING_BURST = 10
@@ -53,7 +53,7 @@ class SessionParams(Struct, frozen=True, kw_only=True):
     chain_hash: bytes
     init_timeout_s: float = 30.0
     ping_interval_s: float = 30.0
-    # Each session's interval is longer by its own part of this, so that peers of one moment do not stay in step.
+    # Jitter: each session adds a random part of this to its interval, so that pings are not synchronized.
     ping_spread_s: float = 10.0
     ping_timeout_s: float = 60.0
 
@@ -61,9 +61,9 @@ class SessionParams(Struct, frozen=True, kw_only=True):
 class PeerSession:
     """One peer's session. Mutable, one owner; some 300 bytes while idle.
 
-    `features` are the peer's, None until its init; `remote_addr` is our address as the peer sees it (BOLT 7
-    descriptor); `latency_s` is what the last ping took; `last_received_s` may be moved forward by a shell that
-    has held up reading on purpose.
+    `features` are the peer's, None until its init. `remote_addr` is our address as the peer sees it (a BOLT 7
+    descriptor). `latency_s` is the last ping's round-trip time. A caller that has paused reading may move
+    `last_received_s` forward.
     """
 
     __slots__ = (
@@ -105,7 +105,7 @@ class PeerSession:
         return self.features is not None
 
     def messages_to_send(self) -> list[bytes]:
-        """What the session wants sent now, in order; each message is given once."""
+        """Remove and return the queued outgoing messages, in order."""
         if not self._outgoing:
             return []
         outgoing, self._outgoing = self._outgoing, []
@@ -139,9 +139,9 @@ class PeerSession:
     def check(self, now_s: float, pong_size: int) -> None:
         """Send a ping after silence, and time out after a longer one. Call it about once a second.
 
-        A ping sent now asks for `pong_size` bytes: drawn by the shell, one draw may serve all its sessions.
-        Any message proves that the peer is alive, a pong or not: one that is busy sending gossip is not cut off.
-        Raises SessionFault.
+        A ping sent now asks for `pong_size` bytes; the caller may draw one size for all its sessions. Any
+        message counts as a sign of life, so a peer that is busy sending gossip is not disconnected. Raises
+        SessionFault.
         """
         if now_s < self.next_deadline():
             return
@@ -182,7 +182,7 @@ class PeerSession:
             self._outgoing.append(encode(bolt1.Pong(bytes(ping.num_pong_bytes))))  # bolt1.ping.answer
 
     def _pay(self, now_s: float) -> None:
-        """For a ping, or a pong that nobody asked for: each uses up PING_SPACING_S of what MAX_PING_BURST may."""
+        """Rate-limit pings and unsolicited pongs: one per PING_SPACING_S, with a burst of MAX_PING_BURST."""
         self._pings_paid_until_s = max(self._pings_paid_until_s, now_s) + PING_SPACING_S
         if self._pings_paid_until_s > now_s + MAX_PING_BURST * PING_SPACING_S:
             raise SessionFault("ping_flood", f"more than {MAX_PING_BURST} pings at once")

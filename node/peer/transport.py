@@ -30,7 +30,7 @@ _pack_length = Struct(">H").pack  # bolt8.messages.size
 
 
 class _CipherState:
-    """The key of one direction and how many messages it has served."""
+    """One direction's key, and the number of messages that it was used for."""
 
     __slots__ = ("aead", "chaining_key", "key", "messages")
 
@@ -41,13 +41,13 @@ class _CipherState:
         self.messages = 0
 
     def rotate(self) -> None:
-        """Replace key and chaining key, so that the old ones cannot be had from the new."""
+        """Rotate the key and chaining key (BOLT 8). The old ones cannot be derived from the new."""
         self.chaining_key, self.key = next_keys(self.chaining_key, self.key)
         self.aead = ChaCha20Poly1305(self.key)
         self.messages = 0
 
     def seal(self, lengths: list[bytes], bodies: list[bytes]) -> list[bytes]:
-        """Lengths and bodies encrypted and interleaved; no more of them than the key may still serve."""
+        """Encrypt and interleave lengths and bodies. The caller passes no more than fit before the key rotation."""
         first = self.messages
         self.messages = end = first + len(bodies)
         encrypt = self.aead.encrypt
@@ -71,7 +71,7 @@ class NoiseTransport:
         self._sending = _CipherState(result.send_key, result.chaining_key)
         self._receiving = _CipherState(result.receive_key, result.chaining_key)
         self._pending: bytearray | None = None
-        # Of the packet whose length is known and whose body is not here yet, MAC included.
+        # The body size, with MAC, of a packet whose length is decrypted and whose body has not arrived.
         self._body_size: int | None = None
         self._is_broken = False
 
@@ -87,7 +87,7 @@ class NoiseTransport:
         return b"".join(packets)
 
     def receive(self, data: bytes) -> list[bytes]:
-        """Take whatever the socket gave; return the messages that are now complete.
+        """Take received bytes, and return the messages that are now complete.
 
         Raises MalformedMessage on a wrong MAC: the transport is unusable from there on. Messages that came whole
         before it are returned first, since the peer did send them; `check` raises then, and so does the next call.
@@ -112,7 +112,7 @@ class NoiseTransport:
         return messages
 
     def check(self) -> None:
-        """Raises MalformedMessage if a wrong MAC came behind what `receive` returned last."""
+        """Raise MalformedMessage if a wrong MAC followed the messages that `receive` returned last."""
         if self._is_broken:
             raise MalformedMessage("wrong MAC: corrupted, reordered or forged bytes")
 

@@ -124,7 +124,7 @@ class AsyncApiConnection:
 
 
 class AsyncFailoverClient:
-    """A `AsyncApiConnection` to whichever of several addresses answers."""
+    """An `AsyncApiConnection` with failover between several addresses."""
 
     def __init__(self, endpoints: ApiEndpoints, max_connections: int = MAX_CONNECTIONS) -> None:
         self._endpoints = endpoints
@@ -148,7 +148,9 @@ class AsyncFailoverClient:
                 await asyncio.sleep(attempts.pause_s(error))
 
     async def lines(self, name: str, arguments: Arguments) -> AsyncGenerator[Any]:
-        """A stream that has begun is not continued elsewhere: its reader has to know that it may have missed lines."""
+        """Read a stream. It does not fail over once it has begun, since its reader must know that it may have
+        missed lines.
+        """
         attempts = CallRetries(self._endpoints, name, arguments, asyncio.get_running_loop().time, FAILOVER_S)
         has_begun = False
         while True:

@@ -1,6 +1,6 @@
 """The blocking client of the node's HTTP API. Each call has its own connection.
 
-They use `http.client`: importing aiohttp would add a quarter to the run time of every `lnnode` command.
+It uses `http.client`: importing aiohttp would add a quarter to the run time of every `lnnode` command.
 """
 
 import http.client
@@ -100,7 +100,9 @@ class BlockingFailoverClient:
     def lines(
         self, name: str, arguments: Arguments, silence_s: Callable[[], float] = lambda: SILENCE_S
     ) -> Generator[Any]:
-        """A stream that has begun is not continued elsewhere: its reader has to know that it may have missed lines."""
+        """Read a stream. It does not fail over once it has begun, since its reader must know that it may have
+        missed lines.
+        """
         attempts, has_begun = CallRetries(self._endpoints, name, arguments, self._clock, FAILOVER_S), False
         while True:
             try:

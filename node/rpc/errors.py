@@ -5,7 +5,7 @@ from node.errors import ErrorCode, Invalid, Refused
 
 
 class ApiError(Refused):
-    """Any failed call. As this class itself: the node refused, and `code` says why."""
+    """The base class of failed calls. Raised as such if the node refused; `code` says why."""
 
     default_code: str = ErrorCode.REFUSED
 
@@ -82,6 +82,6 @@ _BY_STATUS: dict[int, type[ApiError]] = {
 
 
 def refusal(message: str, code: str, status: int = 0) -> ApiError:
-    """The status decides for a code that this release lacks, and for a node that sends none."""
+    """The exception for an error response. The HTTP status decides if the code is unknown or missing."""
     by_status = OutcomeUnknown if status >= 500 else _BY_STATUS.get(status, ApiError)
     return _BY_CODE.get(code, by_status)(message, code=code, status=status)

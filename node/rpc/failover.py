@@ -93,7 +93,7 @@ class CallRetries:
         raise self._final(Unreachable(f"no backend answers ({failures})"))
 
     def _final(self, error: ApiError) -> ApiError:
-        """Once an answer was lost, neither a refusal nor silence shows that nothing was done."""
+        """The error to raise. After a lost answer it is OutcomeUnknown, since the call may have taken effect."""
         if self._unknown is None or isinstance(error, AlreadyExists):
             return error
         return OutcomeUnknown(f"{self._unknown}. Repeated with its key: {error}")

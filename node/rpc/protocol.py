@@ -128,7 +128,7 @@ def request(name: str, arguments: Arguments) -> tuple[str, bytes]:
 
 
 def check_not_streamed(path: str, content_type: str) -> None:
-    """Or the call would wait for the end of a stream."""
+    """Reject a streamed response, since the call would wait for its end."""
     if content_type == STREAM:
         raise InvalidArgument(f"{path[1:]}: is a stream; read it with `stream`")
 

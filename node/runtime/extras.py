@@ -21,7 +21,7 @@ EXTRA_OF = {
 
 
 def install_line(error: ModuleNotFoundError) -> str:
-    """Raises the error itself where no extra has that module: then it is a bug of ours."""
+    """The pip command for a missing extra. Re-raises the error if no extra has the module, since that is our bug."""
     module = (error.name or "").partition(".")[0]
     if module not in EXTRA_OF:
         raise error
@@ -33,7 +33,7 @@ def pip_install(extra: str) -> str:
 
 
 def pip_command() -> str:
-    """Of this installation: a bare `pip` is usually the system's, which would look for lnsim in a registry."""
+    """The pip of this installation. A bare `pip` is usually the system's, which would look for lnsim in a registry."""
     return f"{shlex.quote(sys.executable)} -m pip"
 
 

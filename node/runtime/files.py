@@ -6,12 +6,12 @@ from pathlib import Path
 
 from node.runtime.addresses import split_address
 
-SPARE_FILES = 100  # for what a process has open besides: links, logs, libraries
+SPARE_FILES = 100  # for files other than peer sockets: links, logs, libraries
 MACOS_OPEN_MAX = 10_240
 
 
 def raise_file_limit() -> int:
-    """Ask for all that this process may have; returns how many that is."""
+    """Raise the soft limit on open files as far as allowed, and return it."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for soft in (hard, MACOS_OPEN_MAX):  # macOS says "unlimited", refuses that, and starts with 256
         with contextlib.suppress(ValueError, OSError):
@@ -21,7 +21,7 @@ def raise_file_limit() -> int:
 
 
 def share_with_group(address: str) -> None:
-    """A Unix socket of ours. Its group is that of the process, or of its directory if that is setgid."""
+    """Open our Unix socket to its group: that of the process, or of its directory if that is setgid."""
     Path(split_address(address)[1]).chmod(0o660)
 
 

@@ -12,7 +12,7 @@ from node.runtime.runtime import Runtime
 MAX_WAITING = 256  # acts queued for the worker; bounded, since anybody can send them
 
 
-MAX_ASKERS = 64  # frontends that are remembered: as many as there can be
+MAX_ASKERS = 64  # frontends tracked: the most that there can be
 
 
 class _HandshakeRate:
@@ -33,7 +33,7 @@ class _HandshakeRate:
 
 class HandshakeWorker:
     def __init__(self, runtime: Runtime, node_secret: bytes, per_s: int, *, elsewhere: bool = False) -> None:
-        """`elsewhere`: frontends that have the key may run them as well."""
+        """`elsewhere`: frontends that have the node key may run handshakes too."""
         self._runtime = runtime
         self._secret = node_secret
         self._common_per_s, self._own_per_s = per_s - per_s // 2, per_s // 2
@@ -76,7 +76,7 @@ class HandshakeWorker:
         return reply, handshake.result
 
     def _may_have_one(self, frontend: str) -> bool:
-        """Half of what the node does is for whoever asks first, the other half for each frontend alike.
+        """Rate-limit inbound handshakes: half of the rate is shared by all frontends, and half divided equally.
 
         security: a compromised frontend that floods us with handshakes must not lock out the peers of the
         others.

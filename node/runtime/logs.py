@@ -15,7 +15,7 @@ from node.inputs.log_sink import LogSink, escape_controls
 from node.runtime.config.model import LogConfig
 from node.runtime.log_messages import MESSAGES
 
-LINES_BURST, LINES_PER_S = 200.0, 10.0  # of one event: 2 KB/s, of a dozen that strangers can cause
+LINES_BURST, LINES_PER_S = 200.0, 10.0  # per event: 2 KB/s each, and strangers can trigger a dozen events
 ALWAYS_TOLD = frozenset({"debug", "error", "exception", "critical"})
 
 
@@ -29,7 +29,7 @@ def configure(config: LogConfig, **context: str) -> None:
 
 @contextlib.contextmanager
 def for_a_while(config: LogConfig, *first: structlog.typing.Processor) -> Iterator[None]:
-    """Logging as configured within, as it was after: for whoever is a guest in this process.
+    """Configure logging within the block and restore it afterwards, for a node embedded in another program.
 
     `first` is a processor that sees every line of the level before the others do.
     """
@@ -45,7 +45,7 @@ def for_a_while(config: LogConfig, *first: structlog.typing.Processor) -> Iterat
 
 
 def _configure(config: LogConfig, *first: structlog.typing.Processor, cache: bool) -> LogSink:
-    """`cache`: a logger keeps what it was at its first use, which is faster and for good."""
+    """`cache`: loggers keep their configuration from first use, which is faster but cannot be undone."""
     sink = LogSink(sys.stderr)
     rendering: list[Any] = [structlog.processors.JSONRenderer()]
     if config.format == "text":
@@ -88,7 +88,7 @@ def _add_message(_logger: Any, _method: str, event: structlog.typing.EventDict) 
 
 
 def _show_bytes(_logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
-    """Ids and hashes in hex. Written so only here, a debug line costs next to nothing where it is not wanted."""
+    """Render bytes as hex. Doing it here keeps disabled debug lines almost free."""
     for key, value in event.items():
         if isinstance(value, bytes):
             event[key] = value.hex()

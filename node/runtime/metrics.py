@@ -26,7 +26,7 @@ class _CallbackCollector(Collector):
 
 
 def registry(*gatherers: Gather) -> CollectorRegistry:
-    """What one process shows, its own memory, CPU and open files included."""
+    """A registry of these metrics, and of the process's memory, CPU and open files."""
     made = CollectorRegistry()
     for gather in gatherers:
         made.register(_CallbackCollector(gather))

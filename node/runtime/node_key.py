@@ -56,7 +56,7 @@ def _hex(text: str, what: str, *, valid: bool = True) -> bytes:
     except ValueError:
         secret = b""
     if len(secret) != KEY_SIZE or (valid and not is_valid_secret(secret)):
-        raise Refused(f"{what}: holds no key of {KEY_SIZE} bytes in hex")  # never what it does hold
+        raise Refused(f"{what}: holds no key of {KEY_SIZE} bytes in hex")  # never show the contents
     return secret
 
 

@@ -22,7 +22,7 @@ class PeerTokenBuckets:
         self._buckets: dict[bytes, TokenBucket] = {}
 
     def spend(self, node_id: bytes, size: int, now_s: float) -> float | None:
-        """The part of its burst that the peer had left before; None if that was too little."""
+        """Charge a message. Returns the fraction of its burst that the peer had before, or None if over the limit."""
         burst = self.per_s * PEER_BURST_S
         bucket = self._buckets.get(node_id)
         if bucket is None:
@@ -48,7 +48,7 @@ class OnionMessageBudget:
     def __init__(self, per_s: float, per_s_per_peer: float, now_s: float) -> None:
         self.per_s = per_s
         self.peers = PeerTokenBuckets(per_s_per_peer)
-        self.asked = 0  # of the total, granted or not
+        self.asked = 0  # demand on the total limit, granted or not
         self._total = TokenBucket(self._burst, now_s)
 
     @property

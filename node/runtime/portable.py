@@ -88,5 +88,5 @@ def watch_child(pid: int) -> None:
 
 
 def can_reserve_ports() -> bool:
-    """Whether a socket that is bound and does not listen is sure to take no connection from those that share its port."""
+    """Whether a bound socket that does not listen never takes connections from listeners that share its port."""
     return sys.platform == "linux"

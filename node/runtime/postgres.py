@@ -1,7 +1,7 @@
 """Connections to a PostgreSQL primary, with a deadline on every call and failover between hosts.
 
-TCP keepalives and the server's own timeouts do not help against a server that hangs while its kernel answers, or against
-a COMMIT that waits for a replica. So the client keeps the time, and tries the other hosts first after a stall.
+TCP keepalives and the server's timeouts do not help if the server hangs while its kernel answers, or if a
+COMMIT waits for a replica. So the client enforces deadlines, and tries the other hosts first after a stall.
 """
 
 import logging
@@ -25,8 +25,8 @@ T = TypeVar("T")
 
 CONNECT_TIMEOUT_S = 3  # per address; libpq allows no less than 2
 MAX_CONNECT_S = 10.0  # per host: name resolution and all its addresses
-MAX_SILENCE_S = 15.0  # of a server that owes an answer
-MAX_SILENCES = 20  # an answer that keeps trickling in may take so many times as long
+MAX_SILENCE_S = 15.0  # while a response is outstanding
+MAX_SILENCES = 20  # total limit for a slow response, as a multiple of the silence limit
 LOCK_TIMEOUT_MS = 2_000
 POLL_S = 0.1
 
@@ -41,7 +41,7 @@ SETTINGS = (
 # libpq gives no SQLSTATE for a failed connection attempt.
 FULL = re.compile("too many (clients|connections)|connection slots are reserved")
 
-# It logs the errors that it meets while it unwinds from one that we report.
+# psycopg logs further errors while it unwinds from one that we report.
 logging.getLogger("psycopg").addHandler(logging.NullHandler())
 
 
@@ -54,7 +54,7 @@ class PostgresMisconfigured(psycopg.OperationalError):
 
 
 def text_of(error: psycopg.Error) -> str:
-    """In one line."""
+    """The error's text on one line."""
     return " ".join(str(error).split())
 
 
@@ -80,7 +80,9 @@ class PostgresConnection(psycopg.Connection[TupleRow]):
             raise
 
     def _timed(self, gen: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
-        """Psycopg resumes it ten times a second, with a false value if the socket is not ready."""
+        """Enforce the deadlines. Psycopg resumes this ten times a second, with a false value if the socket is
+        not ready.
+        """
         began_s = heard_s = since_boot_s()
         try:
             wanted = next(gen)
@@ -103,7 +105,9 @@ class PostgresConnection(psycopg.Connection[TupleRow]):
             return result
 
     def on_notice(self, notice: psycopg.errors.Diagnostic) -> None:
-        """COMMIT succeeds after this warning. It has no SQLSTATE of its own, and its text is translated."""
+        """Detect a cancelled wait for the replica, after which COMMIT succeeds. It has no SQLSTATE, and its
+        text is translated.
+        """
         if notice.source_function == "SyncRepWaitForLSN":
             self.failure = PostgresStalled(
                 "the wait for the synchronous replica was cancelled: the commit is not durable"
@@ -123,15 +127,15 @@ class PostgresHosts:
         self._first = db.host_index
 
     def avoid(self, db: PostgresConnection) -> None:
-        """A primary whose replica was promoted may accept connections for ever, and finish no commit."""
+        """Try this host last: a deposed primary may accept connections for ever, and finish no commit."""
         self._first = db.host_index + 1
 
     def end_within(self, seconds: float) -> None:
-        """From any thread: after so long every call fails, those under way included."""
+        """Make all calls fail after this time, including those in progress. Thread-safe."""
         self._ends_s = min(self._ends_s, since_boot_s() + seconds)
 
     def connect(self, name: str, is_closed: Callable[[], bool] = lambda: False) -> PostgresConnection:
-        """To the first host that is a primary. Raises psycopg's OperationalError with what each host said."""
+        """Connect to the first host that is a primary. Raises psycopg's OperationalError with each host's error."""
 
         def is_abandoned() -> bool:
             return is_closed() or since_boot_s() > self._ends_s
@@ -156,7 +160,7 @@ class PostgresHosts:
 
 
 def _connect_in_time(host: Host, name: str, is_abandoned: Callable[[], bool]) -> PostgresConnection:
-    """On a thread that can be left behind, because nothing interrupts name resolution."""
+    """Connect in a thread that can be abandoned, because name resolution cannot be interrupted."""
     made: futures.Future[PostgresConnection] = futures.Future()
 
     def work() -> None:
@@ -197,7 +201,8 @@ def _connect(host: Host, name: str) -> PostgresConnection:
         raise
     if _set_up_if_primary(db):
         return db
-    # Only now, since the ping above takes a replica for a server that turns us away: the name may have more addresses.
+    # The name may have more addresses. Ask for read-write only now, since the ping above would mistake a
+    # replica for a server that rejects us.
     db = PostgresConnection.connect(conninfo, autocommit=True, target_session_attrs="read-write")
     if _set_up_if_primary(db):
         return db
@@ -205,7 +210,7 @@ def _connect(host: Host, name: str) -> PostgresConnection:
 
 
 def _set_up_if_primary(db: PostgresConnection) -> bool:
-    """Otherwise the connection is closed."""
+    """Apply the session settings, and return whether the server is a primary. If not, close the connection."""
     db.add_notice_handler(db.on_notice)
     db.silence_s = CONNECT_TIMEOUT_S
     is_primary = False
@@ -281,6 +286,6 @@ class PostgresSession:
                 self._db = None
 
     def close(self) -> None:
-        """For good; a call under way fails at once."""
+        """Close permanently. A call in progress fails at once."""
         self._is_closed = True
         self.disconnect()

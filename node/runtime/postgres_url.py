@@ -25,8 +25,8 @@ MALFORMED = (
 
 
 def hosts_of(url: str) -> list[Host]:
-    """In the order in which they are tried. Raises Refused, also where libpq would take a piece of the password for a
-    host, port, role or database: its errors quote those.
+    """The URL's hosts, in the order to try. Raises Refused, also if libpq would take a piece of the password
+    for a host, port, role or database, since its errors quote those.
     """
     parts = URL.match(url)
     if parts and ("@" in parts["place"] or re.search(r"\?.*password=", parts["credentials"] or "")):

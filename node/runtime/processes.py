@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 from node.runtime import portable
 
-LINGER_S = 5.0  # a process that ends closes its sockets first, thousands of them before it is gone
+LINGER_S = 5.0  # an exiting process first closes its sockets, which may be thousands
 
 
 def when_ended(transport: asyncio.BaseTransport, ended: Callable[[], None]) -> Callable[[], None]:
-    """Call `ended` once the process that made this connection is gone, however it went.
+    """Call `ended` when the process at the other end of this connection exits, for any reason.
 
     Returns a function to call when the connection is lost, which ends the watch shortly afterwards. `ended`
     is never called if the kernel does not name the process: over TCP, from another PID namespace, or outside
@@ -41,13 +41,13 @@ def when_ended(transport: asyncio.BaseTransport, ended: Callable[[], None]) -> C
 
 
 def _handle_of(transport: asyncio.BaseTransport) -> int | None:
-    """A handle that becomes readable with the end of the process."""
+    """A pidfd, which becomes readable when the process exits."""
     pid = process_of(transport)
     return portable.open_pidfd(pid) if pid else None
 
 
 def process_of(transport: asyncio.BaseTransport) -> int:
-    """The number of the process that made this connection; 0 where the kernel does not say."""
+    """The PID at the other end of this connection, or 0 if the kernel does not tell."""
     connection = transport.get_extra_info("socket")
     if connection is None or connection.family != socket.AF_UNIX:
         return 0

@@ -55,11 +55,11 @@ class Runtime(Protocol):
         ...
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Run in the background; an exception in it ends the whole process, loudly."""
+        """Run a background task. An exception in it is reported and ends the process."""
         ...
 
     async def run_blocking(self, lane: str, work: Callable[[], T]) -> T:
-        """Run what blocks (a disk, C code) without holding up the loop; each lane runs its work one by one."""
+        """Run blocking work (disk, C code) in a worker thread. Each lane runs its jobs one at a time."""
         ...
 
     async def listen(
@@ -81,7 +81,7 @@ class Runtime(Protocol):
         tls: MutualTls | None = None,
         proxy: socks.SocksProxy | None = None,
     ) -> asyncio.Protocol:
-        """Raises OSError or TimeoutError where nobody answers, Refused for what is no address.
+        """Raises OSError or TimeoutError if the connection fails, and Refused for an invalid address.
 
         With `proxy`, only the proxy is contacted, and it also resolves names. It cannot be combined with
         `tls`.

@@ -71,7 +71,9 @@ def encrypted(seed: bytes, method: Method, passphrase: str) -> bytes:
 
 
 def _key(passphrase: str, salt: bytes, log_n: int) -> bytes:
-    """Keyboards differ in how they compose accents, and files in the whitespace at their ends."""
+    """Derive the key. The passphrase is normalized, since keyboards compose accents differently and files add
+    whitespace.
+    """
     text = unicodedata.normalize("NFKD", passphrase.strip()).encode(errors="surrogateescape")
     room = 128 * SCRYPT_R * (2**log_n + 4)
     return hashlib.scrypt(text, salt=salt, n=2**log_n, r=SCRYPT_R, p=1, maxmem=room, dklen=32)
@@ -118,13 +120,15 @@ def read(path: Path, remedy: str = UNREADABLE) -> bytes:
 
 
 def hold(path: Path) -> None:
-    """At a backend's start: a standby takes over unattended, also if the file was encrypted since. Raises Refused."""
+    """Cache the seed at startup, so that a standby takes over unattended even if the file is encrypted later.
+    Raises Refused.
+    """
     if os.path.exists(path):  # noqa: PTH110 - Path raises for a closed directory
         _held[path] = read(path)
 
 
 def _passphrase(path: Path, method: Method) -> tuple[str, str]:
-    """Where it is from, and the passphrase."""
+    """The passphrase's source, for errors, and the passphrase."""
     if named := os.environ.get(PASSPHRASE_VARIABLE):
         return f"the passphrase in {named}", read_text(Path(named), f"correct {PASSPHRASE_VARIABLE}")
     directory = os.environ.get("CREDENTIALS_DIRECTORY")

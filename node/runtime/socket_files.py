@@ -27,7 +27,7 @@ def binding(path: str) -> Iterator[None]:
 
 
 def is_listened_on(address: str) -> bool:
-    """Whether it is the socket file of a process that runs, which `binding` would take from it."""
+    """Whether a running process listens on this Unix socket, whose file `binding` would replace."""
     kind, path, _ = split_address(address)
     if kind != "unix":
         return False

@@ -28,7 +28,7 @@ REASONS = {
     0xF6: "no valid onion address",
     0xF7: "the onion service's introduction points did not answer in time",
 }
-# python-socks gives the code of RFC 1928's errors; of others it says so.
+# python-socks has an error code for RFC 1928's errors. For others, the code is only in its message.
 UNKNOWN_CODE = re.compile(r"Invalid reply code: 0x([0-9a-f]{1,2})$", re.IGNORECASE)
 
 
@@ -41,8 +41,8 @@ class SocksProxy(Struct, frozen=True):
 
 
 async def connect(proxy: SocksProxy, host: str, port: int) -> socket.socket:
-    """A connected socket. Raises OSError that says why not, Refused for what is no host name."""
-    # here, since only those who use a proxy need it
+    """A socket connected through the proxy. Raises OSError with the reason, or Refused for an invalid host name."""
+    # imported here, since only users of a proxy need it
     from python_socks import (  # noqa: PLC0415 - as above
         ProxyConnectionError,
         ProxyError,

@@ -48,7 +48,7 @@ class StandbyMonitor:
             self.tls = tls.MutualTls(config.tls, MemberRole.BACKEND, runtime.now)
 
     def database_trouble(self, text: str) -> None:
-        """Empty: the database answers."""
+        """Record why the database is unusable; empty if it answers."""
         self.trouble = text
 
     async def saw(self, leader: CurrentLeader, settings_trouble: str) -> None:
@@ -57,7 +57,7 @@ class StandbyMonitor:
             await self._on_waiting(leader)
 
     async def until(self, leading: Coroutine[Any, Any, T]) -> T:
-        """What `leading` returns. Raises Refused as soon as it turns out that this backend could not lead."""
+        """Await `leading` and return its result. Raises Refused as soon as this backend could not take over."""
         taking, checking = asyncio.ensure_future(leading), asyncio.ensure_future(self._check())
         try:
             await asyncio.wait((taking, checking), return_when=asyncio.FIRST_COMPLETED)

@@ -1,4 +1,4 @@
-"""systemd's notification protocol, sd_notify(3): the process has started, and its event loop still turns."""
+"""systemd's notification protocol, sd_notify(3): reports readiness and pings the watchdog."""
 
 import asyncio
 import contextlib
@@ -27,7 +27,7 @@ async def feed_watchdog(environment: Mapping[str, str] = os.environ) -> None:
 
 
 def _notify(address: str, state: bytes) -> None:
-    """A ping that is lost is made up for by the next; if all are, systemd says so itself."""
+    """Send a notification, ignoring errors: the next ping replaces a lost one, and systemd reports if all are lost."""
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
         sender.settimeout(1.0)
         sender.sendto(state, "\0" + address[1:] if address.startswith("@") else address)

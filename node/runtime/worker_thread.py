@@ -23,7 +23,7 @@ class WorkerThread:
         weakref.finalize(self, _end, self._jobs, thread)  # also when the process exits
 
     def run(self, work: Callable[[], T]) -> asyncio.Future[T]:
-        """Work that is cancelled before its turn is not done."""
+        """Queue a job. One that is cancelled before it starts is skipped."""
         done: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._jobs.put((work, done))
         return done
@@ -53,7 +53,7 @@ def _finish(done: asyncio.Future[Any], tell: Callable[[Any], None], outcome: obj
 
 
 def _end(jobs: SimpleQueue[Job | None], thread: threading.Thread) -> None:
-    """What is under way is finished: it may be a commit."""
+    """Stop the thread after its current jobs, since one may be a commit."""
     jobs.put(None)
     if thread is not threading.current_thread():
         thread.join()

@@ -23,7 +23,7 @@ class NodeAddress(NamedTuple):
 
 
 def decode_addresses(descriptors: bytes) -> tuple[NodeAddress, ...]:
-    """All that can be used; BOLT 7: from the first of unknown type on, nothing can."""
+    """Decode the usable addresses. BOLT 7: stop at the first one of unknown type."""
     found: list[NodeAddress] = []
     names = 0
     while descriptors and len(found) < MAX_ADDRESSES:

@@ -6,7 +6,7 @@ from node.wire import ids
 from node.wire.codec import Message, message
 from node.wire.fields import U16, ChannelId, Data, Remainder, Tlv
 
-ALL_CHANNELS = ids.ChannelId(bytes(32))  # BOLT 1, error: an all-zero channel_id speaks of all channels
+ALL_CHANNELS = ids.ChannelId(bytes(32))  # BOLT 1, error: an all-zero channel_id refers to all channels
 
 
 @message(16)

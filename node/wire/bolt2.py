@@ -152,7 +152,7 @@ class UpdateAddHtlc(ChannelMessage, frozen=True):
     path_key: Annotated[Point | None, Tlv(0)] = None
     # one byte; any other length is ignored
     accountable: Annotated[Remainder | None, Tlv(ACCOUNTABLE_TYPE)] = None
-    extra_fee: Annotated[U64 | None, Tlv(65_537)] = None  # bLIP 25: msat less than the onion says
+    extra_fee: Annotated[U64 | None, Tlv(65_537)] = None  # bLIP 25: msat withheld from the onion's amount
 
 
 @message(130)

@@ -69,7 +69,7 @@ def message_type(data: bytes) -> int:
 
 
 def encode(value: Message) -> bytes:
-    """A message as it travels, type number first."""
+    """Serialize a message, type number first."""
     data: bytes = _codec(type(value)).encode(value)
     assert len(data) <= MAX_MESSAGE_SIZE, f"{type(value).__name__} grew to {len(data)} bytes"
     return data
@@ -221,7 +221,7 @@ class _FixedRun:
 
     def encode(self, value: Any) -> bytes:
         values = self.get(value)
-        for index, length in self.lengths:  # struct would pad or cut in silence
+        for index, length in self.lengths:  # struct would silently pad or truncate
             assert len(values[index]) == length, (
                 f"{type(value).__name__}: {len(values[index])} bytes, not {length}"
             )
@@ -251,7 +251,7 @@ class _VariableField:
 
 
 class _RecordField:
-    """A Record as the value of a TLV."""
+    """A `WireStruct` as the value of a TLV record."""
 
     code: str | None = None
     size: int | None = None
@@ -301,7 +301,7 @@ def _tlv(hint: Any) -> Tlv | None:
 
 
 def _kind(hint: Any) -> FieldCodec:
-    """The kind of a field, from `Annotated[int, Uint(4)]`, `Annotated[U64 | None, Tlv(1)]` or a Record."""
+    """A field's codec, from `Annotated[int, Uint(4)]`, `Annotated[U64 | None, Tlv(1)]` or a `WireStruct`."""
     if get_origin(hint) is Annotated:
         for mark in hint.__metadata__:
             if hasattr(mark, "decode"):

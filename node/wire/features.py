@@ -76,7 +76,7 @@ class Features(msgspec.Struct, frozen=True):
         return Features(self.bits | other.bits)
 
     def unknown_even(self, known: "Features") -> tuple[int, ...]:
-        """The compulsory bits set here that `known` supports neither way (BOLT 1, init: then we cannot talk)."""
+        """The compulsory bits set here that `known` does not support (BOLT 1, init: the connection must close)."""
         even = range(0, self.bits.bit_length(), 2)  # bolt1.init.odd
         return tuple(bit for bit in even if self.bits >> bit & 1 and not known.bits >> bit & 3)
 

@@ -1,6 +1,6 @@
 """Codecs for the field types of BOLT 1: integers, byte strings, BigSize and TLV records.
 
-A kind whose size is fixed names a `struct` code, so that the codec engine packs a run of them in one call.
+A fixed-size field names a `struct` code, so that the codec packs a run of them in one call.
 """
 
 from typing import Annotated, Protocol

@@ -12,7 +12,7 @@ from node.runtime.release import release
 if TYPE_CHECKING:
     from node.backend.chain.bitcoind.chain_client import ChainClient
 
-MAX_CLOCK_AHEAD_S = 600  # of a block's time over ours: miners' clocks differ by less, on the whole
+MAX_CLOCK_AHEAD_S = 600  # of the tip's timestamp over our clock; miners' clocks usually differ less
 MAX_TIP_AGE_S = 3 * 3_600  # without a block on a public chain: either it is not synced or our clock is ahead
 CHAIN_TIMEOUT_S = 5.0  # the client itself waits for as long as a bitcoind takes to load
 TIME_AT, TIME_SIZE = 68, 4  # of a block's header
@@ -61,7 +61,7 @@ async def _mempool(client: "ChainClient", endpoint: str) -> Finding:
         return bad(f"chain: {chain_start.BLOCKS_ONLY}", chain_start.RELAY_TRANSACTIONS)
     try:
         topics = await client.notices(endpoint) if endpoint else frozenset()
-    except Refused as error:  # an rpcwhitelist may lack the call: what follows is asked all the same
+    except Refused as error:  # an rpcwhitelist may lack the call; the later checks still run
         return warn(f"chain: no word of what bitcoind tells by ZMQ: {error}", chain_start.ZMQ_REMEDY)
     if "pubrawtx" not in topics:
         return warn(f"chain: {chain_start.NO_ZMQ_WARNING}", chain_start.ZMQ_REMEDY)
@@ -117,7 +117,7 @@ def running(config: BackendConfig) -> Iterator[Finding]:
 
 
 def settings(config: BackendConfig) -> Iterator[Finding]:
-    """The backends' files beside each other and beside the stored settings, as the leader sees them."""
+    """Compare the backends' files with each other and with the stored settings, as the leader sees them."""
     from node.backend.settings import differs, remedy_for  # noqa: PLC0415 - a frontend never needs it
     from node.runtime.http.api_client import api_of, backend_at, if_known  # noqa: PLC0415 - as above
 

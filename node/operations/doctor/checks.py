@@ -29,7 +29,7 @@ from node.runtime.tls import mutual as tls
 from node.runtime.tls.certificates import MemberRole, member_of, read_certificate
 
 MIN_FILES = 4_096  # sockets are files
-MIN_DAYS = 30  # that a certificate is still good for
+MIN_DAYS = 30  # of remaining certificate validity, below which it warns
 
 
 class ExaminedConfig(Struct, frozen=True):
@@ -164,7 +164,7 @@ def credentials(config: BackendConfig | FrontendConfig, role: MemberRole, now_s:
 
 
 def certificates(config: TlsConfig, role: MemberRole, now_s: float) -> Iterator[Finding]:
-    """Files, rights, dates and role, as a process would look at them at its start."""
+    """Check the certificate files, permissions, dates and role, as a starting process would."""
     if not config.configured:
         return
     try:
@@ -184,11 +184,11 @@ def certificates(config: TlsConfig, role: MemberRole, now_s: float) -> Iterator[
 
 
 def _certified_name(config: FrontendConfig) -> Iterator[Finding]:
-    """A frontend gets in under its certificate's name alone; systemd's unit gives it one, HOST-N."""
+    """A frontend is admitted only under its certificate's name. Its systemd unit names it HOST-N."""
     path = Path(config.tls.certificate).expanduser()
     try:
         member = member_of(read_certificate(path.read_bytes(), "tls.certificate"))
-    except (OSError, Refused):  # none, or one that was complained of
+    except (OSError, Refused):  # there is none, or it was reported already
         return
     if member.role is MemberRole.SHARED:
         return

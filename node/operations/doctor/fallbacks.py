@@ -63,7 +63,7 @@ async def _examine(
 
 
 async def _difference(state: ChainState, client: BitcoindClient, first: BitcoindClient) -> str:
-    """Empty also where the first is away: that has a finding of its own."""
+    """How the fallback's chain differs from the primary's. Empty also if that is down, which has its own finding."""
     if state.headers - state.tip.height > MAX_APART:
         return f"is syncing, at block {state.tip.height} of {state.headers}"
     try:

@@ -16,7 +16,7 @@ from node.runtime.tls import mutual as tls
 from node.runtime.tls.certificates import MemberRole
 
 REACH_TIMEOUT_S = 3.0
-VERDICT_S = 1.0  # in TLS 1.3 a client is done before the server has looked at its certificate
+VERDICT_S = 1.0  # in TLS 1.3 the client finishes before the server has checked its certificate
 OPEN_IT = "check `backend`, the firewall, and that `lnnode backend` runs"
 
 
@@ -34,7 +34,7 @@ async def backends(config: FrontendConfig) -> AsyncIterator[Finding]:
             yield warn(f"no backend answers at {address}: {why(error)}", "start it, or open its port")
     if None not in errors:
         yield bad("no backend can be reached", OPEN_IT)
-    if config.cluster.is_managed:  # also then: a backend's firewall shuts a removed frontend out
+    if config.cluster.is_managed:  # even without a link: the firewall blocks a removed frontend
         yield await asyncio.to_thread(membership, config.cluster.path)
 
 
@@ -53,7 +53,7 @@ def membership(directory: Path) -> Finding:
 
 
 async def _admission(config: FrontendConfig, address: str) -> Finding:
-    """A TLS handshake and no Hello, which would displace the frontend that runs."""
+    """Test the TLS handshake without sending Hello, which would displace the running frontend."""
     _, host, port = split_address(address)
     try:
         ours = tls.MutualTls(config.tls, MemberRole.FRONTEND, SystemRuntime(lambda *_: None).now)

@@ -51,7 +51,7 @@ def under_way(status: WalletStatusInfo) -> Iterator[Finding]:
             "the balance may be incomplete until it ends; blockfilterindex=1 in bitcoin.conf speeds it up",
         )
     if (held := status["reserve_utxos"]) is not None and held < status["wanted_reserve_utxos"]:
-        # one is enough to go on with: a fee bump splits its change when another needs a UTXO
+        # one is enough to start: a fee bump splits its change when another needs a UTXO
         text = f"wallet: the anchor reserve has {held} of {status['wanted_reserve_utxos']} confirmed UTXOs"
         if held:
             yield good(f"{text}; `lnnode split-reserve` lets several force closes be bumped at once")

@@ -29,7 +29,7 @@ def ports_of(config: BalancerConfig) -> MemberPorts:
 
 
 def frontends_in(roster: Roster) -> list[DeployedMember]:
-    """Checked, since they go into a file that root reads. Raises Refused."""
+    """The roster's frontends, validated because they go into a file that root reads. Raises Refused."""
     entries = [msgspec.structs.asdict(each) | {"role": "frontend"} for each in roster.frontends]
     try:
         found = msgspec.convert(entries, list[DeployedMember])
@@ -62,7 +62,7 @@ async def follow(config: BalancerConfig) -> None:
 
 
 def _update(haproxy: HaproxyController, roster: Roster) -> str:
-    """Why it failed."""
+    """Update HAProxy. Returns the error, or ""."""
     try:
         frontends = frontends_in(roster)
         if haproxy.update(frontends):

@@ -45,7 +45,7 @@ class ReachableBitcoind(Struct, frozen=True):
 
 
 def choose(given: BitcoindConfig, local: Iterable[BitcoindCandidate], network: str) -> ReachableBitcoind:
-    """`given`: the flags; its `url` is empty if there was none. Raises Refused."""
+    """Choose the bitcoind. `given` has the flags, with an empty `url` if none was given. Raises Refused."""
     if given.url:
         return _named(given, local, network)
     found, failures = [], []
@@ -163,7 +163,7 @@ def create_wallet(config: BitcoindConfig) -> None:
 
 
 def usable_by(config: BitcoindConfig, host: InstallHost, user: str) -> BitcoindConfig:
-    """With credentials that the unit's user has: the cookie, through its group if need be, or else a new password."""
+    """Give the unit's user credentials: the cookie, through its group if necessary, or else a new RPC password."""
     if not config.cookie_file or config.user or not host.is_system:
         return config
     cookie = Path(config.cookie_file).resolve()

@@ -68,7 +68,7 @@ class HostFirewall:
                 raise Refused(
                     f"the leader has not told {roster.name} who may reach it; upgrade and start both"
                 )
-            # A member writes its roster itself, so it may speak only of the ports in its configuration.
+            # A member writes its own roster, so trust it only for the ports in its configuration.
             own = msgspec.structs.astuple(members[directory])
             found |= {each.port: each for each in roster.openings if each.port in own}
         if not found:
@@ -99,7 +99,7 @@ def _table() -> str:
 
 
 def follow() -> None:
-    """For ever. The members of this host pass a failure on to the leader, which raises an alarm."""
+    """Follow the rosters for ever. This host's members report a failure to the leader, which raises an alarm."""
     firewall, reported, polls = HostFirewall(units.CONFIG_DIR, RULES), None, 0
     while True:
         failure, is_verified = "", polls % VERIFY_POLLS == 0

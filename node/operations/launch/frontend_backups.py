@@ -16,7 +16,7 @@ from node.wire.ids import ChannelId
 
 
 def below(directory: Path) -> list[Path]:
-    """A frontend wrote them, so only plain files count."""
+    """The backups below a directory. Only regular files count, since a frontend wrote them."""
     found = directory.rglob(backups.PATTERN)
     return sorted(each for each in found if each.is_file() and not each.is_symlink())
 

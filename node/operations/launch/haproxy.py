@@ -32,7 +32,7 @@ Place = tuple[str, int, int]  # of a server: IP address, port, and the port of i
 
 
 class HaproxyController:
-    """Every method blocks. Nothing is remembered that HAProxy can be asked, so a restart loses nothing."""
+    """Every method blocks. It keeps no state that HAProxy can report, so a restart loses nothing."""
 
     def __init__(self, config: BalancerConfig) -> None:
         self._config = config
@@ -104,7 +104,7 @@ class HaproxyController:
         return ""
 
     def _load(self, before: str, *, start: bool) -> None:
-        """`haproxy -c` cannot tell whether the ports are free, so a file that does not load is taken back."""
+        """Reload HAProxy, and restore the old file if that fails: `haproxy -c` cannot tell whether ports are free."""
         unit, old = self._config.unit, self._pid()
         if unit and not _is_active(unit) and not start:
             raise Refused(f"HAProxy is not running; see `journalctl -u {unit}`, and start it")
@@ -136,7 +136,9 @@ class HaproxyController:
             self._child = subprocess.Popen(argv, stdin=subprocess.DEVNULL)  # noqa: S603 - our own words
 
     def _change_servers(self, frontends: Sequence[DeployedMember]) -> bool:
-        """Whether any differed. HAProxy's answers are prose, so the next look at its servers tells the outcome."""
+        """Add and delete servers; returns whether any differed. Replies are prose, so the next poll checks
+        the result.
+        """
         running, wanted = self.servers(), _places(frontends)
         for name in (name for name, place in running.items() if wanted.get(name) != place):
             self._ask(f"disable server {POOL}/{name}; shutdown sessions server {POOL}/{name}")

@@ -26,7 +26,7 @@ LOCAL_INTERFACES = ("lo", "docker", "br-", "virbr", "veth", "cni", "podman", "lx
 
 
 class InstallHost:
-    """Root installs system-wide. Anybody else, and root with `directory`, gets one directory, and no user or unit."""
+    """Root installs system-wide. Other users, and root with `directory`, get one directory and no user or unit."""
 
     def __init__(self, directory: Path | None = None) -> None:
         self.is_system = directory is None and os.geteuid() == 0
@@ -120,7 +120,7 @@ class InstallHost:
 
 
 def _give(directory: Path, user: pwd.struct_passwd) -> None:
-    """A link that the user could have made is not followed: it would win whatever it points to."""
+    """Chown a directory to the user. A symlink that the user could have made is refused: it could point anywhere."""
     is_exposed = directory.parent.stat().st_uid == user.pw_uid
     if is_exposed and directory.is_symlink():
         raise Refused(f"{directory}: is a symbolic link that {user.pw_name} could have made; remove it")
@@ -145,7 +145,7 @@ def program_path(program: str, package: str = "") -> str:
 
 
 def run(program: str, *arguments: str) -> str:
-    """An administrator's command, and its output. Raises Refused with what it printed."""
+    """Run a system command and return its output. Raises Refused with what it printed."""
     argv, shown = [program_path(program), *arguments], " ".join((program, *arguments))
     try:
         done = subprocess.run(argv, check=False, capture_output=True, text=True, timeout=COMMAND_S)  # noqa: S603 - our own words

@@ -147,7 +147,9 @@ def _configure(
 
 
 def _bitcoind_wallet(config: BitcoindConfig, wishes: InitOptions) -> str:
-    """Its name; empty for the built-in wallet. With a seed file, `init` has always taken up a restored wallet."""
+    """The name of bitcoind's wallet; empty for the built-in one. With a seed file, a restored wallet is used
+    if present.
+    """
     is_restored = wishes.seed_file and not wishes.builtin_wallet and not config.wallet
     if is_restored and bitcoind.has_wallet(config, bitcoind.WALLET):
         say(

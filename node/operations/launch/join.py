@@ -72,7 +72,7 @@ def join(host: InstallHost, text: str, wishes: JoinOptions) -> None:
 
 
 def _guard(service: ServiceInstaller, wishes: JoinOptions) -> None:
-    """Before its ports open."""
+    """Enable the firewall if wanted, before the member's ports open."""
     with service.host.acting_as(service.user):
         is_usual = required_roster(service.directory / CLUSTER).firewall_on_join
     if wishes.firewall or (wishes.firewall is None and is_usual and service.has_systemd):
@@ -128,7 +128,7 @@ def _enrol_frontend(host: InstallHost, token: JoinToken, wishes: JoinOptions, na
 
 
 def serve(service: ServiceInstaller, stack: ExitStack, wait_s: float) -> None:
-    """A frontend runs at least until `stack` is closed."""
+    """Start a frontend, which runs at least until `stack` is closed."""
     config = load(FrontendConfig, service.config, {})
     service.install()
     _await_link(config)
@@ -140,7 +140,9 @@ def serve(service: ServiceInstaller, stack: ExitStack, wait_s: float) -> None:
 
 
 def _await_link(config: FrontendConfig) -> None:
-    """A backend's firewall takes some seconds to let a new member in. The doctor reports a port that stays shut."""
+    """Wait while a backend's firewall takes some seconds to admit a new member. `doctor` reports a port that
+    stays shut.
+    """
 
     async def is_dropped() -> bool:
         errors = await asyncio.gather(*map(unreachable, joining.frontend_backends(config)))

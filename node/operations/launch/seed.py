@@ -21,7 +21,7 @@ from node.wire.ids import NodeId
 
 FILE = identity.SEED_FILE
 BACKUP_FILE = "channels.backup"
-TRACES = (DATABASE, watermark.FILE, BACKUP_FILE)  # of a node that has run here
+TRACES = (DATABASE, watermark.FILE, BACKUP_FILE)  # files that show that a node has run here
 
 
 def plan(config: BackendConfig, given: bytes | None) -> bytes | None:
@@ -48,7 +48,7 @@ def plan(config: BackendConfig, given: bytes | None) -> bytes | None:
 
 
 def create(birthday_height: int) -> bytes:
-    """At a terminal, it exists only once its words are confirmed. Elsewhere the output may be a log, and gets none."""
+    """Create a seed. At a terminal its words must be confirmed; other output may be a log, and never shows them."""
     seed = secrets.token_bytes(identity.SEED_SIZE)
     if words.is_terminal():
         try:
@@ -64,7 +64,7 @@ def has_run(config: BackendConfig) -> bool:
 
 
 def keep(service: ServiceInstaller, config: BackendConfig, given: bytes | None) -> None:
-    """Of a host that is configured already: a seed that has gone missing is restored, never replaced by a new one."""
+    """On a configured host, restore a missing seed. It is never replaced by a new one."""
     is_known = given is not None or os.path.lexists(config.directory / FILE)
     if not is_known or (seed := plan(config, given)) is None:
         raise Refused(
@@ -74,7 +74,7 @@ def keep(service: ServiceInstaller, config: BackendConfig, given: bytes | None) 
 
 
 def earlier_birthday(config: BackendConfig) -> int | None:
-    """Where a restored seed rescans from instead of a configured birthday, which may be a newer seed's."""
+    """The rescan height for a restored seed, if the configured birthday is later and may be another seed's."""
     configured, earliest = config.wallet.birthday_height, EARLIEST_HEIGHTS[config.network]
     if configured is None or configured <= earliest or kind_of(config, None) != "builtin":
         return None
@@ -82,7 +82,7 @@ def earlier_birthday(config: BackendConfig) -> int | None:
 
 
 def place_backup(config: BackendConfig, sealed: bytes) -> None:
-    """Where the backend reads it at its start. One that is there stays: it may know other channels."""
+    """Write the backup where the backend reads it at startup. An existing one stays: it may have other channels."""
     named = config.channel_backup.file
     path = Path(named).expanduser() if named else config.directory / BACKUP_FILE
     if not os.path.lexists(path):

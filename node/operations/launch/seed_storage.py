@@ -31,7 +31,9 @@ class SeedStorage:
         self.has_unit = is_systems and self._host.is_system and (service.UNIT_DIRECTORY / UNIT).exists()
 
     def check_credentials_arrive(self) -> None:
-        """In many containers they do not, and the backend would find that out after a reboot. Raises Refused."""
+        """Raise Refused unless systemd can pass credentials. Many containers cannot, which would show only
+        after a reboot.
+        """
         if not (self.has_unit and service.SYSTEMD_RUNS.is_dir()):
             return
         options = (f"--property=User={units.BACKEND_USER}", f"--property=SetCredential={CREDENTIAL}:trial")
@@ -68,7 +70,7 @@ class SeedStorage:
         run("systemctl", "start", UNIT)
 
     def set_unit(self, method: Method | None) -> None:
-        """Then removes the secrets that it no longer uses."""
+        """Write the unit's drop-in for this method, then remove the secrets that it no longer uses."""
         settings = {
             "systemd": f"[Service]\nLoadCredentialEncrypted={CREDENTIAL}:{seed_file.CREDENTIAL_FILE}\n",
             "passphrase": f"[Unit]\nConditionPathExists={seed_file.UNLOCKED_FILE}\n\n"

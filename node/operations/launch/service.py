@@ -39,7 +39,7 @@ class ServiceInstaller:
         self.config = host.config_directory / unit.config.name
         self.directory = unit.state_dir if host.is_system else host.config_directory / own_directory
         self.has_systemd = host.is_system and SYSTEMD_RUNS.is_dir()
-        self.is_stopped = False  # it was only tried out, and somebody has to start it
+        self.is_stopped = False  # it ran only for a test, and the operator must start it
         self._argv = [str(units.installed("lnnode")), kind, *options, str(self.config)]
         self._trial: subprocess.Popen[bytes] | None = None
 
@@ -79,7 +79,9 @@ class ServiceInstaller:
         say(f"wrote {self.config}")
 
     def install(self) -> None:
-        """A unit that exists is the operator's, except ours of a node that has moved to PostgreSQL since."""
+        """Write the unit. An existing one is kept, unless it is our unedited one of a node that has moved to
+        PostgreSQL.
+        """
         path = UNIT_DIRECTORY / self.unit.name
         if not self.host.is_system:
             return
@@ -137,7 +139,7 @@ class ServiceInstaller:
                 self.is_stopped = True
 
     def wait(self, obstacle: Callable[[], str], timeout_s: float) -> None:
-        """Until `obstacle` names none. Raises FatalError."""
+        """Wait until `obstacle` returns "". Raises FatalError."""
         clock = SystemRuntime(lambda *_: None).monotonic
         end_s = clock() + timeout_s
         while why := obstacle():
@@ -160,7 +162,7 @@ class ServiceInstaller:
 
 
 def not_ready(admin: str) -> str:
-    """What /readyz complains of; empty once it is ready."""
+    """The problems that /readyz reports; empty once it is ready."""
     try:
         get(admin, "/readyz")
     except ProbeFailed as error:

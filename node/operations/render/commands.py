@@ -236,7 +236,7 @@ def _emit(rendered: RenderedFiles, out: Path | None) -> None:
 
 
 def _write(path: Path, text: str) -> None:
-    """Whole or not at all: a reload may read it at any moment."""
+    """Write atomically, since a reload may read the file at any moment."""
     draft = path.with_name(f".{path.name}.new")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)

@@ -70,7 +70,7 @@ def _count(cluster: Deployment, frontends: int | None) -> int:
 
 
 def _is_latest(image: str) -> bool:
-    """For which Kubernetes pulls at every start by default."""
+    """Whether the tag is `latest` or missing, for which Kubernetes pulls at every start by default."""
     return image.endswith(":latest") or ":" not in image.rpartition("/")[2]
 
 

@@ -130,7 +130,7 @@ def _chains(cluster: Deployment, wall: FirewallOptions) -> dict[str, list[Firewa
 
 
 def _sources(members: Iterable[DeployedMember]) -> list[Network]:
-    """A host name is left to the address that the member calls from: a firewall must load without DNS."""
+    """The members' IP addresses. A host name is replaced by the source address: a firewall must load without DNS."""
     found = []
     for member in members:
         own = [each for each in map(_network, (member.host, member.source)) if each]

@@ -6,7 +6,7 @@ from node.runtime.config.cluster import ClusterConfig
 from node.runtime.config.section import ConfigSection, about
 
 BIND = r"^[\w.:\[\]-]*:[0-9]{1,5}( v6only)?\Z"
-PATH = r"^/[^\s\"'#\\$]+\Z"  # one word in haproxy.cfg
+PATH = r"^/[^\s\"'#\\$]+\Z"  # must be one word in haproxy.cfg
 
 
 class BalancerConfig(ConfigSection, frozen=True, kw_only=True):

@@ -49,7 +49,7 @@ class BitcoindConfig(ConfigSection, frozen=True):
 
     @property
     def by_field(self) -> "dict[str, BitcoindConfig | BitcoindFallbackConfig]":
-        """All in order, each by the path of its section."""
+        """The primary and its fallbacks in order, by the path of their sections."""
         return {"bitcoind": self} | {
             f"bitcoind.fallbacks[{n}]": each for n, each in enumerate(self.fallbacks)
         }
@@ -92,7 +92,7 @@ def fold_list(raw: dict[str, Any]) -> None:
 
 
 def check_bitcoind(config: BitcoindConfig, source: str) -> None:
-    """What would otherwise be found out by a node that waits in vain. Raises Refused."""
+    """Reject bitcoind settings with which the node would wait for ever. Raises Refused."""
     seen: dict[str, str] = {}
     for path, each in config.by_field.items():
         field = f"{source}: {path}"

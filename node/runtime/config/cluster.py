@@ -11,7 +11,7 @@ from node.runtime.config.section import ConfigSection, about
 
 MEMBER_FILE = "member.pem"  # key and certificate together, so that one rename replaces both
 AUTHORITY_FILE = "authority.pem"
-# Names and hosts are chosen by whoever joins, and end up in file names and in rendered configuration files.
+# A joining member chooses its name and host, and they end up in file names and rendered configuration files.
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 HOST_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}")
 

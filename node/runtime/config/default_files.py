@@ -45,7 +45,7 @@ def config_of(kind: str, given: Path | None, environment: Mapping[str, str] = os
 
 
 def node_config() -> Path | None:
-    """Of the node that a command asks when none is named. None: the one at the default API socket.
+    """The configuration of the default node for commands. None means the node at the default API socket.
 
     Raises Refused where this user may not read it.
     """

@@ -20,7 +20,7 @@ QUOTES = ("'", '"')
 def override(
     raw: dict[str, Any], kind: type[ConfigSection], keys: Sequence[str], text: str, name: str
 ) -> None:
-    """Set the field at this path, in what is to become a `kind`. Raises Refused, with the variable's name."""
+    """Set the field at this path in `raw`, the unvalidated form of a `kind`. Raises Refused, naming the variable."""
     part: Any = raw
     for key, inner in pairwise(keys):
         at: Any = _index(part, key, name) if isinstance(part, list) else key
@@ -37,7 +37,7 @@ def override(
 
 
 def _index(items: list[Any], key: str, name: str) -> int:
-    """The number after the last adds an entry."""
+    """Parse a list index. The index after the last one appends an entry."""
     if int(key) > len(items):
         raise Refused(f"{name}: the list has {len(items)} entries; number them from 0, without gaps")
     if int(key) == len(items):

@@ -34,7 +34,7 @@ KINDS: dict[str, type[ConfigSection]] = {
     "standalone": StandaloneConfig,
 }
 C = TypeVar("C", bound=ConfigSection)
-# Fields of former releases that mean nothing any more: a node that has one must still start after an upgrade.
+# Obsolete fields of earlier releases. They are ignored, so that a node still starts after an upgrade.
 RETIRED = ("accept_mainnet_without_onchain_claims",)
 
 
@@ -115,7 +115,7 @@ def _kind_of(raw: dict[str, Any]) -> str:
 
 
 def _check_addresses(config: ConfigSection, source: str) -> None:
-    """`source` ends with what precedes a field's name."""
+    """`source` is the prefix of field names in errors."""
     for name in ("link", "api", "listen", "rpc_listen", "backends", "proxy_listen", "admin"):
         for address in _addresses(config, name):
             check_address(address, f"{source}{name.removesuffix('s')}")
@@ -138,7 +138,7 @@ def _check_alias(config: ConfigSection, source: str) -> None:
 
 
 def _addresses(config: ConfigSection, name: str) -> tuple[str, ...]:
-    """Those that are set, of a field that has one or of one that has several."""
+    """The non-empty addresses of a field that holds one address or several."""
     value = getattr(config, name, "")
     if value and name == "api" and not isinstance(config, BackendConfig):  # a client of several backends
         return tuple(each.strip() for each in addresses_in(value))
@@ -159,7 +159,7 @@ def _check_database(config: ConfigSection, source: str) -> None:
 
 
 def _check_bitcoind(config: ConfigSection, source: str) -> None:
-    """What would otherwise be found out by a node that waits in vain."""
+    """Check the `web` and `bitcoind` sections of a backend."""
     if not isinstance(config, BackendConfig):
         return
     check_web(config.web, config.network, source)
@@ -167,7 +167,7 @@ def _check_bitcoind(config: ConfigSection, source: str) -> None:
 
 
 def _check_tor(config: ConfigSection, source: str, listen: str) -> None:
-    """`listen`: where a standalone node's own frontend does."""
+    """`listen`: the peer address of a standalone node's frontend."""
     if isinstance(config, BackendConfig):
         check_announced(config.announce_addresses, source)
         elsewhere = config.bitcoind.urls | {"database": config.database}
@@ -175,7 +175,7 @@ def _check_tor(config: ConfigSection, source: str, listen: str) -> None:
 
 
 def _check_link(config: ConfigSection, source: str) -> None:
-    """Transport keys of peers go over the link: never in clear where others listen, or come in by themselves."""
+    """Require TLS on a TCP link: it carries peers' transport keys, and must admit only members."""
     if not isinstance(config, BackendConfig | FrontendConfig):
         return
     if isinstance(config, BackendConfig) and config.link_group_access and not config.link.startswith("unix:"):
@@ -202,7 +202,7 @@ def _check_link(config: ConfigSection, source: str) -> None:
 
 
 def _check_front(config: ConfigSection, source: str) -> None:
-    """Whom a frontend believes in front of it."""
+    """Check a frontend's proxy, exemption and node key settings."""
     if not isinstance(config, FrontendConfig):
         return
     check_socks(config.socks, f"{source}: socks")
@@ -225,7 +225,7 @@ def _check_front(config: ConfigSection, source: str) -> None:
 
 
 def _check_api(config: ConfigSection, source: str) -> None:
-    """Whoever reaches the API can spend; a socket file is its owner's alone, a port is everybody's."""
+    """Check the API's passwords and TLS. The API can spend, and unlike a Unix socket, a TCP port is open to all."""
     if not isinstance(config, BackendConfig):
         return
     if split_address(config.api_address)[0] == "tcp" and not config.api_password:

@@ -35,7 +35,7 @@ def own_api(config: BackendConfig) -> LeaderApiInfo:
 def check_proposal(
     config: BackendConfig, proposal: SettingsProposal, backend: str, backup_secret: bytes
 ) -> None:
-    """`config`: from this backend's file. It blocks. Raises Invalid."""
+    """Check that proposed settings work on this host, whose file gave `config`. Blocks. Raises Invalid."""
     try:
         wanted = with_values(config, proposal.values, f"on {backend}").channel_backup
     except Refused as error:
@@ -52,7 +52,7 @@ def check_proposal(
 
 
 def _check_file(name: str, backup_secret: bytes) -> None:
-    """The backend renames a file that it cannot read, and that must never be the seed or the database."""
+    """Refuse an existing file that is not our backup: the backend would rename it, even the seed or the database."""
     field = f"channel_backup.file: {name!r:.200}"
     path = expand_home(name, "channel_backup.file")
     if "\0" in name or not path.is_absolute():
@@ -69,7 +69,7 @@ def _check_file(name: str, backup_secret: bytes) -> None:
 
 
 def _check_command(command: str) -> None:
-    """Nothing of it is run."""
+    """Check the command's syntax and that its program exists, without running it."""
     field = f"channel_backup.command: {command!r:.80}"
     if "\0" in command or not _shell_accepts("-n", "-c", command):
         raise Invalid(f"{field} is not valid for /bin/sh; check its quotes")

@@ -19,7 +19,8 @@ from node.runtime.config.section import ConfigSection
 
 Values = dict[str, Any]  # by key, as JSON has them
 
-# A host needs these before it can open the database, or to ask its own API; yet clients expect them on every backend.
+# Per-host keys that should be equal on all backends, as clients expect. A host needs them before it can open
+# the database, or to call its own API.
 ALIKE_ON_HOSTS = (
     "network",
     "handshakes",
@@ -67,12 +68,12 @@ DEFAULTS = values_of(BackendConfig())
 
 
 def named_in(config: BackendConfig) -> Values:
-    """The node's settings that it does not leave at their defaults."""
+    """The node-wide settings that differ from their defaults."""
     return {key: value for key, value in values_of(config).items() if value != DEFAULTS[key]}
 
 
 def with_values(config: BackendConfig, values: Mapping[str, Any], source: str) -> BackendConfig:
-    """The host's settings with these of the node, and defaults for the others. Raises Refused.
+    """The host's configuration with these node-wide values, and defaults for the other ones. Raises Refused.
 
     Keys of a later release are left out.
     """
@@ -83,7 +84,7 @@ def with_values(config: BackendConfig, values: Mapping[str, Any], source: str) -
 
 
 def nested(values: Mapping[str, Any], into: dict[str, Any] | None = None) -> dict[str, Any]:
-    """As a file has them."""
+    """Turn dotted keys into nested sections, as in a file."""
     whole = {} if into is None else into
     for key, value in values.items():
         *sections, name = key.split(".")
@@ -105,7 +106,7 @@ def flattened(raw: Mapping[str, Any], prefix: str = "") -> Values:
 
 
 def check_key(key: str) -> None:
-    """Raises Invalid unless it is one of the node's."""
+    """Raise Invalid unless the key is a node-wide setting."""
     if key in DEFAULTS:
         return
     if is_within(key, *OF_HOST):

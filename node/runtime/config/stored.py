@@ -42,7 +42,7 @@ class LeaderApiInfo(Struct, frozen=True):
 class SettingsRecord(Struct, frozen=True):
     """`values`: the non-default settings. `commanded`: keys last set by `config set`, which beat files.
 
-    `files`: by backend, what its file named when it was last seen.
+    `files`: for each backend, the settings in its file when it was last seen.
     """
 
     version: int = 0
@@ -73,7 +73,7 @@ class SettingsRecord(Struct, frozen=True):
     def with_file(
         self, backend: str, file: Values, now_s: float, *, overrides: bool = False
     ) -> "SettingsRecord":
-        """What was edited in a backend's file since it was last seen is a change, and the rest of the file is none.
+        """Apply the edits made to a backend's file since it was last seen. Its unchanged values are ignored.
 
         A file that was never seen may be old: it only adds what is not set, unless it `overrides` other files.
         """
@@ -125,7 +125,7 @@ class SettingsCodec:
         return seal(self._key(type(value)), msgspec.json.encode(value))
 
     def decode(self, sealed: bytes | None, kind: type[T]) -> T | None:
-        """None for what no backend of this node wrote as such."""
+        """Decrypt a record. None if no backend of this node wrote it as this kind."""
         plain = None if sealed is None else unseal(self._key(kind), sealed)
         return None if plain is None else msgspec.json.decode(plain, type=kind)
 

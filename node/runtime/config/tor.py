@@ -45,7 +45,7 @@ class TorConfig(ConfigSection, frozen=True):
 
 
 def check_announced(addresses: tuple[str, ...], source: str) -> None:
-    """Raises Refused for what a node_announcement can't carry."""
+    """Raise Refused for addresses that a node_announcement cannot carry."""
     for address in addresses:
         check_announceable(address, f"{source}: announce_addresses")
         try:
@@ -98,7 +98,7 @@ def check_socks(address: str, field: str) -> None:
 
 
 def _stays_near(url: str) -> bool:
-    """Whether all hosts that this URL names are of this host or of a private network; a socket file is."""
+    """Whether all hosts in this URL are local, in a private network, or Unix sockets."""
     try:
         parts = urlsplit(re.sub("(?<=://)[^/?#]*@", "", url, count=1))  # a password may contain brackets
         hosts = [urlsplit(f"//{each}").hostname or "" for each in parts.netloc.split(",")]

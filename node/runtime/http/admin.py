@@ -30,10 +30,10 @@ def application(
     check: Check | None = None,
     targets: Targets | None = None,
 ) -> Starlette:
-    """`complaints` are the reasons why this process should not be sent any work."""
+    """`complaints` returns the reasons why this process is not ready."""
 
     async def healthy(_: Request) -> Response:
-        return PlainTextResponse("alive\n")  # the loop turns, or nothing would answer
+        return PlainTextResponse("alive\n")  # any answer shows that the event loop runs
 
     async def ready(_: Request) -> Response:
         reasons = complaints()
@@ -86,7 +86,7 @@ async def admin(
     check: Check | None = None,
     targets: Targets | None = None,
 ) -> AsyncIterator[str]:
-    """Serve meanwhile; yields the address. Raises Refused where it can't be had."""
+    """Run the admin server within the block, and yield its address. Raises Refused if it cannot bind."""
     server = HttpServer(application(complaints, registry, check, targets), address)
     await server.start()
     try:

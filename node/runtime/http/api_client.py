@@ -49,13 +49,13 @@ def api_in(path: Path, environment: Mapping[str, str] = os.environ) -> ApiAccess
 
 
 def call(api: ApiAccess, name: str, /, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:
-    """The answer. Raises BackendUnreachable, and Refused where the node says no."""
+    """Make a call and return its result. Raises BackendUnreachable, or Refused if the node refuses."""
     try:
         return blocking.BlockingFailoverClient(ApiEndpoints(api, "--api"), since_boot_s).call(
             name, arguments, answer_s
         )
     except Unreachable as error:
-        if error.__cause__ is None:  # a standby's answer, or the sum of several addresses
+        if error.__cause__ is None:  # a standby's answer, or the failures of several addresses
             raise BackendUnreachable(str(error), error_code=error.error_code) from error
         if isinstance(cause := error.__cause__, ConnectionRefusedError | FileNotFoundError):
             raise BackendUnreachable(

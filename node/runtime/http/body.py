@@ -8,7 +8,7 @@ MAX_BODY = 1 << 20  # no call has arguments of that size
 
 
 async def read_body(request: Request) -> bytes:
-    """Measured while it comes. Raises Refused."""
+    """Read the body, checking its size as it arrives. Raises Refused."""
     body = bytearray()
     try:
         async for chunk in request.stream():

@@ -11,7 +11,7 @@ MAX_CONNECTIONS = 8  # bitcoind serves 16 at a time and refuses beyond a queue o
 
 
 class HttpClient:
-    """POST to one base address; raises OSError where nobody answers and TimeoutError."""
+    """POSTs to one base URL. Raises OSError if the connection fails, and TimeoutError."""
 
     def __init__(self, base_url: str) -> None:
         self._base_url = base_url.rstrip("/")

@@ -15,7 +15,7 @@ REQUEST_TIMEOUT_S = 10.0  # from the connection to the end of its first request
 LAST_READ_S = 0.05  # before an idle connection is closed
 MAX_UNREAD_BYTES = 64 << 20  # four times the longest answer, that of `graph`
 
-_COMING = (h11.IDLE, h11.SEND_BODY)  # the request is not here, or not all of it
+_COMING = (h11.IDLE, h11.SEND_BODY)  # the request has not arrived completely
 
 
 class LimitedHttpProtocol(H11Protocol):
@@ -25,7 +25,7 @@ class LimitedHttpProtocol(H11Protocol):
         super().__init__(*arguments, **named)
         self._max_callers = max_callers
         self.since_s = self.loop.time()
-        self._has_asked = False  # one request came whole
+        self._has_asked = False  # a complete request has arrived
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn has it
         super().connection_made(transport)
@@ -52,7 +52,7 @@ class LimitedHttpProtocol(H11Protocol):
         super().on_response_complete()
 
     def timeout_keep_alive_handler(self) -> None:
-        """After a stall the loop may run its timers first, and would drop a request that came in time."""
+        """Close a little later: after a stall, timers may run before a request that arrived in time is read."""
         self.timeout_keep_alive_task = self.loop.call_later(LAST_READ_S, super().timeout_keep_alive_handler)
 
     @property

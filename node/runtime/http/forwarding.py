@@ -85,7 +85,7 @@ class ForwardingStream:
                 return ForwardingFrameKind(kind), body
 
     def close(self) -> None:
-        """After what was sent."""
+        """Close after the buffered frames are sent."""
         self._writer.close()
 
     def abort(self) -> None:
@@ -100,7 +100,7 @@ class LeaderConnector:
         self._loaded: tuple[object, ssl.SSLContext] | None = None
 
     async def connect(self, address: str) -> ForwardingStream:
-        """To a backend that leads and is READY. Raises one of FAILURES."""
+        """Connect to the leader and wait for READY. Raises one of FAILURES."""
         _, host, port = split_address(address)
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port, ssl=self._context())

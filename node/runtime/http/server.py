@@ -16,12 +16,12 @@ from node.runtime.http.connection_limits import MAX_CALLERS, LimitedHttpProtocol
 from node.runtime.private_files import stamps
 from node.runtime.socket_files import binding
 
-BACKLOG = 32  # accepted at once, before any of them can be let go
+BACKLOG = 32  # connections accepted at once, before any can be evicted
 IDLE_S = 5  # after which a connection without a request is closed
 
 
 def _leave_for_owner(path: str) -> None:
-    """A socket file with the rights that ours is to have: uvicorn keeps those, and opens a new one to everybody."""
+    """Create the socket file with owner-only permissions. uvicorn keeps those, but makes a new one world-writable."""
     with binding(path), socket.socket(socket.AF_UNIX) as place:
         place.bind(path)
 
@@ -36,7 +36,7 @@ def _bound(host: str, port: int) -> socket.socket:
 
 
 def _ending_streams(application: Any) -> Any:
-    """When the server ends, so does what it streams, as if there were no more of it."""
+    """Wrap an application so that its streamed responses end cleanly when the server stops."""
 
     async def answering(scope: Any, receive: Any, send: Any) -> None:
         is_open = False
@@ -88,9 +88,9 @@ class HttpServer:
         idle_s: int = IDLE_S,
         websocket: Callable[[], asyncio.Protocol] | None = None,
     ) -> None:
-        """Takes its address at once; `tls`: files of a certificate and its key. Raises Refused where it can't have it.
+        """Binds the address at once, or raises Refused. `tls`: the certificate and key files.
 
-        `websocket`: the protocol that takes over a connection which asks for one, beginning with its request.
+        `websocket`: the protocol that takes over a connection on an upgrade, beginning with its request.
         """
         kind, host, port = split_address(address)
         certificate, key = (

@@ -91,7 +91,7 @@ def keep_member(directory: Path, key: Key, certificate: bytes) -> None:
 
 
 def ports_of(config: BackendConfig | FrontendConfig) -> MemberPorts:
-    """As other hosts reach them: an admin listener on loopback is none, unless the whole member is there."""
+    """The ports that other hosts can reach. A loopback admin port counts only if the member is on loopback too."""
     if isinstance(config, BackendConfig):
         main, ports = config.cluster.listen, {"link": config.link, "join": config.cluster.listen}
     else:

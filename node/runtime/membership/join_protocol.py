@@ -27,7 +27,7 @@ class JoinToken(Struct, frozen=True, omit_defaults=True):
     secret: str
     ca: Annotated[tuple[str, ...], Meta(min_length=1)]
     backends: Annotated[tuple[str, ...], Meta(min_length=1)]
-    reusable: bool = False  # for `lnnode join`; the leader goes by its own record
+    reusable: bool = False  # a hint for `lnnode join`; the leader uses its own record
 
     @property
     def text(self) -> str:
@@ -35,7 +35,7 @@ class JoinToken(Struct, frozen=True, omit_defaults=True):
 
 
 def parse_token(text: str) -> JoinToken:
-    """Also one that a terminal or a mail program has wrapped or quoted. Raises Invalid, without showing it."""
+    """Parse a token, even if it was wrapped or quoted. Raises Invalid, without showing it."""
     packed = "".join(text.split()).strip("\"'`")
     if not packed.startswith(TOKEN_PREFIX):
         raise Invalid(f"token: does not begin with {TOKEN_PREFIX}; `lnnode token` on the backend makes one")
@@ -134,8 +134,8 @@ class MemberSyncRequest(Struct, frozen=True):
     trusts: Annotated[tuple[str, ...], Meta(max_length=MAX_AUTHORITIES)] = ()
     ports: MemberPorts | None = None
     trouble: str = ""
-    probe: bool = False  # a question by `doctor`, which says nothing about the member's process
-    warning: str = ""  # what fails on its host while it runs: its firewall, HAProxy, keeping the backup
+    probe: bool = False  # sent by `doctor`, so it is no sign of life of the member
+    warning: str = ""  # failures on its host: firewall, HAProxy, storing the backup
     backup_id: Tag = ""  # the leader's static channel backup, if it has that
     version: Annotated[str, Meta(max_length=64)] = ""  # the release that it runs, from 0.4.0 on
 

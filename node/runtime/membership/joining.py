@@ -132,7 +132,7 @@ def _join_at(token: JoinToken, request: JoinRequest, address: str) -> tuple[Join
 def _own_settings(
     token: JoinToken, roster: Roster, directory: Path, ports: MemberPorts, host: str, local_host: str
 ) -> dict[str, Any]:
-    """Only the peers' port is opened on every interface."""
+    """The new member's host settings. Only the peer port listens on all interfaces."""
     bound = host if _is_ip(host) and not ipaddress.ip_address(host).is_global else local_host
     cluster = {"directory": str(directory.absolute())}
     settings: dict[str, Any] = {"cluster": cluster}
@@ -192,7 +192,7 @@ def frontend_backends(config: FrontendConfig) -> tuple[str, ...]:
 
 
 def links_of(config: FrontendConfig, roster: Roster) -> tuple[str, ...]:
-    """The cluster's, after any that the configuration names."""
+    """The backends' link addresses: the configured ones first, then the roster's."""
     named = () if config.backend == FrontendConfig().backend else config.backends
     return tuple(dict.fromkeys((*named, *(each.link for each in roster.backends if each.link))))
 
@@ -230,7 +230,7 @@ def _call(directory: Path, path: str, request: object, kind: type[T], address: s
 
 
 def _exchange(address: str, context: ssl.SSLContext, path: str, request: object) -> tuple[bytes, str]:
-    """The answer, and our own address on the way there."""
+    """Make one request. Returns the response body and our local IP address."""
     _, host, port = split_address(address)
     try:
         connection = http.client.HTTPSConnection(host, port, timeout=CONNECT_TIMEOUT_S, context=context)

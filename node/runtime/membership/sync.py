@@ -29,10 +29,10 @@ class MemberSync:
         self._backup_failure = ""
         self.warning = ""  # for the leader's alarms
         self.roster = required_roster(self._directory)
-        self.removed = ""  # the leader's words, while it refuses this member
+        self.removed = ""  # the leader's error, while it refuses this member
 
     async def follow(self, changed: Callable[[Roster], None]) -> None:
-        """For ever; no failure here disturbs a link that is up."""
+        """Poll for ever. A failure here does not affect a link that is up."""
         while True:
             before = self.roster
             await self.once()

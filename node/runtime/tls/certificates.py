@@ -76,7 +76,7 @@ def new_authority(now: dt.datetime, days: int) -> IssuedCertificate:
 
 
 def new_shared(now: dt.datetime, days: int) -> IssuedCertificate:
-    """One certificate for everybody, signed by itself."""
+    """A self-signed certificate that all members share."""
     key = new_key()
     name = _subject("shared", MemberRole.SHARED.value)
     return _signed(_leaf(_builder(name, name, key.public_key(), now, days), MemberRole.SHARED), key, key)
@@ -219,7 +219,9 @@ def read_authorities(pem: bytes, what: str) -> list[x509.Certificate]:
 def read_revocations(
     pem: bytes, authority: x509.Certificate | Sequence[x509.Certificate], what: str
 ) -> dict[int, dt.datetime]:
-    """Serial numbers and since when, of every list in the file. Raises Refused where one is of no given CA."""
+    """The revoked serial numbers and their dates, from all CRLs in the file. Raises Refused if no given CA
+    signed one.
+    """
     try:
         lists = [x509.load_pem_x509_crl(each) for each in REVOCATION_LIST.findall(pem)]
     except ValueError:

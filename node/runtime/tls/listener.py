@@ -41,7 +41,7 @@ class TlsListener:
         self._accepting = spawn(self._accept(), "link port")
 
     def close(self) -> None:
-        """The socket goes with the task: the loop may still be watching it now."""
+        """Cancel the tasks. The accept task closes the socket, since the loop may still be watching it."""
         if self._accepting is not None:
             self._accepting.cancel()
         for task in list(self._handshakes):
@@ -57,7 +57,7 @@ class TlsListener:
                     log.error("accept_failed", error=error.strerror)
                     await asyncio.sleep(ACCEPT_PAUSE_S)
                     continue
-                if len(self._handshakes) >= MAX_HANDSHAKES:  # members finish quickly, so the oldest is none
+                if len(self._handshakes) >= MAX_HANDSHAKES:  # members finish quickly, so evict the oldest
                     oldest = next(iter(self._handshakes))
                     del self._handshakes[oldest]
                     oldest.cancel()

@@ -105,7 +105,7 @@ class MutualTls:
         self._material = TlsCredentials(config, role, now())
         self.revoked = _revoked(config, self._material.authorities)
         self.files_trouble = ""  # why the changed certificate, key or CA file is not in use
-        self.list_trouble = ""  # why nobody is admitted
+        self.list_trouble = ""  # why the CRL is unusable; nobody is admitted meanwhile
         self.check_member: Callable[[MemberIdentity], None] = lambda _: (
             None
         )  # raises Refused for one that may not link
@@ -120,7 +120,7 @@ class MutualTls:
 
     @property
     def expires_s(self) -> float:
-        """When its certificate does, or the CA that issued it."""
+        """The earlier of the expiry times of its certificate and of the issuing CA."""
         return self._material.expires.timestamp()
 
     @property
@@ -186,7 +186,7 @@ class MutualTls:
             self._material = TlsCredentials(config, self._role, self._now())
         except Refused as error:  # half written, perhaps: what was read before stays in force
             self.files_trouble = str(error)
-        try:  # whatever became of our own certificate
+        try:  # even if our own certificate failed to load
             self.revoked |= _revoked(config, self._material.authorities)
         except Refused as error:
             self.list_trouble = str(error)
@@ -198,7 +198,7 @@ class MutualTls:
             log.info("tls_files_read", member=self.member.name, revoked=len(self.revoked))
 
     def _warn_of_expiry(self) -> None:
-        """Once a day."""
+        """Log a warning once a day if the certificate expires soon."""
         now_s = self._now()
         days = int((self.expires_s - now_s) // DAY_S)
         if days < EXPIRES_SOON_DAYS and now_s - self._warned_s >= DAY_S:
