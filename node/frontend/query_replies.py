@@ -16,6 +16,7 @@ SLICE_BYTES = 64 * 1024  # built and encrypted at once: about a millisecond
 SLICE_S = 0.002  # time limit for building a slice
 MAX_QUEUED = 20  # queries of one peer; honest ones send one at a time, and a filter
 MAX_WAITING = 2_000  # queries of all peers: up to 64 KiB each, so 128 MB at most
+MAX_WAITING_FOR_STRANGERS = 1_500  # the rest is kept for peers with channels
 STRANGERS_PAUSE = 2.0  # pause after a stranger's slice, as a multiple of its duration
 
 
@@ -53,7 +54,10 @@ class QueryReplyQueue:
         queue = self._due.get(asker)
         if queue is None:
             queue = self._due[asker] = deque()
-        if len(queue) >= MAX_QUEUED or self.waiting >= MAX_WAITING:
+        is_full = self.waiting >= MAX_WAITING or (
+            asker.is_stranger and self.waiting >= MAX_WAITING_FOR_STRANGERS
+        )
+        if len(queue) >= MAX_QUEUED or is_full:
             return False
         queue.append(messages)
         self.waiting += 1

@@ -217,6 +217,16 @@ async def test_queries_are_bounded_for_each_and_over_all(served, monkeypatch) ->
     assert served.add(other, repeat(b"x", 3))
 
 
+async def test_strangers_cannot_fill_the_query_queue_for_peers_with_channels(served) -> None:
+    def ask(is_stranger):
+        asker = Asker("peer")
+        asker.is_stranger, asker.writable = is_stranger, False
+        return served.add(asker, repeat(b"x", 3))
+
+    assert not all(ask(is_stranger=True) for _ in range(answering.MAX_WAITING + 1))
+    assert ask(is_stranger=False)
+
+
 async def test_the_whole_graph_is_answered_once_for_all(site: Site, small) -> None:
     """Forty peers that ask for everything cost hardly more than one."""
     site.backend.knows(small)
