@@ -15,9 +15,7 @@ MAX_CONFIRMATIONS = 9_999_999
 MAX_LABEL_BYTES = 500
 BASE58 = re.compile(r"[1-9A-HJ-NP-Za-km-z]{7,}")  # long enough for a version and a checksum
 ACCOUNT = "default"
-SELECTION_HINT = {
-    "coin_selection_strategy": "bitcoind's wallet selects the inputs; amount and feerate are as asked"
-}
+SELECTION_HINT = {"coin_selection_strategy": "the node selects the inputs; amount and feerate are as asked"}
 
 
 async def rate(node: HandlerContext, sat_per_vbyte: int, sat_per_byte: int, target_conf: int) -> int | None:

@@ -49,7 +49,7 @@ from lnsim.run.workloads.hold_invoices import HoldInvoiceRunner
 from lnsim.run.workloads.host_faults import BitcoindFaultRunner, DataLossRunner
 from lnsim.run.workloads.invalid_htlcs import InvalidHtlcsRunner
 from lnsim.run.workloads.light import LightPeerRunner
-from lnsim.run.workloads.payments import PaymentsWorkloadRunner as Paying
+from lnsim.run.workloads.payments import PaymentsWorkloadRunner
 from lnsim.run.workloads.peer_habits import PeerHabitRunner
 from lnsim.run.workloads.skip_time import SkipTimeRunner
 from lnsim.run.workloads.wallet_users import ChannelOpenRunner, DepositRunner, WalletMigrationRunner
@@ -125,7 +125,7 @@ class ScenarioRun:
             builder = await self._build()
             await self._middle(builder.opened, timeline)
         except (CallFailed, ProcessFailed, ScriptFailed, TimeoutError) as failure:
-            self._complaints.append(f"{self.phase}: {failure or type(failure).__name__}")
+            self._complaints.append(f"{self.phase}: {str(failure) or type(failure).__name__}")
             self._say("bad", self._complaints[-1])
             if self.phase == "running":
                 self._lasted_s = self._clock.now_s()
@@ -413,7 +413,7 @@ def _first(failures: BaseException) -> BaseException:
 def _runner(context: RunContext, workload: wl.Workload, number: int) -> Coroutine[Any, Any, None]:
     match workload:
         case wl.Payments():
-            return Paying(context, workload, number).run()
+            return PaymentsWorkloadRunner(context, workload, number).run()
         case wl.Script():
             return ScriptRunner(context, workload, number).run()
         case wl.Hodl():

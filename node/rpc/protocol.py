@@ -39,7 +39,7 @@ class ApiAccess(Struct, frozen=True):
     user: str = ""  # the node takes any; bitcoind does not
 
     def __repr__(self) -> str:
-        return f"Api({self.address!r})"
+        return f"ApiAccess({self.address!r})"
 
 
 class ApiEndpoint:

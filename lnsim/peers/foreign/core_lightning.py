@@ -76,7 +76,7 @@ class CoreLightningDriver(NodeDriver):
             finally:
                 writer.close()
         except (OSError, EOFError, TimeoutError) as error:
-            raise CallUnanswered(f"{self.name}: {method}: {error or type(error).__name__}") from error
+            raise CallUnanswered(f"{self.name}: {method}: {str(error) or type(error).__name__}") from error
         if "error" in answer:
             raise CallFailed(f"{self.name}: {method}: {answer['error'].get('message', answer['error'])}")
         result: Json = answer["result"]

@@ -99,7 +99,7 @@ class EclairDriver(BitcoindWalletDriver):
                     raise CallFailed(f"{self.name}: {method}: {await response.text()}")
                 return await response.json(content_type=None)
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise CallUnanswered(f"{self.name}: {method}: {error or type(error).__name__}") from error
+            raise CallUnanswered(f"{self.name}: {method}: {str(error) or type(error).__name__}") from error
 
     async def version(self) -> str:
         return f"Eclair {(await self.call('getinfo'))['version']}"

@@ -92,7 +92,7 @@ class Lnd(NodeDriver):
             async with self._session().request(method, self._rest + path, **options) as response:
                 lines = [json.loads(line) for line in (await response.text()).splitlines() if line]
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise CallUnanswered(f"{self.name}: {error or type(error).__name__}") from error
+            raise CallUnanswered(f"{self.name}: {str(error) or type(error).__name__}") from error
         if response.status != 200 or "error" in lines[-1]:
             raise CallFailed(f"{self.name}: {path}: {_words(lines[-1])}")
         return lines

@@ -64,7 +64,7 @@ class LdkNodeDriver(NodeDriver):
             finally:
                 writer.close()
         except (OSError, EOFError, TimeoutError) as error:
-            raise CallUnanswered(f"{self.name}: {command}: {error or type(error).__name__}") from error
+            raise CallUnanswered(f"{self.name}: {command}: {str(error) or type(error).__name__}") from error
         if "error" in answer:
             raise CallFailed(f"{self.name}: {command}: {answer['error']}")
         return answer["result"]

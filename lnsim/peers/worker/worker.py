@@ -112,7 +112,7 @@ class PeerWorker:
         except (Refused, msgspec.ValidationError, TypeError, TimeoutError, OSError) as error:
             who = f"{target}: " if target else ""
             code = error.error_code if isinstance(error, Refused) else ""
-            raise CallFailed(f"{who}{name}: {error or type(error).__name__}", error_code=code) from error
+            raise CallFailed(f"{who}{name}: {str(error) or type(error).__name__}", error_code=code) from error
 
     @property
     def nodes(self) -> Mapping[str, StandaloneNode]:

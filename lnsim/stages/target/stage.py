@@ -190,7 +190,7 @@ class TargetStage(ProcessStage):
                     await wait_until(closed, CLOSE_TIMEOUT_S, "the run's channels closed", POLL_INTERVAL_S)
                 await self._chain.mine(1)
             except (CallFailed, TimeoutError) as failure:
-                self._tell("info", f"channels are left at the target: {failure or 'it takes too long'}")
+                self._tell("info", f"channels are left at the target: {str(failure) or 'it takes too long'}")
 
     async def _greet_again(self) -> None:
         """Check that the target still completes a handshake at the end of the run."""
