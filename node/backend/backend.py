@@ -245,7 +245,7 @@ class Backend(Node):
         return self.graph.sequence
 
     def _check_lease(self) -> None:
-        """Check the lease even while idle. Raises Ended if it is taken, or has long been expired."""
+        """Check the lease even while idle. Raises FatalError if it is taken, or has long been expired."""
         now_s, led_s = self.runtime.monotonic(), self._led_s
         if self.store.leads():
             if self._is_silent:

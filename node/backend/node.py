@@ -329,7 +329,7 @@ class Node:
         return sign_node_message(self._secret, text, single_hash=single_hash)
 
     def may_speak(self) -> bool:
-        """Whether it leads."""
+        """Whether this backend is the leader, and so may send."""
         try:
             return self.store.leads()
         except FatalError:

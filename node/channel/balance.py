@@ -22,7 +22,7 @@ def is_close_confirmed(ch: Channel) -> bool:
 
 
 def is_ours(ch: Channel, claim: ClaimableOutput) -> bool:
-    """We could time out an offered HTLC whose preimage we know, but that amount is paid: the peer will claim it."""
+    """Whether the output counts as ours. An offered HTLC whose preimage we know is paid, and the peer's."""
     return claim.htlc_id is None or not isinstance(ch.offered[claim.htlc_id].resolution, FulfillResolution)
 
 

@@ -75,7 +75,7 @@ def _void(ch: Channel, reason: str) -> tuple[Channel, Effects]:
 
 
 def funding_double_spent(ch: Channel) -> tuple[Channel, Effects]:
-    """Its row stays: static channel backups name it, and one that comes back must not look like data loss."""
+    """Close the channel but keep its row, or a backup that names it would look like data loss."""
     if ch.phase in OPENING or ch.phase in {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN} or ch.depth:
         return ch, ()
     reason = "the funding transaction was double-spent"
@@ -127,7 +127,8 @@ def _proves_data_loss(ch: Channel, kind: str, number: int) -> bool:
     if ch.local_commit is None:
         return False
     if kind in {"mutual", "unknown"}:  # no close is signed before a shutdown, or while there are HTLCs
-        # those that we must fail prove nothing: the peer can add one after a reconnection, with our signature in hand
+        # `must_fail` HTLCs prove nothing: the peer can add one after reconnecting, while it has our close
+        # signature
         return ch.closing is None or bool(ch.offered) or any(not h.must_fail for h in ch.received.values())
     return kind == "future" or (kind == "own_old" and number > ch.local_commit.number)
 
@@ -270,7 +271,7 @@ def _block_when_ended(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]
         and ch.spent is None
         and ch.link not in {PeerConnectivity.OFFLINE, PeerConnectivity.HELD}
     ):
-        # once is not enough: Core Lightning seems to lose one that comes while its channel daemon ends
+        # resend the error: Core Lightning seems to lose one that arrives while its channel daemon exits
         return ch, (SendMessage(error(ch, ch.failure)),)
     return spends.block(ch, keys)
 
@@ -278,7 +279,7 @@ def _block_when_ended(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]
 def _block_when_open(
     ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
-    """Force-close if that is due."""
+    """Force close if that is due, and drop unsigned HTLCs once the wait after a start is over."""
     if ch.is_broadcast_unsafe:  # the peer's channel_reestablish may show that the HTLC is already resolved
         return drop_unsigned(ch)
     due = (

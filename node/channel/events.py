@@ -117,7 +117,7 @@ class FundingTxBuilt(Struct, frozen=True):
 
     tx: bytes
     output_index: int
-    since_height: int = 0  # where an external wallet may have broadcast it already; 0: nobody has
+    since_height: int = 0  # height from which an external wallet may have broadcast it; 0: not broadcast
 
 
 class FundingConfirmed(Struct, frozen=True):

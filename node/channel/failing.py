@@ -37,7 +37,7 @@ TRANSIENT_ERRORS = frozenset(
 
 
 def fail(ch: Channel, keys: ChannelKeys, reason: str) -> tuple[Channel, Effects]:
-    """The peer broke the protocol."""
+    """Handle a protocol violation by the peer: forget the channel, send a warning, or force close."""
     if ch.phase in ENDED:
         return ch, ()
     if ch.phase in OPENING:
@@ -57,7 +57,7 @@ def warn(ch: Channel, reason: str) -> tuple[Channel, Effects]:
 
 
 def ignore(ch: Channel, reason: str) -> tuple[Channel, Effects]:
-    """The message came at the wrong time and changes nothing. If it is missed later, that wait's deadline reconnects."""
+    """Warn about an ill-timed message and drop it. If it was needed, the wait's timeout reconnects."""
     return ch, (SendMessage(bolt1.Warning(ch.channel_id, reason.encode()[:MAX_ERROR_SIZE])),)
 
 
@@ -74,9 +74,14 @@ def forget(ch: Channel, reason: str, *, tell: bool = True, told: str = "") -> tu
 
 
 def force_close(ch: Channel, keys: ChannelKeys, reason: str, *, tell: bool = True) -> tuple[Channel, Effects]:
-    """Broadcast our commitment. The channel keeps all that is needed to sweep its outputs."""
+    """Broadcast our commitment, keeping all that is needed to sweep its outputs.
+
+    A pending inbound channel is forgotten instead. If our commitment may be revoked, the close is deferred,
+    or the peer is asked to close.
+    """
     if ch.is_pending_inbound and not ch.restart.is_old_copy:
-        # There is nothing to close: an opener that lost our funding_signed, or that never meant it, publishes nothing.
+        # Nothing to close: an opener that lost our funding_signed, or never meant to fund, broadcasts
+        # nothing.
         return forget(ch, reason, tell=tell)
     if ch.restart.is_old_copy:  # bolt5.failing.outdated
         return enter_data_loss(ch, reason)
@@ -103,7 +108,8 @@ def mark_force_closed(ch: Channel, phase: ChannelLifecycle, reason: str) -> tupl
     """Move the channel to a final phase and drop unsigned updates, which cannot reach the chain."""
     after, dropped = forget_uncommitted(ch)
     if ch.is_broadcast_unsafe:
-        # they may have been signed after the copy was made, and the chain may show their preimages
+        # keep offered HTLCs: they may have been signed after the database copy was made, and their preimages
+        # may appear on chain
         after, dropped = replace(after, offered=ch.offered | after.offered), ()
     return replace(after, phase=phase, failure=reason), dropped
 

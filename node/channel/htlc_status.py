@@ -2,7 +2,7 @@
 
 from node.channel.model import ENDED, Channel, Htlc, PeerConnectivity, UpdateState
 
-# By whether we offered it. States in between are passed within one turn.
+# Keyed by whether we offered the HTLC. The states not listed are passed within one step.
 _TURNS = {
     True: {
         UpdateState.ADD_SENT: "our signature",

@@ -6,7 +6,7 @@ from node.channel.model import SAT, Channel, CommitmentTotals, Htlc
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.errors import PeerFault, Refused
 
-MAX_CLTV_EXPIRY = 500_000_000  # BOLT 2, update_add_htlc: from here on it would be a time
+MAX_CLTV_EXPIRY = 500_000_000  # BOLT 2, update_add_htlc: larger values are timestamps
 MAX_HTLCS = 483  # BOLT 2, open_channel: so that one commitment_signed fits into a message
 # A peer's HTLCs may raise the commitment fee to at most 1/N of the channel. An honest opener stays far below
 # that, even with a feerate from an hour ago or HTLCs that crossed ours.
@@ -152,7 +152,7 @@ def exceeds_fee_share(ch: Channel, view: CommitmentTotals, policy: ChannelAccept
 def _weighs_more(
     ch: Channel, view: CommitmentTotals, policy: ChannelAcceptanceLimits, *, local: bool
 ) -> bool:
-    """Whether an HTLC adds to a fee that the peer pays, and at more than the usual rate."""
+    """Whether an HTLC adds to a commitment fee that the peer pays, at more than the usual feerate."""
     before = ch.local_view if local else ch.remote_view
     return (
         not ch.is_opener
@@ -196,7 +196,7 @@ def affords_feerate(ch: Channel, feerate_per_kw: int, policy: ChannelAcceptanceL
 
 
 def check_received_feerate(ch: Channel, feerate_per_kw: int) -> None:
-    """PeerFault where the opener must not have asked for this fee rate."""
+    """Raise PeerFault if the peer may not send update_fee, or cannot afford this feerate."""
     if ch.is_opener:  # bolt2.update_fee.side
         raise PeerFault("update_fee from the one who does not pay it")
     view = views.recounted(ch, feerate_per_kw, local=True)

@@ -21,7 +21,7 @@ from node.crypto.shachain import Shachain
 from node.wire.features import ChannelType
 from node.wire.ids import ChannelId, NodeId
 
-SAT = 1_000  # millisatoshi
+SAT = 1_000  # msat per sat
 ZERO_CONF_BLOCKS = 144  # for which an unconfirmed funding is trusted
 
 
@@ -31,7 +31,7 @@ class ChannelLifecycle(Enum):
     __hash__ = object.__hash__  # Enum's own is written in Python, and every step looks a phase up in a set
 
     ACCEPT_CHANNEL = "accept_channel"  # opener: open_channel is sent
-    FUNDING_TX = "funding_tx"  # opener: the wallet makes the transaction
+    FUNDING_TX = "funding_tx"  # opener: the wallet builds the funding transaction
     FUNDING_CREATED = "funding_created"  # accepter: accept_channel is sent
     FUNDING_SIGNED = "funding_signed"  # opener: funding_created is sent
     FUNDING_CONFIRMED = "funding_confirmed"  # both: depth, and channel_ready both ways
@@ -124,15 +124,16 @@ class Htlc(Struct, frozen=True, array_like=True):
     # kept, if offered, until the peer acknowledges it; if received, until the backend has processed it
     onion: bytes = b""
     path_key: bytes | None = None
-    # offered: what the peer answered; received: what we decided, sent or not
+    # offered: the peer's fulfill or fail; received: ours, whether sent or not
     resolution: HtlcResolution | None = None
     must_fail: bool = False  # received beyond our dust exposure, or after our shutdown
     since_commitment: int = 0  # the first commitment of the peer that held it
     is_short_keysend: bool = False  # received and fulfilled: its deadline is CLOSE_FOR_KEYSEND_BLOCKS
     accountable: int | None = None  # bLIP 4: the offerer's signal, passed on and reported, never acted on
-    extra_fee_msat: int = 0  # bLIP 25: what its offerer withheld of the amount in the onion
-    attribution: bytes | None = None  # BOLT 4: what goes with our answer, or came with the peer's failure
-    is_own_payment: bool = False  # offered, and no forward: no upstream channel waits for its outcome
+    extra_fee_msat: int = 0  # bLIP 25: deducted by the offerer from the amount in the onion
+    # BOLT 4 attribution data: for our fulfill or fail, or from the peer's fail
+    attribution: bytes | None = None
+    is_own_payment: bool = False  # offered for our own payment: no upstream HTLC depends on it
     fulfillment_payload: bytes | None = None  # received and fulfilled: sent upstream with the preimage
 
 
@@ -329,7 +330,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     received: dict[int, Htlc] = {}
     next_offered_id: int = 0
     next_received_id: int = 0
-    feerates: dict[UpdateState, int] = {}  # State.COMMITTED, and those on their way
+    feerates: dict[UpdateState, int] = {}  # UpdateState.COMMITTED, and pending update_fees
     local_view: CommitmentTotals = CommitmentTotals()
     remote_view: CommitmentTotals = CommitmentTotals()
     unsigned_changes: bool = False  # our next commitment_signed would change something
@@ -338,7 +339,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     ready: ReadyState = ReadyState()
     announcement: AnnouncementState = AnnouncementState()
 
-    # closing, and what holds it back after a start
+    # closing, and the wait for channel_reestablish after a start
     closing: MutualCloseState | None = None
     restart: RestartState = RestartState()
     failure: str = ""  # why it failed; sent again as an error to a peer that comes back
@@ -351,7 +352,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     memo: str = ""
     totals: ChannelTotals = ChannelTotals()
 
-    # the deferred close is for an error of the peer, who would only repeat it if asked
+    # the deferred close is due to the peer's error, which it would only repeat if we reestablished
     has_peer_error: bool = False
 
     @property

@@ -31,12 +31,13 @@ from node.wire.codec import Message
 ONION_SIZE = 1_366
 BADONION = 0x8000
 MAX_REASON_SIZE = 32_768  # BOLT 4: of a return packet, and of a fulfillment_payload
-# Both are stored with the channel, and usually have 300 bytes. Beyond so many large ones, the next is cut or left out.
+# Both are stored with the channel, and usually have 300 bytes. Beyond MAX_LARGE large ones, a further return
+# packet is truncated and a further payload dropped.
 LARGE_SIZE, MAX_LARGE = 4_096, 16
 
 
 def is_updating(ch: Channel) -> bool:
-    """Whether update messages may travel now."""
+    """Whether update messages may be exchanged now."""
     return ch.phase in UPDATING and ch.link is PeerConnectivity.ONLINE
 
 
@@ -267,7 +268,7 @@ def _has_room(htlcs: Mapping[int, Htlc], htlc_id: int, data: bytes) -> bool:
 
 
 def _attribution(message: bolt2.UpdateFulfillHtlc | bolt2.UpdateFailHtlc) -> bytes | None:
-    """Data of another size counts as missing, which the origin holds against this peer."""
+    """The message's attribution data. A wrong size counts as missing, which the payer blames on this peer."""
     data = message.attribution_data
     return data if data is None or len(data) == ATTRIBUTION_SIZE else None
 
@@ -320,7 +321,10 @@ def update_fee(
 
 
 def _is_settled_for_close(ch: Channel) -> bool:
-    """BOLT 2, shutdown: no update may follow once nothing is left to clear, as the peer may see it already."""
+    """Whether the channel is shutting down with no HTLC left, so no update may follow (BOLT 2, shutdown).
+
+    HTLCs that are being removed do not count: the peer may already see them as gone.
+    """
     return (
         ch.closing is not None
         and all(h.state > UpdateState.COMMITTED for h in ch.offered.values())

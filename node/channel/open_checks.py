@@ -99,7 +99,7 @@ def _check_close_script(terms: OpenContext) -> None:
 
 
 def check_open(message: OpenChannel, terms: OpenContext, policy: ChannelAcceptanceLimits) -> ChannelType:
-    """The type of the channel that the peer asks for. Raises PeerFault where BOLT 2 has us fail it."""
+    """Validate open_channel and return its channel type. Raises PeerFault where BOLT 2 says to fail."""
     if message.chain_hash != terms.params.chain_hash:  # bolt2.open_channel.chain
         raise PeerFault("unknown chain")
     if message.temporary_channel_id == bytes(32):
@@ -145,7 +145,7 @@ def _opened_type(message: OpenChannel, terms: OpenContext) -> ChannelType:
 def check_reserves(
     message: OpenChannel, terms: OpenContext, channel_type: ChannelType, our_reserve_sat: int
 ) -> None:
-    """PeerFault unless the opener can pay the first commitment, and one side has something to lose in it."""
+    """Raise PeerFault unless the opener can pay the first commitment and one side is above its reserve."""
     if message.channel_reserve_satoshis < terms.params.dust_limit_sat:  # bolt2.accept_channel.our_dust_limit
         raise PeerFault("channel_reserve_satoshis is below our dust limit")
     if not _is_affordable(
@@ -161,7 +161,7 @@ def check_reserves(
 
 
 def check_accept(ch: Channel, message: AcceptChannel, policy: ChannelAcceptanceLimits) -> None:
-    """PeerFault where BOLT 2 has us fail the channel over the peer's accept_channel."""
+    """Validate accept_channel. Raises PeerFault where BOLT 2 says to fail the channel."""
     if message.temporary_channel_id != ch.channel_id:  # bolt2.accept_channel.temporary_id
         raise PeerFault("accept_channel for another channel")
     if message.channel_type != ch.type.to_bytes():  # bolt2.accept_channel.no_type, bolt2.accept_channel.type
@@ -195,7 +195,7 @@ def check_accept(ch: Channel, message: AcceptChannel, policy: ChannelAcceptanceL
 def _check_parameters(
     message: OpenChannel | AcceptChannel, funding_sat: int, policy: ChannelAcceptanceLimits
 ) -> None:
-    """What open_channel and accept_channel have in common."""
+    """Validate the fields that open_channel and accept_channel share."""
     if message.dust_limit_satoshis < MIN_DUST_LIMIT_SAT:  # bolt2.open_channel.dust_limit
         raise PeerFault(f"dust_limit_satoshis is below {MIN_DUST_LIMIT_SAT}")
     if message.dust_limit_satoshis > policy.max_dust_limit_sat:

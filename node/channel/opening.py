@@ -321,7 +321,7 @@ def _take_first(ch: Channel, keys: ChannelKeys, signature: bytes) -> Channel:
 def receive_funding_created(
     ch: Channel, message: bolt2.FundingCreated, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
-    """The accepter learns the outpoint, and from here on remembers the channel."""
+    """As accepter, verify our first commitment, store the channel, and send funding_signed."""
     if ch.phase is not ChannelLifecycle.FUNDING_CREATED or message.temporary_channel_id != ch.channel_id:
         raise PeerFault("funding_created is not awaited")
     if message.funding_txid == bytes(32):

@@ -5,10 +5,11 @@ A commitment costs both sides its keys, a transaction in the database, and a sig
 
 from node.channel.model import SAT, Channel, ChannelLifecycle, FulfillResolution, Htlc, UpdateState
 
-MAX_SIGNING_DELAY_S = 0.05  # what LND waits by default, whatever the updates are
+MAX_SIGNING_DELAY_S = 0.05  # LND's default batching interval
 DELAY_PER_KEPT_HTLC_S = 0.001  # for each HTLC that would be signed again: some ten times what that costs
 KEPT_SHARE = 3  # no delay once there are this many updates per HTLC signed again
-# HTLCs that we have fulfilled stay in our commitment while we wait: more cost more to verify than a commitment does.
+# HTLCs that we have fulfilled stay in our commitment while we wait. Beyond this many, verifying their
+# signatures costs more than one more commitment.
 MAX_LINGERING = 4
 LINGERING_SHARE = 100  # at most 1/N of the capacity waits to reach its new owner
 
@@ -22,7 +23,7 @@ def signing_delay_s(ch: Channel) -> float:
     removed = ours + theirs
     if not _has_room(ch, removed):
         return 0.0
-    # a preimage travels without a signature, but a failure does not
+    # a preimage can be relayed before it is signed, but a failure cannot
     if (
         not added
         and len(ours) <= MAX_LINGERING
@@ -40,7 +41,7 @@ def _at(htlcs: dict[int, Htlc], state: UpdateState) -> list[Htlc]:
 
 
 def _has_room(ch: Channel, removed: list[Htlc]) -> bool:
-    """Waiting keeps slots and balance from other payments."""
+    """Whether the channel can afford a delay, which keeps HTLC slots and balance from other payments."""
     return (
         sum(htlc.amount_msat for htlc in removed) * LINGERING_SHARE <= ch.funding_sat * SAT
         and 2 * len(ch.received) <= ch.local.max_accepted_htlcs

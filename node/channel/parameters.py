@@ -56,9 +56,9 @@ class PartyParams(Struct, frozen=True):
 
     dust_limit_sat: int = 0
     max_htlc_value_in_flight_msat: int = 0
-    channel_reserve_sat: int = 0  # what the other side must keep
+    channel_reserve_sat: int = 0  # that the other side must keep
     htlc_minimum_msat: int = 0
-    to_self_delay: int = 0  # what the other side must wait
+    to_self_delay: int = 0  # blocks that the other side must wait
     max_accepted_htlcs: int = 0
     funding_pubkey: bytes = b""
     revocation_basepoint: bytes = b""
@@ -93,7 +93,7 @@ class OpenContext(Struct, frozen=True, kw_only=True):
     features: NegotiatedFeatures
     alias: int  # random, of no other channel (BOLT 2, channel_ready)
     height: int  # of the chain, now
-    allows_zero_conf: bool = False  # whoever funds it is trusted not to double-spend the funding
+    allows_zero_conf: bool = False  # the funder is trusted not to double-spend the funding
 
 
 class OpenRequest(Struct, frozen=True, kw_only=True):
@@ -137,6 +137,6 @@ class ChannelAcceptanceLimits(Struct, frozen=True, kw_only=True):
     close_feerate_per_kw: int = 1_000  # the default for a mutual close
     # a week: fees have been high for days, and a commitment would not be mined sooner
     close_patience_blocks: int = 1_008
-    # of today's wallet, since the one that a channel was opened with may be lost; None while there is no wallet
+    # from the current wallet, since the one that a channel was opened with may be lost; None without a wallet
     shutdown_script: bytes | None = b""
     close_depth: int = 6  # confirmations after which a mutual close is final

@@ -57,7 +57,7 @@ def _if_both(ch: Channel) -> tuple[Channel, Effects]:
 
 
 def receive_ready(ch: Channel, message: ChannelReady) -> tuple[Channel, Effects]:
-    # a zero-conf peer sends it right after its funding_signed, which waits while others of a batch have not signed
+    # a zero-conf peer sends it right after funding_signed, which we hold until the whole batch has signed
     if ch.phase in OPENING and ch.phase is not ChannelLifecycle.FUNDING_SIGNED:
         raise PeerFault("channel_ready before the funding is signed")
     if message.short_channel_id is not None:

@@ -29,7 +29,7 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
     announcement = replace(ch.announcement, sent=False, early_signatures=None)
     silent = replace(ch, link=PeerConnectivity.OFFLINE, announcement=announcement)
     if ch.is_broadcast_unsafe and _has_unsigned(ch):
-        return silent, ()  # it may have been signed after the copy was made: only the peer can tell
+        return silent, ()  # the HTLC may have been signed after the copy was made: only the peer knows
     after, dropped = forget_uncommitted(silent)
     if after.closing is not None:
         phase = ChannelLifecycle.SHUTTING_DOWN if after.phase is ChannelLifecycle.NEGOTIATING else after.phase
@@ -48,7 +48,7 @@ def _has_unsigned(ch: Channel) -> bool:
 
 
 def drop_unsigned(ch: Channel) -> tuple[Channel, Effects]:
-    """Once the wait for the peer after a start is over, HTLCs that were kept for its answer are dropped."""
+    """Drop unsigned HTLCs kept for channel_reestablish, once the wait after a start is over."""
     if not ch.awaits_reestablish or ch.is_broadcast_unsafe or not _has_unsigned(ch):
         return ch, ()
     after, effects = disconnected(ch)
@@ -96,11 +96,13 @@ def started(ch: Channel, height: int) -> tuple[Channel, Effects]:
 def connected(ch: Channel, features: NegotiatedFeatures, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Send channel_reestablish, before any other message about the channel."""
     if ch.phase is ChannelLifecycle.DATA_LOSS and ch.spent is None:
-        # some peers close for our numbers alone, others for the error that will follow theirs
+        # some peers force close on these commitment numbers, others on the error that answers their
+        # reestablish
         return replace(ch, link=PeerConnectivity.ONLINE), (SendMessage(_data_loss_reestablish(ch, keys)),)
     if ch.phase in ENDED:
-        # A peer that does not know yet sends channel_reestablish, and gets the error for an answer. Core Lightning, once
-        # it knows, hangs up at every message about the channel, which takes our other channels with it offline.
+        # A peer that does not know of the close sends channel_reestablish, and gets our error in reply. Core
+        # Lightning, once it knows, disconnects at any message about the channel, which takes our other
+        # channels with it offline.
         return replace(ch, link=PeerConnectivity.ONLINE), ()  # bolt2.channel_reestablish.failed
     if ch.link is not PeerConnectivity.OFFLINE:
         ch, effects = disconnected(ch)
@@ -135,13 +137,13 @@ def adopted(ch: Channel) -> tuple[Channel, Effects]:
 def _resend_error(ch: Channel) -> tuple[Channel, Effects]:
     """Send our error again, unless the peer has seen the close confirm."""
     ch = replace(ch, link=PeerConnectivity.ONLINE)
-    # peers exist that end the whole session for an error about a channel that they know to be spent
+    # some peers disconnect at an error about a channel that they know to be spent
     is_known = not ch.failure or (ch.spent is not None and ch.spent.height > 0)
     return ch, () if is_known else (SendMessage(error(ch, ch.failure)),)
 
 
 def _data_loss_reestablish(ch: Channel, keys: ChannelKeys) -> ChannelReestablish:
-    """BOLT 2, message retransmission: for a next_commitment_number of zero the peer has to close at once."""
+    """A channel_reestablish with next_commitment_number 0, on which the peer must force close (BOLT 2)."""
     return ChannelReestablish(
         ch.channel_id,
         next_commitment_number=0,
@@ -178,7 +180,7 @@ def receive_reestablish(
     if not message.next_commitment_number and ch.phase is not ChannelLifecycle.CLOSING:
         return force_close(ch, keys, "the peer has lost all data of this channel")
     resend_revocation = _lacks_revocation(ch, message, keys)
-    # Core Lightning would hang up at it, on every connection
+    # Core Lightning would disconnect at a retransmitted signature for that fee update, on every connection
     resend_signature = _lacks_signature(ch, message) and not ch.skips_fee_update
     if ch.restart.deferred_close_reason:
         return force_close(_confirmed(ch), keys, ch.restart.deferred_close_reason)

@@ -20,7 +20,7 @@ AFTER_REVOCATION = {"remote_next": "remote", "remote": "revoked"}
 
 
 def sign(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """Commit to everything pending, if there is anything and the peer owes us no revocation."""
+    """Send commitment_signed, if updates are pending and the peer owes us no revoke_and_ack."""
     if not ch.wants_to_sign:  # bolt2.commitment_signed.our_changes
         return ch, ()
     number, point = ch.funded.remote_commit.number + 1, ch.revocations.next_point

@@ -46,7 +46,7 @@ class ChannelBackup(Struct, frozen=True, array_like=True):
     closed_height: int  # of the block that spends the funding output; 0 while it is there
     is_opener: bool
     anchors: bool
-    to_self_delay: int  # what we wait where a commitment of ours was published
+    to_self_delay: int  # the CSV delay of our output in our own commitment
     points: bytes  # the peer's: funding, revocation, payment, delayed payment, HTLC
     first_height: int = 0  # neither the funding nor a close is in a block below; 0 if unknown
     tx_index: int = 0  # of the funding in its block; 0 if unknown
@@ -98,7 +98,7 @@ def backup_of(ch: Channel, key_index: int, address: str) -> ChannelBackup | None
 
 
 def merged(known: ChannelBackup, now: ChannelBackup) -> ChannelBackup:
-    """`now`, with what only `known` has: an older database or an unfinished rescan must not make the backup worse."""
+    """Fill gaps in `now` from `known`, so an old database or unfinished rescan loses no backup data."""
     funded = now if now.funding_height else known
     return replace(
         now,

@@ -28,7 +28,7 @@ from node.channel.model import (
 )
 
 S = UpdateState
-Moved = dict[UpdateState, list[Htlc]]  # by the state that they are in now, each list in the order of ids
+Moved = dict[UpdateState, list[Htlc]]  # keyed by new state, each list in id order
 
 
 class StateTransitions(Struct, frozen=True):
@@ -88,7 +88,7 @@ def needs_signature(ch: Channel) -> bool:
 
 
 def _waits_for(ch: Channel, turn: CommitmentStep) -> bool:
-    """Whether there is an update that this turn would move."""
+    """Whether this step would advance any update."""
     ours, theirs = turn.value.ours, turn.value.theirs
     feerate_moves = ours if ch.is_opener else theirs
     return (
@@ -161,7 +161,7 @@ def _paid_msat(moved: Moved) -> int:
 
 
 def _moved_view(ch: Channel, offered: Moved, received: Moved, *, local: bool) -> CommitmentTotals:
-    """An acknowledged update enters the commitment of the one who sent it: ours when they revoke, else theirs."""
+    """Apply acknowledged updates to their sender's totals: ours when the peer revokes, else theirs."""
     view = ch.local_view if local else ch.remote_view
     dust = views.dust(ch, local=local)
     for moved, is_offered in ((offered, True), (received, False)):

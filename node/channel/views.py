@@ -22,12 +22,12 @@ SIGNED = (
     range(UpdateState.ADD_SIGNED, UpdateState.REMOVE_ACK_SIGNED),
     range(UpdateState.ADD_ACK_SIGNED, UpdateState.REMOVE_SIGNED),
 )
-# ... and of the commitment that the newest signature of the other side does not replace yet
+# ... and of its older, unrevoked commitment while a newer one is signed
 UNREVOKED = (
     range(UpdateState.ADD_REVOKED, UpdateState.REMOVED),
     range(UpdateState.COMMITTED, UpdateState.REMOVE_REVOKED),
 )
-# ... and of the next commitment, as far as the one who signs it has acknowledged that it will hold them
+# ... and of its next commitment, counting only the HTLCs that the holder has acknowledged
 ACKNOWLEDGED = (range(UpdateState.ADD_REVOKED, UpdateState.REMOVE_REVOKED), NEXT[1])
 
 MAX_KNOWN_TERMS = 4_096  # dust limits and fee rates of busy channels
@@ -35,7 +35,7 @@ _COMMITTED = UpdateState.COMMITTED  # in Python 3.11 naming a member costs as mu
 
 
 def next_feerate(ch: Channel, *, local: bool) -> int:
-    """The fee rate of one side's next commitment: the newest update that it must already hold."""
+    """The feerate of one side's next commitment: the newest update_fee that applies to it."""
     if len(ch.feerates) == 1:
         return ch.feerates[_COMMITTED]
     first = UpdateState.ADD_REVOKED if ch.is_opener is local else UpdateState.ADD_SENT

@@ -9,7 +9,7 @@ from node.wire import bolt4
 MAX_FAILED_ATTEMPTS = 20  # kept of one payment, the newest; its row is rewritten at every change
 MAX_FAILURE_BYTES = 256  # of a failure message: BOLT 4's longest fits, with its channel_update
 MAX_MISSES = 5  # consecutive unknown_next_peer failures before a payment treats a node as offline
-UNREADABLE = "unreadable"  # no node of the route has signed the failure
+UNREADABLE = "unreadable"  # no hop's HMAC matches the failure
 
 # These ask for another fee, delta or amount, which the next route will offer. The channel is not to blame.
 POLICY_FAILURES = frozenset(

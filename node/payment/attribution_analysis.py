@@ -17,7 +17,7 @@ def read(
     *,
     is_fulfill: bool = False,
 ) -> VerifiedAttribution:
-    """Hold times are those of the route's own nodes: the hops inside a blinded path report none."""
+    """Verify attribution data. Hops inside a blinded path report no hold times."""
     if data is None:
         return VerifiedAttribution()
     found = verify(shared_secrets, data, packet, is_fulfill=is_fulfill)

@@ -47,7 +47,10 @@ def build_onion(
     total_msat: int,
     session_key: bytes,
 ) -> PaymentOnion:
-    """It has a shared secret for each blinded hop too. Raises Refused where the payloads do not fit."""
+    """Build the onion, with a shared secret for each blinded hop too.
+
+    Raises Refused if the payloads do not fit.
+    """
     *public, last = route
     path = next((each.path for each in paths if each.short_channel_id == last.short_channel_id), None)
     if path is None or not public or public[-1].node_id != path.first_node_id:

@@ -39,9 +39,10 @@ class BlindedHtlc(Struct, frozen=True):
 def read(
     htlc: BlindedHtlc, peeled: sphinx.PeeledLayer, keys: BlindedHopKeys | None, node_secret: bytes
 ) -> tuple[HopPayload, bytes | None, BlindedHopInfo]:
-    """The plain payload and the next onion. `keys`: of the HTLC's path key, or None at the introduction node.
+    """Return the plain payload, the next onion and the blinded hop's data.
 
-    Hops that lead from us to ourselves are dummies, and are skipped. Raises MalformedMessage for whatever is wrong.
+    `keys` come from the HTLC's path key, and are None at the introduction node. Hops from us to ourselves are
+    dummies, and are skipped. Raises MalformedMessage for any invalid input.
     """
     is_alone = keys is None and peeled.next_onion is None
     for _ in range(MAX_DUMMY_HOPS + 1):

@@ -92,7 +92,7 @@ def payment_path(
     entrance: IntroductionHop | None,
     dummy_hops: int = 0,
 ) -> tuple[BlindedPath, BlindedPayInfo]:
-    """A path to us, from `entrance` or from ourselves. Raises Refused if the peer's terms do not fit into an invoice."""
+    """A blinded path to us, from `entrance` or ourselves. Raises Refused if its fees cannot be encoded."""
     last_expiry = height + ticket.expiry_s // FAST_BLOCK_S + FINAL_CLTV_DELTA + SHADOW_BLOCKS
     ours = PaymentConstraints(last_expiry, 1)
     dummy = EncryptedData(next_node_id=node_id, payment_relay=_DUMMY_RELAY, payment_constraints=ours)

@@ -127,7 +127,7 @@ def _analyze_payee_failure(
 ) -> FailureAnalysis:
     # BOLT 4, receiving failure codes: permanent from the final node ends the payment, all else may be tried again
     last = channels[-1]
-    useless = bool(code & (BADONION | UPDATE))  # no payee means these
+    useless = bool(code & (BADONION | UPDATE))  # a payee cannot validly send these
     tampered = code in (FinalIncorrectCltvExpiry.number, FinalIncorrectHtlcAmount.number)
     is_unknown = code == IncorrectOrUnknownPaymentDetails.number
     return FailureAnalysis(
@@ -163,7 +163,7 @@ def _analyze_hop_failure(
         reason=f"hop {index + 1}: {_describe(message)}",
         node=route[index].node_id if code & NODE else None,  # bolt4.blame.node
         channels=() if transient or code & NODE else (blamed,),
-        # a channel that lacked liquidity may carry less: that is an observation, not a suspicion
+        # a channel that lacked liquidity may still carry less, so it is not a suspect
         suspect=blamed if transient and code != TemporaryChannelFailure.number else None,
         observations=observations,
         channel_update=_channel_update(message),

@@ -12,7 +12,7 @@ LEGACY_SCRIPTS = {P2PKH: (b"\x76\xa9\x14", b"\x88\xac"), P2SH: (b"\xa9\x14", b"\
 
 
 def fallback_of(address: str, network: str) -> InvoiceFallback:
-    """Raises Invalid. `network` is named as in invoices."""
+    """Convert an address to a fallback field. `network` is named as in invoices. Raises Invalid."""
     # bolt11.fields.fallback
     try:
         if address.lower().startswith(f"{_prefix(network)}1"):

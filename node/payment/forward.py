@@ -46,7 +46,7 @@ class DownstreamRefused(Struct, frozen=True):
 
 
 class DownstreamAbandoned(Struct, frozen=True):
-    """The peer keeps the HTLC beyond its expiry, and it is not worth closing the channel for."""
+    """We give up on a downstream HTLC that is stuck, before the upstream one expires."""
 
 
 class DownstreamFulfilled(Struct, frozen=True):

@@ -145,7 +145,7 @@ def encode_fields(fields: TaggedFields) -> list[int]:
 
 
 def _blinded_paths(found: dict[int, list[list[int]]], bits: int) -> tuple[BlindedPaymentPath, ...]:
-    """BLIP 39. In an invoice that can be paid without them, the field is skipped like any unknown one."""
+    """Decode blinded paths (bLIP 39). They are ignored if the invoice can be paid without them."""
     is_required = bits >> BLINDED_PATHS_REQUIRED & 1
     if not is_required and (PAYMENT_SECRET in found or BLINDED_PATH not in found):
         return ()
@@ -169,7 +169,7 @@ def _split(groups: list[int]) -> Iterator[tuple[int, list[int]]]:
 
 
 def _fixed(found: dict[int, list[list[int]]], tag: int, size: int) -> bytes | None:
-    # BOLT 11's own vectors carry these with other lengths beside a good one: such are no field of ours
+    # BOLT 11's test vectors have these fields with other lengths beside a valid one, so those are skipped
     # bolt11.reading.length, bolt11.reading.first_hash
     good = next((data for data in found.get(tag, ()) if len(data) == size), None)
     return None if good is None else _bytes(good)
@@ -219,7 +219,7 @@ def _features(found: dict[int, list[list[int]]], *, is_blinded: bool) -> Feature
 
 
 def _fallback(data: list[int]) -> InvoiceFallback | None:
-    """None where the version or the program is none that we know."""
+    """Decode a fallback address; None for an unknown version or program length."""
     if not data or data[0] > P2SH:  # bolt11.reading.fallback
         return None
     version, program = data[0], convertbits(data[1:], 5, 8, pad=False)

@@ -9,7 +9,7 @@ from node.wire.fields import POINT_SIZE, decode_bigsize, encode_bigsize, take
 
 
 def decode_path(data: bytes) -> BlindedPaymentPath:
-    """The first hop has the introduction node's real id in place of a blinded one. Raises MalformedMessage."""
+    """Decode a path, whose first hop has the introduction node's real id. Raises MalformedMessage."""
     info, offset = decode_record(BlindedPayInfo, data, 0)
     head = take(data, offset, offset + POINT_SIZE + 1)
     hops, offset = [], offset + len(head)

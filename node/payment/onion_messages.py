@@ -48,7 +48,7 @@ class OnionMessageToRelay(Struct, frozen=True):
 
 
 def open_message(node_secret: bytes, message: OnionMessage) -> ReceivedOnionMessage | OnionMessageToRelay:
-    """Take off this node's layer. Raises MalformedMessage for a message that is to be ignored."""
+    """Peel this node's layer. Raises MalformedMessage for a message that must be ignored."""
     unblinded = unblind(node_secret, message.path_key)
     packet = message.onion_message_packet
     # bolt4.messages.invalid

@@ -19,7 +19,7 @@ class ScidResolver(Protocol):
 
 
 def resolved(path: BlindedPath, names: ScidResolver) -> BlindedPath:
-    """With its introduction node given by its id. Raises Refused."""
+    """The path with its introduction node as a node id. Raises Refused."""
     named = path.first_channel
     first = path.first_node_id if named is None else names.end_of(*named)
     if first is None:
@@ -30,9 +30,9 @@ def resolved(path: BlindedPath, names: ScidResolver) -> BlindedPath:
 def skip_own_hops(
     path: BlindedPath, node_id: bytes, node_secret: bytes, names: ScidResolver
 ) -> tuple[BlindedPath, tuple[EncryptedData, ...]]:
-    """The path from its first node that is not us, given by its id, and our hops before that. Raises Refused.
+    """Split off our own leading hops. Returns the rest of the path and their data. Raises Refused.
 
-    Of a path that ends at us, the last hop remains.
+    The rest starts at a node id. Of a path that ends at us, the last hop remains.
     """
     first: bytes | None = resolved(path, names).first_node_id
     ours: tuple[EncryptedData, ...] = ()

@@ -60,7 +60,7 @@ class IncomingPart(Struct, frozen=True):
 
 
 class IncomingPayment(Struct, frozen=True, kw_only=True):
-    """All that was received for one payment hash; `preimage` is set once it is claimed, and then for ever."""
+    """The state of one payment hash. `preimage` is set, permanently, once it is claimed."""
 
     payment_hash: bytes
     promise: InvoiceTerms | None = None
@@ -70,7 +70,7 @@ class IncomingPayment(Struct, frozen=True, kw_only=True):
     release_height: int | None = None  # when a held or incomplete set is failed
     preimage: bytes | None = None
     phase: IncomingPhase = IncomingPhase.OPEN
-    awaits_chain: bool = False  # claimed, and the chain has not decided every stranded part yet
+    awaits_chain: bool = False  # claimed, and some stranded parts are not resolved on chain yet
     lost_msat: int = 0  # of stranded parts that we did not get
 
     @property
@@ -205,7 +205,7 @@ def _receive(payment: IncomingPayment, event: PartArrived) -> Step:
     assert event.htlc.payment_hash == payment.payment_hash, "one value per payment hash"
     known = any(part.key == event.htlc.key for part in payment.parts)
     if payment.preimage is not None:
-        # Claimed HTLCs are claimed again, others find the hash used up (BOLT 4: may be treated as unknown).
+        # An HTLC of the claimed set is settled again. Any other fails as unknown, which BOLT 4 allows.
         return payment, (SettleHtlc(event.htlc.key, payment.preimage) if known else _unknown(event),)
     if known:
         return payment, ()
@@ -262,7 +262,7 @@ def _join(payment: IncomingPayment, promise: InvoiceTerms, event: PartArrived) -
 
 
 def _receive_keysend(payment: IncomingPayment, event: PartArrived) -> Step:
-    """A payment without invoice (bLIP 3): the origin brings the preimage along; in one part, for nothing proves that two have one origin."""
+    """Receive a keysend (bLIP 3). It must be one part: nothing proves that two have the same payer."""
     preimage, data = event.payload.keysend_preimage, event.payload.payment_data
     amount_msat = event.payload.amt_to_forward
     if (
@@ -300,7 +300,7 @@ def _strand(payment: IncomingPayment, keys: frozenset[HtlcKey]) -> Step:
         return replace(payment, parts=parts), (StoreIncomingPayment(),)
     lost = replace(payment, parts=tuple(part for part in payment.parts if part.key in keys))
     left = tuple(part for part in payment.parts if part.key not in keys)
-    # failed for the record: whatever completes the set later, these are not claimed with it
+    # record them as failed, so that they are not claimed if the set completes later
     empty, failed = _drop_set(lost, lambda _: MppTimeout())
     return replace(payment, parts=left) if left else empty, failed
 

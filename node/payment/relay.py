@@ -138,7 +138,7 @@ Decision = ForwardDecision | FinalHopDecision | FailDecision
 
 
 def peel(htlc: IncomingHtlc, node_secret: bytes) -> DecodedOnion | FailDecision | FailMalformedDecision:
-    """Open the onion of `htlc`: about 0.1 ms of arithmetic, needs nothing else of ours."""
+    """Peel the HTLC's onion: about 0.1 ms of curve arithmetic, with no access to our state."""
     if htlc.path_key is not None:
         return _peel_inside(htlc, htlc.path_key, node_secret)
     try:
@@ -188,7 +188,7 @@ def _unblinded(
 
 
 def blinded_onion_hash(htlc: IncomingHtlc, opened: DecodedOnion | FailDecision) -> bytes:
-    """The data of invalid_onion_blinding, where that must replace every failure of this HTLC; else nothing."""
+    """The onion's hash, if every failure of this HTLC must be invalid_onion_blinding; else empty."""
     if isinstance(opened, FailDecision):
         is_hidden = isinstance(opened.failure, InvalidOnionBlinding)
     else:
@@ -256,7 +256,7 @@ def _amp_failure(htlc: IncomingHtlc, opened: DecodedOnion, height: int) -> Failu
 def _decide_final(
     htlc: IncomingHtlc, opened: DecodedOnion, amount_msat: int, cltv_expiry: int
 ) -> FinalHopDecision | FailDecision:
-    # BOLT 4, payload, final node: the hop before us took neither blocks nor money for itself
+    # BOLT 4, final node: the HTLC must have at least the payload's expiry and amount
     if htlc.cltv_expiry < cltv_expiry:  # bolt4.final.expiry
         return _fail(opened.shared_secret, FinalIncorrectCltvExpiry(htlc.cltv_expiry))
     if htlc.amount_msat < amount_msat:  # bolt4.final.amount
@@ -284,7 +284,7 @@ def _choose(offer: _ForwardRequest, channels: Sequence[OutgoingChannel]) -> Outg
     if refusal is None:
         return channels[0]
     able = [channel for channel in channels[1:] if _refusal(offer, channel) is None]
-    # the fullest stay free for larger ones
+    # best fit, which keeps the channels with the most balance for larger forwards
     return min(able, key=lambda channel: channel.spendable_msat, default=refusal)  # bolt4.forward.unable
 
 

@@ -41,7 +41,7 @@ class PaymentOnion(Struct, frozen=True):
 
 
 def amount_msat(route: Route) -> int:
-    """What reaches the payee."""
+    """The amount that reaches the payee."""
     return route[-1].amount_msat
 
 
@@ -62,7 +62,7 @@ def session_key(entropy: bytes, part_id: int) -> bytes:
 def build_onion(
     route: Route, height: int, payment_hash: bytes, final: FinalPayload, session_key: bytes
 ) -> PaymentOnion:
-    """Raises Refused where the payloads do not fit into an onion."""
+    """Build the payment onion. Raises Refused if the payloads do not fit."""
     last = encode_final(_final(route[-1], height, final), final.custom_records)
     payloads = [*map(encode_tlvs, forwarding_payloads(route, height)), last]
     hops = [(hop.node_id, payload) for hop, payload in zip(route, payloads, strict=True)]

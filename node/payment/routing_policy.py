@@ -70,7 +70,7 @@ class ChannelRoutingPolicy(Struct, frozen=True, kw_only=True):
     htlc_maximum_msat: int | None = None  # None: as much as the channel carries
     inbound_discount_base_msat: int = 0
     inbound_discount_ppm: int = 0
-    disabled: bool = False  # nothing new is forwarded over it, whatever else holds
+    disabled: bool = False  # no new HTLC is forwarded over it
 
     @property
     def fees(self) -> RoutingFees:

@@ -115,14 +115,14 @@ class OutgoingPayment(Struct, frozen=True, kw_only=True):
     payment_secret: bytes | None = None
     payment_metadata: bytes | None = None
     keysend_preimage: bytes | None = None
-    route_hints: tuple[tuple[Bolt11RouteHintHop, ...], ...] = ()  # to ourselves: the channel to come back by
-    last_channel: bytes = b""  # to ourselves: that one's channel_id
-    first_channels: tuple[int, ...] = ()  # of ours, by alias, that may be used; none: all
+    route_hints: tuple[tuple[Bolt11RouteHintHop, ...], ...] = ()  # in a circular payment: the return channel
+    last_channel: bytes = b""  # in a circular payment: its channel_id
+    first_channels: tuple[int, ...] = ()  # aliases of our channels that may be used; empty: all
     route: Route = ()  # the only route to try, unless the caller adds parts
     whole_msat: int = 0  # the total that the payee expects, if others pay the rest
 
     phase: OutgoingPhase = OutgoingPhase.RUNNING
-    searching: bool = False  # FindRoutes is out
+    searching: bool = False  # a FindRoutes is pending
     parts: tuple[OutgoingPart, ...] = ()  # pending
     sent_parts: int = 0  # ever: also the next part's id
     settled_msat: int = 0
@@ -199,7 +199,7 @@ class RoutesFound(Struct, frozen=True, kw_only=True):
 
 
 class AddPart(Struct, frozen=True, kw_only=True):
-    """The caller sends one more part of a payment along given routes; `other` is that part as a payment of its own."""
+    """Add a part over a route that the caller gives. `other` describes it as a payment of its own."""
 
     other: OutgoingPayment
     height: int
@@ -221,7 +221,7 @@ class PartFulfilled(Struct, frozen=True):
 
 
 class ForceClosedPartFulfilled(Struct, frozen=True):
-    """The preimage for an HTLC that is no pending part. It counts if that is one of `closed_parts`."""
+    """A preimage for an HTLC that is not a pending part. It counts if that is in `closed_parts`."""
 
     key: HtlcKey
     preimage: bytes
@@ -406,7 +406,7 @@ def _continue(payment: OutgoingPayment, now_s: float) -> Step:
 
 
 def _find_routes(payment: OutgoingPayment, max_parts: int) -> FindRoutes:
-    """With a limit on the size of parts, for one such part at a time; the others keep their places."""
+    """Request routes. With `max_part_msat`, for one part at a time, reserving slots for the later ones."""
     amount_msat = min(payment.missing_msat, payment.constraints.max_part_msat or payment.missing_msat)
     later_parts = (payment.missing_msat - 1) // amount_msat
     return FindRoutes(
@@ -485,7 +485,7 @@ def _violation(payment: OutgoingPayment, found: Route) -> str | None:
 
 
 def _add_given_part(payment: OutgoingPayment, event: AddPart) -> Step:
-    """Settled and pending parts never add up to more than the total."""
+    """Add the caller's part. Settled and pending parts never add up to more than the total."""
     other = event.other
     sent_msat = payment.amount_msat - payment.missing_msat
     refusals = {
@@ -670,7 +670,7 @@ def _analyze(payment: OutgoingPayment, part: OutgoingPart, event: PartFailed) ->
 
 
 def _with_held(analysis: FailureAnalysis, payment: OutgoingPayment, part: OutgoingPart) -> FailureAnalysis:
-    """A channel that lacked the balance for this part may have been holding earlier ones."""
+    """Add our earlier parts' amounts to a liquidity failure: they may have held the channel's balance."""
     ahead = [each.route for each in payment.parts if each.part_id < part.part_id]
     ahead += (
         each.route[: each.failure.hop]
@@ -722,7 +722,7 @@ def _apply_analysis(payment: OutgoingPayment, analysis: FailureAnalysis) -> Outg
 
 
 def _take(payment: OutgoingPayment, part_id: int) -> tuple[OutgoingPayment, OutgoingPart | None]:
-    """The part leaves the pending ones; None where it had left before (answers may be repeated)."""
+    """Remove a pending part and return it; None if it is gone already, as after a repeated event."""
     part = next((part for part in payment.parts if part.part_id == part_id), None)
     return replace(payment, parts=tuple(p for p in payment.parts if p.part_id != part_id)), part
 
@@ -743,7 +743,7 @@ def _give_up(
 
 
 def _end(payment: OutgoingPayment) -> Step:
-    """Failed, once nothing is pending that could still succeed."""
+    """Fail the payment, unless a pending part could still succeed."""
     if payment.phase is not OutgoingPhase.RUNNING or payment.parts:
         return payment, ()
     return replace(payment, phase=OutgoingPhase.FAILED), (ReportResult(FailedResult(payment.last_reason)),)

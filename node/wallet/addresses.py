@@ -21,7 +21,7 @@ class AddressPool:
     """The issued and watched addresses. Each count is per branch: one above the highest such index."""
 
     def __init__(self, keys: Keychain, issued: Sequence[int] = (), *, is_wide: bool = False) -> None:
-        """`issued`: in the order of BRANCHES. `is_wide`: more may have been handed out than that says."""
+        """`issued` is in the order of BRANCHES. `is_wide`: more addresses may have been issued."""
         self.keys = keys
         self.paths: dict[bytes, KeyPath] = {}  # by script: all that are watched
         self.is_wide = is_wide
@@ -54,7 +54,7 @@ class AddressPool:
                 )
 
     def receive(self, address_type: KeyType) -> KeyPath:
-        """Raises Refused."""
+        """Issue a new receive path. Raises Refused at MAX_GAP."""
         if self.gap(address_type) >= MAX_GAP:
             raise Refused(
                 f"{MAX_GAP} addresses in a row are unpaid, and a recovery would not find coins beyond them; "
@@ -94,7 +94,7 @@ class AddressPool:
             self._watch(branch)
 
     def skip_lost(self) -> None:
-        """After a restore: leave out some addresses, but not so many that the next ones are beyond the gap limit."""
+        """After a restore, skip addresses that may have been issued, staying within the gap limit."""
         for branch, issued in self._issued.items():
             if issued and not branch.is_change:
                 is_beyond = self.gap(branch.address_type) >= GAP_LIMIT

@@ -256,7 +256,10 @@ class _ForecastSimulation:
             self._htlcs[htlc.outpoint] = self._staged(htlc)
 
     def _staged(self, htlc: HtlcFeeRequest) -> HtlcFeeRequest:
-        """With its heights as they are in this stage. Locktimes stay apart, since they decide the batches."""
+        """The request with its heights shifted to this stage.
+
+        Locktimes stay distinct: they decide batches.
+        """
         deadline = htlc.deadline_height
         if self._is_expired and htlc.locktime > self._height:
             deadline = deadline and self._height + deadline - htlc.locktime
@@ -273,7 +276,7 @@ class _ForecastSimulation:
             self._sweep(close, due.sat - due.presigned_fee_sat)
 
     def _claim_directly(self, close: ForecastClose, due: ForecastHtlc) -> None:
-        """From the peer's commitment. The output pays, by the sweeper's curve."""
+        """Claim an HTLC on the peer's commitment. The fee comes from the output, by the sweeper's curve."""
         weight, rate = TIMEOUT_WEIGHT if due.locktime else SUCCESS_WEIGHT, self._feerate_per_kw
         if fee_sat(rate, weight) * 100 > due.sat * LAST_BUDGET_PERCENT:
             self._lose(close, due)
@@ -287,7 +290,7 @@ class _ForecastSimulation:
         self._costs[close.channel_id].htlc_fee_sat += fee_sat(rate, weight)
 
     def _sweep(self, close: ForecastClose, sat: int) -> None:
-        """It has no deadline, and waits for a low feerate."""
+        """Add the fee of a sweep without a deadline, which waits for a low feerate."""
         rate = min(self._feerate_per_kw, claim_fees.NO_DEADLINE_FEERATE_PER_KW)
         self._costs[close.channel_id].sweep_sat += min(sat, fee_sat(rate, SWEEP_WEIGHT))
 
@@ -318,7 +321,7 @@ class _ForecastSimulation:
             self._connect(mined)
 
     def _mined(self, bumps: Sequence[PlannedBump]) -> list[PlannedBump]:
-        """Those that pay enough, and those that they pay for. Parents first."""
+        """The bumps that pay enough to confirm, with their ancestors, parents first."""
         mined, parents = [], set[bytes]()
         for bump in reversed(bumps):
             if bump.name in parents or self._reaches(bump.selection.feerate_per_kw):
@@ -348,7 +351,7 @@ class _ForecastSimulation:
         self._coins = {each.utxo.outpoint: each for each in coins}
 
     def _settled(self, coin: PlannerUtxo) -> PlannerUtxo:
-        """After a block. Its name changes, since each plan uses the same ones."""
+        """The UTXO after a block. A confirmed one is renamed, since every plan uses the same names."""
         utxo = coin.utxo
         if ancestor_deficit_sat(utxo, self._feerate_per_kw):
             return coin

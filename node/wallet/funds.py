@@ -11,7 +11,8 @@ from node.errors import Refused
 from node.wallet.selection import CoinSelection, SpendRequest, is_economical, select
 from node.wallet.tracker import MATURITY, Outpoint, TrackedTx, TrackedUtxo, UtxoTracker
 
-# What others send us up to this amount is spent only by name: it could link our addresses, or pose as the reserve.
+# Deposits up to this amount are spent only if chosen explicitly: they could link our addresses, or pose as
+# the reserve.
 DUST_SAT = 1_000
 MAX_ANCESTORS = 24  # of an unconfirmed UTXO; mempools take chains of 25
 

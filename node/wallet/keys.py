@@ -76,7 +76,7 @@ class Keychain:
         return str(wally.bip32_key_to_base58(self._accounts[address_type], _PUBLIC))
 
     def descriptors(self, *, private: bool = False) -> list[OutputDescriptor]:
-        """As Bitcoin Core imports them. Whoever has the `private` ones can spend."""
+        """The descriptors, as Bitcoin Core imports them. The `private` ones can spend the funds."""
         found = []
         for kind, is_change in BRANCHES:
             origin = self.fingerprint + self.account_path(kind)[1:].replace("'", "h")

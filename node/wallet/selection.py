@@ -81,7 +81,7 @@ def select(
 
 
 def _pools(usable: Sequence[CandidateUtxo], reserve_sat: int) -> Iterator[Sequence[CandidateUtxo]]:
-    """Ascending by amount, as `usable` is."""
+    """Yield UTXO pools in order of preference, each ascending by amount, as `usable` is."""
     kept, kept_sat = set[tuple[bytes, int]](), 0
     for each in usable:
         if len(kept) >= reserve_utxos(reserve_sat) and kept_sat >= reserve_sat:
@@ -123,7 +123,7 @@ def _lacking_sat(order: SpendRequest, inputs: Sequence[CandidateUtxo]) -> int:
 def _split(
     order: SpendRequest, inputs: tuple[CandidateUtxo, ...], left: Sequence[CandidateUtxo]
 ) -> CoinSelection:
-    """With as many change outputs as the reserve lacks and the change allows."""
+    """Add the change, split into as many outputs as the reserve lacks and the amount allows."""
     over_sat = sum(each.sat for each in inputs) - sum(each.sat for each in order.outputs)
     lacking = reserve_utxos(order.reserve_sat) - sum(each.sat >= MIN_RESERVE_UTXO_SAT for each in left)
     left_sat = sum(each.sat for each in left)
@@ -169,7 +169,7 @@ def _checked(plan: CoinSelection) -> CoinSelection:
 
 
 def _least_change_sat(order: SpendRequest) -> int:
-    """Less is left to the miner: spending it would cost as much."""
+    """The smallest change worth creating. Less goes to the fee, since spending it would cost as much."""
     return max(DUST_P2WPKH_SAT, fee_sat(order.feerate_per_kw, P2WPKH_INPUT_WEIGHT))
 
 
@@ -183,7 +183,7 @@ def _fee_sat(order: SpendRequest, inputs: Sequence[CandidateUtxo], change_output
 
 
 def _weight(inputs: Sequence[CandidateUtxo], outputs: Sequence[TxOut], change_outputs: int) -> int:
-    """In whole vbytes, as mempools count."""
+    """The transaction's weight, rounded up to whole vbytes as mempools count it."""
     counts = compact_size(len(inputs)) + compact_size(len(outputs) + change_outputs)
     size = len(counts) + sum(_size(each.script) for each in outputs)
     weight = BARE_WEIGHT + 4 * size + sum(each.weight for each in inputs) + change_outputs * CHANGE_WEIGHT
@@ -191,5 +191,5 @@ def _weight(inputs: Sequence[CandidateUtxo], outputs: Sequence[TxOut], change_ou
 
 
 def _size(script: bytes) -> int:
-    """Of an output."""
+    """The size of an output with this script, in bytes."""
     return 8 + len(compact_size(len(script))) + len(script)

@@ -26,7 +26,7 @@ def locktime_for(height: int, draw: Draw) -> int:
 
 
 def unsigned(plan: CoinSelection, change_scripts: Sequence[bytes], locktime: int, draw: Draw) -> bytes:
-    """It signals RBF, and its change is at random places."""
+    """The unsigned transaction. It signals RBF, and its change is at random positions."""
     outputs = list(plan.outputs)
     for sat, script in zip(plan.change_sat, change_scripts, strict=True):
         outputs.insert(draw(len(outputs) + 1), TxOut(sat, script))
@@ -35,7 +35,7 @@ def unsigned(plan: CoinSelection, change_scripts: Sequence[bytes], locktime: int
 
 
 def sign(addresses: AddressPool, raw: bytes, previous: Mapping[Outpoint, TxOut]) -> bytes:
-    """With a witness for each input whose `previous` output is ours; the others stay as they are. Raises Refused."""
+    """Sign each input whose `previous` output is ours, and leave the others. Raises Refused."""
     tx, keys = parse(raw), addresses.keys
     spent = [previous.get(each.outpoint) for each in tx.inputs]
     loaded = wally.tx_from_bytes(raw, wally.WALLY_TX_FLAG_USE_WITNESS)

@@ -61,11 +61,12 @@ class TrackedUtxo(Struct, frozen=True, gc=False):
 class UnconfirmedState(Struct):
     """The effect of unconfirmed transactions on the confirmed UTXOs."""
 
-    active: dict[bytes, TrackedTx]  # in the mempool, or wanted and unopposed; parents first
+    # in the mempool, or ours to rebroadcast and without a conflict; parents first
+    active: dict[bytes, TrackedTx]
     conflicted: set[bytes]  # by a block
     spent: set[Outpoint]
     coins: list[TrackedUtxo]  # of transactions in the mempool
-    waiting: list[TrackedUtxo]  # of wanted ones that it lacks
+    waiting: list[TrackedUtxo]  # of transactions that we rebroadcast and the mempool lacks
 
 
 class UtxoTracker:
@@ -100,7 +101,7 @@ class UtxoTracker:
         return False
 
     def connect(self, block: Block, height: int, now_s: int) -> list[Outpoint]:
-        """A block of the active chain, in any order and any number of times. Returns the UTXOs that are new."""
+        """Apply a block of the active chain, in any order and repeatably. Returns the new UTXOs."""
         new, watched = [], -1
         while watched != len(self.addresses.paths):  # a payment near the gap limit shows more addresses
             watched = len(self.addresses.paths)
@@ -112,7 +113,7 @@ class UtxoTracker:
         return new
 
     def disconnect(self, height: int) -> None:
-        """The blocks above this height are gone. Their transactions count again once the mempool is seen to have them."""
+        """Undo the blocks above this height. Their transactions count again once seen in the mempool."""
         gone = self._mined[bisect_left(self._mined, (height + 1, 0), key=_age) :]
         for known in gone:
             self._put(replace(known, height=0, block_hash=b""))
@@ -163,7 +164,7 @@ class UtxoTracker:
     # queries
 
     def newest_first(self) -> Iterator[TrackedTx]:
-        """Those in no block, then the mined ones. Nothing may change while it is read."""
+        """Unconfirmed transactions, then confirmed ones. The tracker must not change during iteration."""
         yield from sorted((self.known[txid] for txid in self._outside), key=_age)[::-1]
         yield from reversed(self._mined)
 
@@ -176,7 +177,7 @@ class UtxoTracker:
         return output if output.script in self.addresses.paths else None
 
     def our_inputs(self, tx: ChainTransaction) -> dict[int, int]:
-        """The amount of each, by position."""
+        """The amounts of the transaction's inputs that are ours, by index."""
         return {n: found.sat for n, each in enumerate(tx.inputs) if (found := self.ours(each.outpoint))}
 
     def our_outputs(self, tx: ChainTransaction) -> frozenset[int]:
@@ -187,7 +188,7 @@ class UtxoTracker:
         return bool(self.our_outputs(tx) or self.our_inputs(tx))
 
     def fee_sat(self, tx: ChainTransaction) -> int | None:
-        """None unless every input is ours."""
+        """The transaction's fee; None unless every input is ours."""
         inputs = self.our_inputs(tx)
         return (
             sum(inputs.values()) - sum(o.sat for o in tx.outputs) if len(inputs) == len(tx.inputs) else None
@@ -198,7 +199,7 @@ class UtxoTracker:
         return [child for n in outputs for child in self._spenders.get((txid, n), ())]
 
     def descendants(self, txid: bytes) -> list[bytes]:
-        """With the transaction itself."""
+        """The txids of the transaction and its descendants."""
         found = [txid]
         for each in found:
             found += [child for child in dict.fromkeys(self.children(each)) if child not in found]
@@ -222,7 +223,7 @@ class UtxoTracker:
         return txid in self._mempool and txid in self.unconfirmed.active
 
     def is_replaced(self, txid: bytes) -> bool:
-        """Whether it lost to another, or is gone and not wanted. One that may be sent again is not."""
+        """Whether it was replaced, or evicted and abandoned. One that may be rebroadcast is not."""
         known, derived = self.known[txid], self.unconfirmed
         if known.height or txid in derived.active:
             return False
@@ -238,7 +239,7 @@ class UtxoTracker:
         return [self.known[txid] for txid in self._outside if txid not in conflicted]
 
     def to_rebroadcast(self) -> list[TrackedTx]:
-        """What the mempool lacks of our best versions, and of the deposits that fundings spend. Parents first."""
+        """What to rebroadcast, parents first: our best versions, and deposits that fundings spend."""
         conflicted = self.unconfirmed.conflicted
         return [
             each
@@ -274,7 +275,7 @@ class UtxoTracker:
         return any(map(self.is_held, self.descendants(txid)))
 
     def coins_held_by(self, withdrawals: Collection[bytes]) -> list[TrackedUtxo]:
-        """Their confirmed inputs, but none that the mempool spends or that a funding needs."""
+        """The withdrawals' confirmed inputs, except those that the mempool spends or a funding needs."""
         inputs = dict.fromkeys(each.outpoint for txid in withdrawals for each in self.known[txid].tx.inputs)
         return [
             self._utxos[outpoint]
@@ -287,9 +288,9 @@ class UtxoTracker:
         ]
 
     def lost(self) -> dict[bytes, bytes]:
-        """What we sent and another transaction has replaced, in the mempool or a block; with that one's txid.
+        """Our transactions that another has replaced, in the mempool or a block, each with that one's txid.
 
-        Our own RBF does not count: should the new version fall away, an earlier one has to pay.
+        Our own RBF does not count: if the new version is evicted, an earlier one has to pay.
         """
         return {
             txid: rival
@@ -302,7 +303,7 @@ class UtxoTracker:
         }
 
     def is_fee_bump(self, txid: bytes) -> bool:
-        """Of a force close."""
+        """Whether it is a fee bump of a force close."""
         return is_fee_bump(self.known[txid].tx.inputs)
 
     def other_version(self, txid: bytes) -> bytes | None:
@@ -363,7 +364,7 @@ class UtxoTracker:
             )
 
     def _sorted(self) -> list[TrackedTx]:
-        """Those in no block, parents first."""
+        """The unconfirmed transactions, parents first."""
         done = dict[bytes, TrackedTx]()
         waiting = list(reversed(self._outside))
         while waiting:

@@ -17,13 +17,16 @@ class WalletTransfer(NamedTuple):
 
 
 def sweep(coins: Mapping[Outpoint, int], feerate_per_kw: int) -> WalletTransfer | None:
-    """All that are worth their fee, the largest first. None if that leaves too little."""
+    """Transfer all UTXOs that are worth their fee, the largest first. None if that leaves too little."""
     worth = _worth_spending(coins, feerate_per_kw)
     return _transfer(worth, sum(coins[each] for each in worth), feerate_per_kw)
 
 
 def first_part(coins: Mapping[Outpoint, int], reserve_sat: int, feerate_per_kw: int) -> WalletTransfer | None:
-    """The built-in wallet's reserve, while bitcoind's keeps its own: in untouched UTXOs if it can, else as change."""
+    """Transfer the built-in wallet's reserve.
+
+    bitcoind's keeps its own in untouched UTXOs, or else as change.
+    """
     worth = _worth_spending(coins, feerate_per_kw)
     kept = min((each for each in worth if coins[each] >= reserve_sat), key=coins.__getitem__, default=None)
     moved, kept_sat = [each for each in worth if each != kept], 0 if kept is None else coins[kept]
@@ -42,7 +45,7 @@ def _worth_spending(coins: Mapping[Outpoint, int], feerate_per_kw: int) -> list[
 
 
 def _transfer(coins: list[Outpoint], sat: int, feerate_per_kw: int) -> WalletTransfer | None:
-    """Never one whose fee takes more than half."""
+    """The transfer; None if it is too small, or the fee would take more than half."""
     fee_sat = _fee_sat(len(coins), feerate_per_kw)
     return WalletTransfer(tuple(coins), sat) if sat - fee_sat >= max(MIN_OUTPUT_SAT, fee_sat) else None
 

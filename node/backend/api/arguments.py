@@ -112,7 +112,7 @@ def page(after: int | None, before: int | None, count: int, most: int) -> PageRa
 
 
 def paged(entries: Iterable[T], page: PageRange, number: Callable[[T], int]) -> list[T]:
-    """One page of entries in memory, ordered as `tables.Pages` orders stored ones."""
+    """One page of entries in memory, ordered as `tables.PagedQuery` orders stored ones."""
     found = [entry for entry in entries if (page.after or 0) < number(entry) < page.before]
     found.sort(key=number, reverse=page.after is None)
     return found[: page.most]

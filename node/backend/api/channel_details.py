@@ -203,7 +203,7 @@ def _close(record: ChannelRecord, node: Node) -> CloseDetails | None:
 
 
 def _closing_tx(record: ChannelRecord) -> tuple[str | None, bytes]:
-    """Its kind as in `Spent`, and the transaction that was seen, or else our newest."""
+    """Its kind as in `FundingSpend`, and the transaction that was seen, or else our newest."""
     ch = record.channel
     if ch.spent is not None:
         return ch.spent.kind, ch.spent.tx

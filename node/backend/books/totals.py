@@ -53,7 +53,7 @@ class DailyTotals:
 
     @property
     def today(self) -> DailyTotalsRow:
-        """Of the last day on which there was anything."""
+        """The totals of the last day with any activity."""
         return self._today.row
 
     @property

@@ -35,7 +35,7 @@ log = logs.get("outlook")
 class ChainLag(Struct, frozen=True):
     """How far bitcoind and we are behind the chain, as far as bitcoind has said."""
 
-    behind: int = 0  # blocks that bitcoind has headers of and has not checked
+    behind: int = 0  # blocks whose headers bitcoind has, and that it has not validated
     unread: int = 0  # blocks between our height and its last header
     downloading: bool = False  # initial block download
 
@@ -44,8 +44,8 @@ class ChainSyncState(Struct, frozen=True):
     """The facts from which the chain's health is judged."""
 
     block_s: float  # monotonic, as all times here: when a block last came
-    answer_s: float  # when the chain last answered
-    failure: str | None = None  # why it can't be asked now
+    answer_s: float  # when bitcoind last answered
+    failure: str | None = None  # why bitcoind is unreachable, if it is
     behind: int = 0  # these three as in ChainLag
     unread: int = 0
     downloading: bool = False
@@ -55,7 +55,7 @@ class ChainSyncState(Struct, frozen=True):
 class ChainProblem(Struct, frozen=True):
     cause: str
     text: str
-    missed_blocks: int = 0  # how far the real tip may be above ours; 0: hardly
+    missed_blocks: int = 0  # how far the real tip may be above ours; 0: negligible
 
     @property
     def is_height_stale(self) -> bool:
@@ -83,7 +83,10 @@ def diagnose(sync_state: ChainSyncState, now_s: float, max_gap_s: float | None) 
 
 
 def download_matters(max_gap_s: float | None) -> bool:
-    """Where a day without a block is usual, bitcoind takes itself to be in its initial block download for no reason."""
+    """Whether bitcoind's initial block download flag means anything on this chain.
+
+    Where a day without a block is normal, bitcoind sets the flag although it is synced.
+    """
     return max_gap_s is not None and max_gap_s < MAX_TIP_AGE_S
 
 
@@ -113,7 +116,7 @@ class ChainHealth:
         max_gap_s: float | None,
         lag: Callable[[], ChainLag] = ChainLag,
     ) -> None:
-        """`failure`: why the chain can't be asked now."""
+        """`failure` returns why bitcoind is unreachable, or None."""
         self.sees_mempool = True  # bitcoind publishes each transaction over ZMQ
         self.is_blocks_only = False
         self.lost_blocks = 0  # as in ChainSyncState
@@ -126,7 +129,7 @@ class ChainHealth:
         self._said: str | None = None
 
     def start(self, tip_age_s: float, *, sees_mempool: bool = True, is_blocks_only: bool = False) -> None:
-        """Bitcoind has answered for the first time."""
+        """Record bitcoind's first answer."""
         self.sees_mempool, self.is_blocks_only = sees_mempool, is_blocks_only
         now_s = self._runtime.monotonic()
         self._sight = ChainSyncState(block_s=now_s - max(0.0, tip_age_s), answer_s=now_s)
@@ -140,7 +143,7 @@ class ChainHealth:
 
     @property
     def block_age_s(self) -> float:
-        """Since a block last came."""
+        """Seconds since the last block arrived."""
         return self._runtime.monotonic() - self._sight.block_s
 
     @property
@@ -161,7 +164,7 @@ class ChainHealth:
 
     @property
     def missed_blocks(self) -> int:
-        """How far the chain's height is, or may be, above ours; also where that is too little to be trouble."""
+        """How far the real tip is, or may be, above ours, even if that is too little to be a problem."""
         trouble = self.trouble
         return max(self._lag().unread, self.lost_blocks, 0 if trouble is None else trouble.missed_blocks)
 
@@ -172,13 +175,13 @@ class ChainHealth:
         return trouble if trouble is not None and trouble.is_height_stale else None
 
     def check_channels(self) -> None:
-        """Raises Refused where no new channel is to be promised. Blocks that only we lag by are read in a moment."""
+        """Raise Refused if no channel may be opened now. Unread blocks do not count: we read them at once."""
         trouble = diagnose(replace(self._now(), unread=0), self._runtime.monotonic(), self._max_gap_s)
         if trouble is not None:
             raise Refused(f"no new channels now: {trouble.text}")
 
     def check_htlcs(self) -> None:
-        """Raises Refused where no new HTLC is to be offered."""
+        """Raise Refused if no new HTLC may be offered now."""
         if (trouble := self.stale_height_problem) is not None:
             raise Refused(f"no new payments now: {trouble.text}")
 

@@ -44,8 +44,8 @@ log = logs.get("chain_start")
 
 class BitcoindStartupInfo(Struct, frozen=True):
     state: ChainState
-    wallet_script: bytes  # where closes pay to; empty where the wallet gave none
-    sees_mempool: bool  # as it changes
+    wallet_script: bytes  # receives closes; empty if the wallet gave none
+    sees_mempool: bool  # bitcoind publishes each transaction over ZMQ
     is_blocks_only: bool = False
 
 
@@ -56,12 +56,12 @@ def max_gap_s(config: BackendConfig) -> float | None:
 
 
 def tip_age_s(config: BackendConfig, found: BitcoindStartupInfo, now_s: float) -> float:
-    """At the start: the last block is as old as it says, except where blocks come on demand."""
+    """The tip's age at startup, from its timestamp; 0 on regtest, where blocks are mined on demand."""
     return 0.0 if config.network == "regtest" else now_s - found.state.time_s
 
 
 async def is_blocks_only(client: ChainClient) -> bool | None:
-    """Whether bitcoind runs with -blocksonly; None where it does not say, as with an rpcwhitelist that lacks the call."""
+    """Whether bitcoind runs with -blocksonly; None if the call fails, as under an rpcwhitelist."""
     try:
         return not await client.relays_transactions()
     except Refused as error:
@@ -70,7 +70,10 @@ async def is_blocks_only(client: ChainClient) -> bool | None:
 
 
 async def check_blocks_only(client: ChainClient, *, before: bool) -> bool:
-    """Check and log once. It raises an alarm, since a node that does not start defends no channel."""
+    """Check for -blocksonly, and log it once.
+
+    It is an alarm and not a startup error, since a node that does not start defends no channel.
+    """
     found = await is_blocks_only(client)
     if found and not before:
         log.error("bitcoind_blocks_only", why=BLOCKS_ONLY, remedy=RELAY_TRANSACTIONS)
@@ -78,7 +81,7 @@ async def check_blocks_only(client: ChainClient, *, before: bool) -> bool:
 
 
 class BitcoindStartupCheck:
-    """`run` returns once bitcoind is there, on our network, at its tip, with our wallet."""
+    """Waits until bitcoind is reachable, on our network and synced, and checks its wallet."""
 
     def __init__(
         self,
@@ -89,7 +92,7 @@ class BitcoindStartupCheck:
         *,
         needs_wallet: bool = True,
     ) -> None:
-        """`waits` is told what we wait for. `needs_wallet` is set if the node uses bitcoind's wallet."""
+        """`waits` is called with the reason for waiting. `needs_wallet`: we use bitcoind's wallet."""
         self._needs_wallet = needs_wallet
         self._has_channels = has_channels
         self._client = client
@@ -172,7 +175,10 @@ class BitcoindStartupCheck:
         return sees
 
     async def _wallet_script(self) -> bytes:
-        """Also shows whether the wallet is there. A locked one does for channels that exist."""
+        """A new script from bitcoind's wallet, which proves that it is loaded.
+
+        A locked wallet is enough for existing channels.
+        """
         if not self._needs_wallet or (self._has_channels() and not self._client.is_trusted):
             return b""  # the wallet's bitcoind may be away, and a fallback can defend the channels
         name, wallet = self._config.bitcoind.wallet, wallet_of(self._client)
@@ -181,7 +187,7 @@ class BitcoindStartupCheck:
                 log.warning("wallet", name=name, why=LOCKED_WALLET)
             return await wallet.new_script()
         except BitcoindRpcError as error:
-            if self._has_channels():  # they have to be defended all the same; an alarm names the remedy
+            if self._has_channels():  # they must be defended anyway; an alarm names the remedy
                 return b""
             remedy = f"`bitcoin-cli createwallet {name}`"
             if error.code == WHICH_WALLET:

@@ -16,7 +16,7 @@ MAX_CACHED_BYTES = (
 # The announcing node chooses the block, and parsing a full one takes milliseconds. So we pause several times
 # as long after each.
 REST_PER_TXID_S = 2e-6
-MAX_LOOKUPS = 3  # at a time: answers that come together are read together, and channels wait for that long
+MAX_LOOKUPS = 3  # concurrent: answers that arrive together are parsed together, which delays the channels
 
 
 class ScidOutput(Struct, frozen=True):
@@ -30,7 +30,7 @@ class ScidOutput(Struct, frozen=True):
 class ScidLookup:
     def __init__(self, client: ChainClient) -> None:
         self._client = client
-        self._txids: OrderedDict[bytes, bytes] = OrderedDict()  # one after the other
+        self._txids: OrderedDict[bytes, bytes] = OrderedDict()  # by block hash: its txids, concatenated
         self._cached_bytes = 0
         self._resting = asyncio.Lock()
         self._room = asyncio.Semaphore(MAX_LOOKUPS)
@@ -51,7 +51,7 @@ class ScidLookup:
             return await self._spent(block_hash, txid, vout) if or_spent else None
 
     async def funding_txids(self, height: int, short_channel_ids: Iterable[int]) -> dict[int, bytes | None]:
-        """Of channels in one block that we have seen; None where it has no such transaction. Raises Refused."""
+        """The funding txids of channels in one block; None for a missing transaction. Raises Refused."""
         async with self._room:
             (block_hash,) = await self._client.block_hashes([height])
             if block_hash is None:  # as while it reindexes
@@ -70,11 +70,11 @@ class ScidLookup:
         return ScidOutput(txid, vout, outputs[vout].sat, outputs[vout].script, unspent=False)
 
     async def _block_txids(self, block_hash: bytes) -> bytes:
-        """By hash, so that a reorg needs no care."""
+        """A block's txids, concatenated. Cached by block hash, so a reorg invalidates nothing."""
         txids = self._txids.get(block_hash)
         if txids is None:
             found = await self._client.block_txids(block_hash)
-            if found is None:  # taken for an empty block, it would cost the graph all of its channels
+            if found is None:  # treating it as empty would drop all of its channels from the graph
                 raise ChainUnavailable(f"bitcoind lacks block {block_hash[::-1].hex()}")
             txids = b"".join(found)
             self._keep(block_hash, txids)

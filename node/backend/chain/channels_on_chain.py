@@ -1,4 +1,4 @@
-"""The backend's chain side, wired together: each block goes to the channels, the wallet, the publisher and the sweeper."""
+"""The backend's chain service: passes each block to the channels, wallet, publisher and sweeper."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
@@ -50,7 +50,7 @@ from node.runtime.runtime import Runtime
 from node.wire.ids import ChannelId
 
 RETRY_S = 1.0
-MAX_UNREFRESHED_BLOCKS = 24  # while catching up, fees and wallet are looked at once in so many
+MAX_UNREFRESHED_BLOCKS = 24  # while catching up, fees and the wallet are refreshed once in this many blocks
 CHANNELS_PER_YIELD = 50  # some 5 ms
 
 
@@ -65,7 +65,7 @@ class ChainHandler(Protocol):
         ...
 
     def caught_up(self, unread: Collection[object]) -> None:
-        """Everything that the blocks up to the tip hold for us has been reported, except for these channel ids."""
+        """All chain events up to the tip have been delivered, except for these channel ids."""
         ...
 
     def public_spent(self, short_channel_id: int, height: int | None) -> None: ...
@@ -125,12 +125,12 @@ class ChainService:
         self.stress = StressTester(
             runtime, config.stress, channels, client, wallets, self.reserve, self.fundings, paired_htlc
         )
-        self.unused_addresses: dict[AddressType, str] = {}  # of each type, the last asked for as unused
+        self.unused_addresses: dict[AddressType, str] = {}  # per type, the last one handed out as unused
         self.watches = ChannelWatches(journal, channels, watcher, self.sweeper.look)
         self._looking = False
-        self._unrefreshed_blocks = 0  # since the feerates and the wallet were last asked for
+        self._unrefreshed_blocks = 0  # since fees and the wallet were last refreshed
         self._lookup = ScidLookup(client)
-        self._trail = NOWHERE  # at the start
+        self._trail = NOWHERE  # the processed blocks, as stored at startup
         self._undone: list[tuple[ChannelRecord, ev.ChannelInput]] = []
         self._former_height = HighestSeenHeight(journal)
         self._all_delivered = True  # if not, the events are replayed after a restart
@@ -157,7 +157,7 @@ class ChainService:
 
     @property
     def shutdown_script(self) -> bytes:
-        """Of the wallet."""
+        """The wallet's script for closes."""
         return self.wallet.script
 
     @property
@@ -166,7 +166,7 @@ class ChainService:
 
     @property
     def failure(self) -> str | None:
-        """Why the chain can't be followed, while it can't."""
+        """Why the chain cannot be followed now, or None."""
         return self._watcher.failure
 
     @property
@@ -183,7 +183,7 @@ class ChainService:
         return self.health.missed_blocks
 
     def htlc_refusal(self, channel_id: ChannelId, *, is_final: bool = False) -> str | None:
-        """Why no new HTLC is to be taken or offered in this channel now, if so."""
+        """Why this channel must not accept or offer a new HTLC now, or None."""
         if self.watches.is_spent_unseen(channel_id):
             return "the channel's funding output may be spent, and the rescan has yet to tell"
         if self.conflicts.is_conflicted(self._channels.by_id.get(channel_id)):
@@ -197,7 +197,7 @@ class ChainService:
 
     @property
     def unconfirmed(self) -> int:
-        """Transactions of ours that are not in a block yet."""
+        """The number of our unconfirmed transactions."""
         return len(self.publisher.waiting)
 
     def load(self, store: Store) -> None:
@@ -210,7 +210,7 @@ class ChainService:
         self.health.lost_blocks = self._former_height.missing(self.height)
 
     async def reorg_events(self) -> None:
-        """After loading the channels: the events that undo blocks which were reorged during downtime."""
+        """Collect the events that undo blocks reorged during downtime. Call it after loading channels."""
         while True:
             try:
                 self._trail = await self._trail.standing(self._client)
@@ -223,7 +223,7 @@ class ChainService:
                 return
 
     def take_undone(self) -> list[tuple[ChannelRecord, ev.ChannelInput]]:
-        """What `reorg_events` has found, once."""
+        """Return the events that `reorg_events` collected, and clear them."""
         found, self._undone = self._undone, []
         return found
 
@@ -269,14 +269,17 @@ class ChainService:
             self._looking = False
 
     async def check_wallet(self) -> None:
-        """Claims that waited for the wallet go out as soon as its state changes."""
+        """Check the wallet, and run the sweeper if its health changed: sweeps may be waiting for it."""
         before = self.wallet.trouble
         await self.wallet.look(self.height)
         if before is not self.wallet.trouble:
             self.sweeper.look()
 
     async def use_builtin_wallet(self) -> None:
-        """From now on, and after a restart. The coins of bitcoind's wallet stay there. Raises Refused."""
+        """Switch to the built-in wallet, durably. Raises Refused.
+
+        The UTXOs of bitcoind's wallet stay there.
+        """
 
         def switch() -> None:
             self._wallets.switch()
@@ -294,7 +297,7 @@ class ChainService:
 
     async def _dispatch(self, news: WatchNotification | ProcessedBlocks | RescanInProgress) -> None:
         match news:
-            case ProcessedBlocks():  # with the rows of what it led to, or after them
+            case ProcessedBlocks():  # stored with the rows that those blocks changed, or after them
                 if self._all_delivered:
                     self._journal.write(META.put, trail.KEY, trail.encode(news))
                 if self._unrefreshed_blocks:
@@ -338,7 +341,7 @@ class ChainService:
             self._refresh()
 
     def _refresh(self) -> None:
-        """Once for blocks that came together: bitcoind would give the same answers for each of them."""
+        """Refresh fees and the wallet, once per burst of blocks: bitcoind's answers would not differ."""
         blocks, self._unrefreshed_blocks = self._unrefreshed_blocks, 0
         self.conflicts.look()
         self._runtime.spawn(self.check_wallet(), "wallet")
@@ -346,7 +349,7 @@ class ChainService:
 
     async def _apply_height(self, height: int) -> None:
         """Apply the height to all channels but confirmed force closes, which the sweeper updates."""
-        await asyncio.sleep(0)  # a full block was looked through just now
+        await asyncio.sleep(0)  # yield: a full block has just been scanned
         records = [
             record for record in self._channels.by_id.values() if not record.channel.is_force_close_confirmed
         ]
@@ -368,18 +371,18 @@ class ChainService:
 
     @property
     def feerate_per_kw(self) -> int:
-        """For a block within the hour."""
+        """The estimate for confirmation within an hour."""
         return self._commitment_fees.market.normal_per_kw
 
     def commitment_feerate(self, *, anchors: bool) -> int:
-        """Of a channel that we open now."""
+        """The first commitment's feerate for a channel that we open now."""
         return for_opening(self._commitment_fees.market, anchors=anchors)
 
     # funding
 
     @asynccontextmanager
     async def spending(self) -> AsyncIterator[None]:
-        """For a command that spends from the wallet. The alarms then show at once what it has left of the reserve."""
+        """Hold the spending locks for a wallet command, then refresh the anchor reserve and its alarms."""
         async with self.precedence.own(), self.reserve.spending:
             yield
         await self.reserve.look()
@@ -427,7 +430,7 @@ class ChainService:
     # publishing
 
     def broadcast_again(self) -> None:
-        """Another bitcoind is in use, and its mempool may lack what we have sent."""
+        """Rebroadcast after a failover: the other bitcoind's mempool may lack our transactions."""
         self.publisher.block(is_reorg=True)
         self.sweeper.look()
 

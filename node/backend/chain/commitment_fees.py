@@ -12,7 +12,7 @@ from node.runtime.batched_iteration import in_batches
 
 FEE_TARGET_BLOCKS = 6
 SLOW_TARGET_BLOCKS = 100  # the slowest estimate that Core Lightning asks for
-RECENT_FEERATES = 6  # blocks: a peer may not have seen the newest estimate, and goes by one before
+RECENT_FEERATES = 6  # blocks: a peer may still use an older estimate
 CHANNELS_PER_YIELD = 50  # some 5 ms
 
 

@@ -40,7 +40,7 @@ class PublicFundingWatcher:
         self._lookup = lookup
         self._watcher = watcher
         self._absent = absent
-        self._stored: dict[int, bytes] = {}  # txids from the database that nobody has asked for yet
+        self._stored: dict[int, bytes] = {}  # txids loaded from the database and not watched yet
         self._candidates: dict[int, bytes] = {}
         self._watched: dict[int, bytes] = {}  # txids
         self._unknown = set[int]()  # to be looked up
@@ -50,7 +50,7 @@ class PublicFundingWatcher:
         self._stored = dict(PUBLIC_FUNDINGS.all.read(store))
 
     def drop_unused(self) -> None:
-        """Once the graph is loaded: delete the rows of channels that it does not have watched."""
+        """Delete the stored txids that the graph did not ask to watch. Call it once that is loaded."""
         for short_channel_id in self._stored:
             self._journal.write(PUBLIC_FUNDINGS.delete, short_channel_id)
         self._stored = {}
@@ -71,7 +71,7 @@ class PublicFundingWatcher:
         return AnnouncedOutput(found.script, found.sat, depth)
 
     def watch(self, short_channel_id: int) -> None:
-        """Have the watcher tell when the channel's output is spent, or was while we were down."""
+        """Watch the channel's funding output for a spend, including one made while we were down."""
         if (txid := self._stored.pop(short_channel_id, None)) is not None:
             self._watch(short_channel_id, txid)
         elif (txid := self._candidates.pop(short_channel_id, None)) is not None:
@@ -96,13 +96,16 @@ class PublicFundingWatcher:
             self._journal.write(PUBLIC_FUNDINGS.delete, short_channel_id)
 
     def look_up(self) -> None:
-        """The channels without a stored txid: our own new ones, and all in the database of an earlier release."""
+        """Look up channels without a stored txid: our own new ones, and those from an earlier release."""
         if self._unknown and not self._is_looking:
             self._is_looking = True
             self._runtime.spawn(self._look_up(), "watch")
 
     async def _look_up(self) -> None:
-        """One block at a time, so that new announcements are not queued behind them. What fails waits for the next block."""
+        """Look up one block at a time, so new announcements do not queue behind them.
+
+        A failed lookup is retried at the next block.
+        """
         tried = set[int]()
         try:
             while left := sorted(self._unknown - tried):

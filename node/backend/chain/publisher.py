@@ -33,9 +33,9 @@ from node.runtime import logs
 from node.runtime.runtime import Runtime
 
 TRIED_S = 10.0  # the longest that a caller waits for the first broadcast
-AT_ONCE = 8  # tries with a new block: a thousand closes leave thousands, and others ask bitcoind meanwhile
+AT_ONCE = 8  # concurrent rebroadcasts: a thousand closes leave thousands, and bitcoind has other callers
 MAX_PAUSE_BLOCKS = 144  # between broadcasts of a transaction with missing inputs
-MAX_CLOSES = 4  # of one channel: a peer can have us sign thousands, and one is enough
+MAX_CLOSES = 4  # mutual closes kept per channel: a peer can make us sign thousands, and one is enough
 MISSING_INPUTS = -25
 
 FUNDING, MUTUAL_CLOSE, CLAIM, COMMITMENT = "funding", "mutual close", "claim", "commitment"
@@ -50,7 +50,7 @@ class BroadcastAction(Enum):
 
 
 def broadcast_action(name: bytes, ch: Channel | None) -> BroadcastAction:
-    """What to do about a transaction of this channel's: its funding, or one that spends that."""
+    """Whether to send, keep or drop a channel's funding transaction, or a spend of it."""
     if ch is None or ch.funding is None:
         return BroadcastAction.DROP
     spent_height = ch.spent.height if ch.spent is not None else 0
@@ -103,7 +103,7 @@ class TxPublisher:
         self._client = client
         self._wallets = wallets
         self._waiting: dict[bytes, _PendingTx] = {}  # by txid
-        self._spenders: dict[Outpoint, set[bytes]] = {}  # txids of those that wait
+        self._spenders: dict[Outpoint, set[bytes]] = {}  # txids of the pending transactions
         self._due: dict[bytes, None] = {}  # txids, to be tried again in this order
         self._is_trying = False
         self._claimed: frozenset[Outpoint] = frozenset()
@@ -132,14 +132,14 @@ class TxPublisher:
         return frozenset().union(*(each.spends for each in self._waiting.values() if each.why == CLAIM))
 
     def transaction(self, name: bytes) -> bytes:
-        """One of `waiting`."""
+        """The raw transaction of a txid in `waiting`."""
         return self._waiting[name].tx
 
     def is_funding(self, name: bytes) -> bool:
         return name in self._waiting and self._waiting[name].why == FUNDING
 
     def unconfirmed_fundings(self) -> list[bytes]:
-        """Those that may yet confirm."""
+        """The funding transactions that may still confirm."""
         fundings = ((name, each.tx) for name, each in self._waiting.items() if each.why == FUNDING)
         return [tx for name, tx in fundings if self._need(name) is BroadcastAction.SEND]
 
@@ -158,15 +158,15 @@ class TxPublisher:
         return waiting.tx if waiting is not None and waiting.why == CLAIM else None
 
     def claims_of(self, outpoint: Outpoint) -> list[bytes]:
-        """The stored claims of an output; more than one where bitcoind's answer to a replacement was lost."""
+        """The stored sweeps of an output. There are several if the answer to a replacement was lost."""
         return sorted(name for name in self._spenders.get(outpoint, ()) if self._waiting[name].why == CLAIM)
 
     def spenders_of(self, outpoint: Outpoint) -> frozenset[bytes]:
-        """Txids of the fundings, closes and claims that spend it, until they are buried."""
+        """The txids of our fundings, closes and sweeps that spend it, until they are deeply confirmed."""
         return frozenset(self._spenders.get(outpoint, ()))
 
     def adopt_claim(self, tx: bytes) -> None:
-        """One of ours that the mempool has, and the store has not."""
+        """Store a sweep of ours that was found in the mempool."""
         self._journal.write(PUBLISHES.add, *BroadcastRow(txid(tx), tx, CLAIM))
         self._keep(txid(tx), _PendingTx(tx, CLAIM))
 
@@ -174,7 +174,7 @@ class TxPublisher:
         self._drop(list(names))
 
     async def send_claim(self, tx: bytes) -> None:
-        """Store it, then broadcast it in place of the claims that it conflicts with. Raises Refused."""
+        """Store a sweep, broadcast it, and drop the sweeps that it replaces. Raises Refused."""
         name, new = txid(tx), _PendingTx(tx, CLAIM)
         is_new = name not in self._waiting
         self._journal.write(PUBLISHES.add, *BroadcastRow(name, tx, CLAIM))
@@ -192,7 +192,7 @@ class TxPublisher:
         )
 
     async def resend_claim(self, name: bytes) -> bool:
-        """Whether the mempool has it now. Raises ChainUnavailable."""
+        """Rebroadcast a sweep, and return whether bitcoind accepted it. Raises ChainUnavailable."""
         try:
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(self._waiting[name].tx)
@@ -227,7 +227,10 @@ class TxPublisher:
         return next((record.channel for record in records if record is not None), None)
 
     def _has_deadline(self, waiting: _PendingTx) -> bool:
-        """The missing input, as a zero-conf funding, may come with any block, and HTLCs cannot wait out a pause."""
+        """Whether the channel has HTLCs, which rules out a backoff.
+
+        A missing input, such as a zero-conf funding, may confirm in any block.
+        """
         channel = self._channel_of(waiting)
         return channel is not None and bool(channel.offered or channel.received)
 
@@ -241,7 +244,10 @@ class TxPublisher:
         task.add_done_callback(lambda _: self._first_tries.pop(name, None))
 
     def _drop_surplus(self, spends: frozenset[Outpoint]) -> list[bytes]:
-        """Of one channel's closes those with the highest fees stay, the older of two that pay the same."""
+        """Keep a channel's MAX_CLOSES mutual closes with the highest fees, the older on a tie.
+
+        Returns the txids of those dropped.
+        """
         rivals = [
             name for name, each in self._waiting.items() if each.why == MUTUAL_CLOSE and each.spends == spends
         ]
@@ -270,7 +276,7 @@ class TxPublisher:
                 del self._spenders[outpoint]
 
     async def tried(self, name: bytes) -> None:
-        """Until bitcoind has answered to this transaction for the first time, or has not within TRIED_S."""
+        """Wait for bitcoind's answer to the first broadcast, for at most TRIED_S."""
         task = self._first_tries.get(name)
         if task is not None:
             await asyncio.wait({task}, timeout=TRIED_S)
@@ -314,7 +320,10 @@ class TxPublisher:
                 await self._client.send_raw_transaction(waiting.tx)
 
     async def _send_ancestors(self, waiting: _PendingTx) -> bool:
-        """Whether all were accepted. Bitcoind's wallet may wait 36 hours to rebroadcast an evicted child or withdrawal."""
+        """Rebroadcast a funding's unconfirmed ancestors. Returns whether there are any and all were accepted.
+
+        bitcoind's wallet may wait 36 hours to rebroadcast an evicted CPFP child or withdrawal.
+        """
         if self._wallets.kind == "builtin":
             return False
         try:
@@ -334,7 +343,8 @@ class TxPublisher:
             await self._send(waiting)
         except BitcoindRpcError as error:
             self._wallets.rejected(name)
-            if waiting.blocks == 0 and waiting.why != MUTUAL_CLOSE:  # of two that both sign, one is enough
+            # both sides may have signed one, and one is enough
+            if waiting.blocks == 0 and waiting.why != MUTUAL_CLOSE:
                 log.warning("not_published", txid=name[::-1].hex(), why=waiting.why, error=str(error))
             if error.code == MISSING_INPUTS:
                 waiting.next_try = waiting.blocks + waiting.pause

@@ -23,7 +23,7 @@ class FundingTxOptions(Struct, frozen=True):
     """Optional constraints on the inputs and fee of a funding transaction."""
 
     coins: tuple[tuple[bytes, int], ...] = ()  # txid and output; none: the wallet chooses
-    feerate_per_kw: int | None = None  # none: what the chain asks for
+    feerate_per_kw: int | None = None  # None: the current estimate
     min_confirmations: int = 0  # of each input
     max_fee_sat: int | None = None
 

@@ -122,7 +122,7 @@ class ChannelEffectHandler(Protocol):
         ...
 
     def on_database_stale(self) -> None:
-        """So has a peer, the chain or a static channel backup, and the channels have been told."""
+        """Called after the channels are marked stale, on proof from a peer, the chain or a backup."""
         ...
 
 
@@ -150,14 +150,14 @@ class ChannelRegistry:
     def __init__(
         self, journal: Journal, seed: bytes, node_secret: bytes, policy: ChannelAcceptanceLimits
     ) -> None:
-        """`delivery` and `decider` are resolved on first use, because both depend on this registry."""
+        """Call `set_handlers` before use: `delivery` and `decider` both depend on this registry."""
         self._journal = journal
         self._seed = seed
         self._node_secret = node_secret
         self.policy = policy
         self.by_id: dict[ChannelId, ChannelRecord] = {}
         self.by_peer: dict[NodeId, dict[ChannelId, ChannelRecord]] = {}
-        self.gone: dict[NodeId, None] = {}  # peers that have left since the dialler looked
+        self.gone: dict[NodeId, None] = {}  # peers that have disconnected since the dialler last checked
         # force-closed, or with the funding output spent: few, and often needed
         self.closing: dict[ChannelId, ChannelRecord] = {}
         # for the static channel backup: channels that were added, removed or changed on chain
@@ -184,7 +184,7 @@ class ChannelRegistry:
 
         Returns the statements that must be committed before the database is used.
         """
-        # a force close that the copy knows of ended its channel for good: that commitment was never revoked
+        # a force close stored in the copy was final, so that commitment was never revoked
         self.apply_all(
             [r for r in self.by_id.values() if r.channel.phase not in ENDED], ev.DatabaseRestored()
         )
@@ -236,7 +236,7 @@ class ChannelRegistry:
         return index, self.keys(index, remote_node_id)
 
     def add(self, channel: Channel, keys: ChannelKeys, key_index: int, effects: fx.Effects) -> ChannelRecord:
-        """A channel that was just made by `open_outgoing` or `open_incoming`."""
+        """Register a new channel from `open_outgoing` or `open_incoming`, and run its effects."""
         record = ChannelRecord(channel, keys, key_index)
         self._enter(record)
         self._interpret(record, effects)

@@ -24,7 +24,7 @@ from node.runtime.runtime import Runtime
 from node.schema.opening import OpenResult
 
 MAX_WAITING = 16
-MAX_ENDED = 64  # kept so that a late caller learns the reason
+MAX_ENDED = 64  # ended opens kept, so that a late caller learns the reason
 MAX_SCRIPTS = 1_000  # of the latest opens; all are stored in one row
 SCRIPTS_KEY = "psbt_scripts"
 ID_SIZE = 4
@@ -76,7 +76,10 @@ class PsbtFundingFlow:
         return [TxOut(effect.amount_sat, effect.script) for _, effect in self.wants]
 
     async def run(self, opening: Awaitable[OpenResult]) -> None:
-        """`opening` opens the channels of `batch`. It outlives the call that began it."""
+        """Await `opening`, which opens the channels of `batch`, and keep its outcome.
+
+        Outlives the API call.
+        """
         try:
             self._outcome = await opening
         except Refused as error:
@@ -86,13 +89,13 @@ class PsbtFundingFlow:
             self._accepted.set()
 
     async def accepted(self) -> None:
-        """Until `outputs` are known. Raises Refused."""
+        """Wait until all peers have accepted and `outputs` are known. Raises Refused."""
         await self._accepted.wait()
         if self.is_over:
             await self.outcome()
 
     async def outcome(self) -> OpenResult:
-        """What was opened. Raises Refused."""
+        """Wait for the result of the open. Raises Refused."""
         await self._ended.wait()
         found = self._outcome
         assert found is not None
@@ -170,7 +173,7 @@ class PsbtFundingFlows:
         return [each for each in self._known.values() if not each.is_over]
 
     def begin(self, count: int, timeout_s: int) -> PsbtFundingFlow:
-        """For so many channels, whose wallet has `timeout_s` to sign. Raises Refused."""
+        """Start an open of `count` channels, whose wallet has `timeout_s` to sign. Raises Refused."""
         if len(self.waiting) >= MAX_WAITING:
             raise Refused(
                 f"{MAX_WAITING} opens wait for a PSBT already; finish or cancel one",
@@ -202,7 +205,10 @@ class PsbtFundingFlows:
                 )
 
     def check_not_paid(self, outputs: Sequence[TxOut], name: bytes | None = None) -> None:
-        """Before a withdrawal, or the broadcast of the transaction `name`. Raises Refused."""
+        """Raise Refused if these outputs pay a PSBT open that the peer has not signed for.
+
+        Called before a withdrawal, or before the transaction `name` is broadcast.
+        """
         for index, output in enumerate(outputs):
             if output.script not in self._opens:
                 continue
@@ -214,7 +220,7 @@ class PsbtFundingFlows:
                 )
 
     def named(self, open_id: str) -> PsbtFundingFlow:
-        """Raises DoesNotExist."""
+        """The open with this id. Raises DoesNotExist."""
         if open_id not in self._known:
             raise DoesNotExist(
                 f"open_id: no open is called {open_id!r:.40}; `psbtopens` lists those that wait. If a restart has "

@@ -114,7 +114,7 @@ class ChannelOpener:
         self._fees: dict[
             ChannelRecord, PolicyOverride
         ] = {}  # chosen for channels that have no permanent id yet
-        self._waiting: dict[ChannelRecord, float] = {}  # until when its funding_created may come
+        self._waiting: dict[ChannelRecord, float] = {}  # the deadline for each one's funding_created
         self._pending_limiter = PendingOpenLimiter(runtime, channels, config, chain)
         self.external = PsbtFundingFlows(runtime, journal, channels, OPEN_TIMEOUT_S)
         self._chain_hash = chain_hash
@@ -122,11 +122,11 @@ class ChannelOpener:
         self.configure(config)
 
     def configure(self, config: ChannelConfig) -> None:
-        """For channels that are opened from now on."""
+        """Set the configuration for channels that are opened from now on."""
         self._config = config
         self._zero_conf_peers = frozenset(map(bytes.fromhex, config.zero_conf_peers))
 
-    # theirs
+    # incoming opens
 
     def open_channel(self, session: Session, message: bolt2.OpenChannel) -> None:
         """Handle a peer's open_channel. The limits on pending channels are checked first."""
@@ -166,7 +166,7 @@ class ChannelOpener:
         self._chain.health.check_channels()
         self._pending_limiter.check(session)
 
-    # ours
+    # outgoing opens
 
     async def open(
         self,
@@ -180,7 +180,10 @@ class ChannelOpener:
         batch: FundingBatch,
         choices: ChannelOverrides = AS_CONFIGURED,
     ) -> ChannelRecord:
-        """A channel of our own, its funding transaction published; `batch`: of all that share it. Raises Refused."""
+        """Open a channel, and return once its funding is published. Raises Refused.
+
+        `batch` has all the channels that share the funding transaction.
+        """
         self._chain.health.check_channels()
         request = OpenRequest(
             command_id=self.new_command(),
@@ -232,14 +235,14 @@ class ChannelOpener:
         return record
 
     def take_fees(self, record: ChannelRecord) -> PolicyOverride | None:
-        """The routing policy chosen at `open`, once: in the turn that first stores the channel."""
+        """Return the routing policy chosen at `open`, once, in the step that first stores the channel."""
         if record.channel.phase in OPENING:
             return None
         fees = self._fees.pop(record, None)
         return None if record.channel.phase is ChannelLifecycle.FORGOTTEN else fees
 
     def batch(self, count: int, funding_options: FundingTxOptions) -> FundingBatch:
-        """For so many channels that one transaction is to fund."""
+        """A batch for `count` channels that share a funding transaction."""
         return FundingBatch(
             self._channels, count, lambda wants: self._chain.fund(wants, _safe(funding_options, wants))
         )
@@ -249,7 +252,7 @@ class ChannelOpener:
         self._batches[record].request_funding(record, effect)
 
     def holds_funding_signed(self, record: ChannelRecord, message: bolt2.FundingSigned) -> bool:
-        """Whether this signature has to wait for others."""
+        """Whether this funding_signed is held until the rest of its batch has signed."""
         batch = self._batches.get(record)
         return batch is not None and batch.sign(record, message)
 
@@ -303,7 +306,10 @@ class ChannelOpener:
 
 
 def _safe(funding_options: FundingTxOptions, wants: FundingRequests) -> FundingTxOptions:
-    """Whoever replaced the parent of a zero-conf funding would void the channel. The wallet selects no such UTXO itself."""
+    """Require confirmed chosen UTXOs for a zero-conf funding: replacing a parent would void the channel.
+
+    The wallet's own coin selection already avoids such UTXOs.
+    """
     if funding_options.coins and any(not record.channel.minimum_depth for record, _ in wants):
         return replace(funding_options, min_confirmations=max(1, funding_options.min_confirmations))
     return funding_options

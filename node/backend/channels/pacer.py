@@ -15,7 +15,7 @@ MIN_WAIT_S = 0.001  # timers are no finer
 
 
 class SigningPacer:
-    """Mutable; one for a channel."""
+    """Decides when one channel signs. Mutable."""
 
     __slots__ = ("_counted_s", "_held_s", "_signatures", "_timer")
 
@@ -27,7 +27,7 @@ class SigningPacer:
 
     @property
     def timer(self) -> asyncio.TimerHandle | None:
-        """That calls `ask_again`."""
+        """The pending timer that calls `ask_again`."""
         return self._timer
 
     def holds(self, channel: Channel, now_s: float, ask_again: Callable[[], None]) -> bool:

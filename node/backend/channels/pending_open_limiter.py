@@ -26,7 +26,7 @@ from node.runtime.runtime import Runtime
 
 LOOK_INTERVAL_S = 5.0
 CROWDED_SHARE = 0.5  # of the slots: from here on we check which channels are really funded
-GRACE_S = 20.0  # until a funding is made, and again until it is in our mempool
+GRACE_S = 20.0  # to create the funding, and again for it to reach our mempool
 OVERFLOW = 5  # times as many slots, for channels in their grace period
 IPV4_SITE_BITS, IPV6_SITE_BITS = 24, 48  # the subnet that one attacker gets easily
 
@@ -37,7 +37,7 @@ class ChainHealthCheck(Protocol):
     """Checks that our view of the chain is current."""
 
     def check_channels(self) -> None:
-        """Raises Refused where it is in no state for new channels."""
+        """Raise Refused if no channel may be opened now."""
         ...
 
 

@@ -39,7 +39,7 @@ class RoutingPolicyStore:
         self._offers: dict[ChannelId, tuple[tuple[ChannelRoutingPolicy, ...], OutgoingChannel]] = {}
 
     def configure(self, config: FeeConfig) -> None:
-        """It holds for a channel once that is renewed."""
+        """Set the configured policy. It applies to a channel once that is renewed."""
         self._configured = PolicyOverride(
             base_msat=config.base_msat, ppm=config.ppm, cltv_delta=config.cltv_delta
         )
@@ -65,7 +65,7 @@ class RoutingPolicyStore:
         return self._set.get(scope or b"", NOTHING)
 
     def set(self, scope: Scope, setting: PolicyOverride) -> None:
-        """Instead of what was set there. It holds for a channel once that is renewed."""
+        """Replace the override at this scope. It applies to a channel once that is renewed."""
         key = scope or b""
         if setting == NOTHING:
             self._set.pop(key, None)
@@ -124,7 +124,7 @@ class RoutingPolicyStore:
         return self._history(record).former_until_s(self._now())
 
     def _history(self, record: ChannelRecord) -> PolicyHistory:
-        """Of a channel that nobody was told of yet, or any more, too."""
+        """The channel's policy history, also if its policy is not announced yet, or any more."""
         known = self._histories.get(record.channel.channel_id)
         return PolicyHistory(routing_policy.resolve(self._settings(record))) if known is None else known
 
@@ -155,7 +155,7 @@ def amounts_msat(record: ChannelRecord, terms: ChannelRoutingPolicy) -> tuple[in
 
 
 def _offer(record: ChannelRecord, honoured: tuple[ChannelRoutingPolicy, ...]) -> OutgoingChannel:
-    """How the channel stands is left out."""
+    """The forwarding candidate from the policy alone, without the channel's current state."""
     now, *former = honoured
     amounts = [amounts_msat(record, terms) for terms in honoured]
     return OutgoingChannel(

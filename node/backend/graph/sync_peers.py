@@ -16,17 +16,17 @@ AGAIN_EVERY_S = 3_600.0  # LND compares its graph as often; a megabyte of the pu
 
 
 class GossipSyncPeers:
-    """Mutable; one for the life of a backend."""
+    """Tracks the gossip sync peers. Mutable; one per backend."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._here: dict[Session, bool] = {}  # who could be asked, each with whether it has channels
-        self._asked: dict[Session, bool] = {}  # and who was
+        self._here: dict[Session, bool] = {}  # connected candidates, each with whether it has channels
+        self._asked: dict[Session, bool] = {}  # those that were asked
         self._another_s = runtime.monotonic() + ANOTHER_EVERY_S
         self._again_s = runtime.monotonic() + AGAIN_EVERY_S
 
     def wants(self, session: Session, *, has_channels: bool) -> bool:
-        """Whether to ask this one, who has just come; it counts as asked then."""
+        """Whether to sync from this newly connected peer. If so, it counts as asked."""
         if not session.features.supports(Feature.GOSSIP_QUERIES):
             return False
         _forget(self._asked)  # they are few, and of those who are here there may be thousands
@@ -36,7 +36,7 @@ class GossipSyncPeers:
         return is_wanted
 
     def another(self) -> Session | None:
-        """Whom else to ask now, of those who are here."""
+        """The next connected peer to sync from, if one is due."""
         _forget(self._asked)
         _forget(self._here)
         now_s = self._runtime.monotonic()
@@ -54,7 +54,7 @@ class GossipSyncPeers:
 
     @property
     def silent(self) -> Session | None:
-        """One of those who were asked, if none of them has answered."""
+        """A sync peer, if none of them has answered."""
         _forget(self._asked)
         return next(iter(self._asked), None) if all(each.ignores_queries for each in self._asked) else None
 
@@ -66,6 +66,6 @@ class GossipSyncPeers:
 
 
 def _forget(sessions: dict[Session, bool]) -> None:
-    """Those who have left."""
+    """Remove the ended sessions."""
     for session in [each for each in sessions if each.state is not SessionState.READY]:
         del sessions[session]

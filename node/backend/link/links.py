@@ -187,7 +187,7 @@ class FrontendLink(asyncio.Protocol):
             frame, self._out, self._out_bytes = b"".join((*self._out, frame)), [], 0
         if self._transport is None or not frame:
             return
-        if not self._identity.may_speak():  # fenced: the frontend finds whoever leads now
+        if not self._identity.may_speak():  # fenced: the frontend will find the new leader
             self._transport.abort()
             return
         self._transport.write(frame)
@@ -211,12 +211,12 @@ class FrontendLink(asyncio.Protocol):
             self.write(frames.control(PeerHasChannels(session.number)))
 
     def seal_acks(self) -> None:
-        """A transaction is closed: what was taken over so far may be acknowledged once it is durable."""
+        """Seal the acks of a closed transaction. They are sent once it is durable."""
         self._durable_acks |= self._acks
         self._acks.clear()
 
     def flush_acks(self) -> None:
-        """The sealed transaction is durable."""
+        """Send the sealed acks, now that their transaction is durable."""
         acks, self._durable_acks = self._durable_acks, {}
         self.write(frames.control(SessionAcks(tuple(acks.items()))) if acks else b"")
 

@@ -38,7 +38,7 @@ class MessageScheduler:
         self._is_due = False
 
     def know(self, session: int) -> None:
-        """Its peer has channels."""
+        """Mark the session's peer as having channels."""
         self._known.add(session)
 
     def take(self, session: int, work: Work) -> None:
@@ -64,7 +64,7 @@ class MessageScheduler:
         return True
 
     def forget(self, session: int) -> None:
-        """It is over."""
+        """Drop the queue of an ended session."""
         self._waiting.pop(session, None)
         self._known.discard(session)
 

@@ -75,7 +75,7 @@ class SharedLimits:
         self._shares: dict[str, _FrontendShare] = {}
 
     def beat(self) -> None:
-        """Tell every frontend its shares."""
+        """Send every frontend its shares."""
         links = {name: link for name, link in self._links.items() if CAPABILITY in link.capabilities}
         shares = {name: self._share(name, link) for name, link in links.items()}
         self._shares = shares

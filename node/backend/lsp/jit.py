@@ -43,7 +43,7 @@ log = logs.get("lsp")
 
 class JitPart(NamedTuple):
     held: HeldForward
-    forward: relay.ForwardDecision  # but for its channel
+    forward: relay.ForwardDecision  # its channel id is set when it is forwarded
     until_s: float
 
 
@@ -91,7 +91,7 @@ class JitChannels:
         return self._current(order).state is not ChannelOrderState.PAID
 
     def is_part(self, held: HeldForward) -> bool:
-        """Of a forward that another channel of the client could carry: whether it pays for an order.
+        """Whether a forward that another channel of the client could carry pays for an order.
 
         The client's ordinary invoices may name the same SCID. Their route hints have a fee, and an order's has none.
         A payer may overpay that, so a payment that is known to be the order's is told by its hash.
@@ -104,7 +104,7 @@ class JitChannels:
         return is_known or amount_msat(held) in (held.htlc.amount_msat, order.terms.payment_msat)
 
     def take(self, held: HeldForward) -> bool:
-        """Whether a forward is for an order, and taken care of."""
+        """Hold or fail a forward that is for a JIT order. Returns False if it is not for one."""
         order = self._orders.get(held.opened.payload.short_channel_id or 0)
         if (
             order is None
@@ -159,7 +159,7 @@ class JitChannels:
             self._expire(order)
 
     def count_fees(self) -> list[ChannelOrder]:
-        """Brings the orders that were unpaid up to date."""
+        """Update the unpaid JIT orders from their channels, and return them."""
         return [
             self._current(each)
             for each in list(self._orders.unpaid.values())
@@ -210,7 +210,7 @@ class JitChannels:
 
     def _payment(self, order: ChannelOrder, channel: Channel | None) -> list[JitPart]:
         """The parts of the first payment that is complete. One payment at a time, or each would pay the fee."""
-        # it has claimed parts, and not those with the fee
+        # the client has claimed some parts, but not those that carry the fee
         if channel is not None and channel.totals.sent_msat:
             return []
         size_msat = _terms(order).payment_msat
@@ -312,7 +312,10 @@ class JitChannels:
         return ""
 
     def _current(self, order: ChannelOrder) -> ChannelOrder:
-        """The channel counts what was withheld of claimed HTLCs, in the transaction that stores their preimage."""
+        """The order with its paid fee updated from the channel.
+
+        The channel counts the fee withheld from claimed HTLCs, in the transaction that stores their preimage.
+        """
         order = self._orders.current(order)
         record = self._orders.channel(order) if order.is_unpaid else None
         if record is None or record.channel.totals.withheld_msat == order.paid_msat:
@@ -358,7 +361,7 @@ def _fee_msat(terms: JitOrderTerms, parts: list[JitPart]) -> int:
 
 
 def _shares(order: ChannelOrder, channel: Channel, parts: list[JitPart]) -> list[int] | None:
-    """Of what is still owed, and is not in flight."""
+    """Each part's share of the fee that is still owed and not in flight."""
     fee_msat = _fee_msat(_terms(order), parts)
     pending_msat = sum(
         h.extra_fee_msat for h in channel.offered.values() if not isinstance(h.resolution, FulfillResolution)

@@ -80,7 +80,7 @@ class Lsp:
         self.purchases.load(store)
 
     def resume(self) -> None:
-        """Before HTLCs are decided: a channel may have been stored, and its order not told, when we were killed."""
+        """Update the orders before HTLCs are processed: a crash may have stored only their channels."""
         for order in self.orders:
             self.orders.current(order)
         self._prepaid.resume()

@@ -55,7 +55,7 @@ class OfflineHolds:
         return [(record.node_id, *each) for record, waiting in self._held.items() for each in waiting]
 
     def take(self, held: HeldForward) -> bool:
-        """Of a forward that would fail: whether it waits now. It does if it would pass with the wallet online."""
+        """Hold a forward that would succeed if the wallet were online, and return whether it is held."""
         if not self._hold_s:
             return False
         if held.htlc.key in self._keys:
@@ -83,7 +83,7 @@ class OfflineHolds:
         return True
 
     def _as_if_online(self, short_channel_id: int, came_by: ChannelId) -> list[relay.OutgoingChannel]:
-        """The wallet's offline channels, less what waits for each."""
+        """The wallet's offline channels as if online, with their balances less the held forwards."""
         found = []
         for outgoing in self._lookup(short_channel_id, came_by):
             record = self._channels.by_id[outgoing.channel_id]
@@ -112,7 +112,7 @@ class OfflineHolds:
                 self._held[record] = kept
 
     def _release(self, held: HeldForward, outcome: str) -> bool:
-        """Whether an answer still counts."""
+        """Stop holding a forward, and return whether its HTLC is still unresolved."""
         incoming = held.htlc.key.channel_id
         self._keys.remove(held.htlc.key)
         self._by_incoming[incoming] -= 1

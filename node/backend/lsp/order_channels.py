@@ -71,7 +71,10 @@ class OrderChannelOpener:
         fee_msat: int,
         announce: bool = False,
     ) -> None:
-        """`objection`: why not to fund it after all, once the client has said its limits. Raises Refused."""
+        """Open the order's channel. Raises Refused.
+
+        `objection` returns a reason not to fund it, once the client's accept_channel has given its limits.
+        """
         purse = FundingTxOptions(max_fee_sat=max_funding_fee_sat(fee_msat, self.config.chain_fee_percent))
         async with self._chain.precedence.sale():
             opened = self._opened
@@ -81,7 +84,7 @@ class OrderChannelOpener:
                 is_contended = self._opened != opened or self._funding - {order.alias}
                 self._funding.discard(order.alias)
                 await self._chain.fundings.unlock_released()
-                # a timeout is final, or those that stall would keep each other going
+                # a timeout is final, or stalling clients would keep each other's retries going
                 if is_contended and not isinstance(error, OpenTimedOut):
                     raise UtxosContended(str(error)) from error
                 raise
@@ -132,7 +135,7 @@ class OrderChannelOpener:
         await chain.publisher.tried(record.channel.funded.funding.txid)
 
     async def _look(self, order: ChannelOrder) -> None:
-        """Whether the funding is published. A broadcast's answer would be lost with a restart or a timeout."""
+        """Check whether the funding is published. A restart or timeout can lose a broadcast's answer."""
         if (record := self._orders.channel(order)) is None:
             return
         self._look_s[order.alias], funding = math.inf, record.channel.funded.funding

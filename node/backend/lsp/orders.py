@@ -60,7 +60,7 @@ class LspOrderBook:
             self._enter(order)
 
     def add(self, order: ChannelOrder) -> None:
-        """Raises LspsRefused."""
+        """Add an order within the limits. Raises LspsRefused."""
         if any(o.node_id == order.node_id and o.is_defaulted for o in self.unpaid.values()):
             raise LspsRefused(
                 LspsErrorCode.CLIENT_REJECTED, "a channel was opened for you and not paid for; try tomorrow"
@@ -107,7 +107,7 @@ class LspOrderBook:
                 del self._without_channel[order.node_id]
 
     def channel(self, order: ChannelOrder) -> ChannelRecord | None:
-        """Once its funding is signed, and until it is resolved on-chain."""
+        """The order's channel, from its signed funding until it is fully closed."""
         for record in self._channels.of_peer(order.node_id):
             if record.channel.alias == order.alias and record.channel.local_commit is not None:
                 return record

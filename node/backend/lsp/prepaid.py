@@ -52,7 +52,10 @@ class PrepaidChannels:
         }
 
     async def create(self, order: ChannelOrder) -> ChannelOrder:
-        """With its invoice. The order comes first: it counts against the limits, and has the invoice deleted. Raises Refused."""
+        """Add an order and create its hold invoice. Raises Refused.
+
+        The order comes first: it counts against the limits, and pruning it deletes the invoice.
+        """
         terms = _terms(order)
         self._orders.add(order)
         self._by_hash[terms.payment_hash] = order.alias

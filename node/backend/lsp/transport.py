@@ -102,7 +102,7 @@ class LspsTransport:
         }
 
     async def ask(self, node_id: NodeId, method: str, params: Json, kind: type[R]) -> R:
-        """As a client. Raises Refused."""
+        """Send a request to an LSP, and return its result. Raises Refused."""
         if (session := self._session_of(node_id)) is None:
             raise Refused(
                 f"node_id: {node_id.hex()} is not connected; connect to this peer first",

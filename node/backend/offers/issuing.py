@@ -48,7 +48,7 @@ class OfferIssuer:
         quantity_max: int | None,
         blinded: bool | None,
     ) -> OwnOffer:
-        """Durable on return. Raises Refused."""
+        """Create an offer, durably. Raises Refused."""
         parts, metadata = self._parts, self._parts.runtime.entropy(METADATA_SIZE)
         expires_at_s = None if expiry_s is None else parts.door.expires_at_s(expiry_s)
         paths = parts.door.paths(metadata, blinded)
@@ -131,7 +131,7 @@ class OfferIssuer:
         return own is None or own.offer.fields.offer_paths is not None
 
     def count(self, offer_id: bytes, received_msat: int) -> None:
-        """In the transaction that stores the payment."""
+        """Count a payment of the offer, in the transaction that stores it."""
         if (own := self.table.kept.get(offer_id)) is not None:
             self.table.write(
                 replace(own, payments=own.payments + 1, received_msat=own.received_msat + received_msat)

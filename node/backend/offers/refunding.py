@@ -24,7 +24,7 @@ from node.runtime import logs
 from node.wire.bolt12 import InvoiceRequestFields
 from node.wire.codec import decode_tlvs
 
-MAX_TRIES = 10  # payments for one refund: each leaves a row, and whoever has the refund can make them fail
+MAX_TRIES = 10  # payments for one refund: each leaves a row, and any holder of the refund can make them fail
 MAX_PARTS, PAYMENT_TIMEOUT_S = 8, 60.0
 CANNOT_PAY = "the payer cannot pay this invoice"  # reveals nothing of our channels and limits
 
@@ -91,7 +91,7 @@ class RefundPayer:
         blinded: bool | None,
         signed: bool,
     ) -> OwnRefund:
-        """Durable on return. Raises Refused."""
+        """Create a refund, durably. Raises Refused."""
         parts, metadata = self._parts, self._parts.runtime.entropy(METADATA_SIZE)
         expires_at_s, paths = parts.door.expires_at_s(expiry_s), parts.door.paths(metadata, blinded)
         secret = parts.keyring.secret(metadata, is_hidden=bool(paths))

@@ -48,7 +48,7 @@ class ReplyAttempts:
         return attempt
 
     def paid(self, payment_hash: bytes) -> None:
-        """The way of its invoice works."""
+        """Note that the invoice was paid, so the route of its reply works."""
         if (place := self._places.pop(payment_hash, None)) is not None:
             self._last[place] = self._last[place]._replace(payment_hash=b"")
 

@@ -60,7 +60,7 @@ class BlindedInvoiceIssuer:
         hidden: bool,
         named: Container[bytes] | None = None,
     ) -> BlindedInvoiceFields:
-        """`named`: the peers that the payer knows from the offer. Raises Refused."""
+        """Issue an invoice. `named` are the peers that the offer reveals. Raises Refused."""
         if not 0 < amount_msat <= MAX_MSAT:
             raise Invalid(f"amount_msat: {amount_msat} is out of range; use 1 to {MAX_MSAT}")
         if len(origin) > MAX_ORIGIN_BYTES:
@@ -89,7 +89,7 @@ class BlindedInvoiceIssuer:
         return [each for each in records if self._is_public(each) or each.node_id in (named or ())]
 
     def _is_public(self, record: ChannelRecord) -> bool:
-        """Of its peer."""
+        """Whether the channel's peer is a public node."""
         return (
             record.channel.announcement.remote_signatures is not None or record.node_id in self._graph.nodes
         )
@@ -97,7 +97,11 @@ class BlindedInvoiceIssuer:
     def _paths(
         self, usable: list[ChannelRecord], ticket: StatelessInvoice, height: int, *, hidden: bool
     ) -> list[tuple[BlindedPath, BlindedPayInfo]]:
-        """A path that begins at us costs the payer nothing and covers every announced channel, but names us."""
+        """Build the blinded paths.
+
+        A path that begins at us costs the payer nothing and covers every announced channel, but reveals our
+        node id.
+        """
         entropy, node_id = self._runtime.entropy, self._node_id
         public = [] if hidden else [r for r in usable if r.channel.announcement.remote_signatures is not None]
         paths = []
@@ -108,7 +112,7 @@ class BlindedInvoiceIssuer:
             usable = [r for r in usable if r.channel.announcement.remote_signatures is None]
         dummy_hops = entropy(1)[0] % (MAX_DUMMY_HOPS + 1)
         for entrance in self._entrances(usable, ticket.amount_msat):
-            with suppress(Refused):  # a peer with absurd terms is left out
+            with suppress(Refused):  # a peer whose fees cannot be encoded is left out
                 paths.append(
                     blinded_invoice.payment_path(entropy(32), node_id, ticket, height, entrance, dummy_hops)
                 )
@@ -117,20 +121,23 @@ class BlindedInvoiceIssuer:
         return paths or [blinded_invoice.payment_path(entropy(32), node_id, ticket, height, None)]
 
     def _entrances(self, records: list[ChannelRecord], amount_msat: int) -> Iterator[IntroductionHop]:
-        """Peers that payers can find come first, then those that can bring the most."""
+        """Candidate introduction nodes: public peers first, then by inbound liquidity."""
         able = [(r, _inbound_msat(r)) for r in records if r.channel.features.route_blinding]
         able.sort(key=lambda each: (each[0].node_id in self._graph.nodes, each[1]), reverse=True)
         for record, (lower_msat, upper_msat) in able:
             hop = self._terms.inbound_hop(record)
             least_msat, most_msat = self._terms.amounts_in_msat(record)
-            if upper_msat < amount_msat:  # only then is the balance told: the payer has to split
+            if upper_msat < amount_msat:  # only then is the balance revealed: the payer has to split
                 most_msat = min(most_msat, lower_msat)
             if hop is not None and least_msat <= min(most_msat, amount_msat):
                 yield IntroductionHop(hop, least_msat, most_msat)
 
 
 def _inbound_msat(record: ChannelRecord) -> tuple[int, int]:
-    """Bounds of what a channel can receive. Anybody can request invoices, and would see each payment in an exact figure."""
+    """Rounded bounds of a channel's inbound liquidity.
+
+    Anybody can request invoices, and an exact figure would reveal each payment.
+    """
     exact_msat = receivable_msat(record.channel)
     step_msat = 1 << max(0, exact_msat.bit_length() - BALANCE_BITS)
     lower_msat = exact_msat - exact_msat % step_msat

@@ -31,8 +31,8 @@ KEY = "interceptor"  # stored while an interceptor is in use
 # How long held forwards wait for the interceptor to reconnect. When we restart, its stream ends a moment
 # before we do, and its last answer may be lost.
 RETURN_S = WaitKind.INTERCEPTOR_RETURN.deadline.s
-MAX_HELD = 2_000  # forwards at once, of some 3 KB each; whoever decides takes seconds, not hours
-KEEPALIVE_S = 15.0  # without a forward: the listener sees that we are there
+MAX_HELD = 2_000  # forwards, of some 3 KB each; an interceptor answers in seconds, not hours
+KEEPALIVE_S = 15.0  # of silence, after which the listener gets a keepalive
 
 log = logs.get("intercept")
 
@@ -40,7 +40,7 @@ log = logs.get("intercept")
 class HeldForward(NamedTuple):
     """A forward that waits for an answer."""
 
-    record: ChannelRecord  # of the channel that it came by
+    record: ChannelRecord  # of the incoming channel
     effect: fx.HtlcLockedIn
     htlc: relay.IncomingHtlc
     opened: relay.DecodedOnion
@@ -52,7 +52,7 @@ class HeldForward(NamedTuple):
 
     @property
     def is_open(self) -> bool:
-        """Whether an answer still counts."""
+        """Whether the HTLC is still unresolved."""
         pending = self.record.channel.received.get(self.htlc.key.htlc_id)
         return pending is not None and pending.resolution is None
 
@@ -71,7 +71,7 @@ class HtlcInterceptor:
         self._unsent: dict[HtlcKey, None] = {}
         self._wake = asyncio.Event()
         self._settling = asyncio.Lock()
-        self._left_s: float | None = None  # when the last listener did; None: not before we have started
+        self._left_s: float | None = None  # when the last listener left; None until the first sweep
         self.has_listener = False
 
     def load(self, store: Store) -> None:
@@ -82,7 +82,7 @@ class HtlcInterceptor:
     def held(self) -> list[HeldForward]:
         return list(self._held.values())
 
-    # asking
+    # intercepting
 
     def _take(
         self,
@@ -91,7 +91,7 @@ class HtlcInterceptor:
         htlc: relay.IncomingHtlc,
         opened: relay.DecodedOnion,
     ) -> bool:
-        """Whether this HTLC waits for an answer now."""
+        """Hold the forward, or fail it if too many are held. Returns False if it is not intercepted."""
         held, payload = HeldForward(record, effect, htlc, opened), opened.payload
         if (
             opened.next_onion is None
@@ -177,7 +177,7 @@ class HtlcInterceptor:
         self._htlcs.htlc_ready(held.record, held.effect, replace(held.opened, payload=changed))
 
     def fail(self, key: HtlcKey) -> None:
-        """Raises DoesNotExist."""
+        """Fail the forward with temporary_channel_failure. Raises DoesNotExist."""
         secret = self._pop(key).opened.shared_secret
         self._htlcs.fail(fail_htlc(key, secret, TemporaryChannelFailure(b"")))
 
@@ -190,7 +190,7 @@ class HtlcInterceptor:
             await self._journal.stored()
             known = await self._receiving.find(payment_hash)
             held = self._pop(key)
-            if self._htlcs.is_claimable(key):  # else the chain has the last word
+            if self._htlcs.is_claimable(key):  # otherwise it is resolved on chain
                 self._receiving.keep_forward(known, held.htlc, preimage)
             self._htlcs.settle(SettleHtlc(key, preimage))
         await self._journal.stored()

@@ -31,7 +31,10 @@ class InvoiceExpiry:
         expire: Callable[[Sequence[bytes]], Awaitable[int]],
         keep_s: Callable[[], int],
     ) -> None:
-        """`expire` marks those of the hashes that nobody is paying, and counts them. `keep_s` of 0 keeps them for ever."""
+        """`expire` marks the invoices without HTLCs as expired, and returns their count.
+
+        `keep_s` is the retention time; 0 keeps them for ever.
+        """
         self._runtime = runtime
         self._journal = journal
         self._store = store
@@ -51,7 +54,7 @@ class InvoiceExpiry:
         self._oldest_expired_s = min(self._oldest_expired_s, row.expired_s or math.inf)
 
     def sweep(self) -> None:
-        """Once a second."""
+        """Start expiring and deleting the invoices that are due. Called once a second."""
         if not self._is_busy and (self._next_expiry_s < self._runtime.now() or self._is_deletion_due()):
             self._is_busy = True
             self._runtime.spawn(self._catch_up(), "invoice expiry")

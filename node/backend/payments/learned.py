@@ -14,13 +14,11 @@ from node.pathfinding.score_table import ScoreTable
 
 BALANCE, NODE, PAIR = range(3)  # the kinds of rows
 
-Stored = tuple[
-    int, list[int | float]
-]  # counts up with each change, so that the oldest is known again; the values
+Stored = tuple[int, list[int | float]]  # a change counter, which restores the order by age, and the values
 
 
 class MissionControlStore:
-    """The table is a copy of what is in memory, so it has the same limits."""
+    """Mirrors the in-memory scores in a table, which therefore has the same limits."""
 
     def __init__(self, journal: Journal, liquidity: LiquidityScorer, history: PairHistory) -> None:
         self._journal = journal

@@ -52,15 +52,15 @@ class RouteFinder:
         self._topology.apply(delta)
 
     def loaded(self) -> None:
-        """The graph was taken from the store."""
+        """Called once the graph is loaded from the store."""
         self._topology.expire()
 
     def topology(self) -> RoutingGraph:
-        """As of the last `refreshing`."""
+        """The routing graph as of the last `refreshing`."""
         return self._topology
 
     def free_slots(self) -> list[int]:
-        """How many HTLCs more each usable channel of ours takes."""
+        """The free HTLC slots of each usable channel of ours."""
         return [free_slots(r.channel) for r in self._channels.by_id.values() if r.channel.is_usable]
 
     def is_any_full(self) -> Work[bool]:
@@ -122,7 +122,7 @@ class RouteFinder:
         return routes.finding_routes(self._topology, self._liquidity, wanted, self._now())
 
     def _why_no_route(self, wanted: routes.RouteRequest) -> Work[str]:
-        """The limit without which there would be one, found by at most two more searches."""
+        """Explain which limit prevents a route, with at most two more searches."""
         unlimited = replace(wanted, max_fee_msat=max(wanted.amount_msat, UNLIMITED_FEE_MSAT))
         if found := (yield from self._routes(unlimited)):
             costs = f"one costs {sum(map(fee_msat, found))} msat"
@@ -139,7 +139,7 @@ class RouteFinder:
         return f"no route{self._offline_peers()}"
 
     def _offline(self) -> set[NodeId]:
-        """The peers whose open channels wait for them."""
+        """The offline peers with which we have open channels."""
         return {each.node_id for each in self._channels.by_id.values() if _waits_for_peer(each.channel)}
 
     def _is_disabled(self, node_id: bytes) -> bool:
@@ -152,7 +152,10 @@ class RouteFinder:
         return f"; {count} of our peers {'is' if count == 1 else 'are'} offline" if count else ""
 
     def refreshing(self) -> Work[None]:
-        """Take in the channels that came or went. `along`, `import_bounds` and `probability` do not wait for that."""
+        """Apply added and removed channels to the routing graph.
+
+        `along`, `import_bounds` and `probability` do not wait for that.
+        """
         return self._claims.refreshing(self._now())
 
     def failure_code(self, request: send.FindRoutes) -> Work[ErrorCode]:
@@ -196,7 +199,10 @@ class RouteFinder:
         return route_along(self._topology, local, nodes, amount_msat, final_expiry_delta, last)
 
     def _local_channels(self, wanted: tuple[int, ...], last: set[int]) -> Iterable[routes.LocalChannel]:
-        """Those that may be used, by their aliases; none named: all but the `last`, by which a payment is to come back."""
+        """Our usable channels with the aliases in `wanted`, or all if it is empty.
+
+        The channels in `last`, by which a circular payment is to return, are left out.
+        """
         policy = self._channels.policy
         return (
             routes.LocalChannel(
@@ -216,7 +222,7 @@ class RouteFinder:
         self._liquidity.learn(self._topology, observations, self._now())
 
     def track(self, route: Route, *, is_in_flight: bool) -> None:
-        """An HTLC of ours has begun or ended: until it ends, other payments find so much less on its route."""
+        """Count an HTLC of ours against its route's liquidity while it is in flight."""
         for before, hop in pairwise(route):
             channel = hop.short_channel_id, direction(before.node_id, hop.node_id)
             busy_msat = self._busy_msat.pop(channel, 0) + (
@@ -239,7 +245,7 @@ class RouteFinder:
             self._liquidity.import_bounds(short_channel_id, direction(*pair), bounds_msat, seen_s)
 
     def probability(self, pair: Pair, amount_msat: int) -> float | None:
-        """That the best public channel from one node to the other passes this amount; None without such a channel."""
+        """The success probability of this amount over the pair's best public channel; None without one."""
         topology, liquidity, now_s = self._topology, self._liquidity, self._now()
         edges = enabled_edges(topology, *pair)
         if not edges:

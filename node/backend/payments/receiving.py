@@ -64,7 +64,7 @@ class InvoiceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     made: int = 0  # history numbers of its creation and its payment
     paid: int = 0
     custom_records: CustomRecords = ()  # of a keysend
-    is_in_doubt: bool = False  # held in stale channels only: it may have been settled or cancelled since
+    is_in_doubt: bool = False  # held only in stale channels: it may have been settled or cancelled since
     htlcs: tuple[InvoiceHtlcRecord, ...] = ()
     origin: bytes = b""  # of a blinded invoice: what it was issued for
     # a keysend with the hash of a blinded offer's invoice, which has a row of its own
@@ -73,7 +73,7 @@ class InvoiceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def key(self) -> bytes:
-        """Of its row."""
+        """The key of its row."""
         return _beside(self.payment_hash) if self.is_beside_invoice else self.payment_hash
 
     @property
@@ -88,7 +88,7 @@ class InvoiceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_unstored(self) -> bool:
-        """A blinded invoice that is not paid yet: any of its HTLCs can bring it back."""
+        """Whether it is an unpaid blinded invoice, which any of its HTLCs can recreate."""
         return not self.bolt11 and not self.made
 
 
@@ -157,14 +157,15 @@ class PaymentReceiver:
         self._rows: InvoiceTable
         self._expiry: InvoiceExpiry
         self._open: dict[bytes, InvoiceRecord] = {}  # those that may still be paid
-        self._waiting: dict[bytes, None] = {}  # sets of parts that are not complete
-        self._on_chain: dict[HtlcKey, bytes] = {}  # stranded parts of claimed payments, and their hashes
+        self._waiting: dict[bytes, None] = {}  # hashes of incomplete MPP sets and of held payments
+        # parts of settled payments that await an on-chain claim, and their hashes
+        self._on_chain: dict[HtlcKey, bytes] = {}
         # keysends and blinded payments whose hash is being looked up; the channels' HTLC limits bound them
         self._unchecked: dict[HtlcKey, tuple[relay.IncomingHtlc, relay.FinalHopDecision]] = {}
 
     @property
     def open_invoices(self) -> Mapping[bytes, InvoiceRecord]:
-        """Those in memory, by payment hash."""
+        """The invoices in memory, by payment hash."""
         return self._open
 
     @property
@@ -200,10 +201,11 @@ class PaymentReceiver:
         route_hints: tuple[tuple[Bolt11RouteHintHop, ...], ...] = (),
         fallbacks: tuple[InvoiceFallback, ...] = (),
     ) -> InvoiceRecord:
-        """A new invoice, durable; `about`: its description, or the hash of one that is elsewhere.
+        """Create an invoice, durably. Raises Refused for values that an invoice cannot hold.
 
-        `final_blocks`: its min_final_cltv_expiry_delta. `description`: kept for us, where `about` is a hash. Without
-        `route_hints`, it has those that payers need to find us. Raises Refused for what an invoice can't say.
+        `about` is its description or description hash. With a hash, `description` is stored for our own use.
+        `final_blocks` is its min_final_cltv_expiry_delta. Without `route_hints`, it gets those that payers
+        need to reach us.
         """
         if not 0 < expiry_s <= MAX_EXPIRY_S:
             raise Invalid(f"expiry_s: {expiry_s} is out of range; use 1 to {MAX_EXPIRY_S}")
@@ -345,7 +347,7 @@ class PaymentReceiver:
             self._rows.delete(payment_hash)
 
     async def _expire(self, hashes: Sequence[bytes]) -> int:
-        """Mark them as expired, but for those with HTLCs, which settle or time out first. Returns how many."""
+        """Mark invoices as expired, and return how many. Those with HTLCs settle or time out first."""
         expired = 0
         for payment_hash, stored in (await self._rows.read(hashes)).items():
             row = self._open.get(payment_hash) or msgspec.msgpack.decode(stored.data, type=InvoiceRecord)
@@ -357,7 +359,7 @@ class PaymentReceiver:
         return expired
 
     def _forget_expired(self) -> None:
-        """Nothing is accepted for them any more; the database still has them."""
+        """Drop expired invoices from memory. They accept no payment, and stay in the database."""
         now_s = self._runtime.now()
         for payment_hash, row in list(self._open.items()):
             promise = row.state.promise
@@ -365,14 +367,14 @@ class PaymentReceiver:
                 del self._open[payment_hash]
 
     async def find(self, payment_hash: bytes) -> InvoiceRecord | None:
-        """What became of an invoice, or of a keysend, at the moment when this returns; it may not be durable yet."""
+        """The record of an invoice or keysend as of the moment of return. It may not be durable yet."""
         stored = {} if payment_hash in self._open else await self._rows.read((payment_hash,))
         if (row := self._open.get(payment_hash)) is not None:
             return row
         return msgspec.msgpack.decode(stored[payment_hash].data, type=InvoiceRecord) if stored else None
 
     async def preimages(self, hashes: Sequence[bytes]) -> list[bytes | None]:
-        """Of invoices that are settled as soon as they are paid; that of a hold invoice is its owner's to release."""
+        """The preimages of these invoices. None for a hold invoice, which only its owner may settle."""
         known = {each: self._open[each] for each in hashes if each in self._open}
         for payment_hash, stored in (await self._rows.read(set(hashes) - set(known))).items():
             known[payment_hash] = msgspec.msgpack.decode(stored.data, type=InvoiceRecord)
@@ -399,7 +401,7 @@ class PaymentReceiver:
             self._unchecked[htlc.key] = htlc, final
 
     def _needs_lookup(self, htlc: relay.IncomingHtlc, final: relay.FinalHopDecision) -> bool:
-        """Whether it brings its own invoice, which may have been paid before."""
+        """Whether it is a keysend or pays a stateless invoice, whose hash may have been paid before."""
         if final.path_id is not None:
             return self._ticket(htlc, final) is not None
         return final.payload.keysend_preimage is not None and not self._htlcs.payer.is_circular(
@@ -412,9 +414,11 @@ class PaymentReceiver:
         return verify_path_id(self._blinded.key, final.path_id, htlc.payment_hash)
 
     async def _check_keysends(self) -> None:
-        """A hash is paid once. Payers and forwarding nodes know old preimages, and a keysend must not pass for that payment.
+        """Reject keysends and blinded payments whose hash is already in the database.
 
-        But a refusal would tell the payer of a blinded offer that we issued it. That keysend is taken, as any node would.
+        Payers and forwarding nodes know old preimages, and a keysend must not pass for that payment. But a
+        refusal would tell the payer of a blinded offer that we issued it, so that keysend is accepted, as any
+        node would.
         """
         while batch := list(islice(self._unchecked.values(), MAX_LOOKUPS)):
             try:
@@ -489,7 +493,7 @@ class PaymentReceiver:
                 self._books.events.emit("htlc", settled)
 
     def _new_row(self, htlc: relay.IncomingHtlc, final: relay.FinalHopDecision) -> InvoiceRecord:
-        """The blinded invoice that the HTLC brings along, or else a blank."""
+        """The record of the stateless invoice in the HTLC's path_id, or else a blank record."""
         payment_hash, ticket = htlc.payment_hash, self._ticket(htlc, final)
         if ticket is None or (description := self._bolt12.describe(ticket.origin)) is None:
             blank = receive.IncomingPayment(payment_hash=payment_hash)
@@ -513,7 +517,8 @@ class PaymentReceiver:
             and not self.holds(htlc)
             and self._bolt12.describe(row.origin) is None
         ):
-            self._reject(htlc, final)  # refused since its first part, which times out
+            # the offer has stopped taking payments since the first part, which times out
+            self._reject(htlc, final)
             return row
         event = receive.PartArrived(
             htlc=htlc,
@@ -540,7 +545,10 @@ class PaymentReceiver:
         return self._advance(self._stranded(row), event, arrived)
 
     def part_removed(self, record: ChannelRecord, key: HtlcKey) -> None:
-        """A received HTLC is gone for good: with its channel, or off-chain because the close that was seen never confirmed."""
+        """Handle the final removal of a received HTLC that awaited an on-chain claim.
+
+        It ends with its channel, or off chain if the close that we saw never confirmed.
+        """
         if key not in self._on_chain:
             return
         if record.channel.phase in ENDED:
@@ -549,7 +557,7 @@ class PaymentReceiver:
             self._resolve(key, is_claimed=True)
 
     def follow_claims(self, record: ChannelRecord) -> None:
-        """Record what the chain has decided about the stranded parts in a force-closed channel."""
+        """Record the on-chain outcome of the payment parts in a force-closed channel."""
         channel = record.channel
         keys = (HtlcKey(channel.channel_id, False, htlc_id) for htlc_id in channel.received)
         if waiting := [key for key in keys if key in self._on_chain]:
@@ -581,7 +589,7 @@ class PaymentReceiver:
                 self._advance(row, tick)
 
     def _doubted(self, row: InvoiceRecord) -> InvoiceRecord:
-        """Store whether a held payment is only in stale channels, since that doubt outlives them."""
+        """Store whether a held payment is only in stale channels. The flag outlives those channels."""
         if row.state.status != receive.IncomingPhase.HELD.value:
             return row
         stale = [channel.is_stale for channel in self._channels_of(row) if channel is not None]
@@ -628,7 +636,7 @@ class PaymentReceiver:
                     self._write(row)
                     if row.origin:
                         self._bolt12.paid(row)
-                    if not is_ours:  # what comes back is no income
+                    if not is_ours:  # a circular payment is no income
                         self._books.received(amount_msat)
                 case SettleHtlc():
                     self._htlcs.settle(effect)
@@ -639,7 +647,7 @@ class PaymentReceiver:
         return row
 
     def _keep(self, row: InvoiceRecord) -> None:
-        """In memory, for as long as it can change."""
+        """Keep the record in memory for as long as it can change."""
         state = row.state
         if payment_waits(state):
             self._waiting[row.payment_hash] = None
@@ -692,7 +700,10 @@ def invoice_row(row: InvoiceRecord) -> InvoiceRow:
 
 
 def _beside(payment_hash: bytes) -> bytes:
-    """A key whose preimage has more than 32 bytes, and so no payment's hash."""
+    """The row key of a keysend that shares an invoice's hash.
+
+    Its preimage has more than 32 bytes, so it is no payment's hash.
+    """
     return sha256(b"keysend" + payment_hash)
 
 

@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class RouteSearchQueue:
-    """In the order of asking, so that each search sees the HTLCs of the one before.
+    """Runs searches in order, so that each sees the HTLCs of the one before.
 
     The queue is as long as there are payments in flight and API calls, which have their own limits.
     """
@@ -23,7 +23,7 @@ class RouteSearchQueue:
         self._queue: deque[Work[None]] = deque()
 
     def submit(self, work: Work[None]) -> None:
-        """Begins at once if no other is under way, and on a small graph ends before this returns."""
+        """Queue a search. It starts at once if none is running, and on a small graph ends in this call."""
         self._queue.append(work)
         if len(self._queue) == 1:
             try:
@@ -52,7 +52,7 @@ class RouteSearchQueue:
 
 
 def _answering(work: Work[T], done: asyncio.Future[T]) -> Work[None]:
-    """An error is the caller's, as if it had searched itself."""
+    """Run the work, and pass its result or exception to the caller's future."""
     try:
         found = yield from work
     except Exception as error:  # noqa: BLE001 - it is raised where the search was asked for

@@ -48,7 +48,7 @@ from node.wire.bolt4 import TemporaryChannelFailure
 from node.wire.ids import ChannelId
 
 MAX_RUNNING = 10_000  # payments under way at once
-MAX_ENDED_KEPT = 1_000  # of which it is known without a look into the database that they were paid
+MAX_ENDED_KEPT = 1_000  # recent results cached, to avoid a database read
 ANSWER_US = 500  # to build and offer the HTLCs that a search has found
 
 log = logs.get("send")
@@ -69,10 +69,10 @@ class AttemptEvent(NamedTuple):
 
 
 class Pathfinder(Protocol):
-    """Finds routes, and learns from what became of them."""
+    """Finds routes, and learns from the results of attempts."""
 
     def free_slots(self) -> list[int]:
-        """Of each usable channel."""
+        """The free HTLC slots of each usable channel."""
         ...
 
     def search(self, request: send.FindRoutes) -> Work[tuple[Route, ...] | str]: ...
@@ -89,7 +89,7 @@ class PaymentRecord:
     __slots__ = ("_draw", "done", "payment", "started_s")
 
     def __init__(self, payment: send.OutgoingPayment, started_s: float, draw: Callable[[], int]) -> None:
-        """`draw`: a number for each time that it is written."""
+        """`draw` returns a new change number for each write."""
         self.payment = payment
         self._draw = draw
         self.started_s = started_s
@@ -131,7 +131,10 @@ class PaymentSender:
         short_channel_id: Callable[[int], int] = lambda alias: alias,
         with_usable_paths: Callable[[send.OutgoingPayment], send.OutgoingPayment] = lambda payment: payment,
     ) -> None:
-        """`channel_of`: the channel behind a short_channel_id or an alias. `short_channel_id`: that of an alias."""
+        """`channel_of` resolves a short channel id or alias.
+
+        `short_channel_id` maps an alias to the real id.
+        """
         self._runtime = runtime
         self._journal = journal
         self._books = books
@@ -166,7 +169,7 @@ class PaymentSender:
         return self._parts
 
     def load(self, store: Store) -> None:
-        """Take up what was under way; `resume` goes on with it."""
+        """Load the payments in flight. `resume` continues them."""
         self._store = store
         for row in RUNNING_PAYMENTS.read(store):
             payment = _decode(row)
@@ -188,7 +191,7 @@ class PaymentSender:
         return [(PAYMENTS.put, [outgoing.statement()()[1] for outgoing in trying])]
 
     def resume(self) -> None:
-        """After the channels have resumed: parts without an HTLC were never sent; then on with every payment."""
+        """Fail the parts that have no HTLC, then continue every payment. Call it after channels resume."""
         for outgoing in list(self._running.values()):
             alive = {part_id for owner, part_id in self._parts.values() if owner is outgoing}
             for part in outgoing.payment.parts:
@@ -204,13 +207,14 @@ class PaymentSender:
         hash_is_given: bool = False,
         begun: Callable[[send.OutgoingPayment], None] | None = None,
     ) -> tuple[send.OutgoingPayment, PaymentSendResult]:
-        """Run a payment to its end. Raises Refused where it must not even begin.
+        """Run a payment to its end. Raises Refused if it must not start.
 
-        A keysend's hash is new, unless it was given to us. `begun` is called once nothing can be refused any more.
+        A keysend's hash is assumed new unless `hash_is_given`. `begun` is called once the payment can no
+        longer be refused.
         """
         payment_hash = payment.payment_hash
         self._check_not_running(payment_hash)
-        # while the database is read, nobody else may begin it
+        # reserve the hash while the database is read
         decided = self._asked[payment_hash] = asyncio.Event()
         try:
             may_be_known = hash_is_given or payment.keysend_preimage is None
@@ -241,7 +245,7 @@ class PaymentSender:
         return outgoing.payment, result
 
     def given_up_if_pathless(self, payment: send.OutgoingPayment) -> send.OutgoingPayment:
-        """If none of its blinded paths can be used, one that `pay` stores as failed, and does not refuse."""
+        """Mark a payment with no usable blinded path, so `pay` stores it as failed and does not refuse it."""
         try:
             if payment.blinded_paths:
                 self._with_usable_paths(payment)
@@ -257,9 +261,10 @@ class PaymentSender:
         return payment
 
     async def add_part(self, other: send.OutgoingPayment) -> tuple[send.OutgoingPayment, int] | None:
-        """Send this as a part of the payment in flight with its hash: that payment, and the part's id. Raises Refused.
+        """Add a part to the payment in flight with this hash, and return that payment and the part's id.
 
-        None if there is no such payment; then `pay` can begin one before anybody else does.
+        Returns None if there is no such payment; the caller can then start one with `pay` before any other
+        caller. Raises Refused.
         """
         while (asked := self._asked.get(other.payment_hash)) is not None:
             await asked.wait()
@@ -278,7 +283,7 @@ class PaymentSender:
         return outgoing.payment, part_id
 
     def cancel(self, payment_hash: bytes, index: int | None) -> None:
-        """No more parts for the payment in flight with this hash, if it is the one with this index."""
+        """Stop sending parts for the payment in flight with this hash, and this index if given."""
         outgoing = self._running.get(payment_hash)
         if outgoing is not None and index in (None, outgoing.payment.index):
             self._advance(outgoing, send.CancelPayment())
@@ -341,7 +346,7 @@ class PaymentSender:
         return known
 
     async def find(self, payment_hash: bytes) -> tuple[int, send.OutgoingPayment] | None:
-        """A payment, and the number of its last change. A failed attempt never stands for one that began after it."""
+        """A payment and its last change number. Never returns a failure that a retry has superseded."""
         while True:
             await self._journal.stored()
             found = await self._read(payment_hash)
@@ -368,9 +373,10 @@ class PaymentSender:
     async def payments(
         self, page: PageRange, *, by_index: bool = False, settled: bool = False
     ) -> list[tuple[int, send.OutgoingPayment]]:
-        """Each with the number of its last change, and paged by that; or by its index, without the deleted ones.
+        """A page of payments, each with its last change number, and paged by that.
 
-        `settled` leaves out all others, and pages by index.
+        `by_index` pages by index and leaves out deleted payments. `settled` lists only settled ones, by
+        index.
         """
         await self._journal.stored()
         pages = SETTLED_PAYMENTS if settled else PAYMENTS_AS_MADE if by_index else PAYMENTS_IN_TURN
@@ -378,7 +384,7 @@ class PaymentSender:
         return [(row.turn, _decode(row)) for row in rows]
 
     async def count(self) -> int:
-        """Of those that `payments` lists by index."""
+        """The number of payments that `payments` lists by index."""
         return await self._count.read(self._books.numbers.draw(), self._count_between)
 
     async def _count_between(self, after: int, until: int) -> int:
@@ -389,13 +395,13 @@ class PaymentSender:
         return row.entries
 
     async def running(self) -> list[tuple[int, send.OutgoingPayment]]:
-        """As `payments` returns them, the oldest first."""
+        """The payments in flight, oldest first, in the form that `payments` returns."""
         found = [(self._books.numbers.draw(), each.payment) for each in self._running.values()]
         await self._journal.stored()
         return found
 
     def sweep(self) -> None:
-        """Once a second: deadlines."""
+        """Check the payments' deadlines. Called once a second."""
         timeout = send.CheckDeadline(self._runtime.now())
         for outgoing in list(self._running.values()):
             if outgoing.payment.deadline_s <= timeout.now_s and not outgoing.payment.giving_up:
@@ -422,7 +428,7 @@ class PaymentSender:
         return found is not None
 
     def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes, lost: Callable[[], None]) -> None:
-        """The preimage for an HTLC that nobody waits for: a payment that wrote it off has succeeded after all.
+        """Handle a late preimage for an HTLC that was written off: its payment has succeeded after all.
 
         `lost` is called if no payment counts the HTLC as sent.
         """
@@ -468,7 +474,10 @@ class PaymentSender:
         return True
 
     def _may_have_been_retried(self, payment: send.OutgoingPayment) -> bool:
-        """After the copy was made. Dropping an unsigned part leaves no trace in its channel; a retry does in another."""
+        """Whether the payment may have been retried after the database copy was made.
+
+        Dropping an unsigned part leaves no trace in its channel, but a retry does in another.
+        """
         return payment.is_restored and any(r.channel.is_stale for r in self._channels.by_id.values())
 
     def _take(self, key: HtlcKey) -> tuple[PaymentRecord, int] | None:
@@ -586,7 +595,7 @@ class PaymentSender:
         self.searches.submit(self._search(outgoing, request))
 
     def _search(self, outgoing: PaymentRecord, request: send.FindRoutes) -> Work[None]:
-        """Between its slices, anything may happen to the payment and to our channels."""
+        """Search for routes in slices. The payment and our channels may change between slices."""
         if self.resting or not _wants_routes(outgoing.payment):
             return
         was_full = yield from self._pathfinder.is_any_full()
@@ -647,7 +656,7 @@ def _wants_routes(payment: send.OutgoingPayment) -> bool:
 
 
 def _is_outdated(request: send.FindRoutes, payment: send.OutgoingPayment) -> bool:
-    """A part has failed since: more is missing, and more is known."""
+    """Whether a part has failed since the request, which changes the amount and what to avoid."""
     return len(request.pending) != len(payment.parts)
 
 

@@ -49,13 +49,13 @@ class SessionCheckpoints:
         journal.before_commit(self._write)
 
     def load(self, store: Store) -> None:
-        """What the backend before us left; every session in it may still be held by its frontend."""
+        """Load the previous backend's checkpoints. Their frontends may still hold those sessions."""
         for node_id, frontend_id, number, received, sent in SESSIONS.all.read(store):
             checkpoint = SessionCheckpoint(frontend_id, number, received, sent)
             self._stored[node_id] = self._held[node_id] = checkpoint
 
     def restored(self) -> Statements:
-        """After `load`, of an older copy: which sessions could go on is not known either, and each ends."""
+        """After loading an older database: drop all checkpoints, so that no session is resumed."""
         self._stored.clear()
         self._held.clear()
         return [(SESSIONS.delete_all, [()])]
@@ -73,7 +73,7 @@ class SessionCheckpoints:
         self.moved(session)
 
     def moved(self, session: Session) -> None:
-        """A message was taken in, or decided on."""
+        """Note that a message was received or queued."""
         if self._sessions.get(session.node_id) is session:
             self._moved[session.node_id] = None
 

@@ -88,7 +88,7 @@ class Dialler:
         return session
 
     def know(self, node_id: NodeId, address: str) -> None:
-        """Where the peer is found."""
+        """Store the peer's address."""
         if self._addresses.get(node_id) != address:
             self._addresses[node_id] = address
             self._journal.write(PEERS.put, *PeerRow(node_id, address))
@@ -107,7 +107,7 @@ class Dialler:
             self.know(node_id, address)
 
     def let_go(self, node_id: NodeId) -> bool:
-        """Whether it was persistent."""
+        """Stop redialling the peer. Returns whether it was persistent."""
         was_kept = node_id in self._kept
         self._kept.pop(node_id, None)
         return was_kept
@@ -126,7 +126,7 @@ class Dialler:
         return "" if plan is None else plan.failure
 
     def sweep(self) -> None:
-        """Twice a second or so: dial whoever is missing and due."""
+        """Dial the offline peers whose retry is due. Called about twice a second."""
         if not self._enabled():
             self._channels.gone.clear()
             return

@@ -30,7 +30,7 @@ class PendingDials:
     async def dial(
         self, link: FrontendLink, node_id: NodeId, address: str, initiator: HandshakeInitiator
     ) -> Session:
-        """The peer's next session, whoever begins it. Raises Refused."""
+        """Dial, and return the peer's next session, inbound or outbound. Raises Refused."""
         if len(self._under_way) >= MAX_DIALS:
             raise Refused("too many connections are being made")
         self._last += 1
@@ -55,18 +55,18 @@ class PendingDials:
                 self._waiting.pop(node_id, None)
 
     def arrived(self, session: Session) -> None:
-        """A peer is here: whoever waits for it is told."""
+        """Wake the callers that wait for this peer."""
         for future in self._waiting.pop(session.node_id, []):
             if not future.done():
                 future.set_result(session)
 
     def failed(self, link: FrontendLink, dial: int, cause: str) -> None:
-        """A frontend gave up, or is gone; it speaks for its own dials alone."""
+        """Fail a dial. A frontend can fail only its own."""
         owner, future = self._under_way.get(dial, (None, None))
         if owner is link and future is not None and not future.done():
             future.set_exception(Refused(f"connection failed: {cause}"))
 
     def lost(self, link: FrontendLink) -> None:
-        """With a frontend go all of its dials."""
+        """Fail all dials of a lost frontend."""
         for dial in list(self._under_way):
             self.failed(link, dial, "frontend lost")

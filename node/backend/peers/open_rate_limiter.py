@@ -40,7 +40,7 @@ class OpenRateLimiter:
         self._waiting.setdefault(site(session.address), {})[session] = work
 
     def forget(self, session: Session) -> None:
-        """It is over."""
+        """Drop the queued work of an ended session."""
         if session in self:
             offers = self._waiting[site(session.address)]
             del offers[session]

@@ -56,7 +56,7 @@ class Switchboard:
         max_strangers: int,
         dialling: DialPolicy,
     ) -> None:
-        """`opener`, `gossip` and `peer_storage` are resolved on first use."""
+        """Call `set_handlers` before use."""
         self._runtime = runtime
         self._journal = journal
         self._events = events
@@ -76,7 +76,7 @@ class Switchboard:
         self.dialling = dialling
         # peers whose session a frontend may hold, and for how long we believe it
         self._held_until_s: dict[NodeId, float] = {}
-        self._is_resting = False  # before a stop: whoever leads next waits for them
+        self._is_resting = False  # before a stop: the next leader waits for them
         journal.before_commit(self._seal_acks)
         journal.after_commit(self._flush_acks)
 

@@ -38,7 +38,7 @@ class PeerStorageServer:
         owner: BackupRetrievalHandler,
         height: Callable[[], int],
     ) -> None:
-        """`height`: of the chain."""
+        """`height` returns the chain's height."""
         self._journal = journal
         self._channels = channels
         self._owner = owner
@@ -57,7 +57,7 @@ class PeerStorageServer:
                 self._gone[node_id] = gone_height
 
     def greet(self, session: Session) -> None:
-        """Right after init, and before any channel_reestablish: a peer that has lost everything needs it first."""
+        """Return the peer's blob right after init: one that lost its data needs it before reestablishing."""
         blob = self._blobs.get(session.node_id)
         if blob is not None:
             session.post(self._journal, PeerStorageRetrieval(blob))  # bolt1.peer_storage.back

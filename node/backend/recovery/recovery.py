@@ -60,7 +60,7 @@ class ChannelRecovery:
         self._secret = secret
         self._node_id = node_id
         self._chain_hash = chain_hash
-        self._heard: dict[NodeId, str] = {}  # sessions of peers that brought what we had them keep
+        self._heard: dict[NodeId, str] = {}  # the session on which each peer returned our backup
         self.peer_storage = PeerStorageServer(journal, channels, self, lambda: chain.height)
         self.backups = StaticBackupWriter(
             runtime,
@@ -76,7 +76,7 @@ class ChannelRecovery:
         )
 
     async def begin(self) -> None:
-        """At the start: the backup in its place is read before it is written."""
+        """Start the backup writer, which reads an existing backup file before it writes one."""
         self.backups.begin()
 
     async def from_file(self, path: Path) -> None:
@@ -86,11 +86,14 @@ class ChannelRecovery:
         self.backups.unpause()
 
     def unsealed(self, sealed: bytes) -> StaticBackup:
-        """Raises MalformedMessage."""
+        """Decrypt a backup. Raises MalformedMessage."""
         return unpack(self._secret, sealed)
 
     async def restore(self, backup: StaticBackup) -> list[ChannelBackup]:
-        """Those of its channels that were lost. It may be one part of a backup, so it counts as a peer's copy does."""
+        """Recover the backup's missing channels, and return them.
+
+        It may be only part of a backup, so it is treated like a peer's copy.
+        """
         by_id = self._channels.by_id
         missing = [each for each in backup.channels if each.channel_id not in by_id]
         self.backups.taking_up += 1

@@ -46,9 +46,9 @@ DELIVERED, PAUSED = "backup_delivered", "backup_paused"  # in the store, of the 
 MAX_BACKUP_SIZE = 1 << 28  # a million channels
 COMMAND_TIMEOUT_S = 60.0
 RETRY_S = 60.0
-ANSWER_S = 5.0  # a peer that keeps something for us brings it at once; else it gets it
-LOOK_S = 5.0  # between two looks at what peers have
-PEER_PAUSE_S = 60.0  # BOLT 1, peer_storage: who is told more often may wait that long
+ANSWER_S = 5.0  # a peer that has our backup returns it within this time; otherwise we send it
+LOOK_S = 5.0  # between two checks of the peers' copies
+PEER_PAUSE_S = 60.0  # BOLT 1, peer_storage: a peer may delay storing more frequent updates
 MAX_LOOKED_AT = 1_000  # peers in one sweep, some milliseconds
 MAX_PEERS_AT_ONCE = 20  # in one sweep: 64 KiB each
 
@@ -80,7 +80,7 @@ class StaticBackupWriter:
         take_up: Callable[[StaticBackup], Awaitable[object]],
         on_sealed: Callable[[bytes, bytes], None],
     ) -> None:
-        """`height`: of the chain. `take_up`: recovers what the file alone knows.
+        """`height` returns the chain's height. `take_up` recovers the channels that only the file has.
 
         `on_sealed` is called with the digest of a backup's channels, and the encrypted backup.
         """
@@ -136,7 +136,7 @@ class StaticBackupWriter:
 
     @property
     def state(self) -> BackupStatus:
-        """Of the newest backup: what it holds, and who has it."""
+        """The newest backup's channel count, write failure, and number of peers that have it."""
         current = sum(kept.edition == self._edition for kept in self._peers.values())
         return {"channels": len(self._channel_backups), "failure": self.failure, "peers": current}
 
@@ -157,13 +157,13 @@ class StaticBackupWriter:
         self._is_paused = store.meta(PAUSED) is not None
 
     def begin(self) -> None:
-        """The file is read also where there is nothing to write: the database may be lost, or old."""
+        """Start. The file is read even if there is nothing to write: the database may be lost, or old."""
         self._has_begun = True
         self._journal.wake()
         self._start()
 
     def learn(self, channels: Iterable[ChannelBackup]) -> None:
-        """What another copy says of our live channels stays in the backup."""
+        """Merge another copy's data on our live channels into the backup."""
         for each in channels:
             channel_id = each.channel_id
             if channel_id in self._channels.by_id:
@@ -174,7 +174,10 @@ class StaticBackupWriter:
                     self._journal.wake()
 
     def _collect(self) -> None:
-        """Before every commit: a backup that is ahead of the database would make that look stale after a crash."""
+        """Snapshot the channels before each commit.
+
+        A backup that is ahead of the database would make that look stale after a crash.
+        """
         if not self._has_begun or not (self._channels.moved or self._is_new):
             return
         moved, self._channels.moved = self._channels.moved, {}
@@ -192,7 +195,7 @@ class StaticBackupWriter:
             self._start()
 
     def _look_at(self, channel_ids: Iterable[ChannelId]) -> None:
-        """Of fifty thousand channels few have changed since the last commit. Only its end removes one."""
+        """Update these channels' entries; few of 50,000 change per commit. A live one is never dropped."""
         for channel_id in channel_ids:
             record, known = self._channels.by_id.get(channel_id), self._known.pop(channel_id, None)
             now = None if record is None else self._backup_of(record) or known
@@ -211,19 +214,19 @@ class StaticBackupWriter:
         return self._is_paused and bool(self._command)
 
     def restored(self) -> Statements:
-        """Of an older copy of the database: without the file, the command's copy is the only one of later channels."""
+        """After a restore without the file, pause the command: its copy is the only one of later channels."""
         if self.file.exists():
             return []
         self._is_paused = True
         return [(META.put, [(PAUSED, b"")])]
 
     def pause(self) -> None:
-        """The file did not show that the database is stale, so it may be as old."""
+        """Pause the command. The file did not show that the database is stale, so it may be as old."""
         self._is_paused = True
         self._journal.write(META.put, PAUSED, b"")
 
     def unpause(self) -> None:
-        """The operator has given us the newest copy, and it is taken up."""
+        """Resume the command, once the operator has recovered from the newest copy."""
         if self._is_paused:
             self._is_paused = False
             self._journal.write(META.delete, PAUSED)
@@ -236,7 +239,7 @@ class StaticBackupWriter:
             self._runtime.spawn(self._write(), "static backup")
 
     async def _write(self) -> None:
-        """The newest, until that is written; a slow command meets many changes at once."""
+        """Write until the newest backup is written. Changes during a slow command are batched."""
         try:
             await self._read_first()
             while self._written != self._edition:
@@ -296,7 +299,10 @@ class StaticBackupWriter:
         return pack(self._secret, height, channels), pack(self._secret, 0, channels)
 
     def _keep(self, data: bytes, timeless: bytes) -> bytes:
-        """In a thread of its own; the digest of what the command took, if it was run. Raises Refused."""
+        """Write the file and run the command, in a thread. Raises Refused.
+
+        Returns the digest of what the command took, if it was run.
+        """
         try:
             write_durably(self.file, data)
         except OSError as error:
@@ -330,7 +336,7 @@ class StaticBackupWriter:
             raise Refused(f"channel_backup.command: ended with status {process.returncode}: {why}")
 
     def stop(self) -> None:
-        """A command that hangs does not keep us from ending."""
+        """Kill a running command, so that it cannot block our shutdown."""
         if self._process is not None and self._process.returncode is None:
             os.killpg(self._process.pid, signal.SIGKILL)
 
@@ -361,7 +367,7 @@ class StaticBackupWriter:
     def _lacks(self, session: Session, now_s: float) -> bool:
         if now_s < session.since_s + ANSWER_S or not self._channel_backups:
             return False
-        if self.taking_up or self._is_new or self._next is not None:  # what it keeps may know more
+        if self.taking_up or self._is_new or self._next is not None:  # the peer's copy may have more channels
             return False
         if not session.features.supports(Feature.OPTION_PROVIDE_STORAGE):
             return False
@@ -370,7 +376,7 @@ class StaticBackupWriter:
         return not is_current and now_s >= kept.sent_s + PEER_PAUSE_S
 
     def _has(self, session: Session) -> _PeerCopy:
-        """It has what we have, as far as we know."""
+        """Record that the peer has our current backup."""
         kept = self._peers.setdefault(session.node_id, _PeerCopy())
         kept.session, kept.edition = session.name, self._edition
         return kept
@@ -382,12 +388,12 @@ class StaticBackupWriter:
 
 
 def read_backup(path: Path) -> bytes:
-    """Raises OSError."""
+    """Read a backup file, up to MAX_BACKUP_SIZE. Raises OSError."""
     with path.open("rb") as file:
         return file.read(MAX_BACKUP_SIZE)
 
 
 def _rename_unread(path: Path) -> Path:
-    """To a name that no earlier one has."""
+    """Rename an unreadable backup to an unused name."""
     names = (path.with_name(f"{path.name}.unread{f'.{n}' if n else ''}") for n in count())
     return path.rename(next(name for name in names if not name.exists()))

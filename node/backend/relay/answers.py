@@ -14,7 +14,7 @@ from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.payment.relay import INVALID_ONION_BLINDING
 from node.wire.bolt4 import InvalidOnionBlinding
 
-MAX_DELAY_SWEEPS = 3  # of half a second each, for a failure at the introduction node
+MAX_DELAY_SWEEPS = 3  # of half a second each: delays a failure at the introduction node
 
 
 class ReceivedHtlcAccess(Protocol):
@@ -28,12 +28,15 @@ class HtlcArrival(Struct, frozen=True, gc=False):
     """The data needed to answer an HTLC whose onion has been peeled."""
 
     shared_secret: bytes
-    since_s: float | None  # None: it came before the restart
-    blinded_onion_hash: bytes = b""  # where its failure must say nothing else
+    since_s: float | None  # arrival time; None if it arrived before the restart
+    blinded_onion_hash: bytes = b""  # set on a blinded path, where failures are invalid_onion_blinding
 
 
 class HtlcResponder:
-    """Mutable; owned by `htlcs.HtlcSwitch`. The channels' HTLC limits bound it."""
+    """Sends fulfills and fails upstream.
+
+    Mutable; owned by `HtlcSwitch`; bounded by the channels' HTLC limits.
+    """
 
     def __init__(self, htlcs: ReceivedHtlcAccess, now: Callable[[], float], node_secret: bytes) -> None:
         self._htlcs = htlcs
@@ -44,7 +47,7 @@ class HtlcResponder:
 
     @property
     def delayed(self) -> Collection[HtlcKey]:
-        """HTLCs whose failure is held back, at the start of a blinded path."""
+        """HTLCs whose failure we delay as the introduction node of a blinded path."""
         return self._delayed.keys()
 
     def load(self, channels: Iterable[Channel]) -> None:
@@ -70,7 +73,7 @@ class HtlcResponder:
         if effect.fulfillment_payload and arrival is not None and arrival.shared_secret:
             # bolt4.success.payload: on a blinded path too
             payload = wrap_failure(arrival.shared_secret, effect.fulfillment_payload)
-        # 20 HMACs add several percent to a forward: they are left out where neither neighbour deals in them
+        # 20 HMACs add several percent to a forward, so they are omitted if neither neighbour uses attribution
         if channel is not None and (channel.features.attribution or effect.attribution is not None):
             htlc, covered = channel.received.get(key.htlc_id), effect.fulfillment_payload or b""
             if htlc is not None and htlc.path_key is None and arrival is not None and arrival.shared_secret:
@@ -94,7 +97,7 @@ class HtlcResponder:
             event = self._fail_introduced(key, arrival)
         else:
             secret = arrival.shared_secret
-            packet = wrap_failure(secret, effect.reason)  # twice takes our layer off again
+            packet = wrap_failure(secret, effect.reason)  # wrapping again removes our layer
             data = attribute(
                 secret, self._held_ms(arrival), effect.attribution, packet
             )  # bolt4.errors.attribution
@@ -102,7 +105,7 @@ class HtlcResponder:
         self._htlcs.answer(key, event)
 
     def _fail_introduced(self, key: HtlcKey, arrival: HtlcArrival) -> ev.Fail:
-        """As the introduction node. Neither the time nor a hold time may tell how far the HTLC came."""
+        """Fail as the introduction node. Neither timing nor hold times may reveal how far the HTLC got."""
         secret = arrival.shared_secret
         # bolt2.removal.our_blinded_payload
         reason = fail_htlc(key, secret, InvalidOnionBlinding(arrival.blinded_onion_hash)).reason
@@ -122,7 +125,7 @@ class HtlcResponder:
                 self._htlcs.answer(key, ev.SendWithheldFailure(key.htlc_id))
 
     def _held_ms(self, arrival: HtlcArrival) -> int:
-        """BOLT 4: 0 also stands for unknown."""
+        """The hold time for attribution data; 0 if unknown (BOLT 4)."""
         return 0 if arrival.since_s is None else int(1_000 * (self._now() - arrival.since_s))
 
 

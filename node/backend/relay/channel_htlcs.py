@@ -14,11 +14,11 @@ from node.channel.model import (
 from node.payment.htlc import HtlcKey
 from node.wire.ids import ChannelId
 
-INTERNAL = 0  # the command id of what nobody waits for
+INTERNAL = 0  # the command id for commands whose reply nobody awaits
 
 
 class ChainView(Protocol):
-    """What the relay asks of the chain side before it accepts an HTLC."""
+    """The chain checks that the relay makes before it accepts an HTLC."""
 
     @property
     def missed_blocks(self) -> int:
@@ -28,7 +28,7 @@ class ChainView(Protocol):
     def htlc_refusal(self, channel_id: ChannelId, *, is_final: bool = False) -> str | None: ...
 
     def can_claim(self, key: HtlcKey, outgoing: ChannelId | None = None) -> bool:
-        """Whether `stress.limit_htlcs` lets us keep this incoming HTLC, and forward it by that channel."""
+        """Whether `stress.limit_htlcs` allows this incoming HTLC, and its forward over `outgoing`."""
         ...
 
 
@@ -38,7 +38,7 @@ class ChannelHtlcs:
         self._chain = chain
 
     def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
-        """Add an HTLC; its key, or why the channel does not take it."""
+        """Add an HTLC. Returns its key, or the reason why the channel refuses it."""
         record = self._channels.by_id.get(channel_id)
         if record is None:
             return "no such channel"
@@ -77,7 +77,7 @@ class ChannelHtlcs:
         return None if record is None else record.channel.received.get(key.htlc_id)
 
     def is_open(self, channel_id: ChannelId) -> bool:
-        """Whether a channel goes on; of one that ended, the chain decides."""
+        """Whether the channel still takes updates, and its commitment is safe to broadcast."""
         record = self._channels.by_id.get(channel_id)
         return (
             record is not None and record.channel.phase in UPDATING and not record.channel.is_broadcast_unsafe
@@ -88,7 +88,7 @@ class ChannelHtlcs:
         return record is None or record.channel.phase in ENDED or record.channel.restart.is_old_copy
 
     def is_claimable(self, key: HtlcKey) -> bool:
-        """Whether a received HTLC is still there, in a channel whose peer can be asked for it."""
+        """Whether a received HTLC is still pending in a channel where it can be fulfilled off chain."""
         record = self._channels.by_id.get(key.channel_id)
         return (
             record is not None

@@ -23,7 +23,7 @@ class CircuitMap:
         return len(self._forwards)
 
     def __iter__(self) -> Iterator[tuple[HtlcKey, ForwardCircuit]]:
-        """Those that there are now, whatever becomes of them meanwhile."""
+        """Iterate over a snapshot, so circuits may be added or deleted meanwhile."""
         return iter(list(self._forwards.items()))
 
     @property
@@ -58,7 +58,7 @@ class CircuitMap:
         self.write(downstream, circuit)
 
     def replace(self, downstream: HtlcKey, circuit: ForwardCircuit) -> None:
-        """In memory: what it says is stored with its HTLCs, or by `write`."""
+        """Update a circuit in memory only. The change is stored with its HTLCs, or by `write`."""
         self._forwards[downstream] = circuit
 
     def write(self, downstream: HtlcKey, circuit: ForwardCircuit) -> None:

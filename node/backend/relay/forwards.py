@@ -54,7 +54,7 @@ class Forwarder:
         self._answers = answers
         self._history = history
         self.circuits = circuits
-        self._taken: dict[ChannelRecord, list[int]] = {}  # forwarded in the transaction that is being filled
+        self._taken: dict[ChannelRecord, list[int]] = {}  # forwarded in the current database transaction
         journal.before_commit(self._forget_onions)
 
     def load(self, store: Store) -> None:
@@ -79,7 +79,7 @@ class Forwarder:
                 assert_never(never)
 
     def resume(self) -> None:
-        """A preimage that did not make it upstream does so now."""
+        """After a restart, fulfill upstream every circuit that has a preimage."""
         for _, circuit in self.circuits:
             record = self._channels.by_id.get(circuit.upstream.channel_id)
             if circuit.preimage is not None and record is not None:
@@ -88,7 +88,10 @@ class Forwarder:
     def begin(
         self, htlc: relay.IncomingHtlc, decision: relay.ForwardDecision, extra_fee_msat: int = 0
     ) -> None:
-        """`extra_fee_msat`: by how much the amount is below what the next onion says."""
+        """Offer the downstream HTLC.
+
+        `extra_fee_msat` is what we deducted from the amount in the next onion.
+        """
         circuit = forward.ForwardCircuit(
             upstream=htlc.key,
             shared_secret=decision.shared_secret,
@@ -123,7 +126,7 @@ class Forwarder:
         self._history.offered(circuit)
         log.debug("forwarded", payment_hash=htlc.payment_hash, channel=decision.channel_id)
         upstream = self._channels.by_id[htlc.key.channel_id]
-        self._journal.store(upstream)  # now: `SessionCheckpoints` looks before its onions go
+        self._journal.store(upstream)  # now: `SessionCheckpoints` looks before the onions are dropped
         self._taken.setdefault(upstream, []).append(htlc.key.htlc_id)
 
     def _forget_onions(self) -> None:
@@ -145,7 +148,7 @@ class Forwarder:
             )
             self._advance(key, circuit, event)
         finally:
-            # The upstream HTLC has the preimage in this very transaction; where it has not, the circuit keeps it.
+            # The preimage is stored with the upstream HTLC in this transaction, or else with the circuit.
             if not self._is_claimed(circuit.upstream):
                 self.circuits.write(key, msgspec.structs.replace(circuit, preimage=effect.preimage))
         if circuit.failed and not self._is_claimed(circuit.upstream):
@@ -182,7 +185,7 @@ class Forwarder:
             if key.channel_id in unread:  # a block that is still to be read may hold the preimage
                 continue
             is_late = height >= circuit.cltv_expiry_in - STUCK_FAILURE_BLOCKS
-            is_left = self._htlcs.is_open(key.channel_id)  # to a silent peer's return
+            is_left = self._htlcs.is_open(key.channel_id)  # the channel stays open, waiting for its peer
             is_stuck = self._htlcs.has_ended(key.channel_id) or self._is_unsigned(key)
             if is_left or (is_late and self._htlcs.is_open(circuit.upstream.channel_id) and is_stuck):
                 self._advance(key, circuit, forward.DownstreamAbandoned())
@@ -193,7 +196,7 @@ class Forwarder:
         return htlc is not None and htlc.state is UpdateState.ADD_SENT
 
     def _is_claimed(self, upstream: HtlcKey) -> bool:
-        """Whether the failure had not left yet, and the preimage goes instead."""
+        """Whether the upstream HTLC is fulfilled. A preimage replaces a failure that was not sent yet."""
         htlc = self._htlcs.received(upstream)
         return htlc is not None and isinstance(htlc.resolution, FulfillResolution)
 
@@ -217,7 +220,7 @@ class Forwarder:
             is_ours = isinstance(event, forward.DownstreamRefused | forward.DownstreamAbandoned)
             self._history.failed(circuit, TemporaryChannelFailure.name if is_ours else FAILED_BEYOND)
         if isinstance(event, forward.DownstreamAbandoned):
-            # the HTLC is still there: should it be taken, that is no forward any more
+            # the downstream HTLC is still pending: if it is fulfilled later, that is not a settled forward
             self.circuits.write(key, after)
         for effect in effects:
             self._do(effect)

@@ -41,7 +41,7 @@ log = logs.get("htlc")
 
 
 class IncomingPaymentHandler(Protocol):
-    """Takes HTLCs whose onion ends here."""
+    """Handles HTLCs for which we are the final hop."""
 
     def part_arrived(self, htlc: relay.IncomingHtlc, final: relay.FinalHopDecision) -> None: ...
     def holds(self, htlc: relay.IncomingHtlc) -> bool: ...
@@ -60,11 +60,11 @@ class OutgoingPaymentHandler(Protocol):
         self, key: HtlcKey, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped
     ) -> bool: ...
     def is_wrong_return_channel(self, payment_hash: bytes, channel_id: ChannelId) -> bool:
-        """Whether it is a payment of ours to ourselves that was to come back by another channel."""
+        """Whether this is a circular payment of ours that should have returned over another channel."""
         ...
 
     def is_circular(self, payment_hash: bytes) -> bool:
-        """Whether a payment of ours to ourselves is under way with this hash."""
+        """Whether a circular payment of ours with this hash is in flight."""
         ...
 
 
@@ -79,7 +79,7 @@ class LspHooks(Protocol):
         opened: relay.DecodedOnion,
         failure: FailureMessage,
     ) -> bool:
-        """Of an HTLC that would fail."""
+        """Whether the LSP takes over an HTLC that would otherwise fail."""
         ...
 
     def diverts(
@@ -90,11 +90,11 @@ class LspHooks(Protocol):
         opened: relay.DecodedOnion,
         decision: relay.ForwardDecision,
     ) -> bool:
-        """Of an HTLC that would be forwarded."""
+        """Whether the LSP takes over an HTLC that would otherwise be forwarded."""
         ...
 
     def is_reserved(self, channel_id: ChannelId) -> bool:
-        """Whether only the provider may add HTLCs to this channel."""
+        """Whether only the LSP may add HTLCs to this channel."""
         ...
 
     def usable(self, record: ChannelRecord) -> None: ...
@@ -120,7 +120,7 @@ class HtlcSwitch:
         chain: ChainView,
         circuits: CircuitMap,
     ) -> None:
-        """`is_expected`: whether a peer that is away will be back at once."""
+        """`is_expected` tells whether a disconnected peer is expected to reconnect at once."""
         self._channels = channels
         self._events = books.events
         self._peeler = BatchOnionPeeler(node_secret, _incoming)
@@ -133,15 +133,15 @@ class HtlcSwitch:
         self.forwards = Forwarder(channels, journal, books, htlcs, answers, self._history, circuits)
         self.circuits, self.paired_htlc = circuits, circuits.paired_htlc
         self.replay_log = ReplayLog(journal)
-        # for a peer that is expected back
+        # forwards that wait for their next peer to reconnect
         self._waiting: dict[HtlcKey, tuple[ChannelRecord, fx.HtlcLockedIn, relay.DecodedOnion]] = {}
-        # received before our start, until the peer has confirmed that they are still there
+        # received before the restart; they wait for the peer's channel_reestablish
         self._unconfirmed: dict[ChannelRecord, list[tuple[fx.HtlcLockedIn, relay.DecodedOnion | None]]] = {}
         self.intercept: Intercept | None = None
         self._is_expected = is_expected
         self.height = 0
         self._chain = chain
-        self.resting = False  # the backend stops: nothing new is begun
+        self.resting = False  # the backend is stopping: received HTLCs are not processed
 
     def set_handlers(
         self, payee: IncomingPaymentHandler, payer: OutgoingPaymentHandler, provider: LspHooks
@@ -181,9 +181,9 @@ class HtlcSwitch:
         self._history.load(store)
 
     def resume(self) -> None:
-        """After the channels have resumed."""
+        """Replay stored preimages after a restart. Call it after the channels have resumed."""
         self.forwards.resume()
-        for record in self._channels.closing.values():  # a kill may have cut a payment's correction short
+        for record in self._channels.closing.values():  # a crash may have interrupted a payment's correction
             for htlc_id in record.channel.given_up:
                 htlc = record.channel.offered.get(htlc_id)
                 if htlc is not None and isinstance(htlc.resolution, FulfillResolution):
@@ -191,31 +191,31 @@ class HtlcSwitch:
                     self.payer.closed_part_fulfilled(key, htlc.resolution.preimage, lambda: None)
 
     def reach(self, height: int) -> None:
-        """A new height; its block has not been read yet."""
+        """Record a new height, before its block is scanned."""
         self.height = height
         self.replay_log.expire(height)
 
     def caught_up(self, unread: Collection[object]) -> None:
-        """Every block up to `height` has been read for closes and preimages, except for the channels in `unread`."""
+        """Act once all blocks are scanned for closes and preimages, except for the channels in `unread`."""
         self.forwards.fail_stuck(self.height, unread)
         for record in list(self._channels.closing.values()):
             if record.channel.channel_id not in unread:
                 self.payee.follow_claims(record)
 
-    # of received HTLCs
+    # received HTLCs
 
     def htlc_ready(
         self, record: ChannelRecord, effect: fx.HtlcLockedIn, seen: relay.DecodedOnion | None = None
     ) -> None:
-        """A received HTLC is irrevocably committed. The order of these checks protects funds.
+        """Process a received HTLC that is irrevocably committed. The order of these checks protects funds.
 
-        `seen`: its onion, where it has waited for a peer, or for somebody who has let it go on.
+        `seen` is its decoded onion, if it has been waiting for a peer or was held and released.
         """
         if self.resting or record.channel.phase in ENDED:
             return  # it is processed again after the restart; a closed channel's HTLCs pay for nothing
         htlc = _incoming(record, effect.htlc)
         if self.circuits.downstream(htlc.key) is not None:
-            return  # forwarded before: whatever asks again, it is not paid twice
+            return  # already forwarded: never pay twice
         if record.channel.restart.is_old_copy:  # not even an interceptor is asked: it may pay
             self._unconfirmed.setdefault(record, []).append((effect, seen))
             return
@@ -236,7 +236,7 @@ class HtlcSwitch:
         htlc: relay.IncomingHtlc,
         seen: relay.DecodedOnion | None,
     ) -> relay.DecodedOnion | None:
-        """Its onion; or None, and it has been failed: malformed, replayed, or unsafe to take."""
+        """Decode the onion, or fail the HTLC and return None if it is malformed, replayed or unsafe."""
         opened = seen or self._peeler.peel(record, htlc)
         if isinstance(opened, relay.FailMalformedDecision):
             self._htlcs.answer(
@@ -287,7 +287,7 @@ class HtlcSwitch:
     def _admit(
         self, htlc: relay.IncomingHtlc, opened: relay.DecodedOnion | relay.FailDecision
     ) -> relay.DecodedOnion | relay.FailDecision:
-        """An onion has just been opened: note how to answer it, and refuse a replay."""
+        """Record a peeled onion's shared secret, resolve a blinded next_node_id, and refuse a replay."""
         self._answers.arrived(htlc.key, opened.shared_secret, relay.blinded_onion_hash(htlc, opened))
         if isinstance(opened, relay.FailDecision):
             return opened
@@ -302,7 +302,7 @@ class HtlcSwitch:
         return self.replay_log.screen(htlc, opened, self.height)
 
     def refuse(self, htlc: relay.IncomingHtlc, opened: relay.DecodedOnion, failure: FailureMessage) -> None:
-        """Fail a forward that the provider took."""
+        """Fail a forward that the LSP took over."""
         self._history.refused(htlc, opened.payload, failure)
         self.fail(fail_htlc(htlc.key, opened.shared_secret, failure))
 
@@ -344,12 +344,12 @@ class HtlcSwitch:
         waiting, self._waiting = self._waiting, {}
         for key, (record, effect, opened) in waiting.items():
             htlc = record.channel.received.get(key.htlc_id)
-            # what the channel's end has settled meanwhile must not go on to anybody
+            # an HTLC that was resolved meanwhile, or whose channel has closed, must not be forwarded
             if htlc is not None and htlc.resolution is None and record.channel.phase in UPDATING:
                 self.htlc_ready(record, effect, opened)
 
     def _is_unsafe(self, htlc: relay.IncomingHtlc, opened: relay.DecodedOnion) -> bool:
-        """Whether taking it would rest on a view of the chain that is out of date."""
+        """Whether the chain checks refuse this HTLC, as when our view of the chain is out of date."""
         is_final = opened.next_onion is None
         if self._chain.htlc_refusal(htlc.key.channel_id, is_final=is_final) is None:
             return False
@@ -366,10 +366,10 @@ class HtlcSwitch:
             )
         self.payee.part_removed(record, key)
 
-    # of offered HTLCs
+    # offered HTLCs
 
     def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
-        """Add a part of a payment of ours; its key, or why the channel does not take it."""
+        """Offer an HTLC of our own payment. Returns its key, or the reason why the channel refuses it."""
         if self.provider.is_reserved(channel_id):
             return "the channel is reserved for the payment of its opening fee"
         return self._htlcs.offer(channel_id, event)

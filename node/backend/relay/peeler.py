@@ -38,6 +38,6 @@ class BatchOnionPeeler:
             if following is None or following.state is not UpdateState.COMMITTED or not following.onion:
                 break
             incoming = self._incoming(record, following)
-            with suppress(Exception):  # a fault of ours is raised again in that HTLC's own turn
+            with suppress(Exception):  # an exception is raised again when that HTLC is processed
                 self._ahead[incoming.key] = relay.peel(incoming, self._node_secret)
         return relay.peel(htlc, self._node_secret)

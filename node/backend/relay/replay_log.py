@@ -1,4 +1,4 @@
-"""Onion replay protection (BOLT 4): the onions that we have opened, in memory and in the journal.
+"""Onion replay protection (BOLT 4): the onions that we have peeled, in memory and in the journal.
 
 An onion is known by its HMAC, which also covers its `outgoing_cltv_value`. Past that height no copy is accepted anyway, so
 the entry goes. An entry names the HTLC that first carried the onion: deciding that HTLC again after a restart is no replay.
@@ -26,11 +26,12 @@ from node.runtime import logs
 
 # About 60 MB. Beyond it the oldest are forgotten early: refusing new onions instead would let a flood stop all payments.
 MAX_ONIONS = 500_000
-EVICTED_SHARE = 100  # of a full log, one part in so many goes at once
+EVICTED_SHARE = 100  # a full log evicts 1/N of its entries at once
 MAX_AHEAD_BLOCKS = 2 * MAX_EXPIRY_BLOCKS  # twice what payers allow a whole route
-# Of the HMAC. A full log takes a new onion for a known one less than once in 10**13.
+# Bytes of the HMAC that are kept. A full log mistakes a new onion for a known one less than once in 10**13.
 TAG_SIZE = 8
-CARRIER_SIZE = 4  # of a hash under the onion's secret, so a peer cannot search for a collision
+# bytes of a hash of the HTLC's key and the onion's secret, so a peer cannot search for a collision
+CARRIER_SIZE = 4
 CARRIER_BITS = 8 * CARRIER_SIZE
 CARRIER_MASK = (1 << CARRIER_BITS) - 1
 
@@ -48,7 +49,7 @@ class ReplayLog:
         self._next_number = 0
         self._resumed: set[HtlcKey] = (
             set()
-        )  # undecided at the start: their onions may have expired while we held them
+        )  # unprocessed at the restart: their onions may have expired while we held them
 
     def load(self, store: Store, records: Iterable[ChannelRecord]) -> None:
         for expiry_height, number, tag, carrier in SEEN_ONIONS_IN_ORDER.read(store):
@@ -63,7 +64,7 @@ class ReplayLog:
         }
 
     def screen(self, htlc: IncomingHtlc, opened: DecodedOnion, height: int) -> DecodedOnion | FailDecision:
-        """The onion, now remembered in the transaction that is being filled; a failure where it is or may be a replay."""
+        """Record the onion in the current transaction and return it, or fail a possible replay."""
         expiry_height = opened.payload.outgoing_cltv_value
         if opened.blinded is not None:
             expiry_height = self._blinded_expiry(htlc, height)
@@ -78,13 +79,16 @@ class ReplayLog:
         return refuse_payment(htlc, opened, height)
 
     def _blinded_expiry(self, htlc: IncomingHtlc, height: int) -> int:
-        """A blinded onion fixes no expiry: it is kept until the end of the period after the one that it first came in."""
+        """The expiry height of a blinded onion's entry, since the onion has none of its own.
+
+        It is the end of the period after the one in which the onion first arrived.
+        """
         period_end = (height // MAX_EXPIRY_BLOCKS + 1) * MAX_EXPIRY_BLOCKS
         is_known = int.from_bytes(htlc.onion[-TAG_SIZE:], signed=True) in self._entries.get(period_end, ())
         return period_end if is_known else period_end + MAX_EXPIRY_BLOCKS
 
     def _admit(self, htlc: IncomingHtlc, opened: DecodedOnion, expiry_height: int) -> bool:
-        """False where another HTLC carried the onion before."""
+        """Record the onion. Returns False if another HTLC carried it before."""
         tag = int.from_bytes(htlc.onion[-TAG_SIZE:], signed=True)
         name = opened.shared_secret + htlc.key.channel_id + htlc.key.htlc_id.to_bytes(8)
         carrier = int.from_bytes(sha256(name)[:CARRIER_SIZE])

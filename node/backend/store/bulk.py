@@ -23,7 +23,7 @@ _DELETES = frozenset(table.delete for table in TABLES.values())
 
 
 def grouped(statements: Iterable[Statement]) -> Statements:
-    """Runs of one statement, as long as can be. Each table's rows keep their order; no table refers to another."""
+    """Group equal statements into runs. Each table's rows keep their order; no table refers to another."""
     runs: list[tuple[str, list[Parameters]]] = []
     last: dict[str | None, tuple[str, list[Parameters]]] = {}  # by table
     for sql, row in statements:

@@ -23,7 +23,7 @@ def damaged(place: object, cause: object) -> Refused:
 
 @contextmanager
 def loading(place: object) -> Iterator[None]:
-    """Around reading the stored state at a start: a database does not notice damage within a value."""
+    """Report decoding errors at startup as damage: a database does not notice damage within a value."""
     try:
         yield
     except (msgspec.DecodeError, UnicodeDecodeError, struct.error, sqlite3.DatabaseError) as error:

@@ -57,7 +57,7 @@ def load_seed(directory: Path, entropy: bytes, *, first: bool) -> bytes:
 
 
 def load_node_id(directory: Path) -> NodeId:
-    """Of the seed there, also without its passphrase. Raises Refused."""
+    """The node id of the stored seed, which needs no passphrase. Raises Refused."""
     if not (path := directory / SEED_FILE).exists():
         raise _missing(path)
     return NodeId(seed_file.read_node_id(path))

@@ -196,5 +196,5 @@ class Journal:
 
 
 def _finish(done: asyncio.Future[None]) -> None:
-    if not done.done():  # whoever waited may be gone
+    if not done.done():  # the waiter may be cancelled
         done.set_result(None)

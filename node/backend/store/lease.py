@@ -77,8 +77,8 @@ RENEW = (
     "WHERE epoch = %s AND holder = %s AND commits >= %s"
 )
 RELEASE = "UPDATE lease SET until = clock_timestamp() WHERE epoch = %s AND holder = %s"
-# Only the leader knows its last commits. It marks a database that lacks them as a copy, on which no backend starts,
-# and ends the term of a standby that was faster.
+# Only the leader knows its last commits. It marks a database that lacks them as a copy, on which no backend
+# starts, and ends the epoch of a standby that was faster.
 MARK_AS_COPY = (
     "WITH ended AS (UPDATE lease SET epoch = epoch + 1, holder = %s, until = clock_timestamp()) "
     "INSERT INTO meta VALUES (%s, '') ON CONFLICT DO NOTHING"
@@ -123,7 +123,7 @@ class LeaderLease(LeaseTimer):
         self.holder = ""
         self.seen = CommitPosition(0, 0)  # by the last attempt
 
-    # taking it
+    # acquiring the lease
 
     def attempt(self) -> float | None:
         """Take the lease if it is free, and return None. Otherwise return the seconds that it has left.
@@ -139,7 +139,7 @@ class LeaderLease(LeaseTimer):
             if left_s > 0:
                 return float(left_s)
             db.execute(END_OTHERS, (STORE_NAME,))
-            # Once the replica has confirmed this, it has all that earlier terms left unconfirmed.
+            # Once the replica has confirmed this, it has all that earlier epochs left unconfirmed.
             taken = db.execute(TAKE, (self._name, self.period_s)).fetchone()
         if taken is None:
             return 0.0  # somebody was faster
@@ -159,14 +159,17 @@ class LeaderLease(LeaseTimer):
             return dict(db.execute(READ_META, (list(keys),)).fetchall())
 
     def put_meta(self, key: str, value: bytes) -> None:
-        """Outside of any term, so only for a row that the node's state does not depend on. Raises psycopg's errors."""
+        """Write a row without the lease, so only one that the node's state does not depend on.
+
+        Raises psycopg's errors.
+        """
         with self._session.use(self.write_timeout_s) as db:
             db.execute(PUT_META, (key, value, HANDOVER))
 
     def disconnect(self) -> None:
         self._session.disconnect()
 
-    # keeping it
+    # renewing the lease
 
     def _beat(self) -> float | None:
         """Renew; the pause until the next time."""
@@ -199,7 +202,7 @@ class LeaderLease(LeaseTimer):
             epoch, commits, holder, _ = db.execute(READ).fetchall()[0]
         except psycopg.errors.UndefinedTable:
             raise self.lose(WENT_BACK) from None
-        # A replica that missed the start of our term gives its number to another.
+        # A replica that missed the start of our epoch gives its number to another backend.
         if commits < known or epoch < self.epoch or (epoch == self.epoch and holder != self._name):
             raise self.went_back(db)
         if epoch > self.epoch:

@@ -1,7 +1,8 @@
 """Schema migrations from older releases, the same for SQLite and PostgreSQL.
 
-Whoever changes a table, or what a row's `data` holds, raises `store.SCHEMA_VERSION` once per release and adds a step
-here; with nothing to do to old rows, an empty one, so that the older release refuses what it would misread.
+A change to a table, or to what a row's `data` holds, raises `store.SCHEMA_VERSION` once per release and adds
+a step here. The step is empty if old rows need no change, so that the older release still refuses what it
+would misread.
 """
 
 from collections.abc import Callable
@@ -95,7 +96,7 @@ def _index_closed_channels(run: RunSql) -> None:
     while rows := run(CLOSED_CHANNELS.sql, (after, _HASHES_AT_ONCE)):
         for channel_id, _, data, _ in rows:
             assert isinstance(data, bytes)
-            with suppress(msgspec.DecodeError):  # whoever reads it reports the damage
+            with suppress(msgspec.DecodeError):  # the damage is reported when the row is read
                 run(CLOSED.add, (channel_id, decode(data).remote_node_id))
         after = rows[-1][0]
 
@@ -104,7 +105,7 @@ def _is_settled(data: object) -> bool:
     assert isinstance(data, bytes)
     try:
         return msgspec.msgpack.decode(data, type=_PaymentPhase).phase == "settled"
-    except msgspec.ValidationError:  # not a payment: whoever reads it reports the damage
+    except msgspec.ValidationError:  # not a payment: the damage is reported when the row is read
         return False
 
 
@@ -137,7 +138,7 @@ _DAYS = (
     "rebalanced INTEGER NOT NULL, rebalanced_msat INTEGER NOT NULL, rebalance_fees_msat INTEGER NOT NULL)"
 )
 
-# By the schema that they lead away from.
+# Keyed by the schema version that they migrate from.
 MIGRATIONS: dict[int, tuple[Step, ...]] = {
     1: (  # there was none on PostgreSQL
         "ALTER TABLE payments ADD COLUMN turn INTEGER NOT NULL DEFAULT 0",

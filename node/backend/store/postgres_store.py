@@ -38,10 +38,10 @@ TURN = f"SELECT {turn_of(SCHEMA_VERSION)}(%s, %s)".encode()
 
 
 def prepare(url: str, servers: PostgresHosts | None = None) -> bytes | None:
-    """Create the tables where there are none; the id of the node whose database it is, None for a new one.
+    """Create the tables if there are none. Returns the database's node id, or None for a new one.
 
-    `servers`: those of the URL, where a lease has them already. Raises Refused for a database that can't be used,
-    psycopg's OperationalError where nobody answers.
+    `servers` are the URL's hosts, if a lease has them already. Raises Refused for an unusable database, and
+    psycopg's OperationalError if no server answers.
     """
     try:
         with (
@@ -64,7 +64,7 @@ def _prepare(db: PostgresConnection) -> bytes | None:
             for statement in (*_translated(SCHEMA).split(";"), leases.CREATE, leases.BEGIN, turn):
                 db.execute(statement.encode())
             db.execute("INSERT INTO meta VALUES (%s, %s)", (VERSION_KEY, bytes([SCHEMA_VERSION])))
-    migrations.check_version(_version(db), "database")  # an older one is led first, then brought up to date
+    migrations.check_version(_version(db), "database")  # an older one is migrated once we hold the lease
     row = db.execute("SELECT value FROM meta WHERE key = 'node_id'").fetchone()
     return None if row is None else bytes(row[0])
 
@@ -76,7 +76,7 @@ def is_transient_error(error: psycopg.Error) -> bool:
 
 
 def _translated(sql: str) -> str:
-    """What `store` and `migrations` say, in PostgreSQL's words."""
+    """Translate SQLite's types and placeholders to PostgreSQL's."""
     for ours, theirs in (*TYPES, ("?", "%s")):
         sql = sql.replace(ours, theirs)
     return sql
@@ -106,7 +106,7 @@ class PostgresStore(Store):
             raise
 
     def _upgrade(self, db: PostgresConnection) -> None:
-        """Only now: before our turn an older release may have been at work."""
+        """Migrate the schema. Only with the lease: until then an older release may be writing."""
         version = _version(db)
         migrations.check_version(version, "database")
         if version == SCHEMA_VERSION:
@@ -138,7 +138,7 @@ class PostgresStore(Store):
         self.commits += 1
 
     def _transaction(self, db: PostgresConnection, statements: Statements) -> None:
-        """All of it is on its way before the first answer is waited for."""
+        """Commit in one pipeline: all statements are sent before the first answer is awaited."""
         if self._pipeline is None or self._pipeline.db is not db:
             self._pipeline = PostgresPipeline(db)
         turn = TURN.decode(), (self.epoch, self._lease.commits)
@@ -163,7 +163,7 @@ class PostgresStore(Store):
             raise self._failure(error) from error
 
     def meta_values(self, prefix: str) -> list[bytes]:
-        """With a write's deadline: it is polled, and must not hold up a commit on a connection that has died."""
+        """Read with a write's timeout: this is polled, and must not block a commit on a dead connection."""
         try:
             with self._session.use(self._lease.write_timeout_s) as db:
                 return [

@@ -22,7 +22,7 @@ from node.errors import FatalError, Refused
 from node.runtime import portable
 
 DATABASE = "lnnode.sqlite"  # in the data_dir
-LOCK_TIMEOUT_S = 1.0  # a backend that is just ending lets go sooner; another one never does
+LOCK_TIMEOUT_S = 1.0  # a stopping backend releases it sooner; a running one never does
 WHERE_TO_WRITE = "The backend writes the copy: under its systemd unit, use /var/backups/lnnode or /tmp"
 BACKUP_PAGES = 256  # a megabyte at a time: a commit waits for one such step, about a millisecond
 BACKUP_PAUSE_S = 0.005  # while a commit is under way
@@ -136,7 +136,7 @@ class SqliteStore(Store):
             os.close(handle)
             copy = sqlite3.connect(draft, check_same_thread=False)
             try:
-                # Of one connection with the commits: what they change meanwhile, the copy gets too.
+                # On the connection that commits, so the copy includes changes made meanwhile.
                 self._db.backup(copy, pages=BACKUP_PAGES, sleep=BACKUP_PAUSE_S)
                 copy.execute(META.put, (COPY, b"\1"))
                 copy.commit()
@@ -160,7 +160,7 @@ class SqliteStore(Store):
 
 
 def _keep_private(path: Path) -> None:
-    """Preimages are in it. The file is made here, with the rights that its journal then has too.
+    """Make the file private, since it holds preimages. Its WAL gets the same permissions.
 
     It is never opened where it exists: closing it would release the lock of a backend in this process.
     """
@@ -174,7 +174,7 @@ def _keep_private(path: Path) -> None:
 
 
 def sync(path: Path) -> None:
-    """Have a file, or the names in a directory, on the disk."""
+    """Fsync a file or a directory."""
     handle = os.open(path, os.O_RDONLY)
     try:
         portable.sync(handle)

@@ -147,7 +147,7 @@ class Store(ABC):
 
     epoch: int
     found: CommitPosition  # what it held when it was opened
-    commits = 0  # of this term
+    commits = 0  # in this epoch
 
     @abstractmethod
     def commit(self, statements: Statements) -> None:
@@ -166,7 +166,7 @@ class Store(ABC):
 
     @abstractmethod
     def leads(self) -> bool:
-        """Whether we lead right now, and so may send. Raises Ended once another backend has taken over."""
+        """Whether we lead now, and so may send. Raises FatalError once another backend has taken over."""
 
     @property
     def lease_left_s(self) -> float | None:
@@ -175,7 +175,7 @@ class Store(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Let go; another backend may begin at once."""
+        """Close the database. Another backend may start at once."""
 
     @property
     def position(self) -> CommitPosition:
@@ -187,5 +187,5 @@ class Store(ABC):
         return None if row is None else row.value
 
     def meta_values(self, prefix: str) -> list[bytes]:
-        """Of the keys that begin so."""
+        """The values of the keys with this prefix."""
         return [row.value for row in META_WITH_PREFIX.read(self, f"{prefix}%")]

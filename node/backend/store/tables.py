@@ -42,7 +42,7 @@ class LegacyRevokedRow(NamedTuple):
 
 
 class RevocationLogRow(NamedTuple):
-    """An HTLC that was in the peer's commitments of these numbers."""
+    """The HTLCs that left the peer's commitment after `last_number`, none older than `first_number`."""
 
     channel_id: ChannelId
     last_number: int
@@ -129,7 +129,7 @@ class InvoiceRow(NamedTuple):
 
 
 def secret_tag(payment_secret: bytes) -> int:
-    """What an invoice is found by: never 0, and much shorter than the secret."""
+    """The index key of a payment secret: never 0, and much shorter than the secret."""
     return int.from_bytes(payment_secret[:7], "big") + 1
 
 
@@ -165,7 +165,7 @@ class BroadcastRow(NamedTuple):
 
 
 class WalletTransactionRow(NamedTuple):
-    """Of the built-in wallet, whose UTXOs are the outputs of these that pay it and that none of these spends."""
+    """A transaction of the built-in wallet. Its UTXOs are derived from these rows."""
 
     txid: bytes
     tx: bytes
@@ -340,7 +340,7 @@ class SqlTable(Generic[Row]):
         columns, key = ", ".join(self.columns), self.columns[:keys]
         insert = f"INSERT INTO {name} ({columns}) VALUES ({', '.join('?' * len(self.columns))})"  # noqa: S608 - names of tables and columns, all ours
         changes = ", ".join(f"{column} = excluded.{column}" for column in self.columns[keys:])
-        # in place of the row with its key, or unless there is one
+        # `put` is an upsert; `add` leaves an existing row alone
         self.put = f"{insert} ON CONFLICT ({', '.join(key)}) DO UPDATE SET {changes}"
         self.add = f"{insert} ON CONFLICT DO NOTHING"
         self.delete_all = f"DELETE FROM {name}"  # noqa: S608 - likewise
@@ -535,7 +535,7 @@ def only(rows: Iterable[Row]) -> Row | None:
 
 
 def labels_of(txids: Sequence[bytes], store: RowReader) -> dict[bytes, str]:
-    """Of those that have one."""
+    """The labels of those transactions that have one."""
     found = dict[bytes, str]()
     for start in range(0, len(txids), TXIDS_AT_ONCE):
         some = txids[start : start + TXIDS_AT_ONCE]

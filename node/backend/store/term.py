@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from node.errors import FatalError
 
-RENEW_SHARE = 1 / 3  # of the period: two renewals may fail before the term is in danger
+RENEW_SHARE = 1 / 3  # of the period: two renewals may fail before the lease is in danger
 MARGIN_SHARE = 1 / 10  # of the period: what two clocks may differ in their speed, many times over
 RETRY_SHARE = 1 / 20
 TAKEN_OVER = "another backend took over"
@@ -37,7 +37,7 @@ class LeaseTimer:
         self._deadline_s = asked_s + self.period_s * (1 - MARGIN_SHARE)
 
     def resign(self) -> None:
-        """Before the lease is given back: from then on another may lead."""
+        """Stop leading, before the lease is released: from then on another backend may lead."""
         self._deadline_s = 0.0
 
     def lose(self, why: str) -> FatalError:

@@ -26,7 +26,7 @@ MOVE_ID_SIZE = 16
 OF_THE_ENGINE = frozenset(
     {VERSION_KEY, COMMITS, EPOCH, MOVED, HANDOVER}
 )  # rows of `meta` that are not copied
-# It ends our term too: the next one begins above the source's epoch, which frontends have seen.
+# It ends our epoch too: the next one begins above the source's epoch, which frontends have seen.
 CATCH_UP = (
     "UPDATE lease SET epoch = GREATEST(epoch, ?), commits = GREATEST(commits, ?), until = clock_timestamp()"
 )
@@ -38,7 +38,7 @@ Entropy = Callable[[int], bytes]
 
 
 def to_postgres(config: BackendConfig, url: str, progress: Progress, entropy: Entropy) -> None:
-    """Also finishes a move that was interrupted. Raises Refused, and then one of the two can still start."""
+    """Migrate to PostgreSQL, or finish an interrupted move. Raises Refused; one copy can still start."""
     if not (config.directory / DATABASE).exists():
         raise Refused(f"{config.directory / DATABASE}: does not exist; check data_dir")
     _run(config, url, progress, entropy, _DatabaseMove.to_postgres)
@@ -136,7 +136,7 @@ class _DatabaseMove:
         return SQLITE if in_sqlite else POSTGRES
 
     def _checked(self, source: Store) -> CommitPosition:
-        """A stale copy must not come out of a move with counters that make it look current."""
+        """Check that the source is the newest copy, or the move would make a stale one look current."""
         if source.meta(COPY) is not None:
             raise Refused(
                 "the database is a backup; start the backend on it first (docs/operate/backup-recovery.md)"
@@ -175,7 +175,7 @@ class _DatabaseMove:
         self._progress(done)
 
     def _lead(self) -> PostgresStore:
-        """A killed backend or migration keeps its lease until that expires."""
+        """Take the lease, waiting for that of a killed backend or migration to expire."""
         lease = LeaderLease(self._url, self._config.lease_s)
         self._held.callback(lease.release)
         identity.check_owner(prepare(self._url, lease.servers), self._node_id)

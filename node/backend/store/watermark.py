@@ -42,12 +42,12 @@ class Watermark:
         self._noted: WatermarkRecord | None = None
 
     def last_engine(self) -> str:
-        """Of the database that the note was made for; empty if unknown."""
+        """The database engine in the watermark; empty if unknown."""
         mark = self._read()
         return "" if mark is None else mark.engine
 
     def vouches(self, found: CommitPosition) -> bool:
-        """Whether a leader has left a note, and the database is not behind it."""
+        """Whether a leader has written the watermark, and the database is not behind it."""
         mark = self._read()
         return mark is not None and not mark.is_witnessed and not _is_older(found, mark)
 
@@ -70,7 +70,7 @@ class Watermark:
             raise Refused(f"{self._path}: {error}; remove it if the database is surely the newest") from error
 
     def note(self, node_id: NodeId, position: CommitPosition) -> None:
-        """Write a durable position if it is new. Raises Ended, and the earlier one stays."""
+        """Write a durable position if it is new. Raises FatalError, and the earlier one stays."""
         self._write(WatermarkRecord(node_id.hex(), position.epoch, position.commits, self._engine))
 
     def witness(self, node_id: NodeId, seen: CommitPosition) -> bool:
@@ -99,5 +99,5 @@ class Watermark:
 
 
 def _is_older(found: CommitPosition, mark: WatermarkRecord) -> bool:
-    """In either count: a term may begin without a transaction, so a new one alone says nothing."""
+    """Whether it is behind in either count: an epoch may begin without a transaction."""
     return found.epoch < mark.epoch or found.commits < mark.commits

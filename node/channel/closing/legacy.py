@@ -130,7 +130,10 @@ def _own_range(ch: Channel) -> ClosingFeeRange:
 
 
 def capped_sat(ch: Channel, fee_sat: int, dust_sat: int) -> int:
-    """A fee that we pay, within the operator's cap. Without the peer's output, below `dust_sat`, the close is smaller."""
+    """Limit a fee that we pay to the operator's feerate cap.
+
+    The transaction is smaller if the peer's output is below `dust_sat` and so left out.
+    """
     assert ch.closing is not None, "there is a close to negotiate"
     if (limit_per_kw := ch.closing.feerates.limit_per_kw) is None:
         return fee_sat
@@ -143,7 +146,7 @@ def capped_sat(ch: Channel, fee_sat: int, dust_sat: int) -> int:
 
 
 def _payable_sat(ch: Channel) -> int:
-    """What the opener has for the fee: all of it, unless the close would be left without an output."""
+    """The most that the opener can pay: its whole balance, unless that would leave no output."""
     dust_sat = max(ch.local.dust_limit_sat, ch.remote.dust_limit_sat)
     ours_sat, theirs_sat = (payout.balance_sat for payout in payouts(ch))
     opener_sat, accepter_sat = (ours_sat, theirs_sat) if ch.is_opener else (theirs_sat, ours_sat)
@@ -161,7 +164,7 @@ def _weight(ch: Channel) -> int:
 
 
 def payouts(ch: Channel) -> tuple[ClosingPayout, ClosingPayout]:
-    """Ours and the peer's."""
+    """Our payout and the peer's."""
     assert ch.closing is not None, "there is a close to negotiate"
     view = ch.local_view
     return (

@@ -39,8 +39,9 @@ class MutualCloseState(Struct, frozen=True):
     # every close that both have signed, oldest first; any of them may confirm
     txs: tuple[bytes, ...] = ()
     agreed_height: int = 0  # when the first of them was signed
-    raised_height: int = 0  # when we last offered to pay more of our own accord
-    began_height: int = 0  # when the negotiation began, by our last wish, whatever connection it was on
+    raised_height: int = 0  # when we last raised the fee automatically
+    # when the negotiation began, or we last asked for another fee; kept over reconnections
+    began_height: int = 0
     is_ours: bool | None = None  # whether we began it; earlier releases did not store that
     skips_fee_update: bool = (
         False  # the peer will not finish the last update_fee; we sign no more commitments

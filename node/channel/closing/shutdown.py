@@ -79,10 +79,10 @@ def _pay_more(
 def bump_or_force_close(
     ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
-    """For an unconfirmed mutual close at a new block: raise its fee, and finally force close."""
+    """At a new block, RBF an unconfirmed mutual close, and force close if it takes too long."""
     closing = ch.closing
     assert closing is not None, "there is a close that both signed"
-    if not closing.agreed_height:  # by a release that did not note it
+    if not closing.agreed_height:  # signed under a release that did not store the height
         return replace(ch, closing=replace(closing, agreed_height=ch.height)), (StoreChannel(),)
     if ch.height >= closing.agreed_height + policy.close_patience_blocks:
         return force_close(ch, keys, "no block took the mutual close")
@@ -139,7 +139,7 @@ def receive_shutdown(
 
 
 def _own_script(ch: Channel, policy: ChannelAcceptanceLimits) -> bytes:
-    """Empty while there is no wallet: our shutdown waits for one."""
+    """Our shutdown script. Empty while there is no wallet, and our shutdown then waits for one."""
     if ch.local.upfront_shutdown_script or policy.shutdown_script is None:
         return ch.local.upfront_shutdown_script
     return policy.shutdown_script or ch.shutdown_script
@@ -176,7 +176,7 @@ def receive_offer(
     keys: ChannelKeys,
     policy: ChannelAcceptanceLimits,
 ) -> tuple[Channel, Effects]:
-    """The peer's signature of a close. It may come before we would have begun to negotiate."""
+    """Handle closing_signed or closing_complete, which may come before we begin to negotiate."""
     is_simple = isinstance(message, bolt2.ClosingComplete)
     name = "closing_complete" if is_simple else "closing_signed"
     if ch.closing is None or ch.features.simple_close is not is_simple:
@@ -222,7 +222,7 @@ def shutdown_message(ch: Channel) -> bolt2.Shutdown:
 
 
 def _has_unsigned_updates(ch: Channel) -> bool:
-    """BOLT 2, shutdown: not while updates of ours are pending on the peer's commitment."""
+    """Whether we have unsigned updates, which must be signed before our shutdown (BOLT 2)."""
     return (
         any(htlc.state is UpdateState.ADD_SENT for htlc in ch.offered.values())
         or any(htlc.state is UpdateState.REMOVE_SENT for htlc in ch.received.values())
@@ -231,7 +231,7 @@ def _has_unsigned_updates(ch: Channel) -> bool:
 
 
 def is_clear(ch: Channel) -> bool:
-    """No HTLCs anywhere, no revocation owed, every fee update arrived or was skipped."""
+    """Whether no HTLC remains, no revocation is owed, and every fee update is committed or skipped."""
     if ch.offered or ch.received:
         return False
     return ch.skips_fee_update or (ch.remote_next is None and len(ch.feerates) == 1)

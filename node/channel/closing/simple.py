@@ -23,12 +23,12 @@ from node.crypto.derivation import ChannelKeys
 from node.errors import PeerFault
 from node.wire.bolt2 import ClosingComplete, ClosingSig
 
-MAX_LOCKTIME_AHEAD = 6  # blocks that the peer may have seen before us; a close that must wait longer is none
+MAX_LOCKTIME_AHEAD = 6  # blocks that the peer may be ahead of us; a later locktime is refused
 MAX_CLOSES = 64  # how many versions of the close we remember; the newest replace the oldest
 
 
 def begin_simple(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """Offer a close that we pay for, where we have anything to pay with."""
+    """Send closing_complete, if our balance can pay the fee."""
     assert ch.closing is not None, "there is a close to offer"
     closer, closee = payouts(ch)
     weight = closing_weight((closer.script, closee.script))
@@ -73,7 +73,7 @@ def _signatures(message: ClosingComplete | ClosingSig) -> dict[ClosingVariant, b
 def receive_closing_complete(
     ch: Channel, message: ClosingComplete, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
-    """Sign the close that the peer pays for."""
+    """Sign and broadcast the closing transaction that the peer pays for."""
     closing, features = ch.closing, ch.features
     assert closing is not None, "the negotiation has begun"
     if message.closee_scriptpubkey != closing.local_script:  # bolt2.closing_complete.our_old_script
@@ -123,7 +123,7 @@ def receive_closing_sig(ch: Channel, message: ClosingSig, keys: ChannelKeys) -> 
     if len(signatures) != 1 or not signatures.keys() <= _signatures(offer).keys():
         raise PeerFault("closing_sig must carry one of the signatures that closing_complete did")
     ((variant, signature),) = signatures.items()
-    # the peer may have moved its own output since, in a closing_complete of its own
+    # the peer may have changed its script since, in its own closing_complete
     offered = replace(ch, closing=replace(ch.closing, remote_script=offer.closee_scriptpubkey))
     close = _close(offered, variant, offer.fee_satoshis, offer.locktime, ours=True)
     if not secp.verify(ch.remote.funding_pubkey, close.sighash, signature):  # bolt2.closing_sig.signature

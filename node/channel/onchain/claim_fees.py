@@ -18,7 +18,7 @@ BUDGET_PERCENT = 50  # of the value, while there is time
 LAST_BUDGET_PERCENT = 95  # at the deadline, where the alternative is losing it all
 NO_DEADLINE_TARGET_BLOCKS = 144
 TARGETS = (2, 6, 24, NO_DEADLINE_TARGET_BLOCKS)  # confirmation targets of the estimates
-PATIENT_TARGET_BLOCKS = 24  # for the timeout of an HTLC that nobody upstream waits for
+PATIENT_TARGET_BLOCKS = 24  # for the timeout of an HTLC with no upstream HTLC
 BUMP = 1.25  # a replacement pays at least this multiple of our last feerate
 INCREMENT_PER_KW = 260  # ... and at least the incremental relay fee, with room for rounding to virtual bytes
 # the first sweep pays at most this multiple of the next-block estimate
@@ -55,14 +55,14 @@ def curve_per_kw(start: int, end: int, left_blocks: int) -> int:
 
 
 def claim_estimate_per_kw(claim: ClaimableOutput, height: int, estimates: Mapping[int, int]) -> int:
-    """The estimate for half of the time that is left."""
+    """The estimate for half of the time to the deadline, or a slow one if there is no deadline."""
     if claim.deadline_height is None and claim.htlc_id is None:
         return no_deadline_feerate_per_kw(estimates)
     return htlc_estimate_per_kw(claim.deadline_height, height, estimates)
 
 
 def htlc_estimate_per_kw(deadline: int | None, height: int, estimates: Mapping[int, int]) -> int:
-    """For an output that the peer can spend too."""
+    """The estimate for an output that the peer can spend too."""
     target = PATIENT_TARGET_BLOCKS if deadline is None else _target((deadline - height) // 2)
     return min(estimates[target], MAX_FEERATE_PER_KW)
 
@@ -87,7 +87,10 @@ def no_deadline_feerate_per_kw(estimates: Mapping[int, int]) -> int:
 
 
 def most_per_kw(claim: ClaimableOutput, weight: int, height: int) -> int:
-    """The highest feerate at this height. A rival that makes us pay everything in fees may be a miner."""
+    """The highest feerate at this height.
+
+    It is capped because a peer that drives up our fee may be a miner.
+    """
     is_last = claim.deadline_height is not None and claim.deadline_height - height <= LAST_BLOCKS
     percent = LAST_BUDGET_PERCENT if is_last else BUDGET_PERCENT
     return min(claim.sat * percent * 10 // weight, MAX_FEERATE_PER_KW)
@@ -127,7 +130,7 @@ def _target(blocks: int) -> int:
 
 
 def affords(claim: ClaimableOutput, weight: int, feerate: int) -> bool:
-    """Whether it is worth its fee while there is time."""
+    """Whether the fee is within the output's normal budget, BUDGET_PERCENT of its value."""
     return feerate * weight // 1_000 <= claim.sat * BUDGET_PERCENT // 100
 
 
@@ -136,7 +139,7 @@ def fee_sat(feerate: int, weight: int) -> int:
 
 
 def input_weight(claim: ClaimableOutput) -> int:
-    """With its witness, at most."""
+    """The maximum weight of the claim's input, with its witness."""
     sizes = [SIGNATURE_BYTES, *map(len, claim.items), max(len(claim.script), 33)]  # P2WPKH ends with a key
     if claim.pays is not None:
         sizes += [0, SIGNATURE_BYTES]
@@ -144,5 +147,5 @@ def input_weight(claim: ClaimableOutput) -> int:
 
 
 def sweep_weight(claims: Sequence[ClaimableOutput]) -> int:
-    """Of a transaction that takes them to one P2WPKH output."""
+    """The weight of a transaction that sweeps these claims to one P2WPKH output."""
     return BARE_WEIGHT + sum(map(input_weight, claims)) + 4 * 31

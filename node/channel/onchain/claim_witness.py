@@ -28,7 +28,7 @@ def signed(ch: Channel, keys: ChannelKeys, claim: ClaimableOutput, tx: bytes, in
     signature = script_signature(secp.sign(secret, sighash(tx, index, claim.script, claim.sat)))
     if claim.pays is None:
         return with_witness(tx, index, (signature, *claim.items, claim.script))
-    # BOLT 3, HTLC transactions: the peer leaves room for inputs and outputs that pay the fee
+    # BOLT 3, HTLC transactions: with anchors, the peer's sighash flag lets us add fee inputs and change
     theirs = script_signature(claim.signature, ch.form.other_sighash)
     return with_witness(tx, index, (b"", theirs, signature, *claim.items, claim.script))
 

@@ -42,14 +42,14 @@ class ClaimableOutput(Struct, frozen=True, kw_only=True):
     """One output that we can spend."""
 
     what: str  # its kind, for display
-    htlc_id: int | None = None  # of an offered one
+    htlc_id: int | None = None  # of an offered HTLC
     txid: bytes
     output_index: int
     sat: int
-    script: bytes  # what the witness ends with
+    script: bytes  # the witness script
     signer: ClaimKey
     point: bytes  # per-commitment point, or the secret of a revoked one
-    items: tuple[bytes, ...] = ()  # between signature and script
+    items: tuple[bytes, ...] = ()  # witness items between the signature and the script
     sequence: int = REPLACEABLE_SEQUENCE
     locktime: int = 0
     from_height: int  # the first height at which the spend can confirm
@@ -164,8 +164,10 @@ def _of_ours(ch: Channel, keys: ChannelKeys, spent: FundingSpend) -> Iterator[Cl
 
 
 def _of_theirs(ch: Channel, spent: FundingSpend) -> Iterator[ClaimableOutput]:
-    """Directly, without the peer's signature. The commitment is built anew: of two HTLCs with one hash each has its own
-    output, and a small one must not stand for a large one.
+    """Our HTLC claims on the peer's commitment, which need no signature of the peer.
+
+    The commitment is rebuilt to find each HTLC's own output: of two HTLCs with one hash, a small one must not
+    be mistaken for a large one.
     """
     is_next = spent.kind == "remote_next"
     commit, point = (
@@ -311,7 +313,7 @@ def second_stage_script(ch: Channel, keys: ChannelKeys, spent: FundingSpend) -> 
 
 
 def _point_or_secret(ch: Channel, keys: ChannelKeys, spent: FundingSpend) -> bytes:
-    """Our own per-commitment point, or the secret that the peer gave up."""
+    """Our per-commitment point, or the peer's revocation secret for a revoked commitment."""
     if spent.kind == "revoked":
         return ch.revocations.shachain.lookup(FIRST_INDEX - spent.number) or b""
     return per_commitment_point(keys.commitment_seed, spent.number)

@@ -15,9 +15,9 @@ from node.channel.onchain.claim_fees import INCREMENT_PER_KW, fee_sat
 
 P2WPKH_INPUT_WEIGHT = 272
 CHANGE_WEIGHT = 124  # a P2WPKH output
-MAX_INPUTS = 20  # of the wallet in one transaction
+MAX_INPUTS = 20  # wallet inputs per transaction
 MAX_CHANGE_OUTPUTS = 8
-RELEASE_SEQUENCE = 0xFFFFFFB1  # marks a payment to ourselves as a fee bump, also after a restart; no lock
+RELEASE_SEQUENCE = 0xFFFFFFB1  # marks a self-payment as a fee bump, also after a restart; no timelock
 MIN_SPLIT_SAT = 25_000  # a smaller part of the change would pay for little more than its own input
 
 # By length and first bytes of the script. P2SH is taken for nested P2WPKH, the only kind that Core's wallet makes itself.
@@ -51,14 +51,14 @@ class FeeRequirement(Struct, frozen=True, kw_only=True, gc=False):
     weight: int
     feerate_per_kw: int
     max_fee_sat: int  # from the wallet
-    paid_sat: int = 0  # by others towards the fee: the commitment's own fee, and the anchor
+    paid_sat: int = 0  # fee already paid: the commitment's own fee, and the anchor's value
     replaced_fee_sat: int = 0  # of the transactions that it replaces: RBF asks for more, whatever the feerate
     replaced_per_kw: int = 0  # ... and for more than the feerate of each, without its ancestors
     parent_weight: int = 0  # of `weight`: the commitment's, which is not replaced
     own_sat: int = 0  # of `paid_sat`: the anchor, which counts as the child's fee
     needs_change: bool = False  # it has no other output
     change_outputs: int = 1  # more split a large UTXO, so that the next transactions have one each
-    min_part_sat: int = MIN_SPLIT_SAT  # of those
+    min_part_sat: int = MIN_SPLIT_SAT  # the smallest such change output
     unconfirmed: tuple[
         CandidateUtxo, ...
     ] = ()  # that it spends already: the funding output of a zero-conf channel
@@ -71,8 +71,8 @@ class FeeInputSelection(Struct, frozen=True, gc=False):
     change_sat: tuple[int, ...]
     weight: int  # with inputs and change
     feerate_per_kw: int  # that is reached, unconfirmed ancestors included
-    fee_sat: int  # what leaves the wallet
-    ancestor_weight: int = 0  # of those that it pays for
+    fee_sat: int  # the wallet's share of the fee
+    ancestor_weight: int = 0  # of the unconfirmed ancestors that it pays for
 
 
 def is_fee_bump(inputs: Iterable[TxIn]) -> bool:
@@ -84,7 +84,7 @@ def is_fee_bump(inputs: Iterable[TxIn]) -> bool:
 
 
 def is_usable(script: bytes) -> bool:
-    """Whether the weight of its spend is known before it is signed."""
+    """Whether the weight of an input that spends this script is known before signing."""
     return (len(script), script[:2]) in _INPUT_WEIGHTS
 
 
@@ -145,7 +145,7 @@ def _gather(
 def better(
     need: FeeRequirement, first: FeeInputSelection | None, second: FeeInputSelection | None
 ) -> FeeInputSelection | None:
-    """The one that is nearer to what RBF asks for, then to the target feerate; of two that reach both, the cheaper."""
+    """The selection nearer to the RBF minimum, then to the target feerate; if equal, the cheaper."""
     if first is None or second is None:
         return first or second
 
@@ -165,7 +165,7 @@ def suffices(need: FeeRequirement, found: FeeInputSelection | None) -> bool:
 
 
 def replacement_sat(need: FeeRequirement, weight: int) -> int:
-    """The least from the wallet that RBF accepts."""
+    """The minimum fee from the wallet that the RBF rules accept."""
     if not need.replaced_fee_sat:
         return 0
     weight -= need.parent_weight
@@ -175,7 +175,7 @@ def replacement_sat(need: FeeRequirement, weight: int) -> int:
 
 
 def _with(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInputSelection | None:
-    """The best that these inputs can do."""
+    """The best selection with exactly these inputs; None if they cannot cover the change output."""
     total_sat, bare_weight, is_confirmed = 0, need.weight, not need.unconfirmed
     for each in inputs:
         total_sat += each.sat
@@ -212,7 +212,7 @@ def _with(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInputSe
 
 
 def _slow_ancestors(need: FeeRequirement, inputs: Sequence[CandidateUtxo]) -> tuple[int, int]:
-    """Weight and fee of the unconfirmed ancestors that a miner has to take too, and that pay less than the target."""
+    """The weight and fee of the unconfirmed ancestors that pay less than the target feerate."""
     weight = paid_sat = 0
     for each in {u.outpoint[0]: u for u in (*need.unconfirmed, *inputs) if u.ancestor_weight}.values():
         if ancestor_deficit_sat(each, need.feerate_per_kw):

@@ -8,8 +8,8 @@ from node.channel.onchain.claims import PENALTY
 from node.crypto.hashes import ripemd160
 
 TIMEOUT = b""  # before the script: no preimage
-# Items of the peer's witness where it takes back what it had offered: on our commitment directly, on its own by an
-# HTLC-timeout with two signatures.
+# The number of witness items when the peer times out an HTLC that it offered: directly on our commitment, or
+# on its own with an HTLC-timeout transaction, which has two signatures.
 ITEMS_OF_TIMEOUT = {"local": 3, "remote": 5, "remote_next": 5}
 
 
@@ -23,7 +23,7 @@ def lost_sat(ch: Channel, event: OutputSpent) -> int:
     if len(witness) < 3:
         return 0
     *_, branch, script = witness
-    if script[:1] == OP_IF:  # a delayed output: we were too late to punish, or were punished
+    if script[:1] == OP_IF:  # a delayed output: our penalty came too late, or we were penalized
         is_cheater = spent.kind == "revoked"
         return sat if branch == (TIMEOUT if is_cheater else PENALTY) else 0
     if branch == TIMEOUT and len(witness) == ITEMS_OF_TIMEOUT.get(spent.kind):

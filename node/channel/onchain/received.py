@@ -40,7 +40,7 @@ def outcomes(ch: Channel, keys: ChannelKeys, height: int) -> dict[int, bool]:
         is_safe = is_claimed and mined_height + SETTLED_BLOCKS <= htlc.cltv_expiry
         if mined_height and (is_safe or is_deep(mined_height)):
             found[htlc.id] = is_claimed
-        elif ch.phase is ChannelLifecycle.CLOSED:  # not worth its fee
+        elif ch.phase is ChannelLifecycle.CLOSED:  # left unswept, as not worth its fee
             found[htlc.id] = False
     return found
 

@@ -35,7 +35,7 @@ class CloseOutputResolution(Struct, frozen=True, kw_only=True):
 
 
 def resolutions(ch: Channel, keys: ChannelKeys) -> list[CloseOutputResolution]:
-    """In the order of the commitment's outputs, each followed by its second stage. Anchors are left out."""
+    """The resolutions in output order, each followed by its second stage. Anchors are left out."""
     spent = ch.spent
     if spent is None:
         return []
@@ -87,7 +87,10 @@ def _first_stage(
 
 
 def _showed_preimage(ch: Channel, spent: FundingSpend, claim: ClaimableOutput) -> bool:
-    """Where an earlier release saw the spend, all that is stored is whether the preimage is known."""
+    """Whether the spend revealed a preimage.
+
+    If an earlier release saw the spend, all that is stored is whether the preimage is known.
+    """
     if claim.output_index in spent.spenders:
         return claim.output_index in spent.preimage_outputs
     if claim.htlc_id is not None:

@@ -16,11 +16,11 @@ from node.crypto.hashes import ripemd160
 LEAVES = {
     True: UpdateState.REMOVE_ACK_SIGNED,
     False: UpdateState.REMOVE_SIGNED,
-}  # offered by us or not: before the revocation
+}  # the state before the revocation, keyed by whether we offered the HTLC
 
 
 class RevocationLogEntry(Struct, frozen=True, array_like=True):
-    first: int  # commitment that held it
+    first: int  # the first commitment that held it
     htlc: RevokedHtlc
 
 

@@ -32,7 +32,7 @@ from node.crypto.hashes import sha256
 
 IRREVOCABLE_BLOCKS = 100  # BOLT 5, general nomenclature: no reorg is expected to reach that deep
 SETTLED_BLOCKS = 6  # confirmations before an HTLC is failed upstream
-WORTH_CLAIMING_SAT = 200  # less than the cheapest claim costs at the lowest rate that is relayed
+WORTH_CLAIMING_SAT = 200  # less than the cheapest sweep costs at the minimum relay feerate
 # Less than twice the cost of a sweep at the no-deadline feerate cap. Such an output waits a limited time for
 # fees to fall.
 SMALL_SAT = 2_500
@@ -236,7 +236,8 @@ def _timed_out_htlcs(ch: Channel, spent: FundingSpend, ours: Collection[Claimabl
     for htlc_id in _undecided(ch):  # bolt5.htlcs.absent_fulfilled
         if htlc_id not in places and _may_arrive(ch, htlc_id):
             continue
-        # one that is not in the commitment was decided when that was; else its output has to be gone as deep
+        # an HTLC without an output is resolved by the commitment; otherwise its output's spend must be as
+        # deep
         # bolt5.htlcs.absent_failed
         height = spent.outputs.get(places[htlc_id]) if htlc_id in places else spent.height
         if height is not None and ch.height - height + 1 >= SETTLED_BLOCKS:  # bolt5.htlcs.fail_upstream
@@ -247,7 +248,7 @@ def _is_over(ch: Channel, spent: FundingSpend, ours: Collection[ClaimableOutput]
     """Whether nothing is left to claim, and the last spend is too deep for a reorg."""
     second = [(each.height, each.spent_height) for each in spent.second]
     heights = [spent.height, *spent.outputs.values(), *(height for pair in second for height in pair)]
-    # a preimage may still come for what the peer has not taken back, and for what we can't tell the end of
+    # wait for the expiry of received HTLCs and of unresolved offered ones: a preimage may still come
     waiting = (*ch.received.values(), *(ch.offered[htlc_id] for htlc_id in _undecided(ch)))
     expiry = max((htlc.cltv_expiry for htlc in waiting), default=0)
     calm_blocks = ch.height - max(*heights, expiry) + 1
@@ -282,7 +283,8 @@ def learn_preimages(ch: Channel, preimages: Collection[bytes]) -> tuple[Channel,
         if resolution is None or htlc.resolution == resolution:
             continue
         if ch.phase in ENDED or htlc.state <= UpdateState.COMMITTED:
-            # else the peer's failure is half way through the commitments, and both sides must go on counting with it
+            # otherwise the peer's update_fail_htlc is partly committed, and both sides must keep counting it
+            # as failed
             offered[htlc.id] = replace(htlc, resolution=resolution)
             withheld_msat = ch.totals.withheld_msat + htlc.extra_fee_msat
             ch = replace(ch, totals=replace(ch.totals, withheld_msat=withheld_msat))

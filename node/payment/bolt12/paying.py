@@ -41,5 +41,5 @@ def payment(
             )
         made = replace(made, constraints=SendConstraints(max_part_msat=(invoice.amount_msat + 1) // 2))
     if invoice.offer_id is None:
-        return made  # the invoice repeats the refund, which whoever may list payments could then claim
+        return made  # the invoice repeats the refund, which anybody who may list payments could then claim
     return replace(made, offer_id=invoice.offer_id, bolt12=invoice.text)

@@ -151,7 +151,10 @@ class BumpBuilder:
         return is_behind or is_worth_bumping(known, wanted)  # bolt5.failing.raise_fee
 
     def _is_gain(self, job: BumpJob, known: int, reached: int) -> bool:
-        """A small step is none unless it reaches the goal, or each plan would pay for one more replacement."""
+        """Whether the new feerate justifies a replacement.
+
+        A small step must reach the goal, or each plan would pay for one more replacement.
+        """
         if job.bid is None or job.reaches(known):
             return self._is_due(job, known, reached)
         return job.reaches(reached) or reached * 100 >= known * MIN_STEP_PERCENT
@@ -242,9 +245,9 @@ class BumpBuilder:
     def _after_release(
         self, job: BumpJob, budget_sat: int, victims: Sequence[ReplaceableTx]
     ) -> FeeInputSelection | None:
-        """A first child can replace nothing: its anchor is a new unconfirmed input (BIP 125).
+        """Plan a self-payment that replaces the victims, and a child that spends it, if both can be paid.
 
-        So a payment to ourselves replaces the victims, and the child spends that. It is planned only if both are paid.
+        A first child cannot replace them itself: its anchor is a new unconfirmed input (BIP 125).
         """
         release = _release_for(job)
         first = self._select(release, job.goal_per_kw, budget_sat, victims)
@@ -291,7 +294,7 @@ class BumpBuilder:
                 yield victims, sum(coin.utxo.sat for one in victims for coin in one.inputs)
 
     def _lesser_than(self, job: BumpJob) -> list[tuple[BumpJob, ReplaceableTx]]:
-        """Of the lowest rank. What cannot be replaced now cannot later in this plan either, and is forgotten."""
+        """The lowest-ranked bumps that this job may replace. Those that no job can are dropped for good."""
         found, at = list[tuple[BumpJob, ReplaceableTx]](), 0
         while at < min(len(self._lesser), 4 * MAX_VICTIMS) and len(found) < MAX_VICTIMS:
             other, bid = self._lesser[at]
@@ -355,7 +358,7 @@ class BumpBuilder:
     def _select(
         self, job: BumpJob, wanted: int, budget_sat: int, replaced: Sequence[ReplaceableTx]
     ) -> FeeInputSelection | None:
-        """None where nothing within the budget would be relayed."""
+        """Select the inputs and fee; None if nothing within the budget would be relayed."""
         if job.htlcs or wanted > job.wished_per_kw:  # else the operator's feerate is the cap
             budget_sat = min(budget_sat, job.most_sat)
         if budget_sat <= 0 or budget_sat + job.paid_sat < fee_sat(MIN_FEERATE_PER_KW, job.weight) - 1:

@@ -50,7 +50,7 @@ class BumpJob(Struct, kw_only=True, gc=False):
 
     request: FeeRequest | None = None  # the commitment, or the largest HTLC
     htlcs: tuple[HtlcFeeRequest, ...] = ()  # the largest first
-    bid: ReplaceableTx | None = None  # ours, in the mempool
+    bid: ReplaceableTx | None = None  # our pending transaction in the mempool
     value_sat: int
     deadline_height: int | None
     weight: int  # with one UTXO and change, and a child's with its commitment
@@ -82,7 +82,7 @@ class BumpJob(Struct, kw_only=True, gc=False):
 
 
 def jobs_of(situation: PlannerInput, plan: FeePlan) -> tuple[list[BumpJob], list[BumpJob]]:
-    """Those with a deadline and those without, each in the order in which they get the wallet."""
+    """The jobs with a deadline and those without, each in the order in which they get wallet funds."""
     found = [job for each in situation.commitments for job in _of_commitment(each, situation)]
     found += [of_htlcs(each, situation) for each in _batches(situation, plan)]
     found.sort(key=attrgetter("value_per_fee"), reverse=True)
@@ -116,7 +116,7 @@ def wanted_per_kw(job: BumpJob, situation: PlannerInput, ancestor_weight: int = 
 
 
 def _of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) -> Iterator[BumpJob]:
-    """Its child with the claim of its largest HTLC, and then what is saved for the other HTLCs."""
+    """A commitment's jobs: its child with the largest HTLC's claim, then a provision for the rest."""
     deadline = min((each.deadline_height for each in commitment.stakes), default=None)
     market = cpfp_estimate_per_kw(deadline, situation.height, situation.estimates)
     weight, paid_sat = commitment.weight + CHILD_WEIGHT, commitment.fee_sat + ANCHOR_SAT
@@ -203,7 +203,7 @@ def of_htlcs(htlcs: Sequence[HtlcFeeRequest], situation: PlannerInput) -> BumpJo
 
 
 def _batches(situation: PlannerInput, plan: FeePlan) -> list[list[HtlcFeeRequest]]:
-    """The peer signed one input and one output of each, so HTLCs with the same locktime can share a transaction."""
+    """Batch HTLC transactions with the same locktime. The peer signed only one input and output of each."""
     batches, last = list[list[HtlcFeeRequest]](), dict[Hashable, list[HtlcFeeRequest]]()
     key: Hashable
     markets: dict[int | None, int] = {}

@@ -23,7 +23,7 @@ from node.wallet.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, BumpObstacle
 # A wallet that cannot pay the estimate for a job:
 SHARED_PERCENT = 90  # of its share is spent; the rest pays for one last replacement
 MAX_SHORTFALL = 8  # times below the estimate; a lower feerate would only tie up the UTXO
-# What has no deadline leaves HTLCs enough for five times the estimate, and for at least:
+# Jobs without a deadline leave HTLCs enough for five times the estimate, and for at least:
 HEADROOM_PER_KW = 25_000
 MAX_KEPT_UTXOS = 4
 CLOSE_WEIGHT = 1_296 + CHILD_WEIGHT + HTLC_TX_WEIGHT  # a commitment with one HTLC, and what follows it
@@ -41,7 +41,7 @@ class _FeeAllocator:
         self._plan = FeePlan()
         self._timed, self._untimed = jobs_of(situation, self._plan)
         self._bidding = BumpBuilder(situation, (*self._timed, *self._untimed), self._plan)
-        self._kept_sat = self._kept_utxos = 0  # from what has no deadline
+        self._kept_sat = self._kept_utxos = 0  # withheld from jobs without a deadline
 
     def run(self) -> FeePlan:
         self._plan_timed()
@@ -99,7 +99,7 @@ class _FeeAllocator:
         return sum(worth) or sum(each.sat for each in utxos)
 
     def _grant(self, left_sat: int) -> int:
-        """Returns what is left."""
+        """Grant each job with a deadline its fee at the estimate, in rank order. Returns the sats left."""
         for job in self._timed:
             self._plan.needed_sat += job.need_sat
             first = job.after or job
@@ -126,7 +126,7 @@ class _FeeAllocator:
         budget_sat = max(budget_sat * SHARED_PERCENT // 100, least_sat)
         return self._bidding.serve(job, budget_sat, budget_sat, least_per_kw)
 
-    # without one
+    # without a deadline
 
     def _plan_untimed(self) -> None:
         bidding, pool = self._bidding, self._bidding.pool
@@ -155,7 +155,7 @@ class _FeeAllocator:
         )
 
     def _serve_untimed(self, jobs: Sequence[BumpJob], free_sat: int | None) -> None:
-        """`free_sat`: None where the HTLCs may need all that there is."""
+        """Serve jobs without a deadline. `free_sat` is None if the HTLCs may need the whole wallet."""
         reserve_sat = self._situation.reserve_sat
         # CPFP only saves time, so it also leaves enough for an HTLC that is yet to come
         next_close_sat = reserve_sat and fee_sat(FIRST_FEERATE_FACTOR * self._next_block_per_kw, CLOSE_WEIGHT)

@@ -25,7 +25,7 @@ def ancestry(coins: Iterable[PlannerUtxo]) -> frozenset[bytes]:
 
 
 def payable_sat(coins: Iterable[CandidateUtxo], feerate_per_kw: int) -> int:
-    """What is left of them for fee bumps at this feerate, once their unconfirmed ancestors are paid for.
+    """The value available for fee bumps at this feerate, after paying for unconfirmed ancestors.
 
     A UTXO that cannot pay for those and for its own input counts for nothing.
     """
@@ -59,7 +59,7 @@ class UtxoPool:
         self.evicted = set[bytes]()  # txids that the plan replaces
 
     def sort(self) -> None:
-        """Puts all unconfirmed UTXOs on offer."""
+        """Make all unconfirmed UTXOs and planned change available for selection."""
         for bump, inputs in self._planned:
             self._unsorted += _change(bump, inputs)
         for coin in self._unsorted:
@@ -80,12 +80,12 @@ class UtxoPool:
         return not (self._confirmed or self._unconfirmed[max_chain] or self._planned or self._unsorted)
 
     def confirmed(self, fee_sat: int) -> list[CandidateUtxo]:
-        """The smallest that has this much, which leaves the large ones to others; or else the largest."""
+        """The smallest confirmed UTXO of this amount, which saves the large ones; or else the largest."""
         at = bisect_left(self._confirmed, (fee_sat,))
         return [self._coins[self._confirmed[at][1]].utxo] if at < len(self._confirmed) else self.largest()
 
     def largest(self) -> list[CandidateUtxo]:
-        """Of the confirmed ones, as many as a transaction may have."""
+        """The largest confirmed UTXOs, as many as one transaction may spend."""
         return [self._coins[outpoint].utxo for _, outpoint in self._confirmed[-MAX_INPUTS:]]
 
     def unconfirmed(self, max_chain: int, avoided: Collection[bytes]) -> list[CandidateUtxo]:

@@ -54,7 +54,10 @@ ADDRESS_TYPES: dict[str, AddressType] = {"wpkh": "bech32", "tr": "bech32m", "sh(
 
 
 class BitcoindWallet:
-    """A Wallet, and the few calls about the chain that it needs; see the protocols for each contract."""
+    """Implements `OnChainWallet`, and the few `ChainClient` calls that it needs.
+
+    Those document each method.
+    """
 
     def __init__(self, rpc: BitcoindRpc) -> None:
         self.rpc = rpc
@@ -114,7 +117,7 @@ class BitcoindWallet:
     ) -> FundedTransaction:
         bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [TxOut(amount_sat, script), *more], 0)
         legacy = await self._legacy_coins()
-        await self.lock_coins(legacy)  # whoever is killed now has written down what was locked before
+        await self.lock_coins(legacy)  # safe in a crash: the caller has stored what was locked before
         try:
             answer = await self._fund(
                 bare, feerate_per_kw, lockUnspents=True, add_inputs=not coins, minconf=min_confirmations
@@ -170,7 +173,7 @@ class BitcoindWallet:
         return FundedTransaction(signed, index, sat_of(funded["fee"]))
 
     async def _legacy_coins(self) -> list[Outpoint]:
-        """Those whose spend has a signature outside of its witness, which changes the transaction's id."""
+        """The non-segwit UTXOs, whose spend would make a funding's txid malleable."""
         coins = await self.rpc.call("listunspent", 0)
         return [
             (hash_of(coin["txid"]), coin["vout"])
@@ -398,7 +401,7 @@ def wallet_of(client: ChainClient) -> BitcoindWallet:
 
 
 def names_wallet(client: ChainClient) -> bool:
-    """Whether the program has made it for one of bitcoind's wallets."""
+    """Whether the client was created for one of bitcoind's wallets."""
     wallet = wallet_of(client)
     return not isinstance(wallet, BitcoindWallet) or wallet.rpc.wallet is not None
 
@@ -413,7 +416,7 @@ def _paying(coins: Sequence[Outpoint], min_confirmations: int, *, less_fee: bool
 
 
 def _with_legacy(error: BitcoindRpcError, coins: int) -> BitcoindRpcError:
-    """The wallet's balance may be enough: whoever reads this is to know why it was not used."""
+    """Add to a funding error that legacy UTXOs were left out, since the balance may look sufficient."""
     if error.code != WALLET_ERROR or not coins:
         return error
     remedy = 'send them to one that `bitcoin-cli getnewaddress "" bech32` makes'
@@ -422,7 +425,7 @@ def _with_legacy(error: BitcoindRpcError, coins: int) -> BitcoindRpcError:
 
 
 def _wallet_entry(entries: list[dict[str, Any]]) -> WalletTxSummary:
-    """Of the outputs of one transaction; each has the whole fee, where we paid it."""
+    """Summarize one transaction from its outputs' entries. Each has the whole fee, if we paid it."""
     first = entries[0]
     fee_sat = next((-sat_of(entry["fee"]) for entry in entries if "fee" in entry), 0)
     return WalletTxSummary(

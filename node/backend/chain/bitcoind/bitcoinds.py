@@ -46,7 +46,7 @@ log = logs.get("bitcoind")
 
 
 class BitcoindStatus(Struct, frozen=True, kw_only=True):
-    """Of one bitcoind, for operators."""
+    """The status of one bitcoind, for operators."""
 
     url: str
     zmq: str
@@ -66,7 +66,7 @@ class _PrimaryWallet(BitcoindWallet):
         self._broadcaster = broadcaster
 
     async def send(self, tx: bytes, *, is_child: bool = False) -> bytes:
-        """The others get only what the wallet knows: else its inputs look unspent, and a retry pays twice."""
+        """Send to the primary first: otherwise its wallet sees unspent inputs, and a retry pays twice."""
         name = await super().send(tx, is_child=is_child)
         with suppress(Refused):
             await self._broadcaster.transaction(tx, is_child=is_child)
@@ -171,7 +171,7 @@ class Bitcoinds:
         return (await self.state()).tip
 
     async def state(self) -> ChainState:
-        """Pruned only if all are."""
+        """The state of the bitcoind in use. It counts as pruned only if all are."""
         await self._from_one(self._monitor.survey)
         states = self._monitor.states
         state = states[self._in_use().index]
@@ -179,7 +179,10 @@ class Bitcoinds:
         return replace(state, pruned_below=None if None in pruned else state.pruned_below)
 
     async def block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:
-        """Proved wherever the node may be catching up. Older ones serve gossip, and would cost all headers since."""
+        """Verified at the heights that the node may be catching up on.
+
+        Older ones serve only gossip, and verifying them would cost all headers since.
+        """
         lowest_height = self._monitor.headers.lowest_height
         proved_height = min(lowest_height, self._resumed_height or lowest_height) - MAX_REORG
         return await self._block_hashes(heights, max(1, proved_height))
@@ -251,7 +254,7 @@ class Bitcoinds:
     async def blocks_matching(
         self, scripts: Sequence[bytes], first_height: int, last_height: int
     ) -> list[int] | None:
-        """Only by the first one's filters: no header commits to a filter, and a false one would hide a deposit."""
+        """Uses only the primary's filters: no header commits to one, and a false one could hide a deposit."""
         if not self.is_trusted:
             return None
 
@@ -355,7 +358,7 @@ class Bitcoinds:
     async def _from_any(
         self, ask: Callable[[MonitoredBitcoind, BitcoindClient], Awaitable[T | None]]
     ) -> T | None:
-        """The one in use may be pruned, or lack a stale block."""
+        """Ask each bitcoind in turn: the one in use may be pruned, or lack a stale block."""
         pool = self._monitor.pool
         error: Refused | None = None
         for source in sorted(self._monitor.sources, key=lambda each: each.index != pool.in_use):
@@ -376,7 +379,7 @@ class Bitcoinds:
         return None
 
     async def _run(self, call: Awaitable[T], is_wanted: IsWanted) -> asyncio.Future[T]:
-        """Until it is done. It is cancelled as soon as its answer is not wanted any more."""
+        """Run a call until it is done, or cancel it as soon as its answer is not wanted."""
         task = asyncio.ensure_future(call)
         task.add_done_callback(lambda done: done.cancelled() or done.exception())  # nobody may want its error
         self._calls[task] = is_wanted

@@ -29,7 +29,7 @@ log = logs.get("bitcoind")
 
 
 def outcome(answers: Sequence[Answer]) -> Answer:
-    """Of the answers of all that were asked, the one in use first."""
+    """Combine the answers of all that were asked. That of the bitcoind in use comes first."""
     given = [each for each in answers if each is None or isinstance(each, BitcoindRpcError)]
     if not given:
         return answers[0]
@@ -61,7 +61,10 @@ class MultiBroadcaster:
     async def _send(
         self, tx: bytes, source: MonitoredBitcoind, client: BitcoindClient, *, is_child: bool
     ) -> None:
-        """A fuller mempool than the caller's takes a parent only in a package with its child."""
+        """Send a transaction.
+
+        A child is first tried in a package with the parents that this bitcoind rejected.
+        """
         parsed = parse_transaction(tx)
         spent = dict.fromkeys((source.index, each.txid) for each in parsed.inputs if is_child)
         if parents := [self._rejected[key] for key in spent if key in self._rejected]:
@@ -99,7 +102,7 @@ class MultiBroadcaster:
             raise error
 
     def _targets(self) -> list[MonitoredBitcoind]:
-        """Also those that lag or are on another branch: their peers may be the miners."""
+        """The bitcoinds to broadcast to, including lagging or forked ones: their peers may be the miners."""
         pool, sources = self._monitor.pool, self._monitor.sources
         up = [each for each in sources if pool.members[each.index].is_up]
         targets = up or [each for each in sources if pool.members[each.index].standing == "away"]

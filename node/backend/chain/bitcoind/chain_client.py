@@ -143,7 +143,7 @@ class MempoolEntry(Struct, frozen=True, kw_only=True):
 
 
 class FundedTransaction(Struct, frozen=True):
-    """A signed transaction whose inputs are locked in the wallet until it is sent or unlocked."""
+    """A wallet transaction with its fee, and the index of the output that was asked for."""
 
     tx: bytes
     output_index: int
@@ -212,7 +212,7 @@ class ChainClient(Protocol):
         ...
 
     async def mempool_spenders(self, outpoints: Sequence[Outpoint]) -> list[bytes | None]:
-        """For each outpoint the txid of the mempool that spends it."""
+        """For each outpoint, the txid of the mempool transaction that spends it."""
         ...
 
     async def mempool_entry(self, txid: bytes) -> MempoolEntry | None:

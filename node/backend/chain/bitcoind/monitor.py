@@ -41,7 +41,7 @@ log = logs.get("bitcoind")
 
 
 class BitcoindMonitor:
-    """Its header tree holds only blocks that the first bitcoind has, or that another has served whole."""
+    """Polls the bitcoinds. Its header tree has only blocks that the primary has, or another served whole."""
 
     def __init__(
         self, servers: Sequence[Server], config: BackendConfig, tell: Callable[[failover.Effect], None]
@@ -73,7 +73,7 @@ class BitcoindMonitor:
         self._due[source.index].set()
 
     async def poll(self, source: MonitoredBitcoind) -> None:
-        """For ever."""
+        """Poll one bitcoind, without end."""
         if not source.is_trusted:
             await self.heard[0].wait()
         while True:
@@ -199,7 +199,7 @@ class BitcoindMonitor:
             self._tell(effect)
 
     def _log(self, change: StandingChanged) -> None:
-        """Each is one block behind for a moment, at every block."""
+        """Log a change of standing, except the moment that each is one block behind at every block."""
         member, url = self.pool.members[change.index], self.sources[change.index].server.name
         if failover.is_alarming(member, self.pool.best, _now_s()):
             log.warning("bitcoind_trouble", url=url, standing=member.standing, why=member.why)
@@ -208,7 +208,7 @@ class BitcoindMonitor:
 
 
 async def _state(client: BitcoindClient) -> ChainState:
-    """With the types that it declares."""
+    """The chain state, with its numbers validated."""
     state = await client.state()
     numbers = (state.tip.height, state.headers, state.time_s, state.pruned_below or 0)
     if not all(type(each) is int and each >= 0 for each in numbers):

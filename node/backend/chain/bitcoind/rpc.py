@@ -185,7 +185,7 @@ class BitcoindRpc:
         return status, answer
 
     def _advised(self, why: str, remedy: str) -> str:
-        """A remedy names the fields of the first bitcoind."""
+        """Append the remedy, except in a failover setup: it names the primary's settings."""
         return why if self._is_one_of_several else f"{why}; {remedy}"
 
     def _headers(self) -> dict[str, str]:

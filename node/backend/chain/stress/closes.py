@@ -117,7 +117,7 @@ class CloseModeler:
         )
 
     def _unclaimed(self, record: ChannelRecord, *, is_ours: bool) -> Iterator[ForecastHtlc]:
-        """Of a confirmed commitment."""
+        """The unclaimed HTLCs of a confirmed commitment."""
         ch = record.channel
         assert ch.spent is not None, "a block has it"
         for claim in claims(ch, record.keys):

@@ -30,7 +30,7 @@ class StressHtlcLimit:
         self._most_sat = 0  # an upper bound, recomputed only when it reaches the wallet's balance
 
     def resume(self) -> None:
-        """What was accepted before this start."""
+        """Count the HTLCs that were accepted before this start."""
         for channel in (record.channel for record in self._channels.by_id.values()):
             for htlc in channel.received.values():
                 key = HtlcKey(channel.channel_id, False, htlc.id)
@@ -66,7 +66,7 @@ class StressHtlcLimit:
         return True
 
     def recount(self) -> set[ChannelId]:
-        """Returns the channels that are charged."""
+        """Recompute the charges, and return the channels that are charged."""
         self._admitted = {key: ids for key, ids in self._admitted.items() if self._is_in_flight(key)}
         charged = {each for ids in self._admitted.values() for each in ids}
         claims_sat = fee_sat(self._feerate_per_kw, len(self._admitted) * HTLC_TX_WEIGHT)
@@ -90,7 +90,10 @@ class StressHtlcLimit:
         return htlc.amount_msat // SAT * LAST_BUDGET_PERCENT > least_sat * 100
 
     def _is_in_flight(self, key: HtlcKey) -> bool:
-        """A closed channel keeps its HTLCs long after they are decided."""
+        """Whether the HTLC may still need a claim.
+
+        A closed channel keeps HTLCs long after they are resolved.
+        """
         htlc, channel = self._received(key), self._channel(key.channel_id)
         if (
             htlc is None

@@ -106,7 +106,7 @@ class StressTester:
         self.due_s = self._runtime.monotonic() + PAUSE_S
 
     def configure(self, config: StressConfig) -> None:
-        """While the node runs."""
+        """Apply new settings while the node runs."""
         if config == self._config:
             return
         self._config, self.feerate_per_kw, before = config, _per_kw(config), self.limit
@@ -183,7 +183,10 @@ class StressTester:
         return self._paired_htlc(HtlcKey(channel.channel_id, True, htlc_id)) is not None
 
     async def _coins(self) -> list[PlannerUtxo]:
-        """As if no fee bump was out, since each can be replaced. Updates the limit. Raises Refused."""
+        """The wallet's UTXOs as if no fee bump were pending, since each can be replaced.
+
+        Updates the HTLC limit. Raises Refused.
+        """
         wallets, mempool = FeeUtxoSource(self._client, self._wallets), MempoolCache(self._client)
         in_use = sorted(self._fundings.claim_inputs)
         spenders = await self._client.mempool_spenders(in_use) if in_use else []

@@ -25,7 +25,7 @@ from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.wallet.planner import caps
 from node.wallet.planner.model import BumpObstacle
 
-VERSION = 2  # BIP 68: relative locks count
+VERSION = 2  # BIP 68: enables relative timelocks
 
 
 class FeeBumper:
@@ -49,7 +49,7 @@ class FeeBumper:
             self._sweeps.replaced(offer.replaces)
 
     async def _send_presigned(self, due: SweepableOutput, pays: TxOut) -> None:
-        """An HTLC transaction of a channel without anchors: its fee was agreed long ago, and cannot be raised."""
+        """Broadcast an HTLC transaction without anchors. Its fee is presigned and cannot be raised."""
         claim = due.claim
         if self._sweeps.is_ours(claim.outpoint, due.spender):
             return
@@ -57,7 +57,10 @@ class FeeBumper:
         await self._sweeps.place([claim], tx, (claim.sat - pays.sat) * 1_000 // weight(tx))
 
     async def sweep_together(self, batch: Sequence[SweepableOutput], height: int, feerate: int) -> None:
-        """Outputs that only we can spend, with one transaction, unless the one that is out will do. Raises Refused."""
+        """Sweep outputs that only we can spend in one batch, unless the pending sweep will do.
+
+        Raises Refused.
+        """
         wanted = max(feerate, *(self._sweeps.min_feerate(due.record) for due in batch))
         worth = []
         for due in batch:
@@ -80,7 +83,7 @@ class FeeBumper:
         script = await self._wallet.script_for(claims[0].outpoint, can_wait=claims[0].deadline_height is None)
         whole_sat, size = sum(claim.sat for claim in claims), sweep_weight(claims)
         paid_sat = max(whole_sat - fee_sat(feerate, size), script_dust_sat(script))
-        # What the dust limit leaves for the fee may be less than any node relays.
+        # The fee that the dust limit leaves may be below the minimum relay fee.
         if whole_sat - paid_sat < max(1, fee_sat(min(feerate, MIN_FEERATE_PER_KW), size)):
             for due in batch:
                 self._sweeps.note_obstacle(due.claim, BumpObstacle.TOO_EXPENSIVE, feerate)
@@ -92,7 +95,7 @@ class FeeBumper:
 
 
 def batches(uncontested: Sequence[SweepableOutput]) -> list[list[SweepableOutput]]:
-    """Outputs that only we can spend. Those that one transaction of the mempool spends stay together."""
+    """Group uncontested outputs into batches. Outputs with the same mempool spender stay together."""
     found: dict[bytes | None, list[SweepableOutput]] = {}
     for due in uncontested:
         found.setdefault(due.spender, []).append(due)
@@ -118,13 +121,13 @@ def target(
 
 
 def unsigned(batch: Sequence[SweepableOutput], outputs: Sequence[TxOut], more: Sequence[TxIn] = ()) -> bytes:
-    """The claims are its first inputs."""
+    """An unsigned transaction whose first inputs are the claims."""
     inputs = [TxIn(*due.claim.outpoint, due.claim.sequence) for due in batch]  # bolt5.revoked.separate
     return Transaction(VERSION, (*inputs, *more), tuple(outputs), batch[0].claim.locktime).serialize()
 
 
 async def signed_by_us(batch: Sequence[SweepableOutput], tx: bytes) -> bytes:
-    """With the witnesses of its first inputs; the event loop has a turn after each."""
+    """Sign the claims' inputs, which come first, yielding to the event loop after each."""
     for index, due in enumerate(batch):
         tx = signed(due.record.channel, due.record.keys, due.claim, tx, index)
         await asyncio.sleep(0)

@@ -31,18 +31,18 @@ R = TypeVar("R", bound=FeeRequest)
 
 
 class WalletFeeDemand(Struct, frozen=True, kw_only=True):
-    """What needs the wallet in one round of the sweeper, or may later."""
+    """The claims that need wallet funds in this round of the sweeper, or may later."""
 
     height: int
     estimates: Mapping[int, int]
     stuck: Sequence[UnconfirmedCommitment]  # each with an anchor
     dues: Sequence[SweepableOutput]
-    later: Sequence[ClaimableOutput]  # HTLC transactions that no block may hold yet
+    later: Sequence[ClaimableOutput]  # HTLC transactions that are still timelocked
     exposures: Sequence[ChannelExposure]
     reserve_sat: int
 
     def targets(self) -> dict[Outpoint, UnconfirmedCommitment | SweepableOutput]:
-        """By the outpoint of the planner's request."""
+        """The commitments and outputs, keyed by the outpoint of their planner request."""
         found: dict[Outpoint, UnconfirmedCommitment | SweepableOutput] = {
             due.claim.outpoint: due for due in self.dues
         }
@@ -76,7 +76,11 @@ class PlannerInputBuilder:
     async def look(
         self, reserved: frozenset[Outpoint], known: Mapping[Outpoint, frozenset[Outpoint]]
     ) -> None:
-        """`reserved`: UTXOs that fundings need. `known`: `spends` so far, for where bitcoind does not say."""
+        """Read the mempool and the wallets.
+
+        `reserved` are the UTXOs that fundings need. `known` is the previous `spends`, used where bitcoind
+        does not answer.
+        """
         self._reserved, demand = reserved, self._demand
         anchors = [each.anchor.outpoint for each in demand.stuck if each.anchor]
         try:  # only we can spend our anchor while the commitment is unconfirmed
@@ -107,7 +111,7 @@ class PlannerInputBuilder:
         self._mempool.link(name, self._inputs[name])
 
     async def look_for_withdrawals(self) -> bool:
-        """Whether there are any that a fee bump could replace."""
+        """Load the wallet's unconfirmed withdrawals, and return whether a fee bump could replace any."""
         with suppress(Refused):
             self._withdrawals = await self._coins.withdrawals(self._mempool, self._is_needed)
         for name, inputs in self._withdrawals.items():

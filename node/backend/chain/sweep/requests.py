@@ -47,7 +47,7 @@ class UnconfirmedCommitment(Struct, frozen=True):
 
 
 def has_unconfirmed_commitment(channel: Channel) -> bool:
-    """Whether it was force-closed, by us or by the peer, and no block holds the commitment."""
+    """Whether either side has force closed, and the commitment is unconfirmed."""
     if channel.spent is None:
         return channel.phase is ChannelLifecycle.FORCE_CLOSED and not channel.is_broadcast_unsafe
     if channel.is_stale and channel.spent.kind in {"local", "own_old"}:  # it may be revoked
@@ -94,7 +94,7 @@ def htlc_of(claim: ClaimableOutput) -> HtlcFeeRequest:
 
 
 def needs_wallet(record: ChannelRecord, claim: ClaimableOutput) -> bool:
-    """The HTLC transactions of anchor channels bring no fee."""
+    """Whether the claim is a zero-fee HTLC transaction, which needs a wallet input for its fee."""
     return claim.pays is not None and record.channel.form.has_anchors
 
 

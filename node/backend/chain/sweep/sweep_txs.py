@@ -1,7 +1,7 @@
 """Tracks our pending sweep for each output, the peer's conflicting spends, and the cost of RBF.
 
 The mempool is the authority. A sweep counts once bitcoind has accepted it, and a replacement is priced by the
-fee of what it replaces, so neither a restart nor a slow disk makes us outbid ourselves.
+fee of what it replaces, so neither a restart nor a slow disk makes us replace our own sweep needlessly.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -78,7 +78,7 @@ class SweepTxTracker:
         return self._min_feerates.get(record.channel.channel_id, 0)
 
     def keep(self, outpoints: Collection[Outpoint]) -> None:
-        """Forget all others: a block has spent them, or a reorg has removed them."""
+        """Forget all outputs but these: a block has spent them, or a reorg has removed them."""
         for known in (self._bids, self._offered, self.rejected, self.obstacles):
             for outpoint in known.keys() - outpoints:
                 del known[outpoint]
@@ -109,7 +109,7 @@ class SweepTxTracker:
         ]
 
     async def _broadcast_again(self, outpoint: Outpoint, tried: dict[bytes, bool]) -> bytes | None:
-        """It is signed already, so this works with a locked wallet too."""
+        """Rebroadcast a stored sweep of this output. It is signed, so a locked wallet does not matter."""
         for name in self._publisher.claims_of(outpoint):
             if name not in tried:
                 tried[name] = await self._publisher.resend_claim(name)
@@ -135,7 +135,10 @@ class SweepTxTracker:
             self.adopt(outpoint, SweepTx(spender, feerate_per_kw))
 
     async def _recognize(self, claim: ClaimableOutput, spender: bytes) -> None:
-        """A reorg returns sweeps to the mempool that we had forgotten, and a restored database never knew them."""
+        """Adopt the mempool's spend if it is ours.
+
+        A reorg returns sweeps to the mempool that we had forgotten, and a restored database never knew them.
+        """
         with suppress(Refused):
             tx = await self._client.raw_transaction(spender)
             inputs = () if tx is None else parse(tx).inputs
@@ -148,7 +151,7 @@ class SweepTxTracker:
         self._offered.setdefault(outpoint, (sweep.feerate_per_kw, 0))
 
     async def entry(self, name: bytes) -> MempoolEntry | None:
-        """None also where bitcoind does not say: then it is bitcoind that judges our replacement."""
+        """The mempool entry. None also if the lookup fails: bitcoind then judges our replacement."""
         try:
             return await self._client.mempool_entry(name)
         except Refused as error:

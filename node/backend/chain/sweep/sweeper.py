@@ -59,7 +59,7 @@ log = logs.get("claim")
 class SweepSummary(Struct, frozen=True, kw_only=True):
     """The state after the last round, for alarms and metrics."""
 
-    unconfirmed: int = 0  # commitments that no block holds yet
+    unconfirmed: int = 0  # unconfirmed commitments
     unconfirmed_sat: int = 0  # in their HTLCs with a deadline
     unconfirmed_deadline_height: int | None = None  # the first of those
     lacking_sat: int = 0  # fees of urgent transactions that the wallet could not pay in full
@@ -84,7 +84,7 @@ class Sweeper:
         wallet: WalletHealth,
         paired_htlc: Callable[[HtlcKey], HtlcKey | None],
     ) -> None:
-        """`paired_htlc`: the incoming HTLC that an outgoing one was forwarded for."""
+        """`paired_htlc` maps a forward's outgoing HTLC to its incoming one."""
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
@@ -110,7 +110,7 @@ class Sweeper:
         self.needs_wallet_soon = False  # for a commitment or an HTLC transaction with a deadline
         self.cheated = 0  # revoked commitments seen since the start
         self._is_running = self._is_asked = False
-        self._put_off = 0  # height at which what has no deadline began to wait for others
+        self._put_off = 0  # height at which uncontested sweeps began to wait for a batch
 
     def start(self, height: int) -> None:
         self._height = height
@@ -169,7 +169,7 @@ class Sweeper:
                 continue
             channel_id = record.channel.channel_id
             log.error("cheated", channel=channel_id.hex(), commitment_number=number)
-            await self._journal.stored()  # what left its last commitments may not be there yet
+            await self._journal.stored()  # its last revocation log entries may not be committed yet
             try:
                 gone, old = await self._runtime.run_blocking(
                     "store", partial(self._held_at, channel_id, number)
@@ -177,11 +177,11 @@ class Sweeper:
             except Refused as error:  # the rest of the channel does not wait for it
                 log.warning("not_looked_up", channel=channel_id.hex(), error=str(error))
                 continue
-            self.cheated += 1  # once, however often it was asked
+            self.cheated += 1  # counted once, however often the lookup was retried
             self._channels.apply(record, ev.RevocationLogLoaded(gone, *old))
 
     def _held_at(self, channel_id: ChannelId, number: int) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
-        """What the commitment of this number held: as it is kept today, and as release 0.1.0 kept it."""
+        """Read this commitment's HTLCs from the revocation log, and from release 0.1.0's table."""
         gone = REVOCATION_LOG_OF_NUMBER.read(self._store, channel_id, number, number)
         old = REVOKED_OF_NUMBER.read(self._store, channel_id, number)
         return tuple(row.data for row in gone), tuple(row.data for row in old)
@@ -200,7 +200,10 @@ class Sweeper:
             self._runtime.spawn(self._run(), "claims")
 
     def retry(self) -> None:
-        """Every few seconds: bitcoind may be back, or the wallet unlocked or funded."""
+        """Retry an incomplete round, with backoff. Called every few seconds.
+
+        bitcoind may be back, or the wallet unlocked or funded.
+        """
         self._retries += 1
         is_time = self._retries in (1, 2, 4, 8) or self._retries % MAX_RETRY_PAUSE == 0
         if self._is_incomplete and is_time:
@@ -287,7 +290,11 @@ class Sweeper:
         stuck: Sequence[UnconfirmedCommitment],
         height: int,
     ) -> None:
-        """Penalties and the like go first, since the wallet cannot hold them up. Raises ChainUnavailable."""
+        """Run one round of sweeps. Raises ChainUnavailable.
+
+        Contested outputs that pay their own fee, such as penalties, go first, so that the wallet cannot delay
+        them.
+        """
         estimates = await self._estimate()
         self._bids.tip_height = height
         with suppress(Refused):
@@ -313,7 +320,7 @@ class Sweeper:
                 self._is_incomplete = self._has_failed = True
         if self._may_wait():
             return
-        # what they bring may be all that can pay for an HTLC
+        # the swept funds may be the only way to pay an HTLC transaction's fee
         is_needed = self.needs_wallet_soon and self._bumps.lacking_sat > 0
         feerate = (
             min(estimates[TARGETS[0]], MAX_FEERATE_PER_KW)
@@ -365,7 +372,7 @@ class Sweeper:
     ]:
         """The claims that are due, most urgent first; later HTLC transactions; unconfirmed commitments.
 
-        The loop has its turn between any two channels.
+        Yields to the event loop between channels.
         """
         due, later, stuck = (
             list[tuple[ChannelRecord, ClaimableOutput]](),
@@ -388,7 +395,11 @@ class Sweeper:
         return sorted(due, key=lambda each: each[1].deadline_height or math.inf), later, stuck
 
     async def _estimate(self) -> dict[int, int]:
-        """By target. Where bitcoind has none, the next shorter target's does; where it fails, the last it gave."""
+        """Fee estimates by confirmation target.
+
+        A missing estimate takes that of the next shorter target. If the call fails, the last known one is
+        used.
+        """
         last = MIN_FEERATE_PER_KW
         for target in TARGETS:
             try:

@@ -66,7 +66,7 @@ log = logs.get("push")
 
 
 class _FailedBumps:
-    """What went wrong in this round, so that the next plan gives the UTXOs to others."""
+    """The bumps that failed in this round, so that the next plan gives their UTXOs to others."""
 
     def __init__(self) -> None:
         self._avoided: dict[Outpoint, frozenset[bytes]] = {}
@@ -74,7 +74,10 @@ class _FailedBumps:
         self.blocked = set[Outpoint]()
 
     def note(self, bump: PlannedBump, parents: Collection[bytes], situation: PlannerInput) -> None:
-        """An unconfirmed UTXO may be unspendable for many reasons: version 3, chain limits, BIP 125."""
+        """Record a failed bump, and avoid its unconfirmed parents in the next plan.
+
+        An unconfirmed UTXO may be unspendable for many reasons: version 3, chain limits, BIP 125.
+        """
         for each in (request.outpoint for request in bump.requests):
             tries = self._tries[each] = self._tries.get(each, 0) + 1
             if not parents or tries == MAX_TRIES:
@@ -126,11 +129,11 @@ class WalletFeeBumper:
 
     @property
     def in_use(self) -> frozenset[Outpoint]:
-        """What the sweeps and CPFP children that are out spend."""
+        """The outpoints that our pending sweeps and CPFP children spend."""
         return self._publisher.claim_coins.union(*self._children.values())
 
     def begin(self, anchors: Collection[Outpoint], *, is_idle: bool) -> None:
-        """A round of the sweeper."""
+        """Start a round of the sweeper."""
         self._children = {each: spends for each, spends in self._children.items() if each in anchors}
         self.lacking_sat, self.is_incomplete = 0, False
         self.coins.begin()
@@ -142,7 +145,7 @@ class WalletFeeBumper:
         await self.coins.abandon_dead(lambda name: self._publisher.claim(name) is not None)
 
     async def run(self, demand: WalletFeeDemand) -> None:
-        """While nothing else of ours spends from the wallet. Raises ChainUnavailable."""
+        """Plan and broadcast the bumps, with exclusive use of the wallet. Raises ChainUnavailable."""
         for stuck in demand.stuck:
             assert stuck.anchor is not None, "the others were left out"
             await self._tried(stuck.anchor, self._readmit(stuck, stuck.anchor, demand))
@@ -152,7 +155,10 @@ class WalletFeeBumper:
             await self._plan_and_send(replace(demand, dues=dues))
 
     async def _readmit_for_change(self, demand: WalletFeeDemand) -> bool:
-        """An evicted funding keeps its inputs from a close, but its change can pay. Returns whether one is back."""
+        """Return an evicted funding to the mempool, so that its change can pay for a close.
+
+        Its inputs are reserved and cannot. Returns whether a funding is back.
+        """
         outpoint, stake = max(self._short.items(), key=lambda each: each[1].sat)
         curve = cpfp_feerate_per_kw(
             stake.sat, stake.deadline_height, CLOSE_WEIGHT, demand.height, demand.estimates
@@ -187,7 +193,7 @@ class WalletFeeBumper:
     async def _readmit(
         self, stuck: UnconfirmedCommitment, anchor: ClaimableOutput, demand: WalletFeeDemand
     ) -> None:
-        """A funding of ours that was evicted is put back first. Only its own change can pay for that."""
+        """Return the channel's evicted funding to the mempool. Only its own change can pay for that."""
         channel = stuck.record.channel
         if (funding := channel.funding) is None or funding.height or not channel.is_opener:
             return
@@ -204,7 +210,7 @@ class WalletFeeBumper:
     async def _serve(
         self, demand: WalletFeeDemand, reserved: frozenset[Outpoint], failures: _FailedBumps
     ) -> bool:
-        """Plans until something is broadcast, or nothing is left to try. Returns whether to look again."""
+        """Plan until something is broadcast or nothing is left to try. Returns whether to plan again."""
         survey = PlannerInputBuilder(self._client, self._publisher, self._sweeps, self.coins, demand)
         await survey.look(reserved, self._children)
         self._children = dict(survey.spends)
@@ -254,7 +260,10 @@ class WalletFeeBumper:
     async def _broadcast_all(
         self, planned: FeePlan, demand: WalletFeeDemand, situation: PlannerInput, failures: _FailedBumps
     ) -> int | None:
-        """How many went out. None where no answer came: a wallet that hangs costs one timeout, not one for each."""
+        """Broadcast the planned bumps, and return how many were sent.
+
+        Stops and returns None if bitcoind does not answer, so that a hanging wallet costs only one timeout.
+        """
         names, known, count = {bump.name for bump in planned.bumps}, self._fundings.bump_inputs, 0
         sent: dict[bytes, bytes] = {}  # the transactions, by their names in the plan
         relayed, targets = known.all, demand.targets()
@@ -296,7 +305,7 @@ class WalletFeeBumper:
     async def _note_failure(
         self, bump: PlannedBump, error: Exception | None, situation: PlannerInput, failures: _FailedBumps
     ) -> None:
-        """One input that is gone holds up neither the other HTLCs of a batch nor the wallet's other UTXOs."""
+        """Record a rejection, so one spent input blocks neither the batch's other HTLCs nor other UTXOs."""
         if not isinstance(error, BitcoindRpcError):
             failures.note(bump, (), situation)
             return
@@ -326,7 +335,10 @@ class WalletFeeBumper:
     async def _signed(
         self, bare: bytes, claims: Sequence[ClaimableOutput], bump: PlannedBump, demand: WalletFeeDemand
     ) -> bytes:
-        """By the wallets, and only within the caps. The fee is read from the transaction, not from the plan."""
+        """Check the fee caps, then sign the wallet inputs.
+
+        The fee is read from the transaction, not the plan.
+        """
         tx, known = parse(bare), {each.outpoint: each for each in bump.selection.inputs}
         claimed = {claim.outpoint for claim in claims}
         inputs = [known[each.outpoint] for each in tx.inputs if each.outpoint not in claimed]
@@ -366,11 +378,11 @@ class WalletFeeBumper:
         try:
             await self._broadcast_child(stuck.tx, child)
         except BitcoindRpcError as error:
-            if error.is_disputed:  # another bitcoind relays it, so blocks can pass it over
+            if error.is_disputed:  # another bitcoind relays it, so it counts as an attempt
                 self._sweeps.offered(anchor.outpoint, chosen.feerate_per_kw)
             raise
         self._children[anchor.outpoint] = frozenset(each.outpoint for each in inputs)
-        self._sweeps.offered(anchor.outpoint, chosen.feerate_per_kw)  # no block can pass a rejected one over
+        self._sweeps.offered(anchor.outpoint, chosen.feerate_per_kw)  # a rejected child is no attempt
         self._sweeps.adopt(anchor.outpoint, SweepTx(txid(child), chosen.feerate_per_kw))
         log.info(
             "pushed",
@@ -415,12 +427,15 @@ class WalletFeeBumper:
         return tx
 
     async def _may_broadcast(self, stuck: UnconfirmedCommitment) -> bool:
-        """A commitment that left before its close was durable could be revoked later."""
+        """Wait until the force close is durable, or the commitment could be revoked after its broadcast."""
         await self._journal.stored()
         return has_unconfirmed_commitment(stuck.record.channel)
 
     async def _is_unconfirmed(self, channel: Channel, height: int) -> bool:
-        """A block that we are yet to process may hold it, and a child would then be accepted for nothing."""
+        """Whether the commitment is still unconfirmed for bitcoind.
+
+        A block that we have not processed may hold it, and a child would then waste its fee.
+        """
         assert channel.funding is not None, "a commitment spends it"
         if not self._client.is_trusted:  # a fallback proves its height, and not its UTXO set
             return self._sweeps.tip_height <= height
@@ -436,7 +451,7 @@ async def _keep(sending: Awaitable[bytes | None], sent: dict[bytes, bytes], name
 
 
 def _with_real_inputs(bump: PlannedBump, sent: Mapping[bytes, bytes]) -> PlannedBump:
-    """In place of planned change, which is a transaction's last outputs."""
+    """Replace inputs that spend planned change by the real outputs, which are their parent's last."""
     inputs = []
     for utxo in bump.selection.inputs:
         name, index = utxo.outpoint

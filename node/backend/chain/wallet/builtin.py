@@ -40,7 +40,7 @@ log = logs.get("wallet")
 
 
 class BuiltinWallet:
-    """A Wallet; see the protocol for each contract. It answers once `run` runs.
+    """Implements `OnChainWallet`, which documents each method. It answers once `run` runs.
 
     Locks are in memory. What has to outlive the process has a row: a withdrawal here, a funding transaction with its
     channel, a lease in `leases`.
@@ -86,7 +86,7 @@ class BuiltinWallet:
         return self.scanner.state.tip.height
 
     async def rescan(self, from_height: int | None = None) -> None:
-        """Returns once it is stored, so that it goes on after a crash. Raises Invalid."""
+        """Start a rescan, and return once that is stored, so it resumes after a crash. Raises Invalid."""
         await self.sync.fresh()
         birthday_height = min(self.scanner.state.birthday_height, self._height)
         self.scanner.rescan(birthday_height if from_height is None else from_height)
@@ -115,7 +115,7 @@ class BuiltinWallet:
         return self._keys.address(path)
 
     def change_script(self) -> bytes:
-        """It is watched even if the journal's open transaction is lost: the window is within the lookahead."""
+        """A new change script. It stays watched if the commit is lost: the window is within the lookahead."""
         path = self._addresses.change()
         self.scanner.save()
         return self._keys.script(path)
@@ -253,7 +253,7 @@ class BuiltinWallet:
         ]
 
     async def unconfirmed_txids(self) -> list[bytes]:
-        """Only those that keep their inputs: an evicted fee bump frees its own."""
+        """The unconfirmed transactions that reserve their inputs. An evicted fee bump does not."""
         return [each.tx.txid for each in self.tracker.open() if each.is_sent]
 
     def _known(self, txid: bytes) -> TrackedTx:
@@ -341,7 +341,7 @@ class BuiltinWallet:
         return signing.sign(self._addresses, tx, spent)
 
     async def send(self, tx: bytes, *, is_child: bool = False, parent: bytes = b"") -> bytes:
-        """`parent`: the mempool takes it only in a package with this child."""
+        """Store and broadcast a transaction. With `parent`, the two are submitted as a package."""
         parsed = parse_transaction(tx)
         txid, before = parsed.txid, self.tracker.known.get(parsed.txid)
         if not self.tracker.our_inputs(parsed) or (before is not None and (before.is_sent or before.height)):
@@ -424,6 +424,6 @@ class BuiltinWallet:
             self.scanner.save()
 
     def dropped(self, txid: bytes) -> None:
-        """Its channel has no more use for it."""
+        """Release the inputs of a funding that its channel no longer needs."""
         if self.tracker.is_held(txid):
             self.tracker.set_held(txid, is_held=False)

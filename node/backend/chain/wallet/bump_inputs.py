@@ -41,7 +41,7 @@ class BumpInputs:
         return list(self._known.values())
 
     def set(self, inputs: Iterable[BumpInput]) -> None:
-        """The caller waits for the journal before it broadcasts."""
+        """Replace the set. The caller waits for the journal before it broadcasts."""
         known = {(each.outpoint, each.claimed): each for each in inputs}
         if known != self._known:
             self._known = known
@@ -50,9 +50,10 @@ class BumpInputs:
     async def prune(
         self, client: ChainClient, height: int, claimed: Collection[Outpoint], waiting: Collection[bytes]
     ) -> None:
-        """`claimed`: outputs that are still to be swept. `waiting`: channels whose commitment no block has.
+        """Forget the inputs of bumps that can no longer confirm. Raises Refused.
 
-        A child stays valid when its commitment confirms without it. Raises Refused.
+        `claimed` are the outputs still to be swept, and `waiting` the channels with an unconfirmed
+        commitment. A child stays valid when its commitment confirms without it.
         """
         done = [each for each in self.all if each.claimed not in claimed and each.channel_id not in waiting]
         if not done:

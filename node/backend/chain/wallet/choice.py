@@ -28,7 +28,7 @@ from node.wallet.tracker import TrackedTx
 WalletType = Literal["builtin", "bitcoind"]
 
 KEY = "wallet_kind"
-MOVED = b"moved"  # built-in, and bitcoind's before
+MOVED = b"moved"  # the built-in wallet, after a migration from bitcoind's
 NEW_SEED_KEY = "new_seed"  # the id of a node whose seed a backend has made: it has no coins from before
 # On bitcoind's wallet: a height above which the node may have had the built-in one, unknown to this database.
 FORGOTTEN_KEY = "wallet_forgotten"
@@ -47,14 +47,17 @@ def stored_kind(store: Store) -> WalletType | None:
 
 
 def kind_in(row: bytes | None, *, has_node: bool) -> WalletType | None:
-    """None in a new database. Releases before 0.3.0 stored none, and had bitcoind's wallet."""
+    """The stored wallet type; None in a new database.
+
+    Releases before 0.3.0 stored none, and used bitcoind's.
+    """
     if row is None:
         return "bitcoind" if has_node else None
     return "bitcoind" if row == b"bitcoind" else "builtin"
 
 
 def kind_of(config: BackendConfig, stored_as: WalletType | None, *, is_named: bool = False) -> WalletType:
-    """`is_named`: the program has made its chain client for one of bitcoind's wallets."""
+    """The wallet type to use. `is_named`: the chain client was made for one of bitcoind's wallets."""
     if stored_as is not None:
         return stored_as
     if config.wallet.kind:
@@ -63,12 +66,12 @@ def kind_of(config: BackendConfig, stored_as: WalletType | None, *, is_named: bo
 
 
 def note_new_seed(store: Store, node_id: bytes) -> None:
-    """At once: the first start may fail before there is a tip to call the birthday."""
+    """Record at once that the seed is new: the first start may fail before a birthday height is known."""
     store.commit([(META.put, [(NEW_SEED_KEY, node_id)])])
 
 
 class WalletSelector:
-    """`current` may change while the node runs, so it is not kept across a wait."""
+    """Holds the wallets. `current` may change at run time, so callers must not keep it across an await."""
 
     def __init__(
         self,
@@ -121,18 +124,18 @@ class WalletSelector:
 
     @property
     def all(self) -> list[OnChainWallet]:
-        """Those whose coins can pay for a force close: both during a migration."""
+        """The wallets whose UTXOs can pay for a force close: both during a migration."""
         if self.builtin is None:
             return [self.bitcoind]
         return [self.builtin, self.bitcoind] if self.kind == "bitcoind" or self.is_moving else [self.builtin]
 
     @property
     def name(self) -> str:
-        """For people."""
+        """The wallet's name, for display and in the record of UTXO locks."""
         return self._config.bitcoind.wallet if self.kind == "bitcoind" else "built-in"
 
     def create(self, store: Store, tip: BlockId, node_id: bytes) -> None:
-        """In a new database, before it has the node's id: without a kind, that would mean bitcoind's wallet."""
+        """Store a new database's wallet type before its node id, which alone implies bitcoind's wallet."""
         if stored_kind(store) is not None:
             return
         rows: list[Parameters] = [(KEY, self.kind.encode())]
@@ -185,7 +188,7 @@ class WalletSelector:
         self._open(state, stored.stored_transactions(store)).scanner.started_at(tip)
 
     def distrust(self) -> None:
-        """The database turns out to be stale while the node runs."""
+        """Handle the discovery, at run time, that the database is stale."""
         if self.builtin is not None:
             self.builtin.scanner.distrust()
         elif self._forgotten_height is None:
@@ -221,7 +224,7 @@ class WalletSelector:
         return self.builtin
 
     def switch(self) -> None:
-        """After `prepare_builtin`; the caller waits for the journal."""
+        """Make the built-in wallet current. Call `prepare_builtin` first, and wait for the journal after."""
         assert self.builtin is not None
         self.kind, self.was_moved = "builtin", True
         self._journal.write(META.put, KEY, MOVED)

@@ -1,7 +1,8 @@
 """Puts an evicted funding of ours back into the mempool, as a package with a child on its change.
 
-The force close, `funding_cpfp` and the operator each choose the fee. All their children of one output conflict, so one
-is paid for. Whoever calls `change` holds `WalletFunder.exclusive` until the child is sent.
+The force close, `funding_cpfp` and the operator each choose the fee. All their children of one output
+conflict, so only one is paid for. A caller of `change` must hold `WalletFunder.exclusive` until the child is
+sent.
 """
 
 from collections.abc import Awaitable, Callable
@@ -62,9 +63,10 @@ class FundingReadmitter:
     async def readmit(
         self, name: bytes, script: Callable[[], Awaitable[bytes]], feerate_per_kw: int, max_fee_sat: int
     ) -> None:
-        """For a force close, whose own child cannot do it: a package has no grandparents. Raises Refused.
+        """Return an evicted funding to the mempool for a force close. Raises Refused.
 
-        It never waits for an open or a withdrawal to end, and pays what it can.
+        The commitment's own child cannot do it: a package has no grandparents. This never waits for an open
+        or a withdrawal to end, and pays what it can.
         """
         funding = self._funding(name)
         if funding is None or not await self._needs_child(funding) or not max_fee_sat:
@@ -108,7 +110,10 @@ class FundingReadmitter:
         return None
 
     async def change(self, outpoint: Outpoint) -> EvictedFundingChange | None:
-        """If the wallet does not list this output of a funding because that was evicted, or its child. Raises Refused."""
+        """The output, if the wallet omits it because the funding or its child was evicted.
+
+        Raises Refused.
+        """
         funding = self._funding(outpoint[0])
         if funding is None or not await self._is_evicted(outpoint):
             return None
@@ -136,7 +141,10 @@ class FundingReadmitter:
         return not is_mined and outpoint[0] in self._publisher.waiting  # still
 
     async def _check_only_bumps_follow(self, outpoint: Outpoint) -> None:
-        """A new child voids all that was evicted from this output on. The sweeper rebuilds what was its own."""
+        """Raise OutputInUse if a new child would cancel an evicted funding or payment.
+
+        The sweeper rebuilds its own transactions.
+        """
         voided = descendants(await unconfirmed(self._wallet), [outpoint])
         for each in (outpoint, *outputs_of(voided)):
             if self.is_funding_input(each):
@@ -149,12 +157,15 @@ class FundingReadmitter:
                 )
 
     def is_funding_input(self, outpoint: Outpoint) -> bool:
-        """Of a funding that is being signed, or has been published."""
+        """Whether a funding that is being signed, or was published, spends this outpoint."""
         spenders = self._publisher.spenders_of(outpoint)
         return self._fundings.is_needed(outpoint) or any(map(self._publisher.is_funding, spenders))
 
     async def send(self, change: EvictedFundingChange, child: bytes) -> bytes:
-        """The child's txid. The built-in wallet stores it first; bitcoind's finds it in the mempool."""
+        """Broadcast the package and return the child's txid.
+
+        The built-in wallet stores the child first; bitcoind's finds it in the mempool.
+        """
         if (builtin := self._wallets.builtin) is not None and builtin is self._wallet:
             return await builtin.send(child, is_child=True, parent=change.funding)
         await self._client.submit_package([change.funding, child])

@@ -44,7 +44,7 @@ class MempoolCache:
     """Caches bitcoind's mempool entries. Any broadcast makes it outdated."""
 
     def __init__(self, client: ChainClient, builtin: BuiltinWallet | None = None) -> None:
-        """`builtin`: bounds what a fallback says of ancestors."""
+        """`builtin` bounds the ancestor weight that a fallback bitcoind may report."""
         self._client = client
         self._builtin = builtin
         self._entries: dict[bytes, MempoolEntry | Refused | None] = {}
@@ -63,7 +63,7 @@ class MempoolCache:
         return self._entries[name]
 
     async def entry(self, name: bytes) -> MempoolEntry | None:
-        """None also where bitcoind does not say: then it is bitcoind that judges our replacement."""
+        """The mempool entry. None also if the lookup fails: bitcoind then judges our replacement."""
         found = await self._ask(name)
         return found if isinstance(found, MempoolEntry) else None
 
@@ -71,7 +71,7 @@ class MempoolCache:
         return await self._ask(name) is None
 
     async def utxo(self, outpoint: Outpoint, output: TxOut, *, is_unconfirmed: bool = False) -> CandidateUtxo:
-        """Confirmed, unless the wallet says otherwise or the mempool has its transaction."""
+        """The output as a UTXO. It is confirmed unless the wallet or the mempool says otherwise."""
         known = self._builtin.tracker.known.get(outpoint[0]) if self._builtin else None
         entry = None if known and known.height else await self._ask(outpoint[0])
         if entry is None and not is_unconfirmed:
@@ -99,7 +99,7 @@ class MempoolCache:
         ]
 
     def link(self, name: bytes, inputs: Sequence[CandidateUtxo]) -> None:
-        """Before `coin` is asked for what descends from this transaction."""
+        """Record a transaction's unconfirmed parents. Call it before `coin` for its descendants."""
         self._parents[name] = {each.outpoint[0] for each in inputs if each.ancestor_weight}
 
     def coin(self, utxo: CandidateUtxo) -> PlannerUtxo:
@@ -142,7 +142,7 @@ class FeeUtxoSource:
         return MempoolCache(self._client, self._wallets.builtin)
 
     def begin(self) -> None:
-        """A round: what has failed is tried again."""
+        """Start a round, in which earlier failures are retried."""
         self._refusal, self._spent = None, set()
 
     @property
@@ -163,7 +163,7 @@ class FeeUtxoSource:
         return is_signed and outpoint not in self.foreign and outpoint not in self._spent
 
     async def missing(self, outpoints: Sequence[Outpoint]) -> set[Outpoint]:
-        """After a rejection: those that bitcoind has as spent, or not at all."""
+        """The outpoints that bitcoind reports as spent or unknown. Used after a rejection."""
         found = set[Outpoint]()
         with suppress(Refused):
             for each in outpoints:
@@ -174,7 +174,7 @@ class FeeUtxoSource:
         self._spent.update(outpoints)
 
     async def listed(self, mempool: MempoolCache, taken: Collection[Outpoint] = ()) -> list[CandidateUtxo]:
-        """Of the wallets that answer."""
+        """The spendable UTXOs of the wallets that answer, except those in `taken`."""
         coins, self.failure, self._answering = list[WalletCoin](), self._refusal, []
         for wallet in self._signers:
             try:
@@ -195,9 +195,9 @@ class FeeUtxoSource:
         self._outputs = {each: output for each, output in self._outputs.items() if each in outpoints}
 
     async def inputs_of(self, outpoints: Sequence[Outpoint], mempool: MempoolCache) -> list[CandidateUtxo]:
-        """Of a transaction in the mempool. The wallet lists them as spent, but a replacement can spend them again.
+        """The wallet inputs of a mempool transaction, which a replacement can spend again.
 
-        The amounts are the wallet's word and never a fallback's: what that left out would be paid as a fee.
+        The amounts come from the wallet, never from a fallback: an understated amount would be paid as a fee.
         """
         unknown = [each for each in outpoints if each not in self._outputs]
         for wallet in self._signers if unknown and not mempool.is_wallet_silent else ():
@@ -219,9 +219,9 @@ class FeeUtxoSource:
     async def withdrawals(
         self, mempool: MempoolCache, is_needed: Callable[[Outpoint], bool]
     ) -> dict[bytes, list[CandidateUtxo]]:
-        """The inputs of those that no funding or claim depends on, by txid or `EVICTED`. Raises Refused.
+        """The inputs of withdrawals that no funding or sweep depends on, by txid or `EVICTED`.
 
-        None of a wallet that could not be listed: that may have other UTXOs.
+        A wallet that could not be listed is left out, since it may have other UTXOs. Raises Refused.
         """
         found: dict[bytes, list[CandidateUtxo]] = {}
         evicted: dict[Outpoint, CandidateUtxo] = {}
@@ -248,7 +248,7 @@ class FeeUtxoSource:
         return found | ({EVICTED: list(evicted.values())} if evicted else {})
 
     async def _unspent(self, tx: ChainTransaction, inputs: Sequence[CandidateUtxo]) -> list[CandidateUtxo]:
-        """None if another version of it is in the mempool or in a block."""
+        """The inputs; empty if another version of the transaction is in the mempool or a block."""
         outpoints = [each.outpoint for each in tx.inputs]
         if any(await self._client.mempool_spenders(outpoints)):
             return []
@@ -257,7 +257,7 @@ class FeeUtxoSource:
     async def sign(
         self, tx: bytes, claims: Sequence[ClaimableOutput], inputs: Sequence[CandidateUtxo]
     ) -> bytes:
-        """With the wallets' signatures. Raises Refused."""
+        """Sign the wallets' inputs. Raises Refused."""
         previous = {claim.outpoint: UnspentOutput(claim.sat, p2wsh(claim.script), 0) for claim in claims}
         previous |= {each.outpoint: UnspentOutput(each.sat, each.script, 0) for each in inputs}
         builtin, ours = self._wallets.builtin, {each.outpoint for each in inputs}
@@ -325,7 +325,10 @@ def added(chosen: FeeInputSelection, script: bytes) -> tuple[list[TxIn], list[Tx
 async def confirmed_utxo(
     client: ChainClient, wallet: OnChainWallet, outpoint: Outpoint
 ) -> CandidateUtxo | None:
-    """The amount is never a fallback's word: what it left out would be paid as a fee. Raises Refused."""
+    """The confirmed UTXO, or None. Raises Refused.
+
+    The amount never comes from a fallback: an understated amount would be paid as a fee.
+    """
     found: TxOut | UnspentOutput | None = await client.txout(*outpoint, with_mempool=False)
     if found is not None and not client.is_trusted:
         parent = (await wallet.raw_wallet_transactions([outpoint[0]])).get(outpoint[0])

@@ -79,7 +79,7 @@ class FundingConflictDetector:
         return funding is not None and funding.txid in self._conflicts
 
     def check_no_conflict(self, tx: ChainTransaction) -> None:
-        """Before the node broadcasts a transaction that others have signed. Raises Refused."""
+        """Raise Refused if this externally signed transaction would double-spend a funding of ours."""
         inputs = {each.outpoint for each in tx.inputs}
         for raw in (*self._fundings.unpublished, *self._publisher.unconfirmed_fundings()):
             funding = parse_transaction(raw)
@@ -91,7 +91,7 @@ class FundingConflictDetector:
                 )
 
     def look(self) -> None:
-        """At the start, with new blocks, and for a new funding."""
+        """Check the unconfirmed fundings. Called at startup, at new blocks, and for a new funding."""
         self._is_due = True
         if not self._is_running:
             self._is_running = True
@@ -123,11 +123,11 @@ class FundingConflictDetector:
             self._watch(funding)
 
     async def _is_confirmed(self, tx: ChainTransaction) -> bool:
-        """False too where blocks have spent all its outputs."""
+        """Whether an output of it is in the UTXO set. False too if blocks have spent them all."""
         return any(await self._client.unspent(outputs_of([tx])))
 
     async def note_ancestors(self, funding: ChainTransaction) -> None:
-        """Raises Refused."""
+        """Store the outpoints that the funding's unconfirmed ancestors spend. Raises Refused."""
         found, waiting, seen = Spends(), [funding], set[bytes]()
         for tx in waiting:
             unspent = await self._client.unspent([each.outpoint for each in tx.inputs])
@@ -168,7 +168,7 @@ class FundingConflictDetector:
                 self._watcher.watch_spent(key, *outpoint, since_height=since_height, mempool=False)
 
     def input_spent(self, key: Key, name: bytes, spender: bytes, height: int) -> None:
-        """A block spends what the funding `name` or an ancestor does."""
+        """Handle a confirmed spend of an input of the funding `name`, or of one of its ancestors."""
         if self._watched.get(name, {}).get(key, spender) == spender or not self._publisher.is_funding(name):
             return
         if name not in self._conflicts:
@@ -179,7 +179,7 @@ class FundingConflictDetector:
         self.look()
 
     def input_unspent(self, key: Key, name: bytes) -> None:
-        """After a reorg."""
+        """Undo a conflict after a reorg."""
         conflicts = self._conflicts.get(name, {})
         if conflicts.pop(key, None) is not None and not conflicts:
             del self._conflicts[name]

@@ -72,7 +72,7 @@ class FundingCpfp:
         return {name: why for name, why in self._obstacles.items() if name in waiting}
 
     async def bump(self, height: int, market_per_kw: int) -> None:
-        """At the start and with every block. `market_per_kw`: the least to aim for."""
+        """Bump the urgent fundings to at least `market_per_kw`. Called at startup and at every block."""
         obstacles = {}
         if self._urgent(height):
             async with self._precedence.own(), self._reserve.spending:
@@ -87,7 +87,7 @@ class FundingCpfp:
         self._obstacles = obstacles
 
     def _urgent(self, height: int) -> dict[bytes, tuple[bytes, list[UrgentHtlc]]]:
-        """By txid, since one transaction may fund several channels."""
+        """The urgent fundings and their HTLCs, by txid: one transaction may fund several channels."""
         found: dict[bytes, list[UrgentHtlc]] = {}
         for channel in (record.channel for record in self._channels.by_id.values()):
             if channel.is_opener and channel.is_zero_conf and not channel.depth:
@@ -100,7 +100,7 @@ class FundingCpfp:
         return self._paired_htlc(HtlcKey(channel.channel_id, True, htlc_id)) is not None
 
     async def _bump(self, tx: bytes, at_stake: list[UrgentHtlc], estimate: int) -> None:
-        """Raises Refused where it stays below the feerate that it needs."""
+        """Add a CPFP child if needed. Raises Refused if the funding stays below the needed feerate."""
         package = await self._package(tx)
         wanted = wanted_per_kw(estimate, package.paid_per_kw, max(each.late_blocks for each in at_stake))
         if not _improves(package, wanted):
@@ -146,7 +146,7 @@ class FundingCpfp:
 
 
 def _improves(package: _FundingPackage, feerate_per_kw: int) -> bool:
-    """Any more may do to enter the mempool again."""
+    """Whether this feerate is worth a bump. For an evicted funding, any increase may be enough."""
     if package.is_evicted:
         return feerate_per_kw > package.paid_per_kw
     return is_worth_bumping(package.paid_per_kw, feerate_per_kw)

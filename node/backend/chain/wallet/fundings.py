@@ -91,7 +91,7 @@ class WalletFunder:
         return self._wallets.current
 
     def load(self, store: Store, *, is_older: bool) -> None:
-        """`is_older`: the database is a copy: what was locked since is not known."""
+        """Load the stored locks. `is_older`: the database is a copy, and lacks later locks."""
         self.leases.load(store)
         self.bump_inputs.load(store)
         for _, raw, why in PUBLISHES.all.read(store):
@@ -147,7 +147,7 @@ class WalletFunder:
         min_confirmations: int = 0,
         max_fee_sat: int | None = None,
     ) -> None:
-        """One transaction for all that these channels want; each is answered. `coins`: to be spent, instead of any."""
+        """Build one funding transaction for these channels, and answer each. `coins` are the only inputs."""
         self._runtime.spawn(self._fund(wants, feerate_per_kw, coins, min_confirmations, max_fee_sat), "fund")
 
     async def _fund(
@@ -205,7 +205,10 @@ class WalletFunder:
         return self.bump_inputs.outpoints
 
     async def _unsafe_for(self, wants: FundingRequests) -> frozenset[Outpoint]:
-        """The rival of a CPFP child may still be mined, and void a zero-conf channel. The built-in wallet knows that."""
+        """The UTXOs with a conflicting version, which could still confirm and void a zero-conf channel.
+
+        Only for bitcoind's wallet: the built-in one avoids them itself.
+        """
         if self._wallets.kind == "builtin" or all(record.channel.minimum_depth for record, _ in wants):
             return frozenset()
         return frozenset(outputs_of(contested(await unconfirmed(self._wallet))))
@@ -221,7 +224,10 @@ class WalletFunder:
         more: Sequence[TxOut] = (),
         min_confirmations: int = 0,
     ) -> bytes:
-        """The txid. Raises Refused; ChainUnavailable alone means that it may have been sent."""
+        """Send a withdrawal, and return its txid.
+
+        Raises Refused; only after ChainUnavailable may it have been sent.
+        """
         async with self._one:
             try:
                 await self._prepare(coins, min_confirmations)
@@ -242,7 +248,7 @@ class WalletFunder:
             return await self._wallet.send(made.tx)
 
     async def transfer(self, outputs: Sequence[TxOut], feerate_per_kw: int) -> tuple[bytes, int]:
-        """Txid and fee of a payment to the wallet's own scripts, from confirmed UTXOs. Raises as `withdraw`."""
+        """Pay our own scripts from confirmed UTXOs, and return txid and fee. Raises as `withdraw`."""
         first, *more = outputs
         async with self._one:
             try:
@@ -286,7 +292,7 @@ class WalletFunder:
     async def selectable_sat(
         self, min_confirmations: int, chosen: Sequence[Outpoint], feerate_per_kw: int = MIN_FEERATE_PER_KW
     ) -> int:
-        """In the chosen UTXOs, or else in all that the wallet may select for an open or a withdrawal. Raises Refused."""
+        """The sum of the chosen UTXOs, or else of all that the wallet may select. Raises Refused."""
         listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
         if missing := [each for each in chosen if each not in listed]:
             raise Refused(
@@ -314,9 +320,10 @@ class WalletFunder:
     async def _prepare(
         self, chosen: Sequence[Outpoint], min_confirmations: int, unsafe: frozenset[Outpoint] = frozenset()
     ) -> frozenset[Outpoint]:
-        """Before the wallet selects coins: lock what is reserved, since bitcoind forgets its locks when it restarts.
+        """Lock the reserved UTXOs before coin selection, since bitcoind forgets its locks when it restarts.
 
-        Returns what that locked. Raises Refused where `chosen` are not free: bitcoind would take them even if spent.
+        Returns those that it locked. Raises Refused if `chosen` are not free: bitcoind would use them even if
+        spent.
         """
         if self._is_due:
             await self._unlock_ours()
@@ -352,7 +359,7 @@ class WalletFunder:
             )
 
     async def check_reserve(self, amount_sat: int, fee_sat: int) -> None:
-        """Only now is the fee known. Raises Refused."""
+        """Raise Refused if this amount and its fee would cut into the anchor reserve."""
         wanted_sat = self._reserve.wanted_sat()
         free_sat = await self._reserve.balance_sat() - sum(self._unpublished.values()) - wanted_sat
         if amount_sat + fee_sat > free_sat:
@@ -368,7 +375,7 @@ class WalletFunder:
 
     @asynccontextmanager
     async def exclusive(self) -> AsyncIterator[frozenset[Outpoint]]:
-        """No funding or withdrawal selects coins meanwhile. Yields those that fundings need."""
+        """Block coin selection by fundings and withdrawals. Yields the UTXOs that fundings need."""
         async with self._one:
             yield self.funding_inputs
 
@@ -390,7 +397,7 @@ class WalletFunder:
         self.sweep()
 
     def release(self, tx: bytes) -> None:
-        """A transaction of ours that will never be published."""
+        """Release the UTXOs of a funding that will never be published."""
         self._needed -= _coins(tx)
         self._published.pop(txid(tx), None)
         self._unpublished.pop(tx, None)
@@ -430,11 +437,11 @@ class WalletFunder:
     async def _try_to_unlock(self) -> None:
         try:
             await self._unlock_ours()
-        except Refused as error:  # with the next block, then
+        except Refused as error:  # retried at the next block
             log.warning("not_unlocked", error=str(error))
 
     async def _unlock_ours(self) -> None:
-        """Raises Refused where bitcoind does not answer; the notes stay as they are."""
+        """Unlock our UTXOs that nothing needs. Raises Refused, and keeps the record, if bitcoind fails."""
         notes = self._notes
         locked = await self._wallet.locked()
         ours = notes.ours if notes.before is None else notes.ours | (locked - notes.before)
@@ -457,7 +464,7 @@ class WalletFunder:
             self._journal.write(META.put, KEY, msgspec.msgpack.encode(notes))
 
     async def _note(self, notes: UtxoLockRecord) -> None:
-        """Returns once it is durable."""
+        """Store the lock record, and return once it is durable."""
         self._write(notes)
         await self._journal.stored()
 

@@ -20,7 +20,7 @@ from node.runtime import logs
 
 KEY = "wallet_address"
 WHICH_WALLET = -19
-REPLACED_BLOCKS = 144  # so long the alarm stays after a wallet was replaced
+REPLACED_BLOCKS = 144  # blocks for which the alarm stays after a wallet was replaced
 
 log = logs.get("wallet")
 
@@ -36,7 +36,7 @@ class WalletProblem(Enum):
 
 
 class LastWalletAddress(Struct, frozen=True):
-    """Stored. It shows whether the wallet is still the same, and is paid where the wallet gives no other."""
+    """A stored address of the wallet: it detects a replaced wallet, and is the fallback for sweeps."""
 
     address: str
     script: bytes
@@ -60,7 +60,7 @@ class WalletHealth:
         self._is_stale = True
 
     def start(self, script: bytes) -> None:
-        """`script`: of the wallet; empty where it gave none at the start."""
+        """`script` is from the wallet; empty if it gave none at startup."""
         self._pay_to(script)
         self._is_stale = not script
 
@@ -73,7 +73,7 @@ class WalletHealth:
         return self._wallets.name
 
     def load(self, store: Store) -> None:
-        """After the channels and the wallet."""
+        """Load the stored address. Call it after the channels and the wallet are loaded."""
         if self._wallets.kind == "builtin":
             self.use_builtin()
         elif (data := store.meta(KEY)) is not None:
@@ -86,7 +86,7 @@ class WalletHealth:
             self._update_shutdown_script(may_be_lost=True)  # until the first look
 
     def use_builtin(self) -> None:
-        """It is always there, and always the same."""
+        """Take the address from the built-in wallet, which is always available and never replaced."""
         assert self._wallets.builtin is not None
         script = self._wallets.builtin.change_script()
         self._known = LastWalletAddress(self._wallets.builtin.address(script), script)
@@ -107,14 +107,14 @@ class WalletHealth:
         self._channels.policy = replace(self._channels.policy, shutdown_script=script)
 
     async def _is_gone(self) -> bool:
-        """After bitcoind said that it is not loaded. A named one is loaded on demand, so it is not on the disk."""
+        """Whether a wallet that is not loaded is missing on disk. A named one would be loaded on demand."""
         try:
             return bool(self.name) or not await self._wallets.bitcoind.has_wallets()
         except Refused:
             return True
 
     async def look(self, height: int) -> None:
-        """While bitcoind is unreachable nothing changes: another alarm says that."""
+        """Check bitcoind's wallet. Nothing changes while bitcoind is unreachable, which has its own alarm."""
         if self._wallets.kind == "bitcoind" and not self.looking.locked():
             async with self.looking:
                 await self._look(height)
@@ -159,7 +159,7 @@ class WalletHealth:
 
     @property
     def address(self) -> str:
-        """The last that the wallet gave; empty before the first."""
+        """The last address that the wallet gave; empty before the first."""
         return "" if self._known is None else self._known.address
 
     def keep(self, outpoints: Collection[Outpoint]) -> None:
@@ -167,9 +167,9 @@ class WalletHealth:
             del self._scripts[outpoint]
 
     async def script_for(self, outpoint: Outpoint, *, can_wait: bool) -> bytes:
-        """Where the sweep of this output pays: a new address, or else the last that the wallet gave. Raises Refused.
+        """The script to sweep this output to: a new one, or else the wallet's last. Raises Refused.
 
-        What `can_wait` is not paid to a wallet that may be lost: bitcoind cannot find it, or has another.
+        With `can_wait`, it refuses if the wallet may be lost, because bitcoind cannot find it or has another.
         """
         if outpoint not in self._scripts and self._gives_addresses:
             try:

@@ -48,7 +48,10 @@ class OnChainWallet(Protocol):
         more: Sequence[TxOut] = (),
         min_confirmations: int = 0,
     ) -> FundedTransaction:
-        """Signed, neither locked nor sent. `coins`: as for `fund`. `less_fee`: the fee comes out of the amount."""
+        """A signed payment, neither locked nor sent.
+
+        `coins` is as for `fund`; `less_fee` takes the fee from the amount.
+        """
         ...
 
     async def quote_payment(
@@ -69,11 +72,14 @@ class OnChainWallet(Protocol):
         ...
 
     async def locked(self) -> frozenset[Outpoint]:
-        """The wallet's coins that are kept from being spent, by whomever."""
+        """The wallet's locked UTXOs, whether we or its user locked them."""
         ...
 
     async def lock_coins(self, outpoints: Iterable[Outpoint]) -> None:
-        """Keep the wallet from choosing them, until it restarts. Raises Refused, and then locks none."""
+        """Exclude these UTXOs from coin selection until the wallet restarts.
+
+        Raises Refused, and locks none.
+        """
         ...
 
     async def unlock_coins(self, outpoints: Iterable[Outpoint]) -> list[Outpoint]:
@@ -87,7 +93,7 @@ class OnChainWallet(Protocol):
     async def wallet_transaction(self, txid: bytes) -> bytes: ...
 
     async def wallet_transactions(self) -> list[WalletTransaction]:
-        """All that count towards its balance, confirmed or not."""
+        """All transactions that count towards the balance, confirmed or not."""
         ...
 
     async def abandon(self, txid: bytes) -> None:
@@ -105,23 +111,23 @@ class OnChainWallet(Protocol):
     async def new_address(self, address_type: AddressType = "bech32", *, change: bool = False) -> str: ...
 
     async def receive_addresses(self) -> dict[str, bool]:
-        """Those that the wallet has handed out, and whether a transaction has paid each."""
+        """The receive addresses that were issued, and whether each has been paid."""
         ...
 
     async def wallet_accounts(self) -> list[WalletAccount]: ...
 
     async def raw_wallet_transactions(self, txids: Iterable[bytes]) -> dict[bytes, bytes]:
-        """Those of them that the wallet knows."""
+        """The raw transactions of those txids that the wallet knows."""
         ...
 
     async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[TxOwnership]:
-        """Of any transactions, the wallet's or not."""
+        """Which inputs and outputs of these transactions are the wallet's. They need not be known to it."""
         ...
 
     async def new_script(self) -> bytes: ...
 
     async def script_of(self, address: str) -> bytes:
-        """Raises Refused where it is none of this network."""
+        """The address's script. Raises Refused if it is not an address of this network."""
         ...
 
     async def unconfirmed_balance(self) -> int:
@@ -133,11 +139,11 @@ class OnChainWallet(Protocol):
         ...
 
     async def wallet_history(self, outputs: int) -> list[WalletTxSummary]:
-        """The last transactions with so many outputs in all, the newest first."""
+        """The latest transactions, with at most this many outputs in all, the newest first."""
         ...
 
     async def wallet_coins(self) -> list[WalletCoin]:
-        """Those that can be spent, unconfirmed ones too."""
+        """The spendable UTXOs, including unconfirmed ones."""
         ...
 
     async def send(self, tx: bytes, *, is_child: bool = False) -> bytes:

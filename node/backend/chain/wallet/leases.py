@@ -19,7 +19,7 @@ MAX_LEASES = 1_000  # all are stored in one row
 
 class UtxoLease(Struct, frozen=True):
     outpoint: Outpoint
-    holder: str  # only who knows it renews or releases the lease
+    holder: str  # needed to renew or release the lease
     until_s: int
 
 
@@ -39,7 +39,7 @@ class UtxoLeases:
         return {each.outpoint: each for each in self._leases if each.until_s > now_s}
 
     def lease(self, outpoint: Outpoint, holder: str, for_s: int) -> UtxoLease:
-        """Or renew it. Raises Refused."""
+        """Lease a UTXO, or renew its lease. Raises Refused."""
         others = self._without(outpoint, holder)
         if len(others) >= MAX_LEASES:
             raise Refused(
@@ -51,7 +51,7 @@ class UtxoLeases:
         return lease
 
     def release(self, outpoint: Outpoint, holder: str) -> None:
-        """Raises Refused where another holds it."""
+        """End a lease. Raises Refused if it has another holder."""
         self._write(self._without(outpoint, holder))
 
     def _without(self, outpoint: Outpoint, holder: str) -> list[UtxoLease]:

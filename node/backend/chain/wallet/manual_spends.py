@@ -65,7 +65,7 @@ class ManualSpends:
     async def rbf(
         self, name: bytes, feerate_per_kw: int, max_fee_sat: int | None, *, less_fee: bool = False
     ) -> tuple[bytes, int]:
-        """Txid and fee of a withdrawal's replacement. `less_fee`: the payee pays the difference, instead of the change.
+        """RBF a withdrawal, and return txid and fee. With `less_fee` the payee pays, instead of the change.
 
         Raises Refused; ChainUnavailable alone means that it may have been sent.
         """
@@ -80,7 +80,10 @@ class ManualSpends:
             return await self._wallet.send(tx), fee_sat
 
     async def abandon(self, name: bytes) -> None:
-        """With its other RBF versions, each of which would be rebroadcast and pay the payee. Raises Refused."""
+        """Abandon a transaction and its other RBF versions, which would still pay the payee.
+
+        Raises Refused.
+        """
         async with self._fundings.exclusive():
             versions = (*await self._other_versions(name), name)
             await self._check_no_funding_needs(versions)
@@ -88,7 +91,7 @@ class ManualSpends:
                 await self._wallet.abandon(each)
 
     async def _check_no_funding_needs(self, names: Collection[bytes]) -> None:
-        """Bitcoind would abandon that too, and free the inputs for a double spend."""
+        """Raise Refused if a funding descends from these: bitcoind would free its inputs too."""
         txs = await unconfirmed(self._wallet)
         for tx in (each for each in txs if each.txid in names):
             outputs = outputs_of([tx, *descendants(txs, outputs_of([tx]))])
@@ -112,7 +115,7 @@ class ManualSpends:
         return [other for other in spends if spends[other] & inputs and other not in self._publisher.waiting]
 
     async def split_reserve(self, feerate_per_kw: int) -> tuple[bytes, int]:
-        """Txid and fee of a payment to ourselves that makes the UTXOs which the anchor reserve lacks. Raises as `rbf`."""
+        """Create the UTXOs that the anchor reserve lacks, and return txid and fee. Raises as `rbf`."""
         with _nothing_sent():
             coins = [each.output for each in await self._wallet.wallet_coins() if each.is_trusted]
             held, wanted = (
@@ -127,7 +130,7 @@ class ManualSpends:
     async def cpfp(
         self, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None
     ) -> tuple[bytes, int]:
-        """Txid and fee of a child that pays an unconfirmed output back to the wallet, in place of an earlier one.
+        """CPFP an unconfirmed output back to the wallet, replacing an earlier child. Returns txid and fee.
 
         Raises Refused; ChainUnavailable alone means that it may have been sent.
         """
@@ -181,7 +184,10 @@ class ManualSpends:
     async def _earlier_child(
         self, outpoint: Outpoint, listed: dict[Outpoint, WalletCoin]
     ) -> tuple[WalletCoin, MempoolEntry]:
-        """Its output and its fee. Anything else that spends the output stays: it may pay somebody, or fund a channel."""
+        """The output and mempool entry of an earlier CPFP child. Raises Refused for any other spender.
+
+        That one may pay somebody, or fund a channel.
+        """
         (name,) = await self._client.mempool_spenders([outpoint])
         if name is None:
             raise DoesNotExist(
@@ -198,7 +204,10 @@ class ManualSpends:
         )
 
     async def broadcast(self, tx: bytes, network: str) -> bytes:
-        """The txid. Raises Refused; ChainUnavailable alone means that it may have been sent."""
+        """Check and broadcast a transaction, and return its txid.
+
+        Raises Refused; only after ChainUnavailable may it have been sent.
+        """
         async with self._fundings.exclusive():
             with _nothing_sent():
                 await self._check_foreign(tx, network)
@@ -228,7 +237,7 @@ class ManualSpends:
             await self._fundings.check_reserve(spent_sat - back_sat, 0)
 
     def _check_not_close(self, outpoint: Outpoint, name: bytes) -> None:
-        """A commitment from elsewhere may be revoked, and would then lose the whole channel."""
+        """Refuse an external spend of a channel: it may be a revoked commitment, and lose all the funds."""
         record = self._channels.by_id.get(channel_id_of(*outpoint)) if outpoint[1] <= 0xFFFF else None
         if record is None:
             return
@@ -241,7 +250,7 @@ class ManualSpends:
             raise Refused(f"{outpoint_text(outpoint)} is needed by a funding transaction or a sweep")
 
     def _check_not_sweep(self, outpoint: Outpoint, parent: bytes) -> None:
-        """A child raises the price of each replacement, and can pin a claim beyond its deadline."""
+        """Refuse a child of a sweep: it raises the price of RBF, and can pin the sweep past its deadline."""
         if is_fee_bump(parent) or self._publisher.claim(outpoint[0]) is not None:
             raise Refused(
                 f"{outpoint_text(outpoint)} is the output of a sweep that the node may replace by RBF; "

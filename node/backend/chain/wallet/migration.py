@@ -71,7 +71,7 @@ class WalletMigrator:
         self.failure = ""  # of the last step
         self.on_way: list[bytes] = []  # txids of unconfirmed transfers
         self.left_sat = 0  # in bitcoind's wallet, when it last answered
-        self.needed_by: list[str] = []  # what may still pay that
+        self.needed_by: list[str] = []  # reasons why bitcoind's wallet is still needed
 
     def load(self, store: Store) -> None:
         if (data := store.meta(KEY)) is not None:
@@ -80,7 +80,7 @@ class WalletMigrator:
 
     @property
     def stage(self) -> Stage | None:
-        """None unless one has begun and is not finished."""
+        """The current stage; None if no migration is under way."""
         if self._request is None:
             return None
         if self._wallets.kind == "bitcoind":
@@ -89,7 +89,10 @@ class WalletMigrator:
         return "sweeping" if self.on_way or is_stuck or not self._has_looked else "watching"
 
     async def begin(self, feerate_per_kw: int | None) -> None:
-        """Returns after the first step; again, it sets the feerate of the next transfers. Raises Refused."""
+        """Start the migration and run its first step. Raises Refused.
+
+        Calling it again sets the feerate of the next transfers.
+        """
         if self._wallets.kind == "builtin" and not self._wallets.was_moved:
             raise AlreadyDone("the node has the built-in wallet already")
         status = await self._old.wallet_status()
@@ -105,7 +108,7 @@ class WalletMigrator:
         self.wake()
 
     async def finish(self) -> None:
-        """Let go of bitcoind's wallet. Raises Refused while it answers and is needed."""
+        """End the migration and stop using bitcoind's wallet. Raises Refused while that is still needed."""
         await self.step()
         async with self._one:
             if self._request is None:
@@ -134,7 +137,7 @@ class WalletMigrator:
             self._journal.write(META.put, KEY, msgpack.encode(request))
 
     def wake(self) -> None:
-        """With each block."""
+        """Run the next step soon. Called at every block."""
         if self._request is not None:
             self._due.set()
 
@@ -201,7 +204,7 @@ class WalletMigrator:
         return True
 
     async def _check_no_funding_waits(self) -> None:
-        """Only the wallet in use can bump one by CPFP. Raises Refused."""
+        """Raise Refused while a funding is unconfirmed: only the wallet in use can CPFP it."""
         fundings = (
             record.channel.funding for record in self._channels.by_id.values() if record.channel.is_opener
         )
@@ -211,7 +214,7 @@ class WalletMigrator:
                 raise Refused(f"the funding transaction {name[::-1].hex()} has to confirm first")
 
     async def _free_coins(self) -> dict[Outpoint, int]:
-        """Confirmed ones alone: a child would pin a sweep, and die with a deposit that is replaced."""
+        """The old wallet's free, confirmed UTXOs. A child would pin a sweep, or be lost with its parent."""
         fundings = self._chain.fundings
         return {
             coin.outpoint: coin.output.sat
@@ -223,7 +226,7 @@ class WalletMigrator:
         }
 
     async def _send(self, new: BuiltinWallet, part: WalletTransfer) -> None:
-        """Raises Refused."""
+        """Send one transfer to the built-in wallet. Raises Refused."""
         if self._chain.sweeper.needs_wallet_soon:
             raise Refused("a force close with HTLCs may need its UTXOs; the move goes on afterwards")
         output = TxOut(part.sat, await new.new_script())
@@ -237,7 +240,7 @@ class WalletMigrator:
         log.info("wallet_migration_sent", txid=txid(made.tx)[::-1].hex(), sat=part.sat, fee_sat=made.fee_sat)
 
     async def _look(self, new: BuiltinWallet) -> None:
-        """What is on its way, what is left, and what may still come."""
+        """Update `on_way`, `left_sat` and `needed_by`."""
         on_way, others = [], []
         for name in await self._old.unconfirmed_txids():
             raw = await self._old.wallet_transaction(name)
@@ -272,7 +275,10 @@ class WalletMigrator:
         return bool(details.our_inputs)
 
     async def _keep_alive(self, raw: bytes) -> bool:
-        """Whether the mempool has it. One that it will not have gives its coins back, for a transfer at today's feerate."""
+        """Rebroadcast a transfer, and return whether the mempool has it.
+
+        A rejected one is abandoned, which frees its UTXOs for a transfer at the current feerate.
+        """
         if await self._client.mempool_entry(txid(raw)) is not None:
             return True
         try:

@@ -30,7 +30,7 @@ from node.wallet.signing import unsigned
 
 
 class WithdrawalRbf:
-    """For one call, while nothing else spends from the wallet."""
+    """Builds one replacement, while nothing else spends from the wallet."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class WithdrawalRbf:
     async def build(
         self, name: bytes, feerate_per_kw: int, reserve_sat: int, max_fee_sat: int | None, *, less_fee: bool
     ) -> tuple[bytes, int]:
-        """Signed, and its fee. Raises Refused."""
+        """The signed replacement and its fee. Raises Refused."""
         details = await self._withdrawal(name)
         old = parse_transaction(details.tx)
         old_fee_sat = sum(details.our_inputs.values()) - sum(each.sat for each in old.outputs)
@@ -145,7 +145,7 @@ class WithdrawalRbf:
         return is_in_mempool
 
     async def _check_no_payment_follows(self, name: bytes) -> None:
-        """One that was evicted with its parent. A CPFP child pays nobody, and may go. Raises Refused."""
+        """Raise Refused if an evicted payment descends from it. A CPFP child pays nobody, and may be lost."""
         family = {name}
         waiting = await self._wallet.raw_wallet_transactions(await self._wallet.unconfirmed_txids())
         txs = [parse_transaction(raw) for raw in waiting.values()]
@@ -165,7 +165,7 @@ class WithdrawalRbf:
         return self._fundings.is_reserved(outpoint) or bool(self._publisher.spenders_of(outpoint))
 
     async def _outputs(self, old: ChainTransaction, ours: frozenset[int]) -> tuple[list[TxOut], list[TxOut]]:
-        """What it pays, and its change."""
+        """The transaction's payee outputs and its change outputs."""
         receiving = await self._wallet.receive_addresses()
         change = {n for n in ours if address_of(old.outputs[n].script, self._network) not in receiving}
         return [o for n, o in enumerate(old.outputs) if n not in change], [
@@ -175,7 +175,7 @@ class WithdrawalRbf:
     async def _free(
         self, listed: Sequence[WalletCoin], required: Sequence[CandidateUtxo], feerate_per_kw: int
     ) -> list[CandidateUtxo]:
-        """Confirmed ones only (BIP 125)."""
+        """The UTXOs that a replacement may add: confirmed ones only (BIP 125)."""
         taken = {each.outpoint for each in required} | self._fundings.leases.held.keys()
         taken |= (await self._wallet.dust_coins(feerate_per_kw)).keys()
         return [

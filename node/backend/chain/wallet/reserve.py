@@ -29,7 +29,7 @@ def reserve_for_channels(channels: int) -> int:
 
 
 def wanted_sat(channels: ChannelRegistry, more: int = 0) -> int:
-    """The anchor reserve, with so many channels more than there are."""
+    """The anchor reserve for the current channels plus `more`."""
     needy = (1 for record in channels.by_id.values() if record.channel.form.has_anchors)
     return reserve_for_channels(more + sum(islice(needy, MAX_SAT // SAT_PER_CHANNEL + 1)))
 
@@ -53,18 +53,18 @@ class AnchorReserve:
         return self._wallets.current
 
     def wanted_sat(self, more: int = 0) -> int:
-        """With so many channels more than there are."""
+        """The anchor reserve for the current channels plus `more`."""
         return wanted_sat(self._channels, more)
 
     def others_sat(self) -> int:
-        """What the channels need besides one of them that has anchors."""
+        """The anchor reserve with one anchor channel less."""
         return self.wanted_sat(-1)
 
     def wanted_utxos(self) -> int:
         return reserve_utxos(self.wanted_sat())
 
     async def balance_sat(self) -> int:
-        """Without dust, which anybody can send and no fee bump can use."""
+        """The wallet's balance without dust, which anybody can send and no fee bump can use."""
         wallet = self._wallet
         return await wallet.wallet_balance() - sum((await wallet.dust_coins(MIN_FEERATE_PER_KW)).values())
 

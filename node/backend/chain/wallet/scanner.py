@@ -21,10 +21,10 @@ from node.runtime.runtime import Runtime
 from node.wallet.tracker import UtxoTracker
 
 MAX_FOLLOWED = 144  # blocks missed while we were down; more are left to a rescan, which can use filters
-RESCAN_BLOCKS = 200  # between two notes of its progress
+RESCAN_BLOCKS = 200  # blocks between two saves of its progress
 REWIND_BLOCKS = 100  # from a block that bitcoind has never seen: deeper than any reorg that channels survive
 RETRY_S = 2.0
-QUICK_S = 5.0  # so long after a rescan began, callers wait for its end
+QUICK_S = 5.0  # after a rescan begins, callers wait this long for it to end
 
 log = logs.get("wallet")
 
@@ -35,7 +35,7 @@ class ScanProgress(Struct, frozen=True, kw_only=True):
     rescan_from: int | None
     rescan_next: int | None
     uses_filters: bool
-    failure: str | None  # why the rescan does not get on
+    failure: str | None  # why the rescan makes no progress
     unread_height: int | None  # coins may be missing: blocks from here on were passed over
 
 
@@ -58,7 +58,7 @@ class WalletScanner:
         self.rescans = 0  # that have ended
         self._far_tip: BlockId | None = None
         self._attempts = 0
-        self._turns = 0  # reorgs and new rescans: what was asked before one is void
+        self._turns = 0  # counts reorgs and new rescans, each of which voids pending answers
         self._unasked: list[Outpoint] = []  # unverified coins
         self._uses_filters = False
         self._failure: str | None = None
@@ -84,7 +84,7 @@ class WalletScanner:
         )
 
     def save(self) -> None:
-        """Into the journal's open transaction."""
+        """Write the scan state and changed transactions to the journal's open transaction."""
         write_transactions(self._journal, self._tracker)
         self.state = replace(self.state, issued=self._tracker.addresses.issued)
         if self.state != self._saved:
@@ -97,7 +97,7 @@ class WalletScanner:
         self._far_tip = tip if tip.height - self.state.tip.height > MAX_FOLLOWED else None
 
     def extend(self, block: Block) -> bool:
-        """Whether it was the next block."""
+        """Connect the block if it follows our tip, and return whether it did."""
         tip = self.state.tip
         if block.previous != tip.hash:
             return False
@@ -108,7 +108,7 @@ class WalletScanner:
         return True
 
     async def follow(self) -> None:
-        """Up to the chain's tip. Nobody may call `extend` meanwhile. Raises Refused."""
+        """Scan up to the chain's tip. `extend` must not be called meanwhile. Raises Refused."""
         while True:
             tip = self.state.tip
             here, following = await self._client.block_hashes([tip.height, tip.height + 1])
@@ -124,7 +124,7 @@ class WalletScanner:
             self._restored()
 
     async def _below(self, tip: BlockId, *, is_shorter: bool) -> BlockId:
-        """Where to go from a block that the active chain lacks. A bitcoind that only lags is waited for."""
+        """The block to rewind to from one that left the active chain. Raises if bitcoind only lags."""
         parent = await self._client.previous_block(tip.hash)
         if is_shorter:
             state = await self._client.state()
@@ -172,7 +172,7 @@ class WalletScanner:
     # rescans
 
     def rescan(self, from_height: int) -> None:
-        """One that runs is not cut short, unless it is stuck at a block. Raises Invalid."""
+        """Start a rescan. A running one is not cut short, unless it is stuck at a block. Raises Invalid."""
         state = self.state
         if not 0 <= from_height <= state.tip.height:
             raise Invalid(f"from_height: {from_height} is out of range; use 0 to {state.tip.height}")
@@ -244,7 +244,7 @@ class WalletScanner:
             ended()
 
     async def _scan(self, first: int, last: int) -> None:
-        """Raises Refused."""
+        """Scan the blocks from `first` to `last`. Raises Refused."""
         paths, turns, tip = self._tracker.addresses.paths, self._turns, self.state.tip
         watched = len(paths)
         matching = await self._client.blocks_matching(list(paths), first, last)

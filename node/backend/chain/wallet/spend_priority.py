@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, contextmanager
 
 
 class SpendPriorityLock:
-    """Any number of either kind run together, and never one of each."""
+    """Any number of own spends, or of sales, may run together, but never both kinds."""
 
     def __init__(self) -> None:
         self._own, self._sales = _ActiveCount(), _ActiveCount()

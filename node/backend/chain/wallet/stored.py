@@ -44,7 +44,7 @@ def write_state(journal: Journal, state: WalletScanState) -> None:
 
 
 def write_transactions(journal: Journal, tracker: UtxoTracker) -> None:
-    """Those that have changed."""
+    """Write the transactions that have changed."""
     for txid in tracker.changed:
         if (known := tracker.known.get(txid)) is None:
             journal.write(WALLET_TRANSACTIONS.delete, txid)

@@ -21,7 +21,7 @@ from node.runtime.batched_iteration import in_batches
 from node.runtime.runtime import Runtime
 from node.wallet.tracker import UtxoTracker
 
-WAIT_S = 5.0  # for a round; then the last view has to do, since a fee bump cannot wait
+WAIT_S = 5.0  # for a round; then the last view is used, since a fee bump cannot wait
 STRICT_WAIT_S = 30.0
 RETRY_S = 5.0  # after a failed round, and while something that we sent is not in the mempool
 MAX_ROUNDS = 3  # in a row that new blocks overtake
@@ -55,13 +55,13 @@ class WalletSync:
         self._is_busy = self._is_rebroadcasting = False
 
     def block(self, block: Block) -> None:
-        """One that the chain watcher has read, which saves reading it twice."""
+        """Take a block from the chain watcher, which saves reading it twice."""
         if self._is_busy or not self._scanner.extend(block) or self._tracker.to_rebroadcast():
             self._wake.set()
         self.on_way.clear()
 
     def transaction(self, tx: ChainTransaction) -> None:
-        """One that may be in the mempool."""
+        """Take a transaction that may be in the mempool."""
         if self._add(tx):
             self._tracker.prune()
             self._scanner.save()
@@ -75,7 +75,7 @@ class WalletSync:
         return self._tracker.add(tx, int(self._runtime.now()))
 
     def expect(self, tx: ChainTransaction) -> None:
-        """One that another part of the node is about to broadcast; only its txid has to be final."""
+        """Expect a transaction that the node is about to broadcast. Only its txid has to be final."""
         if tx.txid not in self._tracker.known and self._tracker.is_relevant(tx):
             self._expected[tx.txid] = (tx.inputs[0].outpoint, self._scanner.state.tip.height)
             if len(self._expected) > MAX_EXPECTED:
@@ -85,7 +85,11 @@ class WalletSync:
         self._wake.set()
 
     async def fresh(self, *, lists: bool = False, is_strict: bool = False) -> None:
-        """`lists`: look for new deposits in the mempool too. `is_strict`: raise ChainUnavailable where it fails."""
+        """Wait for a sync round.
+
+        `lists` also looks for new deposits in the mempool. `is_strict` raises ChainUnavailable if the round
+        fails.
+        """
         await self._scanner.quick_rescan()
         rescans = self._scanner.state.rescan_next
         failure = await self._next_round(lists=lists, wait_s=STRICT_WAIT_S if is_strict else WAIT_S)
@@ -129,7 +133,7 @@ class WalletSync:
                     await self._wake.wait()
 
     async def _round(self, *, lists: bool) -> None:
-        """The mempool first: what it lacks then is in a block that is read after it, or nowhere."""
+        """Sync once, mempool first: a transaction that it lacks is in a block read afterwards, or gone."""
         for _ in range(MAX_ROUNDS):
             tip = self._scanner.state.tip
             try:
@@ -147,7 +151,7 @@ class WalletSync:
         raise ChainUnavailable("new blocks came faster than the wallet read them")
 
     def _give_up_replaced(self) -> None:
-        """For good: a rebroadcast could replace a fee bump in turn, or pay a payee who was paid again.
+        """Abandon replaced withdrawals: a rebroadcast could replace a fee bump, or pay a payee twice.
 
         A withdrawal counts as replaced only with all its versions. An earlier one that lacks the contested input can
         confirm whatever we do, so it stays.
@@ -165,7 +169,7 @@ class WalletSync:
                 log.warning("withdrawal_replaced", txid=txid[::-1].hex(), fee_bump=rival[::-1].hex())
 
     async def _in_mempool(self, *, lists: bool) -> set[bytes]:
-        """Those of our transactions that it holds; new ones are added. Raises Refused."""
+        """The txids of our transactions in the mempool. New ones are added to the tracker. Raises Refused."""
         tracker, search = self._tracker, (self._scanner.rescans, self._client.is_trusted)
         if search != self._searched:
             self._listed = set()
@@ -192,7 +196,7 @@ class WalletSync:
         return present
 
     def _links(self, tx: ChainTransaction) -> list[Outpoint]:
-        """What the mempool is asked about: inputs, which show the transaction or its replacement, and our outputs."""
+        """The outpoints to poll: inputs, which reveal the transaction or its replacement, and our outputs."""
         inputs = (tx.inputs[n].outpoint for n in sorted({0, *self._tracker.our_inputs(tx)}))
         return [*inputs, *((tx.txid, n) for n in sorted(self._tracker.our_outputs(tx)))]
 
@@ -204,7 +208,7 @@ class WalletSync:
         self._listed = set(txids)
 
     async def _fetch(self, txids: list[bytes]) -> list[ChainTransaction]:
-        """Returns those that concern us."""
+        """Fetch these transactions, and add and return those that concern us."""
         added = []
         async for part in in_batches(txids, FETCHED_PER_YIELD):
             for raw in filter(None, await self._client.raw_transactions(part)):
@@ -217,7 +221,7 @@ class WalletSync:
         return added
 
     def _rebroadcast(self) -> bool:
-        """Whether any is due. One that the mempool rejects is tried again with the next block."""
+        """Start the rebroadcasts that are due, and return whether any is. Rejected ones wait for a block."""
         tip = self._scanner.state.tip.hash
         self._tried = {txid: at for txid, at in self._tried.items() if at == tip}
         due = [each.tx for each in self._tracker.to_rebroadcast() if each.tx.txid not in self._tried]

@@ -18,7 +18,7 @@ def outputs_of(txs: Iterable[ChainTransaction]) -> list[Outpoint]:
 
 
 def contested(txs: Sequence[ChainTransaction]) -> list[ChainTransaction]:
-    """Those that another of `txs` may yet void."""
+    """The transactions that conflict with another of `txs`, and their descendants."""
     spends = Counter(each.outpoint for tx in txs for each in tx.inputs)
     return descendants(txs, [outpoint for outpoint, count in spends.items() if count > 1])
 

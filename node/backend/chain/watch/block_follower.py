@@ -12,10 +12,10 @@ from node.runtime import logs
 
 TRANSACTIONS_PER_YIELD = 100  # some 5 ms
 MAX_REORG = 10_000  # blocks; a chain that takes back more than this is not the one we started on
-MAX_ATTEMPTS = 3  # to read a block, before the blocks after it wait no longer
+MAX_ATTEMPTS = 3  # reads of a block, before it is skipped
 PROBES = tuple(
     1 << n for n in range(1, 21)
-)  # blocks above ours: without bitcoind's word, these show how far it is
+)  # offsets above our tip, probed to find bitcoind's height when it does not report its state
 
 log = logs.get("chain")
 
@@ -35,13 +35,13 @@ class ConnectedBlock(Struct, frozen=True):
 
 
 class SkippedBlock(Struct, frozen=True):
-    """The tip has moved on to a block that could not be read: what it holds has to be looked for."""
+    """The tip has moved to a block that could not be read, which a rescan must cover."""
 
     id: BlockId
 
 
 class DisconnectedBlock(Struct, frozen=True):
-    """`tip` is the parent, now the last block that stands."""
+    """A block that a reorg removed. `tip` is its parent, the new tip."""
 
     height: int
     hash: bytes
@@ -65,7 +65,7 @@ class BlockFollower:
         return max(0, headers - self.tip.height, self._probed_height - self.tip.height)
 
     async def advance(self) -> AsyncIterator[ConnectedBlock | SkippedBlock | DisconnectedBlock]:
-        """Every step from our tip to the chain's, in order; each has happened once it is yielded. Raises Refused."""
+        """Yield each step from our tip to bitcoind's, after applying it. Raises Refused."""
         undone = 0
         while True:
             here, following = await self._client.block_hashes([self.tip.height, self.tip.height + 1])
@@ -85,7 +85,7 @@ class BlockFollower:
                     yield event
 
     async def _check_shorter(self) -> None:
-        """Bitcoind has no block at our height. That is no reorg while it reindexes or syncs: it is waited for."""
+        """Raise ChainUnavailable if bitcoind is below us because it reindexes or syncs: that is no reorg."""
         state = self.state = await self._client.state()
         if state.headers > state.tip.height or state.tip.height >= self.tip.height:
             raise ChainUnavailable(
@@ -94,7 +94,7 @@ class BlockFollower:
             )
 
     async def _look_ahead(self) -> None:
-        """Before a block is reported: whoever acts on its height has to know whether it is the last."""
+        """Refresh bitcoind's height before reporting a block, so handlers know whether it is the tip."""
         if self.state is not None and self.state.tip.height > self.tip.height:
             return
         try:
@@ -114,7 +114,7 @@ class BlockFollower:
         return DisconnectedBlock(gone.height, gone.hash, parent)
 
     async def _step_forward(self, to: BlockId) -> ConnectedBlock | SkippedBlock | None:
-        """The next block; None where the chain turned while we asked."""
+        """Connect the next block; None if a reorg happened during the call."""
         try:
             block, raw = await fetch_block(self._client, to)
         except BlockUnreadable:
@@ -130,7 +130,7 @@ class BlockFollower:
         return ConnectedBlock(to.height, block, raw)
 
     async def _can_skip(self, block: BlockId) -> bool:
-        """Whether later blocks wait behind it, and its header says that it is our next."""
+        """Whether later blocks exist, and its header shows that it follows our tip."""
         (later,) = await self._client.block_hashes([block.height + 1])
         return later is not None and await self._client.previous_block(block.hash) == self.tip
 

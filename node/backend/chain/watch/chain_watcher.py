@@ -95,7 +95,7 @@ class ChainWatcher:
         )
         self._trail = NOWHERE
         self._told: tuple[BlockId, ProcessedBlocks | RescanInProgress] | None = None
-        self._ask_due = True  # whether the mempool may hold what no notice told us
+        self._ask_due = True  # the mempool may hold a spend that ZMQ did not report
         self._asked_s = 0.0
         self._turns = MempoolPollScheduler()
         self._registered = asyncio.Event()
@@ -144,8 +144,8 @@ class ChainWatcher:
     ) -> None:
         """Report when the transaction `txid`, or one that pays `script`, has `min_depth` confirmations.
 
-        Blocks from `since_height` on count, also those that the watcher has already passed. With `told_height` it is
-        known to be in that block: tell if it no longer is.
+        Blocks from `since_height` on count, also those that the watcher has already passed. With
+        `told_height` it is known to be in that block, and only a reorg is reported.
         """
         self._add(ConfirmWatch(key, min_depth, txid, script, told_height=told_height), since_height)
 
@@ -185,7 +185,7 @@ class ChainWatcher:
                 async for news in self._round():
                     yield news
                 if self.failure is not None:
-                    await asyncio.sleep(self._poll_interval_s)  # whatever is new: not faster than that
+                    await asyncio.sleep(self._poll_interval_s)  # retry no faster, even for new watches
                 if self.failure is not None or not self._searches.has_work:
                     for news in await self._wait():
                         yield news
@@ -198,7 +198,7 @@ class ChainWatcher:
         self._registered.set()
 
     async def _round(self) -> AsyncIterator[WatchNotification | ProcessedBlocks | RescanInProgress]:
-        """Take in the new watches, then every block, then the mempool, then some of the past."""
+        """Register new watches, read new blocks, poll the mempool, then advance the rescans."""
         failure: Refused | None = None
         try:
             async for news in self._follow():
@@ -262,7 +262,7 @@ class ChainWatcher:
             self._searches.add(self.tip, since)
 
     def _search_skipped(self) -> None:
-        """Any watch may have missed something in the blocks that the follower could not read."""
+        """Rescan the blocks that the follower skipped, for all watches."""
         if self._skipped is not None:
             (lowest_height, top), self._skipped = self._skipped, None
             self._searches.add(

@@ -19,7 +19,7 @@ from node.channel.onchain.spends import watched_outputs
 from node.runtime import logs
 from node.wire.ids import ChannelId
 
-# A channel may be stored a moment before its watch looks at the chain: so many blocks are looked at twice.
+# A channel may be stored just before its watch starts, so a restart rescans this many blocks again.
 WATCH_DELAY_BLOCKS = 6
 
 FUNDING, SPENDING, OUTPUT = b"funding", b"spending", b"output"
@@ -37,7 +37,7 @@ class ChannelWatches:
         self._watcher = watcher
         self._sweep = sweep
         self.lost_sat = 0  # our funds that others took in closes since the start
-        self._unwatched = frozenset[ChannelId]()  # while blocks came before our start
+        self._unwatched = frozenset[ChannelId]()  # channels that missed blocks while we were down
 
     def is_spent_unseen(self, channel_id: ChannelId) -> bool:
         if not self._watcher.is_spent_unseen((SPENDING, channel_id)):
@@ -63,7 +63,8 @@ class ChannelWatches:
 
     def watch_funding(self, record: ChannelRecord, effect: fx.WatchFunding) -> None:
         funding = record.channel.funding
-        is_wanted = record.channel.phase is not ChannelLifecycle.FORGOTTEN  # before this was durable
+        # it may be forgotten before this runs
+        is_wanted = record.channel.phase is not ChannelLifecycle.FORGOTTEN
         if is_wanted and funding is not None and funding.txid == effect.txid:
             self._watch_funding(record, funding, funding.first_height)
 
@@ -74,7 +75,7 @@ class ChannelWatches:
         self._watch_funding(record, record.channel.funding, record.channel.funding.first_height)
 
     def _watch_funding(self, record: ChannelRecord, funding: FundingTxInfo, since_height: int) -> None:
-        """Beginning with what the channel knows already."""
+        """Watch the funding's confirmation and spend, starting from the channel's stored state."""
         channel_id, spent = record.channel.channel_id, record.channel.spent
         spender, spent_height = (b"", 0) if spent is None else (spent.tx, spent.height)
         self._watcher.watch_confirmed(
@@ -89,7 +90,7 @@ class ChannelWatches:
             funding.txid,
             funding.output_index,
             since_height=since_height,
-            patient=True,  # a commitment that is to stay unseen goes to a miner anyway
+            patient=True,  # a peer that wants to hide its commitment sends it to a miner anyway
             spender=spender,
             told_height=spent_height or None,
         )
@@ -111,7 +112,7 @@ class ChannelWatches:
         self._watch_second(record, since_height)
 
     def _watch_second(self, record: ChannelRecord, since_height: int = 0) -> None:
-        """What HTLC transactions made of a commitment's outputs."""
+        """Watch the outputs of second-stage HTLC transactions."""
         for each in () if record.channel.spent is None else record.channel.spent.second:
             self._watcher.watch_spent(
                 (OUTPUT, record.channel.channel_id, each.from_output, each.txid),
@@ -179,7 +180,7 @@ class ChannelWatches:
         self._sweep()
 
     def _output_spent(self, channel_id: object, event: ev.OutputSpent) -> None:
-        """An HTLC transaction makes an output that is to be claimed in its turn."""
+        """Apply a spend of a commitment output, and watch any second-stage output that it creates."""
         record = self._record(channel_id)
         if record is None or record.channel.spent is None:
             return

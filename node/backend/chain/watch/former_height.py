@@ -17,14 +17,14 @@ class HighestSeenHeight:
         self._height = 0
 
     def load(self, store: Store, start_height: int, trail_height: int | None) -> None:
-        """`trail_height`: where the last run ended; None where no channel depends on it."""
+        """`trail_height` is where the last run ended; None if no channel depends on it."""
         self._height = int(store.meta(KEY) or 0)
         if trail_height is not None and trail_height > max(self._height, start_height):
             self._height = trail_height
             self._journal.write(META.put, KEY, b"%d" % trail_height)
 
     def missing(self, height: int) -> int:
-        """Blocks that the chain lacks at this height. Once it has lacked none, the former height is forgotten."""
+        """How many blocks this height is below the remembered one, which is forgotten once it is reached."""
         if 0 < self._height <= height:
             self._height = 0
             self._journal.write(META.delete, KEY)

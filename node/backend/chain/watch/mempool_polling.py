@@ -8,7 +8,7 @@ MAX_PATIENT = 1_000  # in one round, of the watches that can wait: two requests
 
 
 class MempoolPollScheduler:
-    """Polling for fifty thousand channels every second would take most of a core here and in bitcoind."""
+    """Polls in batches: 50,000 channels every second would take most of a core here and in bitcoind."""
 
     def __init__(self) -> None:
         self._patient = BatchCursor[Key](MAX_PATIENT)

@@ -9,7 +9,7 @@ from node.bitcoin.transaction import txid
 from node.channel import events as ev
 from node.runtime import logs
 
-MAX_KEPT = 8  # blocks: closes are of other ones than the fundings
+MAX_KEPT = 8  # blocks cached: closes are in other blocks than the fundings
 
 log = logs.get("chain")
 
@@ -20,7 +20,7 @@ async def reorg_events(
     """Yield the events that undo reorged confirmations above `trail`. Raises ChainUnavailable."""
     seen = -1 if trail.height is None else trail.height
     blocks = _BlockTxidCache(client)
-    for record in sorted(records, key=_funding_height):  # many channels may be of one block, which is long
+    for record in sorted(records, key=_funding_height):  # sorted, so that each large block is fetched once
         funding, spent = record.channel.funding, record.channel.spent
         if funding is None:
             continue
@@ -46,7 +46,7 @@ def _funding_height(record: ChannelRecord) -> int:
 
 
 class _BlockTxidCache:
-    """The chain as it is now, by height."""
+    """The txids of the active chain's blocks, by height."""
 
     def __init__(self, client: ChainClient) -> None:
         self._client = client
@@ -64,7 +64,7 @@ class _BlockTxidCache:
         return name in txids if tx_index is None else txids[tx_index : tx_index + 1] == (name,)
 
     async def _txids(self, height: int) -> tuple[bytes, ...] | None:
-        """None where it is too deep to be in doubt."""
+        """The block's txids; None if it is pruned, and so too deep for a reorg."""
         (block_hash,) = await self._client.block_hashes([height])
         if block_hash is None:
             return ()

@@ -48,14 +48,14 @@ class _Backoff:
 
 
 class _Rescan:
-    """One walk down our own branch, by parents. Mutable."""
+    """One rescan, which walks down our branch by parent hashes. Mutable."""
 
     def __init__(self, cursor: BlockId, since: dict[Key, int], backoff: _Backoff) -> None:
         self.cursor = cursor  # the next block to read
-        self.since = since  # how far down each watch wants it
+        self.since = since  # the lowest height that each watch needs
         self.backoff = backoff
         self.unchecked = list(since)  # against the UTXO set
-        self.spent = set[Key]()  # as the UTXO set says, or for all that we know of it
+        self.spent = set[Key]()  # missing from the UTXO set, or the lookup failed
         self.skipped: list[BlockId] = []  # above the cursor, and unread
         self.retries: list[BlockId] = []  # skipped before, and to be tried in this pass
         self.is_stuck = False  # at the cursor, for this pass
@@ -63,18 +63,21 @@ class _Rescan:
 
     @property
     def highest_height(self) -> int:
-        """Of the blocks that are left."""
+        """The height of the highest block left to read."""
         return max(block.height for block in (self.cursor, *self.skipped, *self.retries))
 
     @property
     def rank(self) -> tuple[bool, int]:
-        """The shortest goes first, so a rescan of hours delays no other. One that is only tried again goes last."""
+        """The sort key: the shortest first, so a rescan of hours delays no other, and retries last."""
         blocks = self.cursor.height - min(self.since.values(), default=self.cursor.height)
         return bool(self.error), 0 if self.unchecked else blocks
 
 
 class WatchRescanner:
-    """True while a search is under way; one that waits for an unreadable block is not. Only reads `watches`."""
+    """Runs the rescans. It only reads `watches`.
+
+    It is truthy while a rescan is active, which one that waits for an unreadable block is not.
+    """
 
     def __init__(self, client: ChainClient, watches: Watches, retry_s: float) -> None:
         self._client = client
@@ -142,7 +145,7 @@ class WatchRescanner:
             search.retries = [block for block in search.retries if block.height <= tip.height]
 
     async def advance(self) -> AsyncIterator[WatchInput]:
-        """A bounded part of the work. It ends at the first block that fails, since bitcoind may be away."""
+        """Do a bounded part of the rescans. Stops at the first unreadable block: bitcoind may be down."""
         for search in [each for each in self._parked if each.backoff.is_over]:
             self._parked.remove(search)
             search.retries, search.skipped = search.skipped, []
@@ -185,7 +188,7 @@ class WatchRescanner:
         return None
 
     async def _check(self, search: _Rescan) -> None:
-        """No block has to be read for an output that is still unspent."""
+        """Check the UTXO set: an output that is still unspent needs no rescan."""
         part, search.unchecked = search.unchecked[:WATCHES_AT_ONCE], search.unchecked[WATCHES_AT_ONCE:]
         try:
             unspent = await self._unspent(part, needs_trust=True)
@@ -237,7 +240,7 @@ class WatchRescanner:
         )
 
     async def _parent(self, block: BlockId) -> BlockId | None:
-        """By its header, which a pruned bitcoind keeps."""
+        """The block's parent, from its header, which a pruned bitcoind keeps."""
         try:
             return await self._client.previous_block(block.hash)
         except Refused as error:
@@ -257,7 +260,7 @@ class WatchRescanner:
         return OutputsGone(tuple(key for key, is_there in unspent.items() if not is_there))
 
     async def _unspent(self, keys: Collection[Key], *, needs_trust: bool = False) -> dict[Key, bool]:
-        """For the spend watches among them. Raises Refused."""
+        """Whether the output of each spend watch among `keys` is unspent. Raises Refused."""
         spends, tip = self._watches.spends, self._watches.tip
         asked = {key: spends[key].outpoint for key in keys if key in spends}
         if not asked:

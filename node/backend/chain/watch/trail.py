@@ -18,7 +18,7 @@ class ProcessedBlocks(Struct, frozen=True, array_like=True):
     unread_height: int | None = None  # from here up, bitcoind did not serve some blocks that a channel needs
 
     def to(self, tip: BlockId) -> "ProcessedBlocks":
-        """One step on or back."""
+        """The list after connecting or disconnecting blocks to reach `tip`."""
         below = tuple(block for block in self.blocks if block.height < tip.height)
         return ProcessedBlocks((*below, tip)[-MAX_TRAIL:])
 
@@ -34,7 +34,7 @@ class ProcessedBlocks(Struct, frozen=True, array_like=True):
 
     @property
     def read_height(self) -> int | None:
-        """Up to here no block has to be read again."""
+        """The height up to which no block has to be read again."""
         if self.height is None or self.unread_height is None:
             return self.height
         return min(self.height, self.unread_height - 1)
@@ -44,7 +44,7 @@ NOWHERE = ProcessedBlocks()
 
 
 def load(store: Store) -> ProcessedBlocks:
-    """An empty one in a database that no backend has followed the chain with, or only an earlier release."""
+    """The stored list. Empty if no backend, or only an earlier release, has followed the chain."""
     data = store.meta(KEY)
     return NOWHERE if data is None else msgpack.decode(data, type=ProcessedBlocks)
 

@@ -38,7 +38,7 @@ class SpendWatch(Struct, frozen=True, gc=False):
     mempool: bool = True  # whether an unconfirmed spend is of interest
     spender: ChainTransaction | None = None
     height: int | None = None  # of the spender's block
-    patient: bool = False  # whether an unconfirmed spend may be told later, should the notice of it be lost
+    patient: bool = False  # an unconfirmed spend may be reported late if its ZMQ notification is lost
     needs_spender: bool = True  # else it is enough to know that the output has left the UTXO set
 
 
@@ -57,7 +57,7 @@ class RemoveWatch(Struct, frozen=True):
 
 
 class TransactionSeen(Struct, frozen=True):
-    """In the mempool."""
+    """A transaction was seen in the mempool."""
 
     tx: ChainTransaction
 
@@ -110,7 +110,7 @@ class TxReorged(Struct, frozen=True):
 
 
 class OutpointSpent(Struct, frozen=True):
-    """`height` is None while no block holds the spending transaction, also where a reorg took that block away.
+    """A watched output is spent. `height` is None while the spend is unconfirmed, also after a reorg.
 
     For a watch that needs no spender, `tx` and `txid` may be empty; `height` is then where the spend was noticed.
     """
@@ -128,8 +128,9 @@ class OutpointUnspent(Struct, frozen=True):
 
 
 class NewTip(Struct, frozen=True):
-    """The chain's last block now; comes before what the block brings. `time_s` is None after a step back, and for
-    a block that could not be read.
+    """The tip has changed. Reported before the block's other events.
+
+    `time_s` is None after a disconnected block, and for a block that could not be read.
     """
 
     height: int
@@ -156,7 +157,7 @@ class Watches:
         self.patient: dict[Key, None] = {}
 
     def waits(self, key: Key) -> bool:
-        """Whether no block that we have seen holds what the watch is for."""
+        """Whether the watch's confirmation or spend is not yet in a block that we have seen."""
         confirm, spend = self.confirms.get(key), self.spends.get(key)
         if confirm is not None:
             return confirm.found is None and confirm.told_height is None
@@ -286,7 +287,7 @@ def _settle(watches: Watches) -> list[WatchNotification]:
 
 
 def _undo(watches: Watches, height: int) -> list[WatchNotification]:
-    """Take back what the disconnected block at `height` brought."""
+    """Undo the confirmations and spends of the disconnected block at `height`."""
     news: list[WatchNotification] = []
     for key, confirm in watches.confirms.items():
         at = confirm.told_height if confirm.found is None else confirm.found.height
@@ -299,7 +300,7 @@ def _undo(watches: Watches, height: int) -> list[WatchNotification]:
         if spend.height is not None and spend.height >= height:
             spender = (
                 spend.spender if spend.mempool else None
-            )  # it is back there, until it turns out not to be
+            )  # assumed back in the mempool until a poll says otherwise
             _put_spend(watches, replace(spend, spender=spender, height=None))
             news.append(
                 OutpointSpent(key, spender.raw, spender.txid, None) if spender else OutpointUnspent(key)
@@ -308,7 +309,7 @@ def _undo(watches: Watches, height: int) -> list[WatchNotification]:
 
 
 def _allowed(keys: set[Key] | None, only: frozenset[Key] | None) -> list[Key]:
-    """In an order that is the same in every run."""
+    """The keys that `only` allows, in a deterministic order."""
     if not keys:  # as for almost all
         return []
     allowed = keys if only is None else keys & only
