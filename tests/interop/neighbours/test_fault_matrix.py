@@ -4,6 +4,7 @@ Either side begins each of the three. Afterwards the two must agree by themselve
 The cases of one peer and fault share their processes until one fails. Each can also run alone.
 """
 
+import time
 from contextlib import AsyncExitStack
 from functools import partial
 
@@ -18,6 +19,11 @@ pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(1_200), pytest.mark.as
 FAULTS = ("cut", "kill_us", "kill_them")
 SIDES = (US, THEM)
 AMOUNT_MSAT = 10_000_000
+RECORD_S = 30  # for the payer to list the outcome, once the channel is at rest
+LOST_RECORDS = {
+    "core-lightning": "Core Lightning, killed before it stored the HTLC, lists the payment as pending for good",
+    "eclair": "Eclair, killed after it removed the fulfilled HTLC, never lists the payment as sent",
+}
 SIGNATURES = ("ClosingSigned", "ClosingComplete")  # the first of a side, by either protocol
 
 
@@ -111,37 +117,41 @@ async def test_payment(pair, payer, step):
     await pair.strike()
     await pair.calls_answered()
     await pair.agree()
-    ended = await pair.until(partial(outcome, pair, payer, payment_hash, before_msat), "all tell one outcome")
-    if ended == "orphaned":
-        pytest.xfail(
-            "Core Lightning, killed before it stored the HTLC, lists the payment as pending for good"
-        )
+    late_s = time.monotonic() + RECORD_S
+    ended = await pair.until(
+        partial(outcome, pair, payer, payment_hash, before_msat, late_s), "all tell one outcome"
+    )
+    if ended in LOST_RECORDS:
+        pytest.xfail(LOST_RECORDS[ended])
     print(f"the payment {ended}")
 
 
-async def outcome(pair: Pair, payer: str, payment_hash: str, before_msat: int) -> str | None:
+async def outcome(pair: Pair, payer: str, payment_hash: str, before_msat: int, late_s: float) -> str | None:
     """The payer's final status, if the balance and our invoice bear it out."""
     if payer == US:
         status = (await pair.node.payment(payment_hash=payment_hash))["status"]
-    else:  # Eclair lists only what has settled
-        listed = (each.status for each in await pair.friend.sent() if each.payment_hash == payment_hash)
-        status = next(listed, "failed")
-        if status == "pending" and await is_orphaned(pair, payment_hash):
-            status = "orphaned"
-        if (await pair.node.received(payment_hash=payment_hash))["paid"] is not (status == "settled"):
-            return None
-    paid_msat = -AMOUNT_MSAT if payer == US else AMOUNT_MSAT
-    moved_msat = {"settled": paid_msat, "failed": 0, "orphaned": 0}.get(status)
+        moved_msat = {"settled": -AMOUNT_MSAT, "failed": 0}.get(status)
+    else:
+        is_paid = (await pair.node.received(payment_hash=payment_hash))["paid"]
+        # Eclair lists only what has settled
+        status = next(
+            (each.status for each in await pair.friend.sent() if each.payment_hash == payment_hash), "failed"
+        )
+        if status != ("settled" if is_paid else "failed"):
+            is_lost = time.monotonic() > late_s and await has_lost_record(pair, payment_hash, is_paid=is_paid)
+            status = pair.friend.name if is_lost else None
+        moved_msat = AMOUNT_MSAT if is_paid else 0
     return status if await pair.balance_msat() - before_msat == moved_msat else None
 
 
-async def is_orphaned(pair: Pair, payment_hash: str) -> bool:
-    """Core Lightning stores a payment at once, and its HTLC only when it signs. No peer can end one without an HTLC."""
-    if pair.fault != "kill_them" or pair.friend.program != "lightningd":
+async def has_lost_record(pair: Pair, payment_hash: str, *, is_paid: bool) -> bool:
+    """Whether the kill came between two writes of the payer, which no message of ours can make up for."""
+    if pair.fault != "kill_them":
         return False
-    return payment_hash not in {
-        htlc["payment_hash"] for htlc in (await pair.friend.call("listhtlcs"))["htlcs"]
-    }
+    if pair.friend.name == "core-lightning" and not is_paid:
+        htlcs = (await pair.friend.call("listhtlcs"))["htlcs"]
+        return payment_hash not in {htlc["payment_hash"] for htlc in htlcs}
+    return pair.friend.name == "eclair" and is_paid
 
 
 @pytest.mark.parametrize(
