@@ -113,6 +113,10 @@ async def test_payment(pair, payer, step):
     else:
         invoice = await node.invoice(amount_msat=AMOUNT_MSAT)
         payment_hash = invoice["payment_hash"]
+        if (
+            friend.name == "core-lightning"
+        ):  # an HTLC that an earlier fault dropped counts as a lack of liquidity
+            await friend.call("askrene-age", layer="xpay", cutoff=int(time.time()) + 1)
         pair.begin(friend.pay(invoice["bolt11"]))
     await pair.strike()
     await pair.calls_answered()
