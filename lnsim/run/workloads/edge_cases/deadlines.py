@@ -205,10 +205,10 @@ class ForceCloseCases(HeldHtlcCases):
         expect(close and not close["depth"], "takes a commitment for confirmed that a reorg has undone")
 
     async def _time_out(self, payment: asyncio.Task[View]) -> None:
-        least = (
-            1 + deadlines.SETTLED_BLOCKS
-        )  # the commitment's block, and the confirmations of the HTLC-timeout
-        for blocks in range(1, least + MAX_CLAIM_BLOCKS):
+        (channel,) = await self._hub.call("channels", node_id=self._payee.node_id)
+        # only without anchors can the HTLC-timeout be in the commitment's block
+        least = deadlines.SETTLED_BLOCKS + (channel["type"] == "anchors")
+        for blocks in range(1, 1 + deadlines.SETTLED_BLOCKS + MAX_CLAIM_BLOCKS):
             await self._mine_to(await self._chain.height() + 1)
             if payment.done():
                 expect(blocks >= least, f"failed a forward upstream {blocks} blocks after its force close")
