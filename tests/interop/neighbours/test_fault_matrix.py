@@ -21,6 +21,7 @@ SIDES = (US, THEM)
 AMOUNT_MSAT = 10_000_000
 RECORD_S = 30  # for the payer to list the outcome, once the channel is at rest
 LOST_RECORDS = {
+    "lnd": "LND, killed before it signed the HTLC, keeps the payment in flight",
     "core-lightning": "Core Lightning, killed before it stored the HTLC, lists the payment as pending for good",
     "eclair": "Eclair, killed after it removed the fulfilled HTLC, never lists the payment as sent",
 }
@@ -123,14 +124,16 @@ async def test_payment(pair, payer, step):
     await pair.agree()
     late_s = time.monotonic() + RECORD_S
     ended = await pair.until(
-        partial(outcome, pair, payer, payment_hash, before_msat, late_s), "all tell one outcome"
+        partial(outcome, pair, step, payer, payment_hash, before_msat, late_s), "all tell one outcome"
     )
     if ended in LOST_RECORDS:
         pytest.xfail(LOST_RECORDS[ended])
     print(f"the payment {ended}")
 
 
-async def outcome(pair: Pair, payer: str, payment_hash: str, before_msat: int, late_s: float) -> str | None:
+async def outcome(
+    pair: Pair, step: Step, payer: str, payment_hash: str, before_msat: int, late_s: float
+) -> str | None:
     """The payer's final status, if the balance and our invoice bear it out."""
     if payer == US:
         status = (await pair.node.payment(payment_hash=payment_hash))["status"]
@@ -142,19 +145,23 @@ async def outcome(pair: Pair, payer: str, payment_hash: str, before_msat: int, l
             (each.status for each in await pair.friend.sent() if each.payment_hash == payment_hash), "failed"
         )
         if status != ("settled" if is_paid else "failed"):
-            is_lost = time.monotonic() > late_s and await has_lost_record(pair, payment_hash, is_paid=is_paid)
+            is_lost = time.monotonic() > late_s and await has_lost_record(
+                pair, step, payment_hash, is_paid=is_paid
+            )
             status = pair.friend.name if is_lost else None
         moved_msat = AMOUNT_MSAT if is_paid else 0
     return status if await pair.balance_msat() - before_msat == moved_msat else None
 
 
-async def has_lost_record(pair: Pair, payment_hash: str, *, is_paid: bool) -> bool:
+async def has_lost_record(pair: Pair, step: Step, payment_hash: str, *, is_paid: bool) -> bool:
     """Whether the kill came between two writes of the payer, which no message of ours can make up for."""
     if pair.fault != "kill_them":
         return False
     if pair.friend.name == "core-lightning" and not is_paid:
         htlcs = (await pair.friend.call("listhtlcs"))["htlcs"]
         return payment_hash not in {htlc["payment_hash"] for htlc in htlcs}
+    if pair.friend.name == "lnd":  # no commitment had the HTLC
+        return not is_paid and step.names == ("UpdateAddHtlc",)
     return pair.friend.name == "eclair" and is_paid
 
 
