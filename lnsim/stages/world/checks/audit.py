@@ -258,9 +258,6 @@ def unstored(live: Backend, runtime: Runtime) -> Iterator[str]:
     ):
         part.load(live.store)
     here, there = _known(live), _known(other)
-    for known in (here, there):  # an expired invoice is not loaded, and leaves memory with the next sweep
-        invoices = known["invoice"].items()
-        known["invoice"] = {key: row for key, row in invoices if not _has_expired(row, live.runtime.now())}
     for what in here:
         yield from _differences(what, here[what], there[what])
 
@@ -333,11 +330,6 @@ def _invoices(rows: Mapping[bytes, InvoiceRecord]) -> Mapping[Any, Any]:
         for key, row in rows.items()
         if not (row.is_unstored and row.state.phase is IncomingPhase.OPEN)
     }
-
-
-def _has_expired(row: InvoiceRecord, now_s: float) -> bool:
-    promise = row.state.promise
-    return row.state.phase is IncomingPhase.OPEN and promise is not None and promise.expires_at_s <= now_s
 
 
 def _promised(row: InvoiceRecord) -> InvoiceRecord:
