@@ -83,7 +83,7 @@ def _commitment(commit) -> str:
 
 
 def _htlc(htlc: Htlc) -> str:
-    end = f", {type(htlc.resolution).__name__.lower()}" if htlc.resolution else ""
+    end = f", {htlc.resolution.__struct_config__.tag.lower()}" if htlc.resolution else ""
     return f"{htlc.id}: {htlc.amount_msat} msat until {htlc.cltv_expiry}, {htlc.state.name}{end}"
 
 

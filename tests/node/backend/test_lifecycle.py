@@ -61,7 +61,7 @@ async def test_the_list_runs_every_step_of_every_part_once(steps):
 async def test_parts_load_and_resume_after_those_that_they_rely_on(steps):
     _, calls = steps
     for order in (
-        "wallets.load chain.load keeper.load",
+        "wallets.load chain.load graph_service.load",
         "channels.load htlcs.load chain.load",
         "switchboard.resume channels.resume htlcs.resume chain.resume announcer.resume lsp.resume",
         "lsp.resume channels.resume_htlcs sending.resume",

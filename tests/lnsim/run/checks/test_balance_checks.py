@@ -191,7 +191,7 @@ async def test_a_late_preimage_loses_the_htlc():
 def test_an_unswept_output_that_is_worth_claiming_is_reported(ledger):
     """330 sat are an anchor; 70,000 sat are somebody's who forgot them, and no fee."""
     before = books(500_000, 500_000, wallet_a=900_000)
-    after = replace(before, force_close_outputs=ForceCloseOutputs(left_sat=(330, 70_000)), wallets_msat={})
+    after = replace(before, remains=ForceCloseOutputs(left_sat=(330, 70_000)), wallets_msat={})
     assert [line for line in unexplained(before, after, ledger) if "left on the chain" in line] == [
         "70,000 sat of a closed channel are left on the chain, and are worth their claim"
     ]

@@ -124,7 +124,9 @@ def test_a_leak_of_one_entry_for_each_payment_fails_a_run(tmp_path, monkeypatch)
     grown = {
         name: round(value) for name, value in result.metrics.items() if name.startswith("growth.container.")
     }
-    assert grown.pop("growth.container.backend.Sending._ended") == 4  # the hub pays once for each sample
+    assert (
+        grown.pop("growth.container.backend.PaymentSender._ended") == 4
+    )  # the hub pays once for each sample
     assert grown.pop("growth.container.backend.ReplayLog._entries")  # its onions outlast this run
     assert not any(grown.values()), grown
 

@@ -63,8 +63,8 @@ def refuse_what_was_paid_for(hub, frontend):
 
 
 FLAWS = {
-    keep_a_connection: "f1: Queue._said keeps connection",
-    keep_a_link: "GraphKeeper._feeds keeps a link of f1 that is gone",
+    keep_a_connection: "f1: StrangerQueue._said keeps connection",
+    keep_a_link: "GraphService._feeds keeps a link of f1 that is gone",
     miscount_handshakes: "f1 counts 1 connections and 1 handshakes, and has 1 and 0",
     refuse_what_was_paid_for: "refused to forward 10,000 msat for 10,000",
     keep_a_tie: "hub: table forwards has 1 entries, and there is no HTLC",

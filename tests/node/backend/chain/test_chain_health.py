@@ -48,10 +48,10 @@ def test_a_false_alarm_comes_once_in_years():
         (seen(downloading=True), 1.0, SYNCING, True),
     ],
 )
-def test_each_sync_state_has_its_cause(sight, now_s, cause, is_blind):
+def test_each_sync_state_has_its_cause(sight, now_s, cause, is_height_stale):
     trouble = diagnose(sight, now_s, MAX_BLOCK_GAP_S)
     assert (trouble and trouble.cause) == cause
-    assert bool(trouble and trouble.is_height_stale) == is_blind
+    assert bool(trouble and trouble.is_height_stale) == is_height_stale
 
 
 def test_a_bitcoind_that_reindexes_does_not_age_the_htlcs_that_we_hold():

@@ -63,7 +63,7 @@ async def test_nothing_in_memory_names_a_public_channel_that_is_history(chain, t
     await mine(bench, 144 + 2)
     await mine(bench, IRREVOCABLE_BLOCKS)
     assert record.channel.phase is ChannelLifecycle.CLOSED
-    bench.backend._past.sweep()
+    bench.backend.past.sweep()
     await bench.settle()
     assert naming_it() == ["TrackedPeer.opened"]  # until that peer's next channel
     await bench.drop()

@@ -8,13 +8,13 @@ from contextlib import aclosing, contextmanager
 
 from lsp_line import AMOUNT_MSAT, with_an_lsp
 from msgspec.structs import replace
-from node.backend.api.calls.route_calls import GivenHop
-from node.backend.api.wanted import Wanted
 from wallets import rpc
 from world_line import elapse
 
 from node.backend.peers.peer import EXPECTED_S
 from node.backend.wait_table import WaitKind, WaitLimit
+from node.schema.opening import ChannelRequest
+from node.schema.routes import RouteHop
 
 ALARM_S = 4.0  # in place of the table's minutes, which take seconds to simulate
 
@@ -209,7 +209,7 @@ async def test_a_hold_invoice_that_is_never_released(line):
 async def test_an_mpp_set_that_stays_incomplete(line):
     invoice = await line["bob"].invoice(amount_msat=AMOUNT_MSAT)
     (channel,), decoded = await line["alice"].channels(), await line["alice"].decode(bolt11=invoice["bolt11"])
-    hop = GivenHop(
+    hop = RouteHop(
         line.id("bob").hex(), channel["short_channel_id"], 5_000_000, line.chain.chain.height + 200
     )
     with without(backend(line).receiving, "sweep"):
@@ -228,7 +228,7 @@ async def test_an_mpp_set_that_stays_incomplete(line):
 
 @with_an_lsp()
 async def test_an_open_whose_psbt_never_comes(line):
-    wanted = Wanted(node_id=line.id("alice").hex(), funding_sat=200_000)
+    wanted = ChannelRequest(node_id=line.id("alice").hex(), funding_sat=200_000)
     with without(backend(line).openings, "sweep"):
         await line["bob"].openpsbt(channels=[wanted], timeout_s=3)
         await alarm_in_seconds(line, WaitKind.FUNDING_PSBT, (await listed(line, WaitKind.FUNDING_PSBT))["id"])

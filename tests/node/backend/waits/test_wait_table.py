@@ -21,7 +21,7 @@ def test_every_wait_has_code_that_detects_it():
         path.read_text() for path in (*Path(waits.__file__).parent.glob("*.py"), Path(wait_alarms.__file__))
     )
     named = {
-        *re.findall(r"Wait\.([A-Z_]+)", sources),
+        *re.findall(r"WaitKind\.([A-Z_]+)", sources),
         *(str(each).upper() for each in awaited_responses.__code__.co_consts),
     }
     assert [wait.name for wait in WaitKind if wait.name not in named] == []
