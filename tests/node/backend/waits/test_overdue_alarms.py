@@ -5,12 +5,17 @@ Where the node's own action ends a wait before its alarm, the test takes that ac
 
 import asyncio
 from contextlib import aclosing, contextmanager
+from functools import partial
+from inspect import ismethod
+from operator import methodcaller
 
+import pytest
 from lsp_line import AMOUNT_MSAT, with_an_lsp
 from msgspec.structs import replace
 from wallets import rpc
 from world_line import elapse
 
+from node.backend import lifecycle
 from node.backend.peers.peer import EXPECTED_S
 from node.backend.wait_table import WaitKind, WaitLimit
 from node.schema.opening import ChannelRequest
@@ -27,6 +32,19 @@ def shortened(wait: WaitKind, **limits: WaitLimit):
         yield
     finally:
         wait._value_ = row
+
+
+@pytest.fixture(autouse=True)
+def _timers_by_name(monkeypatch):
+    """The backend keeps its timers as bound methods, which `without` could not replace."""
+    timers = lifecycle.timers
+
+    def by_name(timer):
+        return partial(methodcaller(timer.__name__), timer.__self__) if ismethod(timer) else timer
+
+    monkeypatch.setattr(
+        lifecycle, "timers", lambda of: [(period, by_name(each)) for period, each in timers(of)]
+    )
 
 
 @contextmanager
