@@ -10,7 +10,7 @@ import typer
 
 from lndapi.authorization import MAX_CALLS, CallAuthorizer
 from lndapi.backend import BackendClient
-from lndapi.config import LndApiConfig
+from lndapi.config import Config
 from lndapi.credentials import CredentialFiles
 from lndapi.errors import GrpcCode, LndError
 from lndapi.events import EventFanout
@@ -56,14 +56,14 @@ def run(
 ) -> None:
     """Serve LND's REST and gRPC API, with macaroons, in front of an lnnode backend."""
     if defaults:
-        typer.echo(documented_defaults(LndApiConfig), nl=False)
+        typer.echo(documented_defaults(Config), nl=False)
         return
-    settings = load(LndApiConfig, config)
+    settings = load(Config, config)
     logs.configure(settings.log, process="lnd-api")
     asyncio.run(_serve(settings))
 
 
-async def _serve(settings: LndApiConfig) -> None:
+async def _serve(settings: Config) -> None:
     rpc_server = _rpc_server() if settings.rpc_listen else None
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -7,7 +7,7 @@ from node.runtime.config.model import LogConfig
 from node.runtime.config.section import ConfigSection, about
 
 
-class LndApiConfig(ConfigSection, frozen=True):
+class Config(ConfigSection, frozen=True):
     """lnd-api: LND's API in front of a node."""
 
     api: Annotated[

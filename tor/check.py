@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from tor import admin, backend, duplicate_check, following, joining, keyfile, service, service_options
-from tor.config import LntorConfig, TargetConfig, password
+from tor.config import Config, TargetConfig, password
 from tor.control import ControlConnection, TorCommandError
 from tor.errors import PermanentError, TransientError
 from tor.offload import run_in_thread
@@ -34,7 +34,7 @@ class TorFinding(Struct, frozen=True):
     text: str
 
 
-async def findings(config: LntorConfig) -> list[TorFinding]:
+async def findings(config: Config) -> list[TorFinding]:
     """All findings, in the order in which an operator should fix them."""
     found = [*_key(config)]
     if config.cluster.directory:
@@ -52,7 +52,7 @@ async def findings(config: LntorConfig) -> list[TorFinding]:
     return found + await _backends(config)
 
 
-async def _cluster(config: LntorConfig) -> tuple[LntorConfig, list[TorFinding]]:
+async def _cluster(config: Config) -> tuple[Config, list[TorFinding]]:
     """With the targets that the leader names, or else the last ones known."""
     member = joining.MembershipClient(Path(config.cluster.directory))
     try:
@@ -78,7 +78,7 @@ def _remedy(target: TargetConfig) -> str:
     return "start this frontend, or take it out of targets"
 
 
-async def _backends(config: LntorConfig) -> list[TorFinding]:
+async def _backends(config: Config) -> list[TorFinding]:
     """Check every backend, so that a standby's wrong password is found before it leads."""
     settings, announce = config.backend, config.service.announce
     found, silent = [], []
@@ -105,7 +105,7 @@ def _without(api: str, error: Exception) -> str:
     return str(error).removeprefix(f"{api}: ")
 
 
-def _key(config: LntorConfig) -> Iterator[TorFinding]:
+def _key(config: Config) -> Iterator[TorFinding]:
     settings = config.service
     try:
         if settings.mode == "directory":
@@ -129,7 +129,7 @@ def _key(config: LntorConfig) -> Iterator[TorFinding]:
         yield TorFinding(BAD, "key", str(error))
 
 
-def _tor(config: LntorConfig) -> list[TorFinding]:
+def _tor(config: Config) -> list[TorFinding]:
     control = config.control
     with ControlConnection(
         control.address,
@@ -143,7 +143,7 @@ def _tor(config: LntorConfig) -> list[TorFinding]:
         return found
 
 
-def _version(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFinding]:
+def _version(connection: ControlConnection, config: Config) -> Iterator[TorFinding]:
     try:
         service.check_version(connection.tor_version, config.service)
     except PermanentError as error:
@@ -154,7 +154,7 @@ def _version(connection: ControlConnection, config: LntorConfig) -> Iterator[Tor
         yield TorFinding(WARNING, "version", "the network advises against this version; upgrade tor")
 
 
-def _modes(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFinding]:
+def _modes(connection: ControlConnection, config: Config) -> Iterator[TorFinding]:
     try:
         service.check_single_hop(connection, config.service)
     except PermanentError as error:
@@ -168,7 +168,7 @@ def _modes(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFi
         )
 
 
-def _bootstrap(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFinding]:
+def _bootstrap(connection: ControlConnection, config: Config) -> Iterator[TorFinding]:
     words = connection.get_info("status/bootstrap-phase")
     percent = words.partition("PROGRESS=")[2].split(" ")[0]
     if percent == "100":
@@ -182,7 +182,7 @@ def _bootstrap(connection: ControlConnection, config: LntorConfig) -> Iterator[T
         )
 
 
-def _clock(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFinding]:
+def _clock(connection: ControlConnection, config: Config) -> Iterator[TorFinding]:
     """Check the clock: tor rejects a future or expired consensus, and a wrong clock silently breaks descriptors."""
     try:
         begin, end = (
@@ -202,7 +202,7 @@ def _clock(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFi
         )
 
 
-def _reach(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFinding]:
+def _reach(connection: ControlConnection, config: Config) -> Iterator[TorFinding]:
     """Whether tor itself may reach Unix sockets: AppArmor and systemd hide places that we can see."""
     process = Path("/proc") / connection.get_info("process/pid")
     for target in config.targets:
@@ -217,7 +217,7 @@ def _reach(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFi
             yield TorFinding(BAD, f"target {target.address}", text)
 
 
-def _twin(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFinding]:
+def _twin(connection: ControlConnection, config: Config) -> Iterator[TorFinding]:
     """Check for a duplicate service in this tor. Not in ephemeral mode, where a running lntor would look like one."""
     if config.service.mode == "directory":
         try:
@@ -226,7 +226,7 @@ def _twin(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFin
             yield TorFinding(BAD, "key", str(error))
 
 
-def _elsewhere(connection: ControlConnection, config: LntorConfig) -> Iterator[TorFinding]:
+def _elsewhere(connection: ControlConnection, config: Config) -> Iterator[TorFinding]:
     """Check whether another tor serves the same key, by the HSDirs and by what a running lntor has seen."""
     if config.service.mode != "directory":
         yield from _told_by_lntor(config)
@@ -252,7 +252,7 @@ def _elsewhere(connection: ControlConnection, config: LntorConfig) -> Iterator[T
         yield TorFinding(WARNING, "key", f"whether another tor serves it could not be seen: {error}")
 
 
-def _told_by_lntor(config: LntorConfig) -> Iterator[TorFinding]:
+def _told_by_lntor(config: Config) -> Iterator[TorFinding]:
     try:
         ago_s = admin.call(config.admin.socket, "GET", "/status")["served_elsewhere_ago_s"]
     except (PermanentError, TransientError):  # none runs, or we lack permission

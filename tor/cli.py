@@ -17,7 +17,7 @@ from node.inputs.log_sink import LogSink, escape_controls
 from node.inputs.settings import documented_defaults
 from tor import admin, keyfile, status
 from tor.check import BAD, findings
-from tor.config import LntorConfig, LntorLogConfig, load
+from tor.config import Config, LntorLogConfig, load
 from tor.errors import PermanentError, TransientError
 from tor.following import with_members
 from tor.init import LntorInitOptions, init
@@ -165,10 +165,10 @@ def show_torrc(
 @app.command("config")
 def show_config() -> None:
     """Print every setting with its default and description."""
-    typer.echo(documented_defaults(LntorConfig), nl=False)
+    typer.echo(documented_defaults(Config), nl=False)
 
 
-async def _run(settings: LntorConfig, path: Path) -> None:
+async def _run(settings: Config, path: Path) -> None:
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)

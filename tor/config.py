@@ -189,7 +189,7 @@ class LntorLogConfig(LntorSection, frozen=True):
     ] = "json"
 
 
-class LntorConfig(LntorSection, frozen=True):
+class Config(LntorSection, frozen=True):
     """`lntor`: one onion service in front of several frontends."""
 
     control: ControlPortConfig = ControlPortConfig()
@@ -208,14 +208,14 @@ class LntorConfig(LntorSection, frozen=True):
         return bool(self.backend.apis or self.cluster.directory)
 
 
-def load(path: Path) -> LntorConfig:
+def load(path: Path) -> Config:
     """The configuration in `path`. Raises PermanentError with one line that names the file, the field and the remedy."""
     with _as_refusal():
         raw = read_yaml(path, "service: {port: 9735}")
     with _as_refusal(f"{path}: "):
-        config = typed(raw, LntorConfig, "`lntor config`")
+        config = typed(raw, Config, "`lntor config`")
     for field in ("targets", "backend"):
-        if config.cluster.directory and getattr(config, field) != getattr(LntorConfig(), field):
+        if config.cluster.directory and getattr(config, field) != getattr(Config(), field):
             raise PermanentError(
                 f"{path}: {field}: comes from the cluster, since cluster.directory is set; remove one"
             )
@@ -226,7 +226,7 @@ def load(path: Path) -> LntorConfig:
     return config
 
 
-def check(config: LntorConfig) -> None:
+def check(config: Config) -> None:
     """Validate what the types cannot express. Raises PermanentError."""
     _check_control(config.control)
     _check_service(config.service)

@@ -7,7 +7,7 @@ import secrets
 import socket
 import time
 
-from tor.config import LntorConfig, password, split_address
+from tor.config import Config, password, split_address
 from tor.control import CLOSED, ControlConnection, TorCommandError
 from tor.descriptor import HsDirResponse, OnionDescriptor, answer, parse
 from tor.descriptor_tracking import is_foreign
@@ -19,7 +19,7 @@ DIALS = 2  # a circuit may break by itself
 PUBLISHED_AGAIN_S = 3 * 3_600  # a descriptor is forgotten after this long, and published anew well before
 
 
-def is_served_elsewhere(config: LntorConfig, address: str) -> bool:
+def is_served_elsewhere(config: Config, address: str) -> bool:
     """Whether another tor serves the key while ours does, as far as an HSDir and our tor can show.
 
     A tor shows one of its two periods' descriptors; while clients ask for the other's this is False. Raises TransientError.
@@ -28,7 +28,7 @@ def is_served_elsewhere(config: LntorConfig, address: str) -> bool:
     return found is not None and own is not None and is_foreign(found, own)
 
 
-def fetch_descriptor(config: LntorConfig, address: str, directory: str = "") -> HsDirResponse:
+def fetch_descriptor(config: Config, address: str, directory: str = "") -> HsDirResponse:
     """Fetch the address's descriptor from this HSDir, or from any that a client would use.
 
     tor asks for the present period only. Raises TransientError where none can be asked.
@@ -55,7 +55,7 @@ def fetch_descriptor(config: LntorConfig, address: str, directory: str = "") -> 
     raise TransientError(f"no directory of the network answered for {address}.onion within {FETCH_S:g} s")
 
 
-def own_descriptor(config: LntorConfig, address: str) -> OnionDescriptor | None:
+def own_descriptor(config: Config, address: str) -> OnionDescriptor | None:
     """The descriptor that our tor has published for the address. Raises TransientError."""
     with _connection(config) as connection:
         try:
@@ -64,7 +64,7 @@ def own_descriptor(config: LntorConfig, address: str) -> OnionDescriptor | None:
             return None
 
 
-def is_reachable(config: LntorConfig, address: str) -> bool:
+def is_reachable(config: Config, address: str) -> bool:
     """Whether somebody accepts a connection to the address, by a SOCKS port of this tor; False without such a port."""
     socks = socks_address(config)
     for _ in range(DIALS if socks else 0):
@@ -73,7 +73,7 @@ def is_reachable(config: LntorConfig, address: str) -> bool:
     return False
 
 
-def socks_address(config: LntorConfig) -> str:
+def socks_address(config: Config) -> str:
     """The first SOCKS port of this tor, if it has one."""
     with _connection(config) as connection:
         return next(iter(re.findall(r'"([^"]+)"', connection.get_info("net/listeners/socks"))), "")
@@ -106,7 +106,7 @@ def dial(socks: str, host: str, port: int) -> socket.socket:
         return stream
 
 
-def _connection(config: LntorConfig, events: queue.SimpleQueue[str] | None = None) -> ControlConnection:
+def _connection(config: Config, events: queue.SimpleQueue[str] | None = None) -> ControlConnection:
     control = config.control
     return ControlConnection(
         control.address,

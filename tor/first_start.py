@@ -8,7 +8,7 @@ was published from this host before skips the check, so that a restart recovers 
 from pathlib import Path
 
 from tor import keyfile, service_options
-from tor.config import LntorConfig
+from tor.config import Config
 from tor.control import ControlConnection
 from tor.duplicate_check import DIAL_S, DIALS, FETCH_S, fetch_descriptor, is_reachable
 from tor.errors import TransientError
@@ -26,7 +26,7 @@ class ServedElsewhereError(TransientError):
 class FirstStartCheck:
     """Blocks the first publication while another tor answers at the address. Its methods block."""
 
-    def __init__(self, config: LntorConfig) -> None:
+    def __init__(self, config: Config) -> None:
         self._config = config
         self._place = Path(config.service.directory)
         # An ephemeral service is not checked: only tor derives the address from a key file, once it is

@@ -7,7 +7,7 @@ from pathlib import Path
 import structlog
 from msgspec.structs import replace
 
-from tor.config import MAX_PORT_LINES, LntorConfig, OnionServiceConfig, TargetConfig, check_target, split_url
+from tor.config import MAX_PORT_LINES, Config, OnionServiceConfig, TargetConfig, check_target, split_url
 from tor.errors import PermanentError, TransientError
 from tor.joining import LIMIT_S, LntorRoster, MembershipClient, RosterFrontend
 from tor.offload import run_in_thread
@@ -46,7 +46,7 @@ def _target(frontend: RosterFrontend, service: OnionServiceConfig) -> TargetConf
     return TargetConfig(address=address, health=health)
 
 
-def with_members(config: LntorConfig) -> LntorConfig:
+def with_members(config: Config) -> Config:
     """With the targets of the last roster, where they come from a cluster."""
     if not config.cluster.directory:
         return config

@@ -17,7 +17,7 @@ import yaml
 from msgspec import Struct
 
 from tor import admin, duplicate_check, handshake, joining, key_backup, keyfile, service, unit
-from tor.config import LntorConfig, check, load, split_address
+from tor.config import Config, check, load, split_address
 from tor.errors import PermanentError, TransientError
 from tor.joining import LntorJoinToken, MembershipClient
 
@@ -100,20 +100,20 @@ def _user(name: str) -> pwd.struct_passwd:
 def _settings(options: LntorInitOptions) -> dict[str, Any]:
     root = options.root
     return {
-        "control": {"address": options.control or LntorConfig().control.address},
+        "control": {"address": options.control or Config().control.address},
         "service": {"directory": options.directory or str(root / "var/lib/tor/lnsim")},
         "cluster": {"directory": str(root / "var/lib/lntor")},
         "admin": {"socket": str(root / "run/lntor/admin.sock"), "metrics": options.metrics},
     }
 
 
-def _checked(settings: dict[str, Any]) -> LntorConfig:
-    config = msgspec.convert(settings, LntorConfig)
+def _checked(settings: dict[str, Any]) -> Config:
+    config = msgspec.convert(settings, Config)
     check(config)
     return config
 
 
-def _existing(path: Path, options: LntorInitOptions) -> LntorConfig:
+def _existing(path: Path, options: LntorInitOptions) -> Config:
     """Load the existing configuration, which is kept since it may have been edited."""
     config = load(path)
     if not config.cluster.directory:
@@ -132,7 +132,7 @@ def _existing(path: Path, options: LntorInitOptions) -> LntorConfig:
     return config
 
 
-def _check_tor(config: LntorConfig, say: Say) -> None:
+def _check_tor(config: Config, say: Say) -> None:
     try:
         with service.connect(config, lambda _: None) as connection:
             say(f"tor         {connection.tor_version} at {config.control.address}")
@@ -169,7 +169,7 @@ def _join(
     member: MembershipClient,
     token: LntorJoinToken | None,
     options: LntorInitOptions,
-    config: LntorConfig,
+    config: Config,
     say: Say,
 ) -> bool:
     """Whether the token was used. A member that was removed, or whose certificate has expired, joins again."""
@@ -208,7 +208,7 @@ def _write_unit(path: Path, text: str, say: Say) -> bool:
     return True
 
 
-def _start(config: LntorConfig, options: LntorInitOptions, *, restart: bool) -> bool:
+def _start(config: Config, options: LntorInitOptions, *, restart: bool) -> bool:
     """Whether lntor runs, or is about to."""
     was_running = _picture(config) is not None
     if not options.start or not (options.root / "run/systemd/system").is_dir():
@@ -220,7 +220,7 @@ def _start(config: LntorConfig, options: LntorInitOptions, *, restart: bool) -> 
     return True
 
 
-def _finish(config: LntorConfig, member: MembershipClient, options: LntorInitOptions, say: Say) -> None:
+def _finish(config: Config, member: MembershipClient, options: LntorInitOptions, say: Say) -> None:
     deadline_s = time.monotonic() + options.timeout_s
     address = _await(config, deadline_s, "Tor does not serve yet", lambda seen: seen["serving"])["address"]
     host = address.rpartition(":")[0]
@@ -241,9 +241,7 @@ def _finish(config: LntorConfig, member: MembershipClient, options: LntorInitOpt
     say(f"address     {node_id}@{address}")
 
 
-def _reach(
-    config: LntorConfig, host: str, node_id: bytes, options: LntorInitOptions, deadline_s: float
-) -> str:
+def _reach(config: Config, host: str, node_id: bytes, options: LntorInitOptions, deadline_s: float) -> str:
     if not options.dial:
         return "not checked (--no-check)"
     if not (socks := options.socks or duplicate_check.socks_address(config)):
@@ -273,16 +271,14 @@ def _reach(
         time.sleep(REDIAL_S)
 
 
-def _picture(config: LntorConfig) -> Picture | None:
+def _picture(config: Config) -> Picture | None:
     try:
         return admin.call(config.admin.socket, "GET", "/status")
     except TransientError:
         return None
 
 
-def _await(
-    config: LntorConfig, deadline_s: float, what: str, condition: Callable[[Picture], bool]
-) -> Picture:
+def _await(config: Config, deadline_s: float, what: str, condition: Callable[[Picture], bool]) -> Picture:
     while (seen := _picture(config)) is None or not condition(seen):
         if time.monotonic() > deadline_s:
             why = "lntor does not run" if seen is None else seen["problem"] or seen["backend"]["problem"]

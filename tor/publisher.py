@@ -10,7 +10,7 @@ from typing import Any
 import structlog
 
 from tor import backend, joining, keyfile, publishing
-from tor.config import LntorConfig
+from tor.config import Config
 from tor.errors import PermanentError, TransientError
 from tor.offload import run_in_thread
 
@@ -22,7 +22,7 @@ class AddressAnnouncer:
 
     def __init__(
         self,
-        config: LntorConfig,
+        config: Config,
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
         member: joining.MembershipClient | None = None,
     ) -> None:

@@ -15,7 +15,7 @@ from prometheus_client import CollectorRegistry
 
 from node.rpc.asgi import AsgiServer
 from tor import admin, first_start, keyfile, service, service_state, status
-from tor.config import LntorConfig, TargetConfig, load
+from tor.config import Config, TargetConfig, load
 from tor.control import CLOSED, ControlConnection
 from tor.errors import PermanentError, TransientError
 from tor.following import RosterFollower, with_members
@@ -34,7 +34,7 @@ MAX_ASKS = 8  # control commands in one job, each with its own timeout
 class LntorServer:
     """Runs one service. `await run(stop)` returns once `stop` is set, and raises PermanentError at once."""
 
-    def __init__(self, config: LntorConfig, path: Path) -> None:
+    def __init__(self, config: Config, path: Path) -> None:
         self.config = config = with_members(config)
         self.state = service_state.new_state(rules(config), config.targets)
         self._path = path
@@ -310,10 +310,10 @@ class LntorServer:
             self._log.error("address_file", path=str(path), why=str(error))
 
 
-def rules(config: LntorConfig) -> service_state.ServiceRules:
+def rules(config: Config) -> service_state.ServiceRules:
     replace_s = config.service.replace_s if config.service.mode == "ephemeral" else 0.0
     return service_state.ServiceRules(config.service.port, config.check.rise, config.check.fall, replace_s)
 
 
-def _with_targets(config: LntorConfig, targets: tuple[TargetConfig, ...]) -> LntorConfig:
+def _with_targets(config: Config, targets: tuple[TargetConfig, ...]) -> Config:
     return replace(config, targets=targets)

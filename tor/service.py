@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 from tor import keyfile, service_options
-from tor.config import LntorConfig, OnionServiceConfig, password
+from tor.config import Config, OnionServiceConfig, password
 from tor.control import ControlConnection, OnEvent, TorCommandError
 from tor.errors import PermanentError, TransientError
 
@@ -15,7 +15,7 @@ EVENTS = "HS_DESC SIGNAL CONF_CHANGED"
 OWN_CLIENTS = "lntor-"  # files of ours among a directory's authorized clients
 
 
-def connect(config: LntorConfig, on_event: OnEvent) -> ControlConnection:
+def connect(config: Config, on_event: OnEvent) -> ControlConnection:
     """Connect to tor and check that it can host the service. Raises PermanentError if not, TransientError if
     it is away.
     """

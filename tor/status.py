@@ -8,7 +8,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoM
 from prometheus_client.registry import Collector
 
 from tor import publishing
-from tor.config import LntorConfig
+from tor.config import Config
 from tor.duplicate_check import PUBLISHED_AGAIN_S
 from tor.following import RosterFollower
 from tor.publisher import AddressAnnouncer
@@ -16,7 +16,7 @@ from tor.service_state import ELSEWHERE, REFUSED, ServiceState, wanted
 
 
 def status(
-    state: ServiceState, config: LntorConfig, now_s: float, told: publishing.AnnounceState
+    state: ServiceState, config: Config, now_s: float, told: publishing.AnnounceState
 ) -> dict[str, Any]:
     """The service's status. Times are in seconds ago."""
     return {
@@ -124,7 +124,7 @@ class StatusSource(Protocol):
     def state(self) -> ServiceState: ...
 
     @property
-    def config(self) -> LntorConfig: ...
+    def config(self) -> Config: ...
 
     @property
     def publisher(self) -> AddressAnnouncer: ...

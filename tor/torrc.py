@@ -5,14 +5,14 @@ import secrets
 from collections.abc import Iterator
 
 from tor import service_options
-from tor.config import LntorConfig, TargetConfig, password
+from tor.config import Config, TargetConfig, password
 
 S2K_COUNT = 96  # as tor itself writes it: 65536 bytes are hashed
 # The paths that Debian's AppArmor profile of tor already allows.
 APPARMOR_OPEN = ("/run/tor/",)
 
 
-def torrc(config: LntorConfig, *, with_service: bool) -> str:
+def torrc(config: Config, *, with_service: bool) -> str:
     """All lines, each with a word on what it is for."""
     return (
         "\n".join(
@@ -27,7 +27,7 @@ def torrc(config: LntorConfig, *, with_service: bool) -> str:
     )
 
 
-def _control(config: LntorConfig) -> Iterator[str]:
+def _control(config: Config) -> Iterator[str]:
     address = config.control.address
     yield "# Lets lntor in."
     if address.startswith("unix:"):
@@ -46,7 +46,7 @@ def _control(config: LntorConfig) -> Iterator[str]:
             yield f"CookieAuthFile {config.control.cookie_file}"
 
 
-def _modes(config: LntorConfig) -> Iterator[str]:
+def _modes(config: Config) -> Iterator[str]:
     if config.service.single_hop_mode:
         yield ""
         yield "# NOT ANONYMOUS: everybody can find out where the services of this tor are. No SOCKS on such a tor."
@@ -58,7 +58,7 @@ def _modes(config: LntorConfig) -> Iterator[str]:
         yield f"VanguardsLiteEnabled {int(config.service.vanguards_lite_enabled)}"
 
 
-def _service(config: LntorConfig) -> Iterator[str]:
+def _service(config: Config) -> Iterator[str]:
     yield ""
     yield "# The service itself: tor serves it from its start on; lntor replaces the targets as frontends come and go."
     if config.service.mode == "directory":
@@ -71,7 +71,7 @@ def _service(config: LntorConfig) -> Iterator[str]:
         yield "# (ephemeral mode: nothing to write, the service lives with lntor's control connection)"
 
 
-def _apparmor(config: LntorConfig) -> Iterator[str]:
+def _apparmor(config: Config) -> Iterator[str]:
     paths = [target_path(target) for target in config.targets if outside_profile(target)]
     if paths:
         yield ""

@@ -8,7 +8,7 @@ import subprocess
 import sysconfig
 from pathlib import Path
 
-from tor.config import LntorConfig
+from tor.config import Config
 from tor.errors import TransientError
 
 NAME = "lntor.service"
@@ -51,7 +51,7 @@ WantedBy=multi-user.target
 """
 
 
-def unit_text(config: LntorConfig, path: Path, user: str) -> str:
+def unit_text(config: Config, path: Path, user: str) -> str:
     """`path` is that of the configuration."""
     service = config.service
     key = Path(service.directory if service.mode == "directory" else service.key_file)

@@ -9,7 +9,7 @@ from typing import Any, assert_never
 import structlog
 
 from tor import descriptor_tracking, service_state
-from tor.config import LntorConfig
+from tor.config import Config
 from tor.descriptor import HsDirResponse, OnionDescriptor
 from tor.descriptor_tracking import DescriptorOwner, OwnDescriptors
 from tor.duplicate_check import FETCH_S, fetch_descriptor, own_descriptor
@@ -23,7 +23,7 @@ OffLoop = Callable[[Callable[[], Any], float], Awaitable[Any]]
 class DuplicateKeyMonitor:
     """Runs in lntor's event loop for its whole life."""
 
-    def __init__(self, config: LntorConfig, off_loop: OffLoop) -> None:
+    def __init__(self, config: Config, off_loop: OffLoop) -> None:
         self._config = config
         self._off_loop = off_loop
         self._ours = OwnDescriptors()

@@ -46,8 +46,8 @@ def configuration() -> str:
         "The section `backend` takes the keys of [`lnnode backend`](#lnnode-backend).",
         section(StandaloneConfig, "backend"),
         *("## lnnode balancer", "Environment variables do not apply to it.", section(BalancerConfig)),
-        *("## lnd-api", section(lndapi.config.LndApiConfig)),
-        *("## lntor", section(tor.config.LntorConfig)),
+        *("## lnd-api", section(lndapi.config.Config)),
+        *("## lntor", section(tor.config.Config)),
     )
 
 

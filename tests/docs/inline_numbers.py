@@ -20,7 +20,7 @@ NUMBER = re.compile(r"(?:\d[\d,.]*)?<!--([\w.]+)(?:([/*])(\d+))?-->")
 DEFAULTS = {
     "backend": BackendConfig,
     "frontend": FrontendConfig,
-    "lntor": tor.config.LntorConfig,
+    "lntor": tor.config.Config,
     "policy": ChannelAcceptanceLimits,
     "link": SessionSettings,
 }

@@ -16,7 +16,7 @@ from node.runtime import logs
 from node.runtime.config.model import FrontendConfig
 from node.runtime.metrics import certificate_expiry
 from tor import status
-from tor.config import BackendApiConfig, LntorConfig
+from tor.config import BackendApiConfig, Config
 from tor.following import RosterFollower
 from tor.joining import MembershipClient
 from tor.server import LntorServer
@@ -34,7 +34,7 @@ a sentence for people and may change; in `peer_in_arrears` it names the overdue 
 
 def metrics(backend) -> str:
     frontend = Frontend(backend.runtime, FrontendConfig(), "f1", "0")
-    keeper = LntorServer(LntorConfig(backend=BackendApiConfig(api="unix:/api.sock")), Path())
+    keeper = LntorServer(Config(backend=BackendApiConfig(api="unix:/api.sock")), Path())
     keeper.follower = RosterFollower(MembershipClient(Path()), keeper.config.service)
     backend_rows = _declared(Path(backend_metrics.__file__)) | _rows(backend_metrics.gather(backend))
     with_tls = _rows([certificate_expiry(0)])

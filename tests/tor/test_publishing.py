@@ -18,7 +18,7 @@ from node.errors import Refused as Refusal
 from node.runtime.http.server import HttpServer
 from tor import backend
 from tor.check import BAD, GOOD, WARNING, findings
-from tor.config import AdminConfig, LntorConfig, OnionServiceConfig, TargetConfig
+from tor.config import AdminConfig, Config, OnionServiceConfig, TargetConfig
 from tor.config import BackendApiConfig as Settings
 from tor.config import ControlPortConfig as ControlSettings
 from tor.errors import PermanentError, TransientError
@@ -134,7 +134,7 @@ def test_answers_about_an_address_that_was_ours_do_not_count():
 
 
 def picture(told, announce=True):
-    config = LntorConfig(backend=Settings(api=(ONE, TWO)), service=OnionServiceConfig(announce=announce))
+    config = Config(backend=Settings(api=(ONE, TWO)), service=OnionServiceConfig(announce=announce))
     keeper = new_state(ServiceRules(9735, 2, 2, 0.0), config.targets)
     return status(keeper, config, 110.0, told)
 
@@ -156,14 +156,14 @@ def test_status_says_what_became_of_it():
     play(AddressKnown(ONION), AnnounceSucceeded(ONION, ONE, announced=False))
     assert f"announced   no, by service.announce; taken 10 s ago by {ONE}" in text(picture(play.state))
     assert "announced" not in text(
-        status(new_state(ServiceRules(9735, 2, 2, 0.0), ()), LntorConfig(), 1.0, play.state)
+        status(new_state(ServiceRules(9735, 2, 2, 0.0), ()), Config(), 1.0, play.state)
     )
 
 
 @pytest.mark.parametrize("api", [(ONE,), ()])
 def test_there_is_a_figure_for_it_where_a_backend_is_named(api):
     play = Play()
-    config = LntorConfig(backend=Settings(api=api))
+    config = Config(backend=Settings(api=api))
     shown = SimpleNamespace(
         follower=None,
         state=new_state(ServiceRules(9735, 2, 2, 0.0), ()),
@@ -394,7 +394,7 @@ async def test_check_asks_each_of_them_and_changes_nothing(place, tmp_path):
 
 
 async def checked(settings, tmp_path):
-    config = LntorConfig(
+    config = Config(
         control=ControlSettings(address=f"unix:{tmp_path}/none"),
         service=OnionServiceConfig(directory=str(tmp_path / "onion")),
         targets=(TargetConfig(address="127.0.0.1:1"),),

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from onion import published, until, visit
 
 from tor import duplicate_check, keyfile, publishing
-from tor.config import ControlPortConfig, LntorConfig
+from tor.config import Config, ControlPortConfig
 from tor.descriptor import HsDirResponse, OnionDescriptor, answer, parse
 from tor.duplicate_check import PUBLISHED_AGAIN_S
 from tor.errors import TransientError
@@ -76,9 +76,7 @@ def test_a_tor_that_refuses_to_look_is_no_crash(tmp_path):
     with socketserver.UnixStreamServer(path, Filter) as server:
         threading.Thread(target=server.handle_request).start()
         with pytest.raises(TransientError, match=f"tor does not look for {ONION}.onion: Command filtered"):
-            duplicate_check.fetch_descriptor(
-                LntorConfig(control=ControlPortConfig(address=f"unix:{path}")), ONION
-            )
+            duplicate_check.fetch_descriptor(Config(control=ControlPortConfig(address=f"unix:{path}")), ONION)
 
 
 def test_a_host_remembers_what_it_published(tmp_path, monkeypatch):
@@ -96,7 +94,7 @@ def test_a_host_remembers_what_it_published(tmp_path, monkeypatch):
 def figure(state):
     figures = {
         each.name: each
-        for each in LntorMetrics(SimpleNamespace(state=state, config=LntorConfig(), follower=None)).collect()
+        for each in LntorMetrics(SimpleNamespace(state=state, config=Config(), follower=None)).collect()
     }
     return figures["lntor_served_elsewhere"].samples[0].value
 
@@ -109,7 +107,7 @@ def test_a_duplicate_tor_is_reported_until_its_descriptor_expires():
     assert [each.event for each in notes if isinstance(each, LogEffect)] == ["served_elsewhere"]
     assert figure(after) == 1
     assert "another tor serves this key" in text(
-        status(after, LntorConfig(), now_s + 7, publishing.AnnounceState(announce=True))
+        status(after, Config(), now_s + 7, publishing.AnnounceState(announce=True))
     )
     assert figure(replace(after, elsewhere_s=now_s - PUBLISHED_AGAIN_S - 1)) == 0
 

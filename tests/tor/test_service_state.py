@@ -4,7 +4,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tor import publishing
-from tor.config import LntorConfig, TargetConfig
+from tor.config import Config, TargetConfig
 from tor.service_options import NOWHERE
 from tor.service_state import (
     AnnounceAddress,
@@ -169,9 +169,7 @@ def test_a_descriptor_that_every_directory_refuses_is_a_problem_until_one_takes_
     play = serving()
 
     def problem():
-        return status(play.state, LntorConfig(), play.now_s, publishing.AnnounceState(announce=True))[
-            "problem"
-        ]
+        return status(play.state, Config(), play.now_s, publishing.AnnounceState(announce=True))["problem"]
 
     play(DescriptorUploaded(ONION, ok=False))
     assert "is this host's clock right?" in problem()

@@ -10,7 +10,7 @@ from onion import require_tor
 
 from node.inputs.settings import documented_defaults
 from tor import keyfile, service_options
-from tor.config import LntorConfig, OnionServiceConfig, load
+from tor.config import Config, OnionServiceConfig, load
 from tor.errors import PermanentError
 from tor.torrc import hashed_password, torrc
 
@@ -94,8 +94,8 @@ def test_where_the_backend_is(tmp_path, section, apis):
 
 
 def test_every_default_is_documented_and_valid():
-    text = documented_defaults(LntorConfig)
-    assert msgspec.convert(yaml.safe_load(text), LntorConfig) == LntorConfig()
+    text = documented_defaults(Config)
+    assert msgspec.convert(yaml.safe_load(text), Config) == Config()
     assert "# \n" not in text
 
 

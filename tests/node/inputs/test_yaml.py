@@ -24,7 +24,7 @@ SAMPLES = {
 }
 READERS = {
     "lnnode": lambda path: load(BackendConfig, path, {}),
-    "lnd-api": lambda path: load(lndapi.config.LndApiConfig, path, {}),
+    "lnd-api": lambda path: load(lndapi.config.Config, path, {}),
     "lntor": tor.config.load,
     "lnsim": load_scenario,
 }
