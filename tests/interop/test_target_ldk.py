@@ -9,7 +9,7 @@ A_POINT = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"  
 
 LIGHT = """
 # A node takes what light peers do to it.
-duration_s: 6
+duration_s: 14
 topology:
   peers:
     idle: {count: 30, ping_interval_s: 1}
