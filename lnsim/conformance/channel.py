@@ -123,6 +123,7 @@ class ChannelChecker:
         # the channel_reestablish of each side
         self._returning: dict[int, bolt2.ChannelReestablish] = {}
         self._owing_ready: set[int] = set()  # sides that must resend channel_ready
+        self._ready_first: set[int] = set()  # sides that sent it before their channel_reestablish, as LND may
 
     def open(self, by: int, signature: bytes) -> None:
         """Check one side's signature for the other's first commitment. Raises BoltViolation."""
@@ -131,6 +132,7 @@ class ChannelChecker:
     def reconnect(self) -> None:
         """A new connection: each side must send channel_reestablish first."""
         self._returning.clear()
+        self._ready_first.clear()
 
     def hear(self, by: int, message: Update | Turn) -> None:
         """Check one message of side `by`. Raises BoltViolation."""
@@ -150,6 +152,8 @@ class ChannelChecker:
             case bolt2.ChannelReady():
                 self.halves[by].points[1] = message.second_per_commitment_point
                 self._owing_ready.discard(by)
+                if self._returning and by not in self._returning:
+                    self._ready_first.add(by)
             case bolt2.ChannelReestablish():
                 self._return(by, message)
             case bolt2.Shutdown():
@@ -360,7 +364,8 @@ class ChannelChecker:
         self._returning[by] = message
         if len(self._returning) == 2:
             is_unused = all(each.next_commitment_number == 1 for each in self._returning.values())
-            self._owing_ready = {US, PEER} if is_unused else set()
+            self._owing_ready = {US, PEER} - self._ready_first if is_unused else set()
+            self._ready_first.clear()
             for side in (US, PEER):
                 self._undo(side, self._returning[1 - side])
             self._returning.clear()

@@ -114,6 +114,9 @@ class WalletCases(EdgeCaseSuite):
     async def _shows(self, before: View, what: str, **changes_sat: int) -> None:
         await asyncio.sleep(NOTICE_S)
         now = await self._hub.call("wallet")
+        if not now["immature_sat"]:  # the coinbase of an earlier case may have matured meanwhile
+            matured_sat = before["confirmed_sat"] + before["immature_sat"]
+            before = before | {"confirmed_sat": matured_sat, "immature_sat": 0}
         for name in ("confirmed_sat", "unconfirmed_sat", "immature_sat"):
             change_sat = now[name] - before[name]
             expect(change_sat == changes_sat.get(name, 0), f"{name} has changed by {change_sat} after {what}")
