@@ -35,16 +35,16 @@ def shortened(wait: WaitKind, **limits: WaitLimit):
 
 
 @pytest.fixture(autouse=True)
-def _timers_by_name(monkeypatch):
+def _timers_by_name():
     """The backend keeps its timers as bound methods, which `without` could not replace."""
     timers = lifecycle.timers
 
     def by_name(timer):
         return partial(methodcaller(timer.__name__), timer.__self__) if ismethod(timer) else timer
 
-    monkeypatch.setattr(
-        lifecycle, "timers", lambda of: [(period, by_name(each)) for period, each in timers(of)]
-    )
+    lifecycle.timers = lambda of: [(period, by_name(each)) for period, each in timers(of)]
+    yield
+    lifecycle.timers = timers
 
 
 @contextmanager
