@@ -21,6 +21,7 @@ class Line:
         self.world = World(seed)
         self.chain = EmbeddedBitcoind(self.world.now, datadir=self.world.directory)
         self.nodes = {}
+        self._started = []  # a stopped node may have waiting tasks, whose collection the world would report
 
     async def start(self, name, *, accept_older=False, opened=open_store, **changes):
         backend = BackendConfig(
@@ -39,6 +40,7 @@ class Line:
             accept_older=accept_older,
         )
         self.nodes[name] = node
+        self._started.append(node)
         await node.start()
 
     async def restart(self, name, **changes):
