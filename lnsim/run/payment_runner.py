@@ -254,7 +254,8 @@ class PaymentRunner:
             amount_msat = rounded_msat(amount_msat)
         made = await self._invoice(payment.payee, amount_msat)
         if payment.payee == HUB:
-            self._context.ledger.promised.append(str(made["payment_hash"]))
+            keep_s = self._context.stage.scenario.topology.cluster.backend.get("keep_expired_invoices_s")
+            self._context.ledger.invoiced(made["payment_hash"], INVOICE_EXPIRY_S + keep_s if keep_s else None)
         return amount_msat, *await _timed(calls(payer).pay(bolt11=made["bolt11"], timeout_s=self._timeout_s))
 
     async def _invoice(self, payee: str, amount_msat: int) -> CreatedInvoice | JitInvoiceInfo:

@@ -130,7 +130,8 @@ async def lost_invoices(ledger: ExpectedBalances) -> AsyncIterator[str]:
         try:
             await calls(ledger.nodes[HUB]).received(payment_hash=payment_hash)
         except CallFailed as failure:
-            yield f"{HUB}: invoice {payment_hash[:8]} was given, and now: {failure}"
+            if not ledger.may_be_deleted(payment_hash):
+                yield f"{HUB}: invoice {payment_hash[:8]} was given, and now: {failure}"
 
 
 async def _inside(stage: Stage) -> list[str]:

@@ -1,5 +1,6 @@
 """Records a run's payments and other transfers, from which the expected final balances follow."""
 
+import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet
@@ -39,6 +40,8 @@ class ExpectedBalances:
         self.repeated_msat: Counter[str] = Counter()  # by payee: what may have come again, see below
         self.contested: dict[str, str] = {}  # the attacker of each contested payment, by its hash
         self.promised: list[str] = []  # payment hashes of invoices that the node under test has made
+        self.skipped_s = 0.0  # by which the nodes' clocks are ahead of the run's
+        self._kept_until_s: dict[str, float] = {}  # by payment hash, where unpaid invoices are deleted
         self.offers: dict[str, str] = {}  # whose each offer of the run is, by its id
         self.first_path_payers: set[str] = set()  # they request an invoice once, as Core Lightning does
         self.offer_payments: dict[str, tuple[str, int]] = {}  # offer id and msat of the settled, by hash
@@ -62,6 +65,19 @@ class ExpectedBalances:
     def touched_the_chain(self) -> bool:
         by_wallet = self.withdrawals or self.deposits or self.has_funded or self.has_migrated
         return bool(self.opened or self.closed or by_wallet or self.withheld_msat)
+
+    def invoiced(self, payment_hash: str, kept_s: float | None) -> None:
+        """The node under test made an invoice. Unless it is paid, it may be deleted after `kept_s`."""
+        self.promised.append(payment_hash)
+        if kept_s is not None:
+            self._kept_until_s[payment_hash] = self._now_s() + kept_s
+
+    def may_be_deleted(self, payment_hash: str) -> bool:
+        until_s = self._kept_until_s.get(payment_hash)
+        return until_s is not None and until_s <= self._now_s() and payment_hash not in self._settled
+
+    def _now_s(self) -> float:
+        return asyncio.get_running_loop().time() + self.skipped_s
 
     def settled(self, payer: str, payee: str, amount_msat: int, fee_msat: int, payment_hash: str) -> None:
         self._known[payer].add(payment_hash)

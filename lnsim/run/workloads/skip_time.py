@@ -24,6 +24,7 @@ class SkipTimeRunner(RepeatingRunner[SkipTime]):
             await wait_until(self._is_quiet, TIMEOUT_S, "no payment in flight", POLL_S)
             await asyncio.sleep(REST_S)
             host_of(self._stage).skip(by_s)
+            self._ledger.skipped_s += by_s
             blocks = int(by_s // BLOCK_INTERVAL_S)
             height = await chain_of(self._stage).mine(blocks)
             await wait_until(lambda: self._have_reached(height), TIMEOUT_S, f"all at block {height}", POLL_S)

@@ -119,3 +119,16 @@ def test_an_invoice_that_its_node_has_forgotten_is_named():
         return [told async for told in lost_invoices(ledger)]
 
     assert run(story()) == ["hub: invoice abababab was given, and now: no such call"]
+
+
+def test_only_an_unpaid_invoice_past_its_retention_may_be_gone():
+    async def story():
+        ledger = ledger_of()
+        for name, kept_s in (("aa", 100), ("bb", 100), ("cc", 300), ("dd", None)):
+            ledger.invoiced(name * 32, kept_s)
+        ledger.settled("ann", "hub", 1_000, 0, "bb" * 32)
+        await asyncio.sleep(60)
+        ledger.skipped_s += 60
+        return [complaint.split()[2][:2] async for complaint in lost_invoices(ledger)]
+
+    assert run(story()) == ["bb", "cc", "dd"]
