@@ -249,6 +249,7 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         "ALTER TABLE join_tokens ADD COLUMN subnet TEXT NOT NULL DEFAULT ''",
         "ALTER TABLE join_tokens ADD COLUMN remove_after_s INTEGER NOT NULL DEFAULT 0",
     ),
+    6: (),  # 0.4.0.dev1
 }
 
 
