@@ -13,9 +13,10 @@ from node.bitcoin.fees import (
     opener_cost_sat,
     trim_threshold_sat,
 )
-from node.bitcoin.formats import CommitmentFormat
+from node.bitcoin.formats import MAX_SHARED_ANCHOR_SAT, CommitmentFormat
 from node.bitcoin.htlcs import NO_HTLC, CommitmentOutput, HtlcTransaction, htlc_transactions
 from node.bitcoin.scripts import (
+    PAY_TO_ANCHOR,
     anchor,
     funding_script,
     htlc_scripts,
@@ -54,7 +55,6 @@ MAX_KNOWN_SIDES = 16_384
 # Keys of closed channels are needed three times at every block; about 700 bytes each.
 MAX_KNOWN_POINTS = 4_096
 
-_VERSION = b"\x02\0\0\0"
 _HIGH_LOCKTIME, _HIGH_SEQUENCE = 0x20 << 24, 0x80 << 24
 _LOW_24_BITS = (1 << 24) - 1
 _LOW_48_BITS = (1 << 48) - 1
@@ -140,10 +140,14 @@ def build_commitment(
     if anchor_sat := side.form.anchor_sat:
         outputs += _anchor_outputs(fixed, anchor_sat, holder_sat, other_sat, has_htlcs=bool(outputs))
     outputs += _balance_outputs(fixed, delayed_script, holder_sat, other_sat)
-    outputs.sort()
     fee_sat = side.funding_sat - sum([output[0] for output in outputs])
     if fee_sat < 0:
         raise PeerFault("the opener cannot pay for the anchors of its commitment")
+    if side.form.is_zero_fee:  # what is trimmed or rounded off; a dust anchor is relayed only without a fee
+        shared_sat = min(fee_sat, MAX_SHARED_ANCHOR_SAT)
+        outputs.append((shared_sat, PAY_TO_ANCHOR, 0, NO_HTLC, b""))
+        fee_sat -= shared_sat
+    outputs.sort()
     tx, digest = _transaction(side, fixed, number, outputs)
     txid = hash256(tx)
     return CommitmentTransaction(
@@ -293,16 +297,16 @@ def _transaction(
     obscured = (number ^ fixed.obscuring_factor) & _LOW_48_BITS
     sequence = _HIGH_SEQUENCE | obscured >> 24
     locktime = _HIGH_LOCKTIME | obscured & _LOW_24_BITS
-    paid = _serialized_outputs(outputs)
+    version, paid = _pack_u32(side.form.version), _serialized_outputs(outputs)
     tx = b"".join(
         (
-            *(_VERSION, b"\x01", fixed.outpoint, b"\0", _pack_u32(sequence)),
+            *(version, b"\x01", fixed.outpoint, b"\0", _pack_u32(sequence)),
             *(_compact_size(len(outputs)), paid, _pack_u32(locktime)),
         )
     )
     signed = b"".join(
         (
-            *(_VERSION, fixed.outpoint_hash, hash256(_pack_u32(sequence)), fixed.outpoint),
+            *(version, fixed.outpoint_hash, hash256(_pack_u32(sequence)), fixed.outpoint),
             *(bytes((len(fixed.funding_script),)), fixed.funding_script),
             # bolt3.signatures.all
             _pack_sighash_end(side.funding_sat, sequence, hash256(paid), locktime, SIGHASH_ALL),

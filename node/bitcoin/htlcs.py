@@ -19,7 +19,6 @@ from node.bitcoin.transaction import SIGHASH_ALL
 CommitmentOutput = tuple[int, bytes, int, int, bytes]
 NO_HTLC = -1
 
-_VERSION = b"\x02\0\0\0"
 _NO_HASH = bytes(32)
 
 # version, input count and txid; vout; empty script, sequence and output count; amount; script; locktime
@@ -54,10 +53,10 @@ def htlc_transactions(
     """One transaction for each HTLC output of a commitment, in output order, all paying to `paid_script`."""
     timeout_fee_sat = htlc_fee_sat(form, feerate_per_kw, offered=True)
     success_fee_sat = htlc_fee_sat(form, feerate_per_kw, offered=False)
-    sequence, kind = _pack_u32(form.delay_blocks), form.other_sighash
+    version, sequence, kind = _pack_u32(form.version), _pack_u32(form.delay_blocks), form.other_sighash
     signs_all = kind == SIGHASH_ALL  # else others may add inputs, of which nothing is signed
     sequences_hash = _hash256(sequence) if signs_all else _NO_HASH
-    head, middle = _VERSION + b"\x01" + commitment_txid, b"\0" + sequence + b"\x01"
+    head, middle = version + b"\x01" + commitment_txid, b"\0" + sequence + b"\x01"
     paid = bytes((len(paid_script),)) + paid_script
     built = []
     hashed_sat, output_hash = None, b""
@@ -71,7 +70,7 @@ def htlc_transactions(
         if paid_sat != hashed_sat:  # outputs are sorted by amount
             hashed_sat, output_hash = paid_sat, _hash256(tx[_OUTPUT])
         signed = (
-            _VERSION,
+            version,
             _hash256(tx[_OUTPOINT]) if signs_all else _NO_HASH,
             sequences_hash,
             _pack_sighash_middle(commitment_txid, output_index, len(script)),

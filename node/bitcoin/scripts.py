@@ -33,6 +33,7 @@ OP_PUSHDATA1 = 0x4C
 
 PUSH_20, PUSH_32, PUSH_33 = b"\x14", b"\x20", b"\x21"
 _P2WSH = OP_0 + PUSH_32
+PAY_TO_ANCHOR = OP_1 + b"\x02\x4e\x73"  # P2A: anyone spends it, with an empty witness
 
 # BOLT 2, shutdown: what an OP_RETURN may carry
 MAX_OP_RETURN_DATA = 80

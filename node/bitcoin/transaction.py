@@ -15,6 +15,10 @@ SIGHASH_ALL = wallycore.WALLY_SIGHASH_ALL
 # BOLT 3: the sighash type for the counterparty's HTLC transactions with anchors, so that it can add fees
 SIGHASH_SINGLE_ANYONECANPAY = wallycore.WALLY_SIGHASH_SINGLE | wallycore.WALLY_SIGHASH_ANYONECANPAY
 
+# BIP 431: a version 3 (TRUC) transaction has at most one unconfirmed parent or child, also of version 3
+TRUC_VERSION = 3
+MAX_TRUC_WEIGHT, MAX_TRUC_CHILD_WEIGHT = 40_000, 4_000
+
 FINAL_SEQUENCE = 0xFFFFFFFF
 REPLACEABLE_SEQUENCE = 0xFFFFFFFD
 

@@ -57,7 +57,7 @@ def for_update(ch: Channel, market: FeeEstimates, policy: ChannelAcceptanceLimit
     Core Lightning takes a rise however small, but hangs up at a fall below its mempool's minimum. A signed update cannot be
     withdrawn, so the channel would stall until that mempool drains. Hence we lower only to what it would open a channel at.
     """
-    now_per_kw, anchors = ch.funded.local_commit.feerate_per_kw, ch.form.has_anchors
+    now_per_kw, anchors = ch.funded.local_commit.feerate_per_kw, ch.form.needs_fee_input
     needed_per_kw, safe_per_kw = _needed_per_kw(market, anchors=anchors), for_opening(market, anchors=anchors)
     if needed_per_kw >= now_per_kw * FEE_CHANGE or now_per_kw < market.floor_per_kw:
         wanted_per_kw = needed_per_kw
@@ -96,7 +96,7 @@ def with_recent_feerates(
 
 def is_reasonable(feerate_per_kw: int, policy: ChannelAcceptanceLimits, *, form: CommitmentFormat) -> bool:
     """Whether we accept a peer's commitment feerate. With anchors it may be low, since CPFP can raise it."""
-    low_per_kw = MIN_FEERATE_PER_KW if form.has_anchors else policy.min_feerate_per_kw
+    low_per_kw = MIN_FEERATE_PER_KW if form.needs_fee_input else policy.min_feerate_per_kw
     return low_per_kw <= feerate_per_kw <= policy.max_feerate_per_kw
 
 
@@ -128,7 +128,7 @@ def capped(
     """Lower the feerate of a commitment that we pay for until its fee is within our limits."""
     weight = commitment_weight(form, untrimmed_count)
     most_per_kw = _most_per_kw(funding_sat, weight, policy)
-    if form.has_anchors:  # without them the feerate is all that gets the commitment mined
+    if form.needs_fee_input:  # without them the feerate is all that gets the commitment mined
         most_per_kw = min(most_per_kw, MAX_FEE_EXPOSURE_SAT * 1_000 // weight)
     return max(MIN_FEERATE_PER_KW, min(feerate_per_kw, most_per_kw))
 

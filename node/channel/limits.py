@@ -163,7 +163,7 @@ def _weighs_more(
 
 def is_feerate_too_low(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
     """Whether our commitment has no anchors and too low a feerate to confirm in time."""
-    return not ch.form.has_anchors and views.next_feerate(ch, local=True) < policy.min_feerate_per_kw
+    return not ch.form.needs_fee_input and views.next_feerate(ch, local=True) < policy.min_feerate_per_kw
 
 
 def exceeds_dust(

@@ -132,7 +132,7 @@ class HtlcAttacker:
         others = any(each is not None and each not in {*self._pins, self._last} for each in spenders)
         expiry_height = min(prize.expiry_height for prize in prizes)
         is_over = self._height >= expiry_height + GRIP_BLOCKS
-        if any(prize.claim.pays and not prize.channel.form.has_anchors for prize in prizes):
+        if any(prize.claim.pays and not prize.channel.form.needs_fee_input for prize in prizes):
             return await self._take_as_signed(prizes) if self._height >= expiry_height - 1 else 0
         if is_over or self._way == "late":
             if set(spenders) == {self._last} or not (others or is_over):

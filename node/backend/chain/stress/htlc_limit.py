@@ -83,7 +83,7 @@ class StressHtlcLimit:
 
     def _anchor_channels(self, key: HtlcKey, outgoing: ChannelId | None) -> tuple[ChannelId, ...]:
         channels = map(self._channel, dict.fromkeys((key.channel_id, outgoing)))
-        return tuple(each.channel_id for each in channels if each is not None and each.form.has_anchors)
+        return tuple(each.channel_id for each in channels if each is not None and each.form.needs_fee_input)
 
     def _is_worth_claiming(self, htlc: Htlc) -> bool:
         least_sat = fee_sat(self._feerate_per_kw, HTLC_WEIGHT)

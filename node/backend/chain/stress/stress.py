@@ -163,7 +163,7 @@ class StressTester:
             wallet = ForecastWallet(
                 coins=coins,
                 exposures=list(filter(None, exposures)),
-                reserve_sat=reserve_for_channels(sum(each.form.has_anchors for each in staying)),
+                reserve_sat=reserve_for_channels(sum(each.form.needs_fee_input for each in staying)),
             )
             ties = {key: self._paired_htlc(key) for each in closing for key in _keys(each.channel)}
             outcome = partial(_outcome, closing, ties.get, wallet, height, rate)

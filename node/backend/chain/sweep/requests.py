@@ -95,12 +95,12 @@ def htlc_of(claim: ClaimableOutput) -> HtlcFeeRequest:
 
 def needs_wallet(record: ChannelRecord, claim: ClaimableOutput) -> bool:
     """Whether the claim is a zero-fee HTLC transaction, which needs a wallet input for its fee."""
-    return claim.pays is not None and record.channel.form.has_anchors
+    return claim.pays is not None and record.channel.form.needs_fee_input
 
 
 def exposure_of(channel: Channel, height: int, is_forward: IsForward) -> ChannelExposure | None:
     """The channel's HTLCs that may need wallet funds later, and have no request yet."""
-    if not channel.form.has_anchors or not (channel.offered or channel.received):
+    if not channel.form.needs_fee_input or not (channel.offered or channel.received):
         return None
     least_sat = _dust_limit_sat(channel)
     amounts = [sat for sat in _exposed_sat(channel, height, is_forward) if sat >= least_sat]
@@ -124,7 +124,7 @@ def _exposed_sat(channel: Channel, height: int, is_forward: IsForward) -> Iterat
 def bump_cost_sat(record: ChannelRecord, feerate_per_kw: int) -> int:
     """About what the wallet pays for a force close at this feerate: CPFP, and the fee inputs of HTLC transactions."""
     channel = record.channel
-    if not channel.form.has_anchors:
+    if not channel.form.needs_fee_input:
         return 0
     cost_sat = 0
     if has_unconfirmed_commitment(channel):

@@ -357,7 +357,7 @@ class Sweeper:
             dues=dues,
             later=later,
             exposures=list(filter(None, exposures)),
-            reserve_sat=reserve_for_channels(sum(each.form.has_anchors for each in still_open)),
+            reserve_sat=reserve_for_channels(sum(each.form.needs_fee_input for each in still_open)),
         )
 
     def _may_wait(self) -> bool:

@@ -30,7 +30,7 @@ def reserve_for_channels(channels: int) -> int:
 
 def wanted_sat(channels: ChannelRegistry, more: int = 0) -> int:
     """The anchor reserve for the current channels plus `more`."""
-    needy = (1 for record in channels.by_id.values() if record.channel.form.has_anchors)
+    needy = (1 for record in channels.by_id.values() if record.channel.form.needs_fee_input)
     return reserve_for_channels(more + sum(islice(needy, MAX_SAT // SAT_PER_CHANNEL + 1)))
 
 
