@@ -64,12 +64,10 @@ def in_order(views: list[ChannelDetails], wanted: ChannelStage) -> list[ChannelD
 
 async def channel_at(node: HandlerContext, point: ln.ChannelPoint) -> ChannelDetails | None:
     """The channel with this funding outpoint, open or closed. Raises LndError if the point is malformed."""
-    txid = bytes.fromhex(txid_of(point))[::-1]
+    name = point_name(point)
     if point.output_index > 0xFFFF:
         return None
-    tail = int.from_bytes(txid[-2:], "big") ^ point.output_index  # BOLT 2, channel_id
-    views = await node.api.channeldetails(channel_id=f"{txid[:-2].hex()}{tail:04x}")
-    return next((view for view in views if view["funding_outpoint"] == point_name(point)), None)
+    return next(iter(await node.api.channeldetails(funding_outpoint=name)), None)
 
 
 def txid_of(point: ln.ChannelPoint) -> str:

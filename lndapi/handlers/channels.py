@@ -162,13 +162,15 @@ def _constraints(limits: ChannelLimits) -> ln.ChannelConstraints:
 
 def channel_point(view: ChannelInfo) -> str:
     """The funding outpoint (TXID:OUTPUT) of an entry of `channels`; empty without a funding transaction."""
-    txid = view["funding_txid"]
-    return f"{txid}:{funding_output(view['channel_id'], txid)}" if txid else ""
+    return view["funding_outpoint"] or ""
 
 
-def funding_output(channel_id: str, funding_txid: str) -> int:
-    """The funding output index, which BOLT 2 XORs into the txid to make the channel id."""
-    return int(channel_id[-4:], 16) ^ int.from_bytes(bytes.fromhex(funding_txid)[1::-1], "big")
+async def _point_of(node: HandlerContext, channel_id: str) -> ln.ChannelPoint:
+    """The funding outpoint of a channel that was just opened."""
+    for view in await node.api.channeldetails(channel_id=channel_id):
+        if view["funding_outpoint"]:
+            return stages.point_of(view["funding_outpoint"])
+    raise request_error(f"the channel {channel_id} was abandoned")
 
 
 @serve("lnrpc.Lightning.OpenChannelSync", reads=OPEN_FIELDS, refuses=OPEN_REFUSALS)
@@ -197,8 +199,7 @@ async def open_channel_sync(node: HandlerContext, request: ln.OpenChannelRequest
     except NodeRefusedError:
         await _explain(node, [wanted], depth)
         raise
-    txid = made["funding_txid"]
-    return stages.point_of(f"{txid}:{funding_output(made['channel_id'], txid)}")
+    return await _point_of(node, made["channel_id"])
 
 
 @serve("lnrpc.Lightning.OpenChannel", reads=OPEN_FIELDS, refuses=OPEN_REFUSALS)
@@ -253,11 +254,10 @@ async def batch_open_channel(
     except NodeRefusedError:
         await _explain(node, wanted, depth)
         raise
-    txid = made["funding_txid"]
+    points = [await _point_of(node, each) for each in made["channel_ids"]]
     return ln.BatchOpenChannelResponse(
         pending_channels=[
-            ln.PendingUpdate(txid=bytes.fromhex(txid)[::-1], output_index=funding_output(each, txid))
-            for each in made["channel_ids"]
+            ln.PendingUpdate(txid=each.funding_txid_bytes, output_index=each.output_index) for each in points
         ]
     )
 

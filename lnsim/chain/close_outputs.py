@@ -1,14 +1,14 @@
 """Scans blocks for force closes: how each HTLC output was spent, and how much is still unswept."""
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from node.bitcoin.block import ChainTransaction
 from node.bitcoin.transaction import TxIn
 from node.channel.onchain.spends import PREIMAGE_SIZE
-from node.channel.opening import channel_id_of
 
 COMMITMENT_SEQUENCE, COMMITMENT_LOCKTIME = 0x80, 0x20  # BOLT 3, commitment transaction: the upper bytes
 P2WSH_SIZE = 34  # of an HTLC transaction the output that stays within the channel; its change is in a wallet
@@ -19,7 +19,7 @@ HTLC_HASH = re.compile(rb"\xa9\x14(.{20})\x88", re.DOTALL)
 class SpentHtlcOutput(Struct, frozen=True):
     """An HTLC output that was spent: by its recipient with the preimage, or else by its offerer."""
 
-    channel_id: str
+    channel_id: str  # the funding outpoint, as TXID:OUTPUT, until `with_channel_ids`
     payment_hash160: bytes  # ripemd160 of the payment hash
     sat: int
     with_preimage: bool
@@ -32,10 +32,17 @@ class ForceCloseOutputs(Struct, frozen=True):
     taken: tuple[SpentHtlcOutput, ...] = ()
     commitments: frozenset[str] = frozenset()  # their txids
 
+    def with_channel_ids(self, by_outpoint: Mapping[str, str]) -> "ForceCloseOutputs":
+        """Name the channels by id. Only their nodes know which funding outpoint has which."""
+        named = (
+            replace(each, channel_id=by_outpoint.get(each.channel_id, each.channel_id)) for each in self.taken
+        )
+        return replace(self, taken=tuple(named))
+
 
 class _UnsweptOutput(Struct, frozen=True):
     sat: int
-    channel_id: str = ""  # of a commitment's
+    funding_outpoint: str = ""  # of a commitment's
 
 
 def scan_force_closes(transactions: Iterable[ChainTransaction]) -> ForceCloseOutputs:
@@ -51,10 +58,10 @@ def scan_force_closes(transactions: Iterable[ChainTransaction]) -> ForceCloseOut
             continue
         if is_commitment:
             commitments.add(tx.txid[::-1].hex())
-        channel_id = channel_id_of(*tx.inputs[0].outpoint).hex() if is_commitment else ""
+        funding = f"{tx.inputs[0].txid[::-1].hex()}:{tx.inputs[0].vout}" if is_commitment else ""
         for index, output in enumerate(tx.outputs):
             if is_commitment or (len(output.script) == P2WSH_SIZE and output.script[0] == 0):
-                left[tx.txid, index] = _UnsweptOutput(output.sat, channel_id)
+                left[tx.txid, index] = _UnsweptOutput(output.sat, funding)
     return ForceCloseOutputs(
         tuple(output.sat for output in left.values()), tuple(taken), frozenset(commitments)
     )
@@ -63,12 +70,12 @@ def scan_force_closes(transactions: Iterable[ChainTransaction]) -> ForceCloseOut
 def _taken(spent: Iterable[tuple[TxIn, _UnsweptOutput]]) -> Iterator[SpentHtlcOutput]:
     """The HTLC spends among these inputs. Penalty spends are skipped, since they take the whole channel."""
     for each, output in spent:
-        if not output.channel_id or len(each.witness) < 2:
+        if not output.funding_outpoint or len(each.witness) < 2:
             continue
         *_, item, script = each.witness
         found = HTLC_HASH.search(script)
         if found is not None and len(item) in (0, PREIMAGE_SIZE):
-            yield SpentHtlcOutput(output.channel_id, found[1], output.sat, bool(item))
+            yield SpentHtlcOutput(output.funding_outpoint, found[1], output.sat, bool(item))
 
 
 def _is_commitment(tx: ChainTransaction) -> bool:

@@ -369,6 +369,11 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
         return FundedState(self.funding, self.local_commit, self.remote_commit)
 
     @property
+    def funding_outpoints(self) -> tuple[tuple[bytes, int], ...]:
+        """Every output that may be the channel's funding on chain."""
+        return () if self.funding is None else ((self.funding.txid, self.funding.output_index),)
+
+    @property
     def total_msat(self) -> int:
         """All msat of the channel, wherever they are; no event may change it."""
         return self.local_view.total_msat

@@ -50,10 +50,12 @@ class ChannelBackup(Struct, frozen=True, array_like=True):
     points: bytes  # the peer's: funding, revocation, payment, delayed payment, HTLC
     first_height: int = 0  # neither the funding nor a close is in a block below; 0 if unknown
     tx_index: int = 0  # of the funding in its block; 0 if unknown
+    stored_id: bytes = b""  # the channel id; empty if BOLT 2 derives it from the funding outpoint
+    commitment_format: str = ""  # empty if `anchors` tells
 
     @property
     def channel_id(self) -> ChannelId:
-        return channel_id_of(self.funding_txid, self.output_index)
+        return ChannelId(self.stored_id) or channel_id_of(self.funding_txid, self.output_index)
 
 
 class StaticBackup(Struct, frozen=True, array_like=True):
@@ -94,6 +96,10 @@ def backup_of(ch: Channel, key_index: int, address: str) -> ChannelBackup | None
         points=b"".join(points),
         first_height=ch.funding.earliest_height,
         tx_index=ch.funding.tx_index,
+        # omitted where possible: peer storage holds 64 KiB
+        stored_id=b""
+        if ch.channel_id == channel_id_of(ch.funding.txid, ch.funding.output_index)
+        else ch.channel_id,
     )
 
 

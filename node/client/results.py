@@ -129,6 +129,7 @@ class _LaterChannelFields(Struct, frozen=True, kw_only=True):
 
     zero_conf: bool = False
     status: str = ""
+    funding_outpoint: str | None = None
 
 
 class Channel(_LaterChannelFields, frozen=True):

@@ -38,6 +38,7 @@ class ChannelInfo(TypedDict):
     usable: bool
     depth: int
     funding_txid: str | None
+    funding_outpoint: str | None
     closing_txid: str | None
     failure: str
 
@@ -146,7 +147,6 @@ class CloseDetails(TypedDict):
 class ChannelDetails(ChannelInfo):
     """A channel with its limits, commitment, HTLCs, routing policies and close."""
 
-    funding_outpoint: str | None
     funding_height: int
     first_height: int
     minimum_depth: int
@@ -201,11 +201,17 @@ class ChannelCalls:
 
     @call(Permission.READ)
     def channeldetails(
-        self, *, node_id: str | None = None, channel_id: str | None = None, closed: bool = False
+        self,
+        *,
+        node_id: str | None = None,
+        channel_id: str | None = None,
+        closed: bool = False,
+        funding_outpoint: str | None = None,
     ) -> list[ChannelDetails]:
         """List channels as `channels` does, with limits, commitment, HTLCs, routing policies and the close.
 
-        `closed` adds fully resolved channels; `channel_id` finds those too. `local_limits` bind this node.
+        `closed` adds fully resolved channels; `channel_id` and `funding_outpoint` (TXID:OUTPUT) find those too.
+        `local_limits` bind this node.
         `close.kind` is mutual, local, remote, remote_next, revoked, own_old, future, unknown, or awaited (from the
         peer, after data loss). Uptime counts since the backend started.
         """

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import NotRequired, cast
 
 from msgspec import Struct
@@ -106,7 +107,19 @@ async def read(
     remains = (
         await chain.force_close_outputs(ledger.first_block, height) if ledger.forced else ForceCloseOutputs()
     )
+    if remains.taken:
+        remains = remains.with_channel_ids(await _channel_ids(nodes, ledger))
     return BalanceSnapshot(found, wallets_msat, fees_sat, remains, complaints)
+
+
+async def _channel_ids(nodes: Mapping[str, CallableNode], ledger: ExpectedBalances) -> dict[str, str]:
+    """The channel ids by funding outpoint, from both ends of the force closes: one may have lost its data."""
+    found: dict[str, str] = {}
+    for name in sorted({HUB, *ledger.forced.values()} & nodes.keys()):
+        with suppress(CallFailed):  # another implementation
+            views = await calls(nodes[name]).channeldetails(closed=True)
+            found |= {each["funding_outpoint"] or "": each["channel_id"] for each in views}
+    return found
 
 
 def _at_rest(channel: ChannelInfo, closed: frozenset[str]) -> bool:

@@ -91,15 +91,15 @@ def feerate(per_kw: int) -> int:
     return per_kw
 
 
+def outpoint(text: str, name: str) -> tuple[bytes, int]:
+    txid, _, output = text.partition(":")
+    if not (output.isascii() and output.isdigit() and len(output) < 6):
+        raise Invalid(f"{name}: {text!r:.80} is not an outpoint; write TXID:OUTPUT, as `coins` lists UTXOs")
+    return hex_bytes(txid, name)[::-1], int(output)
+
+
 def coins(names: Sequence[str]) -> tuple[tuple[bytes, int], ...]:
-    found = []
-    for name in names:
-        txid, _, output = name.partition(":")
-        if not (output.isascii() and output.isdigit() and len(output) < 6):
-            raise Invalid(
-                f"coins: {name!r:.80} is not an outpoint; write TXID:OUTPUT, as `coins` lists UTXOs"
-            )
-        found.append((hex_bytes(txid, "coins")[::-1], int(output)))
+    found = [outpoint(name, "coins") for name in names]
     if twice := [f"{txid[::-1].hex()}:{output}" for (txid, output), n in Counter(found).items() if n > 1]:
         raise Invalid(f"coins: {twice[0]} is named twice; name each UTXO once")
     return tuple(found)

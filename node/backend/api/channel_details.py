@@ -40,7 +40,6 @@ def channel_details(record: ChannelRecord, node: Node) -> ChannelDetails:
     peer = node.graph.nodes.get(record.node_id)
     return {
         **channel_info(record, node.channels),
-        "funding_outpoint": outpoint_text((funding.txid, funding.output_index)) if funding else None,
         "funding_height": funding.height if funding else 0,
         "first_height": funding.first_height if funding else 0,
         "minimum_depth": ch.minimum_depth,

@@ -1,6 +1,7 @@
 """A channel's summary, and its state in words. `ChannelLifecycle` alone ignores the chain and the peer's connection."""
 
 from node.backend.api.formats import format_scid
+from node.backend.chain.wallet.fundings import outpoint_text
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.waits.channel_waits import channel_waits
 from node.bitcoin.transaction import txid
@@ -92,6 +93,7 @@ def channel_info(record: ChannelRecord, channels: ChannelRegistry) -> ChannelInf
         "usable": usable,
         "depth": ch.depth,
         "funding_txid": ch.funding.txid[::-1].hex() if ch.funding else None,
+        "funding_outpoint": outpoint_text((ch.funding.txid, ch.funding.output_index)) if ch.funding else None,
         "closing_txid": txid(ch.closing.txs[-1])[::-1].hex() if ch.closing and ch.closing.txs else None,
         "failure": ch.failure or ch.restart.deferred_close_reason,
     }

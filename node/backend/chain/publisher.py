@@ -27,7 +27,6 @@ from node.backend.store.tables import PUBLISHES, BroadcastRow
 from node.bitcoin.transaction import parse, txid
 from node.channel.model import Channel
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
-from node.channel.opening import channel_id_of
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.runtime import Runtime
@@ -63,9 +62,9 @@ def broadcast_action(name: bytes, ch: Channel | None) -> BroadcastAction:
 class _PendingTx:
     __slots__ = (
         "blocks",
-        "channel_ids",
         "is_conflicted",
         "left_sat",
+        "name",
         "next_try",
         "pause",
         "spends",
@@ -78,9 +77,7 @@ class _PendingTx:
         self.tx = tx
         self.why = why
         self.spends = frozenset(each.outpoint for each in parsed.inputs)
-        # a channel's id names its funding output, which is an output or an input of all that is published here
-        outputs = ((txid(tx), index) for index in range(len(parsed.outputs)))
-        self.channel_ids = [channel_id_of(*outpoint) for outpoint in (*self.spends, *outputs)]
+        self.name = txid(tx)
         self.left_sat = sum(output.sat for output in parsed.outputs)  # after the fee
         self.blocks = 0  # seen so far
         self.next_try = 0
@@ -223,7 +220,8 @@ class TxPublisher:
         )
 
     def _channel_of(self, waiting: _PendingTx) -> Channel | None:
-        records = (self._channels.by_id.get(each) for each in waiting.channel_ids)
+        """A funding output is an input or an output of all that is published here, except sweeps."""
+        records = (*map(self._channels.at, sorted(waiting.spends)), *self._channels.funded_by(waiting.name))
         return next((record.channel for record in records if record is not None), None)
 
     def _has_deadline(self, waiting: _PendingTx) -> bool:

@@ -13,6 +13,7 @@ from typing import Protocol, assert_never
 
 from msgspec.structs import replace
 
+from node.backend.channels.outpoint_index import Outpoint, OutpointIndex
 from node.backend.channels.pacer import SigningPacer
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
@@ -162,6 +163,7 @@ class ChannelRegistry:
         self.closing: dict[ChannelId, ChannelRecord] = {}
         # for the static channel backup: channels that were added, removed or changed on chain
         self.moved: dict[ChannelId, None] = {}
+        self._outpoints = OutpointIndex()
         self._to_sign: dict[ChannelRecord, None] = {}
         self._notifications: deque[Callable[[], None]] = deque()
         self._is_notifying = False
@@ -257,6 +259,15 @@ class ChannelRegistry:
     def find(self, node_id: NodeId, channel_id: ChannelId) -> ChannelRecord | None:
         """A peer's channel by its permanent or temporary id; another peer's is not found."""
         return self.by_peer.get(node_id, {}).get(channel_id)
+
+    def at(self, outpoint: Outpoint) -> ChannelRecord | None:
+        """The channel that this output funds, or may come to fund."""
+        channel_id = self._outpoints.at(outpoint)
+        return None if channel_id is None else self.by_id.get(channel_id)
+
+    def funded_by(self, name: bytes) -> list[ChannelRecord]:
+        """The channels that the transaction with this txid funds, or may come to fund."""
+        return [self.by_id[each] for each in self._outpoints.funded_by(name) if each in self.by_id]
 
     def channels_for_error(self, node_id: NodeId, channel_id: ChannelId) -> list[ChannelRecord]:
         """The channel that a peer's error is about, if there is one."""
@@ -446,6 +457,7 @@ class ChannelRegistry:
     def _sort(self, record: ChannelRecord) -> None:
         channel = record.channel
         self.moved[channel.channel_id] = None
+        self._outpoints.set(channel.channel_id, channel.funding_outpoints)
         if channel.spent is not None or channel.phase is ChannelLifecycle.FORCE_CLOSED:
             self.closing[channel.channel_id] = record
         else:
@@ -454,6 +466,7 @@ class ChannelRegistry:
     def _leave(self, record: ChannelRecord) -> None:
         channel_id = record.channel.channel_id
         self.moved[channel_id] = None
+        self._outpoints.set(channel_id, ())
         self.closing.pop(channel_id, None)
         self.by_id.pop(channel_id, None)
         self._to_sign.pop(record, None)
@@ -465,6 +478,7 @@ class ChannelRegistry:
     def _identify(self, record: ChannelRecord, effect: fx.AssignChannelId) -> None:
         """The permanent id replaces the temporary one."""
         self.by_id.pop(effect.temporary_channel_id, None)
+        self._outpoints.set(effect.temporary_channel_id, ())
         self.by_peer[record.node_id].pop(effect.temporary_channel_id, None)
         self._enter(record)
 

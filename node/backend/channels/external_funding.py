@@ -18,7 +18,6 @@ from node.bitcoin.psbt import is_segwit, signs_all
 from node.bitcoin.transaction import TxOut, parse, txid
 from node.channel import events as ev
 from node.channel.model import OPENING, ChannelLifecycle
-from node.channel.opening import channel_id_of
 from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
 from node.runtime.runtime import Runtime
 from node.schema.opening import OpenResult
@@ -212,7 +211,7 @@ class PsbtFundingFlows:
         for index, output in enumerate(outputs):
             if output.script not in self._opens:
                 continue
-            record = self._channels.by_id.get(channel_id_of(name, index)) if name else None
+            record = self._channels.at((name, index)) if name else None
             if record is None or record.channel.phase in OPENING:
                 raise Refused(
                     f"the transaction pays the open {self._opens[output.script]}, whose peer has not signed for "

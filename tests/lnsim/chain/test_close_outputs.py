@@ -58,7 +58,8 @@ def test_the_spender_of_an_htlc_is_read_from_the_witness():
     for script in scripts:
         for item, with_preimage in ((PREIMAGE, True), (b"", False)):
             claim = tx("claim", [("force", 2)], (69_000, WALLET), witness=(b"signature", item, script))
-            (taken,) = scan_force_closes([commitment("force"), claim]).taken
-            assert taken == SpentHtlcOutput(FUNDING.hex(), ripemd160(payment_hash), 70_000, with_preimage)
+            found = scan_force_closes([commitment("force"), claim])
+            (taken,) = found.with_channel_ids({f"{FUNDING.hex()}:0": "aa"}).taken
+            assert taken == SpentHtlcOutput("aa", ripemd160(payment_hash), 70_000, with_preimage)
         penalty = tx("claim", [("force", 2)], (69_000, WALLET), witness=(b"signature", POINT, script))
         assert scan_force_closes([commitment("force"), penalty]).taken == ()

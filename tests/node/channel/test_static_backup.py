@@ -2,6 +2,7 @@
 
 import pytest
 from channel_pair import ANCHORS, CHAIN, HEIGHT, STATIC, Pair, assert_agree
+from msgspec.structs import replace
 
 from node.channel import effects as fx
 from node.channel import events as ev
@@ -164,6 +165,14 @@ def test_a_backup_of_this_release_can_always_be_read() -> None:
     """Known answer: what operators have in their drawers."""
     kept = ChannelBackup(1, b"\2" * 33, "a:1", b"\3" * 32, 1, 9, 5, 0, True, True, 144, b"\2" * 165)
     assert unpack(SECRET, bytes.fromhex(KEPT)) == StaticBackup(1, 7, (kept,))
+
+
+def test_a_backup_keeps_a_channel_id_that_its_outpoint_does_not_give() -> None:
+    pair = Pair().open()
+    pair.settle()
+    for channel in (pair.alice.channel, replace(pair.alice.channel, channel_id=b"\7" * 32)):
+        (kept,) = unpack(SECRET, pack(SECRET, HEIGHT, [backup_of(channel, 1, "")])).channels
+        assert kept.channel_id == channel.channel_id
 
 
 def test_a_pending_channel_is_not_forgotten_before_the_rescan_after_a_start() -> None:

@@ -13,6 +13,7 @@ from node.backend.store.tables import CHANNEL_OF_ID, CLOSED_CHANNELS, CLOSED_WIT
 from node.channel.htlc_status import waits_for
 from node.channel.model import decode
 from node.payment.htlc import HtlcKey
+from node.runtime.batched_iteration import in_batches
 from node.schema.channels import ChannelDetails, ChannelInfo, PendingHtlc, PendingHtlcs
 
 ROWS_AT_ONCE = 200
@@ -33,10 +34,15 @@ class ChannelHandlers(Handlers):
         return {"htlcs": [view for view in found if wanted in ("", view["payment_hash"])]}
 
     async def channeldetails(
-        self, *, node_id: str | None, channel_id: str | None, closed: bool
+        self, *, node_id: str | None, channel_id: str | None, closed: bool, funding_outpoint: str | None
     ) -> list[ChannelDetails]:
         channels, peer = self._node.channels, None if node_id is None else arguments.node_id(node_id)
         wanted = None if channel_id is None else arguments.hex_bytes(channel_id, "channel_id")
+        if funding_outpoint is not None:
+            funded = await self._funded_at(arguments.outpoint(funding_outpoint, "funding_outpoint"))
+            if funded is None or wanted not in (None, funded):
+                return []
+            wanted = funded
         # live ones first: a channel that is resolved meanwhile is then found twice, rather than not at all
         live = channels.by_id.values() if peer is None else channels.of_peer(peer)
         records = {r.channel.channel_id: r for r in live if wanted in (None, r.channel.channel_id)}
@@ -56,6 +62,16 @@ class ChannelHandlers(Handlers):
             # it shows our signed commitment: if a crash undid the force close, we would go on and revoke that
             await self._node.journal.stored()
         return found
+
+    async def _funded_at(self, outpoint: tuple[bytes, int]) -> bytes | None:
+        """The id of the channel with this funding output, open or closed."""
+        if (record := self._node.channels.at(outpoint)) is not None:
+            return record.channel.channel_id
+        async for part in in_batches(await self._closed_rows(None), ROWS_AT_ONCE):
+            for row in part:
+                if outpoint in decode(row.data).funding_outpoints:
+                    return row.channel_id
+        return None
 
     async def _closed_rows(self, peer: bytes | None) -> list[ChannelRow]:
         rows: list[ChannelRow] = []

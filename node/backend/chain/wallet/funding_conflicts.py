@@ -5,7 +5,6 @@ asked: it may never have seen the funding, or the parent of a deposit. So the an
 them, and what they spend is watched once it lacks the funding. A conflict is not stored; each start finds it again.
 """
 
-from collections.abc import Iterator
 from contextlib import suppress
 
 from msgspec import msgpack
@@ -24,7 +23,6 @@ from node.backend.store.tables import META
 from node.bitcoin.block import ChainTransaction, parse_transaction
 from node.channel import events as ev
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
-from node.channel.opening import channel_id_of
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 from node.runtime.runtime import Runtime
@@ -152,9 +150,8 @@ class FundingConflictDetector:
         stored = {name: spends for name, spends in self._ancestors.items() if spends}
         self._journal.write(META.put, KEY, msgpack.encode(stored))
 
-    def _records(self, funding: ChainTransaction) -> Iterator[ChannelRecord]:
-        found = (self._channels.by_id.get(channel_id_of(*each)) for each in outputs_of([funding]))
-        return (each for each in found if each is not None)
+    def _records(self, funding: ChainTransaction) -> list[ChannelRecord]:
+        return self._channels.funded_by(funding.txid)
 
     def _watch(self, funding: ChainTransaction) -> None:
         channel = next((each.channel for each in self._records(funding)), None)
@@ -212,7 +209,7 @@ class FundingConflictDetector:
         if not self._publisher.is_funding(name):
             return True
         is_conflicted = name in self._conflicts
-        return is_conflicted and not any(self._records(parse_transaction(self._publisher.transaction(name))))
+        return is_conflicted and not self._channels.funded_by(name)
 
 
 def _spends(tx: ChainTransaction) -> Spends:

@@ -35,7 +35,6 @@ from node.channel.onchain.fee_inputs import (
     is_usable,
     select,
 )
-from node.channel.opening import channel_id_of
 from node.errors import AlreadyDone, DoesNotExist, Refused
 from node.wallet.selection import MIN_RESERVE_UTXO_SAT
 
@@ -238,7 +237,7 @@ class ManualSpends:
 
     def _check_not_close(self, outpoint: Outpoint, name: bytes) -> None:
         """Refuse an external spend of a channel: it may be a revoked commitment, and lose all the funds."""
-        record = self._channels.by_id.get(channel_id_of(*outpoint)) if outpoint[1] <= 0xFFFF else None
+        record = self._channels.at(outpoint)
         if record is None:
             return
         spent = record.channel.spent

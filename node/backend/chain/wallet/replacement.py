@@ -23,7 +23,6 @@ from node.bitcoin.block import ChainTransaction, parse_transaction
 from node.bitcoin.transaction import TxOut, parse
 from node.channel.onchain.claim_fees import BUDGET_PERCENT, INCREMENT_PER_KW
 from node.channel.onchain.fee_inputs import CandidateUtxo, is_usable
-from node.channel.opening import channel_id_of
 from node.errors import DoesNotExist, Refused
 from node.wallet.selection import CoinSelection, SpendRequest, select
 from node.wallet.signing import unsigned
@@ -93,7 +92,7 @@ class WithdrawalRbf:
         if (raw := (await self._wallet.raw_wallet_transactions([name])).get(name)) is None:
             raise DoesNotExist(f"txid: the wallet has no such transaction: {shown}; see `transactions`")
         tx = parse(raw)
-        if any(channel_id_of(name, n) in self._channels.by_id for n in range(len(tx.outputs))):
+        if self._channels.funded_by(name):
             raise Refused(
                 f"txid: {shown} funds a channel, whose peer has signed for this txid; use `cpfp` on its change"
             )
