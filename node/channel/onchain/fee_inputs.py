@@ -57,6 +57,7 @@ class FeeRequirement(Struct, frozen=True, kw_only=True, gc=False):
     parent_weight: int = 0  # of `weight`: the commitment's, which is not replaced
     own_sat: int = 0  # of `paid_sat`: the anchor, which counts as the child's fee
     needs_change: bool = False  # it has no other output
+    max_per_kw: int | None = None  # the cap, which leaving out the change output must not break
     change_outputs: int = 1  # more split a large UTXO, so that the next transactions have one each
     min_part_sat: int = MIN_SPLIT_SAT  # the smallest such change output
     unconfirmed: tuple[
@@ -198,7 +199,7 @@ def _with(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInputSe
     if left_sat >= DUST_P2WPKH_SAT:
         part_sat = left_sat // outputs
         change = (part_sat,) * (outputs - 1) + (left_sat - part_sat * (outputs - 1),)
-    elif need.needs_change or total_sat > need.max_fee_sat:
+    elif need.needs_change or _is_too_much(need, total_sat, bare_weight, ancestor_weight, ancestor_fee_sat):
         change, left_sat = (DUST_P2WPKH_SAT,), DUST_P2WPKH_SAT
     else:
         change, left_sat, weight = (), 0, bare_weight
@@ -209,6 +210,18 @@ def _with(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInputSe
     if ancestor_weight:
         rate = min(rate, (paid_sat + ancestor_fee_sat) * 1_000 // (weight + ancestor_weight))
     return FeeInputSelection(inputs, change, weight, rate, total_sat - left_sat, ancestor_weight)
+
+
+def _is_too_much(
+    need: FeeRequirement, total_sat: int, bare_weight: int, ancestor_weight: int, ancestor_fee_sat: int
+) -> bool:
+    """Whether the inputs, spent whole and without change, would pay more than a cap allows."""
+    if total_sat > need.max_fee_sat:
+        return True
+    if need.max_per_kw is None:
+        return False
+    most_sat = fee_sat(need.max_per_kw, bare_weight + ancestor_weight) - ancestor_fee_sat - need.paid_sat
+    return total_sat - DUST_P2WPKH_SAT > max(most_sat, replacement_sat(need, bare_weight + CHANGE_WEIGHT))
 
 
 def _slow_ancestors(need: FeeRequirement, inputs: Sequence[CandidateUtxo]) -> tuple[int, int]:

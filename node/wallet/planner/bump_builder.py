@@ -27,6 +27,7 @@ from node.channel.onchain.fee_inputs import (
     suffices,
 )
 from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.wallet.planner.caps import ceiling_per_kw
 from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, of_htlcs, wanted_per_kw
 from node.wallet.planner.model import (
     ANCHOR_SAT,
@@ -325,7 +326,7 @@ class BumpBuilder:
     def _need(
         self, job: BumpJob, feerate_per_kw: int, max_fee_sat: int, replaced: Sequence[ReplaceableTx]
     ) -> FeeRequirement:
-        request = job.request
+        request, estimates = job.request, self._situation.estimates
         funding = request.funding if job.parent_weight and isinstance(request, CommitmentFeeRequest) else None
         replaced_sat = replaced_per_kw = 0
         change_outputs = max(1, 2 + self.waiting - (self.pool.count or 1))
@@ -350,6 +351,7 @@ class BumpBuilder:
             parent_weight=job.parent_weight,
             own_sat=job.parent_weight and ANCHOR_SAT,
             needs_change=not job.htlcs,
+            max_per_kw=max(feerate_per_kw, ceiling_per_kw(job.htlcs, estimates)) if job.htlcs else None,
             change_outputs=change_outputs,
             min_part_sat=max(MIN_SPLIT_SAT, job.need_sat),
             unconfirmed=(funding,) if funding else (),

@@ -59,12 +59,12 @@ def check(
     What it pays for its commitment and for unconfirmed ancestors counts towards its own caps.
     """
     paid_sat, weight = sum(each.sat for each in inputs) - change_sat, bump.selection.weight
-    weight += 0 if change_sat else CHANGE_WEIGHT  # a rest below its fee and the dust limit goes to the miner
     commitment, wished = bump.commitment, max(each.wished_per_kw for each in bump.requests)
     unconfirmed = [*inputs, commitment.funding] if commitment and commitment.funding else inputs
     package_weight = weight + sum({each.outpoint[0]: each.ancestor_weight for each in unconfirmed}.values())
     rbf_sat = 0
     if bump.replaces:
+        weight += 0 if change_sat else CHANGE_WEIGHT  # the inputs may suffice for RBF only without change
         rates = (each.fee_sat * 1_000 // each.weight for each in bump.replaces if each.weight)
         evicted_sat = sum(each.descendant_fee_sat for each in bump.replaces)
         rbf_sat = max(evicted_sat, fee_sat(max(rates, default=0) + 1, weight + 4)) + fee_sat(

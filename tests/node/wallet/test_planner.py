@@ -279,6 +279,15 @@ def test_the_check_before_a_broadcast_counts_what_is_paid_for_ancestors():
         caps.check(bump, [coin(9_000_000).utxo], 9_000_000 - 30_000, HEIGHT, situation.estimates)
 
 
+def test_leaving_out_the_change_output_does_not_lift_the_feerate_above_its_cap():
+    for sat in range(20_000, 32_000, 250):
+        situation = at(20, coin(sat), htlcs=[htlc(5_000_000, 3)])
+        (bump,) = plan(situation).bumps
+        chosen = bump.selection
+        assert chosen.fee_sat - 294 <= 5 * 20 * chosen.weight / 4 + 1, sat
+        caps.check(bump, chosen.inputs, sum(chosen.change_sat), HEIGHT, situation.estimates)
+
+
 def test_only_what_can_pay_counts_as_payable():
     coins = coin(20_000), coin(20_000, 2_000), coin(20_000, 100), coin(1_500)
     assert payable_sat([each.utxo for each in coins], 25 * 250) == 20_000 + 20_000 - 2_400
