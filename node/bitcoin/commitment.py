@@ -172,16 +172,20 @@ def commitment_points(
     other_revocation_basepoint: bytes,
     *,
     has_htlcs: bool = True,
+    revocation_base_secret: bytes = b"",
+    per_commitment_secret: bytes = b"",
 ) -> CommitmentKeys:
     """Derive the keys of the holder's commitment from the holder's per-commitment point.
 
-    Without HTLCs, the two HTLC keys are left empty.
+    Without HTLC outputs, the two HTLC keys are left empty. A secret only saves time.
     """
     return CommitmentKeys(
         holder_htlc=derive_public_key(holder_htlc_basepoint, per_commitment_point) if has_htlcs else b"",
         other_htlc=derive_public_key(other_htlc_basepoint, per_commitment_point) if has_htlcs else b"",
         holder_delayed=derive_public_key(holder_delayed_basepoint, per_commitment_point),
-        revocation=derive_revocation_public_key(other_revocation_basepoint, per_commitment_point),
+        revocation=derive_revocation_public_key(
+            other_revocation_basepoint, per_commitment_point, revocation_base_secret, per_commitment_secret
+        ),
     )
 
 

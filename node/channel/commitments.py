@@ -9,12 +9,19 @@ from node.bitcoin.commitment import (
     HtlcOutput,
     build_commitment,
     commitment_points,
+    is_trimmed,
     signed_commitment,
 )
 from node.channel import views
 from node.channel.model import Channel, LocalCommit, RemoteCommit
 from node.crypto import keys as secp
-from node.crypto.derivation import ChannelKeys, derive_secret, per_commitment_point
+from node.crypto.derivation import (
+    ChannelKeys,
+    derive_public_key,
+    derive_secret,
+    per_commitment_point,
+    per_commitment_secret,
+)
 from node.errors import PeerFault
 
 
@@ -52,8 +59,10 @@ def next_balances(ch: Channel, *, local: bool) -> CommitmentBalances:
     return CommitmentBalances(views.next_feerate(ch, local=local), view.local_msat, view.remote_msat)
 
 
-def points(ch: Channel, point: bytes, *, local: bool, has_htlcs: bool = True) -> CommitmentKeys:
-    """The keys of one side's commitment with this per-commitment point."""
+def points(
+    ch: Channel, point: bytes, *, local: bool, has_htlcs: bool = True, secret: bytes = b""
+) -> CommitmentKeys:
+    """The keys of one side's commitment with this per-commitment point. `secret` is `_revocation_share`."""
     holder, other = (ch.local, ch.remote) if local else (ch.remote, ch.local)
     return commitment_points(
         point,
@@ -62,7 +71,14 @@ def points(ch: Channel, point: bytes, *, local: bool, has_htlcs: bool = True) ->
         holder.delayed_payment_basepoint,
         other.revocation_basepoint,
         has_htlcs=has_htlcs,
+        revocation_base_secret=b"" if local else secret,
+        per_commitment_secret=secret if local else b"",
     )
+
+
+def _revocation_share(keys: ChannelKeys, number: int, *, local: bool) -> bytes:
+    """Of the two secrets behind a commitment's revocation key, the one that is ours."""
+    return per_commitment_secret(keys.commitment_seed, number) if local else keys.revocation_base_secret
 
 
 def build(
@@ -73,15 +89,22 @@ def build(
     balances: CommitmentBalances,
     *,
     local: bool,
+    keys: ChannelKeys | None = None,
 ) -> CommitmentTransaction:
-    """One side's commitment with the HTLCs in these states."""
+    """One side's commitment with the HTLCs in these states. It is the same without `keys`, but takes longer."""
     offered, received = views.select(ch, states, local=local)
     htlcs = [HtlcOutput(local, h.amount_msat, h.payment_hash, h.cltv_expiry) for h in offered]
     htlcs += [HtlcOutput(not local, h.amount_msat, h.payment_hash, h.cltv_expiry) for h in received]
     ours, theirs = balances.local_msat, balances.remote_msat
+    params = side(ch, local=local)
+    has_outputs = any(
+        not is_trimmed(params.dust_limit_sat, params.form, balances.feerate_per_kw, h.offered, h.amount_msat)
+        for h in htlcs
+    )
+    secret = _revocation_share(keys, number, local=local) if keys else b""
     return build_commitment(
-        side(ch, local=local),
-        points(ch, point, local=local, has_htlcs=bool(htlcs)),
+        params,
+        points(ch, point, local=local, has_htlcs=has_outputs, secret=secret),
         number,
         balances.feerate_per_kw,
         ours if local else theirs,
@@ -117,7 +140,7 @@ def check_signatures(
         raise PeerFault("invalid signature of our commitment")
     if not htlc_signatures:
         return
-    htlc_point = points(ch, point, local=True).other_htlc
+    htlc_point = derive_public_key(ch.remote.htlc_basepoint, point)
     digests = [htlc.sighash for htlc in commitment.htlcs]
     # bolt2.commitment_signed.htlc_signature
     if not secp.verify_all(htlc_point, zip(digests, htlc_signatures, strict=True)):
@@ -136,7 +159,7 @@ def published(ch: Channel, keys: ChannelKeys) -> bytes:
 
 def local_commitment(ch: Channel, keys: ChannelKeys, commit: LocalCommit) -> CommitmentTransaction:
     point = per_commitment_point(keys.commitment_seed, commit.number)
-    return build(ch, views.SIGNED, commit.number, point, _balances(commit), local=True)
+    return build(ch, views.SIGNED, commit.number, point, _balances(commit), local=True, keys=keys)
 
 
 def remote_next_commitment(ch: Channel, commit: RemoteCommit) -> CommitmentTransaction:

@@ -25,7 +25,7 @@ def sign(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
         return ch, ()
     number, point = ch.funded.remote_commit.number + 1, ch.revocations.next_point
     balances = commitments.next_balances(ch, local=False)
-    commitment = commitments.build(ch, views.NEXT, number, point, balances, local=False)
+    commitment = commitments.build(ch, views.NEXT, number, point, balances, local=False, keys=keys)
     message = signed(ch, keys, commitment, point)
     after, effects = advance(ch, CommitmentStep.WE_SIGN)
     after = replace(
@@ -60,7 +60,7 @@ def receive_commitment_signed(
     number = ch.funded.local_commit.number + 1
     point = per_commitment_point(keys.commitment_seed, number)
     balances = commitments.next_balances(ch, local=True)
-    commitment = commitments.build(ch, views.NEXT, number, point, balances, local=True)
+    commitment = commitments.build(ch, views.NEXT, number, point, balances, local=True, keys=keys)
     commitments.check_signatures(ch, commitment, point, message.signature, message.htlc_signatures)
     after, effects = advance(ch, CommitmentStep.THEY_SIGN)
     after = replace(

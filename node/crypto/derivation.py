@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from node.crypto.hashes import hkdf, sha256
 from node.crypto.keys import (
+    add_product_and_public_key,
     add_products,
     add_secrets,
     is_valid_secret,
@@ -22,6 +23,8 @@ FIRST_DRAWN = 1 << 62
 # A commitment's secret and point are needed in three successive rounds. This covers some thousand busy
 # channels.
 MAX_REMEMBERED = 8_192
+# The key that a commitment was just built with also verifies its HTLC signatures.
+MAX_RECENT_KEYS = 16
 
 
 class ChannelKeys(Struct, frozen=True):
@@ -91,6 +94,7 @@ def per_commitment_point(seed: bytes, commitment_number: int) -> bytes:
     return public_key(per_commitment_secret(seed, commitment_number))
 
 
+@lru_cache(maxsize=MAX_RECENT_KEYS)
 def derive_public_key(basepoint: bytes, per_commitment_point: bytes) -> bytes:
     return tweak_add_point(basepoint, sha256(per_commitment_point + basepoint))
 
@@ -104,13 +108,22 @@ def _basepoint(base_secret: bytes) -> bytes:
     return public_key(base_secret)
 
 
-def derive_revocation_public_key(revocation_basepoint: bytes, per_commitment_point: bytes) -> bytes:
-    return add_products(
-        revocation_basepoint,
-        sha256(revocation_basepoint + per_commitment_point),
-        per_commitment_point,
-        sha256(per_commitment_point + revocation_basepoint),
-    )
+def derive_revocation_public_key(
+    revocation_basepoint: bytes,
+    per_commitment_point: bytes,
+    base_secret: bytes = b"",
+    point_secret: bytes = b"",
+) -> bytes:
+    """The secret of either point gives the same key sooner, and each side of a channel has one of them."""
+    base_factor = sha256(revocation_basepoint + per_commitment_point)
+    point_factor = sha256(per_commitment_point + revocation_basepoint)
+    if base_secret:
+        known = mul_secrets(base_secret, base_factor)
+        return add_product_and_public_key(per_commitment_point, point_factor, known)
+    if point_secret:
+        known = mul_secrets(point_secret, point_factor)
+        return add_product_and_public_key(revocation_basepoint, base_factor, known)
+    return add_products(revocation_basepoint, base_factor, per_commitment_point, point_factor)
 
 
 def derive_revocation_secret(revocation_base_secret: bytes, per_commitment_secret: bytes) -> bytes:

@@ -146,6 +146,13 @@ def add_products(a: bytes, x: bytes, b: bytes, y: bytes) -> bytes:
     return _serialized(_sum(_product(a, x), _product(b, y)))
 
 
+def add_product_and_public_key(a: bytes, x: bytes, secret: bytes) -> bytes:
+    """The point x * a + secret * G. Multiplying G takes half the time of multiplying another point."""
+    key = _new(_POINT)
+    _must(len(secret) == 32 and lib.secp256k1_ec_pubkey_create(_CONTEXT, key, secret))
+    return _serialized(_sum(_product(a, x), key))
+
+
 def add_secrets(a: bytes, b: bytes) -> bytes:
     return _tweaked_secret(lib.secp256k1_ec_seckey_tweak_add, a, b)
 

@@ -308,7 +308,7 @@ class LeanChannel:
         own = [htlc.terms for htlc in side.htlcs]
         return build_commitment(
             self._sides[0 if local else 1],
-            commitments.points(self._channel, point, local=local),
+            commitments.points(self._channel, point, local=local, has_htlcs=bool(own)),
             number,
             self._feerate,
             side.local_msat if local else side.remote_msat,

@@ -27,6 +27,9 @@ def test_key_derivation_vectors() -> None:
     assert derive_public_key(v["base_point"], v["per_commitment_point"]) == v["localpubkey"]
     assert derive_secret(v["base_secret"], v["per_commitment_point"]) == v["localprivkey"]
     assert derive_revocation_public_key(v["base_point"], v["per_commitment_point"]) == v["revocationpubkey"]
+    for secret in ({"base_secret": v["base_secret"]}, {"point_secret": v["per_commitment_secret"]}):
+        key = derive_revocation_public_key(v["base_point"], v["per_commitment_point"], **secret)
+        assert key == v["revocationpubkey"]
     assert derive_revocation_secret(v["base_secret"], v["per_commitment_secret"]) == v["revocationprivkey"]
 
 
