@@ -155,6 +155,25 @@ def htlc_scripts(
     )
 
 
+def is_p2wpkh(script: bytes) -> bool:
+    return len(script) == 22 and script[:2] == b"\x00\x14"
+
+
+def is_p2wsh(script: bytes) -> bool:
+    return len(script) == 34 and script[:2] == b"\x00\x20"
+
+
+def is_p2tr(script: bytes) -> bool:
+    return len(script) == 34 and script[:2] == b"\x51\x20"
+
+
+def is_standard_output(script: bytes) -> bool:
+    """Whether Bitcoin Core relays an output with this script. Bare keys and bare multisig are left out."""
+    is_p2pkh = len(script) == 25 and script[:3] == b"\x76\xa9\x14" and script[23:] == b"\x88\xac"
+    is_p2sh = len(script) == 23 and script[:2] == b"\xa9\x14" and script[22:] == b"\x87"
+    return is_p2pkh or is_p2sh or is_standard_shutdown_script(script, any_segwit=True, simple_close=True)
+
+
 def is_op_return(script: bytes) -> bool:
     return script[:1] == OP_RETURN
 

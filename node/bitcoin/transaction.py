@@ -125,6 +125,22 @@ def with_witness(data: bytes, index: int, witness: Sequence[bytes]) -> bytes:
     return bytes(wallycore.tx_to_bytes(tx, _WITH_WITNESS))
 
 
+def serialize_witness(items: Sequence[bytes]) -> bytes:
+    """One input's witness, as it is in a transaction."""
+    return bytes(wallycore.tx_witness_stack_to_bytes(_witness_stack(items)))
+
+
+def parse_witness(data: bytes) -> tuple[bytes, ...]:
+    """The reverse of `serialize_witness`. Raises MalformedMessage."""
+    try:
+        items, end = _witness(data, 0)
+    except IndexError:
+        raise MalformedMessage("truncated witness") from None
+    if end != len(data):
+        raise MalformedMessage("not exactly one witness")
+    return items
+
+
 def script_signature(signature: bytes, kind: int = SIGHASH_ALL) -> bytes:
     """Convert a compact signature to DER, with the sighash type appended."""
     return bytes(wallycore.ec_sig_to_der(signature)) + bytes((kind,))

@@ -2,6 +2,7 @@
 
 from msgspec import Struct
 
+from node.channel.interactive.model import ContributionRequest, SharedTransaction
 from node.channel.model import Htlc
 from node.wire.bolt7 import ChannelAnnouncement
 from node.wire.codec import Message
@@ -52,6 +53,24 @@ class ReleaseFunding(Struct, frozen=True):
     """Release the inputs of a funding transaction that will never be broadcast."""
 
     tx: bytes
+
+
+class Contribute(Struct, frozen=True):
+    """Select and lock UTXOs for an interactive transaction. Answer with Contributed or ContributionFailed."""
+
+    request: ContributionRequest
+
+
+class SignContribution(Struct, frozen=True):
+    """Reserve our inputs durably, and sign them. Answer with ContributionSigned or ContributionFailed."""
+
+    tx: SharedTransaction
+
+
+class ReleaseContribution(Struct, frozen=True):
+    """Release the inputs of an attempt for which our tx_signatures were never sent."""
+
+    txid: bytes = b""  # empty before SignContribution
 
 
 class WatchFunding(Struct, frozen=True):
@@ -146,6 +165,8 @@ class ChannelFullyClosed(Struct, frozen=True):
     """The close is deeply confirmed, and nothing is left to do."""
 
 
+WalletEffect = Contribute | SignContribution | ReleaseContribution
+
 Effect = (
     AssignChannelId
     | StoreChannel
@@ -155,6 +176,7 @@ Effect = (
     | DisconnectPeer
     | BuildFundingTx
     | ReleaseFunding
+    | WalletEffect
     | WatchFunding
     | PublishTx
     | CommandReply

@@ -3,6 +3,7 @@
 from msgspec import Struct
 
 from node.channel.closing.model import ClosingFeerates
+from node.channel.interactive.model import Contribution
 from node.channel.parameters import NegotiatedFeatures
 from node.wire.codec import Message
 
@@ -120,6 +121,25 @@ class FundingTxBuilt(Struct, frozen=True):
     since_height: int = 0  # height from which an external wallet may have broadcast it; 0: not broadcast
 
 
+class Contributed(Struct, frozen=True):
+    """The answer to Contribute."""
+
+    contribution: Contribution
+
+
+class ContributionSigned(Struct, frozen=True):
+    """The answer to SignContribution: the witnesses of our wallet's inputs, in order."""
+
+    txid: bytes
+    witnesses: tuple[tuple[bytes, ...], ...]
+
+
+class ContributionFailed(Struct, frozen=True):
+    """The wallet could not carry out Contribute or SignContribution. The reason is not for the peer."""
+
+    reason: str
+
+
 class FundingConfirmed(Struct, frozen=True):
     """The funding transaction confirmed, with this actual script and amount."""
 
@@ -190,6 +210,8 @@ class NewBlock(Struct, frozen=True):
 ChainEvent = (
     FundingConfirmed | FundingUnconfirmed | FundingDoubleSpent | FundingSpent | FundingUnspent | NewBlock
 )
+
+WalletEvent = Contributed | ContributionSigned | ContributionFailed
 
 ChannelInput = (
     MessageReceived

@@ -273,5 +273,7 @@ def _received_turn(
             return opening.receive_funding_created(ch, message, keys)
         case bolt2.FundingSigned():
             return opening.receive_funding_signed(ch, message, keys)
+        case _ if isinstance(message, bolt2.NegotiationMessage):
+            return warn(ch, f"unexpected {type(message).__name__}")
         case _:
             raise PeerFault(f"unexpected {type(message).__name__}")

@@ -6,6 +6,7 @@ import wallycore as wally
 from msgspec.structs import replace
 
 from node.bitcoin.block import serialize_transaction
+from node.bitcoin.sighashes import Sighashes
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxIn, TxOut, parse, script_signature
 from node.crypto.keys import sign as sign_ecdsa
 from node.errors import Refused
@@ -15,7 +16,6 @@ from node.wallet.tracker import Outpoint
 
 VERSION = 2
 BACKDATED_ONE_IN, MAX_BACKDATED_BLOCKS = 10, 100
-SIGHASH_CACHE_ENTRIES = 16
 
 Draw = Callable[[int], int]  # a random number below its argument
 
@@ -38,27 +38,13 @@ def sign(addresses: AddressPool, raw: bytes, previous: Mapping[Outpoint, TxOut])
     """Sign each input whose `previous` output is ours, and leave the others. Raises Refused."""
     tx, keys = parse(raw), addresses.keys
     spent = [previous.get(each.outpoint) for each in tx.inputs]
-    loaded = wally.tx_from_bytes(raw, wally.WALLY_TX_FLAG_USE_WITNESS)
-    scripts, values = wally.map_init(len(spent), None), wally.map_init(len(spent), None)
-    for n, output in enumerate(spent):
-        if output is not None:
-            wally.map_add_integer(scripts, n, output.script)
-            wally.map_add_integer(values, n, output.sat.to_bytes(8, "little"))
-    cache = wally.map_init(SIGHASH_CACHE_ENTRIES, None)  # else the time is quadratic in the inputs
-
-    def digest(n: int, script_code: bytes | None, sighash: int, version: int) -> bytes:
-        found = wally.tx_get_input_signature_hash(
-            loaded, n, scripts, None, values, script_code, 0, wally.WALLY_NO_CODESEPARATOR, None, None, sighash, version, cache
-        )  # fmt: skip
-        return bytes(found)
-
+    sighashes = Sighashes(raw, spent)
     inputs = list(tx.inputs)
     for n, output in enumerate(spent):
         if output is None or (path := addresses.paths.get(output.script)) is None:
             continue
         if path.address_type == "bech32":
-            code = bytes(wally.scriptpubkey_p2pkh_from_bytes(output.script[2:], 0))
-            signed = digest(n, code, wally.WALLY_SIGHASH_ALL, wally.WALLY_SIGTYPE_SW_V0)
+            signed = sighashes.p2wpkh(n, output.script)
             witness: tuple[bytes, ...] = (
                 script_signature(sign_ecdsa(keys.secret(path), signed)),
                 keys.point(path),
@@ -66,7 +52,7 @@ def sign(addresses: AddressPool, raw: bytes, previous: Mapping[Outpoint, TxOut])
         elif None in spent:
             raise Refused("a Taproot input cannot be signed without the outputs that all other inputs spend")
         else:
-            signed = digest(n, None, wally.WALLY_SIGHASH_DEFAULT, wally.WALLY_SIGTYPE_SW_V1)
+            signed = sighashes.p2tr(n)
             witness = (bytes(wally.ec_sig_from_bytes(keys.secret(path), signed, wally.EC_FLAG_SCHNORR)),)
         inputs[n] = replace(inputs[n], witness=witness)
     return serialize_transaction(tx.version, inputs, tx.outputs, tx.locktime)

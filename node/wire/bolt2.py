@@ -4,6 +4,7 @@ from typing import Annotated
 
 from node.wire.codec import Message, WireStruct, message
 from node.wire.fields import (
+    S64,
     U8,
     U16,
     U32,
@@ -12,6 +13,7 @@ from node.wire.fields import (
     ChainHash,
     ChannelId,
     Data,
+    Flag,
     OnionPacket,
     Point,
     Remainder,
@@ -20,6 +22,7 @@ from node.wire.fields import (
     Signature,
     Signatures,
     Tlv,
+    Witnesses,
 )
 
 ACCOUNTABLE_TYPE, UNACCOUNTABLE, ACCOUNTABLE = 106_823, b"\0", b"\7"  # bLIP 4
@@ -43,6 +46,11 @@ class ChannelMessage(Message, frozen=True):
     """BOLT 2 messages of an existing channel."""
 
     channel_id: ChannelId
+
+
+@message(2)
+class Stfu(ChannelMessage, frozen=True):
+    initiator: U8
 
 
 @message(32)
@@ -142,6 +150,141 @@ class ClosingSig(ChannelMessage, frozen=True):
     closer_and_closee_outputs: Annotated[Signature | None, Tlv(3)] = None
 
 
+@message(64)
+class OpenChannel2(Message, frozen=True):
+    chain_hash: ChainHash
+    temporary_channel_id: ChannelId
+    funding_feerate_perkw: U32
+    commitment_feerate_perkw: U32
+    funding_satoshis: U64
+    dust_limit_satoshis: U64
+    max_htlc_value_in_flight_msat: U64
+    htlc_minimum_msat: U64
+    to_self_delay: U16
+    max_accepted_htlcs: U16
+    locktime: U32
+    funding_pubkey: Point
+    revocation_basepoint: Point
+    payment_basepoint: Point
+    delayed_payment_basepoint: Point
+    htlc_basepoint: Point
+    first_per_commitment_point: Point
+    second_per_commitment_point: Point
+    channel_flags: U8
+    upfront_shutdown_script: Annotated[Remainder | None, Tlv(0)] = None
+    channel_type: Annotated[Remainder | None, Tlv(1)] = None
+    require_confirmed_inputs: Annotated[Flag | None, Tlv(2)] = None
+
+
+@message(65)
+class AcceptChannel2(Message, frozen=True):
+    temporary_channel_id: ChannelId
+    funding_satoshis: U64
+    dust_limit_satoshis: U64
+    max_htlc_value_in_flight_msat: U64
+    htlc_minimum_msat: U64
+    minimum_depth: U32
+    to_self_delay: U16
+    max_accepted_htlcs: U16
+    funding_pubkey: Point
+    revocation_basepoint: Point
+    payment_basepoint: Point
+    delayed_payment_basepoint: Point
+    htlc_basepoint: Point
+    first_per_commitment_point: Point
+    second_per_commitment_point: Point
+    upfront_shutdown_script: Annotated[Remainder | None, Tlv(0)] = None
+    channel_type: Annotated[Remainder | None, Tlv(1)] = None
+    require_confirmed_inputs: Annotated[Flag | None, Tlv(2)] = None
+
+
+@message(66)
+class TxAddInput(ChannelMessage, frozen=True):
+    serial_id: U64
+    prevtx: Data
+    prevtx_vout: U32
+    sequence: U32
+    shared_input_txid: Annotated[Sha256 | None, Tlv(0)] = None
+
+
+@message(67)
+class TxAddOutput(ChannelMessage, frozen=True):
+    serial_id: U64
+    sats: U64
+    script: Data
+
+
+@message(68)
+class TxRemoveInput(ChannelMessage, frozen=True):
+    serial_id: U64
+
+
+@message(69)
+class TxRemoveOutput(ChannelMessage, frozen=True):
+    serial_id: U64
+
+
+@message(70)
+class TxComplete(ChannelMessage, frozen=True):
+    pass
+
+
+TxConstruction = TxAddInput | TxAddOutput | TxRemoveInput | TxRemoveOutput | TxComplete
+
+
+@message(71)
+class TxSignatures(ChannelMessage, frozen=True):
+    txid: Sha256
+    witnesses: Witnesses
+    shared_input_signature: Annotated[Signature | None, Tlv(0)] = None
+
+
+@message(72)
+class TxInitRbf(ChannelMessage, frozen=True):
+    locktime: U32
+    feerate: U32
+    funding_output_contribution: Annotated[S64 | None, Tlv(0)] = None
+    require_confirmed_inputs: Annotated[Flag | None, Tlv(2)] = None
+
+
+@message(73)
+class TxAckRbf(ChannelMessage, frozen=True):
+    funding_output_contribution: Annotated[S64 | None, Tlv(0)] = None
+    require_confirmed_inputs: Annotated[Flag | None, Tlv(2)] = None
+
+
+@message(74)
+class TxAbort(ChannelMessage, frozen=True):
+    data: Data
+
+
+@message(77)
+class SpliceLocked(ChannelMessage, frozen=True):
+    splice_txid: Sha256
+
+
+@message(80)
+class SpliceInit(ChannelMessage, frozen=True):
+    funding_contribution_satoshis: S64
+    funding_feerate_perkw: U32
+    locktime: U32
+    funding_pubkey: Point
+    require_confirmed_inputs: Annotated[Flag | None, Tlv(2)] = None
+
+
+@message(81)
+class SpliceAck(ChannelMessage, frozen=True):
+    funding_contribution_satoshis: S64
+    funding_pubkey: Point
+    require_confirmed_inputs: Annotated[Flag | None, Tlv(2)] = None
+
+
+@message(127)
+class StartBatch(ChannelMessage, frozen=True):
+    batch_size: U16
+    message_type: Annotated[U16 | None, Tlv(1)] = None
+
+
 @message(128)
 class UpdateAddHtlc(ChannelMessage, frozen=True):
     id: U64
@@ -203,3 +346,18 @@ class ChannelReestablish(ChannelMessage, frozen=True):
     my_current_per_commitment_point: Point
     next_funding: Annotated[NextFunding | None, Tlv(1)] = None
     my_current_funding_locked: Annotated[NextFunding | None, Tlv(5)] = None
+
+
+# The messages of option_quiesce, option_splice and option_dual_fund that name a channel
+NegotiationMessage = (
+    Stfu
+    | TxConstruction
+    | TxSignatures
+    | TxInitRbf
+    | TxAckRbf
+    | TxAbort
+    | SpliceLocked
+    | SpliceInit
+    | SpliceAck
+    | StartBatch
+)

@@ -42,17 +42,19 @@ class Uint:
 
 
 class Int:
-    """A big-endian integer of 4 bytes, in two's complement."""
+    """A big-endian integer of 4 or 8 bytes, in two's complement."""
 
-    code: str | None = "i"
-    size = 4
+    def __init__(self, size: int = 4) -> None:
+        self.size = size
+        self.code: str | None = {4: "i", 8: "q"}[size]
 
     def encode(self, value: object) -> bytes:
         assert isinstance(value, int)
-        return value.to_bytes(4, "big", signed=True)
+        return value.to_bytes(self.size, "big", signed=True)
 
     def decode(self, data: bytes, offset: int) -> tuple[object, int]:
-        return int.from_bytes(take(data, offset, offset + 4), "big", signed=True), offset + 4
+        end = offset + self.size
+        return int.from_bytes(take(data, offset, end), "big", signed=True), end
 
 
 class FixedBytes:
@@ -108,6 +110,39 @@ class CountedArray:
         end = start + int.from_bytes(take(data, offset, start), "big") * self.item
         take(data, start, end)
         return tuple(data[at : at + self.item] for at in range(start, end, self.item)), end
+
+
+class LengthPrefixedArray:
+    """A u16 count, then that many items, each with a u16 length."""
+
+    code: str | None = None
+    size: int | None = None
+    item = LengthPrefixedBytes()
+
+    def encode(self, value: object) -> bytes:
+        assert isinstance(value, tuple)
+        return len(value).to_bytes(2, "big") + b"".join(map(self.item.encode, value))
+
+    def decode(self, data: bytes, offset: int) -> tuple[object, int]:
+        items, at = [], offset + 2
+        for _ in range(int.from_bytes(take(data, offset, at), "big")):
+            item, at = self.item.decode(data, at)
+            items.append(item)
+        return tuple(items), at
+
+
+class Presence:
+    """A TLV record without a value: True if it is there."""
+
+    code: str | None = None
+    size: int | None = None
+
+    def encode(self, value: object) -> bytes:
+        assert value is True, "leave the record out with None"
+        return b""
+
+    def decode(self, data: bytes, offset: int) -> tuple[object, int]:
+        return True, offset
 
 
 class RemainingBytes:
@@ -203,6 +238,8 @@ U16 = Annotated[int, Uint(2)]
 U32 = Annotated[int, Uint(4)]
 U64 = Annotated[int, Uint(8)]
 I32 = Annotated[int, Int()]
+S64 = Annotated[int, Int(8)]
+Flag = Annotated[bool, Presence()]
 Bytes3 = Annotated[bytes, FixedBytes(3)]
 Bytes32 = Annotated[bytes, FixedBytes(32)]
 Sha256 = Annotated[bytes, FixedBytes(32)]
@@ -214,6 +251,7 @@ ShortChannelId = Annotated[int, Uint(8)]
 OnionPacket = Annotated[bytes, FixedBytes(1366)]
 Data = Annotated[bytes, LengthPrefixedBytes()]
 Signatures = Annotated[tuple[bytes, ...], CountedArray(SIGNATURE_SIZE)]
+Witnesses = Annotated[tuple[bytes, ...], LengthPrefixedArray()]
 Remainder = Annotated[bytes, RemainingBytes()]
 TU32 = Annotated[int, TruncatedUint(4)]
 TU64 = Annotated[int, TruncatedUint(8)]

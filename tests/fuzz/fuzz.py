@@ -14,6 +14,7 @@ ROOT = Path(__file__).parents[2]
 sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "support")]
 with atheris.instrument_imports(include=["node"]):
     import fuzz_bolt12
+    import fuzz_interactive
     import fuzz_lsps
     import fuzz_paths
     import fuzz_strangers
@@ -118,6 +119,7 @@ STRANGERS = (
     fuzz_bolt12.bolt12_strings,
     fuzz_bolt12.bolt12_streams,
     fuzz_lsps.lsps_requests,
+    fuzz_interactive.interactive,
 )
 TARGETS = {each.__name__: each for each in (transactions, spends, closes, messages, links, *STRANGERS)}
 CLOSED, LIVES = closed_channels(), lives()
@@ -126,6 +128,7 @@ SEEDS = {
     **fuzz_paths.SEEDS,
     **fuzz_bolt12.SEEDS,
     **fuzz_lsps.SEEDS,
+    **fuzz_interactive.SEEDS,
     "messages": [bytes([place]) + raw for place, raw in enumerate(said())],
 }
 

@@ -46,6 +46,7 @@ RareEffect = (
     | fx.DisconnectPeer
     | fx.BuildFundingTx
     | fx.ReleaseFunding
+    | fx.WalletEffect
     | fx.WatchFunding
     | fx.PublishTx
     | fx.ChannelBecameReady
@@ -127,6 +128,12 @@ class ChannelEffectHandler(Protocol):
         ...
 
 
+class WalletContributor(Protocol):
+    """Contributes the wallet's UTXOs to interactive transactions."""
+
+    def run(self, record: ChannelRecord, effect: fx.WalletEffect) -> None: ...
+
+
 class HtlcDecider(Protocol):
     """Decides what happens to the channels' HTLCs."""
 
@@ -147,6 +154,7 @@ class ChannelRegistry:
 
     delivery: ChannelEffectHandler
     decider: HtlcDecider
+    contributor: WalletContributor
 
     def __init__(
         self, journal: Journal, seed: bytes, node_secret: bytes, policy: ChannelAcceptanceLimits
@@ -417,6 +425,8 @@ class ChannelRegistry:
                 handler.fund(record, effect)
             case fx.ReleaseFunding(tx):
                 handler.release_funding(tx)
+            case fx.Contribute() | fx.SignContribution() | fx.ReleaseContribution():
+                self.contributor.run(record, effect)
             case fx.WatchFunding():
                 journal.publish(partial(handler.watch_funding, record, effect))
             case fx.PublishTx(tx, why):

@@ -124,6 +124,12 @@ def value_of(field: fields.FieldCodec) -> st.SearchStrategy[object]:
     match field:
         case fields.Uint():
             return st.integers(0, 256**field.size - 1)
+        case fields.Int():
+            return st.integers(-(256**field.size) // 2, 256**field.size // 2 - 1)
+        case fields.Presence():
+            return st.just(True)
+        case fields.LengthPrefixedArray():
+            return st.lists(st.binary(max_size=40), max_size=3).map(tuple)
         case fields.TruncatedUint():
             return st.integers(0, 256**field.most - 1)
         case fields.BigSize():
@@ -164,7 +170,12 @@ def test_decoding_an_onion_payload_or_a_failure_is_total(data: bytes) -> None:
 
 
 # What the published tables (of 2022) do not have, or have and the BOLTs dropped since.
-NEWER = {"closing_complete", "closing_sig", "peer_storage", "peer_storage_retrieval"}
+NEWER = {
+    "closing_complete", "closing_sig", "peer_storage", "peer_storage_retrieval", "stfu", "open_channel2",
+    "accept_channel2", "tx_add_input", "tx_add_output", "tx_remove_input", "tx_remove_output", "tx_complete",
+    "tx_signatures", "tx_init_rbf", "tx_ack_rbf", "tx_abort", "splice_locked", "splice_init", "splice_ack",
+    "start_batch",
+}  # fmt: skip
 RENAMED = {"htlc_signatures": "htlc_signature", "encoded": "encoded_short_ids"}
 
 
@@ -195,6 +206,21 @@ def test_every_message_matches_the_published_tables(bolt: int) -> None:
         assert all(name == "htlc_maximum_msat" for name in expected[len(plain) :])
         checked += 1
     assert checked >= {1: 5, 2: 15, 7: 9}[bolt]
+
+
+@pytest.mark.parametrize(
+    ("value", "number", "fields_hex"),
+    [
+        (bolt2.Stfu(CHANNEL, 1), 2, "01"),
+        (bolt2.TxAddInput(CHANNEL, 2, b"", 1, 5, bytes(32)), 66, f"{2:016x} 0000 00000001 00000005 0020" + "00" * 32),
+        (bolt2.TxSignatures(CHANNEL, bytes(32), (b"\1\0", b"")), 71, "00" * 32 + "0002 00020100 0000"),
+        (bolt2.TxInitRbf(CHANNEL, 7, 253, -2, True), 72, "00000007 000000fd 0008fffffffffffffffe 0200"),
+        (bolt2.SpliceAck(CHANNEL, -1, b"\2" * 33), 81, "ff" * 8 + "02" * 33),
+        (bolt2.StartBatch(CHANNEL, 2, 132), 127, "0002 01020084"),
+    ],
+)  # fmt: skip
+def test_newer_messages_have_the_bytes_of_bolt_2(value, number, fields_hex) -> None:
+    assert codec.encode(value) == number.to_bytes(2, "big") + CHANNEL + bytes.fromhex(fields_hex)
 
 
 def _snake(name: str) -> str:
