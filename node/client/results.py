@@ -179,12 +179,13 @@ class Closing(Struct, frozen=True):
 
 
 class NewInvoice(Struct, frozen=True):
-    """`preimage` is set only for a hold invoice whose preimage the node knows."""
+    """`preimage` is set only for a hold invoice whose preimage the node knows, `warning` if paying may fail."""
 
     payment_hash: str
     bolt11: str
     number: int
     preimage: str | None = None
+    warning: str | None = None
 
 
 class InvoiceHtlc(Struct, frozen=True):

@@ -391,17 +391,21 @@ def invoice(
     description: Annotated[str, typer.Option("--for", help="Description shown to the payer.")] = "",
     expiry_s: Annotated[int, typer.Option(min=1, help="Seconds until the invoice expires.")] = 3_600,
     as_json: AsJson = False,
+    private: Annotated[bool, typer.Option("--private", help="Add route hints for private channels.")] = False,
 ) -> None:
     """Create an invoice."""
     made = node.invoice(
         amount_msat=None if sat is None else parse_msat(sat, "amount"),
         description=description,
         expiry_s=expiry_s,
+        private=private,
     )
     if as_json:
         print_json(made)
         return
     typer.echo(made["bolt11"])
+    if "warning" in made:
+        typer.secho(f"warning: {printable(made['warning'])}", fg="yellow", err=True)
 
 
 def payments(node: CommandClient, count: Count = SHOWN, as_json: AsJson = False) -> None:

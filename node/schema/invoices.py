@@ -29,12 +29,16 @@ else:
 
 
 class CreatedInvoice(TypedDict):
-    """A new invoice. It has `preimage` only if it is a hold invoice whose preimage the node knows."""
+    """A new invoice. It has `preimage` only if it is a hold invoice whose preimage the node knows.
+
+    It has `warning` if the channels that a payer can find cannot receive the amount now.
+    """
 
     payment_hash: str
     bolt11: str
     number: int
     preimage: NotRequired[str]
+    warning: NotRequired[str]
 
 
 class InvoiceHtlcInfo(TypedDict):

@@ -176,11 +176,10 @@ class Announcer:
         )
 
     def route_hints(self) -> tuple[tuple[Bolt11RouteHintHop, ...], ...]:
-        """How to reach us over unannounced channels, where no announced one does."""
+        """How to reach us while no channel is announced, which for a public one takes six blocks."""
         records = [r for r in self._channels.by_id.values() if r.channel.is_usable]
         if any(record.channel.announcement.remote_signatures is not None for record in records):
             return ()
-        records = [record for record in records if not record.channel.announce]
         records.sort(key=lambda record: receivable_msat(record.channel), reverse=True)  # bolt11.fields.order
         hints = [hint for record in records if (hint := self._hint(record)) is not None]
         return tuple((hint,) for hint in hints[:MAX_HINTS])  # bolt11.fields.hints

@@ -19,14 +19,17 @@ KEPT_S = 30 * 86_400  # after it has ended: longer than an HTLC that pays it can
 
 
 class OfferRequirements(Struct, frozen=True):
-    """The introduction nodes and inbound liquidity that an offer needs in order to work."""
+    """The introduction nodes and the liquidity that an offer or a refund needs in order to work."""
 
     introduction_nodes: tuple[bytes, ...]  # none: it names this node
     inbound_msat: int
+    outbound_msat: int = 0  # of a refund
 
     @classmethod
-    def of(cls, paths: Iterable[BlindedPath], inbound_msat: int | None) -> "OfferRequirements":
-        return cls(tuple(path.first_node_id for path in paths), inbound_msat or 0)
+    def of(
+        cls, paths: Iterable[BlindedPath], inbound_msat: int | None, outbound_msat: int = 0
+    ) -> "OfferRequirements":
+        return cls(tuple(path.first_node_id for path in paths), inbound_msat or 0, outbound_msat)
 
 
 class StoredOffer(Struct, frozen=True, kw_only=True):

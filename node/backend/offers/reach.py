@@ -4,10 +4,10 @@ from collections import Counter
 from functools import cached_property
 from typing import NamedTuple
 
-from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.offers.offer_table import OfferRequirements
 from node.backend.peers.message_paths import OnionMessagePaths
-from node.channel.limits import receivable_msat
+from node.channel.limits import receivable_msat, spendable_msat
 from node.channel.model import SAT, ChannelLifecycle
 from node.gossip.graph import NetworkGraph
 
@@ -34,14 +34,24 @@ class OfferReachability:
         nodes = needs.introduction_nodes
         if nodes not in self._of_paths:
             self._of_paths[nodes] = self._path_problem(nodes)
-        if self._of_paths[nodes] or not receives:
+        if self._of_paths[nodes]:
             return self._of_paths[nodes]
+        if not receives:
+            return self._outbound_problem(needs.outbound_msat)
         inbound_msat = sum(self._inbound_msat[each] for each in {None, *nodes})
         if max(1, needs.inbound_msat) <= inbound_msat:
             return None
         return OfferProblem(
             f"the channels with connected public peers can receive only {inbound_msat // SAT:,} sat",
             "reconnect to your peers, or get inbound liquidity: spend, or have a public peer open a channel",
+        )
+
+    def _outbound_problem(self, amount_msat: int) -> OfferProblem | None:
+        if max(1, amount_msat) <= self._outbound_msat:
+            return None
+        return OfferProblem(
+            f"the channels with connected peers can send only {self._outbound_msat // SAT:,} sat",
+            "reconnect to your peers, or open a channel",
         )
 
     def _path_problem(self, nodes: tuple[bytes, ...]) -> OfferProblem | None:
@@ -71,14 +81,25 @@ class OfferReachability:
         return None
 
     @cached_property
+    def _present(self) -> list[ChannelRecord]:
+        """The channels that are usable, or whose peer is expected back at once."""
+        return [
+            record
+            for record in self._channels.by_id.values()
+            if record.channel.is_usable
+            or (record.channel.phase is ChannelLifecycle.NORMAL and self._ways.is_present(record.node_id))
+        ]
+
+    @cached_property
+    def _outbound_msat(self) -> int:
+        return sum(spendable_msat(record.channel, self._channels.policy) for record in self._present)
+
+    @cached_property
     def _inbound_msat(self) -> Counter[bytes | None]:
         """By private peer, which an invoice names only if its offer does. None: of all public peers."""
         found = Counter[bytes | None]()
-        for record in self._channels.by_id.values():
+        for record in self._present:
             channel, peer = record.channel, record.node_id
-            if channel.is_usable or (
-                channel.phase is ChannelLifecycle.NORMAL and self._ways.is_present(peer)
-            ):
-                is_public = channel.announcement.remote_signatures is not None or peer in self._graph.nodes
-                found[None if is_public else peer] += receivable_msat(channel)
+            is_public = channel.announcement.remote_signatures is not None or peer in self._graph.nodes
+            found[None if is_public else peer] += receivable_msat(channel)
         return found

@@ -41,7 +41,8 @@ class OwnRefund(StoredOffer, frozen=True, kw_only=True):
         return request.InvoiceRequest(self.raw, decode_tlvs(InvoiceRequestFields, self.raw))
 
     def read_needs(self) -> OfferRequirements:
-        return OfferRequirements.of(self.request.fields.invreq_paths or (), None)
+        fields = self.request.fields
+        return OfferRequirements.of(fields.invreq_paths or (), None, fields.invreq_amount or 0)
 
 
 class RefundInProgress(NamedTuple):
@@ -112,7 +113,7 @@ class RefundPayer:
             created_s=parts.runtime.now(),
             expires_at_s=expires_at_s,
             max_fee_msat=max_fee_msat,
-            needs=OfferRequirements.of(paths, None),
+            needs=OfferRequirements.of(paths, None, amount_msat),
         )
         await self.table.add(own)
         return own

@@ -21,6 +21,7 @@ from node.backend.store.tables import (
     secret_tag,
 )
 from node.channel.limits import receivable_msat
+from node.channel.model import SAT
 from node.errors import DoesNotExist, Invalid
 from node.payment.bolt12 import origin
 from node.payment.fallback import fallback_of
@@ -92,6 +93,7 @@ class InvoiceHandlers(Handlers):
             else arguments.hex_bytes(description_hash, "description_hash")
         )
         hints, network = route_arguments.route_hints(route_hints or ()), self._node.invoice_network
+        hints = self._with_private_channels(hints, amount_msat) if private else hints
         row = await self._node.receiving.invoice(
             amount_msat,
             about,
@@ -99,7 +101,7 @@ class InvoiceHandlers(Handlers):
             sale,
             min_final_cltv_expiry_delta,
             description=description,
-            route_hints=self._with_private_channels(hints, amount_msat) if private else hints,
+            route_hints=hints,
             fallbacks=() if fallback_address is None else (fallback_of(fallback_address, network),),
         )
         made: CreatedInvoice = {
@@ -110,7 +112,27 @@ class InvoiceHandlers(Handlers):
         known = row.state.promise.preimage if row.state.promise else None
         if hold and known is not None:
             made["preimage"] = known.hex()
+        # the caller's hints may name a channel that an LSP has yet to open
+        if not route_hints and (warning := self._inbound_warning(hints, amount_msat or 1)):
+            made["warning"] = warning
         return made
+
+    def _inbound_warning(self, hints: RouteHints, amount_msat: int) -> str:
+        """Empty if the announced channels, and those of hinted peers, can receive the amount."""
+        hinted = {hint[-1].node_id for hint in hints or self._node.announcer.route_hints()}
+        known_msat = hidden_msat = 0
+        for record in self._node.channels.by_id.values():
+            channel = record.channel
+            if not channel.is_usable:
+                continue
+            if channel.announcement.remote_signatures is None and record.node_id not in hinted:
+                hidden_msat += receivable_msat(channel)
+            elif (known_msat := known_msat + receivable_msat(channel)) >= amount_msat:
+                return ""
+        remedy = "reconnect to your peers, or get inbound liquidity"
+        if known_msat + hidden_msat >= amount_msat:
+            remedy = "make the invoice with `private`, or wait until your public channels are announced"
+        return f"the channels that a payer can find can receive only {known_msat // SAT:,} sat now; {remedy}"
 
     def _with_private_channels(self, hints: RouteHints, amount_msat: int | None) -> RouteHints:
         """Each hint reveals a channel, so there are only enough for twice the amount, and only to peers that payers find."""

@@ -114,6 +114,8 @@ async def test_what_a_peer_asks_for_its_end_goes_into_our_invoices(chain, tmp_pa
     assert len(bench.backend.announcer.route_hints()) == 2, (
         "no payer finds the new one before its sixth block"
     )
+    unsigned = replace(unsigned, short_channel_id=bench.record(peer).channel.alias)
+    assert len(await hints(peer.half.keys.node_secret)) == 3, "so it is hinted too"
     await bench.drop()
 
 

@@ -83,6 +83,24 @@ def test_a_node_that_loses_its_last_announced_channel_is_told_and_blinds_new_off
     on_a_line(story)
 
 
+def test_a_refund_that_the_channels_cannot_send_is_named():
+    async def story(line):
+        small = await line["carol"].createrefund(**TEA)
+        large = await line["carol"].createrefund(**{**TEA, "amount_msat": 10**11})
+        (text,) = [each["text"] for each in await line["carol"].alarms() if "can send only" in each["text"]]
+        assert (large["refund_id"] in text, small["refund_id"] in text) == (True, False)
+
+    on_a_line(story)
+
+
+def test_an_invoice_that_payers_cannot_pay_comes_with_a_warning():
+    async def story(line):
+        assert "warning" not in await line["carol"].invoice(amount_msat=1_000)
+        assert "get inbound liquidity" in (await line["carol"].invoice(amount_msat=10**11))["warning"]
+
+    on_a_line(story)
+
+
 def test_answers_take_other_ways_when_a_relay_loses_them():
     async def story(line):
         await open_channels(line, ("dave", "alice"), ("dave", "carol"), announce=True)
