@@ -3,7 +3,7 @@
 Only a channel's first violation is reported, since later messages on it cannot be judged.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import assert_never
 
 from msgspec import Struct
@@ -16,6 +16,8 @@ from lnsim.conformance.commitment import (
     StaticChannelParams,
     signature_error,
 )
+from lnsim.conformance.fundings import Funding, FundingChecker, FundingMessage
+from lnsim.conformance.violation import PEER, US, require
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.wire import bolt2
@@ -74,7 +76,7 @@ class SideState:
         self.points.pop(self.revoked - KEPT, None)
 
 
-US, PEER = 0, 1
+MAX_BATCH = 20
 MAX_EXPIRY = 500_000_000
 INVALID_ONION_BLINDING = 0xC000 | 24
 
@@ -91,11 +93,8 @@ Turn = (
     | bolt2.ChannelReady
     | bolt2.ChannelReestablish
     | bolt2.Shutdown
+    | bolt2.StartBatch
 )
-
-
-class BoltViolation(Exception):  # noqa: N818 - a finding, not a fault of ours
-    """A broken rule, in the BOLT's wording where it has one."""
 
 
 class ChannelChecker:
@@ -108,9 +107,19 @@ class ChannelChecker:
         opener: int,
         feerate_per_kw: int,
         push_msat: int,
+        *,
+        channel_id: bytes = b"",
+        lower_node_id: int = US,
     ) -> None:
+        """A dual-funded channel has a `channel_id`, and `terms` without a funding."""
         txid, index = terms.funding_txid, terms.funding_index.to_bytes(2, "big")
-        self.channel_id = txid[:-2] + bytes(a ^ b for a, b in zip(txid[-2:], index, strict=True))
+        self.channel_id = channel_id or txid[:-2] + bytes(
+            a ^ b for a, b in zip(txid[-2:], index, strict=True)
+        )
+        self.fundings = FundingChecker(terms, opener, lower_node_id)
+        # the batch that each side is sending: its size, and its messages so far
+        self._batches: dict[int, tuple[int, list[bolt2.CommitmentSigned]]] = {}
+        self._signed_at_lock = [0, 0]  # by each side, when the last splice locked
         self.terms = terms
         self.halves = halves
         self.is_open = True
@@ -127,15 +136,37 @@ class ChannelChecker:
 
     def open(self, by: int, signature: bytes) -> None:
         """Check one side's signature for the other's first commitment. Raises BoltViolation."""
-        self._check(by, SignedUpdateCounts(), 0, signature, ())
+        self._check(by, self.fundings.current, SignedUpdateCounts(), 0, signature, ())
 
     def reconnect(self) -> None:
         """A new connection: each side must send channel_reestablish first."""
         self._returning.clear()
         self._ready_first.clear()
+        self._batches.clear()
+        self.fundings.reconnect()
 
-    def hear(self, by: int, message: Update | Turn) -> None:
+    def hear(self, by: int, message: Update | Turn | FundingMessage) -> None:
         """Check one message of side `by`. Raises BoltViolation."""
+        before = self.fundings.current
+        if isinstance(message, Update):
+            self.fundings.check_may_update(by, "an update")
+        if isinstance(message, Update | Turn):
+            self._hear(by, message)
+        else:
+            self._check_may_negotiate(by, message)
+            self.fundings.hear(by, message)
+        if self.fundings.current is not before:
+            self._signed_at_lock = [half.signed for half in self.halves]
+
+    def _check_may_negotiate(self, by: int, message: FundingMessage) -> None:
+        own, other = self.halves[by], self.halves[1 - by]
+        if isinstance(message, bolt2.Stfu):
+            committed = min(own.covered[other.revoked].own, other.covered[own.revoked].others)
+            require(committed == own.said, "stfu while an update of its own is pending")
+        elif isinstance(message, bolt2.SpliceInit):
+            require(not own.is_leaving, "splice_init after shutdown")
+
+    def _hear(self, by: int, message: Update | Turn) -> None:
         match message:
             case bolt2.UpdateAddHtlc():
                 self._add(by, message)
@@ -146,17 +177,23 @@ class ChannelChecker:
             case bolt2.UpdateFee():
                 self._fee(by, message.feerate_per_kw)
             case bolt2.CommitmentSigned():
-                self._sign(by, message)
+                self._collect(by, message)
+            case bolt2.StartBatch():
+                require(1 < message.batch_size <= MAX_BATCH, f"a batch of {message.batch_size}")
+                require(message.message_type == bolt2.CommitmentSigned.number, "a batch of another type")
+                self._batches[by] = message.batch_size, []
             case bolt2.RevokeAndAck():
                 self._revoke(by, message)
             case bolt2.ChannelReady():
                 self.halves[by].points[1] = message.second_per_commitment_point
                 self._owing_ready.discard(by)
+                self.fundings.ready(by)
                 if self._returning and by not in self._returning:
                     self._ready_first.add(by)
             case bolt2.ChannelReestablish():
                 self._return(by, message)
             case bolt2.Shutdown():
+                self.fundings.check_may_shut_down()
                 self.halves[by].is_leaving = True
             case _:
                 assert_never(message)
@@ -185,10 +222,12 @@ class ChannelChecker:
         )
         in_flight_msat = sum(h.amount_msat for h in offered)
         require(in_flight_msat <= other.party.max_in_flight_msat, f"{in_flight_msat} msat in flight")
-        left_msat = self._balances(self._next(by), by)[by]
-        require(
-            left_msat >= other.party.reserve_sat * 1_000, f"{left_msat} msat are left, less than its reserve"
-        )
+        for funding in self.fundings.live:
+            self._check_reserve(by, funding, self._balances(self._next(by), by, funding)[by])
+
+    def _check_reserve(self, side: int, funding: Funding, left_msat: int) -> None:
+        other = funding.terms.accepter if side == self._opener else funding.terms.opener
+        require(left_msat >= other.reserve_sat * 1_000, f"{left_msat} msat are left, less than its reserve")
 
     def _fail(self, by: int, message: bolt2.UpdateFailHtlc | bolt2.UpdateFailMalformedHtlc) -> None:
         """Inside a blinded path all failures look alike."""
@@ -254,7 +293,30 @@ class ChannelChecker:
         own, other = self.halves[by], self.halves[1 - by]
         return SignedUpdateCounts(own.said, other.covered[own.revoked].own)
 
-    def _sign(self, by: int, message: bolt2.CommitmentSigned) -> None:
+    def is_amid_batch(self, by: int) -> bool:
+        return by in self._batches
+
+    def _collect(self, by: int, message: bolt2.CommitmentSigned) -> None:
+        if by in self._batches:
+            size, messages = self._batches[by]
+            messages.append(message)
+            if len(messages) == size:
+                self._sign(by, self._batches.pop(by)[1])
+        elif (attempt := self.fundings.commits_to(by, message.funding_txid)) is not None:
+            assert attempt.funding is not None, "the transaction is complete"
+            own = self.halves[by]
+            covered, funding = own.covered[own.signed], attempt.funding
+            balances_msat = self._balances(covered, by, funding)
+            require(min(balances_msat) >= 0, "a signature for a splice that takes more than a balance")
+            for index, output in enumerate(attempt.tx.outputs):
+                if index != funding.terms.funding_index and attempt.contributions_sat[output.by] < 0:
+                    self._check_reserve(output.by, funding, balances_msat[output.by])
+            self._check(by, funding, covered, own.signed, message.signature, message.htlc_signatures)
+        else:
+            self._sign(by, [message])
+
+    def _sign(self, by: int, messages: Sequence[bolt2.CommitmentSigned]) -> None:
+        """The next commitment, with a message for each funding."""
         own, other = self.halves[by], self.halves[1 - by]
         covered = self._next(by)
         require(
@@ -264,18 +326,24 @@ class ChannelChecker:
         require(
             other.revoked == own.signed, "a commitment_signed while a revoke_and_ack is owed for the last"
         )
-        self._check(by, covered, own.signed + 1, message.signature, message.htlc_signatures)
+        # it has revoked for a signature that came after the other's splice_locked
+        knows_lock = own.revoked > self._signed_at_lock[1 - by]
+        txids = [message.funding_txid for message in messages]
+        fundings = self.fundings.check_signs_for(by, txids, knows_lock=knows_lock)
+        for funding, message in zip(fundings, messages, strict=True):
+            self._check(by, funding, covered, own.signed + 1, message.signature, message.htlc_signatures)
         own.sign(covered)
 
     def _check(
         self,
         by: int,
+        funding: Funding,
         covered: SignedUpdateCounts,
         number: int,
         signature: bytes,
         htlc_signatures: tuple[bytes, ...],
     ) -> None:
-        balances_msat, other = self._balances(covered, by), 1 - by
+        balances_msat, other = self._balances(covered, by, funding), 1 - by
         state = CommitmentSpec(
             number=number,
             point=self.halves[other].points[number],
@@ -288,7 +356,7 @@ class ChannelChecker:
             ),
         )
         wrong = signature_error(
-            self.terms, state, signature, htlc_signatures, of_opener=other == self._opener
+            funding.terms, state, signature, htlc_signatures, of_opener=other == self._opener
         )
         require(not wrong, f"signatures: {wrong}")
 
@@ -308,10 +376,10 @@ class ChannelChecker:
             if htlc.added < said[htlc.by] and not is_gone:
                 yield htlc
 
-    def _balances(self, covered: SignedUpdateCounts, by: int) -> list[int]:
+    def _balances(self, covered: SignedUpdateCounts, by: int, funding: Funding) -> list[int]:
         """Our balance and the peer's, in a commitment that this side signs."""
         said = (covered.own, covered.others) if by == US else (covered.others, covered.own)
-        found = list(self._base_msat)
+        found = [msat + 1_000 * sat for msat, sat in zip(self._base_msat, funding.added_sat, strict=True)]
         for htlc in self.htlcs:
             if htlc.added < said[htlc.by]:
                 found[htlc.by] -= htlc.amount_msat
@@ -361,9 +429,11 @@ class ChannelChecker:
         require(
             message.your_last_per_commitment_secret == secret, "your_last_per_commitment_secret is another"
         )
+        self.fundings.check_reestablish(by, message)
         self._returning[by] = message
         if len(self._returning) == 2:
             is_unused = all(each.next_commitment_number == 1 for each in self._returning.values())
+            is_unused &= not self.fundings.resume(self._returning)
             self._owing_ready = {US, PEER} - self._ready_first if is_unused else set()
             self._ready_first.clear()
             for side in (US, PEER):
@@ -388,9 +458,3 @@ class ChannelChecker:
                 htlc.removed, htlc.is_paid = None, False
         if side == self._opener:
             self._feerates = [(place, rate) for place, rate in self._feerates if place < own.said]
-
-
-def require(holds: bool, broken: str) -> None:
-    """Raises BoltViolation unless the condition holds."""
-    if not holds:
-        raise BoltViolation(broken)

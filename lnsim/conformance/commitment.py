@@ -88,7 +88,7 @@ def signature_error(
     sequence, locktime = _number(terms, state.number)
     outpoint = terms.funding_txid + terms.funding_index.to_bytes(4, "little")
     paid = _serialized(outputs)
-    funding = _multisig(holder.funding, other.funding)
+    funding = funding_script(holder.funding, other.funding)
     digest = _digest(outpoint, sequence, funding, terms.funding_sat, paid, locktime, ALL)
     if not verify(other.funding, digest, signature):
         return f"its signature is not that of commitment {state.number} as BOLT 3 has it"
@@ -189,7 +189,7 @@ def _digest(
 # scripts
 
 
-def _multisig(one: bytes, other: bytes) -> bytes:
+def funding_script(one: bytes, other: bytes) -> bytes:
     return TWO + _push(min(one, other)) + _push(max(one, other)) + TWO + CHECKMULTISIG
 
 

@@ -5,18 +5,11 @@ from collections.abc import Callable
 import msgspec
 from msgspec import Struct
 
-from lnsim.conformance.channel import (
-    PEER,
-    US,
-    BoltViolation,
-    ChannelChecker,
-    SideState,
-    TrackedHtlc,
-    Turn,
-    Update,
-    require,
-)
+from lnsim.conformance.channel import ChannelChecker, SideState, TrackedHtlc, Turn, Update
 from lnsim.conformance.commitment import SideParams, StaticChannelParams
+from lnsim.conformance.fundings import FundingMessage, Proposal
+from lnsim.conformance.violation import PEER, US, BoltViolation, require
+from node.crypto.hashes import sha256
 from node.link import frames
 from node.link.messages import CloseSession, HandshakeEstablished, HeldSessions, Hello, SessionEnded
 from node.wire import bolt1, bolt2
@@ -106,7 +99,8 @@ def _join(
 
 
 SessionName = tuple[str, int]  # the frontend's, and its number there
-Opening = tuple[bolt2.OpenChannel, bolt2.AcceptChannel]
+Offer = bolt2.OpenChannel | bolt2.OpenChannel2
+Acceptance = bolt2.AcceptChannel | bolt2.AcceptChannel2
 FIRST_CHANNEL_MESSAGE, LAST_CHANNEL_MESSAGE = 32, 136
 
 
@@ -115,6 +109,7 @@ class TappedSession(msgspec.Struct):
 
     node_id: bytes
     received: int = 0  # messages are resent to a backend that may have missed them
+    batching: dict[int, ChannelChecker] = {}  # by side: the channel whose batch it is sending
 
 
 class ConformanceChecker:
@@ -125,10 +120,11 @@ class ConformanceChecker:
         self._complain = complain
         self._forwards = forwards
         self._sessions: dict[SessionName, TappedSession] = {}
-        self._offers: dict[tuple[bytes, bytes], tuple[int, bolt2.OpenChannel]] = {}
+        self._offers: dict[tuple[bytes, bytes], tuple[int, Offer]] = {}
         self._accepted: dict[tuple[bytes, bytes], bolt2.AcceptChannel] = {}
         self._channels: dict[bytes, ChannelChecker] = {}
         self._spoken_in: dict[bytes, SessionName] = {}  # by channel
+        self.node_id = b""  # of the node: it decides who signs first if both add the same amount
         self.checked = 0  # commitments
         # hears each update_fail_htlc: channel, HTLC id, reason, and whether the node sent it
         self.on_failure: Callable[[bytes, int, bytes, bool], None] = lambda *_: None
@@ -154,17 +150,21 @@ class ConformanceChecker:
         session = self._sessions.get(name)
         if session is not None and sequence > session.received:
             session.received = sequence
-            self._message(name, session.node_id, PEER, raw)
+            self._message(name, session, PEER, raw)
 
     def said(self, name: SessionName, raw: bytes) -> None:
         session = self._sessions.get(name)
         if session is not None:
-            self._message(name, session.node_id, US, raw)
+            self._message(name, session, US, raw)
 
     # messages
 
-    def _message(self, name: SessionName, node_id: bytes, by: int, raw: bytes) -> None:
-        if not FIRST_CHANNEL_MESSAGE <= int.from_bytes(raw[:2], "big") <= LAST_CHANNEL_MESSAGE:
+    def _message(self, name: SessionName, session: TappedSession, by: int, raw: bytes) -> None:
+        node_id, number = session.node_id, int.from_bytes(raw[:2], "big")
+        batching = session.batching.pop(by, None)
+        if batching and (number, raw[2:34]) != (bolt2.CommitmentSigned.number, batching.channel_id):
+            self._report(batching.channel_id, node_id, by, f"a message of type {number} within a batch")
+        if not FIRST_CHANNEL_MESSAGE <= number <= LAST_CHANNEL_MESSAGE and number != bolt2.Stfu.number:
             if raw[:2] == bolt1.Error.number.to_bytes(2, "big"):
                 self._close(raw[2:34])  # from here on the chain decides
             return
@@ -177,14 +177,26 @@ class ConformanceChecker:
             self._rules(name, node_id, by, message)
         except BoltViolation as broken:
             channel_id = getattr(message, "channel_id", b"") or getattr(message, "temporary_channel_id", b"")
-            self._close(channel_id)
-            who = "the node" if by == US else f"peer {node_id.hex()[:8]}"
-            self._complain(f"BOLT 2, channel {channel_id.hex()[:8]}: {who} sent {broken}")
+            self._report(channel_id, node_id, by, str(broken))
+        dialogue = self._channels.get(raw[2:34])
+        if dialogue and dialogue.is_amid_batch(by) and self._spoken_in.get(dialogue.channel_id) == name:
+            session.batching[by] = dialogue
+
+    def _report(self, channel_id: bytes, node_id: bytes, by: int, broken: str) -> None:
+        self._close(channel_id)
+        who = "the node" if by == US else f"peer {node_id.hex()[:8]}"
+        self._complain(f"BOLT 2, channel {channel_id.hex()[:8]}: {who} sent {broken}")
 
     def _rules(self, name: SessionName, node_id: bytes, by: int, message: Message) -> None:
         match message:
             case bolt2.OpenChannel():
                 self._offers[node_id, message.temporary_channel_id] = by, message
+            case bolt2.OpenChannel2():
+                derived = _dual_funded_id(message.revocation_basepoint, bytes(33))
+                require(message.temporary_channel_id == derived, "a temporary_channel_id that is not derived")
+                self._offers[node_id, message.temporary_channel_id] = by, message
+            case bolt2.AcceptChannel2():
+                self._begin_dual_funded(name, node_id, message)
             case bolt2.AcceptChannel():
                 self._accepted[node_id, message.temporary_channel_id] = message
             case bolt2.FundingCreated():
@@ -201,7 +213,7 @@ class ConformanceChecker:
                     self._spoken_in[message.channel_id] = name
                     dialogue.reconnect()
                 self.checked += isinstance(message, bolt2.CommitmentSigned)
-                assert isinstance(message, Update | Turn), "the others were dealt with"
+                assert isinstance(message, Update | Turn | FundingMessage), "the others were dealt with"
                 dialogue.hear(by, message)
                 if self._forwards is not None:
                     _compare(self._forwards, dialogue, by, message)
@@ -215,23 +227,68 @@ class ConformanceChecker:
         if key not in self._offers or key not in self._accepted:
             return
         (opener, offer), accept = self._offers.pop(key), self._accepted.pop(key)
-        features = Features.from_bytes(offer.channel_type or b"")
-        terms = StaticChannelParams(
-            has_anchors=features.supports(Feature.OPTION_ANCHORS),
-            funding_txid=message.funding_txid,
-            funding_index=message.funding_output_index,
-            funding_sat=offer.funding_satoshis,
-            opener=_party(offer),
-            accepter=_party(accept),
+        require(isinstance(offer, bolt2.OpenChannel), "funding_created for open_channel2")
+        assert isinstance(offer, bolt2.OpenChannel)
+        terms = _terms(
+            offer, accept, message.funding_txid, message.funding_output_index, offer.funding_satoshis
         )
-        one, other = (SideState(_party(each), each.first_per_commitment_point) for each in (offer, accept))
-        halves = (one, other) if opener == US else (other, one)
-        dialogue = ChannelChecker(terms, halves, opener, offer.feerate_per_kw, offer.push_msat)
+        dialogue = ChannelChecker(
+            terms,
+            _halves(opener, offer, accept),
+            opener,
+            offer.feerate_per_kw,
+            offer.push_msat,
+            lower_node_id=US if self.node_id < node_id else PEER,
+        )
         self._channels[dialogue.channel_id] = dialogue
         dialogue.open(opener, message.signature)
 
+    def _begin_dual_funded(self, name: SessionName, node_id: bytes, accept: bolt2.AcceptChannel2) -> None:
+        if (key := (node_id, accept.temporary_channel_id)) not in self._offers:
+            return
+        opener, offer = self._offers.pop(key)
+        require(isinstance(offer, bolt2.OpenChannel2), "accept_channel2 for open_channel")
+        assert isinstance(offer, bolt2.OpenChannel2)
+        require(accept.channel_type == offer.channel_type, "accept_channel2 with another channel_type")
+        dialogue = ChannelChecker(
+            _terms(offer, accept, b"", 0, 0),
+            _halves(opener, offer, accept),
+            opener,
+            offer.commitment_feerate_perkw,
+            0,
+            channel_id=_dual_funded_id(offer.revocation_basepoint, accept.revocation_basepoint),
+            lower_node_id=US if self.node_id < node_id else PEER,
+        )
+        self._channels[dialogue.channel_id], self._spoken_in[dialogue.channel_id] = dialogue, name
+        proposal = Proposal(
+            offer.funding_satoshis, offer.funding_feerate_perkw, offer.locktime, offer.funding_pubkey
+        )
+        dialogue.fundings.propose(opener, proposal)
+        dialogue.fundings.accept(1 - opener, accept.funding_satoshis, accept.funding_pubkey)
 
-def _compare(forwards: ForwardChecker, dialogue: ChannelChecker, by: int, message: Update | Turn) -> None:
+
+def _dual_funded_id(*revocation_basepoints: bytes) -> bytes:
+    return sha256(b"".join(sorted(revocation_basepoints)))
+
+
+def _terms(offer: Offer, accept: Acceptance, txid: bytes, index: int, sat: int) -> StaticChannelParams:
+    features = Features.from_bytes(offer.channel_type or b"")
+    return StaticChannelParams(
+        has_anchors=features.supports(Feature.OPTION_ANCHORS),
+        funding_txid=txid,
+        funding_index=index,
+        funding_sat=sat,
+        opener=_party(offer),
+        accepter=_party(accept),
+    )
+
+
+def _halves(opener: int, offer: Offer, accept: Acceptance) -> tuple[SideState, SideState]:
+    one, other = (SideState(_party(each), each.first_per_commitment_point) for each in (offer, accept))
+    return (one, other) if opener == US else (other, one)
+
+
+def _compare(forwards: ForwardChecker, dialogue: ChannelChecker, by: int, message: Message) -> None:
     """Check a new or failed HTLC against those in other channels."""
     match message:
         case bolt2.UpdateAddHtlc():
@@ -241,10 +298,13 @@ def _compare(forwards: ForwardChecker, dialogue: ChannelChecker, by: int, messag
                 forwards.fails(htlc)
 
 
-def _party(said: bolt2.OpenChannel | bolt2.AcceptChannel) -> SideParams:
+def _party(said: Offer | Acceptance) -> SideParams:
+    """The reserve of a dual-funded channel follows from its funding."""
     return SideParams(
         dust_limit_sat=said.dust_limit_satoshis,
-        reserve_sat=said.channel_reserve_satoshis,
+        reserve_sat=said.channel_reserve_satoshis
+        if isinstance(said, bolt2.OpenChannel | bolt2.AcceptChannel)
+        else 0,
         htlc_minimum_msat=said.htlc_minimum_msat,
         max_in_flight_msat=said.max_htlc_value_in_flight_msat,
         max_htlcs=said.max_accepted_htlcs,

@@ -201,7 +201,7 @@ class WorldCluster:
         window_bytes = self._world.random("credit").choice(WINDOWS_BYTES)
         backend.limits = replace(backend.limits, session_window_bytes=window_bytes)
         backend.graph_service.chunk_bytes = self._world.random("chunks").choice(CHUNKS_BYTES)
-        self.node_id = backend.node_id.hex()
+        self.node_id, self.neighbour.node_id = backend.node_id.hex(), backend.node_id
         return _BackendProgram(backend, partial(self._serve, backend, runtime))
 
     def _serve(self, backend: Backend, runtime: WorldRuntime) -> None:
