@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from node.channel.interactive.model import ContributionRequest, SharedTransaction
-from node.channel.model import Htlc
+from node.channel.model import Funding, Htlc
 from node.wire.bolt7 import ChannelAnnouncement
 from node.wire.codec import Message
 from node.wire.ids import ChannelId
@@ -78,6 +78,29 @@ class WatchFunding(Struct, frozen=True):
 
     txid: bytes
     output_index: int
+
+
+class WatchFundings(Struct, frozen=True):
+    """The channel's fundings have changed: watch each of them as for WatchFunding, and no other."""
+
+
+class SpliceSigned(Struct, frozen=True):
+    """We have sent tx_signatures for a splice, so it may confirm."""
+
+    funding: Funding
+
+
+class SpliceAborted(Struct, frozen=True):
+    """A splice was given up before we signed it."""
+
+    reason: str
+
+
+class FundingChanged(Struct, frozen=True):
+    """A splice is locked, or the chain has chosen another funding for a channel that has ended."""
+
+    previous: Funding
+    funding: Funding
 
 
 class PublishTx(Struct, frozen=True):
@@ -167,6 +190,7 @@ class ChannelFullyClosed(Struct, frozen=True):
 
 WalletEffect = Contribute | SignContribution | ReleaseContribution
 
+SpliceEffect = WatchFundings | SpliceSigned | SpliceAborted | FundingChanged
 Effect = (
     AssignChannelId
     | StoreChannel
@@ -178,6 +202,7 @@ Effect = (
     | ReleaseFunding
     | WalletEffect
     | WatchFunding
+    | SpliceEffect
     | PublishTx
     | CommandReply
     | ChannelBecameReady

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from node.channel.closing.model import ClosingFeerates
-from node.channel.interactive.model import Contribution
+from node.channel.interactive.model import Contribution, Outpoint
 from node.channel.parameters import NegotiatedFeatures
 from node.wire.codec import Message
 
@@ -101,6 +101,20 @@ class StartMutualClose(Struct, frozen=True):
     feerates: ClosingFeerates
 
 
+class StartSplice(Struct, frozen=True):
+    """Start a splice, or replace the pending one. The reply's value is its txid."""
+
+    command_id: int
+    amount_sat: int  # added to our balance; negative for a splice-out, and for a fee paid from the balance
+    feerate_per_kw: int
+    contribution: Contribution = Contribution()
+    is_rbf: bool = False
+
+
+class QuiescenceTimedOut(Struct, frozen=True):
+    """The channel has been quiescent, or on its way there, for too long."""
+
+
 class ForceClose(Struct, frozen=True):
     command_id: int
     reason: str
@@ -147,14 +161,19 @@ class FundingConfirmed(Struct, frozen=True):
     tx_index: int
     script: bytes
     amount_sat: int
+    outpoint: Outpoint | None = None  # of the funding that it is about; None: the current one
 
 
 class FundingUnconfirmed(Struct, frozen=True):
     """A reorg removed the funding transaction's block."""
 
+    outpoint: Outpoint | None = None
+
 
 class FundingDoubleSpent(Struct, frozen=True):
     """A transaction that conflicts with our funding, or with one of its ancestors, is irrevocably confirmed."""
+
+    outpoint: Outpoint | None = None
 
 
 class FundingSpent(Struct, frozen=True):
@@ -162,10 +181,13 @@ class FundingSpent(Struct, frozen=True):
 
     tx: bytes
     height: int = 0  # 0: in the mempool only, and may leave it again
+    outpoint: Outpoint | None = None
 
 
 class FundingUnspent(Struct, frozen=True):
     """The spend of the funding output is in no block and has left the mempool."""
+
+    outpoint: Outpoint | None = None
 
 
 class OutputSpent(Struct, frozen=True):

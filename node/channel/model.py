@@ -16,8 +16,12 @@ from node.bitcoin.formats import CommitmentFormat
 from node.bitcoin.transaction import txid
 from node.channel.closing.model import MutualCloseState
 from node.channel.flat_codec import FlatCodec
+from node.channel.interactive.construction import Construction
+from node.channel.interactive.model import Contribution, Outpoint, SharedTransaction
+from node.channel.interactive.signatures import Signing
 from node.channel.parameters import NegotiatedFeatures, PartyParams, format_of
 from node.crypto.shachain import Shachain
+from node.wire.bolt2 import CommitmentSigned
 from node.wire.features import ChannelType
 from node.wire.ids import ChannelId, NodeId
 
@@ -193,6 +197,112 @@ class FundingTxInfo(Struct, frozen=True):
         """The lowest block that can contain the funding or a spend of it."""
         return min(self.first_height, self.height or self.first_height)
 
+    @property
+    def outpoint(self) -> Outpoint:
+        return self.txid, self.output_index
+
+
+class SpliceTx(Struct, frozen=True):
+    """The transaction that spends one funding output and creates the next."""
+
+    signing: Signing
+    tx: bytes = b""  # signed by both; empty until the peer has signed
+    is_double_spent: bool = False
+
+    @property
+    def shared(self) -> SharedTransaction:
+        return self.signing.tx
+
+
+class Funding(Struct, frozen=True, kw_only=True):
+    """One funding output and what differs by it. HTLCs, feerates and commitment numbers are the channel's."""
+
+    info: FundingTxInfo
+    sat: int
+    index: int = 0  # how many splices lead to it; candidates that replace each other have the same
+    local_spliced_sat: int = 0  # our contributions to those splices
+    remote_pubkey: bytes = b""  # empty for an output of `unknown_tx`, until it is spent
+    local_reserve_sat: int = 0  # as in `Channel.local`: what the peer must keep
+    remote_reserve_sat: int = 0
+    # the last that were signed for it, which may be revoked if it is inactive
+    local_commit: LocalCommit | None = None
+    remote_commits: tuple[RemoteCommit, ...] = ()
+    splice: SpliceTx | None = None
+    unknown_tx: bytes = b""  # after a data loss: the spend that may be a splice with this funding output
+
+    @property
+    def outpoint(self) -> Outpoint:
+        return self.info.outpoint
+
+    @property
+    def short_channel_id(self) -> int | None:
+        info = self.info
+        return info.height << 40 | info.tx_index << 16 | info.output_index if info.height else None
+
+
+class Quiescence(Struct, frozen=True):
+    """The exchange of stfu, and the negotiation that it is for. We send no updates, and a disconnection ends it."""
+
+    is_initiator: bool = False
+    sent: bool = False
+    received: bool = False
+    is_aborting: bool = False  # our tx_abort is not echoed yet
+    command_id: int | None = None  # of the StartSplice to answer
+    splice_txid: bytes = b""  # once we have sent commitment_signed for it
+
+
+class SpliceAttempt(Struct, frozen=True, kw_only=True):
+    """A splice or an RBF of one, until we send tx_signatures."""
+
+    is_initiator: bool
+    is_rbf: bool
+    feerate_per_kw: int
+    amount_sat: int = 0  # our contribution to the funding output
+    contribution: Contribution = Contribution()
+    locktime: int | None = None  # set once splice_init or tx_init_rbf is sent or received
+    construction: Construction | None = None
+    funding: Funding | None = None  # from splice_ack on; its txid and `splice` are set by tx_complete
+    timeouts: int = 0
+
+    @property
+    def signing(self) -> Signing | None:
+        return self.funding.splice.signing if self.funding and self.funding.splice else None
+
+    @property
+    def is_committed(self) -> bool:
+        """Whether we have sent commitment_signed, so that the attempt outlives the connection."""
+        return self.funding is not None and bool(self.funding.remote_commits)
+
+
+class SignatureBatch(Struct, frozen=True):
+    """The commitment_signed messages received since start_batch."""
+
+    size: int
+    messages: tuple[CommitmentSigned, ...] = ()
+
+
+class Splicing(Struct, frozen=True, kw_only=True):
+    """A channel's fundings other than the current one, and the negotiation of the next."""
+
+    # of the current funding, as in `Funding`
+    current: SpliceTx | None = None  # dropped once it is irrevocably confirmed
+    index: int = 0
+    local_spliced_sat: int = 0
+
+    candidates: tuple[Funding, ...] = ()  # unlocked splices, oldest first; every update is signed for each
+    inactive: tuple[Funding, ...] = ()  # no longer signed for, but watched until no reorg can revive them
+    attempt: SpliceAttempt | None = None
+    contribution: Contribution = Contribution()  # ours to the newest candidate, for the peer's RBF
+    batch: SignatureBatch | None = None
+    lock_sent: bytes = b""  # txids of the last splice_locked for a candidate
+    lock_received: bytes = b""
+    disowned_txid: bytes = b""  # a candidate that the peer gave up although it has our tx_signatures
+    opening_reserves_sat: tuple[int, int] | None = None  # of `Channel.local` and `Channel.remote`
+    former_short_channel_ids: tuple[int, ...] = ()
+
+
+NEVER_SPLICED = Splicing()
+
 
 class OpeningParams(Struct, frozen=True):
     """Parameters that are needed only until the funding is signed."""
@@ -355,6 +465,10 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     # the deferred close is due to the peer's error, which it would only repeat if we reestablished
     has_peer_error: bool = False
 
+    # `funding`, its commitments and the totals are those of the current funding: see `node.channel.fundings`
+    splicing: Splicing = NEVER_SPLICED
+    quiescence: Quiescence | None = None
+
     @property
     def form(self) -> CommitmentFormat:
         """The commitment format."""
@@ -371,7 +485,19 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     @property
     def funding_outpoints(self) -> tuple[tuple[bytes, int], ...]:
         """Every output that may be the channel's funding on chain."""
-        return () if self.funding is None else ((self.funding.txid, self.funding.output_index),)
+        others = (each.outpoint for each in (*self.splicing.candidates, *self.splicing.inactive))
+        return () if self.funding is None else (self.funding.outpoint, *others)
+
+    @property
+    def needs_splice_messages(self) -> bool:
+        """Whether a splice is being signed or is not locked, so that the peer may send messages of option_splice."""
+        attempt = self.splicing.attempt
+        return bool(self.splicing.candidates) or (attempt is not None and attempt.is_committed)
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether a splice holds up new HTLCs. It is brief with an honest peer, so the channel stays usable."""
+        return self.quiescence is not None or bool(self.splicing.disowned_txid)
 
     @property
     def total_msat(self) -> int:
@@ -396,7 +522,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def is_usable(self) -> bool:
-        """Whether HTLCs can be added now."""
+        """Whether HTLCs can be added now, or as soon as it is no longer `is_paused`."""
         return (
             self.phase is ChannelLifecycle.NORMAL
             and self.link is PeerConnectivity.ONLINE
@@ -477,6 +603,8 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
             self.phase in STEADY
             and not self.restart.is_old_copy
             and self.remote_next is None
+            and self.quiescence is None
+            and self.splicing.batch is None
             and len(self.feerates) <= 1
             and all(htlc.state is UpdateState.COMMITTED for htlc in self.offered.values())
             and all(htlc.state is UpdateState.COMMITTED for htlc in self.received.values())

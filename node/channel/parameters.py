@@ -23,6 +23,8 @@ class NegotiatedFeatures(Struct, frozen=True):
     zero_conf: bool = False
     route_blinding: bool = False
     attribution: bool = False
+    quiesce: bool = False
+    splice: bool = False
 
 
 def negotiated(ours: Features, theirs: Features) -> NegotiatedFeatures:
@@ -140,3 +142,5 @@ class ChannelAcceptanceLimits(Struct, frozen=True, kw_only=True):
     # from the current wallet, since the one that a channel was opened with may be lost; None without a wallet
     shutdown_script: bytes | None = b""
     close_depth: int = 6  # confirmations after which a mutual close is final
+    accepts_splices: bool = True
+    splice_depth: int = 3  # the fewest confirmations before splice_locked

@@ -13,6 +13,7 @@ from msgspec import DecodeError, Struct
 from msgspec.msgpack import Decoder, Encoder
 from msgspec.structs import replace
 
+from node.channel.fundings import for_backup
 from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, FundingTxInfo, PeerConnectivity
 from node.channel.opening import channel_id_of
 from node.channel.parameters import NegotiatedFeatures, PartyParams
@@ -70,6 +71,7 @@ _DECODER = Decoder(StaticBackup)
 
 def backup_of(ch: Channel, key_index: int, address: str) -> ChannelBackup | None:
     """The backup of a channel; None if it is unfunded or fully closed."""
+    ch = for_backup(ch)
     over = ch.phase in OPENING or ch.phase in {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN}
     if over or ch.is_pending_inbound or ch.funding is None:
         return None

@@ -48,6 +48,7 @@ RareEffect = (
     | fx.ReleaseFunding
     | fx.WalletEffect
     | fx.WatchFunding
+    | fx.SpliceEffect
     | fx.PublishTx
     | fx.ChannelBecameReady
     | fx.AnnounceChannel
@@ -429,6 +430,8 @@ class ChannelRegistry:
                 self.contributor.run(record, effect)
             case fx.WatchFunding():
                 journal.publish(partial(handler.watch_funding, record, effect))
+            case fx.WatchFundings() | fx.SpliceSigned() | fx.SpliceAborted() | fx.FundingChanged():
+                self._sort(record)
             case fx.PublishTx(tx, why):
                 journal.write(PUBLISHES.add, *BroadcastRow(txid(tx), tx, why))
                 journal.publish(partial(handler.publish, tx, why))

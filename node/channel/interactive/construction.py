@@ -30,11 +30,12 @@ MAX_PREVTX_BYTES = 65_535 - 52  # what fits into tx_add_input
 
 
 class Construction(Struct, frozen=True):
-    """A negotiation under way. `inputs` and `outputs` include ours that are still in `unsent`."""
+    """A negotiation under way. `inputs` and `outputs` include ours that are not sent yet."""
 
     parameters: TxParameters
     previous: tuple[SharedTransaction, ...]
-    unsent: tuple[bolt2.TxAddInput | bolt2.TxAddOutput, ...]
+    unsent_inputs: tuple[bolt2.TxAddInput, ...]
+    unsent_outputs: tuple[bolt2.TxAddOutput, ...]
     inputs: tuple[AddedInput, ...]
     outputs: tuple[AddedOutput, ...]
     is_complete_sent: bool = False  # our last message was tx_complete
@@ -54,20 +55,22 @@ def start(
     if parameters.is_initiator:  # bolt2.tx_add_output.funding
         wanted = (TxOut(parameters.funding_sat, parameters.funding_script), *wanted)
     serial_ids = iter(_serial_ids(parameters, seed, 1 + len(contribution.inputs) + len(wanted)))
-    unsent: list[bolt2.TxAddInput | bolt2.TxAddOutput] = []
+    add_inputs, add_outputs = [], []
     inputs, outputs = [], []
     sequence = REPLACEABLE_SEQUENCE  # bolt2.tx_add_input.our_sequence
     if shared is not None and parameters.is_initiator:
         serial_id, spent = next(serial_ids), TxOut(shared.sat, shared.script)
-        unsent.append(bolt2.TxAddInput(channel_id, serial_id, b"", shared.vout, sequence, shared.txid))
+        add_inputs.append(bolt2.TxAddInput(channel_id, serial_id, b"", shared.vout, sequence, shared.txid))
         inputs.append(AddedInput(serial_id, True, shared.txid, shared.vout, sequence, spent, is_shared=True))
     for each, serial_id in zip(contribution.inputs, serial_ids, strict=False):
-        unsent.append(bolt2.TxAddInput(channel_id, serial_id, each.prevtx, each.vout, sequence))
+        add_inputs.append(bolt2.TxAddInput(channel_id, serial_id, each.prevtx, each.vout, sequence))
         inputs.append(AddedInput(serial_id, True, *each.outpoint, sequence, each.output))
     for output, serial_id in zip(wanted, serial_ids, strict=False):
-        unsent.append(bolt2.TxAddOutput(channel_id, serial_id, output.sat, output.script))
+        add_outputs.append(bolt2.TxAddOutput(channel_id, serial_id, output.sat, output.script))
         outputs.append(AddedOutput(serial_id, True, output))
-    state = Construction(parameters, previous, tuple(unsent), tuple(inputs), tuple(outputs))
+    state = Construction(
+        parameters, previous, tuple(add_inputs), tuple(add_outputs), tuple(inputs), tuple(outputs)
+    )
     return _our_turn(state) if parameters.is_initiator else (state, None)
 
 
@@ -104,8 +107,10 @@ def _serial_ids(parameters: TxParameters, seed: bytes, count: int) -> list[int]:
 
 
 def _our_turn(state: Construction) -> tuple[Construction, bolt2.TxConstruction]:
-    if state.unsent:
-        return replace(state, unsent=state.unsent[1:]), state.unsent[0]
+    if state.unsent_inputs:
+        return replace(state, unsent_inputs=state.unsent_inputs[1:]), state.unsent_inputs[0]
+    if state.unsent_outputs:
+        return replace(state, unsent_outputs=state.unsent_outputs[1:]), state.unsent_outputs[0]
     return replace(state, is_complete_sent=True), bolt2.TxComplete(state.parameters.channel_id)
 
 

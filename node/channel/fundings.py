@@ -1,0 +1,170 @@
+"""A channel's funding outputs: the current one, splices that are not locked yet, and those that a reorg may revive.
+
+`Channel` holds the current funding in its own fields, so a channel that is never spliced pays nothing for the others.
+`on_funding` shows the channel as it is on another one. Commitments, limits and claims are all computed on such a view.
+"""
+
+from collections.abc import Iterator
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from node.bitcoin.transaction import parse
+from node.channel.interactive.model import Outpoint
+from node.channel.model import (
+    SAT,
+    Channel,
+    CommitmentTotals,
+    Funding,
+    FundingSpend,
+    LocalCommit,
+    RemoteCommit,
+)
+
+Commit = TypeVar("Commit", LocalCommit, RemoteCommit)
+
+
+def current(ch: Channel) -> Funding:
+    assert ch.funding is not None, "the funding output is not known yet"
+    return Funding(
+        info=ch.funding,
+        sat=ch.funding_sat,
+        index=ch.splicing.index,
+        local_spliced_sat=ch.splicing.local_spliced_sat,
+        remote_pubkey=ch.remote.funding_pubkey,
+        local_reserve_sat=ch.local.channel_reserve_sat,
+        remote_reserve_sat=ch.remote.channel_reserve_sat,
+        local_commit=ch.local_commit,
+        remote_commits=tuple(each for each in (ch.remote_commit, ch.remote_next) if each is not None),
+        splice=ch.splicing.current,
+    )
+
+
+def fundings(ch: Channel) -> tuple[Funding, ...]:
+    """Every output that may be the funding on chain, each after the one that its splice spends."""
+    if ch.funding is None:
+        return ()
+    found = (current(ch), *ch.splicing.inactive, *ch.splicing.candidates)
+    return tuple(sorted(found, key=lambda each: each.index))
+
+
+def at(ch: Channel, outpoint: Outpoint) -> Funding | None:
+    return next((each for each in fundings(ch) if each.outpoint == outpoint), None)
+
+
+def spent_by(ch: Channel, tx: bytes) -> Funding | None:
+    """The funding that this transaction spends."""
+    outpoints = {each.outpoint for each in parse(tx).inputs}
+    return next((each for each in fundings(ch) if each.outpoint in outpoints), None)
+
+
+def spend_of(ch: Channel, funding: Funding) -> FundingSpend | None:
+    """The channel's close, if it spends this funding."""
+    if ch.spent is None or all(each.outpoint != funding.outpoint for each in parse(ch.spent.tx).inputs):
+        return None
+    return ch.spent
+
+
+def on_funding(ch: Channel, funding: Funding) -> Channel:
+    """The channel with this as its current funding. Its lists of other fundings are left as they are.
+
+    A commitment that was never signed for this funding has an empty txid.
+    """
+    local_sat = funding.local_spliced_sat - ch.splicing.local_spliced_sat
+    remote_sat = funding.sat - ch.funding_sat - local_sat
+    if ch.local_commit is None:  # from a backup, which has no balances
+        local_sat = remote_sat = 0
+    local_commits = () if funding.local_commit is None else (funding.local_commit,)
+    return replace(
+        ch,
+        funding=funding.info,
+        funding_sat=funding.sat,
+        local=replace(ch.local, channel_reserve_sat=funding.local_reserve_sat),
+        remote=replace(
+            ch.remote, channel_reserve_sat=funding.remote_reserve_sat, funding_pubkey=funding.remote_pubkey
+        ),
+        local_commit=_same_number(ch.local_commit, local_commits),
+        remote_commit=_same_number(ch.remote_commit, funding.remote_commits),
+        remote_next=_same_number(ch.remote_next, funding.remote_commits),
+        local_view=_shifted(ch.local_view, local_sat, remote_sat),
+        remote_view=_shifted(ch.remote_view, local_sat, remote_sat),
+        splicing=replace(
+            ch.splicing,
+            current=funding.splice,
+            index=funding.index,
+            local_spliced_sat=funding.local_spliced_sat,
+        ),
+    )
+
+
+def _same_number(commit: Commit | None, signed: tuple[Commit, ...]) -> Commit | None:
+    if commit is None:
+        return None
+    return next((each for each in signed if each.number == commit.number), replace(commit, txid=b""))
+
+
+def _shifted(view: CommitmentTotals, local_sat: int, remote_sat: int) -> CommitmentTotals:
+    return replace(
+        view, local_msat=view.local_msat + local_sat * SAT, remote_msat=view.remote_msat + remote_sat * SAT
+    )
+
+
+def on_candidates(ch: Channel) -> Iterator[Channel]:
+    """The channel as it is on each unlocked splice."""
+    return (on_funding(ch, each) for each in ch.splicing.candidates)
+
+
+def switched(ch: Channel, funding: Funding) -> Channel:
+    """Make this the current funding, and all others inactive."""
+    others = tuple(each for each in fundings(ch) if each.outpoint != funding.outpoint)
+    after = on_funding(ch, funding)
+    splicing = replace(
+        after.splicing, candidates=(), inactive=others, lock_sent=b"", lock_received=b"", disowned_txid=b""
+    )
+    return replace(after, splicing=splicing)
+
+
+def updated(ch: Channel, funding: Funding) -> Channel:
+    """The channel with a new value for the funding that has this outpoint."""
+    if ch.funding is not None and ch.funding.outpoint == funding.outpoint:
+        return on_funding(ch, funding)
+    candidates, inactive = (
+        tuple(funding if each.outpoint == funding.outpoint else each for each in some)
+        for some in (ch.splicing.candidates, ch.splicing.inactive)
+    )
+    return replace(ch, splicing=replace(ch.splicing, candidates=candidates, inactive=inactive))
+
+
+def depth(ch: Channel, funding: Funding) -> int:
+    return max(0, ch.height - funding.info.height + 1) if funding.info.height else 0
+
+
+def has_commitment(ch: Channel, funding: Funding) -> bool:
+    """Whether we hold a commitment for this funding that we have not revoked."""
+    ours, commit = ch.local_commit, funding.local_commit
+    return ours is not None and commit is not None and commit.number == ours.number and bool(commit.txid)
+
+
+def for_close(ch: Channel) -> Channel:
+    """The channel on the funding that its close spends, or else on the best one for our commitment.
+
+    That is the newest confirmed one: its commitment can be mined without a splice, which the peer could hold up.
+    """
+    if not ch.splicing.candidates and not ch.splicing.inactive:
+        return ch
+    best = None if ch.spent is None else spent_by(ch, ch.spent.tx)
+    if best is None or not (has_commitment(ch, best) or (ch.spent is not None and ch.spent.height)):
+        usable = [each for each in fundings(ch) if has_commitment(ch, each)]
+        confirmed = [each for each in usable if each.info.height]
+        best = confirmed[-1] if confirmed else usable[0] if usable else current(ch)
+    is_settled = best.outpoint == current(ch).outpoint and not ch.splicing.candidates
+    return ch if is_settled else switched(ch, best)
+
+
+def for_backup(ch: Channel) -> Channel:
+    """The channel on a funding that is sure to exist. A recovery follows later splices on chain."""
+    if not ch.splicing.inactive or ch.funding is None or ch.funding.height:
+        return ch
+    earlier = [each for each in fundings(ch) if each.index < ch.splicing.index]
+    confirmed = [each for each in earlier if each.info.height]
+    return on_funding(ch, confirmed[-1] if confirmed else earlier[0]) if earlier else ch
