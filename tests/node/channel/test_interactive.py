@@ -76,13 +76,13 @@ def test_the_vector_of_bolt_3(side):
             yield add_output(VECTOR["funding_serial_id"], 2 * sat, script)
 
     other = "accepter" if is_opener else "opener"
-    ours = construction.Construction(parameters[is_opener], (), (), (), ())
+    ours = construction.Construction(parameters[is_opener], (), (), (), (), ())
     for message in messages(side):
         ours, _, _ = construction.receive(ours, message)
     inputs, outputs = (
         tuple(replace(each, is_local=True) for each in part) for part in (ours.inputs, ours.outputs)
     )
-    state = construction.Construction(parameters[not is_opener], (), (), inputs, outputs)
+    state = construction.Construction(parameters[not is_opener], (), (), (), inputs, outputs)
     for message in (*messages(other), COMPLETE):
         state, _, tx = construction.receive(state, message)
 
