@@ -1,5 +1,9 @@
 """The feature bits that the node announces."""
 
+from collections.abc import Collection
+
+from node.link.messages import INTERACTIVE_TX
+from node.runtime.config.features import FeaturesConfig
 from node.wire.features import Feature, Features
 
 FEATURES = Features.of(
@@ -25,8 +29,27 @@ FEATURES = Features.of(
         Feature.HTLC_ENDORSEMENT,
     ),
 )
+# A frontend without that capability disconnects at some of their messages, and drops the others.
+NEED_INTERACTIVE_TX = Features.of(
+    optional=(Feature.OPTION_QUIESCE, Feature.OPTION_SPLICE, Feature.OPTION_DUAL_FUND)
+)
 
 
 def offered(*, is_lsp: bool) -> Features:
     # blip50.feature.client
     return FEATURES | Features.of(optional=(Feature.OPTION_SUPPORTS_LSPS,)) if is_lsp else FEATURES
+
+
+def configured(config: FeaturesConfig) -> Features:
+    """The bits that the `features` section adds."""
+    wanted = {
+        Feature.OPTION_QUIESCE: config.quiescence or config.splicing,
+        Feature.OPTION_SPLICE: config.splicing,
+        Feature.OPTION_DUAL_FUND: config.dual_funding,
+    }
+    return Features.of(optional=tuple(feature for feature, is_on in wanted.items() if is_on))
+
+
+def through(capabilities: Collection[str], features: Features) -> Features:
+    """The features that are offered through a frontend with these capabilities."""
+    return features if INTERACTIVE_TX in capabilities else Features(features.bits & ~NEED_INTERACTIVE_TX.bits)

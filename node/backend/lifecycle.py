@@ -85,6 +85,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(partial(chain.fundings.load, is_older=is_restored)),
         LifecycleHooks(timers={TICK: lambda: chain.stress.sweep(chain.height)}),
         LifecycleHooks(timers={BEAT: chain.health.sweep}),
+        LifecycleHooks(timers={SLOW: chain.contributions.sweep}),
         LifecycleHooks(
             timers={BEAT: lambda: node.graph_ages.sample(node.runtime.monotonic(), node.graph.sequence)}
         ),

@@ -97,6 +97,7 @@ class Node:
         self.chain_hash = identity.CHAIN_HASHES[config.network]
         self.invoice_network = identity.INVOICE_NETWORKS[config.network]
         self._features = features.offered(is_lsp=bool(config.lsp.protocols))
+        self._features |= features.configured(config.features)
         self.features = self._features.to_bytes()
         self.dialling = dialling(config.tor)
         # The journal runs its commit hooks in the order in which their parts are built: channels sign first.
@@ -161,7 +162,7 @@ class Node:
         self.handshakes = HandshakeWorker(
             runtime, self._secret, config.handshakes_per_s, elsewhere=config.handshakes == "frontend"
         )
-        self.checkpoints = SessionCheckpoints(journal, channels)
+        self.checkpoints = SessionCheckpoints(journal, channels, self._features)
         self.switchboard = Switchboard(
             runtime,
             journal,
@@ -294,6 +295,7 @@ class Node:
             self.recovery.backups,
         )
         self.channels.set_handlers(delivery, decider=self.htlcs)
+        self.channels.contributor = self.chain.contributions
         self.switchboard.set_handlers(
             PeerMessageHandlers(self.openings, self.gossip, self.recovery.peer_storage, self.messenger)
         )

@@ -17,6 +17,9 @@ MINUTE_S, HOUR_S, DAY_S = 60.0, 3_600.0, 86_400.0
 MAX_BACKOFF = 8  # times the deadline: each reconnection also interrupts the peer's other channels
 SALE_OPEN_S = 20.0  # for an LSP's client to accept and sign: two round trips, while UTXOs are locked for it
 
+# After so many blocks we double-spend our inputs of a shared transaction that the peer holds back.
+RECLAIM_BLOCKS, RECLAIM_FROM_PEER_BLOCKS = 144, 6
+
 _POLICY = ChannelAcceptanceLimits()
 
 

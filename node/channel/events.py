@@ -233,6 +233,13 @@ ChainEvent = (
     FundingConfirmed | FundingUnconfirmed | FundingDoubleSpent | FundingSpent | FundingUnspent | NewBlock
 )
 
+
+class SharedTxDoubleSpent(Struct, frozen=True):
+    """A conflict of an interactive transaction with inputs of our wallet is irrevocably confirmed."""
+
+    txid: bytes
+
+
 WalletEvent = Contributed | ContributionSigned | ContributionFailed
 
 ChannelInput = (
@@ -257,6 +264,7 @@ ChannelInput = (
     | OutputUnspent
     | RevocationLogLoaded
     | DatabaseRestored
+    | SharedTxDoubleSpent
     | NodeStarted
     | ChainEvent
 )

@@ -611,6 +611,11 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
         )
 
     @property
+    def needs_interactive_tx(self) -> bool:
+        """Whether the peer may send messages of splicing or dual funding that must not be lost."""
+        return self.needs_splice_messages
+
+    @property
     def short_channel_id(self) -> int | None:
         """The real one, once the funding transaction is confirmed."""
         if self.funding is None or not self.funding.height:

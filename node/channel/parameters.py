@@ -44,6 +44,8 @@ def negotiated(ours: Features, theirs: Features) -> NegotiatedFeatures:
         dual_fund=both(Feature.OPTION_DUAL_FUND),
         route_blinding=both(Feature.OPTION_ROUTE_BLINDING),
         attribution=both(Feature.OPTION_ATTRIBUTION_DATA),
+        quiesce=both(Feature.OPTION_QUIESCE),
+        splice=both(Feature.OPTION_SPLICE),
         zero_conf=both(Feature.OPTION_ZEROCONF),
     )
 

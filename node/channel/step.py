@@ -138,6 +138,8 @@ def _step(
             return forget(ch, reason, told=told) if ch.phase in OPENING or ch.is_pending_inbound else (ch, ())
         case events.FundingTxBuilt():
             return opening.funded(ch, event, keys)
+        case events.SharedTxDoubleSpent():
+            return ch, ()
         case events.OutputSpent():
             return spends.output_spent(ch, event, keys)
         case events.OutputUnspent():

@@ -27,6 +27,7 @@ from node.gossip.validation import GossipVerdict
 from node.link.heartbeats import BEAT_INTERVAL_S
 from node.link.messages import (
     DRAINS,
+    INTERACTIVE_TX,
     KNOWS,
     ONIONS,
     PRESENTING,
@@ -105,7 +106,14 @@ class Frontend:
         self._proxies = IpNetworks(config.proxy_from)
         self._counted = (now_s, 0, 0)  # at the last status: time, connections accepted, bytes served
         self._outgoing = OutboundConnector(runtime, config)
-        self.uplink.capabilities = (*self._outgoing.capabilities, DRAINS, KNOWS, ONIONS, REDIALS)
+        self.uplink.capabilities = (
+            *self._outgoing.capabilities,
+            DRAINS,
+            KNOWS,
+            ONIONS,
+            REDIALS,
+            INTERACTIVE_TX,
+        )
         self.gossip = FrontendGossip(runtime, self.uplink, self.connections, self.answers)
         self.rules = SessionParams(features=Features(), chain_hash=bytes(32))
         self.limits = SessionSettings()

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from node.frontend.admission import MAX_TRACKED, site
 from node.runtime.token_bucket import TokenBucket
-from node.wire.bolt2 import FundingCreated, OpenChannel
+from node.wire.bolt2 import FundingCreated, OpenChannel, OpenChannel2, TxAddInput, TxAddOutput, TxComplete
 
 # Messages per session: enough to open several channels at once, and to return 64 KiB of our peer storage.
 BURST = 60.0 + 66.0
@@ -18,8 +18,12 @@ PER_S = 2.0
 SITE_BURST, SITE_PER_S = 200.0, 10.0  # of one address, over all its sessions
 MESSAGE_BYTES = 1_000  # a larger one counts as several
 # For these the backend derives keys, builds transactions and signs: a millisecond or two.
-DEAR = frozenset(kind.number.to_bytes(2, "big") for kind in (OpenChannel, FundingCreated))
+DEAR = frozenset(kind.number.to_bytes(2, "big") for kind in (OpenChannel, OpenChannel2, FundingCreated))
 DEAR_COST = 5  # in messages; a peer can still open its three channels
+# A dual-funded open takes a message for each input and output, and each input brings its whole previous transaction.
+# At this cost a burst holds 250 inputs with small ones, or 450 kB of large ones.
+CONSTRUCTION = frozenset(kind.number.to_bytes(2, "big") for kind in (TxAddInput, TxAddOutput, TxComplete))
+CONSTRUCTION_COST = 0.25
 
 
 class StrangerRateLimiter:
@@ -40,9 +44,11 @@ class StrangerRateLimiter:
         allowance.level -= self.charge(address, raw, now_s)
         return allowance.level >= 0
 
-    def charge(self, address: str, raw: bytes, now_s: float) -> int:
+    def charge(self, address: str, raw: bytes, now_s: float) -> float:
         """Charge a message to its address only, and return its cost."""
-        cost = DEAR_COST if raw[:2] in DEAR else 1 + len(raw) // MESSAGE_BYTES
+        cost: float = DEAR_COST if raw[:2] in DEAR else 1 + len(raw) // MESSAGE_BYTES
+        if raw[:2] in CONSTRUCTION:
+            cost *= CONSTRUCTION_COST
         if not self._is_exempt(address):
             self._of_site(address, now_s).level -= cost
         return cost

@@ -19,6 +19,8 @@ KNOWS = "known"  # capability: understands PeerHasChannels
 # Capability: limits onion messages and understands ONION frames. A backend does if it announces the feature.
 ONIONS = "onion_messages"
 REDIALS = "dialling"  # capability: understands DialPolicyChanged
+# Capability: routes the messages of quiescence, splicing and dual funding to the backend.
+INTERACTIVE_TX = "interactive_tx"
 OWN_PROXY = "own_proxy"  # capability: has its own SOCKS proxy configured
 
 MAX_FRONTEND_ID = 64  # characters; names a process in logs and metrics

@@ -13,6 +13,7 @@ from node.backend.chain.wallet.bump_inputs import BumpInput
 from node.backend.chain.wallet.fundings import UtxoLockRecord
 from node.backend.chain.wallet.health import LastWalletAddress
 from node.backend.chain.wallet.leases import UtxoLease
+from node.backend.chain.wallet.shared_txs import SignedSharedTx, WalletShare
 from node.backend.graph.announcer import PeerRoutingPolicy
 from node.backend.offers.issuing import OwnOffer
 from node.backend.offers.refunding import OwnRefund
@@ -46,6 +47,8 @@ STORED = {
     "meta wallet_address": LastWalletAddress,
     "meta leases": UtxoLease,
     "meta fee_bump_inputs": BumpInput,
+    "meta shared_transactions": SignedSharedTx,
+    "meta wallet_share": WalletShare,
     "meta allowance": DailySpend,
     "meta settings": SettingsRecord,
 }

@@ -15,6 +15,7 @@ from node.backend.chain.publisher import FUNDING, MUTUAL_CLOSE, TxPublisher
 from node.backend.chain.stress.stress import StressTester
 from node.backend.chain.sweep.sweeper import Sweeper
 from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.contributions import Contributions
 from node.backend.chain.wallet.funding_conflicts import FUNDING_INPUT, FundingConflictDetector
 from node.backend.chain.wallet.funding_cpfp import FundingCpfp
 from node.backend.chain.wallet.fundings import WalletFunder
@@ -119,6 +120,10 @@ class ChainService:
         self.conflicts = FundingConflictDetector(
             runtime, journal, channels, client, watcher, wallets, self.fundings, self.publisher
         )
+        spenders = self.reserve, self.fundings, self.publisher
+        self.contributions = Contributions(
+            runtime, journal, channels, client, wallets, *spenders, lambda: self.height
+        )
         self.manual = ManualSpends(channels, client, wallets, self.reserve, self.fundings, self.publisher)
         spending = self.reserve, self.precedence, self.fundings, self.publisher, self.manual
         self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, paired_htlc)
@@ -203,6 +208,7 @@ class ChainService:
     def load(self, store: Store) -> None:
         self.publisher.load(store)
         self.conflicts.load(store)
+        self.contributions.load(store)
         self.wallet.load(store)
         self.public.load(store)
         self._trail = trail.load(store)
@@ -344,6 +350,7 @@ class ChainService:
         """Refresh fees and the wallet, once per burst of blocks: bitcoind's answers would not differ."""
         blocks, self._unrefreshed_blocks = self._unrefreshed_blocks, 0
         self.conflicts.look()
+        self.contributions.look(self.feerate_per_kw)
         self._runtime.spawn(self.check_wallet(), "wallet")
         self._runtime.spawn(self._fees(blocks), "fees")
 
@@ -411,6 +418,7 @@ class ChainService:
 
     def forget(self, record: ChannelRecord) -> None:
         self.watches.forget(record)
+        self.contributions.release(record)
         if (funding := record.channel.funding) is not None:
             self.publisher.forget((funding.txid, funding.output_index))
 

@@ -18,7 +18,7 @@ from node.channel import size_scaling
 from node.channel.failing import unknown_channel_error
 from node.channel.model import OPENING, ChannelLifecycle
 from node.channel.opening import open_incoming, open_outgoing
-from node.channel.parameters import LocalParams, OpenContext, OpenRequest, negotiated
+from node.channel.parameters import LocalParams, OpenContext, OpenRequest
 from node.errors import Refused
 from node.payment.routing_policy import PolicyOverride
 from node.runtime import logs
@@ -298,7 +298,7 @@ class ChannelOpener:
         return OpenContext(
             remote_node_id=session.node_id,
             params=params,
-            features=negotiated(self._features, session.features),
+            features=session.negotiated(self._features),
             alias=self.new_alias(),
             height=self._chain.height,
             allows_zero_conf=session.node_id in self._zero_conf_peers,

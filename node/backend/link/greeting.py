@@ -1,7 +1,9 @@
 """Accepts or rejects a frontend's Hello, and builds the Welcome."""
 
+from collections.abc import Collection
 from typing import Protocol
 
+from node.backend.features import through
 from node.link.messages import (
     MAX_FRONTEND_ID,
     PROTOCOL_MAX,
@@ -13,6 +15,7 @@ from node.link.messages import (
     Welcome,
 )
 from node.runtime.tls.certificates import MemberIdentity
+from node.wire.features import Features
 from node.wire.ids import NodeId
 
 HELLO_TIMEOUT_S = 10.0
@@ -94,13 +97,15 @@ def rejection_reason(hello: Hello, identity: BackendIdentity, member: MemberIden
     return None
 
 
-def welcome(identity: BackendIdentity, protocol: int, *, frontend_handshakes: bool) -> Welcome:
+def welcome(
+    identity: BackendIdentity, protocol: int, *, frontend_handshakes: bool, capabilities: Collection[str] = ()
+) -> Welcome:
     return Welcome(
         protocol=protocol,
         epoch=identity.epoch,
         node_id=identity.node_id,
         chain_hash=identity.chain_hash,
-        features=identity.features,
+        features=through(capabilities, Features.from_bytes(identity.features)).to_bytes(),
         graph_sequence=identity.graph_sequence,
         limits=identity.limits,
         frontend_handshakes=frontend_handshakes,

@@ -334,7 +334,10 @@ class FrontendLink(asyncio.Protocol):
             self.version = hello.version[:MAX_FRONTEND_ID]
             self.address = next(iter(hello.addresses), "")[:MAX_ADDRESS]
             elsewhere = self._handshakes.elsewhere
-            self.write(frames.control(welcome(self._identity, protocol, frontend_handshakes=elsewhere)))
+            answer = welcome(
+                self._identity, protocol, frontend_handshakes=elsewhere, capabilities=self.capabilities
+            )
+            self.write(frames.control(answer))
             self._handler.link_up(self)
             if protocol < PRESENTING:
                 self._handler.presented(self)

@@ -4,7 +4,9 @@ from enum import Enum
 from functools import partial
 from typing import Protocol
 
+from node.backend.features import through
 from node.backend.store.journal import Journal
+from node.channel.parameters import NegotiatedFeatures, negotiated
 from node.link import frames
 from node.link.flow import ReceiveWindow, SendWindow
 from node.link.messages import SessionTraffic
@@ -103,6 +105,10 @@ class Session:
         self.receive_window = ReceiveWindow(received)
         self.send_window = SendWindow(self.send_window.limit, decided)
         self.decided = decided
+
+    def negotiated(self, ours: Features) -> NegotiatedFeatures:
+        """The channel features of this connection. Its frontend may not have offered all of `ours`."""
+        return negotiated(through(self.link.capabilities, ours), self.features)
 
     @property
     def name(self) -> str:

@@ -7,12 +7,17 @@ channels were quiet in it, and the counts say which messages came before.
 import msgspec
 
 from node.backend.channels.channels import ChannelRegistry
+from node.backend.features import NEED_INTERACTIVE_TX, through
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
-from node.backend.store.tables import SESSIONS, SessionRow
+from node.backend.store.tables import META, SESSIONS, SessionRow
 from node.link.messages import HeldSession
+from node.wire.features import Features
 from node.wire.ids import NodeId
+
+NO_FEATURES = Features()
+FEATURES_KEY = "session_features"
 
 
 class SessionCheckpoint(msgspec.Struct, frozen=True):
@@ -38,7 +43,7 @@ def refusal(checkpoint: SessionCheckpoint, frontend_id: str, held: HeldSession) 
 class SessionCheckpoints:
     """Writes the rows. Takes part in every transaction that is closed, after all that may still store a channel."""
 
-    def __init__(self, journal: Journal, channels: ChannelRegistry) -> None:
+    def __init__(self, journal: Journal, channels: ChannelRegistry, features: Features = NO_FEATURES) -> None:
         self._journal = journal
         self._channels = channels
         self._sessions: dict[NodeId, Session] = {}
@@ -46,6 +51,8 @@ class SessionCheckpoints:
         self._stored: dict[NodeId, SessionCheckpoint] = {}
         self._moved: dict[NodeId, None] = {}
         self._due = False
+        self._features = self._former_features = Features(features.bits & NEED_INTERACTIVE_TX.bits)
+        self._inherited = set[NodeId]()  # peers whose sessions an earlier backend began
         journal.before_commit(self._write)
 
     def load(self, store: Store) -> None:
@@ -53,6 +60,15 @@ class SessionCheckpoints:
         for node_id, frontend_id, number, received, sent in SESSIONS.all.read(store):
             checkpoint = SessionCheckpoint(frontend_id, number, received, sent)
             self._stored[node_id] = self._held[node_id] = checkpoint
+        self._former_features = Features.from_bytes(store.meta(FEATURES_KEY) or b"")
+        if self._former_features != self._features:
+            self._inherited = set(self._held)
+            self._journal.write(META.put, FEATURES_KEY, self._features.to_bytes())
+
+    def has_other_features(self, node_id: NodeId, capabilities: tuple[str, ...]) -> bool:
+        """Whether the init of a held session offered other channel features than this backend would."""
+        is_changed = through(capabilities, self._former_features) != through(capabilities, self._features)
+        return is_changed and node_id in self._inherited
 
     def restored(self) -> Statements:
         """After loading an older database: drop all checkpoints, so that no session is resumed."""
@@ -68,6 +84,7 @@ class SessionCheckpoints:
     def begin(self, session: Session) -> None:
         """A peer's session is ready: the newest, whatever there was."""
         self._held.pop(session.node_id, None)
+        self._inherited.discard(session.node_id)
         self._sessions[session.node_id] = session
         session.ledger = self
         self.moved(session)

@@ -18,16 +18,15 @@ from node.backend.peers.placing import choose_frontend
 from node.backend.store.journal import Journal
 from node.channel import events as ev
 from node.channel.model import PeerConnectivity
-from node.channel.parameters import negotiated
-from node.errors import MalformedMessage
+from node.errors import MalformedMessage, Refused
 from node.link import frames
-from node.link.messages import DialPolicy, HeldSession, StartGossipSync
+from node.link.messages import INTERACTIVE_TX, DialPolicy, HeldSession, StartGossipSync
 from node.peer.handshake import HandshakeInitiator
 from node.peer.routing import ONION_MESSAGE
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.wire import bolt1
-from node.wire.codec import decode_as
+from node.wire.codec import decode_as, encode
 from node.wire.features import Features
 from node.wire.ids import NodeId
 
@@ -36,6 +35,8 @@ HELD_TIMEOUT_S = 6.0
 CLOSED_TIMEOUT_S = 1.5  # ... whose end of the link was closed: its process is gone, or back in less than one
 REST_TIMEOUT_S = 2.0  # for exchanges of commitments to end before a stop: one takes a few round trips
 REST_INTERVAL_S = 0.01
+
+NEEDS_NEWER_FRONTEND = "a splice or dual-funded open is pending, and this frontend is too old for it"
 
 log = logs.get("switchboard")
 
@@ -128,6 +129,11 @@ class Switchboard:
             session.link.end_session(session, str(error))
             return
         session.features = Features.from_bytes(theirs.features) | Features.from_bytes(theirs.globalfeatures)
+        if not self._can_serve(session.link.capabilities, session.node_id):
+            log.warning("frontend_too_old", peer=session.node_id.hex(), frontend=session.link.frontend_id)
+            warning = bolt1.Warning(bolt1.ALL_CHANNELS, f"{NEEDS_NEWER_FRONTEND}; connect again".encode())
+            session.link.end_session(session, NEEDS_NEWER_FRONTEND, encode(warning))
+            return
         peer = self.peers.setdefault(session.node_id, TrackedPeer(session.node_id))
         # bolt1.messages.connection
         if peer.session is not None:  # the newest wins
@@ -139,11 +145,17 @@ class Switchboard:
         who, where = session.node_id.hex(), session.address
         log.info("peer_up", peer=who, session=session.name, address=where, channels=len(records))
         self._handlers.depot.greet(session)
-        self._channels.apply_all(records, ev.PeerConnected(negotiated(self._features, session.features)))
+        self._channels.apply_all(records, ev.PeerConnected(session.negotiated(self._features)))
         if self._handlers.gossip.peer_ready(
             session, has_channels=self._channels.has_funded_channel(session.node_id)
         ):
             session.link.write(frames.control(StartGossipSync(session.number)))
+
+    def _can_serve(self, capabilities: tuple[str, ...], node_id: NodeId) -> bool:
+        """Whether a frontend routes all the messages that the peer's channels may need."""
+        return INTERACTIVE_TX in capabilities or not any(
+            record.channel.needs_interactive_tx for record in self._channels.of_peer(node_id)
+        )
 
     def _up(self, peer: TrackedPeer, session: Session) -> list[ChannelRecord]:
         """Register the peer's new session, wake callers that wait for it, and return its channels."""
@@ -264,6 +276,8 @@ class Switchboard:
         )
         if refused is None and not held_all:
             refused = "a channel has to be reestablished"
+        if refused is None and self._checkpoints.has_other_features(node_id, session.link.capabilities):
+            refused = "the node's features have changed"
         if refused is None:
             try:
                 theirs = decode_as(bolt1.Init, held.init)
@@ -386,7 +400,10 @@ class Switchboard:
         session = self.session_of(node_id)
         if session is not None:
             return session
-        link = choose_frontend(self.links.values(), address, self.dialling)
+        able = [link for link in self.links.values() if self._can_serve(link.capabilities, node_id)]
+        if self.links and not able:
+            raise Refused("a splice or dual-funded open is pending, and no frontend supports it; upgrade one")
+        link = choose_frontend(able, address, self.dialling)
         return await self._dials.dial(link, node_id, address, initiator)
 
     def dial_failed(self, link: FrontendLink, dial: int, cause: str) -> None:

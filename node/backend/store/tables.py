@@ -462,6 +462,7 @@ CLOSED_WITH_PEER = CHANNELS.query(
 )
 LABEL_OF_TXID = LABELS.query("WHERE txid = ?")
 TXIDS_AT_ONCE = 50
+META_OF_KEY = META.query("WHERE key = ?")
 LABELS_OF_TXIDS = LABELS.query(f"WHERE txid IN ({', '.join('?' * TXIDS_AT_ONCE)})")
 CHANNEL_OF_ID = CHANNELS.query("WHERE channel_id = ?")
 REVOKED_OF_NUMBER = REVOKED.query("WHERE channel_id = ? AND commitment_number = ?")

@@ -12,6 +12,7 @@ from node.runtime.config.allowance import AllowanceConfig
 from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.config.bitcoind import BitcoindConfig as BitcoindConfig  # noqa: PLC0414 - released here
 from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, ClusterConfig
+from node.runtime.config.features import FeaturesConfig
 from node.runtime.config.limits import LimitsConfig
 from node.runtime.config.lsp import LspConfig
 from node.runtime.config.section import ConfigSection, about
@@ -234,6 +235,7 @@ class BackendConfig(ConfigSection, frozen=True):
     wallet: WalletConfig = WalletConfig()
     lsp: LspConfig = LspConfig()
     stress: StressConfig = StressConfig()
+    features: FeaturesConfig = FeaturesConfig()
 
     def __post_init__(self) -> None:
         _fill_tls(self)

@@ -4,13 +4,16 @@ from collections.abc import Awaitable, Sequence
 from functools import partial
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from node.backend.api import arguments
 from node.backend.api.chunked import collect
 from node.backend.api.funding_arguments import checked_label, funding_options
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.wallet import wallet_balance
-from node.backend.chain.bitcoind.chain_client import ChainUnavailable, TxOwnership
+from node.backend.chain.bitcoind.chain_client import ChainUnavailable, TxOwnership, WalletTxSummary
 from node.backend.chain.wallet.fundings import outpoint_text
+from node.backend.chain.wallet.shared_txs import WalletShare, wallet_shares
 from node.backend.channels.batch import FundingTxOptions
 from node.backend.store.tables import LABEL_OF_TXID, LABELS, LabelRow, labels_of
 from node.bitcoin.addresses import address_of
@@ -46,6 +49,8 @@ class TransactionHandlers(Handlers):
             raise Invalid(f"count: {count} is out of range; use 1 to {MAX_LISTED_OUTPUTS}")
         entries = await self._node.wallet.wallet_history(count)
         labels = await self._read(partial(labels_of, [each.txid for each in entries]))
+        shares = await self._read(partial(wallet_shares, [each.txid for each in entries if each.sat < 0]))
+        entries = [_with_share(each, shares.get(each.txid), self._node.config.network) for each in entries]
         return [
             {
                 "txid": entry.txid[::-1].hex(),
@@ -286,3 +291,11 @@ async def _sent(sending: Awaitable[T]) -> T:
             f"{error}; it may have been sent all the same: check `transactions` before you retry",
             error_code=ErrorCode.OUTCOME_UNKNOWN,
         ) from error
+
+
+def _with_share(entry: WalletTxSummary, share: WalletShare | None, network: str) -> WalletTxSummary:
+    """For a shared transaction: our part of the fee, and only the addresses that we paid."""
+    if share is None:
+        return entry
+    addresses = tuple(filter(None, (address_of(script, network) for script in share.scripts)))
+    return replace(entry, fee_sat=share.fee_sat, addresses=addresses)

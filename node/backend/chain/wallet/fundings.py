@@ -6,8 +6,8 @@ and release only ours. That needs fundings to be built one at a time.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 
 import msgspec
 from msgspec.structs import replace
@@ -84,6 +84,7 @@ class WalletFunder:
         self._published: dict[bytes, frozenset[Outpoint]] = {}
         self._needed: frozenset[Outpoint] = frozenset()  # by what will be published
         self._claiming: frozenset[Outpoint] = frozenset()  # by pending sweeps and fee bumps
+        self._contributed: frozenset[Outpoint] = frozenset()  # by splices and dual-funded opens
         self._one = asyncio.Lock()
 
     @property
@@ -114,7 +115,7 @@ class WalletFunder:
 
     @property
     def funding_inputs(self) -> frozenset[Outpoint]:
-        return self._needed | self._unaccepted
+        return self._needed | self._unaccepted | self._contributed
 
     @property
     def claim_inputs(self) -> frozenset[Outpoint]:
@@ -127,7 +128,7 @@ class WalletFunder:
 
     @property
     def _reserved(self) -> frozenset[Outpoint]:
-        return self._needed | self._unaccepted | self._claiming
+        return self.funding_inputs | self._claiming
 
     @property
     def _is_due(self) -> bool:
@@ -310,12 +311,12 @@ class WalletFunder:
 
     def is_needed(self, outpoint: Outpoint) -> bool:
         """Whether a funding that is being signed spends it."""
-        return outpoint in self._needed
+        return outpoint in self._needed or outpoint in self._contributed
 
     def is_reserved(self, outpoint: Outpoint) -> bool:
         """Whether a funding or a claim needs it."""
         is_published = any(outpoint in each for each in self._published.values())
-        return is_published or outpoint in self._needed or outpoint in self._claiming
+        return is_published or self.is_needed(outpoint) or outpoint in self._claiming
 
     async def _prepare(
         self, chosen: Sequence[Outpoint], min_confirmations: int, unsafe: frozenset[Outpoint] = frozenset()
@@ -379,12 +380,35 @@ class WalletFunder:
         async with self._one:
             yield self.funding_inputs
 
+    @asynccontextmanager
+    async def selecting(self, chosen: Sequence[Outpoint]) -> AsyncIterator[list[WalletCoin]]:
+        """Block other coin selection, and yield the free UTXOs. Raises Refused unless `chosen` are among them."""
+        async with self._one:
+            try:
+                unsafe = self._bumped(chosen)
+                if self._wallets.kind == "bitcoind":
+                    unsafe |= frozenset(outputs_of(contested(await unconfirmed(self._wallet))))
+                await self._prepare(chosen, 0, unsafe)
+                dust = (await self._wallet.dust_coins(MIN_FEERATE_PER_KW)).keys() - set(chosen)
+                coins = [each for each in await self._wallet.wallet_coins() if each.outpoint not in dust]
+                yield coins
+                with suppress(Refused):  # the lock only keeps bitcoind's other users away
+                    await self._wallet.lock_coins(
+                        e.outpoint for e in coins if e.outpoint in self._contributed
+                    )
+            finally:
+                await self._try_to_unlock()
+
+    def contributing(self, inputs: Mapping[Outpoint, int]) -> None:
+        """Set the UTXOs that interactive transactions use now, with their amounts."""
+        self._contributed, self._reserve.contributed = frozenset(inputs), inputs
+
     async def leave_wallet(self, switch: Callable[[], None]) -> None:
         """Call `switch` at a moment when nothing needs a signature of the present wallet. Raises Refused."""
         async with self._one:
             if self._is_due:
                 await self._unlock_ours()
-            if self._needed or self._claiming:
+            if self._needed or self._claiming or any(await self._client.unspent(sorted(self._contributed))):
                 raise Refused(
                     "a channel is being funded or its outputs are being claimed; try again once that has confirmed"
                 )

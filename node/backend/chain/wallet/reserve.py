@@ -1,11 +1,11 @@
 """The anchor reserve: wallet funds kept to fee-bump commitments and HTLC transactions."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import islice
 
-from node.backend.chain.bitcoind.chain_client import ChainClient, WalletCoin
+from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint, WalletCoin
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.fee_coins import MempoolCache
 from node.backend.chain.wallet.interface import OnChainWallet
@@ -47,6 +47,7 @@ class AnchorReserve:
         self.utxos: int | None = None
         self.spending = asyncio.Lock()  # held between checking the free balance and spending it
         self.promised_sat = 0  # to channels that are being opened: the wallet still has it
+        self.contributed: Mapping[Outpoint, int] = {}  # inputs of interactive transactions
 
     @property
     def _wallet(self) -> OnChainWallet:
@@ -64,9 +65,12 @@ class AnchorReserve:
         return reserve_utxos(self.wanted_sat())
 
     async def balance_sat(self) -> int:
-        """The wallet's balance without dust, which anybody can send and no fee bump can use."""
+        """The wallet's balance without what no fee bump can use: dust, and inputs of interactive transactions."""
         wallet = self._wallet
-        return await wallet.wallet_balance() - sum((await wallet.dust_coins(MIN_FEERATE_PER_KW)).values())
+        sat = await wallet.wallet_balance() - sum((await wallet.dust_coins(MIN_FEERATE_PER_KW)).values())
+        for outpoint, input_sat in self.contributed.items():
+            sat -= input_sat if await self._client.txout(*outpoint) else 0
+        return max(0, sat)
 
     async def look(self) -> None:
         try:

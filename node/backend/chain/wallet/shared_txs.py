@@ -1,0 +1,192 @@
+"""Tracks the interactive transactions for which we have signed wallet inputs, until the chain has decided them.
+
+The peer may publish such a transaction at any time, so its inputs stay reserved until it, or a conflict, is buried. If the
+peer never does, we make that conflict ourselves, by spending the inputs back to the wallet.
+"""
+
+from collections.abc import Collection, Iterable
+
+from msgspec import Struct, msgpack
+from msgspec.structs import replace
+
+from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
+from node.backend.chain.publisher import TxPublisher
+from node.backend.chain.wallet.choice import WalletSelector
+from node.backend.chain.wallet.evicted_fundings import signed_child
+from node.backend.chain.wallet.fundings import WalletFunder
+from node.backend.channels.channels import ChannelRegistry
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import META, META_OF_KEY, RowReader
+from node.backend.wait_table import RECLAIM_BLOCKS, RECLAIM_FROM_PEER_BLOCKS
+from node.channel import events as ev
+from node.channel.interactive.model import SharedTransaction
+from node.channel.model import ENDED
+from node.channel.onchain.claim_fees import BARE_WEIGHT
+from node.channel.onchain.fee_inputs import CandidateUtxo, FeeRequirement, select
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
+from node.runtime import logs
+from node.wire.ids import ChannelId
+
+KEY = "shared_transactions"
+SHARE_PREFIX = "wallet_share:"
+BURIED_BLOCKS = 6
+
+log = logs.get("funding")
+
+
+class SignedSharedTx(Struct, frozen=True):
+    tx: SharedTransaction
+    since_height: int
+    is_for_peer: bool = False  # we contribute to the peer's open
+    # Inputs that were seen in the UTXO set. Once one is missing from it, a block has decided the transaction.
+    confirmed: frozenset[Outpoint] = frozenset()
+    decided_height: int = 0
+
+    @property
+    def channel_id(self) -> ChannelId:
+        return self.tx.parameters.channel_id
+
+
+class WalletShare(Struct, frozen=True):
+    """Our part of a shared transaction, for the history. No wallet can tell it from the transaction."""
+
+    fee_sat: int
+    scripts: tuple[bytes, ...]  # that we paid, without change
+
+
+def wallet_shares(txids: Iterable[bytes], store: RowReader) -> dict[bytes, WalletShare]:
+    return {
+        name: msgpack.decode(value, type=WalletShare)
+        for name in txids
+        for _, value in META_OF_KEY.read(store, SHARE_PREFIX + name.hex())
+    }
+
+
+class SharedTxTracker:
+    def __init__(
+        self,
+        journal: Journal,
+        channels: ChannelRegistry,
+        client: ChainClient,
+        wallets: WalletSelector,
+        fundings: WalletFunder,
+        publisher: TxPublisher,
+    ) -> None:
+        self._journal = journal
+        self._channels = channels
+        self._client = client
+        self._wallets = wallets
+        self._fundings = fundings
+        self._publisher = publisher
+        self.signed: dict[bytes, SignedSharedTx] = {}  # by txid
+
+    def load(self, store: Store) -> None:
+        if (data := store.meta(KEY)) is not None:
+            self.signed = msgpack.decode(data, type=dict[bytes, SignedSharedTx])
+
+    def reserved(self, height: int) -> dict[Outpoint, int]:
+        """The inputs that nothing else may spend, with their amounts."""
+        return {
+            each.outpoint: each.spent.sat
+            for row in self.signed.values()
+            if not row.decided_height or height - row.decided_height + 1 < BURIED_BLOCKS
+            for each in row.tx.local_inputs
+        }
+
+    def add(self, tx: SharedTransaction, height: int, *, is_for_peer: bool) -> None:
+        if tx.txid not in self.signed:
+            self._put(tx.txid, SignedSharedTx(tx, height, is_for_peer))
+            share = WalletShare(tx.local_fee_sat, (tx.parameters.funding_script,))
+            self._journal.write(META.put, SHARE_PREFIX + tx.txid.hex(), msgpack.encode(share))
+
+    def discard(self, name: bytes) -> None:
+        """Forget a transaction whose signatures never left."""
+        if name in self.signed:
+            self._put(name, None)
+            self._journal.write(META.delete, SHARE_PREFIX + name.hex())
+
+    def _put(self, name: bytes, row: SignedSharedTx | None) -> None:
+        if row is None:
+            del self.signed[name]
+        else:
+            self.signed[name] = row
+        self._journal.write(META.put, KEY, msgpack.encode(self.signed))
+
+    async def follow(self, name: bytes, height: int) -> None:
+        """Compare a transaction with the UTXO set. Raises Refused."""
+        if (row := self.signed.get(name)) is None or not self._client.is_trusted:
+            return
+        inputs = [each.outpoint for each in row.tx.inputs]
+        funding = name, row.tx.funding_index
+        *unspent, is_mined = await self._client.unspent([*inputs, funding])
+        if self.signed.get(name) is not row:
+            return
+        present = frozenset(each for each, is_there in zip(inputs, unspent, strict=True) if is_there)
+        known = frozenset(
+            e for e in inputs if is_mined or any(e in each.confirmed for each in self.signed.values())
+        )
+        is_decided = is_mined or not known <= present
+        after = replace(
+            row,
+            confirmed=known | present,
+            decided_height=(row.decided_height or height) if is_decided else 0,
+        )
+        if is_decided and height - after.decided_height + 1 >= IRREVOCABLE_BLOCKS:
+            self._put(name, None)
+            if not is_mined and (record := self._channels.at(funding)) is not None:
+                self._channels.apply(record, ev.SharedTxDoubleSpent(name))
+        elif after != row:
+            self._put(name, after)
+
+    def overdue(self, height: int) -> list[ChannelId]:
+        """The channels whose shared transactions are so late that we take our inputs back."""
+        by_channel: dict[ChannelId, list[SignedSharedTx]] = {}
+        for row in self.signed.values():
+            if not row.decided_height:
+                by_channel.setdefault(row.channel_id, []).append(row)
+        return [channel_id for channel_id, rows in by_channel.items() if self._is_overdue(rows, height)]
+
+    def _is_overdue(self, rows: Collection[SignedSharedTx], height: int) -> bool:
+        first = min(rows, key=lambda row: row.since_height)
+        record = self._channels.by_id.get(first.channel_id)
+        if record is not None and record.channel.phase not in ENDED:
+            if not record.channel.minimum_depth:
+                return False  # it would be used without a confirmation, and could never have one
+            if not first.is_for_peer and any(row.tx.txid in self._publisher.waiting for row in rows):
+                return False  # fully signed: the operator can bump it
+        return height - first.since_height >= (
+            RECLAIM_FROM_PEER_BLOCKS if first.is_for_peer else RECLAIM_BLOCKS
+        )
+
+    async def reclaim(self, channel_id: ChannelId, feerate_per_kw: int) -> None:
+        """Double-spend a channel's shared transactions, unless the mempool spends our inputs. Raises Refused."""
+        async with self._fundings.exclusive():
+            rows = [
+                row for row in self.signed.values() if row.channel_id == channel_id and not row.decided_height
+            ]
+            ours = {
+                each.outpoint: CandidateUtxo(each.outpoint, each.spent.sat, each.spent.script)
+                for row in rows
+                for each in row.tx.local_inputs
+                if each.outpoint in row.confirmed
+            }
+            if (
+                not ours
+                or not self._client.is_trusted
+                or any(await self._client.mempool_spenders(list(ours)))
+            ):
+                return
+            most_sat = sum(each.sat for each in ours.values()) // 2
+            need = FeeRequirement(
+                weight=BARE_WEIGHT, feerate_per_kw=feerate_per_kw, max_fee_sat=most_sat, needs_change=True
+            )
+            if (chosen := select(need, list(ours.values()), [])) is not None:
+                wallet = self._wallets.current
+                name = await wallet.send(await signed_child(wallet, chosen, await wallet.new_script()))
+                log.warning(
+                    "contribution_reclaimed",
+                    channel=channel_id.hex(),
+                    txid=name[::-1].hex(),
+                    fee_sat=chosen.fee_sat,
+                )
