@@ -126,3 +126,6 @@ class ChainListener:
 
     def public_spent(self, short_channel_id: int, height: int | None) -> None:
         self._keeper.spent(short_channel_id, height)
+
+    def public_spliced(self, short_channel_id: int, height: int) -> None:
+        self._keeper.spent(short_channel_id, height, may_be_splice=True)

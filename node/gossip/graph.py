@@ -79,6 +79,7 @@ class ChannelSpent(Struct, frozen=True, tag=True, gc=False):
 
     short_channel_id: int
     height: int | None
+    may_be_splice: bool = False  # it is still used for routes. Frontends are not told: they find none.
 
 
 class ChannelRemoved(Struct, frozen=True, tag=True, gc=False):
@@ -100,6 +101,7 @@ class NetworkGraph:
         self.channels: dict[int, AnnouncedChannel] = {}
         self.nodes: dict[bytes, AnnouncedNode] = {}
         self.spent: dict[int, int] = {}  # short_channel_id -> height of the spending block
+        self.splicing = set[int]()  # of those, the ones that may go on under a new short_channel_id
         self.sequence = 0  # of the last delta; the two ends of a link compare it
         self.newest = bytes(4)  # the highest timestamp of any message ever kept
         self._ordered: list[int] = []
@@ -115,8 +117,8 @@ class NetworkGraph:
                 return self.add_update(update)
             case NodeAnnounced(announcement):
                 return self.add_node(announcement)
-            case ChannelSpent(short_channel_id, height):
-                return self.mark_spent(short_channel_id, height)
+            case ChannelSpent(short_channel_id, height, may_be_splice):
+                return self.mark_spent(short_channel_id, height, may_be_splice=may_be_splice)
             case ChannelRemoved(short_channel_id):
                 return self.remove_channel(short_channel_id)
             case _:
@@ -172,12 +174,14 @@ class NetworkGraph:
         self.newest = max(self.newest, gossip.node_timestamp(announcement).to_bytes(4, "big"))
         return True
 
-    def mark_spent(self, short_channel_id: int, height: int | None) -> bool:
+    def mark_spent(self, short_channel_id: int, height: int | None, *, may_be_splice: bool = False) -> bool:
         """Mark a channel as spent, so that it is neither served nor relayed, until `buried` lists it. None
         unmarks it.
         """
-        if short_channel_id not in self.channels or self.spent.get(short_channel_id) == height:
+        known = self.spent.get(short_channel_id), short_channel_id in self.splicing
+        if short_channel_id not in self.channels or known == (height, may_be_splice):
             return False
+        (self.splicing.add if may_be_splice else self.splicing.discard)(short_channel_id)
         if height is None:
             del self.spent[short_channel_id]
         else:
@@ -192,6 +196,7 @@ class NetworkGraph:
         self._order()
         del self._ordered[bisect_left(self._ordered, short_channel_id)]
         self.spent.pop(short_channel_id, None)
+        self.splicing.discard(short_channel_id)
         self._leave(channel.node_id_1)
         self._leave(channel.node_id_2)
         return True

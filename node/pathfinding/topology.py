@@ -73,8 +73,9 @@ class RoutingGraph:
         match delta:
             case ChannelUpdated(update):
                 self.update(update)
+            case ChannelSpent(may_be_splice=True):
+                pass  # BOLT 7: it forwards under its old id until the new one is announced
             case ChannelRemoved(short_channel_id) | ChannelSpent(short_channel_id):
-                # BOLT 7: a spent channel may have been spliced and still forward, but it is unlikely to
                 self.enabled[list(self.edges_of(short_channel_id))] = False
                 self._is_stale = True
             case ChannelAdded() | NodeAnnounced():
@@ -157,7 +158,8 @@ class RoutingGraph:
         """Rebuild the arrays. The old ones stay in use until the last step."""
         self._is_stale = False
         graph, built = self._graph, copy(self)
-        channels, nodes, spent = list(graph.channels.values()), list(graph.nodes.values()), set(graph.spent)
+        channels, nodes = list(graph.channels.values()), list(graph.nodes.values())
+        spent = graph.spent.keys() - graph.splicing
         yield len(channels) // 20
         yield from built._build(channels, nodes, spent)  # noqa: SLF001 - a copy of this one
         missed, is_stale, rebuilt_s = self._missed, self._is_stale, self._rebuilt_s

@@ -70,6 +70,9 @@ class ChainHandler(Protocol):
         ...
 
     def public_spent(self, short_channel_id: int, height: int | None) -> None: ...
+    def public_spliced(self, short_channel_id: int, height: int) -> None:
+        """A public channel's output is spent by a transaction that may be a splice."""
+        ...
 
 
 class ChainService:
@@ -314,10 +317,13 @@ class ChainService:
                 self._caught_up(keys)
             case NewTip(height, _, time_s):
                 await self._tip(height, time_s)
-            case OutpointSpent((kind, scid), _, _, height) if kind == PUBLIC and isinstance(scid, int):
-                if height is not None:
+            case OutpointSpent((kind, scid), tx, _, height) if kind == PUBLIC and isinstance(scid, int):
+                if height is not None and self.public.note_spend(scid, tx):
+                    self._handler.public_spliced(scid, height)
+                elif height is not None:
                     self._handler.public_spent(scid, height)
             case OutpointUnspent((kind, scid)) if kind == PUBLIC and isinstance(scid, int):
+                self.public.note_spend(scid, b"")
                 self._handler.public_spent(scid, None)
             case OutpointSpent((kind, _, bytes(name), _), _, spender, int(height)) if kind == FUNDING_INPUT:
                 self.conflicts.input_spent(news.key, name, spender, height)

@@ -13,6 +13,8 @@ from node.backend.chain.watch.chain_watcher import ChainWatcher
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import PUBLIC_FUNDINGS, PublicFundingRow
+from node.bitcoin import transaction
+from node.bitcoin.splice_outputs import splice_outputs
 from node.errors import Refused
 from node.gossip.raw import block_height
 from node.gossip.validation import AnnouncedOutput
@@ -34,7 +36,7 @@ class PublicFundingWatcher:
         watcher: ChainWatcher,
         absent: Callable[[int], None],
     ) -> None:
-        """`absent` is called for a channel whose block has no such transaction."""
+        """`absent` is called for a channel whose block has no such transaction, or whose splice is announced."""
         self._runtime = runtime
         self._journal = journal
         self._lookup = lookup
@@ -44,6 +46,7 @@ class PublicFundingWatcher:
         self._candidates: dict[int, bytes] = {}
         self._watched: dict[int, bytes] = {}  # txids
         self._unknown = set[int]()  # to be looked up
+        self._spliced: dict[int, bytes] = {}  # the txid of the spend, where that may be a splice
         self._is_looking = False
 
     def load(self, store: Store) -> None:
@@ -88,7 +91,16 @@ class PublicFundingWatcher:
         same = (each for each, known in self._watched.items() if known == txid)
         return next((each for each in same if each & 0xFFFF == output_index), None)
 
+    def note_spend(self, short_channel_id: int, tx: bytes) -> bool:
+        """Return whether the channel may go on in an output of `tx`, which is empty if unknown or reorged."""
+        self._spliced.pop(short_channel_id, None)
+        if not tx or not splice_outputs(tx):
+            return False
+        self._spliced[short_channel_id] = transaction.txid(tx)
+        return True
+
     def forget(self, short_channel_id: int) -> None:
+        self._spliced.pop(short_channel_id, None)
         self._unknown.discard(short_channel_id)
         if short_channel_id in self._watched:
             del self._watched[short_channel_id]
@@ -139,4 +151,7 @@ class PublicFundingWatcher:
 
     def _watch(self, short_channel_id: int, txid: bytes) -> None:
         self._watched[short_channel_id] = txid
+        for former in [each for each, spender in self._spliced.items() if spender == txid]:
+            del self._spliced[former]
+            self._absent(former)  # or routes would count its capacity twice
         self._watcher.watch_gone((PUBLIC, short_channel_id), txid, short_channel_id & 0xFFFF)

@@ -209,9 +209,9 @@ class GraphService:
         self._flush_soon()
         return True
 
-    def spent(self, short_channel_id: int, height: int | None) -> None:
+    def spent(self, short_channel_id: int, height: int | None, *, may_be_splice: bool = False) -> None:
         """The chain says that a public channel's output is spent (None: not any more)."""
-        self.change(ChannelSpent(short_channel_id, height))
+        self.change(ChannelSpent(short_channel_id, height, may_be_splice))
 
     def prune(self, height: int, block_s: int | None) -> None:
         """Prune stale and closed channels. `block_s` is the new block's time, or None after a reorg.
