@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection
 
 from node.backend.books.events import EventBus
+from node.backend.books.splices import note_splice
 from node.backend.chain.channels_on_chain import ChainService
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
@@ -14,6 +15,7 @@ from node.backend.offers.offers import Bolt12Service
 from node.backend.peers.switchboard import Switchboard
 from node.backend.recovery.static_backups import StaticBackupWriter
 from node.backend.relay.htlcs import HtlcSwitch
+from node.backend.store.journal import Journal
 from node.channel import effects as fx
 from node.channel.model import ChannelLifecycle
 
@@ -23,6 +25,7 @@ class ChannelListener:
 
     def __init__(
         self,
+        journal: Journal,
         channels: ChannelRegistry,
         events: EventBus,
         switchboard: Switchboard,
@@ -34,6 +37,7 @@ class ChannelListener:
         offers: Bolt12Service,
         backups: StaticBackupWriter,
     ) -> None:
+        self._journal = journal
         self._channels = channels
         self._events = events
         self._switchboard = switchboard
@@ -53,8 +57,16 @@ class ChannelListener:
     def release_funding(self, tx: bytes) -> None:
         self._chain.release_funding(tx)
 
-    def watch_funding(self, record: ChannelRecord, effect: fx.WatchFunding) -> None:
-        self._chain.watches.watch_funding(record, effect)
+    def watch_fundings(self, record: ChannelRecord) -> None:
+        self._chain.watches.sync(record)
+
+    def splice_changed(self, record: ChannelRecord) -> None:
+        self._events.emit("channel", record)
+
+    def funding_changed(self, record: ChannelRecord, effect: fx.FundingChanged) -> None:
+        note_splice(self._journal, record.channel, effect.previous, effect.funding)
+        self._announcer.spliced(record, self._switchboard.session_of(record.node_id))
+        self._events.emit("channel", record)
 
     def publish(self, tx: bytes, why: str) -> None:
         self._chain.publish(tx, why)
@@ -67,9 +79,9 @@ class ChannelListener:
         if (fees := self._openings.take_fees(record)) is not None:
             self._announcer.own_terms.set(record.channel.channel_id, fees)
         self._announcer.phase_changed(record)
-        funding = record.channel.funding
-        if record.channel.phase is ChannelLifecycle.DATA_LOSS and funding is not None:
-            self._chain.publisher.forget((funding.txid, funding.output_index))  # it may be revoked
+        if record.channel.phase is ChannelLifecycle.DATA_LOSS:
+            for outpoint in record.channel.funding_outpoints:
+                self._chain.publisher.forget(outpoint)  # our commitment may be revoked
 
     def claimable(self) -> None:
         self._chain.sweeper.look()

@@ -283,6 +283,7 @@ class Node:
 
     def _set_handlers(self) -> None:
         delivery = ChannelListener(
+            self.journal,
             self.channels,
             self.books.events,
             self.switchboard,

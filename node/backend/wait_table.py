@@ -197,6 +197,31 @@ class WaitKind(Enum):
         remedy=f"wait for {{peer}} to return, or run {_FORCE_CLOSE}",
     )
 
+    # splicing
+    QUIESCENCE = _bounded(
+        "channel",
+        "the peer to finish negotiating a splice",
+        WaitLimit(MINUTE_S),  # BOLT 2, quiescence
+        "Abort the splice, or reconnect. Meanwhile payments wait, or take another channel.",
+    )
+    SPLICE_SIGNATURES = _message("signatures for a splice")
+    SPLICE_CONFIRMATION = WaitRule(
+        subject="channel",
+        awaited="the splice transaction to confirm",
+        deadline=_NEXT_BLOCK,
+        action="Broadcast it again. Payments go on.",
+        alarm=_HALF_A_DAY,
+        remedy="ask the operator of {peer} to replace {txid} at a higher feerate",
+    )
+    SPLICE_LOCKED = WaitRule(
+        subject="channel",
+        awaited="more confirmations of the splice, and the peer's splice_locked",
+        deadline=_NEXT_BLOCK,
+        action="Send `splice_locked` once it is deep enough. Payments go on.",
+        alarm=_HALF_A_DAY,
+        remedy="`lnnode disconnect {peer}` makes both sides send it again; else contact the operator of {peer}",
+    )
+
     # closing
     SHUTDOWN = _message("shutdown", then="It counts once no HTLC is left.")
     CLOSE_ADDRESS = WaitRule(

@@ -1,7 +1,7 @@
 """The static channel backup (SCB): the data needed to recover our balances after losing the database.
 
-It holds no channel state, so an old copy is as good as a new one, and it has nothing to broadcast. The peer
-force closes. With this backup and the seed we find and sweep our output of its commitment, or of an earlier
+It holds no channel state and has nothing to broadcast. An old copy is as good as a new one, since later splices
+are followed on chain. The peer force closes. With this backup and the seed we find and sweep our output of its commitment, or of an earlier
 one of ours.
 """
 
@@ -107,6 +107,8 @@ def backup_of(ch: Channel, key_index: int, address: str) -> ChannelBackup | None
 
 def merged(known: ChannelBackup, now: ChannelBackup) -> ChannelBackup:
     """Fill gaps in `now` from `known`, so an old database or unfinished rescan loses no backup data."""
+    if (known.funding_txid, known.output_index) != (now.funding_txid, now.output_index):  # spliced
+        return replace(now, address=now.address or known.address)
     funded = now if now.funding_height else known
     return replace(
         now,

@@ -124,12 +124,28 @@ class Connected(Struct, frozen=True):
     session: str
 
 
+class PendingSplice(Struct, frozen=True):
+    """A splice that is not locked yet. `amount_sat` is the change of our balance, and `fee_sat` is what we pay."""
+
+    txid: str
+    output_index: int
+    capacity_sat: int
+    amount_sat: int
+    fee_sat: int
+    feerate_per_kw: int
+    is_initiator: bool
+    depth: int
+    state: str
+
+
 class _LaterChannelFields(Struct, frozen=True, kw_only=True):
     """By keyword, so that `ChannelEvent` can add required fields."""
 
     zero_conf: bool = False
     status: str = ""
     funding_outpoint: str | None = None
+    quiescent: bool = False
+    splices: list[PendingSplice] = []
 
 
 class Channel(_LaterChannelFields, frozen=True):

@@ -178,7 +178,7 @@ def channels(node: CommandClient, as_json: AsJson = False) -> None:
             (
                 channel_name(each),
                 each["node_id"][:16],
-                each["state"],
+                _state(each),
                 f"{each['capacity_sat']:,}",
                 format_sat(each["spendable_msat"]),
                 format_sat(each["receivable_msat"]),
@@ -188,6 +188,11 @@ def channels(node: CommandClient, as_json: AsJson = False) -> None:
         "no channels: lnnode open NODE_ID@HOST:PORT SAT",
         aside=("peer", "state"),
     )
+
+
+def _state(channel: ChannelInfo) -> str:
+    live = [each for each in channel.get("splices", ()) if each["state"] != "conflicted"]  # 0.3.0 has none
+    return f"{channel['state']}, splicing to {live[-1]['capacity_sat']:,}" if live else channel["state"]
 
 
 def open_channel(

@@ -59,7 +59,7 @@ class AccountingCalls:
 
     @call(Permission.READ, is_large=True)
     def ledger(self) -> LedgerInfo:
-        """List every deposit, withdrawal, open, push, close, CPFP and sweep, with its fee, oldest first.
+        """List every deposit, withdrawal, open, push, splice, close, CPFP and sweep, with its fee, oldest first.
 
         Transactions in the mempool count; replaced and evicted ones do not. `channels_msat` (ours in channels, including
         unswept outputs) and `days` are as of entry `number`, so payments, invoices and forwards below it add up with them.

@@ -8,6 +8,23 @@ from node.schema.forwards import RoutingPolicy
 from node.schema.graph import AnnouncedPolicy
 
 
+class PendingSplice(TypedDict):
+    """A splice that is not locked yet. `amount_sat` is the change of our balance, and `fee_sat` is what we pay.
+
+    `state` is signing (a signature is missing), unconfirmed, confirmed, or conflicted (another spend has confirmed).
+    """
+
+    txid: str
+    output_index: int
+    capacity_sat: int
+    amount_sat: int
+    fee_sat: int
+    feerate_per_kw: int
+    is_initiator: bool
+    depth: int
+    state: str
+
+
 class ChannelInfo(TypedDict):
     """A channel. `usable` says whether it can carry a payment now; `offered` and `received` count pending HTLCs."""
 
@@ -41,6 +58,8 @@ class ChannelInfo(TypedDict):
     funding_outpoint: str | None
     closing_txid: str | None
     failure: str
+    quiescent: bool
+    splices: list[PendingSplice]
 
 
 class ChannelLimits(TypedDict):
@@ -147,6 +166,7 @@ class CloseDetails(TypedDict):
 class ChannelDetails(ChannelInfo):
     """A channel with its limits, commitment, HTLCs, routing policies and close."""
 
+    former_short_channel_ids: list[str]
     funding_height: int
     first_height: int
     minimum_depth: int

@@ -40,6 +40,9 @@ def channel_details(record: ChannelRecord, node: Node) -> ChannelDetails:
     peer = node.graph.nodes.get(record.node_id)
     return {
         **channel_info(record, node.channels),
+        "former_short_channel_ids": [
+            format_scid(each) or "" for each in ch.splicing.former_short_channel_ids
+        ],
         "funding_height": funding.height if funding else 0,
         "first_height": funding.first_height if funding else 0,
         "minimum_depth": ch.minimum_depth,

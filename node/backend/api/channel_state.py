@@ -1,14 +1,17 @@
 """A channel's summary, and its state in words. `ChannelLifecycle` alone ignores the chain and the peer's connection."""
 
+from collections.abc import Iterator
+
 from node.backend.api.formats import format_scid
 from node.backend.chain.wallet.fundings import outpoint_text
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.waits.channel_waits import channel_waits
 from node.bitcoin.transaction import txid
 from node.channel.balance import is_close_confirmed, owned_msat
+from node.channel.interactive.model import SharedTransaction
 from node.channel.limits import receivable_msat, spendable_msat
 from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, PeerConnectivity
-from node.schema.channels import ChannelInfo
+from node.schema.channels import ChannelInfo, PendingSplice
 
 COOPERATIVE = frozenset({ChannelLifecycle.SHUTTING_DOWN, ChannelLifecycle.NEGOTIATING})
 
@@ -96,4 +99,36 @@ def channel_info(record: ChannelRecord, channels: ChannelRegistry) -> ChannelInf
         "funding_outpoint": outpoint_text((ch.funding.txid, ch.funding.output_index)) if ch.funding else None,
         "closing_txid": txid(ch.closing.txs[-1])[::-1].hex() if ch.closing and ch.closing.txs else None,
         "failure": ch.failure or ch.restart.deferred_close_reason,
+        "quiescent": ch.quiescence is not None,
+        "splices": list(_pending_splices(ch)),
+    }
+
+
+def _pending_splices(ch: Channel) -> Iterator[PendingSplice]:
+    candidates, attempt = ch.splicing.candidates, ch.splicing.attempt
+    has_winner = any(each.info.height for each in candidates)
+    for each in candidates:
+        if each.splice is None:
+            continue
+        if each.info.height:
+            yield _splice(each.splice.shared, "confirmed", max(1, ch.height - each.info.height + 1))
+        elif has_winner or each.splice.is_double_spent:
+            yield _splice(each.splice.shared, "conflicted")
+        else:
+            yield _splice(each.splice.shared, "unconfirmed" if each.splice.tx else "signing")
+    if attempt is not None and attempt.signing is not None:
+        yield _splice(attempt.signing.tx, "signing")
+
+
+def _splice(tx: SharedTransaction, state: str, depth: int = 0) -> PendingSplice:
+    return {
+        "txid": tx.txid[::-1].hex(),
+        "output_index": tx.funding_index,
+        "capacity_sat": tx.parameters.funding_sat,
+        "amount_sat": tx.parameters.local_sat,
+        "fee_sat": tx.local_fee_sat,
+        "feerate_per_kw": tx.parameters.feerate_per_kw,
+        "is_initiator": tx.parameters.is_initiator,
+        "depth": depth,
+        "state": state,
     }

@@ -14,6 +14,7 @@ class LedgerEntryKind(StrEnum):
     TRANSFER = "transfer"  # within the wallet
     OPEN = "open"
     PUSH = "push"
+    SPLICE = "splice"
     CLOSE = "close"
     CPFP = "cpfp"
     SWEEP = "sweep"

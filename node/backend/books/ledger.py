@@ -10,8 +10,10 @@ from msgspec.structs import replace
 
 from node.backend.books.closes import LimboOutput, Outpoint, close
 from node.backend.books.entries import LedgerEntryKind, OnChainEntry, distinct
+from node.backend.books.splices import SpliceRecord, splice_record
 from node.bitcoin.scripts import anchor
 from node.bitcoin.wallet_transaction import WalletTransaction
+from node.channel.fundings import current
 from node.channel.model import OPENING, SAT, Channel, ChannelLifecycle
 from node.channel.onchain.claims import ClaimableOutput
 
@@ -22,18 +24,25 @@ class OnChainLedger:
     def __init__(self, wallet: Sequence[WalletTransaction]) -> None:
         self.entries: list[OnChainEntry] = []
         self.channels_msat = 0  # ours in open channels and in limbo, after all entries
-        self._txids = {each.tx.txid for each in wallet}
+        self._txids = {each.tx.txid: each for each in wallet}
+        self._splices = set[bytes]()  # txids
         self._spenders = {spent.outpoint: each for each in wallet for spent in each.tx.inputs}
         self._coins = {(each.tx.txid, n): each.tx.outputs[n].sat for each in wallet for n in each.ours}
         self._fundings: dict[Outpoint, Channel] = {}
         self._limbo: dict[Outpoint, LimboOutput] = {}
         self._anchors: dict[bytes, Channel] = {}  # by witness script
 
-    def add_channel(self, ch: Channel, claims: Sequence[ClaimableOutput]) -> None:
-        """`claims`: all our outputs of its commitment, spent or not."""
-        funding = ch.funding
+    def add_channel(
+        self, ch: Channel, claims: Sequence[ClaimableOutput], splices: Sequence[SpliceRecord] = ()
+    ) -> None:
+        """`claims`: all our outputs of its commitment, spent or not. `splices` led to its current funding."""
+        opened = (
+            replace(ch, funding=splices[0].previous, funding_sat=splices[0].previous_sat) if splices else ch
+        )
+        funding = opened.funding
         if (
             funding is None
+            or ch.funding is None
             or ch.phase in OPENING
             or ch.phase is ChannelLifecycle.FORGOTTEN
             or ch.is_pending_inbound
@@ -42,21 +51,66 @@ class OnChainLedger:
         is_from_wallet = ch.is_opener and funding.txid in self._txids
         if ch.is_opener and not (is_from_wallet or funding.height or ch.is_recovered):
             return  # the funding transaction is not in the mempool: the wallet has not paid
-        self._fundings[funding.txid, funding.output_index] = ch
+        self._fundings[funding.txid, funding.output_index] = opened
+        self._fundings.setdefault((ch.funding.txid, ch.funding.output_index), ch)
         self._anchors[anchor(ch.local.funding_pubkey)] = ch
+        self.entries += _opening(opened, is_from_wallet=is_from_wallet)
+        heights = (*(each.previous.height for each in splices[1:]), ch.funding.height)
+        for splice, height in zip(splices, heights, strict=False):
+            self._add_splice(ch, splice, height)
+        self._add_pending_splice(ch)
         closed = close(ch, claims, self._spenders)
-        self.entries += [*_opening(ch, is_from_wallet=is_from_wallet), *closed.entries]
+        self.entries += closed.entries
         self.channels_msat += closed.left_msat
         self._limbo |= closed.limbo
 
+    def _add_pending_splice(self, ch: Channel) -> None:
+        """The candidate that a block or the wallet has. The channel's balance does not include it yet."""
+        for each in ch.splicing.candidates:
+            splice = splice_record(current(ch), each)
+            if splice is not None and (each.info.height or splice.txid in self._txids):
+                self._add_splice(ch, splice, each.info.height)
+                self.channels_msat += splice.local_sat * SAT
+                self._spenders.pop(
+                    (splice.previous.txid, splice.previous.output_index), None
+                )  # it is no close
+                return
+
+    def _add_splice(self, ch: Channel, splice: SpliceRecord, height: int) -> None:
+        self._splices.add(splice.txid)
+        known = self._txids.get(splice.txid)
+        height = height if known is None else known.height
+        entry = partial(OnChainEntry, txid=splice.txid, height=height, channels=(ch,))
+        ours = set() if known is None else {known.tx.outputs[n].script for n in known.ours}
+        elsewhere = [each for each in splice.paid if each.script not in ours]
+        self.entries.append(
+            entry(
+                LedgerEntryKind.SPLICE,
+                f"channel resized from {splice.previous_sat:,} to {splice.capacity_sat:,} sat",
+                wallet_msat=0 if known is None else self._wallet_msat(known),
+                channels_msat=(splice.local_sat + sum(each.sat for each in elsewhere)) * SAT,
+                fee_msat=splice.fee_sat * SAT,
+            )
+        )
+        text = "spliced out to an address outside the wallet"
+        self.entries += (
+            entry(LedgerEntryKind.WITHDRAWAL, text, channels_msat=-each.sat * SAT, script=each.script)
+            for each in elsewhere
+        )
+
+    def _wallet_msat(self, known: WalletTransaction) -> int:
+        return (known.sat - sum(self._coins.get(each.outpoint, 0) for each in known.tx.inputs)) * SAT
+
     def add_transaction(self, known: WalletTransaction) -> None:
+        if known.tx.txid in self._splices:
+            return
         if not any(each.outpoint in self._fundings for each in known.tx.inputs):  # else it is a close
             self.entries += self._of_transaction(known)
 
     def _of_transaction(self, known: WalletTransaction) -> list[OnChainEntry]:
         tx = known.tx
         entry = partial(OnChainEntry, txid=tx.txid, height=known.height)
-        wallet_msat = (known.sat - sum(self._coins.get(each.outpoint, 0) for each in tx.inputs)) * SAT
+        wallet_msat = self._wallet_msat(known)
         swept = {n: self._limbo[i.outpoint] for n, i in enumerate(tx.inputs) if i.outpoint in self._limbo}
         if swept:
             return [self._sweep(known, swept, wallet_msat)]

@@ -11,7 +11,7 @@ from node.backend.chain.chain_start import BitcoindStartupInfo, check_blocks_onl
 from node.backend.chain.channel_lookup import ScidLookup
 from node.backend.chain.commitment_fees import CommitmentFeeUpdater
 from node.backend.chain.public_channels import PUBLIC, PublicFundingWatcher
-from node.backend.chain.publisher import FUNDING, MUTUAL_CLOSE, TxPublisher
+from node.backend.chain.publisher import FUNDING, MUTUAL_CLOSE, SPLICE, TxPublisher
 from node.backend.chain.stress.stress import StressTester
 from node.backend.chain.sweep.sweeper import Sweeper
 from node.backend.chain.wallet.choice import WalletSelector
@@ -425,8 +425,8 @@ class ChainService:
     def forget(self, record: ChannelRecord) -> None:
         self.watches.forget(record)
         self.contributions.release(record)
-        if (funding := record.channel.funding) is not None:
-            self.publisher.forget((funding.txid, funding.output_index))
+        for outpoint in record.channel.funding_outpoints:
+            self.publisher.forget(outpoint)
 
     async def has_funding(self, channel: Channel) -> bool:
         """Whether the funding output exists, if only in the mempool. True while bitcoind is unreachable."""
@@ -456,7 +456,7 @@ class ChainService:
             self.conflicts.look()
         if why != MUTUAL_CLOSE:
             self.sweeper.look()  # it may need CPFP
-        if why == FUNDING:
+        if why in (FUNDING, SPLICE):
             self._runtime.spawn(self._look_after(txid(tx)), "reserve")
 
     async def _look_after(self, funding: bytes) -> None:

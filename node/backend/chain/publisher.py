@@ -25,7 +25,8 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import PUBLISHES, BroadcastRow
 from node.bitcoin.transaction import parse, txid
-from node.channel.model import Channel
+from node.channel.fundings import fundings
+from node.channel.model import Channel, Funding
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.errors import Refused
 from node.runtime import logs
@@ -38,6 +39,7 @@ MAX_CLOSES = 4  # mutual closes kept per channel: a peer can make us sign thousa
 MISSING_INPUTS = -25
 
 FUNDING, MUTUAL_CLOSE, CLAIM, COMMITMENT = "funding", "mutual close", "claim", "commitment"
+SPLICE = "splice"
 
 log = logs.get("publish")
 
@@ -48,15 +50,33 @@ class BroadcastAction(Enum):
     DROP = "drop"
 
 
-def broadcast_action(name: bytes, ch: Channel | None) -> BroadcastAction:
-    """Whether to send, keep or drop a channel's funding transaction, or a spend of it."""
+def broadcast_action(name: bytes, spends: frozenset[Outpoint], ch: Channel | None) -> BroadcastAction:
+    """Whether to send, keep or drop a channel's funding transaction, a splice, or a close."""
     if ch is None or ch.funding is None:
         return BroadcastAction.DROP
-    spent_height = ch.spent.height if ch.spent is not None else 0
-    height = ch.funding.height if ch.funding.txid == name else spent_height
+    known = fundings(ch)
+    if (made := next((each for each in known if each.info.txid == name), None)) is not None:
+        height = made.info.height
+        if not height and _is_replaced(made, known):
+            return BroadcastAction.KEEP
+    else:
+        height = ch.spent.height if ch.spent is not None else 0
+        if not height and ch.funding.outpoint not in spends:  # it closes a funding that has lost, for now
+            return BroadcastAction.KEEP
     if not height:
         return BroadcastAction.SEND
     return BroadcastAction.DROP if ch.height >= height + IRREVOCABLE_BLOCKS else BroadcastAction.KEEP
+
+
+def _is_replaced(made: Funding, known: Iterable[Funding]) -> bool:
+    """Whether a rival has confirmed, or is complete and pays more."""
+
+    def feerate(funding: Funding) -> int:
+        return funding.splice.shared.parameters.feerate_per_kw if funding.splice and funding.splice.tx else 0
+
+    return any(
+        each.index == made.index and (each.info.height or feerate(each) > feerate(made)) for each in known
+    )
 
 
 class _PendingTx:
@@ -216,7 +236,7 @@ class TxPublisher:
         return (
             BroadcastAction.KEEP
             if waiting.is_conflicted and channel is not None
-            else broadcast_action(name, channel)
+            else broadcast_action(name, waiting.spends, channel)
         )
 
     def _channel_of(self, waiting: _PendingTx) -> Channel | None:
@@ -235,6 +255,8 @@ class TxPublisher:
     def publish(self, tx: bytes, why: str) -> None:
         """Broadcast a stored transaction now, and at every block until it confirms."""
         name, new = txid(tx), _PendingTx(tx, why)
+        if why == SPLICE and name in self._waiting:  # `block` sends it again
+            return
         self._keep(name, new)
         if why == MUTUAL_CLOSE and name in self._drop_surplus(new.spends):
             return

@@ -105,7 +105,12 @@ class ChannelEffectHandler(Protocol):
     def end_session(self, node_id: NodeId, reason: str) -> None: ...
     def fund(self, record: ChannelRecord, effect: fx.BuildFundingTx) -> None: ...
     def release_funding(self, tx: bytes) -> None: ...
-    def watch_funding(self, record: ChannelRecord, effect: fx.WatchFunding) -> None: ...
+    def watch_fundings(self, record: ChannelRecord) -> None: ...
+    def splice_changed(self, record: ChannelRecord) -> None:
+        """A splice was signed, or given up."""
+        ...
+
+    def funding_changed(self, record: ChannelRecord, effect: fx.FundingChanged) -> None: ...
     def publish(self, tx: bytes, why: str) -> None: ...
     def replied(self, reply: fx.CommandReply) -> None: ...
     def phase_changed(self, record: ChannelRecord) -> None: ...
@@ -172,6 +177,7 @@ class ChannelRegistry:
         self.closing: dict[ChannelId, ChannelRecord] = {}
         # for the static channel backup: channels that were added, removed or changed on chain
         self.moved: dict[ChannelId, None] = {}
+        self.quiescent: dict[ChannelRecord, float] = {}  # since when, by the journal's clock
         self._outpoints = OutpointIndex()
         self._to_sign: dict[ChannelRecord, None] = {}
         self._notifications: deque[Callable[[], None]] = deque()
@@ -314,7 +320,19 @@ class ChannelRegistry:
             self.tell(partial(self.decider.usable, record))
         if after.link is not before.link and after.link is PeerConnectivity.OFFLINE:
             self.gone[record.node_id] = None
+        if before.quiescence is not after.quiescence or before.splicing is not after.splicing:
+            self._note_pause(record, before)
         return effects
+
+    def _note_pause(self, record: ChannelRecord, before: Channel) -> None:
+        after = record.channel
+        if after.quiescence is None:
+            self.quiescent.pop(record, None)
+        else:
+            self.quiescent.setdefault(record, self._journal.now_s)
+        if before.is_paused and not after.is_paused and after.is_usable:
+            self.tell(partial(self.decider.usable, record))
+            self._journal.wake()  # our own payments search again after a commit
 
     def _policy(self, record: ChannelRecord, event: ev.ChannelInput) -> ChannelAcceptanceLimits:
         """The limits for this channel. The dust exposure limit is shared by all channels of a peer."""
@@ -429,9 +447,9 @@ class ChannelRegistry:
             case fx.Contribute() | fx.SignContribution() | fx.ReleaseContribution():
                 self.contributor.run(record, effect)
             case fx.WatchFunding():
-                journal.publish(partial(handler.watch_funding, record, effect))
+                journal.publish(partial(handler.watch_fundings, record))
             case fx.WatchFundings() | fx.SpliceSigned() | fx.SpliceAborted() | fx.FundingChanged():
-                self._sort(record)
+                self._run_splice(record, effect)
             case fx.PublishTx(tx, why):
                 journal.write(PUBLISHES.add, *BroadcastRow(txid(tx), tx, why))
                 journal.publish(partial(handler.publish, tx, why))
@@ -452,6 +470,27 @@ class ChannelRegistry:
                 journal.store(record)
                 journal.write(CLOSED.add, channel_id, record.node_id)
                 self.tell(partial(handler.closed, record, "closed"))
+            case _:
+                assert_never(effect)
+
+    def _run_splice(self, record: ChannelRecord, effect: fx.SpliceEffect) -> None:
+        handler, channel = self.delivery, record.channel.channel_id.hex()
+        match effect:
+            case fx.WatchFundings():
+                if self.by_id.get(record.channel.channel_id) is record:
+                    self._sort(record)
+                self._journal.publish(partial(handler.watch_fundings, record))
+            case fx.SpliceSigned(funding):
+                log.info("splice_signed", channel=channel, txid=funding.info.txid[::-1].hex())
+                self.tell(partial(handler.splice_changed, record))
+            case fx.SpliceAborted(reason):
+                log.warning("splice_aborted", channel=channel, reason=reason)
+                self.tell(partial(handler.splice_changed, record))
+            case fx.FundingChanged(_, funding):
+                log.info(
+                    "funding_changed", channel=channel, txid=funding.info.txid[::-1].hex(), sat=funding.sat
+                )
+                self.tell(partial(handler.funding_changed, record, effect))
             case _:
                 assert_never(effect)
 
@@ -483,6 +522,7 @@ class ChannelRegistry:
         self.closing.pop(channel_id, None)
         self.by_id.pop(channel_id, None)
         self._to_sign.pop(record, None)
+        self.quiescent.pop(record, None)
         peers = self.by_peer.get(record.node_id, {})
         peers.pop(channel_id, None)
         if not peers:

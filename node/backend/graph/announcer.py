@@ -114,8 +114,23 @@ class Announcer:
         self._by_scid[channel.alias] = record  # bolt2.channel_ready.alias_known
         # BOLT 2, option_scid_alias: the real id must not be known to forward over
         # bolt2.channel_ready.alias_only
-        if channel.short_channel_id is not None and not channel.type.scid_alias:
-            self._by_scid[channel.short_channel_id] = record
+        if not channel.type.scid_alias:
+            # BOLT 7: payers use the ids from before a splice until its announcement reaches them
+            for known in filter(None, (*channel.splicing.former_short_channel_ids, channel.short_channel_id)):
+                self._by_scid[known] = record
+
+    def spliced(self, record: ChannelRecord, session: Session | None) -> None:
+        """The channel has another capacity and id. Its next public update follows its next announcement."""
+        channel = record.channel
+        if channel.phase in ENDED:
+            return
+        self._updates.pop(channel.channel_id, None)
+        self.own_terms.resized(channel.channel_id)
+        self.index(record)
+        for known in (channel.alias, *channel.splicing.former_short_channel_ids):
+            self._named.pop(known, None)
+        if session is not None:
+            self._send_private_update(record, session)
 
     def forget(self, record: ChannelRecord) -> None:
         for short_channel_id in [scid for scid, known in self._by_scid.items() if known is record]:
@@ -165,7 +180,7 @@ class Announcer:
         self, record: ChannelRecord, discounts: tuple[RoutingFees, ...], update: bytes = b""
     ) -> OutgoingChannel:
         channel = record.channel
-        usable = channel.is_usable
+        usable = channel.is_usable and not channel.is_paused
         return replace(
             self.own_terms.offer(record),
             discounts=discounts,

@@ -119,6 +119,10 @@ class RoutingPolicyStore:
             self._offers[channel_id] = honoured, offer
         return offer
 
+    def resized(self, channel_id: ChannelId) -> None:
+        """The largest forward follows the capacity."""
+        self._offers.pop(channel_id, None)
+
     def former_until_s(self, record: ChannelRecord) -> float | None:
         """When the previous policies stop being honoured."""
         return self._history(record).former_until_s(self._now())

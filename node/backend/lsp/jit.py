@@ -177,7 +177,8 @@ class JitChannels:
         if not (parts := self._payment(order, None if record is None else record.channel)):
             return
         if record is not None and record.channel.is_usable and order.is_published:
-            self._forward(order, record.channel, parts)
+            if not record.channel.is_paused:
+                self._forward(order, record.channel, parts)
         elif order.state is ChannelOrderState.WAITING and self._has_room(order):
             session = self._switchboard.session_of(order.node_id)
             if session is not None:

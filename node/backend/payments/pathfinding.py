@@ -61,14 +61,14 @@ class RouteFinder:
 
     def free_slots(self) -> list[int]:
         """The free HTLC slots of each usable channel of ours."""
-        return [free_slots(r.channel) for r in self._channels.by_id.values() if r.channel.is_usable]
+        return [_free_slots(r.channel) for r in self._channels.by_id.values() if r.channel.is_usable]
 
     def is_any_full(self) -> Work[bool]:
         """Whether a usable channel of ours has no HTLC slot left."""
         for number, batch in enumerate(batches(list(self._channels.by_id.values()), CHANNEL_US * BATCH)):
             if number:
                 yield len(batch)
-            if any(each.channel.is_usable and not free_slots(each.channel) for each in batch):
+            if any(each.channel.is_usable and not _free_slots(each.channel) for each in batch):
                 return True
         return False
 
@@ -214,6 +214,7 @@ class RouteFinder:
             )
             for record in list(self._channels.by_id.values())
             if record.channel.is_usable
+            and not record.channel.is_paused
             and (not wanted or record.channel.alias in wanted)
             and last.isdisjoint((record.channel.short_channel_id, record.channel.ready.remote_alias))
         )
@@ -277,6 +278,11 @@ class RouteFinder:
             fee_proportional_millionths=terms.fee_proportional_millionths,
             cltv_expiry_delta=terms.cltv_expiry_delta,
         )
+
+
+def _free_slots(channel: model.Channel) -> int:
+    """A quiescent channel counts as full, so that a payment without another route waits for it."""
+    return 0 if channel.is_paused else free_slots(channel)
 
 
 def _waits_for_peer(channel: model.Channel) -> bool:

@@ -166,5 +166,6 @@ class PeerMessageDispatcher:
                 channel.short_channel_id,
                 channel.alias,
                 channel.ready.remote_alias,
+                *channel.splicing.former_short_channel_ids,
             ):
                 self._handlers.gossip.private_update(record, message, raw)

@@ -28,6 +28,11 @@ class ForwardHistory:
 
     def load(self, store: Store) -> None:
         named = {record.channel.short_channel_id: record for record in self._channels.by_id.values()}
+        named |= {
+            each: r
+            for r in self._channels.by_id.values()
+            for each in r.channel.splicing.former_short_channel_ids
+        }
         for ended in FORWARDED_IN_ORDER.read(store, PageRange(None, LAST, MAX_REMEMBERED)):
             if (upstream := named.get(ended.in_channel)) is not None:
                 upstream.earned_msat += ended.in_msat - ended.out_msat

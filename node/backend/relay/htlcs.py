@@ -35,7 +35,7 @@ from node.wire.bolt2 import ACCOUNTABLE
 from node.wire.bolt4 import FailureMessage, TemporaryChannelFailure
 from node.wire.ids import ChannelId, NodeId
 
-MAX_WAITING = 1_000  # forwards that wait for a peer that has just disconnected
+MAX_WAITING = 1_000  # forwards that wait for a peer that has just disconnected, or for a quiescent channel
 
 log = logs.get("htlc")
 
@@ -307,15 +307,18 @@ class HtlcSwitch:
         self.fail(fail_htlc(htlc.key, opened.shared_secret, failure))
 
     def _can_wait(self, opened: relay.DecodedOnion, came_by: ChannelId) -> bool:
-        """Whether the next peer has just disconnected. Failing at once would make the payer avoid us."""
+        """Whether the next peer has just disconnected, or is splicing. Failing at once would make the payer avoid us."""
         scid = opened.payload.short_channel_id
         if scid is None or len(self._waiting) >= MAX_WAITING:
             return False
         records = (self._channels.by_id[channel.channel_id] for channel in self._lookup(scid, came_by))
         return any(
             record.channel.phase is ChannelLifecycle.NORMAL
-            and record.channel.link is not PeerConnectivity.ONLINE
-            and self._is_expected(record.node_id)
+            and (
+                record.channel.is_paused
+                if record.channel.link is PeerConnectivity.ONLINE
+                else self._is_expected(record.node_id)
+            )
             for record in records
         )
 

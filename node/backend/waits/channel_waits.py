@@ -43,6 +43,8 @@ def channel_waits(ch: Channel, *, is_lsp: bool = False) -> Iterator[PendingWait]
             yield from _chain(ch)
             if ch.spent is None and not ch.has_peer_error:
                 yield from _peer(ch, is_lsp=is_lsp)
+            if ch.spent is None:
+                yield from _splice(ch)
             if ch.offered or ch.received:
                 yield from _htlcs(ch)
         case ChannelLifecycle.CLOSING:
@@ -86,6 +88,23 @@ def _peer(ch: Channel, *, is_lsp: bool) -> Iterator[PendingWait]:
     else:
         is_client = is_lsp and not ch.announce  # a mobile wallet is offline most of the time
         yield PendingWait(WaitKind.CLIENT_OFFLINE if is_client else WaitKind.PEER_OFFLINE, channel_id, peer)
+
+
+def _splice(ch: Channel) -> Iterator[PendingWait]:
+    waiting = partial(PendingWait, id=ch.channel_id, peer=ch.remote_node_id)
+    if ch.link is PeerConnectivity.ONLINE and ch.is_paused:
+        number = ch.funded.local_commit.number  # it differs between two splices
+        yield waiting(
+            WaitKind.SPLICE_SIGNATURES if ch.quiescence is None else WaitKind.QUIESCENCE, number=number
+        )
+    if not (candidates := ch.splicing.candidates):
+        return
+    if (mined := next((each.info for each in candidates if each.info.height), None)) is not None:
+        detail = f"it has {max(1, ch.height - mined.height + 1)}"
+        yield waiting(WaitKind.SPLICE_LOCKED, since_height=mined.height, txid=mined.txid, detail=detail)
+    else:
+        newest = candidates[-1].info
+        yield waiting(WaitKind.SPLICE_CONFIRMATION, since_height=newest.first_height, txid=newest.txid)
 
 
 def _next_message(ch: Channel) -> WaitKind | None:

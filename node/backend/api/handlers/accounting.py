@@ -12,6 +12,7 @@ from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.invoices import invoice_info
 from node.backend.books.entries import LedgerEntryKind, OnChainEntry
 from node.backend.books.ledger import OnChainLedger
+from node.backend.books.splices import splices_of
 from node.backend.books.totals import DAY_S
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError
 from node.backend.store.tables import CLOSED_CHANNELS, DAYS, LABELS, ChannelRow, DailyTotalsRow, RowReader
@@ -46,7 +47,8 @@ class AccountingHandlers(Handlers):
                     if ch.is_force_close_confirmed
                     else ()
                 )
-                ledger.add_channel(ch, claims)
+                splices = await self._read(partial(splices_of, ch)) if ch.splicing.index else ()
+                ledger.add_channel(ch, claims, splices)
         async for transactions in in_batches(wallet, CHUNK_SIZE):
             for each in transactions:
                 ledger.add_transaction(each)

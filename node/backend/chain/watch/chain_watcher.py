@@ -120,6 +120,10 @@ class ChainWatcher:
     def unread(self) -> UnreadableBlocks | None:
         return self._searches.unread
 
+    @property
+    def is_rescanning(self) -> bool:
+        return self._searches.is_pending
+
     def is_spent_unseen(self, key: Key) -> bool:
         """Whether the watched output is spent, or may be, by a transaction that is not reported yet."""
         return self._searches.is_spent(key)

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import assert_never
 
+from node.backend.chain.bitcoind.chain_client import Outpoint
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainWatcher
 from node.backend.chain.watch.watches import OutpointSpent, OutpointUnspent, TxConfirmed, TxReorged
@@ -10,10 +11,10 @@ from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.tables import META
 from node.bitcoin.transaction import parse, txid
-from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.chain import is_signed_by_us
-from node.channel.model import ChannelLifecycle, FundingTxInfo
+from node.channel.fundings import current, fundings, spend_of
+from node.channel.model import Channel, Funding
 from node.channel.onchain.losses import lost_sat
 from node.channel.onchain.spends import watched_outputs
 from node.runtime import logs
@@ -38,15 +39,23 @@ class ChannelWatches:
         self._sweep = sweep
         self.lost_sat = 0  # our funds that others took in closes since the start
         self._unwatched = frozenset[ChannelId]()  # channels that missed blocks while we were down
+        self._watched: dict[ChannelId, tuple[Outpoint, ...]] = {}  # funding outputs
 
     def is_spent_unseen(self, channel_id: ChannelId) -> bool:
-        if not self._watcher.is_spent_unseen((SPENDING, channel_id)):
+        """Whether a rescan may yet find a close of the channel."""
+        if not self._watcher.is_rescanning or (record := self._channels.by_id.get(channel_id)) is None:
             return False
-        if channel_id in self._unwatched:  # its funding may have confirmed meanwhile, and been spent
-            return True
-        record = self._channels.by_id.get(channel_id)
-        # an unconfirmed funding is missing from the UTXO set too
-        return record is None or not (record.channel.is_zero_conf and not record.channel.depth)
+        channel = record.channel
+        for each in fundings(channel):
+            # An unconfirmed funding is missing from the UTXO set too. But one that we did not watch for a
+            # while may have confirmed meanwhile, and been spent.
+            is_current = each.info is channel.funding
+            may_exist = each.info.height or (
+                is_current and (channel_id in self._unwatched or not channel.is_zero_conf)
+            )
+            if may_exist and self._watcher.is_spent_unseen((SPENDING, channel_id, each.outpoint)):
+                return True
+        return False
 
     def resume(self, seen: int | None) -> None:
         """Watch all channels after a restart. `seen` is the last fully processed height."""
@@ -54,46 +63,63 @@ class ChannelWatches:
         if seen != self._watcher.tip.height:
             self._unwatched = frozenset(self._channels.by_id)
         for record in list(self._channels.by_id.values()):
-            funding = record.channel.funding
-            if funding is not None:
+            for each in fundings(record.channel):
                 # release 0.2.0 may have ended the rescan of a recovered channel above its close
-                is_new = since is None or (record.channel.is_recovered and funding.height)
-                self._watch_funding(record, funding, funding.earliest_height if is_new else since or 0)
+                is_new = (
+                    since is None or each.unknown_tx or (record.channel.is_recovered and each.info.height)
+                )
+                self._watch_funding(record, each, each.info.earliest_height if is_new else since or 0)
             self._watch_outputs(record, since or 0)
 
-    def watch_funding(self, record: ChannelRecord, effect: fx.WatchFunding) -> None:
-        funding = record.channel.funding
-        # it may be forgotten before this runs
-        is_wanted = record.channel.phase is not ChannelLifecycle.FORGOTTEN
-        if is_wanted and funding is not None and funding.txid == effect.txid:
-            self._watch_funding(record, funding, funding.first_height)
+    def sync(self, record: ChannelRecord) -> None:
+        """Watch each of the channel's fundings, and no other."""
+        channel_id = record.channel.channel_id
+        if self._channels.by_id.get(channel_id) is not record:  # it may be forgotten before this runs
+            return
+        wanted, watched = (
+            {each.outpoint: each for each in fundings(record.channel)},
+            self._watched.get(channel_id, ()),
+        )
+        for outpoint in watched:
+            if outpoint not in wanted:
+                self._forget_funding(channel_id, outpoint)
+        for outpoint, each in wanted.items():
+            if outpoint not in watched:
+                self._watch_funding(record, each, each.info.earliest_height)
 
     def search(self, record: ChannelRecord) -> None:
         """Rescan for the spend of a recovered channel's funding output. A restart repeats the rescan."""
-        assert record.channel.funding is not None, "only a funded channel can be lost"
         self._journal.write(META.delete, trail.KEY)
-        self._watch_funding(record, record.channel.funding, record.channel.funding.first_height)
+        funding = current(record.channel)
+        self._watch_funding(record, funding, funding.info.first_height)
 
-    def _watch_funding(self, record: ChannelRecord, funding: FundingTxInfo, since_height: int) -> None:
+    def _watch_funding(self, record: ChannelRecord, funding: Funding, since_height: int) -> None:
         """Watch the funding's confirmation and spend, starting from the channel's stored state."""
-        channel_id, spent = record.channel.channel_id, record.channel.spent
-        spender, spent_height = (b"", 0) if spent is None else (spent.tx, spent.height)
+        channel_id, outpoint = record.channel.channel_id, funding.outpoint
+        if outpoint not in (watched := self._watched.get(channel_id, ())):
+            self._watched[channel_id] = (*watched, outpoint)
+        spender, spent_height = _known_spend(record.channel, funding)
         self._watcher.watch_confirmed(
-            (FUNDING, channel_id),
+            (FUNDING, channel_id, outpoint),
             min_depth=1,
             since_height=since_height,
-            txid=funding.txid,
-            told_height=funding.height or None,
+            txid=funding.info.txid,
+            told_height=funding.info.height or None,
         )
         self._watcher.watch_spent(
-            (SPENDING, channel_id),  # bolt5.general.watch
-            funding.txid,
-            funding.output_index,
+            (SPENDING, channel_id, outpoint),  # bolt5.general.watch
+            *outpoint,
             since_height=since_height,
             patient=True,  # a peer that wants to hide its commitment sends it to a miner anyway
             spender=spender,
             told_height=spent_height or None,
         )
+
+    def _forget_funding(self, channel_id: ChannelId, outpoint: Outpoint) -> None:
+        self._watcher.forget((FUNDING, channel_id, outpoint))
+        self._watcher.forget((SPENDING, channel_id, outpoint))
+        if left := tuple(each for each in self._watched.pop(channel_id) if each != outpoint):
+            self._watched[channel_id] = left
 
     def _watch_outputs(self, record: ChannelRecord, since_height: int = 0) -> None:
         """Watch a closing commitment's outputs, for our claims and for preimages."""
@@ -123,8 +149,8 @@ class ChannelWatches:
             )
 
     def forget(self, record: ChannelRecord) -> None:
-        self._watcher.forget((FUNDING, record.channel.channel_id))
-        self._watcher.forget((SPENDING, record.channel.channel_id))
+        for outpoint in self._watched.get(record.channel.channel_id, ()):
+            self._forget_funding(record.channel.channel_id, outpoint)
         if (spent := record.channel.spent) is not None:
             for index in range(len(parse(spent.tx).outputs)):
                 self._watcher.forget((OUTPUT, record.channel.channel_id, index))
@@ -133,12 +159,16 @@ class ChannelWatches:
 
     def tell(self, news: TxConfirmed | TxReorged | OutpointSpent | OutpointUnspent) -> None:
         match news:
-            case TxConfirmed((kind, channel_id), height, tx_index, tx) if kind == FUNDING:
-                self._funding_confirmed(channel_id, height, tx_index, tx)
-            case TxReorged((kind, channel_id)) if kind == FUNDING:
-                self._apply(channel_id, ev.FundingUnconfirmed())
-            case OutpointSpent((kind, channel_id), tx, _, height) if kind == SPENDING:
-                self._funding_spent(channel_id, tx, height or 0)
+            case TxConfirmed((kind, channel_id, (bytes(name), int(index))), height, tx_index, tx) if (
+                kind == FUNDING
+            ):
+                self._funding_confirmed(channel_id, (name, index), height, tx_index, tx)
+            case TxReorged((kind, channel_id, (bytes(name), int(index)))) if kind == FUNDING:
+                self._apply(channel_id, ev.FundingUnconfirmed((name, index)))
+            case OutpointSpent((kind, channel_id, (bytes(name), int(index))), tx, _, height) if (
+                kind == SPENDING
+            ):
+                self._funding_spent(channel_id, ev.FundingSpent(tx, height or 0, (name, index)))
             case OutpointSpent((kind, channel_id, int(index)), tx, _, height) if kind == OUTPUT:
                 self._output_spent(channel_id, ev.OutputSpent(index, tx, height or 0))
             case OutpointSpent((kind, channel_id, int(index), _), tx, _, height) if kind == OUTPUT:
@@ -149,31 +179,34 @@ class ChannelWatches:
             case OutpointUnspent((kind, channel_id, int(index))) if kind == OUTPUT:
                 self._apply(channel_id, ev.OutputUnspent(index))
                 self._sweep()  # replacement cycling: the peer evicts our sweep and then its own spend
-            case OutpointUnspent((kind, channel_id)) if kind == SPENDING:
-                self._apply(channel_id, ev.FundingUnspent())
+            case OutpointUnspent((kind, channel_id, (bytes(name), int(index)))) if kind == SPENDING:
+                self._apply(channel_id, ev.FundingUnspent((name, index)))
             case TxConfirmed() | TxReorged() | OutpointSpent() | OutpointUnspent():
                 pass  # of a channel that is gone
             case _:
                 assert_never(news)
 
-    def _funding_confirmed(self, channel_id: object, height: int, tx_index: int, tx: bytes) -> None:
-        record = self._record(channel_id)
-        if record is None or record.channel.funding is None:
-            return
-        outputs = parse(tx).outputs
-        index = record.channel.funding.output_index
-        script, sat = (outputs[index].script, outputs[index].sat) if index < len(outputs) else (b"", 0)
-        self._channels.apply(record, ev.FundingConfirmed(height, tx_index, script, sat))
-
-    def _funding_spent(self, channel_id: object, tx: bytes, height: int) -> None:
+    def _funding_confirmed(
+        self, channel_id: object, outpoint: Outpoint, height: int, tx_index: int, tx: bytes
+    ) -> None:
         record = self._record(channel_id)
         if record is None:
             return
-        if not height and not is_signed_by_us(record.channel, tx):  # it could pass for proof of data loss
+        outputs, index = parse(tx).outputs, outpoint[1]
+        script, sat = (outputs[index].script, outputs[index].sat) if index < len(outputs) else (b"", 0)
+        self._channels.apply(record, ev.FundingConfirmed(height, tx_index, script, sat, outpoint))
+
+    def _funding_spent(self, channel_id: object, event: ev.FundingSpent) -> None:
+        record, tx = self._record(channel_id), event.tx
+        if record is None:
+            return
+        if not event.height and not is_signed_by_us(
+            record.channel, tx
+        ):  # it could pass for proof of data loss
             log.error("forged_spend", channel=record.channel.channel_id.hex(), txid=txid(tx)[::-1].hex())
             return
         known = record.channel.spent
-        self._channels.apply(record, ev.FundingSpent(tx, height))
+        self._channels.apply(record, event)
         # one that we knew as unconfirmed may have been mined while we were offline, and its outputs spent
         if known is None or known.tx != tx or not known.height:
             self._watch_outputs(record)
@@ -200,3 +233,19 @@ class ChannelWatches:
 
     def _record(self, channel_id: object) -> ChannelRecord | None:
         return self._channels.by_id.get(ChannelId(channel_id)) if isinstance(channel_id, bytes) else None
+
+
+def _known_spend(ch: Channel, funding: Funding) -> tuple[bytes, int]:
+    """The close or the confirmed splice that spends it, and its height. A splice's bytes may be unknown."""
+    if (spent := spend_of(ch, funding)) is not None:
+        return spent.tx, spent.height
+    for each in fundings(ch):
+        if each.info.height and each.splice is not None and _spends(each, funding):
+            return each.splice.tx, each.info.height
+    return b"", 0
+
+
+def _spends(child: Funding, parent: Funding) -> bool:
+    """Whether `child` is a splice of `parent`."""
+    shared = None if child.splice is None else child.splice.shared.parameters.shared_input
+    return shared is not None and (shared.txid, shared.vout) == parent.outpoint

@@ -7,6 +7,7 @@ from node.backend.chain.watch.trail import ProcessedBlocks
 from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.transaction import txid
 from node.channel import events as ev
+from node.channel.fundings import fundings
 from node.runtime import logs
 
 MAX_KEPT = 8  # blocks cached: closes are in other blocks than the fundings
@@ -21,14 +22,11 @@ async def reorg_events(
     seen = -1 if trail.height is None else trail.height
     blocks = _BlockTxidCache(client)
     for record in sorted(records, key=_funding_height):  # sorted, so that each large block is fetched once
-        funding, spent = record.channel.funding, record.channel.spent
-        if funding is None:
-            continue
-        tx_index = (
-            None if record.channel.short_channel_id is None else funding.tx_index
-        )  # older backups lack it
-        if funding.height > seen and not await blocks.hold(funding.height, funding.txid, tx_index):
-            yield record, ev.FundingUnconfirmed()
+        spent = record.channel.spent
+        for funding in (each.info for each in reversed(fundings(record.channel))):
+            tx_index = funding.tx_index or None  # a backup may lack it; a coinbase is found without it
+            if funding.height > seen and not await blocks.hold(funding.height, funding.txid, tx_index):
+                yield record, ev.FundingUnconfirmed(funding.outpoint)
         if spent is None:
             continue
         if spent.height > seen and not await blocks.hold(spent.height, txid(spent.tx)):

@@ -92,6 +92,11 @@ class WatchRescanner:
         return bool(self._active)
 
     @property
+    def is_pending(self) -> bool:
+        """Whether a rescan is active, or waits for an unreadable block."""
+        return bool(self._active or self._parked)
+
+    @property
     def has_work(self) -> bool:
         return bool(self._active) or (bool(self._unverified) and self._verify_backoff.is_over)
 
@@ -115,8 +120,7 @@ class WatchRescanner:
 
     def is_spent(self, key: Key) -> bool:
         """Whether the watched output may have left the UTXO set, and no block that spent it is found yet."""
-        if not (searches := (*self._active, *self._parked)):  # asked twice for every forward
-            return False
+        searches = (*self._active, *self._parked)
         return any(key in each.spent and key in each.since for each in searches) and self._watches.waits(key)
 
     def add(self, top: BlockId, since: Mapping[Key, int]) -> None:
