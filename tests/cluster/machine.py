@@ -17,6 +17,7 @@ COMMAND_S = 200
 IMPORTED = (
     *(
         "node.cli",
+        "node.operations.commands",
         "node.standalone",
         "node.runtime.http.admin",
         "node.backend.store.leadership",
@@ -58,11 +59,19 @@ def build_wheel(directory: Path, checkout: Path = ROOT) -> Path:
     return wheel
 
 
+def relocatable_venv(venv: Path, wheel: Path, extras: str = "", python: str = sys.executable) -> None:
+    """Make a virtualenv in which the wheel's commands run wherever it is mounted."""
+    subprocess.run([UV, "venv", "-q", "--relocatable", "--python", python, venv], check=True)
+    subprocess.run([ROOT / ".ci" / "install", venv, "--quiet", f"{wheel}{extras}"], check=True)
+    # That may have been pip, whose scripts name the interpreter by its present path. This needs no index.
+    again = ("--offline", "--no-deps", "--reinstall", "--link-mode", "copy", wheel)
+    subprocess.run([UV, "pip", "install", "-q", "--python", venv / "bin" / "python", *again], check=True)
+
+
 def install_wheel(directory: Path, checkout: Path = ROOT, python: str = sys.executable) -> Path:
     """A virtualenv with the wheel and what it declares, and nothing of the checkout."""
     wheel, venv = build_wheel(directory, checkout), directory / "venv"
-    subprocess.run([UV, "venv", "-q", "--relocatable", "--python", python, venv], check=True)
-    subprocess.run([ROOT / ".ci" / "install", venv, "--quiet", f"{wheel}[postgres,tor]"], check=True)
+    relocatable_venv(venv, wheel, "[postgres,tor]", python)
     # The units' users cannot write bytecode, and compiling all of scipy would take longer than this.
     subprocess.run([venv / "bin" / "python", "-I", "-c", f"import {', '.join(IMPORTED)}"], check=True)
     return venv
