@@ -10,7 +10,7 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
-from functools import partial
+from functools import cache, partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Protocol, TypeVar
@@ -18,11 +18,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Protocol, TypeVar
 import typer
 from msgspec.structs import replace
 
-from node import certs
 from node.errors import Misconfigured, Refused
 from node.inputs.console import REFUSED, reporting
 from node.inputs.settings import documented_defaults
-from node.operations.commands import register
 from node.runtime import gc_freeze, logs, seed_file
 from node.runtime.config.cluster import ClusterConfig
 from node.runtime.config.default_files import config_of
@@ -49,15 +47,16 @@ WRONG_CONFIGURATION = REFUSED
 FAILED = 1
 # How long the loop may hold the GIL from a thread that has just finished an fsync, which every message waits for.
 SWITCH_INTERVAL_S = 0.0005
+# These start without the operators' commands, which take a third of a second to load.
+SELF_CONTAINED = ("backend", "frontend", "standalone", "check-config", "version")
 
-app = typer.Typer(
+_app = typer.Typer(
     add_completion=False,
     no_args_is_help=True,
     help="Run and control a clustered Lightning node: one backend holds the channels, and frontends "
     "hold the peer connections.",
     pretty_exceptions_enable=False,
 )
-app.add_typer(certs.app, name="certs", rich_help_panel="Setup")
 ConfigFile = Annotated[
     Path | None,
     typer.Argument(
@@ -77,14 +76,15 @@ AcceptOlder = Annotated[
 
 def main() -> None:
     """Entry point: a refusal is one line on stderr and exit status 2."""
+    gc_freeze.collect_less()
     with reporting("lnnode"):
         try:
-            app()
+            (_app if len(sys.argv) > 1 and sys.argv[1] in SELF_CONTAINED else _whole_app())()
         except ModuleNotFoundError as error:
             raise Refused(install_line(error)) from error
 
 
-@app.command(rich_help_panel="Run a process")
+@_app.command(rich_help_panel="Run a process")
 def backend(
     config: ConfigFile = None,
     standby: Annotated[
@@ -120,7 +120,7 @@ def run_backend(
     _run(partial(_backend, settings, store, standby, accept_older))
 
 
-@app.command(rich_help_panel="Run a process")
+@_app.command(rich_help_panel="Run a process")
 def frontend(config: ConfigFile = None) -> None:
     """Run a frontend: peer connections and gossip, without keys or state."""
     settings = load(FrontendConfig, config_of("frontend", config))
@@ -148,7 +148,7 @@ def _certified_name(settings: FrontendConfig) -> str:
     return "" if member.role is MemberRole.SHARED else member.name
 
 
-@app.command(rich_help_panel="Run a process")
+@_app.command(rich_help_panel="Run a process")
 def standalone(config: ConfigFile = None, accept_older: AcceptOlder = False) -> None:
     """Run a backend and one frontend in one process."""
     config = config_of("standalone", config)
@@ -159,7 +159,7 @@ def standalone(config: ConfigFile = None, accept_older: AcceptOlder = False) -> 
         _run(partial(_standalone, settings, accept_older))
 
 
-@app.command("check-config", rich_help_panel="Setup")
+@_app.command("check-config", rich_help_panel="Setup")
 def check_config(
     kind: Annotated[str, typer.Argument(help=f"One of: {', '.join(KINDS)}.")],
     config: ConfigFile = None,
@@ -189,7 +189,7 @@ def check_config(
     typer.echo(f"{config or 'the defaults'}: good")
 
 
-@app.command("node-key", rich_help_panel="Setup")
+@_app.command("node-key", rich_help_panel="Setup")
 def node_key(
     to: Annotated[Path, typer.Argument(help="New file to write, with mode 0600.")],
     config: ConfigFile = None,
@@ -209,13 +209,28 @@ def node_key(
     typer.echo(f"{to}: key of node {public_key(secret).hex()}")
 
 
-@app.command("version", rich_help_panel="Setup")
+@_app.command("version", rich_help_panel="Setup")
 def show_version() -> None:
     """Print the version."""
     typer.echo(release())
 
 
-register(app)
+@cache
+def _whole_app() -> typer.Typer:
+    from node import certs
+    from node.operations.commands import register
+
+    _app.add_typer(certs.app, name="certs", rich_help_panel="Setup")
+    register(_app)
+    return _app
+
+
+def __getattr__(name: str) -> typer.Typer:
+    """`app` has every command."""
+    if name != "app":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return _whole_app()
+
 
 Work = Callable[[SystemRuntime, asyncio.Event], Awaitable[None]]
 

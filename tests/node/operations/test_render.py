@@ -289,5 +289,5 @@ def test_docker_compose_accepts_the_file(render, tmp_path, announced):
 
 
 def test_a_frontend_does_not_load_the_templates():
-    code = "import sys, node.cli; sys.exit('jinja2' in sys.modules)"
+    code = "import sys; from node.cli import app; sys.exit('jinja2' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
