@@ -30,10 +30,10 @@ def proceed(ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits) -> 
         return ch, ()
     ch, effects = _send_ready(ch, keys)
     # bolt7.announcement_signatures.again
-    if _may_announce(ch, policy) and not ch.announcement.sent and ch.announcement.remote_signatures is None:
+    if not ch.announcement.sent and ch.announcement.remote_signatures is None and _may_announce(ch, policy):
         ch, more = _send_signatures(ch, keys)
         effects += more
-    if _may_announce(ch, policy) and ch.announcement.early_signatures is not None:
+    if ch.announcement.early_signatures is not None and _may_announce(ch, policy):
         message = AnnouncementSignatures(ch.channel_id, *ch.announcement.early_signatures)
         ch = replace(ch, announcement=replace(ch.announcement, early_signatures=None))
         ch, more = receive_announcement_signatures(ch, message, keys, policy)

@@ -55,6 +55,9 @@ from node.wire.features import Feature, Features
 
 CONNECT_TIMEOUT_S = 3.0  # a host that is down sends no reset
 WELCOME_TIMEOUT_S = 3.0  # after connecting; a live backend answers in milliseconds
+# Acks only open the backend's windows, and each costs both processes a system call. So they wait for the next
+# heartbeat, unless all sessions together have received this share of one session's window.
+ACK_AT_WINDOW_SHARE = 1 / 8
 
 log = logs.get("uplink")
 
@@ -95,6 +98,7 @@ class BackendLink(asyncio.Protocol):
         self._reader = frames.FrameReader()
         self._lost = asyncio.Event()
         self._acks: dict[int, int] = {}
+        self._unacked_bytes = 0
         self._offer = 0
         self.highest_epoch = 0
         self.welcomed: Welcome | None = None
@@ -190,7 +194,9 @@ class BackendLink(asyncio.Protocol):
         except MalformedMessage as error:
             log.error("link_malformed", error=str(error))
             self.abort()
-        self._flush_acks()
+        window_bytes = self.welcomed.limits.session_window_bytes if self.welcomed else 0
+        if self._unacked_bytes >= window_bytes * ACK_AT_WINDOW_SHARE:
+            self._flush_acks()
 
     def abort(self) -> None:
         if self._transport is not None:
@@ -211,8 +217,12 @@ class BackendLink(asyncio.Protocol):
             self.abort()
         if welcomed is None:
             return
+        status = self._handler.status()
+        self.gather()
+        self._flush_acks()
         self._control(Heartbeat(1))
-        self._control(self._handler.status())
+        self._control(status)
+        self.flush()
 
     # frames
 
@@ -225,6 +235,7 @@ class BackendLink(asyncio.Protocol):
             if connection is None or connection.suspended:
                 return
             if connection.receive_window.receive(sequence):
+                self._unacked_bytes += len(raw)
                 connection.send([raw])
                 self._take_over(connection)
         elif kind == frames.ONION:
@@ -361,7 +372,12 @@ class BackendLink(asyncio.Protocol):
         elif self._transport is not None:
             self._transport.write(frame)
 
+    def delayed_ack(self, session: int) -> int | None:
+        """The sequence number that the next ack will have for this session, if any."""
+        return self._acks.get(session)
+
     def _flush_acks(self) -> None:
+        self._unacked_bytes = 0
         if self._acks:
             self._control(SessionAcks(tuple(self._acks.items())))
             self._acks.clear()

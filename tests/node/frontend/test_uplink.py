@@ -25,6 +25,7 @@ from node.link.messages import (
     HandshakeStarted,
     Hello,
     LinkRejected,
+    SessionAcks,
 )
 from node.wire import bolt1
 from node.wire.codec import encode
@@ -149,6 +150,25 @@ async def test_a_port_that_was_opening_when_the_link_was_lost_does_not_stay_open
     for _ in range(20):
         await asyncio.sleep(0)
     assert frontend.address == ""
+
+
+async def test_acks_wait_for_the_heartbeat_or_for_a_share_of_the_window(site: Site):
+    site.backend.limits = replace(site.backend.limits, session_window_bytes=8_000)
+    frontend = await site.open()
+    _, ready = await site.peer("ann")
+    uplink, number = frontend.uplink, ready.session
+
+    def receive(sequence, size):
+        uplink.data_received(frames.peer(number, sequence, encode(bolt1.Warning(bytes(32), bytes(size)))))
+        return uplink.delayed_ack(number)
+
+    assert [receive(1, 400), receive(2, 400), receive(3, 400), receive(4, 400)] == [1, 2, None, 4]
+    uplink.beat()
+    assert uplink.delayed_ack(number) is None
+    assert [each.acks for each in await site.backend.heard.first(SessionAcks, 2)] == [
+        ((number, 3),),
+        ((number, 4),),
+    ]
 
 
 async def test_the_backend_hears_at_once_that_a_slow_peer_has_caught_up(site: Site):

@@ -121,7 +121,8 @@ def _sessions(name: str, backend: Backend, frontends: Frontends) -> Iterator[str
     for key in known.keys() & held.keys():
         session, connection = known[key], held[key]
         to_peer, from_peer = session.send_window, connection.send_window
-        if to_peer.unacked_bytes or from_peer.unacked_bytes:
+        is_delayed = frontends[key[0]].uplink.delayed_ack(key[1]) == to_peer.sequence
+        if (to_peer.unacked_bytes and not is_delayed) or from_peer.unacked_bytes:
             bytes_ = f"{to_peer.unacked_bytes} bytes to the peer and {from_peer.unacked_bytes} from it"
             yield f"{name}: session {key[0]}/{key[1]}: {bytes_} were never acknowledged"
         if not session.is_settled:
