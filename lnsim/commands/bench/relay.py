@@ -2,6 +2,7 @@
 
 import os
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -11,7 +12,7 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from lnsim.commands.bench.floor import forward_cpu_ms
+from lnsim.commands.bench.floor import commitments_cpu_ms, forward_cpu_ms
 from lnsim.commands.bench.forwards import (
     AMOUNT_MSAT,
     CAPACITY_SAT,
@@ -214,11 +215,14 @@ async def _measure(
     assert isinstance(context.stage, ProcessStage), "benchmarks run in real processes"
     workers, recorder = context.stage.workers_host.measured(), MetricsRecorder(time.monotonic)
     gauge = LoadGeneratorSampler(recorder, time.monotonic)
+    before = await _commitments(context)
     gauge.sample(workers)
     before_s = cpu_s()
     paid = await pay(context, users, seconds, invoices)
     relay_s = cpu_s() - before_s
     gauge.sample(workers)
+    commitments = await _commitments(context) - before
+    signed, verified = commitments["signed"] / paid.settled, commitments["verified"] / paid.settled
     shares = recorder.metrics()
     share = shares.get("generator.machine_share.mean", 0.0)
     return {
@@ -227,10 +231,18 @@ async def _measure(
         "p50_ms": paid.latency_ms(0.5),
         "p99_ms": paid.latency_ms(0.99),
         "relay_cpu_ms": relay_s / paid.settled * 1_000,
+        "commitments": signed + verified,
+        "cryptography_cpu_ms": forward_cpu_ms() + commitments_cpu_ms(signed, verified),
         "generator_cpu_ms": share * (os.cpu_count() or 1) * paid.duration_s / paid.settled * 1_000,
         "generator_share": share,
         "generator_limits": float(bool(generator_bottleneck(shares))),
     }
+
+
+async def _commitments(context: RunContext) -> Counter[str]:
+    """How many commitments the relay has signed and verified so far, in all its channels."""
+    nodes = [node for group in context.stage.groups.values() for node in group.nodes]
+    return sum(map(Counter, await all_of(*(node.call("express_commitments") for node in nodes))), Counter())
 
 
 def _node_cpu_s(cluster: NodeUnderTest) -> float:
@@ -290,6 +302,12 @@ def _context(figures: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
     if floor_ms := ours.get("floor_cpu_ms"):
         times = ours["relay_cpu_ms"] / floor_ms
         yield f"The cryptography alone takes {floor_ms:.2f} ms (2 signatures, 2 verifications, 1 onion); {OURS} takes {times:.1f} times that."
+    for load, found in ours.get("loads", {}).items():
+        if own_ms := found.get("cryptography_cpu_ms"):
+            yield (
+                f"With the {found['commitments']:.2f} commitments of a forward at {load}, it takes {own_ms:.2f} ms; "
+                f"{OURS} takes {found['relay_cpu_ms'] / own_ms:.1f} times that."
+            )
     if others := {name: found["settled_per_s"] for name, found in figures.items() if name != OURS}:
         ratios = (f"{ours['settled_per_s'] / per_s:.1f} times {name}" for name, per_s in others.items())
         yield f"Throughput of {OURS}: {', '.join(ratios)}."

@@ -44,6 +44,12 @@ class FastPathPeer(LeanPeer):
         self._record.channel = lean.to_channel(self._record.channel)
         self._backend.journal.store(self._record)
 
+    def commitments(self) -> dict[str, int]:
+        """How many commitments the node under test has signed and verified since the channel was opened."""
+        assert self._lean is not None, "it has begun"
+        signed, verified = self._lean.commitments
+        return {"signed": signed, "verified": verified}
+
     # prepared_payments.HtlcSender
 
     def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:

@@ -144,6 +144,11 @@ class LeanChannel:
         return len(self._offered)
 
     @property
+    def commitments(self) -> tuple[int, int]:
+        """How many commitments the peer has signed for us, and how many of ours it has accepted."""
+        return self._number, self._remote.number
+
+    @property
     def unsigned(self) -> int:
         """The number of offered HTLCs that no commitment_signed of ours covers yet."""
         return len(self._said.offered)

@@ -75,7 +75,7 @@ class PeerWorker:
     A node takes the commands of its API, `prepare`/`send`/`offer` (`lnsim.peers.worker.prepared_payments`),
     `remember`/`cheat` (`lnsim.peers.worker.breaching_peer`), `contest` (`lnsim.peers.worker.htlc_attacker`), `fall_silent`/`speak_again`,
     those of `lnsim.peers.worker.habits` and `lnsim.peers.worker.unchecked`, and
-    `begin_express {node_id, address}`/`end_express` (`lnsim.peers.worker.fast_path`); payments come back with `latency_ms`. A group
+    `begin_express {node_id, address}`/`express_commitments`/`end_express` (`lnsim.peers.worker.fast_path`); payments come back with `latency_ms`. A group
     takes the commands of `lnsim.peers.swarm.swarm.LocalSwarm`.
     """
 
@@ -227,6 +227,8 @@ class PeerWorker:
             return await getattr(UncheckedRequests(self._nodes[target].backend), name)(**arguments)
         if name in SILENCE:
             return await self._silence(target, begins=name == "fall_silent")
+        if name == "express_commitments":
+            return self._expresses[target].commitments()
         if name in EXPRESS:
             return await self._express(target, **arguments)
         began_s = loop.time()

@@ -222,10 +222,12 @@ def test_relay(plan):
     assert found["settled_per_s"] == best["settled_per_s"]
     assert all(each["settled_per_s"] <= best["settled_per_s"] for each in found["loads"].values())
     assert found["floor_cpu_ms"] > 0
+    assert all(each["commitments"] > 0 < each["cryptography_cpu_ms"] for each in found["loads"].values())
     console = Console(record=True, width=200)
     console.print(relays(figures))
     text = console.export_text()
     assert "The cryptography alone takes" in text
+    assert "commitments of a forward at 1:1, it takes" in text
     assert "on lnsim chain: frontends=2" in text
 
 
