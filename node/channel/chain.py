@@ -20,6 +20,7 @@ from node.channel.effects import (
     StoreChannel,
 )
 from node.channel.failing import error, force_close, forget, mark_force_closed, rebroadcast_commitment
+from node.channel.fundings import fundings
 from node.channel.model import (
     ENDED,
     OPENING,
@@ -102,27 +103,24 @@ def funding_unconfirmed(ch: Channel) -> tuple[Channel, Effects]:
     return replace(ch, funding=funding, announcement=announcement), (StoreChannel(),)
 
 
-def funding_spent(ch: Channel, event: events.FundingSpent, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """Handle a spend of the funding output. A confirmed spend ends the channel.
+def funding_spent(ch: Channel, event: events.FundingSpent, kind: str, number: int) -> tuple[Channel, Effects]:
+    """Handle a spend of a funding output that is no splice. A confirmed spend ends the channel.
 
     The peer's commitment in the mempool only stops new HTLCs, since it may be evicted. Ours ends the channel
     at once: one more update would revoke it.
     """
-    if ch.phase in OPENING or ch.phase in {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN}:
-        return ch, ()
-    kind, number = classify(ch, event.tx, keys)
     after, effects = _spent(replace(ch, spent=funding_spent_by(ch, kind, number, event)), kind, event)
     if kind == "local" and ch.phase not in ENDED:
         # The database does not know that we broadcast it. It is stale, although this channel's state is the last.
         after = replace(after, restart=replace(after.restart, grace_until_height=0))
         return after, (*effects, DataLossDetected(was_known=ch.restart.is_old_copy))
-    if (ch.restart.is_old_copy and ch.phase in ENDED) or not _proves_data_loss(ch, kind, number):
+    if (ch.restart.is_old_copy and ch.phase in ENDED) or not proves_data_loss(ch, kind, number):
         return after, effects
     after, more = outdated(after)
     return after, effects + more
 
 
-def _proves_data_loss(ch: Channel, kind: str, number: int) -> bool:
+def proves_data_loss(ch: Channel, kind: str, number: int) -> bool:
     """Whether we signed the spend in a state newer than the database's. Every spend needs our signature."""
     if ch.local_commit is None:
         return False
@@ -163,14 +161,15 @@ def funding_unspent(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     return ch, (StoreChannel(), *rebroadcast_commitment(ch, keys))
 
 
-def is_signed_by_us(ch: Channel, tx: bytes) -> bool:
+def is_signed_by_us(ch: Channel, tx: bytes, outpoint: tuple[bytes, int] | None = None) -> bool:
     """Whether a funding spend carries our signature, which a third party cannot forge."""
-    outpoint = None if ch.funding is None else (ch.funding.txid, ch.funding.output_index)
+    amounts_sat = {each.outpoint: each.sat for each in fundings(ch) if outpoint in {None, each.outpoint}}
     for index, each in enumerate(transaction.parse(tx).inputs):
-        if each.outpoint == outpoint and each.witness:
-            digest = transaction.sighash(tx, index, each.witness[-1] or b"\0", ch.funding_sat)
+        if each.outpoint in amounts_sat and each.witness:
+            digest = transaction.sighash(tx, index, each.witness[-1] or b"\0", amounts_sat[each.outpoint])
             signatures = map(transaction.compact_signature, each.witness[1:3])
-            return any(verify(ch.local.funding_pubkey, digest, signature) for signature in signatures)
+            if any(verify(ch.local.funding_pubkey, digest, signature) for signature in signatures):
+                return True
     return False
 
 
@@ -298,6 +297,7 @@ def _is_never_funded(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
         # a channel that was used may hold our funds, should its funding confirm after all
         and (is_empty or not ch.ready.sent)
         and ch.phase in _FORGETTABLE
+        and not (ch.splicing.index or ch.needs_splice_messages)
         and ch.spent is None
         and ch.funding is not None
         and not ch.funding.height

@@ -111,6 +111,12 @@ class StartSplice(Struct, frozen=True):
     is_rbf: bool = False
 
 
+class AbandonSplice(Struct, frozen=True):
+    """Give up a splice for which we have not sent tx_signatures. Does nothing if there is none."""
+
+    reason: str
+
+
 class QuiescenceTimedOut(Struct, frozen=True):
     """The channel has been quiescent, or on its way there, for too long."""
 
@@ -229,9 +235,9 @@ class NewBlock(Struct, frozen=True):
     height: int
 
 
-ChainEvent = (
-    FundingConfirmed | FundingUnconfirmed | FundingDoubleSpent | FundingSpent | FundingUnspent | NewBlock
-)
+FundingEvent = FundingConfirmed | FundingUnconfirmed | FundingDoubleSpent | FundingSpent | FundingUnspent
+ChainEvent = FundingEvent | NewBlock
+SpliceCommand = StartSplice | AbandonSplice | QuiescenceTimedOut
 
 
 class SharedTxDoubleSpent(Struct, frozen=True):
@@ -266,5 +272,7 @@ ChannelInput = (
     | DatabaseRestored
     | SharedTxDoubleSpent
     | NodeStarted
+    | SpliceCommand
+    | WalletEvent
     | ChainEvent
 )

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from node.channel import commitments
+from node.channel import commitments, fundings
 from node.channel.effects import (
     CommandReply,
     DisconnectPeer,
@@ -87,6 +87,7 @@ def force_close(ch: Channel, keys: ChannelKeys, reason: str, *, tell: bool = Tru
         return enter_data_loss(ch, reason)
     if ch.is_broadcast_unsafe:
         return replace(ch, restart=replace(ch.restart, deferred_close_reason=reason)), (StoreChannel(),)
+    ch = fundings.for_close(ch)
     tx = commitments.published(ch, keys)  # bolt5.failing.publish
     after, dropped = mark_force_closed(ch, ChannelLifecycle.FORCE_CLOSED, reason)
     sends = (
@@ -100,6 +101,8 @@ def rebroadcast_commitment(ch: Channel, keys: ChannelKeys) -> Effects:
     """Rebroadcast our commitment if the channel is force-closed and no close has confirmed."""
     is_closed = ch.spent is not None and ch.spent.height > 0
     if ch.phase is not ChannelLifecycle.FORCE_CLOSED or ch.is_broadcast_unsafe or is_closed:
+        return ()
+    if not ch.funded.local_commit.txid:  # the close was of an earlier funding, for which ours is revoked
         return ()
     return (PublishTx(commitments.published(ch, keys), "commitment"),)
 

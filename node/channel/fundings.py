@@ -52,6 +52,12 @@ def at(ch: Channel, outpoint: Outpoint) -> Funding | None:
     return next((each for each in fundings(ch) if each.outpoint == outpoint), None)
 
 
+def parent(ch: Channel, funding: Funding) -> Funding | None:
+    """The funding that this one's splice spends; None for the first, and once the splice is irrevocable."""
+    shared = funding.splice.shared.parameters.shared_input if funding.splice else None
+    return None if shared is None else at(ch, (shared.txid, shared.vout))
+
+
 def spent_by(ch: Channel, tx: bytes) -> Funding | None:
     """The funding that this transaction spends."""
     outpoints = {each.outpoint for each in parse(tx).inputs}
@@ -60,9 +66,9 @@ def spent_by(ch: Channel, tx: bytes) -> Funding | None:
 
 def spend_of(ch: Channel, funding: Funding) -> FundingSpend | None:
     """The channel's close, if it spends this funding."""
-    if ch.spent is None or all(each.outpoint != funding.outpoint for each in parse(ch.spent.tx).inputs):
-        return None
-    return ch.spent
+    if ch.spent is None or ch.funding_outpoints == (funding.outpoint,):
+        return ch.spent
+    return ch.spent if any(each.outpoint == funding.outpoint for each in parse(ch.spent.tx).inputs) else None
 
 
 def on_funding(ch: Channel, funding: Funding) -> Channel:

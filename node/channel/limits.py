@@ -1,6 +1,6 @@
 """Checks HTLCs and fee updates against the limits of BOLT 2, in both directions."""
 
-from node.channel import deadlines, views
+from node.channel import deadlines, fundings, views
 from node.channel.feerates import MAX_FEE_EXPOSURE_SAT, is_fee_excessive, is_reasonable
 from node.channel.model import SAT, Channel, CommitmentTotals, Htlc
 from node.channel.parameters import ChannelAcceptanceLimits
@@ -30,6 +30,12 @@ def reserved_below_msat(ch: Channel) -> int:
 
 def spendable_msat(ch: Channel, policy: ChannelAcceptanceLimits) -> int:
     """The largest HTLC that we could offer now, as far as balance, reserve and fees go."""
+    if ch.splicing.candidates:
+        return min(_spendable_msat(each, policy) for each in (ch, *fundings.on_candidates(ch)))
+    return _spendable_msat(ch, policy)
+
+
+def _spendable_msat(ch: Channel, policy: ChannelAcceptanceLimits) -> int:
     if is_feerate_too_low(ch, policy):
         return 0
     if not free_slots(ch):
@@ -46,11 +52,31 @@ def spendable_msat(ch: Channel, policy: ChannelAcceptanceLimits) -> int:
 
 def _remote_room_msat(ch: Channel, view: CommitmentTotals, *, local: bool) -> int:
     """The opener's balance above its reserve after it pays the fee for one more HTLC."""
-    return view.remote_msat - ch.local.channel_reserve_sat * SAT - _cost_msat(ch, view, local=local, extra=1)
+    return view.remote_msat - _least_reserve_msat(ch) - _cost_msat(ch, view, local=local, extra=1)
+
+
+def _least_reserve_msat(ch: Channel) -> int:
+    """The reserve below which the peer breaks the protocol.
+
+    A splice can raise its reserve above its balance, and Core Lightning goes on using that of the opening.
+    """
+    opening = ch.splicing.opening_reserves_sat
+    sat = ch.local.channel_reserve_sat
+    return SAT * (sat if opening is None else min(sat, opening[0]))
+
+
+def dips_into_reserve(ch: Channel, view: CommitmentTotals) -> bool:
+    """Whether a received HTLC, included in `view`, leaves the peer below a reserve that a splice has raised."""
+    cost_msat = 0 if ch.is_opener else _cost_msat(ch, view, local=True)
+    return view.remote_msat - ch.local.channel_reserve_sat * SAT < cost_msat
 
 
 def receivable_msat(ch: Channel) -> int:
     """The largest HTLC that the peer could offer now, as far as we can tell."""
+    return min(map(_receivable_msat, (ch, *fundings.on_candidates(ch))))
+
+
+def _receivable_msat(ch: Channel) -> int:
     view = ch.local_view
     cost_msat = 0 if ch.is_opener else _cost_msat(ch, view, local=True, extra=1)
     balance_msat = view.remote_msat - ch.local.channel_reserve_sat * SAT - cost_msat
@@ -104,7 +130,7 @@ def _check_own_balance(
     if view.local_msat - reserve_msat < _own_cost_msat(ch, view, policy, local=local, extra=1):
         raise Refused("not enough balance above reserve and fees")
     if not ch.is_opener:
-        their_reserve_msat = ch.local.channel_reserve_sat * SAT
+        their_reserve_msat = _least_reserve_msat(ch)
         # BOLT 2, update_add_htlc: the opener must be able to pay for the HTLC's weight
         # bolt2.update_add_htlc.our_peers_fee
         if view.remote_msat - their_reserve_msat < _cost_msat(ch, view, local=local):
@@ -139,7 +165,7 @@ def check_received(ch: Channel, htlc: Htlc, view: CommitmentTotals) -> None:
     if view.received_msat > ch.local.max_htlc_value_in_flight_msat:  # bolt2.update_add_htlc.value
         raise PeerFault("more in flight than we accept")
     cost_msat = 0 if ch.is_opener else _cost_msat(ch, view, local=True)
-    if view.remote_msat - ch.local.channel_reserve_sat * SAT < cost_msat:  # bolt2.update_add_htlc.afford
+    if view.remote_msat - _least_reserve_msat(ch) < cost_msat:  # bolt2.update_add_htlc.afford
         raise PeerFault("the peer cannot afford this HTLC above its reserve")
 
 
@@ -202,7 +228,7 @@ def check_received_feerate(ch: Channel, feerate_per_kw: int) -> None:
     view = views.recounted(ch, feerate_per_kw, local=True)
     rising = feerate_per_kw > views.next_feerate(ch, local=True)
     # an opener that is already below its reserve, as after a large push, may still lower the feerate
-    reserve_msat = ch.local.channel_reserve_sat * SAT if rising else 0
+    reserve_msat = _least_reserve_msat(ch) if rising else 0
     # bolt2.update_fee.afford
     if view.remote_msat - reserve_msat < views.cost_msat(ch, feerate_per_kw, view.untrimmed_count):
         raise PeerFault(f"the peer cannot afford fee rate {feerate_per_kw}")

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
-from node.channel import limits, views
+from node.channel import fundings, limits, views
 from node.channel.effects import CommandReply, Effects, HtlcFulfilled, SendMessage, StoreChannel
 from node.channel.events import Add, ProposeFeerate
 from node.channel.failing import warn
@@ -37,8 +37,9 @@ LARGE_SIZE, MAX_LARGE = 4_096, 16
 
 
 def is_updating(ch: Channel) -> bool:
-    """Whether update messages may be exchanged now."""
-    return ch.phase in UPDATING and ch.link is PeerConnectivity.ONLINE
+    """Whether we may send update messages now."""
+    # bolt2.stfu.our_silence
+    return ch.phase in UPDATING and ch.link is PeerConnectivity.ONLINE and ch.quiescence is None
 
 
 def add(ch: Channel, event: Add, policy: ChannelAcceptanceLimits) -> tuple[Channel, Effects]:
@@ -46,6 +47,8 @@ def add(ch: Channel, event: Add, policy: ChannelAcceptanceLimits) -> tuple[Chann
     if not ch.is_usable:  # bolt2.shutdown.our_adds
         backed = "" if ch.has_live_funding else ", its funding output spent or not deep enough"
         raise Refused(f"the channel is {ch.phase.value}, {ch.link.value}{backed}")
+    if ch.is_paused:
+        raise Refused("the channel is paused for a splice")
     if ch.is_opener and ch.is_funding_overdue:
         raise Refused(f"the funding transaction is unconfirmed after {ch.unconfirmed_blocks} blocks")
     if len(event.onion) != ONION_SIZE or len(event.payment_hash) != len(ch.channel_id):
@@ -62,6 +65,9 @@ def add(ch: Channel, event: Add, policy: ChannelAcceptanceLimits) -> tuple[Chann
         extra_fee_msat=event.extra_fee_msat,
         is_own_payment=event.is_own_payment,
     )
+    if ch.splicing.candidates:
+        for each in fundings.on_candidates(ch):
+            limits.check_offer(each, htlc, policy)
     after = replace(
         ch,
         remote_view=limits.check_offer(ch, htlc, policy),
@@ -114,9 +120,18 @@ def receive_add(
     limits.check_received(ch, htlc, view)
     if limits.exceeds_fee_share(ch, view, policy):
         return warn(ch, "so many HTLCs at this fee rate leave too much of the channel to miners")
+    dips_into_reserve = False
+    if ch.splicing.opening_reserves_sat is not None:
+        for each in (ch, *fundings.on_candidates(ch)):
+            totals = views.with_htlc(each.local_view, htlc, views.dust(ch, local=True), offered=False)
+            limits.check_received(each, htlc, totals)
+            if limits.exceeds_fee_share(each, totals, policy):
+                return warn(ch, "so many HTLCs at this fee rate leave too much of the splice to miners")
+            dips_into_reserve |= limits.dips_into_reserve(each, totals)
     # bolt2.shutdown.our_refusal, bolt2.dust.received
     if (
         ch.closing is not None
+        or dips_into_reserve
         or (not ch.is_opener and ch.is_funding_overdue)
         or limits.is_feerate_too_low(ch, policy)
         or limits.exceeds_dust(ch, htlc, view, policy)
@@ -206,6 +221,17 @@ def send_removal(ch: Channel, htlc: Htlc) -> tuple[Channel, Message]:
         unsigned_changes=True,
     )
     return after, removal_message(ch, htlc)
+
+
+def send_decisions(ch: Channel) -> tuple[Channel, list[Message]]:
+    """Send the resolutions of received HTLCs that were never signed."""
+    messages = []
+    if is_updating(ch):
+        for htlc in ch.received.values():
+            if htlc.state is UpdateState.COMMITTED and htlc.resolution is not None:
+                ch, message = send_removal(ch, htlc)
+                messages.append(message)
+    return ch, messages
 
 
 def removal_message(ch: Channel, htlc: Htlc) -> Message:
@@ -308,13 +334,14 @@ def update_fee(
 ) -> tuple[Channel, Effects]:
     """Send update_fee, replacing an unsigned one. Does nothing if we may not or cannot afford it."""
     count = ch.remote_view.untrimmed_count
-    rate = capped(event.feerate_per_kw, policy, ch.funding_sat, form=ch.form, untrimmed_count=count)
+    sat = min(each.funding_sat for each in (ch, *fundings.on_candidates(ch)))
+    rate = capped(event.feerate_per_kw, policy, sat, form=ch.form, untrimmed_count=count)
     # bolt2.update_fee.our_side
     if not (ch.is_opener and is_updating(ch) and ch.ready.sent and ch.ready.received):
         return ch, ()
     if _is_settled_for_close(ch) or rate == views.next_feerate(ch, local=False):  # bolt2.shutdown.our_updates
         return ch, ()
-    if not limits.affords_feerate(ch, rate, policy):
+    if not all(limits.affords_feerate(each, rate, policy) for each in (ch, *fundings.on_candidates(ch))):
         return ch, ()
     after = replace(with_feerate(ch, ch.feerates | {UpdateState.ADD_SENT: rate}), unsigned_changes=True)
     return after, (SendMessage(bolt2.UpdateFee(ch.channel_id, rate)),)
@@ -336,11 +363,12 @@ def receive_update_fee(
     ch: Channel, message: bolt2.UpdateFee, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     require_updating(ch)
-    limits.check_received_feerate(ch, message.feerate_per_kw)
-    objection = limits.feerate_rejection_reason(ch, message.feerate_per_kw, policy)
-    if objection:
-        # BOLT 2, update_fee, leaves the choice: two honest estimates that differ for a moment close no channel
-        return warn(ch, objection)
+    for each in (ch, *fundings.on_candidates(ch)):
+        limits.check_received_feerate(each, message.feerate_per_kw)
+        objection = limits.feerate_rejection_reason(each, message.feerate_per_kw, policy)
+        if objection:
+            # BOLT 2, update_fee, leaves the choice: two honest estimates that differ for a moment close no channel
+            return warn(ch, objection)
     return with_feerate(ch, ch.feerates | {UpdateState.ADD_SENT: message.feerate_per_kw}), ()
 
 

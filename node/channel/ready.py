@@ -100,7 +100,14 @@ def _may_announce(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
         and ch.phase is ChannelLifecycle.NORMAL  # bolt7.announcement_signatures.never
         and ch.depth >= policy.announce_depth  # bolt7.announcement_signatures.when
         and ch.short_channel_id is not None
+        and ch.quiescence is None  # Core Lightning expects no other message while it negotiates
     )
+
+
+def resend_signatures(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
+    """Answer the peer's request in channel_reestablish. If we lack its signatures too, `proceed` sends ours."""
+    is_due = ch.phase is ChannelLifecycle.NORMAL and ch.announcement.remote_signatures is not None
+    return _send_signatures(ch, keys) if is_due and ch.quiescence is None else (ch, ())
 
 
 def _send_signatures(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
@@ -118,9 +125,10 @@ def receive_announcement_signatures(
     ch: Channel, message: AnnouncementSignatures, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     """Complete the announcement, or keep the peer's signatures until we can."""
-    if not ch.announce:
+    if not ch.announce or message.short_channel_id in ch.splicing.former_short_channel_ids:
         return ch, ()
-    if not _may_announce(ch, policy):
+    is_unlocked = any(each.short_channel_id == message.short_channel_id for each in ch.splicing.candidates)
+    if is_unlocked or not _may_announce(ch, policy):
         return keep_announcement_signatures(ch, message)  # bolt7.announcement_signatures.early
     if message.short_channel_id != ch.short_channel_id:
         # bolt7.announcement_signatures.wrong

@@ -2,21 +2,22 @@
 
 from msgspec.structs import replace
 
-from node.channel import commitments, deadlines, normal
+from node.channel import commitments, deadlines, fundings
 from node.channel.closing.model import reconnected
 from node.channel.closing.shutdown import shutdown_message, skip_unsigned_fee_update
 from node.channel.effects import DataLossDetected, Effect, Effects, SendMessage, StoreChannel
 from node.channel.failing import enter_data_loss, error, force_close, forget
 from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, PeerConnectivity, UpdateState
-from node.channel.normal import add_message, removal_message
-from node.channel.parameters import NegotiatedFeatures
-from node.channel.ready import ready_message
-from node.channel.signing import revocation, signed
+from node.channel.normal import add_message, removal_message, send_decisions
+from node.channel.parameters import ChannelAcceptanceLimits, NegotiatedFeatures
+from node.channel.ready import ready_message, resend_signatures
+from node.channel.signing import batch_of, revocation, signed
+from node.channel.splicing import locking, quiescence, reconnection
 from node.channel.updates import forget_uncommitted
 from node.crypto.derivation import ChannelKeys, per_commitment_point, per_commitment_secret
 from node.crypto.shachain import FIRST_INDEX
 from node.errors import PeerFault
-from node.wire.bolt2 import ChannelReestablish, UpdateFee
+from node.wire.bolt2 import ChannelReestablish, CommitmentSigned, UpdateFee
 from node.wire.codec import Message
 
 
@@ -26,6 +27,10 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
         return forget(ch, "the connection was lost", tell=False)
     if ch.phase in ENDED:
         return replace(ch, link=PeerConnectivity.OFFLINE), ()
+    if ch.quiescence is not None or ch.splicing.batch is not None:
+        ch, given_up = quiescence.interrupted(ch, "the connection was lost")
+        after, dropped = disconnected(ch)
+        return after, (StoreChannel(), *given_up, *dropped)
     announcement = replace(ch.announcement, sent=False, early_signatures=None)
     silent = replace(ch, link=PeerConnectivity.OFFLINE, announcement=announcement)
     if ch.is_broadcast_unsafe and _has_unsigned(ch):
@@ -93,7 +98,9 @@ def started(ch: Channel, height: int) -> tuple[Channel, Effects]:
     return after, (StoreChannel(),) if ch.offered or ch.received else ()
 
 
-def connected(ch: Channel, features: NegotiatedFeatures, keys: ChannelKeys) -> tuple[Channel, Effects]:
+def connected(
+    ch: Channel, features: NegotiatedFeatures, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     """Send channel_reestablish, before any other message about the channel."""
     if ch.phase is ChannelLifecycle.DATA_LOSS and ch.spent is None:
         # some peers force close on these commitment numbers, others on the error that answers their
@@ -114,6 +121,8 @@ def connected(ch: Channel, features: NegotiatedFeatures, keys: ChannelKeys) -> t
     after = replace(ch, link=PeerConnectivity.SYNCING, features=features)
     if ch.has_peer_error and not ch.restart.is_old_copy:
         return after, effects  # Core Lightning would hang up as above. The peer's own message still counts.
+    if after.splicing.candidates and features.splice:
+        after, effects = locking.with_own_lock(after, policy), (StoreChannel(), *effects)
     return after, (*effects, SendMessage(_message(after, keys)))
 
 
@@ -129,7 +138,7 @@ def adopted(ch: Channel) -> tuple[Channel, Effects]:
     if ch.phase in ENDED:
         return _resend_error(ch)
     restart = replace(ch.restart, grace_until_height=0)
-    after, decisions = _send_decisions(replace(ch, link=PeerConnectivity.ONLINE, restart=restart))
+    after, decisions = send_decisions(replace(ch, link=PeerConnectivity.ONLINE, restart=restart))
     sends = tuple(SendMessage(message) for message in decisions)
     return after, (StoreChannel(), *sends) if sends else ()
 
@@ -167,6 +176,8 @@ def _message(ch: Channel, keys: ChannelKeys) -> ChannelReestablish:
         my_current_per_commitment_point=per_commitment_point(
             keys.commitment_seed, ch.funded.local_commit.number
         ),
+        next_funding=reconnection.next_funding(ch),
+        my_current_funding_locked=reconnection.funding_locked(ch),
     )
 
 
@@ -176,6 +187,7 @@ def receive_reestablish(
     """Retransmit what the peer missed, in the original order, and then new HTLC resolutions."""
     if _proves_our_loss(ch, message, keys):
         return outdated(ch)  # bolt2.channel_reestablish.late
+    message = reconnection.normalised(ch, message)
     # bolt2.channel_reestablish.no_commitment
     if not message.next_commitment_number and ch.phase is not ChannelLifecycle.CLOSING:
         return force_close(ch, keys, "the peer has lost all data of this channel")
@@ -187,18 +199,24 @@ def receive_reestablish(
     was_kept = ch.restart.is_old_copy or _has_unsigned(ch)
     # the peer confirms the copy, so what is unsigned in it was never signed
     ch, dropped = disconnected(_confirmed(ch)) if was_kept else (ch, ())
+    is_first = message.next_commitment_number == 1 and ch.funded.local_commit.number == 0
+    resend_ready = ch.ready.sent and is_first and not reconnection.is_about_splice(ch, message)
+    ch, spliced = reconnection.resume(ch, message, keys)
     signatures = _signed_again(ch, keys) if resend_signature else []
     revocations: list[Message] = [revocation(ch, keys)] if resend_revocation else []
     # bolt2.channel_reestablish.order
     messages = signatures + revocations if ch.revoked_last else revocations + signatures
     # bolt2.channel_reestablish.our_ready
-    if ch.ready.sent and message.next_commitment_number == 1 and ch.funded.local_commit.number == 0:
+    if resend_ready:
         messages = [ready_message(ch, keys), *messages]
     if ch.closing is not None and ch.closing.shutdown_sent:
         messages.append(shutdown_message(ch))  # bolt2.channel_reestablish.shutdown
     ch = skip_unsigned_fee_update(ch)
-    after, decisions = _send_decisions(replace(_confirmed(ch), link=PeerConnectivity.ONLINE))
-    effects: list[Effect] = [SendMessage(sent) for sent in messages + decisions]
+    after, decisions = send_decisions(replace(_confirmed(ch), link=PeerConnectivity.ONLINE))
+    effects: list[Effect] = [*spliced, *(SendMessage(sent) for sent in messages + decisions)]
+    if reconnection.wants_announcement(after, message):  # bolt2.channel_reestablish.announcement
+        after, announced = resend_signatures(after, keys)
+        effects += announced
     return after, (StoreChannel(), *effects, *dropped) if decisions or was_kept else tuple(effects)
 
 
@@ -254,23 +272,16 @@ def _signed_again(ch: Channel, keys: ChannelKeys) -> list[Message]:
 
     Removals and the fee rate come first: whatever was affordable together is so in this order too.
     """
-    assert ch.remote_next is not None, "there is a signature to repeat"
     removed = [h for h in ch.received.values() if h.state is UpdateState.REMOVE_SIGNED]
     added = [h for h in ch.offered.values() if h.state is UpdateState.ADD_SIGNED]
     messages: list[Message] = [removal_message(ch, htlc) for htlc in removed]
     if ch.is_opener and UpdateState.ADD_SIGNED in ch.feerates:
         messages.append(UpdateFee(ch.channel_id, ch.feerates[UpdateState.ADD_SIGNED]))
     messages += [add_message(ch, htlc) for htlc in added]
+    return messages + batch_of([_signature_again(each, keys) for each in (ch, *fundings.on_candidates(ch))])
+
+
+def _signature_again(ch: Channel, keys: ChannelKeys) -> CommitmentSigned:
+    assert ch.remote_next is not None, "there is a signature to repeat"
     commitment = commitments.remote_next_commitment(ch, ch.remote_next)
-    return [*messages, signed(ch, keys, commitment, ch.revocations.next_point)]
-
-
-def _send_decisions(ch: Channel) -> tuple[Channel, list[Message]]:
-    """Send the resolutions of received HTLCs that were never signed."""
-    messages = []
-    if normal.is_updating(ch):
-        for htlc in ch.received.values():
-            if htlc.state is UpdateState.COMMITTED and htlc.resolution is not None:
-                ch, message = normal.send_removal(ch, htlc)
-                messages.append(message)
-    return ch, messages
+    return signed(ch, keys, commitment, ch.revocations.next_point)

@@ -1,9 +1,11 @@
 """BOLT 2, commitment_signed and revoke_and_ack: making updates irrevocable, one commitment at a time each way."""
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from node.bitcoin.commitment import CommitmentTransaction
-from node.channel import commitments, views
+from node.channel import commitments, fundings, views
 from node.channel.effects import Effects, SendMessage, StoreChannel, StoreRevocationLog
 from node.channel.model import Channel, LocalCommit, RemoteCommit, Revocations
 from node.channel.normal import require_updating
@@ -14,6 +16,9 @@ from node.crypto.derivation import ChannelKeys, per_commitment_point, per_commit
 from node.crypto.shachain import FIRST_INDEX
 from node.errors import PeerFault
 from node.wire import bolt2
+from node.wire.codec import Message
+
+COMMITMENT_SIGNED_TYPE = 132
 
 # Updates continue while a commitment of the peer is only in the mempool, so its kind can change.
 AFTER_REVOCATION = {"remote_next": "remote", "remote": "revoked"}
@@ -23,19 +28,37 @@ def sign(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Send commitment_signed, if updates are pending and the peer owes us no revoke_and_ack."""
     if not ch.wants_to_sign:  # bolt2.commitment_signed.our_changes
         return ch, ()
+    commit, message = _sign_next(ch, keys)
+    after, effects = advance(ch, CommitmentStep.WE_SIGN)
+    after = replace(after, remote_next=commit, revoked_last=False)
+    if not ch.splicing.candidates:
+        return after, (StoreChannel(), SendMessage(message), *effects)
+    messages, candidates = [message], []
+    for candidate in ch.splicing.candidates:
+        on = fundings.on_funding(ch, candidate)
+        commit, message = _sign_next(on, keys)
+        messages.append(message)
+        candidates.append(replace(candidate, remote_commits=(on.funded.remote_commit, commit)))
+    after = replace(after, splicing=replace(after.splicing, candidates=tuple(candidates)))
+    return after, (StoreChannel(), *map(SendMessage, batch_of(messages)), *effects)
+
+
+def _sign_next(ch: Channel, keys: ChannelKeys) -> tuple[RemoteCommit, bolt2.CommitmentSigned]:
     number, point = ch.funded.remote_commit.number + 1, ch.revocations.next_point
     balances = commitments.next_balances(ch, local=False)
     commitment = commitments.build(ch, views.NEXT, number, point, balances, local=False, keys=keys)
-    message = signed(ch, keys, commitment, point)
-    after, effects = advance(ch, CommitmentStep.WE_SIGN)
-    after = replace(
-        after,
-        remote_next=RemoteCommit(
-            number, commitment.txid, balances.feerate_per_kw, balances.local_msat, balances.remote_msat
-        ),
-        revoked_last=False,
+    commit = RemoteCommit(
+        number, commitment.txid, balances.feerate_per_kw, balances.local_msat, balances.remote_msat
     )
-    return after, (StoreChannel(), SendMessage(message), *effects)
+    return commit, signed(ch, keys, commitment, point)
+
+
+def batch_of(messages: Sequence[bolt2.CommitmentSigned]) -> list[Message]:
+    """The messages that sign one commitment number: that of the current funding first, then the candidates'."""
+    if len(messages) == 1:
+        return [*messages]
+    # bolt2.start_batch.our_size, bolt2.commitment_signed.our_batch
+    return [bolt2.StartBatch(messages[0].channel_id, len(messages), COMMITMENT_SIGNED_TYPE), *messages]
 
 
 def signed(
@@ -53,31 +76,42 @@ def signed(
 
 
 def receive_commitment_signed(
-    ch: Channel, message: bolt2.CommitmentSigned, keys: ChannelKeys
+    ch: Channel,
+    message: bolt2.CommitmentSigned,
+    keys: ChannelKeys,
+    for_candidates: Sequence[bolt2.CommitmentSigned] = (),
 ) -> tuple[Channel, Effects]:
-    """Verify our next commitment, and revoke the previous one in the same step."""
+    """Verify our next commitment on every funding, and revoke the previous ones in the same step."""
     _require_committing(ch)
     number = ch.funded.local_commit.number + 1
+    commit = verified(ch, message, keys, number)
+    after, effects = advance(ch, CommitmentStep.THEY_SIGN)
+    after = replace(after, local_commit=commit, revoked_last=True)
+    if ch.splicing.candidates:
+        candidates = tuple(
+            replace(candidate, local_commit=verified(fundings.on_funding(ch, candidate), each, keys, number))
+            for candidate, each in zip(ch.splicing.candidates, for_candidates, strict=True)
+        )
+        after = replace(after, splicing=replace(after.splicing, candidates=candidates))
+    # bolt2.commitment_signed.answer, bolt2.revoke_and_ack.our_count
+    return after, (StoreChannel(), SendMessage(revocation(after, keys)), *effects)
+
+
+def verified(ch: Channel, message: bolt2.CommitmentSigned, keys: ChannelKeys, number: int) -> LocalCommit:
+    """Our commitment with all updates received so far. Raises PeerFault unless the message signs it."""
     point = per_commitment_point(keys.commitment_seed, number)
     balances = commitments.next_balances(ch, local=True)
     commitment = commitments.build(ch, views.NEXT, number, point, balances, local=True, keys=keys)
     commitments.check_signatures(ch, commitment, point, message.signature, message.htlc_signatures)
-    after, effects = advance(ch, CommitmentStep.THEY_SIGN)
-    after = replace(
-        after,
-        local_commit=LocalCommit(
-            number,
-            commitment.txid,
-            balances.feerate_per_kw,
-            balances.local_msat,
-            balances.remote_msat,
-            message.signature,
-            b"".join(message.htlc_signatures),
-        ),
-        revoked_last=True,
+    return LocalCommit(
+        number,
+        commitment.txid,
+        balances.feerate_per_kw,
+        balances.local_msat,
+        balances.remote_msat,
+        message.signature,
+        b"".join(message.htlc_signatures),
     )
-    # bolt2.commitment_signed.answer, bolt2.revoke_and_ack.our_count
-    return after, (StoreChannel(), SendMessage(revocation(after, keys)), *effects)
 
 
 def _require_committing(ch: Channel) -> None:

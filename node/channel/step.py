@@ -9,10 +9,11 @@ from typing import assert_never
 from node.channel import chain, events, normal, opening, ready
 from node.channel.closing import shutdown
 from node.channel.closing import simple as closing_simple
-from node.channel.effects import CommandReply, DisconnectPeer, Effects, HtlcLockedIn
+from node.channel.effects import CommandReply, DisconnectPeer, Effects, HtlcLockedIn, ReleaseContribution
 from node.channel.failing import fail, force_close, forget, rebroadcast_commitment, receive_error, warn
 from node.channel.model import (
     ENDED,
+    NEVER_SPLICED,
     OPENING,
     SAT,
     Channel,
@@ -35,6 +36,8 @@ from node.channel.reestablish import (
     started,
 )
 from node.channel.signing import receive_commitment_signed, receive_revoke_and_ack, sign
+from node.channel.splicing import dispatch as splicing
+from node.channel.splicing import negotiation, on_chain, signatures
 from node.crypto.derivation import ChannelKeys
 from node.errors import PeerFault, Refused
 from node.wire import bolt1, bolt2, bolt7
@@ -57,6 +60,8 @@ def step(
         # messages that the peer sent before it sees this belong to the ended session
         after, undone = disconnected(after)
         effects += undone
+    if after.splicing is not NEVER_SPLICED or after.quiescence is not None:
+        after, effects = splicing.settle(ch, after, effects, keys)
     _check_balances(ch, after)
     return after, effects
 
@@ -83,7 +88,7 @@ def unprocessed_htlcs(ch: Channel) -> Effects:
 
 def _refusal(event: events.ChannelInput, why: str) -> Effects:
     match event:
-        case events.Add() | events.StartMutualClose() | events.ForceClose():
+        case events.Add() | events.StartMutualClose() | events.ForceClose() | events.StartSplice():
             return (CommandReply(event.command_id, why),)
         case _:
             return ()  # commands without a reply are retried by their callers
@@ -119,7 +124,7 @@ def _step(
         case events.ProposeFeerate():
             return normal.update_fee(ch, event, policy)
         case events.PeerConnected(features):
-            return connected(ch, features, keys)
+            return connected(ch, features, keys, policy)
         case events.PeerDisconnected():
             return disconnected(ch)
         case events.DatabaseRestored():
@@ -146,30 +151,45 @@ def _step(
             return spends.output_unspent(ch, event)
         case events.RevocationLogLoaded(gone, commitment):
             return spends.revoked_found(ch, gone, commitment)
-        case _:
+        case _ if isinstance(event, events.ChainEvent):
             return _followed(_chain(ch, event, keys, policy), keys, policy)
+        case _:
+            return _followed(_splice(ch, event, keys, policy), keys, policy)
+
+
+def _splice(
+    ch: Channel,
+    event: events.SpliceCommand | events.WalletEvent,
+    keys: ChannelKeys,
+    policy: ChannelAcceptanceLimits,
+) -> tuple[Channel, Effects]:
+    match event:
+        case events.StartSplice():
+            return negotiation.start(ch, event, policy)
+        case events.AbandonSplice(reason):
+            return negotiation.abandon(ch, reason)
+        case events.QuiescenceTimedOut():
+            return negotiation.timed_out(ch)
+        case events.Contributed():  # too late for the opening that asked for it
+            return ch, (ReleaseContribution(),)
+        case events.ContributionSigned() | events.ContributionFailed():
+            return signatures.wallet_answered(ch, event, keys)
+        case _:
+            assert_never(event)
 
 
 def _chain(
     ch: Channel, event: events.ChainEvent, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
-    match event:
-        case events.FundingConfirmed():
-            return chain.funding_confirmed(ch, event)
-        case events.FundingUnconfirmed():
-            return chain.funding_unconfirmed(ch)
-        case events.FundingDoubleSpent():
-            return chain.funding_double_spent(ch)
-        case events.FundingSpent():
-            return chain.funding_spent(ch, event, keys)
-        case events.FundingUnspent():
-            return chain.funding_unspent(ch, keys)
-        case events.NewBlock() if ch.closing is not None and not ch.closing.local_script:
-            return _followed(chain.block(ch, event, keys, policy), keys, policy)  # a wallet may be back
-        case events.NewBlock():
-            return chain.block(ch, event, keys, policy)
-        case _:
-            assert_never(event)
+    if not isinstance(event, events.NewBlock):
+        return on_chain.funding_event(ch, event, keys)
+    after, effects = chain.block(ch, event, keys, policy)
+    if after.splicing is not NEVER_SPLICED:
+        after, more = on_chain.block(after)
+        effects = more + effects  # a splice is broadcast before the commitment that spends it
+    if ch.closing is not None and not ch.closing.local_script:
+        return _followed((after, effects), keys, policy)  # a wallet may be back
+    return after, effects
 
 
 def _force_close(ch: Channel, keys: ChannelKeys, command_id: int, reason: str) -> tuple[Channel, Effects]:
@@ -187,10 +207,13 @@ def _force_close(ch: Channel, keys: ChannelKeys, command_id: int, reason: str) -
 def _followed(
     result: tuple[Channel, Effects], keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
-    """Take the steps that an event may have unblocked: channel_ready, announcing and closing."""
+    """Take the steps that an event may have unblocked: splicing, channel_ready, announcing and closing."""
     ch, effects = result
     if ch.phase in ENDED or ch.phase in OPENING:
         return result
+    if ch.splicing is not NEVER_SPLICED or ch.quiescence is not None:
+        ch, spliced = splicing.proceed(ch, policy)
+        effects += spliced
     ch, more = ready.proceed(ch, keys, policy)
     ch, closes = shutdown.proceed(ch, keys, policy)
     return ch, effects + more + closes
@@ -204,6 +227,11 @@ def _received(
     )
     if not is_usual and (answer := _received_out_of_turn(ch, message, keys)) is not None:
         return answer
+    if ch.splicing is not NEVER_SPLICED or ch.quiescence is not None:
+        if reason := splicing.objection(ch, message):
+            return warn(ch, reason)
+        if isinstance(message, bolt2.CommitmentSigned):
+            return _followed(splicing.receive(ch, message, keys, policy), keys, policy)
     match message:
         case bolt2.UpdateAddHtlc():
             return normal.receive_add(ch, message, policy)
@@ -276,6 +304,6 @@ def _received_turn(
         case bolt2.FundingSigned():
             return opening.receive_funding_signed(ch, message, keys)
         case _ if isinstance(message, bolt2.NegotiationMessage):
-            return warn(ch, f"unexpected {type(message).__name__}")
+            return splicing.receive(ch, message, keys, policy)
         case _:
             raise PeerFault(f"unexpected {type(message).__name__}")

@@ -92,13 +92,13 @@ BUGS = (
     Bug(
         "what was decided while the peer was away is not told when it is back",
         "channel/reestablish.py",
-        "after, decisions = _send_decisions(replace(_confirmed(ch), link=PeerConnectivity.ONLINE))",
+        "after, decisions = send_decisions(replace(_confirmed(ch), link=PeerConnectivity.ONLINE))",
         "after, decisions = replace(_confirmed(ch), link=PeerConnectivity.ONLINE), []",
     ),
     Bug(
         "what was decided while a session was held is not told when it is adopted",
         "channel/reestablish.py",
-        "after, decisions = _send_decisions(replace(ch, link=PeerConnectivity.ONLINE, restart=restart))",
+        "after, decisions = send_decisions(replace(ch, link=PeerConnectivity.ONLINE, restart=restart))",
         "after, decisions = replace(ch, link=PeerConnectivity.ONLINE, restart=restart), []",
     ),
     Bug(

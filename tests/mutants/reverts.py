@@ -186,7 +186,7 @@ REVERTS = (
     Bug(
         "a newer commitment on chain does not stop a revoked broadcast on another channel",
         "channel/chain.py",
-        "or not _proves_data_loss(ch, kind, number):",
+        "or not proves_data_loss(ch, kind, number):",
         "or True:",
         test="tests/node/backend/recovery/test_stale_database.py::test_a_newer_commitment_of_one_peer_stops_broadcasts_on_all_channels",
         needs="data_loss:snapshot,force_close,peer_offline",

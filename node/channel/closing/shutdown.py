@@ -34,6 +34,8 @@ def shutdown(ch: Channel, event: events.StartMutualClose, keys: ChannelKeys) -> 
         return _pay_more(ch, event, script, keys)
     if ch.phase not in CLOSABLE:  # bolt2.shutdown.our_time
         raise Refused(f"the channel is {ch.phase.value}")
+    if _is_splicing(ch):
+        raise Refused("a splice of the channel is pending; close it once that is locked, or force close")
     if ch.closing is not None and ch.closing.shutdown_sent:
         raise Refused("the channel is shutting down already")
     remote_script = ch.closing.remote_script if ch.closing else b""
@@ -44,6 +46,10 @@ def shutdown(ch: Channel, event: events.StartMutualClose, keys: ChannelKeys) -> 
     )
     after = replace(ch, phase=ChannelLifecycle.SHUTTING_DOWN, closing=closing)
     return after, (StoreChannel(), CommandReply(event.command_id))
+
+
+def _is_splicing(ch: Channel) -> bool:
+    return ch.quiescence is not None or ch.needs_splice_messages  # bolt2.shutdown.our_splice
 
 
 def _check_own_script(ch: Channel, script: bytes) -> None:
@@ -155,7 +161,7 @@ def proceed(ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits) -> 
         return proceed(replace(ch, closing=replace(ch.closing, local_script=script)), keys, policy)
     effects: Effects = ()
     # bolt2.shutdown.our_pending, bolt2.shutdown.our_once, bolt2.shutdown.reply
-    if not ch.closing.shutdown_sent and not _has_unsigned_updates(ch):
+    if not ch.closing.shutdown_sent and not _has_unsigned_updates(ch) and not _is_splicing(ch):
         ch, effects = replace(ch, closing=replace(ch.closing, shutdown_sent=True)), (StoreChannel(),)
         effects += (SendMessage(shutdown_message(ch)),)
     closing = ch.closing

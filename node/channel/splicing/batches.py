@@ -1,0 +1,67 @@
+"""Collects the commitment_signed messages that follow start_batch, one for each funding (BOLT 2)."""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from node.channel import fundings
+from node.channel.effects import Effects
+from node.channel.failing import ignore, warn
+from node.channel.model import Channel, SignatureBatch
+from node.channel.signing import COMMITMENT_SIGNED_TYPE, receive_commitment_signed
+from node.channel.splicing import locking
+from node.channel.splicing.requests import MAX_BATCH_SIZE
+from node.crypto.derivation import ChannelKeys
+from node.errors import PeerFault
+from node.wire import bolt2
+
+
+def receive_start(ch: Channel, message: bolt2.StartBatch) -> tuple[Channel, Effects]:
+    if message.batch_size > MAX_BATCH_SIZE:  # bolt2.start_batch.large
+        return warn(ch, f"batch_size is {message.batch_size}, above {MAX_BATCH_SIZE}")
+    if message.batch_size <= 1:  # bolt2.start_batch.small
+        return ignore(ch, f"start_batch with a batch_size of {message.batch_size}")
+    if message.message_type != COMMITMENT_SIGNED_TYPE:  # bolt2.start_batch.type
+        return ch, ()
+    return replace(ch, splicing=replace(ch.splicing, batch=SignatureBatch(message.batch_size))), ()
+
+
+def receive_commitment(
+    ch: Channel, message: bolt2.CommitmentSigned, keys: ChannelKeys
+) -> tuple[Channel, Effects]:
+    batch = ch.splicing.batch
+    if batch is None:
+        return _receive_single(ch, message, keys)
+    messages = (*batch.messages, message)  # bolt2.start_batch.group
+    rest = replace(batch, messages=messages) if len(messages) < batch.size else None
+    ch = replace(ch, splicing=replace(ch.splicing, batch=rest))
+    return (ch, ()) if rest else _receive_all(ch, messages, keys)
+
+
+def _receive_single(
+    ch: Channel, message: bolt2.CommitmentSigned, keys: ChannelKeys
+) -> tuple[Channel, Effects]:
+    if message.funding_txid == ch.splicing.lock_sent:
+        # it locked between the two channel_reestablish messages, and left out its splice_locked
+        ch, _ = locking.receive_locked(ch, ch.splicing.lock_sent)
+    if not ch.splicing.candidates:
+        return receive_commitment_signed(ch, message, keys)
+    return _receive_all(ch, [replace(message, funding_txid=message.funding_txid or b"")], keys)
+
+
+def _receive_all(
+    ch: Channel, messages: Sequence[bolt2.CommitmentSigned], keys: ChannelKeys
+) -> tuple[Channel, Effects]:
+    """Revoke once, and only with a signature for every funding. Those for a former one are ignored."""
+    by_txid = {message.funding_txid: message for message in messages}
+    if None in by_txid:  # bolt2.commitment_signed.batch_txid
+        raise PeerFault("a commitment_signed of a batch has no funding_txid")
+    active = (fundings.current(ch), *ch.splicing.candidates)
+    missing = [each for each in active if each.info.txid not in by_txid]
+    if any(each in ch.splicing.candidates and each.splice and not each.splice.tx for each in missing):
+        # a peer that never signed the splice must not make us pay for a force close
+        return warn(ch, "commitment_signed is missing for a splice that we have signed")
+    if missing:  # bolt2.commitment_signed.batch_missing
+        raise PeerFault(f"commitment_signed is missing for funding {missing[0].info.txid[::-1].hex()}")
+    first, *others = (by_txid[each.info.txid] for each in active)  # bolt2.commitment_signed.batch_obsolete
+    return receive_commitment_signed(ch, first, keys, others)

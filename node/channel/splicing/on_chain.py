@@ -1,0 +1,208 @@
+"""Chain events for a channel with several fundings, and the search for a splice that a data loss made us forget."""
+
+from msgspec.structs import replace
+
+from node.bitcoin import transaction
+from node.bitcoin.scripts import funding_script, is_p2wsh
+from node.channel import chain, events, fundings
+from node.channel.effects import Effects, PublishTx, StoreChannel
+from node.channel.failing import force_close
+from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, Funding, FundingTxInfo
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
+from node.channel.reestablish import outdated
+from node.channel.splicing import negotiation, signatures
+from node.crypto.derivation import ChannelKeys
+
+_OVER = OPENING | {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN}
+
+
+def _about(ch: Channel, event: events.FundingEvent) -> Funding | None:
+    """The funding that an event is about; None if the channel has none, or has forgotten it."""
+    if ch.funding is None:
+        return None
+    return fundings.current(ch) if event.outpoint is None else fundings.at(ch, event.outpoint)
+
+
+def funding_event(ch: Channel, event: events.FundingEvent, keys: ChannelKeys) -> tuple[Channel, Effects]:
+    funding = _about(ch, event)
+    if funding is None:
+        return ch, ()
+    is_current = ch.funding is not None and funding.outpoint == ch.funding.outpoint
+    match event:
+        case events.FundingSpent():
+            return _spent(ch, funding, event, keys)
+        case events.FundingUnspent():
+            return chain.funding_unspent(ch, keys) if fundings.spend_of(ch, funding) else (ch, ())
+        case events.FundingDoubleSpent():
+            return _double_spent(ch, funding, keys) if funding.index else chain.funding_double_spent(ch)
+        case events.FundingConfirmed():
+            return chain.funding_confirmed(ch, event) if is_current else _confirmed(ch, funding, event, keys)
+        case events.FundingUnconfirmed() if is_current:
+            return chain.funding_unconfirmed(ch)
+        case events.FundingUnconfirmed():
+            first_height = funding.info.earliest_height
+            info = replace(funding.info, height=0, tx_index=0, first_height=first_height)
+            return fundings.updated(ch, replace(funding, info=info)), (StoreChannel(),)
+
+
+def _confirmed(
+    ch: Channel, funding: Funding, event: events.FundingConfirmed, keys: ChannelKeys
+) -> tuple[Channel, Effects]:
+    if ch.phase in _OVER:
+        return ch, ()
+    info = replace(funding.info, height=event.height, tx_index=event.tx_index, tx=b"")
+    ch = fundings.updated(replace(ch, height=max(ch.height, event.height)), replace(funding, info=info))
+    is_replaced = funding.splice is not None and funding.outpoint not in _lineage(ch)
+    if ch.phase in ENDED or funding.index > ch.splicing.index or not is_replaced:
+        return ch, (StoreChannel(),)
+    # one more update would revoke our last commitment on it
+    after, effects = force_close(ch, keys, "a reorg replaced the locked splice by another of its candidates")
+    return after, (StoreChannel(), *effects)
+
+
+def _lineage(ch: Channel) -> dict[tuple[bytes, int], Funding]:
+    """The current funding and those that lead to it, newest first."""
+    found = {}
+    funding: Funding | None = fundings.current(ch)
+    while funding is not None:
+        found[funding.outpoint] = funding
+        funding = fundings.parent(ch, funding)
+    return found
+
+
+def _double_spent(ch: Channel, funding: Funding, keys: ChannelKeys) -> tuple[Channel, Effects]:
+    """Another input of a splice was spent. BOLT 2 has no message to drop a candidate, so it is still signed for."""
+    if ch.phase in _OVER or funding.splice is None or funding.info.height:
+        return ch, ()
+    ch = fundings.updated(ch, replace(funding, splice=replace(funding.splice, is_double_spent=True)))
+    splicing = ch.splicing
+    if funding.info.txid == splicing.disowned_txid:  # the peer has dropped it already
+        candidates = tuple(each for each in splicing.candidates if each.outpoint != funding.outpoint)
+        ch = replace(ch, splicing=replace(splicing, candidates=candidates, disowned_txid=b""))
+    if ch.phase in ENDED or funding.outpoint not in _lineage(ch):
+        return ch, (StoreChannel(),)
+    after, effects = force_close(ch, keys, "the locked splice was double-spent")
+    return after, (StoreChannel(), *effects)
+
+
+def _spent(
+    ch: Channel, funding: Funding, event: events.FundingSpent, keys: ChannelKeys
+) -> tuple[Channel, Effects]:
+    if ch.phase in _OVER:
+        return ch, ()
+    name = transaction.txid(event.tx)
+    if children := [each for each in fundings.fundings(ch) if each.info.txid == name]:
+        if children[0].splice is not None and not children[0].splice.tx:
+            ch = signatures.with_signed_tx(ch, children[0], event.tx)
+        # it may have replaced a close of this funding
+        return chain.funding_unspent(ch, keys) if fundings.spend_of(ch, funding) else (ch, (StoreChannel(),))
+    is_closed = ch.spent is not None and ch.spent.height > 0
+    if is_closed and not event.height and fundings.spend_of(ch, funding) is None:
+        return ch, ()  # the two exclude each other, and this one is in no block
+    if not funding.remote_pubkey:
+        if not chain.is_signed_by_us(ch, event.tx, funding.outpoint):
+            return _not_ours(ch, funding, keys) if event.height else (ch, ())
+        funding = replace(funding, remote_pubkey=_remote_pubkey(ch, funding, event.tx))
+        ch = fundings.updated(ch, funding)
+    kind, number = chain.classify(fundings.on_funding(ch, funding), event.tx, keys)
+    is_forgotten = kind == "unknown" and (ch.local_commit is None or chain.proves_data_loss(ch, kind, number))
+    if is_forgotten and (found := _possible_fundings(ch, funding, event)):
+        spent = None if fundings.spend_of(ch, funding) else ch.spent
+        ch = replace(ch, spent=spent, splicing=replace(ch.splicing, inactive=ch.splicing.inactive + found))
+        is_known = ch.phase is ChannelLifecycle.DATA_LOSS
+        return (ch, (StoreChannel(),)) if is_known else outdated(ch)
+    return chain.funding_spent(ch, event, kind, number)
+
+
+def _possible_fundings(ch: Channel, spent: Funding, event: events.FundingSpent) -> tuple[Funding, ...]:
+    """The outputs of an unknown spend that may be the channel's next funding.
+
+    The peer may have changed its key, so only a later spend shows which of them it is.
+    """
+    tx = transaction.parse(event.tx)
+    if any(each.sequence > transaction.REPLACEABLE_SEQUENCE for each in tx.inputs):
+        return ()  # no interactive transaction has such an input
+    name = transaction.txid(event.tx)
+    return tuple(
+        replace(
+            spent,
+            info=FundingTxInfo(name, index, first_height=event.height or ch.height, height=event.height),
+            sat=output.sat,
+            index=spent.index + 1,
+            remote_pubkey=b"",
+            local_commit=None,
+            remote_commits=(),
+            splice=None,
+            unknown_tx=event.tx,
+        )
+        for index, output in enumerate(tx.outputs)
+        if is_p2wsh(output.script)
+    )
+
+
+def _remote_pubkey(ch: Channel, funding: Funding, tx: bytes) -> bytes:
+    """The peer's key in the two-of-two script that this spend reveals."""
+    script = next(each for each in transaction.parse(tx).inputs if each.outpoint == funding.outpoint).witness[
+        -1
+    ]
+    first, second = script[2:35], script[36:69]
+    other = second if first == ch.local.funding_pubkey else first
+    assert funding_script(first, second) == script, "our funding key signs for no other script"
+    return other
+
+
+def _not_ours(ch: Channel, funding: Funding, keys: ChannelKeys) -> tuple[Channel, Effects]:
+    """Forget an output that was somebody else's. If it was the last, the unknown spend was a close."""
+    inactive = tuple(each for each in ch.splicing.inactive if each.outpoint != funding.outpoint)
+    ch = replace(ch, splicing=replace(ch.splicing, inactive=inactive))
+    if any(each.info.txid == funding.info.txid for each in fundings.fundings(ch)):
+        return ch, (StoreChannel(),)
+    return chain.funding_spent(ch, events.FundingSpent(funding.unknown_tx, funding.info.height), "unknown", 0)
+
+
+def block(ch: Channel) -> tuple[Channel, Effects]:
+    """At a new block: forget what no reorg can revive, and broadcast the splices that are still wanted."""
+    if ch.phase in _OVER:
+        return ch, ()
+    after = _pruned(ch)
+    stored = () if after is ch else (StoreChannel(),)
+    after, effects = negotiation.expire(after)
+    published = [PublishTx(tx, "splice") for tx in unconfirmed_txs(after)]
+    return after, (*stored, *effects, *published)
+
+
+def _pruned(ch: Channel) -> Channel:
+    splicing = ch.splicing
+    if not splicing.inactive:
+        return ch
+    lineage = _lineage(ch)
+    buried = [each for each in lineage.values() if fundings.depth(ch, each) >= IRREVOCABLE_BLOCKS]
+    if not buried or not buried[0].index:
+        return ch
+    newest = buried[0]
+    inactive = tuple(
+        each for each in splicing.inactive if each.index > newest.index or each.outpoint == newest.outpoint
+    )
+    if len(inactive) == len(splicing.inactive):
+        return ch
+    return fundings.updated(
+        replace(ch, splicing=replace(splicing, inactive=inactive)), replace(newest, splice=None)
+    )
+
+
+def unconfirmed_txs(ch: Channel) -> list[bytes]:
+    """The splices that should be in the mempool, each after its parent."""
+    if ch.spent is not None and ch.spent.height:
+        return []
+    wanted = list(reversed(_lineage(ch).values()))
+    candidates = ch.splicing.candidates
+    if not any(each.info.height for each in candidates):
+        live = [
+            each for each in candidates if each.splice and each.splice.tx and not each.splice.is_double_spent
+        ]
+        wanted += live[-1:]
+    return [
+        each.splice.tx
+        for each in wanted
+        if each.splice and each.splice.tx and not each.splice.is_double_spent and not each.info.height
+    ]
