@@ -361,8 +361,8 @@ BUGS = (
     Bug(
         "channel_ready is not repeated once the peer's has come",
         "channel/reestablish.py",
-        "if ch.ready.sent and message.next_commitment_number == 1 and ch.funded.local_commit.number == 0:",
-        "if ch.ready.sent and message.next_commitment_number == 1 and not ch.ready.received:",
+        "ch.ready.sent and is_first and not",
+        "ch.ready.sent and message.next_commitment_number == 1 and not ch.ready.received and not",
     ),
     Bug(
         "the fee that a forward has to pay is rounded to the nearest",

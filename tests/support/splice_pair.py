@@ -76,7 +76,11 @@ class SplicePair(Pair):
         """Splice in from the wallet, splice out to ADDRESS, or with 0 pay only the fee."""
         if amount_sat > 0:
             contribution = end.wallet.contribute(
-                amount_sat, feerate_per_kw, is_initiator=True, has_shared_input=True, salt=end.channel.splicing.index
+                amount_sat,
+                feerate_per_kw,
+                is_initiator=True,
+                has_shared_input=True,
+                salt=end.channel.splicing.index,
             )
         else:
             contribution = Contribution(outputs=(TxOut(-amount_sat, ADDRESS),) if amount_sat else ())
@@ -142,7 +146,9 @@ class SplicePair(Pair):
             assert not end.channel.is_paused
         both = (list(fundings.on_candidates(end.channel)) for end in self.ends)
         for alice, bob in zip(*both, strict=True):
-            assert_agree(SimpleNamespace(alice=SimpleNamespace(channel=alice), bob=SimpleNamespace(channel=bob)))
+            assert_agree(
+                SimpleNamespace(alice=SimpleNamespace(channel=alice), bob=SimpleNamespace(channel=bob))
+            )
 
 
 def confirm(end, tx, height):

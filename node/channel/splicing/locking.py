@@ -69,5 +69,6 @@ def promoted(ch: Channel) -> Channel:
     return replace(
         after,
         splicing=replace(after.splicing, former_short_channel_ids=former, contribution=Contribution()),
+        # bolt7.announcement_signatures.splice
         announcement=AnnouncementState(early_signatures=ch.announcement.early_signatures),
     )

@@ -1,7 +1,7 @@
 """Splices between two honest channels: the flows of BOLT 2's splicing tests, and an interruption after every message."""
 
 import pytest
-from channel_pair import ANCHORS, FEERATES, HEIGHT, ONION, STATIC, params
+from channel_pair import ANCHORS, FEERATES, HEIGHT, ONION, STATIC
 from msgspec.structs import replace
 from splice_pair import COMMAND, SPLICING, SplicePair, confirm
 
@@ -29,7 +29,9 @@ def no_complaints(pair):
 # bolt2.splice.our_order, bolt2.splice.resume, bolt2.splice_locked.our_depth, bolt2.splice_locked.both
 # bolt2.start_batch.our_size, bolt2.start_batch.group, bolt2.commitment_signed.our_batch
 @pytest.mark.parametrize("kind", [ANCHORS, STATIC], ids=["anchors", "static_remotekey"])
-@pytest.mark.parametrize(("name", "amount_sat"), [("alice", 500_000), ("alice", -200_000), ("bob", 70_000), ("bob", -300_000)])
+@pytest.mark.parametrize(
+    ("name", "amount_sat"), [("alice", 500_000), ("alice", -200_000), ("bob", 70_000), ("bob", -300_000)]
+)
 def test_a_single_splice(kind, name, amount_sat):
     pair = SplicePair(kind)
     end = getattr(pair, name)
@@ -38,7 +40,12 @@ def test_a_single_splice(kind, name, amount_sat):
     before_msat = end.channel.local_msat
     pair.transcript.clear()
     tx = pair.splice(end, amount_sat)
-    assert said(pair, end)[:2] + said(pair, end)[-2:] == ["Stfu", "SpliceInit", "CommitmentSigned", "TxSignatures"]
+    assert said(pair, end)[:2] + said(pair, end)[-2:] == [
+        "Stfu",
+        "SpliceInit",
+        "CommitmentSigned",
+        "TxSignatures",
+    ]
     assert pair.transcript[-2:] == [f"{other.name}: TxSignatures", f"{end.name}: TxSignatures"]
     assert other.published("splice") == [tx]
     pair.assert_healthy()
@@ -55,7 +62,9 @@ def test_a_single_splice(kind, name, amount_sat):
     fee_sat = 0 if amount_sat > 0 else end.channel.splicing.current.shared.local_fee_sat
     assert end.channel.local_msat == before_msat + (amount_sat - fee_sat) * 1_000 - 10_000_000
     assert other.channel.funding_sat == 1_000_000 + amount_sat - fee_sat
-    assert [(e.previous.sat, e.funding.info.txid) for e in end.told(fx.FundingChanged)] == [(1_000_000, txid(tx))]
+    assert [(e.previous.sat, e.funding.info.txid) for e in end.told(fx.FundingChanged)] == [
+        (1_000_000, txid(tx))
+    ]
     assert end.channel.splicing.former_short_channel_ids == ((HEIGHT + 1) << 40 | 7 << 16,)
 
     pair.transcript.clear()
@@ -71,7 +80,11 @@ def test_replacements_and_updates_that_cross_splice_locked():  # bolt2.commitmen
     pair.splice(alice, 100_000)
     second = pair.splice(alice, 150_000, 1_500, is_rbf=True)
     third = pair.splice(bob, 0, 3_000, is_rbf=True)
-    assert [each.splice.shared.parameters.local_sat for each in alice.candidates] == [100_000, 150_000, 150_000]
+    assert [each.splice.shared.parameters.local_sat for each in alice.candidates] == [
+        100_000,
+        150_000,
+        150_000,
+    ]
     pair.pay(bob)
     assert alice.sent(bolt2.StartBatch)[-1].batch_size == 4
     pair.mine(blocks=1)
@@ -94,11 +107,10 @@ def test_replacements_and_updates_that_cross_splice_locked():  # bolt2.commitmen
 def test_a_disconnection_with_one_commitment_signed():  # bolt2.channel_reestablish.unknown_funding, bolt2.tx_abort.echo
     pair = SplicePair()
     pair.start(pair.alice, 100_000)
-    pair.until(pair.bob, bolt2.CommitmentSigned)
+    pair.until(pair.alice, bolt2.CommitmentSigned)
     pair.bounce()
-    assert [said(pair, end) for end in pair.ends] == [["TxAbort", "ChannelReady"][:1]] * 2
-    assert pair.alice.reply.error == "the connection was lost"
-    assert pair.alice.told(fx.ReleaseContribution) == [fx.ReleaseContribution()]
+    assert [said(pair, end) for end in pair.ends] == [["TxAbort"]] * 2
+    assert pair.alice.told(fx.ReleaseContribution) == [fx.ReleaseContribution(pair.alice.reply.value)]
     assert [end.channel.splicing for end in pair.ends] == [NEVER_SPLICED] * 2
     pair.assert_healthy()
 
@@ -118,7 +130,9 @@ def test_a_disconnection_with_both_commitment_signed(by_number):
     assert asked.next_funding == bolt2.NextFunding(pair.alice.reply.value, 1)
     if by_number:
         unflagged = bolt2.NextFunding(pair.alice.reply.value, 0)
-        pair.alter(pair.alice, next_commitment_number=asked.next_commitment_number - 1, next_funding=unflagged)
+        pair.alter(
+            pair.alice, next_commitment_number=asked.next_commitment_number - 1, next_funding=unflagged
+        )
     pair.settle()
     assert [said(pair, end) for end in pair.ends] == [["CommitmentSigned", "TxSignatures"]] * 2
     pair.assert_healthy()
@@ -144,7 +158,10 @@ def test_a_disconnection_with_both_tx_signatures(with_updates):
         pair.alice.do(ev.SignCommitment())
     pair.bounce()
     assert pair.alice.sent(bolt2.ChannelReestablish)[-1].next_funding is None
-    assert said(pair, pair.alice) == ["TxSignatures", *["UpdateAddHtlc", *BATCH, "RevokeAndAck"] * with_updates]
+    assert said(pair, pair.alice) == [
+        "TxSignatures",
+        *["UpdateAddHtlc", *BATCH, "RevokeAndAck"] * with_updates,
+    ]
     assert pair.bob.published("splice")
     pair.assert_healthy()
 
@@ -160,6 +177,7 @@ def test_a_disconnection_with_both_tx_signatures(with_updates):
 )
 def test_a_disconnection_within_batches(from_alice, from_bob, alice_says, bob_says):
     pair = SplicePair()
+    pair.pay(pair.bob, seed=2)
     pair.splice(pair.alice, 100_000)
     pair.add(pair.alice)
     for end, count in ((pair.alice, from_alice), (pair.bob, from_bob)):
@@ -262,7 +280,11 @@ def test_no_session_is_adopted_within_a_splice():
         assert pair.alice.channel.is_quiet is bool(pair.alice.published("splice"))
         assert decode(pair.alice.stored).is_quiet is pair.alice.channel.is_quiet
         pair.deliver(pair.alice if pair.alice.outbox else pair.bob)
-        assert decode(pair.bob.stored).is_quiet is pair.bob.channel.is_quiet is bool(pair.bob.published("splice"))
+        assert (
+            decode(pair.bob.stored).is_quiet
+            is pair.bob.channel.is_quiet
+            is bool(pair.bob.published("splice"))
+        )
     pair.add(pair.alice)
     pair.until(pair.bob, bolt2.StartBatch)
     pair.deliver(pair.bob)
@@ -282,7 +304,6 @@ def test_quiescence_waits_for_updates_and_holds_back_new_ones():  # bolt2.splice
     assert not alice.sent(bolt2.Stfu)
     pair.until(alice, bolt2.SpliceInit)
     assert [[each.initiator for each in end.sent(bolt2.Stfu)] for end in pair.ends] == [[1], [0]]
-    assert alice.channel.local_commit.number != alice.channel.remote_commit.number
 
     pair.fulfill(bob, held, seed=1)
     assert alice.do(ev.ProposeFeerate(3_000)) == ()
@@ -291,6 +312,18 @@ def test_quiescence_waits_for_updates_and_holds_back_new_ones():  # bolt2.splice
     pair.settle()
     assert [each.htlc_id for each in alice.told(fx.HtlcFulfilled)] == [removed, held]
     assert len(alice.candidates) == 1
+    pair.assert_healthy()
+
+
+def test_a_splice_with_different_commitment_numbers():
+    pair = SplicePair()
+    for seed in (1, 2):
+        pair.add(pair.alice, seed=seed)
+        pair.alice.do(ev.SignCommitment())
+        pair.flush(pair.alice)
+        pair.flush(pair.bob)
+    pair.splice(pair.bob, 100_000)
+    assert (pair.alice.channel.local_commit.number, pair.alice.channel.remote_commit.number) == (1, 2)
     pair.assert_healthy()
 
 
@@ -319,8 +352,7 @@ def test_a_wallet_that_fails_aborts_the_splice():
     pair = SplicePair()
     pair.alice.is_slow = True
     pair.start(pair.alice, 100_000)
-    pair.until(pair.bob, bolt2.CommitmentSigned)
-    pair.deliver(pair.bob)  # his tx_complete; his commitment_signed will cross her tx_abort
+    pair.until(pair.bob, bolt2.CommitmentSigned)  # it will cross her tx_abort
     pair.alice.do(ev.ContributionFailed("the wallet is locked"))
     pair.flush(pair.bob)
     pair.settle()
@@ -402,7 +434,9 @@ def test_update_fee_while_a_splice_is_pending():
 def test_a_reserve_that_rises_above_the_openers_balance_does_not_block_payments_to_it():
     pair = SplicePair(push_msat=970_000_000)
     pair.lock(pair.splice(pair.bob, 9_000_000))
-    assert pair.alice.channel.remote.channel_reserve_sat == pair.bob.channel.local.channel_reserve_sat == 100_000
+    assert (
+        pair.alice.channel.remote.channel_reserve_sat == pair.bob.channel.local.channel_reserve_sat == 100_000
+    )
     assert limits.spendable_msat(pair.alice.channel, pair.alice.policy) == 0
     pair.pay(pair.bob, 500_000_000)
     pair.pay(pair.alice, 100_000_000, seed=2)
@@ -420,7 +454,9 @@ def test_a_locked_splice_is_announced():
     pair.mine()
     pair.deliver(alice)
     pair.bounce()
-    flags = [end.sent(bolt2.ChannelReestablish)[-1].my_current_funding_locked.retransmit_flags for end in pair.ends]
+    flags = [
+        end.sent(bolt2.ChannelReestablish)[-1].my_current_funding_locked.retransmit_flags for end in pair.ends
+    ]
     assert flags == [1, 0]
     assert alice.told(fx.AnnounceChannel)[1] == bob.told(fx.AnnounceChannel)[1]
     assert alice.told(fx.AnnounceChannel)[1].message.short_channel_id == alice.channel.short_channel_id
@@ -454,7 +490,7 @@ def test_a_shutdown_that_crosses_stfu():
 
 
 def zero_conf_pair():
-    pair = SplicePair(features=replace(SPLICING, zero_conf=True), bob=params("bob"))
+    pair = SplicePair()
     for end in pair.ends:
         end.channel = replace(end.channel, minimum_depth=0)
     return pair

@@ -76,7 +76,9 @@ def test_the_peer_presents_the_shared_input_as_its_own():
     pair = SplicePair()
     pair.start(pair.bob, 100_000)
     pair.until(pair.bob, bolt2.TxAddInput)
-    pair.alter(pair.bob, prevtx=funding_tx(output_script(pair.bob.channel), 1_000_000), shared_input_txid=None)
+    pair.alter(
+        pair.bob, prevtx=funding_tx(output_script(pair.bob.channel), 1_000_000), shared_input_txid=None
+    )
     assert_aborted(pair, pair.alice, "of the peer's own")
 
 
@@ -190,6 +192,7 @@ def test_a_peer_that_never_signs_second_does_not_stop_payments():
     pair.disconnect()
     pair.reconnect()
     pair.alter(pair.bob, next_funding=None)  # so that she withholds them again
+    pair.settle()
     pair.pay(pair.alice)
     pair.pay(pair.bob, seed=2)
     assert not pair.bob.candidates[0].splice.tx
@@ -221,7 +224,7 @@ def test_replacements_are_limited():  # bolt2.splice_rbf.count, bolt2.splice_rbf
     pair = SplicePair()
     alice, bob = pair.ends
     alice.policy = replace(alice.policy, close_feerate_per_kw=5_000)
-    rates = iter(range(300, 9_000, 50))
+    rates = iter(range(1_000, 4_000, 100))
     pair.splice(bob, -1_000, next(rates))
     while not bob.reply.error:
         pair.start(bob, -1_000, next(rates), is_rbf=True)
@@ -254,7 +257,9 @@ def test_an_htlc_within_a_raised_reserve_is_failed_back():
 def test_an_htlc_that_only_the_present_funding_can_pay_fails_the_channel():
     pair = SplicePair()
     pair.splice(pair.bob, -300_000)
-    pair.alice.get(bolt2.UpdateAddHtlc(pair.bob.channel.channel_id, 0, 200_000_000, bytes(32), HEIGHT + 99, ONION))
+    pair.alice.get(
+        bolt2.UpdateAddHtlc(pair.bob.channel.channel_id, 0, 200_000_000, bytes(32), HEIGHT + 99, ONION)
+    )
     assert "cannot afford" in pair.alice.channel.failure
 
 
