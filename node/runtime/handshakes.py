@@ -4,15 +4,18 @@ The link has no call for a bare ECDH. A frontend passes whole acts, and gets bac
 and the transport keys. Nothing is derived from an act before its MAC is verified.
 """
 
+import asyncio
+from collections import deque
 from functools import partial
 
 from node.peer.handshake import HandshakeFailed, HandshakeInitiator, HandshakeResponder, HandshakeResult
 from node.runtime.runtime import Runtime
 
 MAX_WAITING = 256  # acts queued for the worker; bounded, since anybody can send them
-
-
+BATCH = 32  # acts handed to the thread at once: a hand-over costs as much as an act's cryptography
 MAX_ASKERS = 64  # frontends tracked: the most that there can be
+
+Handshake = HandshakeResponder | HandshakeInitiator
 
 
 class _HandshakeRate:
@@ -41,6 +44,8 @@ class HandshakeWorker:
         self._common = _HandshakeRate(self._common_per_s, runtime.monotonic())
         self._own: dict[str, _HandshakeRate] = {}  # by frontend
         self._waiting = 0
+        self._queue: deque[tuple[Handshake, bytes, asyncio.Future[bytes]]] = deque()
+        self._is_running = False
         self.refused = 0
         self.resting = False  # the backend is stopping, so new peers would only be disconnected
 
@@ -61,19 +66,39 @@ class HandshakeWorker:
             self._secret, self._runtime.entropy(32), node_id
         )  # bolt8.handshake.ephemeral
 
-    async def act(
-        self, handshake: HandshakeResponder | HandshakeInitiator, act: bytes
-    ) -> tuple[bytes, HandshakeResult | None]:
+    async def act(self, handshake: Handshake, act: bytes) -> tuple[bytes, HandshakeResult | None]:
         """The next act and, once the handshake is through, its result. Raises HandshakeFailed."""
         if self._waiting >= MAX_WAITING:
             self.refused += 1
             raise HandshakeFailed(1, "busy")
+        done: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self._queue.append((handshake, act, done))
+        if not self._is_running:
+            self._is_running = True
+            self._runtime.spawn(self._run(), "handshakes")
         self._waiting += 1
         try:
-            reply = await self._runtime.run_blocking("handshake", partial(handshake.receive, act))
+            reply = await done
         finally:
             self._waiting -= 1
         return reply, handshake.result
+
+    async def _run(self) -> None:
+        """Process the queue. The acts that arrive during one batch make up the next."""
+        try:
+            while self._queue:
+                batch = [self._queue.popleft() for _ in range(min(BATCH, len(self._queue)))]
+                acts = [(handshake, act) for handshake, act, _ in batch]
+                replies = await self._runtime.run_blocking("handshake", partial(_receive_all, acts))
+                for (_, _, done), reply in zip(batch, replies, strict=True):
+                    if done.cancelled():
+                        continue
+                    if isinstance(reply, HandshakeFailed):
+                        done.set_exception(reply)
+                    else:
+                        done.set_result(reply)
+        finally:
+            self._is_running = False
 
     def _may_have_one(self, frontend: str) -> bool:
         """Rate-limit inbound handshakes: half of the rate is shared by all frontends, and half divided equally.
@@ -90,3 +115,13 @@ class HandshakeWorker:
         return own.take(self._own_per_s / len(self._own), now_s) or self._common.take(
             self._common_per_s, now_s
         )
+
+
+def _receive_all(acts: list[tuple[Handshake, bytes]]) -> list[bytes | HandshakeFailed]:
+    replies: list[bytes | HandshakeFailed] = []
+    for handshake, act in acts:
+        try:
+            replies.append(handshake.receive(act))
+        except HandshakeFailed as error:
+            replies.append(error)
+    return replies

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Protocol, assert_never
 
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
+from node.backend.graph.offer_queue import OfferQueue
 from node.backend.link.links import FrontendLink
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -85,6 +86,7 @@ class GraphService:
         self._log: deque[bytes] = deque(maxlen=MAX_LOGGED)  # records, the last has the graph's sequence
         self._feeds: dict[FrontendLink, _ReplicationState] = {}
         self._verdicts: dict[FrontendLink, list[tuple[int, int]]] = {}
+        self._offers: OfferQueue[FrontendLink] = OfferQueue(runtime.monotonic, self._validate)
         self._lookups = 0
         self._early = PrematureAnnouncements()
         self.verdicts: dict[GossipVerdict, int] = {}
@@ -120,11 +122,16 @@ class GraphService:
     # verdicts
 
     def offered(self, link: FrontendLink, number: int, raw: bytes) -> None:
-        """Validate gossip whose form and signatures a frontend has checked.
+        """Queue gossip for validation, whose form and signatures a frontend has checked.
 
         The form is checked again, since a frontend is not trusted. MalformedMessage ends its link.
         """
-        kind = gossip.check_size(raw)
+        gossip.check_size(raw)
+        if not self._offers.put(link, number, raw):
+            self._answer(link, number, GossipVerdict.BUSY)
+
+    def _validate(self, link: FrontendLink, number: int, raw: bytes) -> None:
+        kind = int.from_bytes(raw[:2], "big")
         if kind != gossip.CHANNEL_ANNOUNCEMENT:
             verdict = admit(self.graph, raw, int(self._runtime.now()))
             if verdict is GossipVerdict.ACCEPTED:
@@ -256,6 +263,7 @@ class GraphService:
     def link_down(self, link: FrontendLink) -> None:
         self._feeds.pop(link, None)
         self._verdicts.pop(link, None)
+        self._offers.forget(link)
 
     def _flush_soon(self) -> None:
         if not self._flushing:

@@ -30,6 +30,7 @@ class HandshakeLink(Protocol):
 
     def new_session(self, number: int, address: str) -> Session: ...
     def write(self, frame: bytes) -> None: ...
+    def write_soon(self, frame: bytes) -> None: ...
     def ended(self, session: Session, cause: str) -> None: ...
 
 
@@ -98,12 +99,12 @@ class LinkHandshakes:
             return
         if result is None:
             session.handshake = handshake
-            self._link.write(frames.control(HandshakeAct(session.number, reply)))
+            self._link.write_soon(frames.control(HandshakeAct(session.number, reply)))
             return
         session.node_id = NodeId(result.remote_static)
         session.state = SessionState.INIT
         keys = (result.send_key, result.receive_key, result.chaining_key)
-        self._link.write(
+        self._link.write_soon(
             frames.control(HandshakeEstablished(session.number, session.node_id, *keys, act=reply))
         )
         self._established(session)

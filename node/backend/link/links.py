@@ -181,6 +181,11 @@ class FrontendLink(asyncio.Protocol):
         if self._out_bytes >= MAX_GATHERED_BYTES:
             self.write(b"")
 
+    def write_soon(self, frame: bytes) -> None:
+        """Write a frame together with the others of this turn of the loop."""
+        self.gather(frame)
+        asyncio.get_running_loop().call_soon(self.write, b"")
+
     def write(self, frame: bytes) -> None:
         """Write a frame now, after the buffered ones."""
         if self._out:
