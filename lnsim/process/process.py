@@ -63,6 +63,7 @@ class ChildProcess:
     def __init__(self, name: str, argv: Sequence[str], directory: Path) -> None:
         self.name = name
         self.on_line: Callable[[bytes], None] | None = None
+        self.on_spawn: Callable[[int], None] | None = None  # with its pid, before it is ready
         self.on_exit: list[
             Callable[[ChildProcess, int], None]
         ] = []  # with its status; `stopping`: it was asked to
@@ -90,6 +91,8 @@ class ChildProcess:
         except asyncio.CancelledError:
             self._process = await spawning  # it is there all the same, and `stop` has to know it
             raise
+        if self.on_spawn is not None:
+            self.on_spawn(self._process.pid)
         with contextlib.suppress(psutil.NoSuchProcess):
             self._measured = psutil.Process(self._process.pid)
         came_up: asyncio.Future[Ready] = asyncio.get_running_loop().create_future()

@@ -6,6 +6,7 @@ from lnsim.metrics.recorder import TimeSeries, failures
 from lnsim.report.quantity import seconds
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import frontends
+from lnsim.scenario.clusters import cpu_limits
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.metrics import INTERRUPTED, UNEXPECTED_DROPS
 from lnsim.scenario.model import Scenario
@@ -14,6 +15,8 @@ from node.inputs.text import printable
 
 MAX_P99_LAG_S = 0.1
 MAX_LAG_S = 1.0
+MAX_STARVED_SHARE = 0.1
+NOTABLE_THROTTLED_SHARE = 0.9
 UNSENT = {
     UNEXPECTED_DROPS: (
         "payments were never started; lower the rate, raise max_in_flight, or expect payments.dropped_ratio < 10%"
@@ -40,6 +43,19 @@ def caveats(
             yield from _interrupted(name_of(workload), metrics)
     yield from _nothing_settled(scenario, metrics)
     yield from _spread(scenario, series)
+    yield from _quotas(scenario, metrics)
+
+
+def _quotas(scenario: Scenario, metrics: Mapping[str, float]) -> Iterator[str]:
+    """Warn of processes that were held back, by their CPU limit or by the machine."""
+    for name, cores in cpu_limits(scenario.topology.cluster).items():
+        if (starved := metrics.get(f"{name}.starved_share.mean", 0.0)) > MAX_STARVED_SHARE:
+            yield (
+                f"{name} lost up to {starved:.0%} of its {cores:g} cores waiting for this busy machine, so the figures "
+                "are not those of such a host; lower the limits, or stop other work"
+            )
+        if (throttled := metrics.get(f"{name}.throttled_share.mean", 0.0)) > NOTABLE_THROTTLED_SHARE:
+            yield f"{name} was at its limit of {cores:g} cores: it was throttled in {throttled:.0%} of the periods"
 
 
 def _nothing_settled(scenario: Scenario, metrics: Mapping[str, float]) -> Iterator[str]:

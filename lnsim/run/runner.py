@@ -173,7 +173,9 @@ class ScenarioRun:
             stage, ledger, self._clock, rates, WorkloadTasks(), self._origin.payment_log
         )
         self.phase = "running"
+        stage.limit_cpu(is_limited=True)
         given_up = await self._workloads(self.context, timeline)
+        stage.limit_cpu(is_limited=False)
         await self._confirm_all(ledger)
         after = await balances.read(nodes, stage.chain, ledger)
         after, probed = await self._afterwards(ledger, opened, before, after)

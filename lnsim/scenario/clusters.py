@@ -1,7 +1,19 @@
 """Clusters in a scenario beyond one backend with its frontends: a standby, and peers that are clusters themselves."""
 
+import math
+
 from lnsim.scenario import workloads as wl
-from lnsim.scenario.model import DIRECT, OURS, ClusterSpec, Complaints, PeersSpec, Scenario, Topology
+from lnsim.scenario.model import (
+    DIRECT,
+    MIN_QUOTA_S,
+    OURS,
+    ClusterSpec,
+    Complaints,
+    HostsSpec,
+    PeersSpec,
+    Scenario,
+    Topology,
+)
 from lnsim.scenario.network import node_names
 
 MAX_CLUSTERS = 16  # beside the node under test: each is several processes of a hundred megabytes
@@ -31,9 +43,18 @@ def other_processes(topology: Topology) -> list[str]:
     ]
 
 
+def cpu_limits(cluster: ClusterSpec) -> dict[str, float]:
+    """The cores of each process of the node under test that has a limit."""
+    backend, *frontends = process_names(wl.HUB, cluster.frontends)
+    cores = dict.fromkeys(BACKENDS if cluster.standby else (backend,), cluster.hosts.backend_cores)
+    cores |= dict.fromkeys(frontends, cluster.hosts.frontend_cores)
+    return {name: limit for name, limit in cores.items() if limit is not None}
+
+
 def cluster_complaints(scenario: Scenario) -> Complaints:
     if not scenario.topology.cluster.frontends:
         yield from _standalone(scenario)
+    yield from _hosts(scenario)
     groups, has_standby = clustered(scenario.topology), scenario.topology.cluster.standby
     for name, spec in groups.items():
         path = f"topology.peers.{name}"
@@ -59,6 +80,19 @@ def cluster_complaints(scenario: Scenario) -> Complaints:
 def cluster_only(scenario: Scenario, where: str, why: str) -> Complaints:
     if scenario.modes != ("cluster",):
         yield "modes", f"[cluster] where {where}: world mode {why}"
+
+
+def _hosts(scenario: Scenario) -> Complaints:
+    hosts, path = scenario.topology.cluster.hosts, "topology.cluster.hosts"
+    if hosts != HostsSpec():
+        yield from cluster_only(scenario, f"{path} is set", "has no processes to limit")
+    for field, cores in (("backend_cores", hosts.backend_cores), ("frontend_cores", hosts.frontend_cores)):
+        if cores is not None and round(cores * hosts.period_s, 6) < MIN_QUOTA_S:
+            least_s = math.ceil(MIN_QUOTA_S / cores * 1_000) / 1_000
+            why = f"{cores:g} cores get less than the kernel's minimum of 1 ms in a period of {hosts.period_s:g} s"
+            yield f"{path}.{field}", f"{why}; raise it, or set period_s to {least_s:g}"
+    if not scenario.topology.cluster.frontends and hosts.link_delay_s:
+        yield f"{path}.link_delay_s", "a standalone node has no links; leave it out"
 
 
 def _standalone(scenario: Scenario) -> Complaints:

@@ -6,7 +6,7 @@ from difflib import get_close_matches
 
 from lnsim.metrics.recorder import FAILURES, PERCENTILE
 from lnsim.scenario import workloads as wl
-from lnsim.scenario.clusters import other_processes
+from lnsim.scenario.clusters import cpu_limits, other_processes
 from lnsim.scenario.model import OURS, Scenario
 from lnsim.scenario.network import node_names
 from lnsim.scenario.policies import forwarders
@@ -16,6 +16,7 @@ ANY_PERCENTILE = re.compile(r"(?P<name>.+)[._]p(?P<percent>\d{1,5}(?:[._]\d+)?)(
 OF_A_GAUGE = ("last", "max", "mean", "min")
 OF_TIMES = ("count", "max_s", "mean_s", "p50_s", "p90_s", "p99_s")
 OF_A_PROCESS = ("cpu_share", "rss_mb", "log_kb_per_s")
+OF_A_LIMITED_PROCESS = ("quota_share", "throttled_share", "starved_share")
 OF_A_FRONTEND = (
     *OF_A_PROCESS, "sessions", "link_delay_ms", "kib_per_session",
     "messages_in_per_s", "messages_out_per_s", "bytes_in_per_s", "bytes_out_per_s",
@@ -209,6 +210,8 @@ def _gauges(scenario: Scenario) -> Iterator[str]:
     )
     processes = (*PROCESSES, *neighbours, *other_processes(scenario.topology), *scenario.topology.nodes)
     yield from (f"{name}.{what}" for name in processes for what in OF_A_PROCESS)
+    limited = cpu_limits(scenario.topology.cluster)
+    yield from (f"{name}.{what}" for name in limited for what in OF_A_LIMITED_PROCESS)
     yield from (
         f"swarm.{group}.{what}"
         for group in (*scenario.topology.peers, "rude")

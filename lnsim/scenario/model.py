@@ -14,6 +14,7 @@ MAX_LIGHT_PEERS = 50_000  # of a group; a port has as many numbers for connectio
 MAX_CAPACITY_SAT = 1_000_000_000  # of a channel: no node of ours takes a larger one
 MAX_UTXOS = 200  # of a wallet at the start
 MAX_LATENCY_S = 1.0  # one way
+MIN_QUOTA_S = 0.001  # of CPU time in a period: the kernel takes no less
 MAX_DURATION_S = 24 * 3_600.0
 
 OURS = "ours"  # what a peer with channels runs; the others are `lnsim.peers.foreign`
@@ -27,6 +28,7 @@ Count = Annotated[int, Meta(ge=0)]
 Positive = Annotated[int, Meta(gt=0)]
 Seconds = Annotated[float, Meta(ge=0)]
 Share = Annotated[float, Meta(ge=0, le=1)]
+Cores = Annotated[float, Meta(ge=0.001, le=1_024)]
 
 
 class ScenarioSection(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -47,6 +49,16 @@ class WalletSpec(ScenarioSection, frozen=True, kw_only=True):
     utxo_sat: Annotated[int, Meta(ge=1_000, le=MAX_CAPACITY_SAT)] = 10_000_000  # of each
 
 
+class HostsSpec(ScenarioSection, frozen=True, kw_only=True):
+    """Small hosts for the node's processes: a CPU limit on each, and a delay on the links between them."""
+
+    backend_cores: Cores | None = None  # of each backend, or of a standalone node. None: no limit
+    frontend_cores: Cores | None = None  # of each frontend
+    # A process that has used its quota waits for the next period, which adds to every latency.
+    period_s: Annotated[float, Meta(ge=MIN_QUOTA_S, le=1)] = 0.01
+    link_delay_s: Annotated[float, Meta(ge=0, le=MAX_LATENCY_S)] = 0.0  # one way
+
+
 class ClusterSpec(ScenarioSection, frozen=True, kw_only=True):
     """The node under test: one backend and its frontends."""
 
@@ -62,6 +74,7 @@ class ClusterSpec(ScenarioSection, frozen=True, kw_only=True):
     # builtin or bitcoind. None: builtin, unless the scenario has a `wallet_fault`. Simulated peers have bitcoind's.
     wallet_kind: str | None = None
     bitcoinds: Annotated[int, Meta(ge=1, le=3)] = 1  # all but the first are fallbacks without a wallet
+    hosts: HostsSpec = HostsSpec()
 
 
 class ChannelsSpec(ScenarioSection, frozen=True, kw_only=True):

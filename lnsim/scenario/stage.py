@@ -17,7 +17,7 @@ from lnsim.chain.close_outputs import ForceCloseOutputs
 from lnsim.chain.fee_market import MarketFeerates
 from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.process.api_client import CallableNode, CallFailed
-from lnsim.scenario.model import PeersSpec, Scenario
+from lnsim.scenario.model import HostsSpec, PeersSpec, Scenario
 
 MAX_COMPLAINTS = 100
 
@@ -145,6 +145,12 @@ class Stage(ABC):
     @abstractmethod
     async def sample(self) -> None:
         """Read all gauges into the recorder's series; asked for once a second."""
+
+    def limit_cpu(self, *, is_limited: bool) -> None:
+        """Apply or lift the CPU limits of `topology.cluster.hosts`. Raises CallFailed."""
+        assert self.scenario.topology.cluster.hosts == HostsSpec(), (
+            "refused for a stage without such processes"
+        )
 
     async def inspect(self) -> Sequence[str]:
         """The inconsistencies inside idle processes; nothing if this stage cannot look into them."""

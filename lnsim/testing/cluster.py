@@ -271,6 +271,7 @@ class Cluster:
         await stage.start()
         lnd_api = [start_lnd_api(stage.cluster)] if self._has_lnd_api else []
         _, *endpoint = await all_of(NetworkBuilder(stage, _unheard).build(hurry=True), *lnd_api)
+        stage.limit_cpu(is_limited=True)
         self.lnd_endpoint = endpoint[0] if endpoint else None
         self.config = stage.cluster.directory / "backend.yaml"
         hub = stage.cluster

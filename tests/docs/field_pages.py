@@ -76,6 +76,7 @@ def scenario_metrics() -> str:
         ("Durations", codes(metrics.TIMES)),
         ("Gauges", codes(metrics.GAUGES)),
         ("Gauges of each process", codes(metrics.OF_A_PROCESS)),
+        ("Gauges of each process with a CPU limit", codes(metrics.OF_A_LIMITED_PROCESS)),
         ("Gauges of each frontend", codes(metrics.OF_A_FRONTEND)),
     ]
     return table(("Kind", "Names"), rows)

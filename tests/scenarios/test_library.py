@@ -4,10 +4,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import cpu_cgroups
 import postgres_server
 import pytest
 
 from lnsim.peers.foreign.external_nodes import ExternalNodes
+from lnsim.scenario.clusters import cpu_limits
 from lnsim.scenario.load import load
 from node.errors import Refused
 
@@ -58,6 +60,8 @@ def test_a_scenario_keeps_what_it_claims(path, mode, monkeypatch):
         pytest.skip(str(missing))
     if mode == "cluster" and load(path).topology.cluster.standby:
         postgres_server.require()
+    if cpu_limits(load(path).topology.cluster):
+        cpu_cgroups.require()
     run(path, mode)
 
 

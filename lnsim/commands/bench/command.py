@@ -66,6 +66,9 @@ CountOption = Annotated[
 RememberOption = Annotated[
     bool, typer.Option("--remember", help="For `payments`: one payer makes them all, and learns.")
 ]
+CoresOption = Annotated[
+    float | None, typer.Option(min=0.01, max=64, help="For `hosts`: each process's CPU limit. Default: 0.1.")
+]
 
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
 
@@ -104,6 +107,7 @@ def bench(
     seeds: SeedsOption = None,
     count: CountOption = None,
     remember: RememberOption = False,
+    cores: CoresOption = None,
 ) -> None:
     """Benchmark the node, beside this machine's limits measured in the same run."""
     chosen = list(dict.fromkeys(names or _possible()))
@@ -112,10 +116,13 @@ def bench(
         _refuse(f"no benchmark {unknown[0]!r}; there are {', '.join(BENCHMARKS)}")
     if "payments" not in chosen and (graph or seed != 1 or seeds or count or remember):
         _refuse("--graph, --seed, --seeds, --count and --remember are for `payments`; name that benchmark")
+    if cores and "hosts" not in chosen:
+        _refuse("--cores is for `hosts`; name that benchmark")
     # a short path: Unix sockets live in it
     with tempfile.TemporaryDirectory(prefix="lnsim-bench-") as directory:
         plan = plans.quick(Path(directory)) if quick else plans.BenchmarkPlan(directory=Path(directory))
         plan = replace(plan, seconds=seconds or plan.seconds, database=database)
+        plan = replace(plan, host_cores=cores or plan.host_cores)
         plan = replace(plan, graph_file=graph, first_seed=seed, remembers=remember)
         plan = replace(plan, seeds=seeds or plan.seeds, payments=count or plan.payments)
         try:

@@ -64,6 +64,9 @@ class BenchmarkPlan(Struct, frozen=True, kw_only=True):
     rivals: Mapping[str, RivalConfig] = {}  # for `relay`: nodes that it starts itself
     loads: tuple[RelayLoad, ...] = ()  # of `relay`, in place of its own
     active_channels: int = 1_000  # for `active`
+    host_cores: float = 0.1  # of each process of `hosts`
+    frontends: tuple[int, ...] = (0, 1, 2, 4)  # of `hosts`; 0 is a standalone node
+    reconnecting_peers: int = 1_000  # of `hosts` and `sizing`
     graph_file: Path | None = None  # for `payments`, in place of a generated graph
     first_seed: int = 1
     seeds: int = 10
@@ -94,6 +97,8 @@ def quick(directory: Path) -> BenchmarkPlan:
         stored_channels=(10, 1_000),
         crowd=1_000,
         active_channels=100,
+        frontends=(1,),
+        reconnecting_peers=100,
         past_htlcs=100_000,
         past_forwards=10_000,
         in_flight=(1, 10, 100),

@@ -7,6 +7,7 @@ from msgspec import Struct
 from rich.console import RenderableType
 
 from lnsim.commands.bench import busy, crowd, forwards, relay, store
+from lnsim.commands.bench.hosts import scaling, sizing
 from lnsim.commands.bench.internal import (
     attribution,
     closes,
@@ -203,6 +204,15 @@ BENCHMARKS = {
             crowd.run,
             (BenchmarkGoal(("late",), at_most=0.0),),
         ),
+        Benchmark(
+            "hosts",
+            "gossip and reconnections on small hosts, by the number of frontends",
+            scaling.run,
+            (BenchmarkGoal(("4", "peers", "ratio"), at_least=scaling.GOAL),),
+            show=scaling.show,
+            lacks=scaling.lacks_cgroups,
+        ),
+        Benchmark("sizing", "the CPU cost of each kind of load", sizing.run, show=sizing.show),
         Benchmark(
             "history",
             "a backend after ten million HTLCs and a million forwards",

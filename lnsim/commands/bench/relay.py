@@ -141,7 +141,7 @@ async def _through(
     """The figures of the load that settles most, with those of all loads. Raises CallFailed."""
     stage = context.stage
     everybody = [node for group in stage.groups.values() for node in group.nodes]
-    invoices = {node.name: await _hinted(node) for node in everybody if node.name.startswith("payee")}
+    invoices = {node.name: await hinted_invoice(node) for node in everybody if node.name.startswith("payee")}
     users = [_users(loads, number) for number in range(len(loads))]
     for each in users:  # payers find their routes while they are still whole nodes
         await _prepare(context, each, invoices, 1)
@@ -191,7 +191,7 @@ async def _prepare(
     await all_of(*(context.node(payer).call("prepare", bolt11=bolt11, **each) for payer, bolt11 in ways))
 
 
-async def _hinted(payee: PeerNode) -> str:
+async def hinted_invoice(payee: PeerNode) -> str:
     """An invoice with a route hint, once the payee has the relay's channel_update. Raises CallFailed."""
     bolt11 = ""
 

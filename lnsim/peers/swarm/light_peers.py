@@ -168,9 +168,10 @@ FEATURES = Features.of(
 SECRET_SIZE = 32
 MAX_DISMISSED_AT_ONCE = 100  # per loop iteration
 
+_WARNING = bolt1.Warning.number.to_bytes(2, "big")
 _NOTICES = {
     OnionMessage.number.to_bytes(2, "big"): "onion_messages.received",
-    bolt1.Warning.number.to_bytes(2, "big"): "swarm.warnings",
+    _WARNING: "swarm.warnings",
     bolt1.Error.number.to_bytes(2, "big"): "swarm.errors",
 }
 
@@ -214,7 +215,7 @@ class LightPeerPool:
         self._sweeping: asyncio.Task[None] | None = None
         self.peers: list[LightPeer] = []
         self.traffic = SwarmTraffic()
-        self.pings = self.pongs = self.late_pongs = 0
+        self.pings = self.pongs = self.late_pongs = self.warnings = 0
         self.sessions = 0  # peers past their init messages
         self._changed = asyncio.Event()
 
@@ -338,6 +339,7 @@ class LightPeerPool:
                 self._recorder.count("gossip.invalid_received")
         elif (name := _NOTICES.get(raw[:2])) is not None:
             self._recorder.count(name)
+            self.warnings += raw[:2] == _WARNING
 
     def _sync(self, peer: LightPeer, raw: bytes) -> None:
         assert peer.sync is not None

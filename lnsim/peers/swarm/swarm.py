@@ -11,6 +11,7 @@ from msgspec import Meta, Struct
 
 from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.peers.swarm.dialler import DIAL_TIMEOUT_S, MAX_BACK_OFF_S, ONION_TIMEOUT_S, SwarmDialler
+from lnsim.peers.swarm.even_load import EvenGossipLoad
 from lnsim.peers.swarm.light_peers import LightPeer, LightPeerPool, SwarmTarget
 from lnsim.peers.swarm.misbehaving_peers import ALL_WAYS, MisbehavingPeers
 from lnsim.peers.swarm.onion_flood import OnionMessageSender
@@ -68,6 +69,7 @@ class LocalSwarm:
             runtime, recorder, self._place, self._dialler, self._crowd.traffic, config.http
         )
         self._storm_timestamp = 0  # of two updates about one direction, the one with the later second counts
+        self._load: EvenGossipLoad | None = None
 
     async def call(self, name: str, arguments: dict[str, Any]) -> Result:
         """Run a command by name. Raises Refused for an unknown command or wrong arguments."""
@@ -77,6 +79,9 @@ class LocalSwarm:
             "churn": self.churn,
             "sync": self.sync,
             "storm": self.storm,
+            "plan_load": self.plan_load,
+            "prepare_load": self.prepare_load,
+            "run_load": self.run_load,
             "flood": self.flood,
             "rude": self.rude,
             "stats": self.stats,
@@ -199,6 +204,21 @@ class LocalSwarm:
         for place in range(min(due, len(takers))):
             takers[(first + place) % len(takers)].send(raws[place :: len(takers)])
         return 0
+
+    async def plan_load(self, graph: dict[str, Any], seed: int, by_frontend: list[list[str]]) -> Result:
+        """Set up an `EvenGossipLoad`, for a group that is in one worker. `graph` and `seed` are as for `storm`."""
+        drawn = shape_of(msgspec.convert(graph, GraphSpec), seed)
+        self._load = EvenGossipLoad(self._runtime, self._crowd, drawn, seed, by_frontend)
+        return {}
+
+    async def prepare_load(self, count: int) -> Result:
+        assert self._load is not None, "plan_load comes first"
+        self._load.prepare(count)
+        return {}
+
+    async def run_load(self, **rates: float) -> Result:
+        assert self._load is not None, "plan_load comes first"
+        return await self._load.run(**rates)
 
     async def flood(self, per_s: float, duration_s: float, ways: list[str], ramp_s: float = 0.0) -> Result:
         """Send onion messages, in the ways of `lnsim.scenario.workloads.OnionFlood`."""

@@ -41,6 +41,7 @@ from lnsim.scenario.network import (
 from lnsim.scenario.stage import LinkState, PeerGroup, StageChain, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
 from lnsim.stages.cluster import link_proxy
+from lnsim.stages.cluster.cpu_limits import CpuLimits
 from lnsim.stages.cluster.postgres import PostgresServer
 from lnsim.stages.cluster.slow_backend import ARGV as SLOW_ARGV
 from lnsim.stages.cluster.slow_backend import write_away, write_delay
@@ -87,6 +88,7 @@ class ClusterStage(ProcessStage):
         bitcoind = require("bitcoind", "topology.chain.bitcoind") if topology.chain.bitcoind else None
         if web and topology.cluster.standby:
             raise Refused("--web: the page is that of one backend; leave it out, or topology.cluster.standby")
+        self.limits = CpuLimits(topology.cluster, partial(self._say, "bad"))
         self._postgres = PostgresServer("topology.cluster.standby") if topology.cluster.standby else None
         self._others = PeerClusters(topology, listen)
         super().__init__(scenario, seed, recorder, say, host, directory)
@@ -106,7 +108,8 @@ class ClusterStage(ProcessStage):
             self.cluster.serve_page()
         self.hub_address = self.cluster.address
         self.frontends = self.cluster.frontends
-        self._links = self._link_proxy() if self._has(LinkFault) else None
+        self._link_delay_s = topology.cluster.hosts.link_delay_s
+        self._links = self._link_proxy() if self._has(LinkFault) or self._link_delay_s else None
         served = (BACKEND, *self.frontends) if self._has(Rude) else ()
         self._admin = {name: ReservedPort(LOOPBACK) for name in served}
         self.onion = self._onion_site()
@@ -129,6 +132,7 @@ class ClusterStage(ProcessStage):
 
     async def stop(self) -> None:
         """Sample the workers' metrics a last time, and stop all processes."""
+        self.limits.lift()  # first, so that a second Ctrl-C leaves no cgroup behind
         await self._sample_workers()
         try:
             await self.workers_host.stop()
@@ -137,6 +141,8 @@ class ClusterStage(ProcessStage):
                 await self.onion.close()
             standby = [self._pair.standby] if self._pair else []  # before the leader, or it would take over
             await self.cluster.stop([*self._neighbours.names, *self._others.processes, *standby])
+            for path in self.limits.lift():
+                self._say("bad", f"the cgroup {path} could not be removed")
             await self._direct.close()
             self._others.close()
             if self._postgres is not None:
@@ -152,7 +158,14 @@ class ClusterStage(ProcessStage):
         self.workers_host = LocalWorkerHost(self._supervisor, clock.path)
         return clock
 
+    def limit_cpu(self, *, is_limited: bool) -> None:
+        if is_limited:
+            self.limits.apply(self._supervisor.children)
+        else:
+            self.limits.lift()
+
     async def _sample_node(self) -> None:
+        self.limits.sample(self.recorder)
         self._tell_marks()
         if self.onion is not None:
             self.onion.sample()
@@ -192,7 +205,8 @@ class ClusterStage(ProcessStage):
         """Raises CallFailed if the scenario has no link faults, since no link proxy runs then."""
         if self._links is None:
             raise CallFailed("links can be changed where the scenario has a workload `run: link`")
-        await self._links.call(frontend, "set", {"state": state.value, "delay_s": delay_s})
+        total_s = self._link_delay_s + delay_s
+        await self._links.call(frontend, "set", {"state": state.value, "delay_s": total_s})
 
     async def set_disk_delay(self, delay_s: float) -> None:
         """Raises CallFailed where the scenario has no slow disk."""
@@ -232,6 +246,7 @@ class ClusterStage(ProcessStage):
             await asyncio.to_thread(self._plant, time.time)
         if self._links is not None:
             await self._links.spawn(hub.supervisor)
+            await all_of(*(self.set_link(name, LinkState.OPEN) for name in self.frontends))
         await all_of(
             self._start_backends(),
             *(hub.start_frontend(name, self._frontend_config(name)) for name in self.frontends),

@@ -14,7 +14,7 @@ from lnsim.peers.peer_socket import PeerSocket
 from lnsim.peers.swarm.light_peers import FEATURES
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.expectation import parse
-from lnsim.scenario.model import DIRECT, OURS, Scenario
+from lnsim.scenario.model import DIRECT, OURS, HostsSpec, Scenario
 from lnsim.scenario.policies import ends
 from node.backend.store.identity import CHAIN_HASHES
 from node.crypto.keys import is_valid_point
@@ -141,6 +141,8 @@ def _complaints(scenario: Scenario, *, has_chain: bool) -> Iterator[tuple[str, s
         yield "topology", f"sets fees of {wl.HUB}, which is a target here; set them on the target itself"
     if scenario.topology.chain.min_feerate_per_kw is not None:
         yield "topology.chain.min_feerate_per_kw", "cannot be set on a target's chain; leave it out"
+    if scenario.topology.cluster.hosts != HostsSpec():
+        yield "topology.cluster.hosts", "lnsim limits only processes that it starts; leave it out"
     if scenario.topology.chain.bitcoind:
         yield "topology.chain.bitcoind", "a target has its chain already: name its RPC by --chain"
     for number, workload in enumerate(scenario.workloads):

@@ -286,6 +286,8 @@ def test_every_benchmark_is_tested():
         "fee_market",
         "forwards",
         "history",
+        "hosts",
+        "sizing",
         "lists",
         "onion_flood",
         "onion_replay",

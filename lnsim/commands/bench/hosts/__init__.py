@@ -1,0 +1,1 @@
+"""Benchmarks of how load divides between the backend and its frontends."""
