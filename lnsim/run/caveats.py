@@ -48,7 +48,10 @@ def caveats(
 
 def _quotas(scenario: Scenario, metrics: Mapping[str, float]) -> Iterator[str]:
     """Warn of processes that were held back, by their CPU limit or by the machine."""
-    for name, cores in cpu_limits(scenario.topology.cluster).items():
+    cluster = scenario.topology.cluster
+    if not cluster.frontends and (cluster.hosts.frontend_cores or cluster.hosts.link_delay_s):
+        yield "a standalone node has no frontends and no links, so frontend_cores and link_delay_s had no effect"
+    for name, cores in cpu_limits(cluster).items():
         if (starved := metrics.get(f"{name}.starved_share.mean", 0.0)) > MAX_STARVED_SHARE:
             yield (
                 f"{name} lost up to {starved:.0%} of its {cores:g} cores waiting for this busy machine, so the figures "

@@ -91,8 +91,6 @@ def _hosts(scenario: Scenario) -> Complaints:
             least_s = math.ceil(MIN_QUOTA_S / cores * 1_000) / 1_000
             why = f"{cores:g} cores get less than the kernel's minimum of 1 ms in a period of {hosts.period_s:g} s"
             yield f"{path}.{field}", f"{why}; raise it, or set period_s to {least_s:g}"
-    if not scenario.topology.cluster.frontends and hosts.link_delay_s:
-        yield f"{path}.link_delay_s", "a standalone node has no links; leave it out"
 
 
 def _standalone(scenario: Scenario) -> Complaints:

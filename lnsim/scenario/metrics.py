@@ -210,7 +210,8 @@ def _gauges(scenario: Scenario) -> Iterator[str]:
     )
     processes = (*PROCESSES, *neighbours, *other_processes(scenario.topology), *scenario.topology.nodes)
     yield from (f"{name}.{what}" for name in processes for what in OF_A_PROCESS)
-    limited = cpu_limits(scenario.topology.cluster)
+    cluster = scenario.topology.cluster
+    limited = (*cpu_limits(cluster), *([ALL_FRONTENDS] if cluster.hosts.frontend_cores else []))
     yield from (f"{name}.{what}" for name in limited for what in OF_A_LIMITED_PROCESS)
     yield from (
         f"swarm.{group}.{what}"

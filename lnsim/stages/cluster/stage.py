@@ -108,7 +108,7 @@ class ClusterStage(ProcessStage):
             self.cluster.serve_page()
         self.hub_address = self.cluster.address
         self.frontends = self.cluster.frontends
-        self._link_delay_s = topology.cluster.hosts.link_delay_s
+        self._link_delay_s = topology.cluster.hosts.link_delay_s if self.frontends else 0.0
         self._links = self._link_proxy() if self._has(LinkFault) or self._link_delay_s else None
         served = (BACKEND, *self.frontends) if self._has(Rude) else ()
         self._admin = {name: ReservedPort(LOOPBACK) for name in served}

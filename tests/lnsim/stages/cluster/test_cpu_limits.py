@@ -12,7 +12,7 @@ from lnsim.process.cgroups import Throttling
 from lnsim.process.process import Supervisor, command
 from lnsim.run.caveats import caveats
 from lnsim.scenario.load import load
-from lnsim.scenario.model import ClusterSpec, HostsSpec
+from lnsim.scenario.model import ClusterSpec, HostsSpec, Scenario, Topology
 from lnsim.stages.cluster.cpu_limits import CpuLimits, CpuReading, QuotaUse, quota_use
 from lnsim.stages.target import target
 from node.errors import Refused
@@ -39,7 +39,6 @@ def scenario(tmp_path, old="", new=""):
         ("modes: [cluster]", "", "world mode has no processes to limit"),
         ("0.2", "0.03", r"frontend_cores.*minimum of 1 ms.*set period_s to 0\.034"),
         ("0.2", "0", "frontend_cores"),
-        ("frontends: 1", "frontends: 0", "a standalone node has no links"),
         ("backend_cores: 0.5, ", "", r"backend\.quota_share\.mean"),
     ],
 )
@@ -83,6 +82,12 @@ def test_a_run_warns_of_a_busy_machine_and_of_a_process_at_its_limit(tmp_path):
     limited, starved = caveats(scenario(tmp_path), metrics, {})
     assert limited.startswith("backend was at its limit of 0.5 cores")
     assert starved.startswith("f1 lost up to 30% of its 0.2 cores waiting for this busy machine")
+
+
+def test_a_standalone_node_warns_of_the_fields_that_do_not_apply():
+    cluster = ClusterSpec(frontends=0, hosts=HostsSpec(link_delay_s=0.01))
+    (warning,) = caveats(Scenario(duration_s=1, topology=Topology(cluster=cluster)), {}, {})
+    assert "link_delay_s had no effect" in warning
 
 
 async def test_a_restarted_process_is_limited_again(tmp_path):
