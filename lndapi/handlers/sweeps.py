@@ -39,7 +39,7 @@ async def _sweeps(node: HandlerContext) -> list[tuple[ChannelDetails, PendingSwe
 
 def _sweep(channel: ChannelDetails, sweep: PendingSweep) -> kit.PendingSweep:
     kind = WITNESS_TYPES[sweep["what"]]
-    if sweep["what"] == "to_remote" and channel["type"] == "static_remotekey":
+    if sweep["what"] == "to_remote" and channel["type"] != "anchors":
         kind = kit.COMMITMENT_NO_DELAY_TWEAKLESS
     directions = {each["outpoint"]: each["direction"] for each in stages.close_of(channel)["outputs"]}
     if sweep["what"] == "htlc_delayed" and directions.get(sweep["outpoint"]) == "received":
@@ -99,7 +99,7 @@ async def bump_force_close_fee(
     view = await stages.channel_at(node, request.chan_point)
     if view is None or stages.stage(view) is not stages.ChannelStage.WAITING_CLOSE:
         raise request_error("channel not found")
-    if view["type"] != "anchors":
+    if view["type"] == "static_remotekey":
         raise request_error("not able to bump the fee of a non-anchor channel")
     if not any(each["what"] == "anchor" for each in stages.close_of(view)["sweeps"]):
         raise request_error("unable to find pending anchor outputs")

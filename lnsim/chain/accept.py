@@ -1,6 +1,7 @@
 """The embedded chain's mempool acceptance: Bitcoin Core's checks, in Core's order.
 
-Where Core 28 to 31 differ, the strictest rule applies, so every version accepts what is accepted here.
+Where Core 28 to 31 differ, the strictest rule applies, so every version accepts what is accepted here. The one
+exception is ephemeral dust, which Core 28 lacks.
 """
 
 from collections.abc import Callable, Sequence
@@ -16,11 +17,12 @@ from lnsim.chain.mempool import MAX_MEMPOOL_VSIZE, PoolEntry, RegtestMempool
 from lnsim.chain.model import ChainUtxo, Outpoint, ValidationRejected
 from lnsim.chain.replacement import check_replacement
 from lnsim.chain.sigops import charged_vsize, check_sigops
-from lnsim.chain.standard import check_standard, check_standard_inputs
+from lnsim.chain.standard import check_standard, check_standard_inputs, dust_outputs
 from node.bitcoin.block import ChainTransaction
 
 MIN_RELAY_SAT_PER_KVB = 1_000
 INPUTS_MISSING = "bad-txns-inputs-missingorspent"
+UNSPENT_DUST = "missing-ephemeral-spends"
 NO_BETTER_DIAGRAM = "insufficient feerate: does not improve feerate diagram"
 
 
@@ -61,6 +63,7 @@ class MempoolAcceptor:
         check_cluster(self.mempool, [found.member], evicted)
         if evicted and not improves_diagram(self.mempool, [found.member], evicted):
             raise ValidationRejected("replacement-failed", NO_BETTER_DIAGRAM, wants_fee=True)
+        self.check_dust_spent(tx)
         self.check_room(found.vsize)
         self.check_scripts(found)
         return replace(found, evicted=frozenset(evicted))
@@ -87,6 +90,8 @@ class MempoolAcceptor:
             raise ValidationRejected("non-BIP68-final")
         check_standard_inputs(tx, coins)
         found = MempoolCandidate(tx, fee_sat, coins, check_sigops(tx, coins))
+        if fee_sat and dust_outputs(tx):  # a miner could take it alone, and leave the dust in the UTXO set
+            raise ValidationRejected("dust", "tx with dust output must be 0-fee")
         if (
             tx.version != TRUC and not was_mined
         ):  # not even with a child that pays: that one might be replaced
@@ -98,6 +103,17 @@ class MempoolAcceptor:
         floor = self.mempool.min_sat_per_kvb
         _check_fee("mempool min fee not met", fee_sat, vsize, floor, wants_fee=True)
         _check_fee("min relay fee not met", fee_sat, vsize, MIN_RELAY_SAT_PER_KVB, wants_fee=True)
+
+    def check_dust_spent(self, tx: ChainTransaction, package: Sequence[ChainTransaction] = ()) -> None:
+        """A child has to spend the ephemeral dust of its unconfirmed parents."""
+        spent = {i.outpoint for i in tx.inputs}
+        parents = [self.mempool.entries[txid].tx for txid in self.mempool.parents(tx)]
+        parents += [each for each in package if any(txid == each.txid for txid, _ in spent)]
+        if any((each.txid, vout) not in spent for each in parents for vout in dust_outputs(each)):
+            name, witness_name = tx.txid[::-1].hex(), tx.wtxid[::-1].hex()
+            raise ValidationRejected(
+                UNSPENT_DUST, f"tx {name} (wtxid={witness_name}) did not spend parent's ephemeral dust"
+            )
 
     def check_scripts(self, found: MempoolCandidate) -> None:
         refused = self.ledger.engine.refused_input(found.tx.raw, found.coins)

@@ -5,7 +5,13 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.chain.accept import INPUTS_MISSING, NO_BETTER_DIAGRAM, MempoolAcceptor, MempoolCandidate
+from lnsim.chain.accept import (
+    INPUTS_MISSING,
+    NO_BETTER_DIAGRAM,
+    UNSPENT_DUST,
+    MempoolAcceptor,
+    MempoolCandidate,
+)
 from lnsim.chain.ancestor_limits import check_ancestor_limits, check_truc
 from lnsim.chain.clusters import check_cluster, improves_diagram
 from lnsim.chain.mempool import PoolEntry
@@ -116,9 +122,11 @@ def _together(
             return replace(alone, message=str(why))
         for candidate in found:
             blamed = candidate.tx
+            gate.check_dust_spent(blamed, txs)
             gate.check_scripts(candidate)
     except ValidationRejected as why:
-        return replace(alone, message="transaction failed", refused=alone.refused | {blamed.wtxid: str(why)})
+        message = "unspent-dust" if why.reason == UNSPENT_DUST else "transaction failed"
+        return replace(alone, message=message, refused=alone.refused | {blamed.wtxid: str(why)})
     entered, left = list(alone.entered), list(alone.left)
     for candidate in found:
         entry, gone = gate.enter(candidate)
@@ -146,6 +154,10 @@ def _evicted(gate: MempoolAcceptor, found: list[MempoolCandidate], fee_sat: int,
         return set()
     if len(found) != 2 or any(mempool.ancestors(candidate.tx) for candidate in found):
         raise ValidationRejected("package RBF failed: package must be 1-parent-1-child")
+    for txid in sorted(conflicts):  # before Core 31, diagrams are compared only for a parent with one child
+        family = {txid} | mempool.ancestors(mempool.entries[txid].tx)
+        if len(mempool.with_descendants(family)) > 2:
+            raise ValidationRejected(f"package RBF failed: {txid[::-1].hex()} is in a cluster of more than 2")
     name = child.txid[::-1].hex()
     try:
         check_pays_for(name, fee_sat, vsize, mempool.fees_and_vsize(evicted)[0])

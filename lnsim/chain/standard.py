@@ -21,6 +21,7 @@ MAX_WITNESS_SCRIPT = 3_600
 MAX_WITNESS_ITEMS = 100
 MAX_WITNESS_ITEM = 80
 DUST_RELAY_SAT_PER_KVB = 3_000
+MAX_DUST_OUTPUTS = 1  # ephemeral dust, since Core 29
 STANDARD_VERSIONS = (1, 2, 3)
 TAPSCRIPT_LEAF = 0xC0
 ANNEX_TAG = 0x50
@@ -45,8 +46,8 @@ def check_standard(tx: ChainTransaction) -> None:
         if kind == "nonstandard":
             raise ValidationRejected("scriptpubkey")
         data_outputs += kind == "nulldata"
-        if output.sat < dust_limit_sat(output.script):
-            raise ValidationRejected("dust")
+    if len(dust_outputs(tx)) > MAX_DUST_OUTPUTS:
+        raise ValidationRejected("dust")
     if data_outputs > 1:
         raise ValidationRejected("multi-op-return")
     stripped_size = (tx.weight - len(tx.raw)) // 3  # weight = 3 * stripped + total
@@ -102,6 +103,10 @@ def dust_limit_sat(script: bytes) -> int:
     size = 8 + len(compact_size(len(script))) + len(script)
     size += 67 if is_witness_program(script) else 148
     return size * DUST_RELAY_SAT_PER_KVB // 1000
+
+
+def dust_outputs(tx: ChainTransaction) -> list[int]:
+    return [vout for vout, output in enumerate(tx.outputs) if output.sat < dust_limit_sat(output.script)]
 
 
 def pushes(script: bytes) -> list[bytes] | None:

@@ -46,6 +46,7 @@ def configured(config: FeaturesConfig) -> Features:
         Feature.OPTION_QUIESCE: config.quiescence or config.splicing,
         Feature.OPTION_SPLICE: config.splicing,
         Feature.OPTION_DUAL_FUND: config.dual_funding,
+        Feature.ZERO_FEE_COMMITMENTS: config.zero_fee_commitments,
     }
     return Features.of(optional=tuple(feature for feature, is_on in wanted.items() if is_on))
 

@@ -144,7 +144,7 @@ def build_commitment(
     if fee_sat < 0:
         raise PeerFault("the opener cannot pay for the anchors of its commitment")
     if side.form.is_zero_fee:  # what is trimmed or rounded off; a dust anchor is relayed only without a fee
-        shared_sat = min(fee_sat, MAX_SHARED_ANCHOR_SAT)
+        shared_sat = min(fee_sat, MAX_SHARED_ANCHOR_SAT)  # bolt3.commitment.shared_anchor
         outputs.append((shared_sat, PAY_TO_ANCHOR, 0, NO_HTLC, b""))
         fee_sat -= shared_sat
     outputs.sort()

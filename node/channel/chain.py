@@ -20,6 +20,7 @@ from node.channel.effects import (
     StoreChannel,
 )
 from node.channel.failing import error, force_close, forget, mark_force_closed, rebroadcast_commitment
+from node.channel.feerates import ANCHOR_FEERATE_PER_KW
 from node.channel.fundings import fundings
 from node.channel.model import (
     ENDED,
@@ -318,6 +319,8 @@ def htlc_deadline_reason(ch: Channel, policy: ChannelAcceptanceLimits) -> str:
     feerate, count = views.next_feerate(ch, local=True), ch.local_view.untrimmed_count
     if not ch.is_opener:  # or the peer could raise this threshold with its feerate and its HTLCs
         feerate, count = min(feerate, policy.close_feerate_per_kw), min(count, len(due))
+    if ch.form.is_zero_fee:  # whoever closes pays; a fee spike must not put larger HTLCs below the threshold
+        feerate, count = min(policy.close_feerate_per_kw, ANCHOR_FEERATE_PER_KW), min(count, len(due))
     cost_msat = views.cost_msat(ch, feerate, count)
     return due[0][1] if sum(amount_msat for amount_msat, _ in due) > cost_msat else ""
 

@@ -57,6 +57,8 @@ def for_update(ch: Channel, market: FeeEstimates, policy: ChannelAcceptanceLimit
     Core Lightning takes a rise however small, but hangs up at a fall below its mempool's minimum. A signed update cannot be
     withdrawn, so the channel would stall until that mempool drains. Hence we lower only to what it would open a channel at.
     """
+    if ch.form.is_zero_fee:
+        return None
     now_per_kw, anchors = ch.funded.local_commit.feerate_per_kw, ch.form.needs_fee_input
     needed_per_kw, safe_per_kw = _needed_per_kw(market, anchors=anchors), for_opening(market, anchors=anchors)
     if needed_per_kw >= now_per_kw * FEE_CHANGE or now_per_kw < market.floor_per_kw:
@@ -96,6 +98,8 @@ def with_recent_feerates(
 
 def is_reasonable(feerate_per_kw: int, policy: ChannelAcceptanceLimits, *, form: CommitmentFormat) -> bool:
     """Whether we accept a peer's commitment feerate. With anchors it may be low, since CPFP can raise it."""
+    if form.is_zero_fee:
+        return feerate_per_kw == 0  # bolt2.open_channel.zero_feerate
     low_per_kw = MIN_FEERATE_PER_KW if form.needs_fee_input else policy.min_feerate_per_kw
     return low_per_kw <= feerate_per_kw <= policy.max_feerate_per_kw
 
@@ -126,6 +130,8 @@ def capped(
     untrimmed_count: int = 0,
 ) -> int:
     """Lower the feerate of a commitment that we pay for until its fee is within our limits."""
+    if form.is_zero_fee:
+        return 0  # bolt2.open_channel.our_zero_feerate
     weight = commitment_weight(form, untrimmed_count)
     most_per_kw = _most_per_kw(funding_sat, weight, policy)
     if form.needs_fee_input:  # without them the feerate is all that gets the commitment mined

@@ -333,6 +333,8 @@ def update_fee(
     ch: Channel, event: ProposeFeerate, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     """Send update_fee, replacing an unsigned one. Does nothing if we may not or cannot afford it."""
+    if ch.form.is_zero_fee:  # bolt2.update_fee.our_zero_fee
+        return ch, ()
     count = ch.remote_view.untrimmed_count
     sat = min(each.funding_sat for each in (ch, *fundings.on_candidates(ch)))
     rate = capped(event.feerate_per_kw, policy, sat, form=ch.form, untrimmed_count=count)
@@ -362,6 +364,8 @@ def _is_settled_for_close(ch: Channel) -> bool:
 def receive_update_fee(
     ch: Channel, message: bolt2.UpdateFee, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
+    if ch.form.is_zero_fee:  # bolt2.update_fee.zero_fee
+        return warn(ch, "update_fee on a channel with zero_fee_commitments")
     require_updating(ch)
     for each in (ch, *fundings.on_candidates(ch)):
         limits.check_received_feerate(each, message.feerate_per_kw)

@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from node.bitcoin.fees import opener_cost_sat
+from node.bitcoin.formats import ANCHORS
 from node.bitcoin.scripts import is_standard_shutdown_script
 from node.channel.feerates import is_fee_excessive, is_reasonable
 from node.channel.model import SAT, Channel
@@ -21,7 +22,7 @@ from node.wire.features import ChannelType
 
 LARGE_FUNDING_SAT = 1 << 24  # BOLT 2: from here on both sides need option_support_large_channel
 MIN_DUST_LIMIT_SAT = 354  # BOLT 3, dust limits: the highest threshold among segwit outputs
-MAX_ACCEPTED_HTLCS = 483
+MAX_ACCEPTED_HTLCS = ANCHORS.max_accepted_htlcs  # the most of any format
 RESERVE_FLOOR_SAT = 1_000  # so that no peer's dust limit is above the reserve of a small channel
 
 
@@ -34,10 +35,16 @@ def reserve_sat(terms: OpenContext, funding_sat: int, *dust_limits_sat: int) -> 
     return max(share_sat, RESERVE_FLOOR_SAT, terms.params.dust_limit_sat, *dust_limits_sat)
 
 
-def choose_type(request: OpenRequest, features: NegotiatedFeatures) -> ChannelType:
+def choose_type(
+    request: OpenRequest, features: NegotiatedFeatures, *, allows_zero_conf: bool = False
+) -> ChannelType:
     """The type to ask for. Raises Refused for one that the two sides do not share."""
-    best = ChannelType(features.anchors, scid_alias=features.scid_alias and not request.announce)
-    wanted = request.type or best
+    # a version 3 commitment is not relayed until its funding has confirmed
+    zero_fee = features.zero_fee and not (features.anchors and (request.zero_conf or allows_zero_conf))
+    scid_alias = features.scid_alias and not request.announce
+    wanted = request.type or ChannelType(features.anchors and not zero_fee, scid_alias, zero_fee=zero_fee)
+    if wanted.zero_fee and not features.zero_fee:
+        raise Refused("channel_type: the peer does not support zero_fee_commitments; use anchors")
     if request.zero_conf:
         if not features.zero_conf:
             raise Refused("zero_conf: the peer does not support option_zeroconf; leave it out")
@@ -53,6 +60,7 @@ def choose_type(request: OpenRequest, features: NegotiatedFeatures) -> ChannelTy
 def is_supported(channel_type: ChannelType, features: NegotiatedFeatures) -> bool:
     return (
         (features.anchors or not channel_type.anchors)
+        and (features.zero_fee or not channel_type.zero_fee)
         and (features.scid_alias or not channel_type.scid_alias)
         and (features.zero_conf or not channel_type.zero_conf)
     )
@@ -69,7 +77,9 @@ def check_request(
     # bolt2.open_channel.our_large
     if request.funding_sat >= LARGE_FUNDING_SAT and not terms.features.large_channel:
         raise Refused("the peer does not support large channels")
-    if not is_reasonable(request.feerate_per_kw, policy, form=format_of(channel_type)):
+    form = format_of(channel_type)
+    feerate_per_kw = 0 if form.is_zero_fee else request.feerate_per_kw
+    if not is_reasonable(feerate_per_kw, policy, form=form):
         raise Refused("fee rate is outside of what we allow")
     if not 0 <= request.push_msat <= request.funding_sat * SAT:  # bolt2.open_channel.our_push
         raise Refused("cannot push more than the funding")
@@ -82,7 +92,7 @@ def check_request(
         _check_close_script(terms)
     reserve = reserve_sat(terms, request.funding_sat)
     if not _is_affordable(
-        request.funding_sat, request.push_msat, request.feerate_per_kw, channel_type, (reserve, reserve)
+        request.funding_sat, request.push_msat, feerate_per_kw, channel_type, (reserve, reserve)
     ):
         raise Refused("the funding would not pay the first commitment's fee above the reserve")
 
@@ -122,7 +132,7 @@ def check_open(message: OpenChannel, terms: OpenContext, policy: ChannelAcceptan
         raise PeerFault("feerate_per_kw is unreasonable")
     if is_fee_excessive(message.feerate_per_kw, policy, message.funding_satoshis, form=form):
         raise PeerFault("feerate_per_kw leaves too much of the channel to miners")
-    _check_parameters(message, message.funding_satoshis, policy)
+    _check_parameters(message, message.funding_satoshis, channel_type, policy)
     _check_points(message)
     check_upfront_script(message.upfront_shutdown_script, terms.features)
     return channel_type
@@ -174,7 +184,7 @@ def check_accept(ch: Channel, message: AcceptChannel, policy: ChannelAcceptanceL
         raise PeerFault("channel_reserve_satoshis is below our dust limit")
     if ch.local.channel_reserve_sat < message.dust_limit_satoshis:  # bolt2.accept_channel.dust_limit
         raise PeerFault("dust_limit_satoshis is above the reserve")
-    _check_parameters(message, ch.funding_sat, policy)  # bolt2.accept_channel.limits
+    _check_parameters(message, ch.funding_sat, ch.type, policy)  # bolt2.accept_channel.limits
     _check_points(message)
     check_own_points(ch.local, message)
     check_upfront_script(message.upfront_shutdown_script, ch.features)
@@ -193,7 +203,10 @@ def check_accept(ch: Channel, message: AcceptChannel, policy: ChannelAcceptanceL
 
 
 def _check_parameters(
-    message: OpenChannel | AcceptChannel, funding_sat: int, policy: ChannelAcceptanceLimits
+    message: OpenChannel | AcceptChannel,
+    funding_sat: int,
+    channel_type: ChannelType,
+    policy: ChannelAcceptanceLimits,
 ) -> None:
     """Validate the fields that open_channel and accept_channel share."""
     if message.dust_limit_satoshis < MIN_DUST_LIMIT_SAT:  # bolt2.open_channel.dust_limit
@@ -209,7 +222,11 @@ def _check_parameters(
     if message.to_self_delay > policy.max_to_self_delay:  # bolt2.open_channel.delay
         raise PeerFault("to_self_delay is unreasonable")
     # bolt2.open_channel.htlc_count
-    if not policy.min_accepted_htlcs <= message.max_accepted_htlcs <= MAX_ACCEPTED_HTLCS:
+    if (
+        not policy.min_accepted_htlcs
+        <= message.max_accepted_htlcs
+        <= format_of(channel_type).max_accepted_htlcs
+    ):
         raise PeerFault("max_accepted_htlcs is unreasonable")
     if message.htlc_minimum_msat > policy.max_htlc_minimum_msat:
         raise PeerFault("htlc_minimum_msat is too large")

@@ -58,14 +58,18 @@ def open_outgoing(
 ) -> tuple[Channel | None, Effects]:
     """Start opening a channel. If it is refused, there is no channel and the reply has the reason."""
     try:
-        channel_type = open_checks.choose_type(request, terms.features)
+        channel_type = open_checks.choose_type(
+            request, terms.features, allows_zero_conf=terms.allows_zero_conf
+        )
         open_checks.check_request(request, terms, channel_type, policy)
         form = format_of(channel_type)
         rate = capped(request.feerate_per_kw, policy, request.funding_sat, form=form)
         request = replace(request, feerate_per_kw=rate)
     except Refused as why:
         return None, (CommandReply(request.command_id, str(why)),)
-    local = _our_party(terms, keys, open_checks.reserve_sat(terms, request.funding_sat), request.funding_sat)
+    local = _our_party(
+        terms, keys, open_checks.reserve_sat(terms, request.funding_sat), request.funding_sat, channel_type
+    )
     ch = Channel(
         channel_id=request.temporary_channel_id,
         local_node_id=NodeId(secp.public_key(keys.node_secret)),
@@ -165,7 +169,7 @@ def _incoming_channel(
         phase=ChannelLifecycle.FUNDING_CREATED,
         link=PeerConnectivity.ONLINE,
         features=terms.features,
-        local=_our_party(terms, keys, reserve_sat, message.funding_satoshis),
+        local=_our_party(terms, keys, reserve_sat, message.funding_satoshis, channel_type),
         remote=open_checks.remote_parameters(message),
         funding_sat=message.funding_satoshis,
         minimum_depth=0 if is_zero_conf else max(MIN_DEPTH, terms.params.minimum_depth),
@@ -198,7 +202,9 @@ def _accept_message(ch: Channel, keys: ChannelKeys) -> bolt2.AcceptChannel:
     )
 
 
-def _our_party(terms: OpenContext, keys: ChannelKeys, reserve_sat: int, funding_sat: int) -> PartyParams:
+def _our_party(
+    terms: OpenContext, keys: ChannelKeys, reserve_sat: int, funding_sat: int, channel_type: ChannelType
+) -> PartyParams:
     params = terms.params
     commits = params.commit_to_shutdown_script and terms.features.upfront_shutdown_script
     return PartyParams(
@@ -207,7 +213,7 @@ def _our_party(terms: OpenContext, keys: ChannelKeys, reserve_sat: int, funding_
         channel_reserve_sat=reserve_sat,
         htlc_minimum_msat=params.htlc_minimum_msat,
         to_self_delay=params.to_self_delay,
-        max_accepted_htlcs=min(params.max_accepted_htlcs, open_checks.MAX_ACCEPTED_HTLCS),
+        max_accepted_htlcs=min(params.max_accepted_htlcs, format_of(channel_type).max_accepted_htlcs),
         funding_pubkey=secp.public_key(keys.funding_secret),  # bolt2.open_channel.our_points
         revocation_basepoint=secp.public_key(keys.revocation_base_secret),
         payment_basepoint=secp.public_key(keys.payment_base_secret),

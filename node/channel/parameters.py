@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from node.bitcoin.formats import ANCHORS, STATIC_REMOTEKEY, CommitmentFormat
+from node.bitcoin.formats import ANCHORS, STATIC_REMOTEKEY, ZERO_FEE, CommitmentFormat
 from node.wire.features import ChannelType, Feature, Features
 from node.wire.ids import ChannelId, NodeId
 
@@ -25,6 +25,7 @@ class NegotiatedFeatures(Struct, frozen=True):
     attribution: bool = False
     quiesce: bool = False
     splice: bool = False
+    zero_fee: bool = False
 
 
 def negotiated(ours: Features, theirs: Features) -> NegotiatedFeatures:
@@ -36,6 +37,7 @@ def negotiated(ours: Features, theirs: Features) -> NegotiatedFeatures:
     return NegotiatedFeatures(
         static_remotekey=both(Feature.OPTION_STATIC_REMOTEKEY),
         anchors=both(Feature.OPTION_ANCHORS),
+        zero_fee=both(Feature.ZERO_FEE_COMMITMENTS),
         scid_alias=both(Feature.OPTION_SCID_ALIAS),
         large_channel=both(Feature.OPTION_SUPPORT_LARGE_CHANNEL),
         upfront_shutdown_script=both(Feature.OPTION_UPFRONT_SHUTDOWN_SCRIPT),
@@ -52,6 +54,8 @@ def negotiated(ours: Features, theirs: Features) -> NegotiatedFeatures:
 
 def format_of(kind: ChannelType) -> CommitmentFormat:
     """The commitment format of a channel type."""
+    if kind.zero_fee:
+        return ZERO_FEE
     return ANCHORS if kind.anchors else STATIC_REMOTEKEY  # bolt2.funding_signed.type
 
 

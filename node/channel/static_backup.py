@@ -13,6 +13,7 @@ from msgspec import DecodeError, Struct
 from msgspec.msgpack import Decoder, Encoder
 from msgspec.structs import replace
 
+from node.bitcoin.formats import ZERO_FEE
 from node.channel.fundings import for_backup
 from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, FundingTxInfo, PeerConnectivity
 from node.channel.opening import channel_id_of
@@ -94,6 +95,7 @@ def backup_of(ch: Channel, key_index: int, address: str) -> ChannelBackup | None
         closed_height=ch.spent.height if ch.spent is not None else 0,
         is_opener=ch.is_opener,
         anchors=ch.type.anchors,
+        commitment_format=ch.form.name if ch.form.is_zero_fee else "",
         to_self_delay=theirs.to_self_delay,
         points=b"".join(points),
         first_height=ch.funding.earliest_height,
@@ -148,7 +150,7 @@ def recovered_channel(
         chain_hash=chain_hash,
         is_opener=backup.is_opener,
         announce=False,
-        type=ChannelType(backup.anchors),
+        type=ChannelType(backup.anchors, zero_fee=backup.commitment_format == ZERO_FEE.name),
         phase=ChannelLifecycle.DATA_LOSS,
         link=PeerConnectivity.OFFLINE,
         features=NegotiatedFeatures(),

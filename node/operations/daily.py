@@ -205,6 +205,13 @@ def open_channel(
     zero_conf: Annotated[
         bool, typer.Option("--zero-conf", help="Use it before it confirms. The peer must trust this node.")
     ] = False,
+    channel_type: Annotated[
+        str | None,
+        typer.Option(
+            "--type",
+            help="anchors, static_remotekey or zero_fee_commitments. Default: the best that both nodes have.",
+        ),
+    ] = None,
 ) -> None:
     """Open one or more channels, connecting to the peers if needed."""
     wanted = peers_and_amounts(channels)
@@ -212,7 +219,7 @@ def open_channel(
     names = " and ".join(f"{sat:,} sat with {peer.partition('@')[0]}" for peer, sat in wanted)
     confirm_spending(f"Open {many} of {names}?", yes=yes)
     made = node.within(OPEN_ANSWER_S).openmany(
-        channels=connected(node, wanted, private=private, zero_conf=zero_conf),
+        channels=connected(node, wanted, private=private, zero_conf=zero_conf, channel_type=channel_type),
         feerate_per_kw=given_per_kw(sat_per_vbyte),
         coins=coin or None,
     )
@@ -220,7 +227,12 @@ def open_channel(
 
 
 def connected(
-    node: CommandClient, wanted: list[tuple[str, int]], *, private: bool, zero_conf: bool = False
+    node: CommandClient,
+    wanted: list[tuple[str, int]],
+    *,
+    private: bool,
+    zero_conf: bool = False,
+    channel_type: str | None = None,
 ) -> list[ChannelRequest]:
     """Connects to the peers; returns the channels as the API takes them."""
     here = {each["node_id"] for each in node.peers() if each["connected"]}
@@ -228,7 +240,9 @@ def connected(
         if peer.partition("@")[0] not in here:
             node.connect(node_id=peer)
     return [
-        ChannelRequest(peer.partition("@")[0], sat, announce=not private, zero_conf=zero_conf)
+        ChannelRequest(
+            peer.partition("@")[0], sat, announce=not private, channel_type=channel_type, zero_conf=zero_conf
+        )
         for peer, sat in wanted
     ]
 

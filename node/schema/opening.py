@@ -99,6 +99,9 @@ class OpeningCalls:
         and `min_confirmations` to confirmed ones. `key` is an idempotency key. With `zero_conf`, the channel is
         usable at once; the peer must trust this node for that, or it refuses.
 
+        `channel_type` is `anchors`, `static_remotekey` or `zero_fee_commitments`. The default is the last where both
+        nodes have it switched on and the channel cannot be zero-conf, and otherwise `anchors` where the peer has them.
+
         `options` replace the configured values for this channel. Its limits, delay and reserve bind the peer;
         `max_to_self_delay` is the longest delay that we accept in return. `close_address` is the only address that a
         cooperative close can pay us to. `base_msat` and `ppm` are the channel's forwarding fees. With `lnd_defaults`,

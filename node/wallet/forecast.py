@@ -19,9 +19,9 @@ from node.wallet.planner.caps import commitment_cap_sat
 from node.wallet.planner.jobs import REACHED_PERCENT
 from node.wallet.planner.model import (
     ANCHOR_SAT,
-    CHILD_WEIGHT,
     HTLC_WEIGHT,
     WALLET_WEIGHT,
+    BumpObstacle,
     ChannelExposure,
     CommitmentFeeRequest,
     HtlcAtStake,
@@ -63,7 +63,8 @@ class ForecastHtlc(Struct, frozen=True, kw_only=True):
 class ForecastClose(Struct, frozen=True, kw_only=True):
     channel_id: bytes
     is_ours: bool
-    has_anchor: bool  # of ours
+    has_anchor: bool  # that we can spend
+    is_zero_fee: bool = False  # its shared anchor counts in `fee_sat`
     is_confirmed: bool = False
     weight: int = 0
     fee_sat: int = 0
@@ -200,6 +201,8 @@ class _ForecastSimulation:
         """Rebuild the commitment's CPFP request, whenever its HTLCs or their deadlines change."""
         last_height = self._height + LAST_BLOCKS if self._is_last else None
         dues = (due for _, due in self._known(close))
+        has_own_output = close.is_zero_fee and not close.is_ours and close.balance_sat > 0
+        own_output = CandidateUtxo((close.channel_id, -2), close.balance_sat, CHANGE_SCRIPT)
         commitment = self._unconfirmed[close.channel_id] = CommitmentFeeRequest(
             outpoint=(close.channel_id, -1),
             weight=close.weight,
@@ -209,9 +212,13 @@ class _ForecastSimulation:
             stakes=tuple(
                 HtlcAtStake(h.sat, last_height or h.deadline_height) for h in dues if h.deadline_height
             ),
+            is_truc=close.is_zero_fee,
+            anchor_sat=0 if close.is_zero_fee else ANCHOR_SAT,
+            own_output=own_output if has_own_output else None,
         )
-        most_sat = commitment_cap_sat(commitment) + close.fee_sat + ANCHOR_SAT
-        is_in_reach = commitment.stakes or self._reaches(most_sat * 1_000 // (close.weight + CHILD_WEIGHT))
+        most_sat = commitment_cap_sat(commitment) + close.fee_sat + commitment.anchor_sat
+        weight = close.weight + commitment.child_weight
+        is_in_reach = commitment.stakes or self._reaches(most_sat * 1_000 // weight)
         if close.has_anchor and is_in_reach:
             self._commitments[close.channel_id] = commitment
 
@@ -252,6 +259,7 @@ class _ForecastSimulation:
                 deadline_height=due.deadline_height,
                 weight=HTLC_WEIGHT - (TIMEOUT_SAVES_WEIGHT if due.locktime else 0),
                 locktime=due.locktime,
+                is_truc=close.is_zero_fee,
             )
             self._htlcs[htlc.outpoint] = self._staged(htlc)
 
@@ -313,12 +321,20 @@ class _ForecastSimulation:
                 exposures=self._wallet.exposures,
                 reserve_sat=self._wallet.reserve_sat,
             )
-            mined = self._mined(plan(situation).bumps)
+            planned = plan(situation)
+            mined = self._mined(planned.bumps)
             yield
-            if not mined:
+            if not mined and not (
+                BumpObstacle.UNCONFIRMED in planned.obstacles.values() and self._may_settle()
+            ):
                 return
             self._height += not self._is_expired
             self._connect(mined)
+
+    def _may_settle(self) -> bool:
+        """Whether the next block confirms a UTXO of the wallet."""
+        utxos = (each.utxo for each in self._coins.values() if each.ancestors)
+        return any(not ancestor_deficit_sat(each, self._feerate_per_kw) for each in utxos)
 
     def _mined(self, bumps: Sequence[PlannedBump]) -> list[PlannedBump]:
         """The bumps that pay enough to confirm, with their ancestors, parents first."""
@@ -336,6 +352,9 @@ class _ForecastSimulation:
             above_sat = min(chosen.fee_sat, fee_sat(above_per_kw, chosen.weight))
             # it would have confirmed on its way up, when it first reached the feerate
             saved_sat = above_sat if self._is_last else 0
+            if bump.is_self_funded:  # its change is not counted on, since the peer may pay in our place
+                self._pay(bump, chosen.fee_sat - saved_sat)
+                continue
             for utxo in chosen.inputs:
                 del self._coins[utxo.outpoint]
             for n, sat in enumerate(chosen.change_sat or [0] * bool(saved_sat)):
@@ -362,11 +381,13 @@ class _ForecastSimulation:
         )
 
     def _pay(self, bump: PlannedBump, paid_sat: int) -> None:
-        if bump.commitment is not None:
-            close = self._closes[bump.commitment.outpoint[0]]
+        if bump.commitment is not None or bump.is_release:
+            close = self._closes[bump.requests[0].outpoint[0]]
             self._costs[close.channel_id].cpfp_sat += paid_sat
-            self._costs[close.channel_id].wallet_sat += paid_sat
-            self._confirm(close)
+            self._costs[close.channel_id].wallet_sat += 0 if bump.is_self_funded else paid_sat
+            if not bump.is_release:
+                self._confirm(close)
+            return
         for position, htlc in enumerate(bump.htlcs):
             close, share_sat = self._closes[htlc.outpoint[0]], (paid_sat + position) // len(bump.htlcs)
             del self._htlcs[htlc.outpoint]

@@ -28,6 +28,7 @@ class Feature(IntEnum):
     OPTION_QUIESCE = 34
     OPTION_ATTRIBUTION_DATA = 36
     OPTION_ONION_MESSAGES = 38
+    ZERO_FEE_COMMITMENTS = 40
     OPTION_PROVIDE_STORAGE = 42
     OPTION_CHANNEL_TYPE = 44
     OPTION_SCID_ALIAS = 46
@@ -97,9 +98,10 @@ class ChannelType(msgspec.Struct, frozen=True):
     anchors: bool
     scid_alias: bool = False
     zero_conf: bool = False
+    zero_fee: bool = False  # a basic type of its own, so `anchors` is then False
 
     def to_bytes(self) -> bytes:
-        bits = 1 << Feature.OPTION_STATIC_REMOTEKEY
+        bits = 1 << (Feature.ZERO_FEE_COMMITMENTS if self.zero_fee else Feature.OPTION_STATIC_REMOTEKEY)
         bits |= (1 << Feature.OPTION_ANCHORS) * self.anchors
         bits |= (1 << Feature.OPTION_SCID_ALIAS) * self.scid_alias
         bits |= (1 << Feature.OPTION_ZEROCONF) * self.zero_conf
@@ -109,5 +111,7 @@ class ChannelType(msgspec.Struct, frozen=True):
     def from_bytes(cls, data: bytes) -> Self | None:
         """The type that these bits name, or None where we know no such type."""
         has = Features.from_bytes(data).requires
-        named = cls(has(Feature.OPTION_ANCHORS), has(Feature.OPTION_SCID_ALIAS), has(Feature.OPTION_ZEROCONF))
+        zero_fee = has(Feature.ZERO_FEE_COMMITMENTS)
+        anchors = has(Feature.OPTION_ANCHORS) and not zero_fee
+        named = cls(anchors, has(Feature.OPTION_SCID_ALIAS), has(Feature.OPTION_ZEROCONF), zero_fee)
         return named if named.to_bytes() == data.lstrip(b"\0") else None

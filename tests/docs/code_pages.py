@@ -23,6 +23,8 @@ def feature_bits() -> str:
     def support(feature: Feature) -> str:
         if feature is Feature.OPTION_SUPPORTS_LSPS:
             return "optional, if `lsp.lsps1` or `lsp.lsps2` is set"
+        if feature is Feature.ZERO_FEE_COMMITMENTS:
+            return "optional, if `features.zero_fee_commitments` is set"
         return (
             "required" if FEATURES.requires(feature) else "optional" if FEATURES.supports(feature) else "no"
         )

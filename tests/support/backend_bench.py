@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from lnsim.chain.embedded import EmbeddedBitcoind
 from node.backend.backend import Backend
-from node.backend.features import FEATURES
+from node.backend.features import FEATURES, configured
 from node.backend.link.links import FrontendLink
 from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import Store
@@ -213,6 +213,7 @@ class Peer:
         self.policy = ChannelAcceptanceLimits()
         self.receives: list[tuple[int, bytes]] = []
         self.accepts = True
+        self.features = FEATURES  # the node is taken to have them too
 
     @property
     def half(self) -> Half:
@@ -229,7 +230,7 @@ class Peer:
         return OpenContext(
             remote_node_id=node_id,
             params=params,
-            features=NEGOTIATED,
+            features=negotiated(self.features, self.features),
             alias=(0x700000 << 40) + len(self.halves) + int.from_bytes(self.node_id[1:4], "big"),
             height=self.chain.chain.height,
         )
@@ -309,7 +310,7 @@ class Peer:
         self.place = place
         for half in self.halves:
             if half.channel.phase is not ChannelLifecycle.FORGOTTEN:
-                self.do(half, ev.PeerConnected(NEGOTIATED))
+                self.do(half, ev.PeerConnected(negotiated(self.features, self.features)))
 
     def disconnect(self) -> None:
         self.place = None
@@ -381,6 +382,8 @@ class Bench:
 
     def peer(self, name: str) -> Peer:
         self.peers.append(Peer(name, self.chain))
+        if "features" in self.changes:
+            self.peers[-1].features |= configured(self.changes["features"])
         return self.peers[-1]
 
     async def drop(self) -> None:
@@ -412,7 +415,7 @@ class Bench:
     async def connect(self, peer: Peer, frontend: Frontend) -> int:
         number = await self.handshake(peer, frontend)
         frontend.sessions[number] = peer
-        init = codec.encode(bolt1.Init(b"", FEATURES.to_bytes(), networks=self.backend.chain_hash))
+        init = codec.encode(bolt1.Init(b"", peer.features.to_bytes(), networks=self.backend.chain_hash))
         frontend.tell(lm.SessionReady(number, init, "203.0.113.1:9735"))
         peer.connect_to((frontend, number))
         return number

@@ -41,6 +41,7 @@ from node.wire.features import ChannelType
 
 CHAIN = bytes.fromhex("06226e46111a0b59caaf126043eb5bbf28c34f3a5e332a1fc7b2b73cf188910f")
 ANCHORS, STATIC = ChannelType(anchors=True), ChannelType(anchors=False)
+ZERO_FEE = ChannelType(anchors=False, zero_fee=True)
 FEATURES = NegotiatedFeatures(scid_alias=True, large_channel=True, shutdown_anysegwit=True)
 SIMPLE_CLOSE = msgspec.structs.replace(FEATURES, simple_close=True)
 HEIGHT = 800_000

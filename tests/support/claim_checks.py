@@ -1,6 +1,7 @@
 """A channel closed at a chosen point, and whether the consensus engine accepts our claims."""
 
-from channel_pair import HEIGHT, Pair
+from channel_pair import FEATURES, HEIGHT, Pair
+from msgspec.structs import replace
 
 from lnsim.chain.engine import ValidationEngine
 from lnsim.chain.model import ChainUtxo
@@ -22,7 +23,7 @@ class Life:
     """A pair stopped after some messages, and every commitment that either side ever could publish."""
 
     def __init__(self, kind, offerer: str, outcome: str, messages: int) -> None:
-        self.pair = Pair().ready(kind)
+        self.pair = Pair(features=replace(FEATURES, zero_fee=kind.zero_fee)).ready(kind)
         self.published = {end.name: {} for end in self.pair.ends}
         start = len(self.pair.transcript)
         sender = getattr(self.pair, offerer)
@@ -83,7 +84,7 @@ def accepted(engine: ValidationEngine, seen: Seen, claim, outputs) -> bool:
     """Whether the engine takes what our witness opens."""
     paid = claim.pays or TxOut(claim.sat, WALLET)
     spent = TxIn(claim.txid, claim.output_index, claim.sequence)
-    bare = Transaction(2, (spent,), (paid,), claim.locktime).serialize()
+    bare = Transaction(claim.version, (spent,), (paid,), claim.locktime).serialize()
     tx = signed(seen.channel, seen.keys, claim, bare, 0)
     output = outputs[claim.output_index]
     return not engine.refused_inputs(tx, [ChainUtxo(output.sat, output.script, CLOSED_AT, False)])

@@ -53,7 +53,7 @@ def spending(half, claim) -> bytes:
     """A peer takes an output, as we would."""
     paid = claim.pays or TxOut(claim.sat - 1_000, b"\0\x14" + bytes(20))
     spent = TxIn(claim.txid, claim.output_index, claim.sequence)
-    bare = Transaction(2, (spent,), (paid,), claim.locktime).serialize()
+    bare = Transaction(claim.version, (spent,), (paid,), claim.locktime).serialize()
     return signed(half.channel, half.keys, claim, bare, 0)
 
 

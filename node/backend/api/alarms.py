@@ -8,7 +8,13 @@ from node.backend.api.member_alarms import member_alarms
 from node.backend.api.offer_alarms import offer_alarms
 from node.backend.api.wait_alarms import wait_alarms
 from node.backend.api.wallet_alarms import reserve_remedy, wallet_alarms
-from node.backend.chain.chain_start import BLOCKS_ONLY, NO_ZMQ_WARNING, RELAY_TRANSACTIONS, ZMQ_REMEDY
+from node.backend.chain.chain_start import (
+    BLOCKS_ONLY,
+    NO_ZMQ_WARNING,
+    RELAY_TRANSACTIONS,
+    UPGRADE_BITCOIND,
+    ZMQ_REMEDY,
+)
 from node.backend.node import Node
 from node.channel.model import ENDED, SAT, ChannelLifecycle
 from node.payment.lsps.order import ChannelOrderState
@@ -135,6 +141,10 @@ def _chain(node: Node) -> Iterator[AlarmInfo]:
         )
     if not node.chain.health.sees_mempool:
         yield _alarm(NO_ZMQ_WARNING, ZMQ_REMEDY)
+    if obstacle := node.chain.health.zero_fee_obstacle:
+        count = sum(record.channel.type.zero_fee for record in node.channels.by_id.values())
+        text = f"{obstacle}: no zero-fee channel is opened, and the {count} that exist cannot be force-closed"
+        yield _alarm(text, UPGRADE_BITCOIND, urgent=count > 0)
     wanted_sat = reserve.wanted_sat()
     if reserve.wallet_sat is not None and reserve.wallet_sat < wanted_sat:
         cause, remedy = reserve_remedy(node)

@@ -78,9 +78,11 @@ def sale(preimage: str | None, payment_hash: str | None, *, hold: bool) -> Sale:
 def channel_type(text: str | None, *, scid_alias: bool) -> ChannelType | None:
     if text is None and not scid_alias:
         return None
-    if text not in (None, "anchors", "static_remotekey"):
-        raise Invalid(f"channel_type: {text!r:.40} is unknown; use anchors or static_remotekey")
-    return ChannelType(anchors=text != "static_remotekey", scid_alias=scid_alias)
+    if text not in (None, "anchors", "static_remotekey", "zero_fee_commitments"):
+        raise Invalid(
+            f"channel_type: {text!r:.40} is unknown; use anchors or static_remotekey, or zero_fee_commitments"
+        )
+    return ChannelType(text in (None, "anchors"), scid_alias, zero_fee=text == "zero_fee_commitments")
 
 
 def feerate(per_kw: int) -> int:

@@ -8,14 +8,14 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from node.backend.books.closes import LimboOutput, Outpoint, close
+from node.backend.books.closes import OUTPUTS, LimboOutput, Outpoint, close
 from node.backend.books.entries import LedgerEntryKind, OnChainEntry, distinct
 from node.backend.books.splices import SpliceRecord, splice_record
 from node.bitcoin.scripts import anchor
 from node.bitcoin.wallet_transaction import WalletTransaction
 from node.channel.fundings import current
 from node.channel.model import OPENING, SAT, Channel, ChannelLifecycle
-from node.channel.onchain.claims import ClaimableOutput
+from node.channel.onchain.claims import ClaimableOutput, spendable_balance
 
 
 class OnChainLedger:
@@ -31,6 +31,9 @@ class OnChainLedger:
         self._fundings: dict[Outpoint, Channel] = {}
         self._limbo: dict[Outpoint, LimboOutput] = {}
         self._anchors: dict[bytes, Channel] = {}  # by witness script
+        self._zero_fee: dict[
+            bytes, Channel
+        ] = {}  # by the txids of their commitments, whose anchors have no key
 
     def add_channel(
         self, ch: Channel, claims: Sequence[ClaimableOutput], splices: Sequence[SpliceRecord] = ()
@@ -63,6 +66,11 @@ class OnChainLedger:
         self.entries += closed.entries
         self.channels_msat += closed.left_msat
         self._limbo |= closed.limbo
+        if ch.form.is_zero_fee:
+            commitments = (ch.spent, ch.local_commit, ch.remote_commit, ch.remote_next)
+            self._zero_fee |= {each.txid: ch for each in commitments if each is not None}
+            if (own := spendable_balance(ch)) is not None:  # a CPFP child may spend it before it confirms
+                self._limbo.setdefault(own.outpoint, LimboOutput(ch, OUTPUTS[own.what], own.sat))
 
     def _add_pending_splice(self, ch: Channel) -> None:
         """The candidate that a block or the wallet has. The channel's balance does not include it yet."""
@@ -116,7 +124,9 @@ class OnChainLedger:
             return [self._sweep(known, swept, wallet_msat)]
         foreign = [each for each in tx.inputs if each.outpoint not in self._coins]
         witnessed = (each.witness[-1] for each in foreign if each.witness)
-        if bumped := distinct(self._anchors[each] for each in witnessed if each in self._anchors):
+        keyed = [self._anchors[each] for each in witnessed if each in self._anchors]
+        shared = [self._zero_fee[each.txid] for each in foreign if each.txid in self._zero_fee]
+        if bumped := distinct(keyed + shared * (len(foreign) < len(tx.inputs))):
             text = "fee bump of a force close, less the anchor that it spends"
             fee_msat = max(0, -wallet_msat)
             return [

@@ -119,6 +119,9 @@ class ChainHealth:
         """`failure` returns why bitcoind is unreachable, or None."""
         self.sees_mempool = True  # bitcoind publishes each transaction over ZMQ
         self.is_blocks_only = False
+        self.zero_fee_obstacle = (
+            ""  # why bitcoind cannot broadcast zero-fee commitments, if the node needs that
+        )
         self.lost_blocks = 0  # as in ChainSyncState
         self._runtime = runtime
         self._failure = failure

@@ -37,6 +37,9 @@ BLOCKS_ONLY = (
 RELAY_TRANSACTIONS = (
     "remove blocksonly from bitcoin.conf and restart bitcoind; claims and penalties go on meanwhile"
 )
+MIN_ZERO_FEE_VERSION = 29  # the first that relays ephemeral dust
+UNKNOWN_VERSION = "bitcoind does not answer getnetworkinfo, so it may not relay zero-fee commitments"
+UPGRADE_BITCOIND = f"use Bitcoin Core {MIN_ZERO_FEE_VERSION} or later, and allow getnetworkinfo"
 LOCKED_WALLET = "it is locked: no channel can be opened; unlock it with `bitcoin-cli walletpassphrase`"
 
 log = logs.get("chain_start")
@@ -47,6 +50,7 @@ class BitcoindStartupInfo(Struct, frozen=True):
     wallet_script: bytes  # receives closes; empty if the wallet gave none
     sees_mempool: bool  # bitcoind publishes each transaction over ZMQ
     is_blocks_only: bool = False
+    zero_fee_obstacle: str = ""
 
 
 def max_gap_s(config: BackendConfig) -> float | None:
@@ -78,6 +82,18 @@ async def check_blocks_only(client: ChainClient, *, before: bool) -> bool:
     if found and not before:
         log.error("bitcoind_blocks_only", why=BLOCKS_ONLY, remedy=RELAY_TRANSACTIONS)
     return before if found is None else found
+
+
+async def zero_fee_obstacle(client: ChainClient, *, before: str = "") -> str:
+    """Why bitcoind cannot broadcast zero-fee commitments; empty if it can, and `before` if the call fails."""
+    try:
+        version = await client.version()
+    except Refused as error:
+        log.debug("not_seen", error=str(error))
+        return before
+    if version >= MIN_ZERO_FEE_VERSION:
+        return ""
+    return f"bitcoind is Bitcoin Core {version}, which does not relay zero-fee commitments"
 
 
 class BitcoindStartupCheck:
@@ -144,8 +160,23 @@ class BitcoindStartupCheck:
         self._check_pruning(state)
         blocks_only = await check_blocks_only(self._client, before=False)
         return BitcoindStartupInfo(
-            state, await self._wallet_script(), await self._sees_mempool(), blocks_only
+            state,
+            await self._wallet_script(),
+            await self._sees_mempool(),
+            blocks_only,
+            await self._check_zero_fee(),
         )
+
+    async def _check_zero_fee(self) -> str:
+        """With channels it is an alarm and not a startup error, since they must be defended."""
+        if not self._config.features.zero_fee_commitments:
+            return ""
+        obstacle = await zero_fee_obstacle(self._client, before=UNKNOWN_VERSION)
+        if obstacle and not self._has_channels():
+            raise Misconfigured(
+                f"features.zero_fee_commitments: {obstacle}; {UPGRADE_BITCOIND}, or set it to false"
+            )
+        return obstacle
 
     def _check_pruning(self, state: ChainState) -> None:
         if state.pruned_below is None:

@@ -7,7 +7,13 @@ from typing import Protocol
 
 from node.backend.chain.bitcoind.chain_client import AddressType, BlockId, ChainClient, FundedTransaction
 from node.backend.chain.chain_health import STALLED, ChainHealth
-from node.backend.chain.chain_start import BitcoindStartupInfo, check_blocks_only, max_gap_s, tip_age_s
+from node.backend.chain.chain_start import (
+    BitcoindStartupInfo,
+    check_blocks_only,
+    max_gap_s,
+    tip_age_s,
+    zero_fee_obstacle,
+)
 from node.backend.chain.channel_lookup import ScidLookup
 from node.backend.chain.commitment_fees import CommitmentFeeUpdater
 from node.backend.chain.public_channels import PUBLIC, PublicFundingWatcher
@@ -159,6 +165,7 @@ class ChainService:
         self._watcher.start(found.state.tip)
         age_s = tip_age_s(self._config, found, self._runtime.now())
         self.health.start(age_s, sees_mempool=found.sees_mempool, is_blocks_only=found.is_blocks_only)
+        self.health.zero_fee_obstacle = found.zero_fee_obstacle
         self.wallet.start(found.wallet_script)
         self.sweeper.start(self.height)
         self.stress.start()
@@ -274,8 +281,17 @@ class ChainService:
             self.health.answered()
             before = self.health.is_blocks_only
             self.health.is_blocks_only = await check_blocks_only(self._client, before=before)
+            await self._check_zero_fee()
         finally:
             self._looking = False
+
+    async def _check_zero_fee(self) -> None:
+        """Bitcoind may be replaced while we run, and zero-fee channels outlive the setting."""
+        health, records = self.health, self._channels.by_id.values()
+        if self._config.features.zero_fee_commitments or any(each.channel.type.zero_fee for each in records):
+            health.zero_fee_obstacle = await zero_fee_obstacle(self._client, before=health.zero_fee_obstacle)
+        else:
+            health.zero_fee_obstacle = ""
 
     async def check_wallet(self) -> None:
         """Check the wallet, and run the sweeper if its health changed: sweeps may be waiting for it."""

@@ -24,7 +24,7 @@ from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import PUBLISHES, BroadcastRow
-from node.bitcoin.transaction import parse, txid
+from node.bitcoin.transaction import TRUC_VERSION, parse, txid
 from node.channel.fundings import fundings
 from node.channel.model import Channel, Funding
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
@@ -244,6 +244,10 @@ class TxPublisher:
         records = (*map(self._channels.at, sorted(waiting.spends)), *self._channels.funded_by(waiting.name))
         return next((record.channel for record in records if record is not None), None)
 
+    def _needs_child(self, waiting: _PendingTx) -> bool:
+        """Whether it is a zero-fee commitment. The sweeper submits that as a package, and reports a rejection."""
+        return waiting.why == COMMITMENT and parse(waiting.tx).version == TRUC_VERSION
+
     def _has_deadline(self, waiting: _PendingTx) -> bool:
         """Whether the channel has HTLCs, which rules out a backoff.
 
@@ -364,7 +368,8 @@ class TxPublisher:
         except BitcoindRpcError as error:
             self._wallets.rejected(name)
             # both sides may have signed one, and one is enough
-            if waiting.blocks == 0 and waiting.why != MUTUAL_CLOSE:
+            is_expected = waiting.why == MUTUAL_CLOSE or self._needs_child(waiting)
+            if waiting.blocks == 0 and not is_expected:
                 log.warning("not_published", txid=name[::-1].hex(), why=waiting.why, error=str(error))
             if error.code == MISSING_INPUTS:
                 waiting.next_try = waiting.blocks + waiting.pause

@@ -25,7 +25,7 @@ from node.runtime import logs
 from node.runtime.config.model import ChannelConfig
 from node.runtime.runtime import Runtime
 from node.wire import bolt2
-from node.wire.features import ChannelType, Features
+from node.wire.features import ChannelType, Feature, Features
 from node.wire.ids import ChannelId
 
 OPEN_TIMEOUT_S = WaitKind.ACCEPT_CHANNEL.deadline.s  # from open_channel to the published funding transaction
@@ -132,6 +132,7 @@ class ChannelOpener:
         """Handle a peer's open_channel. The limits on pending channels are checked first."""
         try:
             self._check_incoming(session, message.temporary_channel_id)
+            self._check_zero_fee(ChannelType.from_bytes(message.channel_type or b""))
         except Refused as why:
             session.post(self._journal, unknown_channel_error(message.temporary_channel_id, str(why)))
             return
@@ -166,6 +167,17 @@ class ChannelOpener:
         self._chain.health.check_channels()
         self._pending_limiter.check(session)
 
+    def _check_zero_fee(self, kind: ChannelType | None) -> None:
+        """Raise Refused for a zero-fee channel that this node cannot have."""
+        if kind is None or not kind.zero_fee:
+            return
+        if not self._features.supports(Feature.ZERO_FEE_COMMITMENTS):
+            raise Refused(
+                "channel_type: zero_fee_commitments needs features.zero_fee_commitments; use anchors"
+            )
+        if obstacle := self._chain.health.zero_fee_obstacle:
+            raise Refused(f"channel_type: {obstacle}; use anchors")
+
     # outgoing opens
 
     async def open(
@@ -185,6 +197,7 @@ class ChannelOpener:
         `batch` has all the channels that share the funding transaction.
         """
         self._chain.health.check_channels()
+        self._check_zero_fee(kind)
         request = OpenRequest(
             command_id=self.new_command(),
             temporary_channel_id=ChannelId(self._runtime.entropy(32)),  # bolt2.open_channel.our_temporary_id
@@ -295,10 +308,11 @@ class ChannelOpener:
             minimum_depth=size_scaling.scaled_minimum_depth(funding_sat, self._minimum_depth),
             shutdown_script=self._chain.shutdown_script,
         )
+        features = session.negotiated(self._features)
         return OpenContext(
             remote_node_id=session.node_id,
             params=params,
-            features=session.negotiated(self._features),
+            features=replace(features, zero_fee=False) if self._chain.health.zero_fee_obstacle else features,
             alias=self.new_alias(),
             height=self._chain.height,
             allows_zero_conf=session.node_id in self._zero_conf_peers,

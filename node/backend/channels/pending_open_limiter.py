@@ -36,6 +36,8 @@ log = logs.get("places")
 class ChainHealthCheck(Protocol):
     """Checks that our view of the chain is current."""
 
+    zero_fee_obstacle: str
+
     def check_channels(self) -> None:
         """Raise Refused if no channel may be opened now."""
         ...

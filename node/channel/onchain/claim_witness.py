@@ -17,7 +17,8 @@ from node.crypto.derivation import ChannelKeys, derive_revocation_secret, derive
 
 def signed(ch: Channel, keys: ChannelKeys, claim: ClaimableOutput, tx: bytes, index: int) -> bytes:
     """Add the witness of input `index`, which spends the claim. Only witnesses may change afterwards."""
-    secret = _secret(keys, claim)
+    if (secret := _secret(keys, claim)) is None:  # pay-to-anchor: the witness stays empty
+        return tx
     if (
         claim.signer is ClaimKey.PAYMENT and not ch.form.delay_blocks
     ):  # P2WPKH: BIP 143 signs it as a P2PKH script
@@ -33,7 +34,7 @@ def signed(ch: Channel, keys: ChannelKeys, claim: ClaimableOutput, tx: bytes, in
     return with_witness(tx, index, (b"", theirs, signature, *claim.items, claim.script))
 
 
-def _secret(keys: ChannelKeys, claim: ClaimableOutput) -> bytes:
+def _secret(keys: ChannelKeys, claim: ClaimableOutput) -> bytes | None:
     match claim.signer:
         case ClaimKey.DELAYED:
             return derive_secret(keys.delayed_payment_base_secret, claim.point)
@@ -45,6 +46,8 @@ def _secret(keys: ChannelKeys, claim: ClaimableOutput) -> bytes:
             return derive_revocation_secret(keys.revocation_base_secret, claim.point)
         case ClaimKey.FUNDING:
             return keys.funding_secret
+        case ClaimKey.NONE:
+            return None
         case _:
             assert_never(claim.signer)
 

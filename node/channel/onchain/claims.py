@@ -36,6 +36,7 @@ class ClaimKey(Enum):
     HTLC = "htlc"
     REVOCATION = "revocation"
     FUNDING = "funding"
+    NONE = "none"  # the shared anchor, which anyone can spend
 
 
 class ClaimableOutput(Struct, frozen=True, kw_only=True):
@@ -52,6 +53,9 @@ class ClaimableOutput(Struct, frozen=True, kw_only=True):
     items: tuple[bytes, ...] = ()  # witness items between the signature and the script
     sequence: int = REPLACEABLE_SEQUENCE
     locktime: int = 0
+    version: int = (
+        2  # of the spend: 2 enables relative timelocks (BIP 68); the peer's signature may fix it at 3
+    )
     from_height: int  # the first height at which the spend can confirm
     deadline_height: int | None = None  # from here on the peer can take it, or we lose it upstream
     pays: TxOut | None = None  # the output that the peer presigned; it must keep the input's index
@@ -60,6 +64,12 @@ class ClaimableOutput(Struct, frozen=True, kw_only=True):
     @property
     def outpoint(self) -> tuple[bytes, int]:
         return self.txid, self.output_index
+
+    @property
+    def output_script(self) -> bytes:
+        """The scriptPubKey. For P2WPKH and P2A, `script` is that already."""
+        is_bare = self.signer is ClaimKey.NONE or self.script.startswith(scripts.OP_0)
+        return self.script if is_bare else scripts.p2wsh(self.script)
 
 
 def claims(ch: Channel, keys: ChannelKeys) -> tuple[ClaimableOutput, ...]:
@@ -93,21 +103,30 @@ def outputs(ch: Channel, keys: ChannelKeys) -> tuple[ClaimableOutput, ...]:
 
 
 def anchor(ch: Channel, commitment: bytes) -> ClaimableOutput | None:
-    """Our anchor output on either side's commitment, for CPFP; None if it has none."""
-    script = scripts.anchor(ch.local.funding_pubkey)
+    """Our anchor or the shared one on either side's commitment, for CPFP; None if it has none."""
+    script, signer = scripts.anchor(ch.local.funding_pubkey), ClaimKey.FUNDING
+    paid = scripts.p2wsh(script)
+    if ch.form.is_zero_fee:
+        script, signer, paid = scripts.PAY_TO_ANCHOR, ClaimKey.NONE, scripts.PAY_TO_ANCHOR
     for index, output in enumerate(parse(commitment).outputs):
-        if output.script == scripts.p2wsh(script):
+        if output.script == paid:
             return ClaimableOutput(
                 what="anchor",
                 txid=txid(commitment),
                 output_index=index,
                 sat=output.sat,
                 script=script,
-                signer=ClaimKey.FUNDING,
+                signer=signer,
+                version=ch.form.version,
                 point=b"",
                 from_height=0,
             )
     return None
+
+
+def spendable_balance(ch: Channel) -> ClaimableOutput | None:
+    """Our output of the peer's zero-fee commitment. It has no CSV delay, so a CPFP child can spend it."""
+    return next(_to_remote(ch, ch.spent), None) if ch.spent is not None and ch.form.is_zero_fee else None
 
 
 def with_upstream_deadline(
@@ -156,6 +175,7 @@ def _of_ours(ch: Channel, keys: ChannelKeys, spent: FundingSpend) -> Iterator[Cl
             items=(b"" if is_offered else _preimage(htlc),),
             sequence=spending.inputs[0].sequence,
             locktime=spending.locktime,
+            version=spending.version,
             from_height=max(spent.height + 1, spending.locktime + 1),
             deadline_height=deadline_of(htlc, is_offered=is_offered),
             pays=spending.outputs[0],

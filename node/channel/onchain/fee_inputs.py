@@ -17,7 +17,9 @@ P2WPKH_INPUT_WEIGHT = 272
 CHANGE_WEIGHT = 124  # a P2WPKH output
 MAX_INPUTS = 20  # wallet inputs per transaction
 MAX_CHANGE_OUTPUTS = 8
-RELEASE_SEQUENCE = 0xFFFFFFB1  # marks a self-payment as a fee bump, also after a restart; no timelock
+MAX_STANDARD_WEIGHT = 400_000
+# Marks a self-payment, or the keyless spend of a shared anchor, as a fee bump, also after a restart. No timelock.
+RELEASE_SEQUENCE = 0xFFFFFFB1
 MIN_SPLIT_SAT = 25_000  # a smaller part of the change would pay for little more than its own input
 
 # By length and first bytes of the script. P2SH is taken for nested P2WPKH, the only kind that Core's wallet makes itself.
@@ -56,6 +58,8 @@ class FeeRequirement(Struct, frozen=True, kw_only=True, gc=False):
     replaced_per_kw: int = 0  # ... and for more than the feerate of each, without its ancestors
     parent_weight: int = 0  # of `weight`: the commitment's, which is not replaced
     own_sat: int = 0  # of `paid_sat`: the anchor, which counts as the child's fee
+    is_package: bool = False  # it replaces together with its commitment, whose relay RBF then charges too
+    max_weight: int = MAX_STANDARD_WEIGHT  # without the commitment
     needs_change: bool = False  # it has no other output
     max_per_kw: int | None = None  # the cap, which leaving out the change output must not break
     change_outputs: int = 1  # more split a large UTXO, so that the next transactions have one each
@@ -169,21 +173,25 @@ def replacement_sat(need: FeeRequirement, weight: int) -> int:
     """The minimum fee from the wallet that the RBF rules accept."""
     if not need.replaced_fee_sat:
         return 0
-    weight -= need.parent_weight
-    by_fee_sat = need.replaced_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
+    relayed_weight, weight = weight, weight - need.parent_weight
+    by_fee_sat = need.replaced_fee_sat + fee_sat(
+        INCREMENT_PER_KW, relayed_weight if need.is_package else weight
+    )
     # mempools round to virtual bytes, and the old signatures may have been shorter
     return max(by_fee_sat, fee_sat(need.replaced_per_kw + 1, weight + 4)) - need.own_sat
 
 
 def _with(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInputSelection | None:
-    """The best selection with exactly these inputs; None if they cannot cover the change output."""
+    """The best selection with exactly these inputs; None if they are too heavy or cannot cover the change."""
     total_sat, bare_weight, is_confirmed = 0, need.weight, not need.unconfirmed
     for each in inputs:
         total_sat += each.sat
         bare_weight += each.weight
         is_confirmed = is_confirmed and not each.ancestor_weight
     ancestor_weight, ancestor_fee_sat = (0, 0) if is_confirmed else _slow_ancestors(need, inputs)
-    outputs = need.change_outputs
+    outputs = min(need.change_outputs, (need.max_weight + need.parent_weight - bare_weight) // CHANGE_WEIGHT)
+    if outputs < 1:
+        return None
     if outputs > 1:
         outputs = min(outputs, MAX_CHANGE_OUTPUTS, total_sat // need.min_part_sat) or 1
     while True:

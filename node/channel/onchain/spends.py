@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Iterator
 from msgspec.structs import replace
 
 from node.bitcoin import transaction
-from node.bitcoin.scripts import anchor, p2wsh
+from node.bitcoin.scripts import PAY_TO_ANCHOR, anchor, p2wsh
 from node.channel import events, views
 from node.channel.effects import (
     ChannelFullyClosed,
@@ -56,7 +56,7 @@ def watched_outputs(ch: Channel) -> dict[int, int]:
     spent = ch.spent
     if spent is None or spent.kind == "mutual" or ch.phase is ChannelLifecycle.CLOSED:
         return {}
-    anchors = {p2wsh(anchor(party.funding_pubkey)) for party in (ch.local, ch.remote)}
+    anchors = {PAY_TO_ANCHOR, *(p2wsh(anchor(party.funding_pubkey)) for party in (ch.local, ch.remote))}
     since_height = spent.height or ch.height
     return {
         index: spent.outputs.get(index, since_height)

@@ -41,6 +41,8 @@ async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
                 int.from_bytes(block[TIME_AT : TIME_AT + TIME_SIZE], "little") - now_s, config.network
             )
         yield await _mempool(client, config.bitcoind.zmq)
+        if config.features.zero_fee_commitments:
+            yield await _zero_fee(client)
         async for finding in wallet.examine(config, client):
             yield finding
     except (Refused, TimeoutError) as error:
@@ -52,6 +54,14 @@ async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
         await http.close()
     for each in others:
         yield each
+
+
+async def _zero_fee(client: "ChainClient") -> Finding:
+    from node.backend.chain import chain_start  # noqa: PLC0415 - only here
+
+    if obstacle := await chain_start.zero_fee_obstacle(client, before=chain_start.UNKNOWN_VERSION):
+        return bad(f"chain: {obstacle}", chain_start.UPGRADE_BITCOIND)
+    return good("chain: bitcoind relays zero-fee commitments")
 
 
 async def _mempool(client: "ChainClient", endpoint: str) -> Finding:

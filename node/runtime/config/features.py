@@ -17,3 +17,10 @@ class FeaturesConfig(ConfigSection, frozen=True):
             "which has no push amount, batch or PSBT funding."
         ),
     ] = False
+    zero_fee_commitments: Annotated[
+        bool,
+        about(
+            "Offer `zero_fee_commitments`, and open such channels with peers that offer it too. Needs Bitcoin Core 29 "
+            "or later."
+        ),
+    ] = False

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Sequence
 from msgspec.structs import replace
 
 from node.bitcoin.fees import DUST_P2WPKH_SAT
+from node.bitcoin.transaction import MAX_TRUC_CHILD_WEIGHT, MAX_TRUC_WEIGHT
 from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.onchain.claim_fees import (
     BARE_WEIGHT,
@@ -17,11 +18,13 @@ from node.channel.onchain.claim_fees import (
 )
 from node.channel.onchain.fee_inputs import (
     MAX_CHANGE_OUTPUTS,
+    MAX_STANDARD_WEIGHT,
     MIN_SPLIT_SAT,
     CandidateUtxo,
     FeeInputSelection,
     FeeRequirement,
     better,
+    net_sat,
     replacement_sat,
     select,
     suffices,
@@ -30,7 +33,6 @@ from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.wallet.planner.caps import ceiling_per_kw
 from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, of_htlcs, wanted_per_kw
 from node.wallet.planner.model import (
-    ANCHOR_SAT,
     WALLET_WEIGHT,
     BumpObstacle,
     CommitmentFeeRequest,
@@ -76,6 +78,9 @@ class BumpBuilder:
         self._settled_txids = set[bytes]()  # higher-ranked fee bumps that will confirm, and their ancestors
         self._extended_txids = set[bytes]()  # have planned descendants
         self._lesser = deque(reversed(self.bids))
+        self._has_truc = any(job.is_truc for job in jobs)
+        self._awaited_sat = 0  # of the unconfirmed UTXOs: what jobs wait for
+        self._is_awaiting = False  # the job that is being served is one of those
 
     def serve(self, job: BumpJob, budget_sat: int, most_sat: int, least_per_kw: int) -> tuple[int, int]:
         """Plan the job's fee bump. Returns its fee, and the value of its wallet inputs.
@@ -84,6 +89,7 @@ class BumpBuilder:
         HTLCs.
         """
         self.waiting -= job.bid is None
+        self._is_awaiting = False
         if chosen := self._serve(job, budget_sat, most_sat, least_per_kw):
             return chosen.fee_sat, chosen.fee_sat + sum(chosen.change_sat)
         if (bid := job.bid) is None or self._is_evicted(bid):
@@ -97,6 +103,11 @@ class BumpBuilder:
     ) -> FeeInputSelection | None:
         request, bid = job.request, job.bid
         assert request is not None, "the others are only saved for"
+        if request.is_truc and isinstance(request, CommitmentFeeRequest) and request.funding:
+            self._plan.obstacles[request.outpoint] = (
+                BumpObstacle.FUNDING
+            )  # version 3 has one unconfirmed parent
+            return None
         if request.is_blocked or (bid and job.deadline_height is None and bid.txid in self._needed_txids):
             return None
         if bid is not None and (self._is_evicted(bid) or bid.txid in self._extended_txids):
@@ -104,6 +115,7 @@ class BumpBuilder:
             return None
         known = self._known_per_kw(job)
         if bid is None and self._is_hopeless(job, most_sat) and not job.reaches(known):
+            self._await_utxo(job, job.goal_per_kw, most_sat)
             self._note_short(job, None)
             return None
         if not self._is_due(job, known, wanted := wanted_per_kw(job, self._situation)):
@@ -141,11 +153,11 @@ class BumpBuilder:
         """The current feerate, without a new bump."""
         alone = job.request.feerate_per_kw if isinstance(job.request, CommitmentFeeRequest) else 0
         if (bid := job.bid) is None:
-            return alone
+            return max(alone, job.rival_child.feerate_per_kw) if job.rival_child else alone
         return max(alone, bid.feerate_per_kw, self._lifted_per_kw.get(bid.txid, 0))
 
     def _is_due(self, job: BumpJob, known: int, wanted: int) -> bool:
-        if job.bid is None:
+        if job.bid is None and job.rival_child is None:
             return wanted > known
         is_near = job.deadline_height is not None and job.deadline_height - self._height <= NEAR_BLOCKS
         is_behind = is_near and not job.reaches(known)
@@ -156,7 +168,7 @@ class BumpBuilder:
 
         A small step must reach the goal, or each plan would pay for one more replacement.
         """
-        if job.bid is None or job.reaches(known):
+        if (job.bid is None and job.rival_child is None) or job.reaches(known):
             return self._is_due(job, known, reached)
         return job.reaches(reached) or reached * 100 >= known * MIN_STEP_PERCENT
 
@@ -171,7 +183,9 @@ class BumpBuilder:
         obstacle = self.shortage
         if rival and replacement_sat(self._need(job, 0, 0, (rival,)), job.weight) > job.cap_sat:
             obstacle = BumpObstacle.OUTBID
-        elif job.deadline_height is not None or job.htlcs:
+        elif self._is_awaiting:
+            obstacle = BumpObstacle.UNCONFIRMED
+        elif job.deadline_height is not None or job.htlcs or (job.is_truc and not (rival or bid or chosen)):
             self._plan.lacking_sat += job.need_sat
         for each in job.htlcs or (job.request,):
             self._plan.obstacles[each.outpoint] = obstacle
@@ -194,17 +208,19 @@ class BumpBuilder:
             return None if chosen is None else (chosen, own)
         if most_sat > budget_sat or wanted > job.goal_per_kw:
             chosen = self._select(job, job.goal_per_kw, most_sat, own) or chosen
-        if job.deadline_height is not None and not (chosen and job.reaches(chosen.feerate_per_kw)):
-            if job.parent_weight and not own and self._confirm_utxo(job, wanted, most_sat):
+        if not (chosen and job.reaches(chosen.feerate_per_kw)):
+            if job.deadline_height is None:
+                self._await_utxo(job, wanted, most_sat)
+                return None if chosen is None else (chosen, own)
+            if (
+                job.parent_weight
+                and not job.is_truc
+                and not own
+                and self._confirm_utxo(job, wanted, most_sat)
+            ):
                 return None
-            for victims, freed_sat in self._replacement_candidates(job, most_sat):
-                if job.parent_weight and not own and any(each.weight for each in victims):
-                    if found := self._after_release(job, min(most_sat + freed_sat, job.most_sat), victims):
-                        return found, ()
-                    continue
-                found = self._select(job, job.goal_per_kw, most_sat + freed_sat, (*own, *victims))
-                if found is not None and job.reaches(found.feerate_per_kw):
-                    return found, (*own, *victims)
+            if found := self._with_other_utxos(job, wanted, most_sat, own):
+                return found
             low_sat = 2 * fee_sat(job.goal_per_kw, job.weight)
             if (
                 chosen
@@ -214,19 +230,64 @@ class BumpBuilder:
             ):
                 # it misses the estimate anyway, and a replacement on a better UTXO would have to pay as much
                 chosen = self._select(job, job.goal_per_kw, low_sat, own)
+            if chosen and not all(map(self.pool.has, chosen.inputs)) and not own:  # a release has taken it
+                return None
         return None if chosen is None else (chosen, own)
+
+    def _with_other_utxos(
+        self, job: BumpJob, wanted: int, most_sat: int, own: tuple[ReplaceableTx, ...]
+    ) -> Found | None:
+        """Where the free UTXOs fall short: wait for some to confirm, or take those of another transaction."""
+        has_time = not (job.htlcs and job.is_last(self._height))
+        if has_time and self._await_utxo(job, wanted, most_sat):
+            return None
+        # lifting the change of a fee bump would pay for that bump too, and take a block
+        may_lift = job.is_truc and has_time and not self._lesser_than(job)
+        if may_lift and self._confirm_utxo(job, wanted, most_sat):
+            return None
+        for victims, freed_sat in self._replacement_candidates(job, most_sat):
+            if job.parent_weight and not own and not _may_replace(job, victims):
+                found = self._after_release(job, min(most_sat + freed_sat, job.most_sat), victims)
+                if found or self._is_awaiting:
+                    return None if found is None else (found, ())
+                continue
+            found = self._select(job, job.goal_per_kw, most_sat + freed_sat, (*own, *victims))
+            if found is not None and job.reaches(found.feerate_per_kw):
+                return found, (*own, *victims)
+        if not self._await_utxo(job, wanted, most_sat) and job.is_truc and not may_lift:
+            self._confirm_utxo(job, wanted, most_sat)
+        return None
+
+    def _await_utxo(self, job: BumpJob, wanted: int, most_sat: int) -> bool:
+        """Whether to wait for UTXOs that version 3 keeps from the job now, and that will confirm soon."""
+        if self._has_truc and not self._is_awaiting and most_sat >= max(1, job.least_sat - job.later_sat):
+            coins = (each for each in self.pool.confirming() if job.is_truc or each.is_truc)
+            utxos = (
+                each.utxo for each in coins if job.bid is None or job.bid.txid not in each.ancestor_txids
+            )
+            soon = (each for each in utxos if not is_worth_bumping(_ancestor_per_kw(each), wanted))
+            soon_sat = sum(max(0, net_sat(replace(each, ancestor_weight=0), wanted)) for each in soon)
+            need_sat = job.need_sat - job.later_sat
+            self._is_awaiting = soon_sat > self._awaited_sat + need_sat
+            self._awaited_sat += need_sat if self._is_awaiting else 0
+        return self._is_awaiting
 
     def _confirm_utxo(self, job: BumpJob, wanted: int, most_sat: int) -> bool:
         """Before Bitcoin Core 30, a commitment below the mempool's minimum fee needs a child with confirmed UTXOs.
 
-        Once its child was rejected, a payment to ourselves lifts their parents by CPFP. Returns whether it planned one.
+        Once its child was rejected, and at once for version 3, a payment to ourselves lifts their parents by CPFP.
+        Returns whether it planned one.
         """
         avoided = job.request.avoided if job.request else frozenset()
-        utxos = self.pool.unconfirmed(self._max_chain(job), ()) if avoided else []
-        utxos = [each for each in utxos if each.outpoint[0] in avoided]
+        if job.is_truc:
+            utxos = self.pool.unconfirmed(self._max_chain(job), avoided)
+            utxos = [each for each in utxos if is_worth_bumping(_ancestor_per_kw(each), wanted)]
+        else:
+            utxos = self.pool.unconfirmed(self._max_chain(job), ()) if avoided else []
+            utxos = [each for each in utxos if each.outpoint[0] in avoided]
         if not utxos:
             return False
-        known = max(each.ancestor_fee_sat * 1_000 // each.ancestor_weight for each in utxos)
+        known = max(map(_ancestor_per_kw, utxos))
         if not is_worth_bumping(known, wanted):  # they confirm soon
             return False
         release, budget_sat = (
@@ -238,21 +299,36 @@ class BumpBuilder:
             chosen is None
             or not job.reaches(chosen.feerate_per_kw)
             or not is_worth_bumping(known, chosen.feerate_per_kw)
+            or (job.is_truc and not self._is_worth_release(job, chosen))
         ):
             return False
         self._add(release, chosen, ())
+        self._is_awaiting = job.is_truc
         return True
+
+    def _is_worth_release(self, job: BumpJob, release: FeeInputSelection) -> bool:
+        """Whether its change will pay for the version 3 job, and the next plan will wait for that."""
+        wanted = wanted_per_kw(job, self._situation)
+        is_enough = release.change_sat[0] > job.least_sat - job.later_sat + fee_sat(wanted, WALLET_WEIGHT)
+        return is_enough and not is_worth_bumping(release.feerate_per_kw, wanted)
 
     def _after_release(
         self, job: BumpJob, budget_sat: int, victims: Sequence[ReplaceableTx]
     ) -> FeeInputSelection | None:
         """Plan a self-payment that replaces the victims, and a child that spends it, if both can be paid.
 
-        A first child cannot replace them itself: its anchor is a new unconfirmed input (BIP 125).
+        A first child cannot replace them itself: its anchor is a new unconfirmed input (BIP 125). A version 3
+        child follows only once the self-payment has confirmed.
         """
         release = _release_for(job)
-        first = self._select(release, job.goal_per_kw, budget_sat, victims)
+        rate = wanted_per_kw(job, self._situation) if job.is_truc else job.goal_per_kw
+        first = self._select(release, rate, budget_sat, victims)
         if first is None or first.feerate_per_kw < job.goal_per_kw:
+            return None
+        if job.is_truc:
+            if self._is_worth_release(job, first):
+                self._add(release, first, tuple(victims))
+                self._is_awaiting = True
             return None
         name, need = self._next_name(), self._need(job, job.goal_per_kw, budget_sat - first.fee_sat, ())
         change = CandidateUtxo((name, 0), first.change_sat[0], CHANGE_SCRIPT, first.weight, first.fee_sat)
@@ -308,9 +384,13 @@ class BumpBuilder:
         return found
 
     def _yields(self, other: BumpJob, bid: ReplaceableTx, job: BumpJob) -> bool:
-        """Whether `other` gives up its UTXO. One that will confirm does so only for twice its value."""
+        """Whether `other` gives up its UTXO. One that will confirm does so only for twice its value.
+
+        Version 3 rules out sharing a UTXO in a chain, so there a job that has time also yields to one that has none.
+        """
         is_lesser = 2 * other.value_sat <= job.value_sat or not other.reaches(bid.feerate_per_kw)
-        return other.deadline_height is None or is_lesser
+        has_time = job.is_last(self._height) and not is_urgent(other.deadline_height, self._height)
+        return other.deadline_height is None or is_lesser or (has_time and (job.is_truc or other.is_truc))
 
     def _is_free(self, bid: ReplaceableTx) -> bool:
         """Whether replacing it frees a confirmed UTXO, and harms no job of a higher rank."""
@@ -327,7 +407,9 @@ class BumpBuilder:
         self, job: BumpJob, feerate_per_kw: int, max_fee_sat: int, replaced: Sequence[ReplaceableTx]
     ) -> FeeRequirement:
         request, estimates = job.request, self._situation.estimates
-        funding = request.funding if job.parent_weight and isinstance(request, CommitmentFeeRequest) else None
+        parent = request if job.parent_weight and isinstance(request, CommitmentFeeRequest) else None
+        funding = parent.funding if parent else None
+        truc_weight = MAX_TRUC_CHILD_WEIGHT if parent else MAX_TRUC_WEIGHT  # bolt5.general.truc_size
         replaced_sat = replaced_per_kw = 0
         change_outputs = max(1, 2 + self.waiting - (self.pool.count or 1))
         if change_outputs > 1:  # each costs an output now, and perhaps one more input later
@@ -349,8 +431,10 @@ class BumpBuilder:
             replaced_fee_sat=replaced_sat,
             replaced_per_kw=replaced_per_kw,
             parent_weight=job.parent_weight,
-            own_sat=job.parent_weight and ANCHOR_SAT,
-            needs_change=not job.htlcs,
+            own_sat=parent.anchor_sat if parent else 0,
+            is_package=job.is_truc and parent is not None and not parent.is_in_mempool,
+            max_weight=truc_weight if job.is_truc else MAX_STANDARD_WEIGHT,
+            needs_change=job.is_release or not job.htlcs,
             max_per_kw=max(feerate_per_kw, ceiling_per_kw(job.htlcs, estimates)) if job.htlcs else None,
             change_outputs=change_outputs,
             min_part_sat=max(MIN_SPLIT_SAT, job.need_sat),
@@ -437,6 +521,8 @@ class BumpBuilder:
 
     def _unconfirmed(self, job: BumpJob) -> list[CandidateUtxo]:
         assert job.request is not None, "the others are only saved for"
+        if job.is_truc:
+            return []
         avoided: Collection[bytes] = job.request.avoided
         if job.deadline_height is None:  # a descendant would raise the price of each replacement
             avoided = self._timed_txids.union(avoided) if avoided else self._timed_txids
@@ -460,7 +546,7 @@ class BumpBuilder:
             name=self._next_name(),
             commitment=job.request if isinstance(job.request, CommitmentFeeRequest) else None,
             htlcs=job.htlcs,
-            is_release=not job.htlcs and not job.parent_weight,
+            is_release=job.is_release,
             selection=chosen,
             replaces=replaced,
         )
@@ -473,4 +559,16 @@ class BumpBuilder:
 
 
 def _release_for(job: BumpJob) -> BumpJob:
-    return replace(job, weight=BARE_WEIGHT + WALLET_WEIGHT, paid_sat=0, parent_weight=0)
+    return replace(job, weight=BARE_WEIGHT + WALLET_WEIGHT, paid_sat=0, parent_weight=0, is_release=True)
+
+
+def _may_replace(job: BumpJob, victims: Sequence[ReplaceableTx]) -> bool:
+    """Whether a first child can replace them itself: the mempool lacks them, or package RBF may take it."""
+    request = job.request
+    assert isinstance(request, CommitmentFeeRequest), "it is a child"
+    is_package = request.is_truc and not request.is_in_mempool
+    return all(not each.weight or (is_package and each.txid not in request.avoided) for each in victims)
+
+
+def _ancestor_per_kw(utxo: CandidateUtxo) -> int:
+    return utxo.ancestor_fee_sat * 1_000 // utxo.ancestor_weight

@@ -9,6 +9,7 @@ from node.channel.onchain.claim_fees import (
     LAST_BLOCKS,
     LAST_BUDGET_PERCENT,
     MAX_FEERATE_PER_KW,
+    NO_DEADLINE_FEERATE_PER_KW,
     fee_sat,
     paced,
 )
@@ -19,12 +20,26 @@ from node.wallet.planner.model import CommitmentFeeRequest, FeeRequest, HtlcFeeR
 
 # Where only our balance waits, CPFP saves time and nothing else:
 NO_DEADLINE_BUDGET_PERCENT, MAX_NO_DEADLINE_FEE_SAT = 5, 10_000
+MIN_ZERO_FEE_CAP_PER_KW = (
+    500  # our own zero-fee commitment gets this without a balance, or the close never ends
+)
 
 
 def commitment_cap_sat(commitment: CommitmentFeeRequest) -> int:
     """The cap on a commitment's CPFP fee. Zero after a data loss, since the stakes are unknown."""
     calm_sat = min(commitment.balance_sat * NO_DEADLINE_BUDGET_PERCENT // 100, MAX_NO_DEADLINE_FEE_SAT)
+    if commitment.is_truc:
+        calm_sat = max(calm_sat, _zero_fee_cap_sat(commitment))
     return max(calm_sat, sum(each.sat for each in commitment.stakes) * BUDGET_PERCENT // 100)
+
+
+def _zero_fee_cap_sat(commitment: CommitmentFeeRequest) -> int:
+    """It never confirms without a child, so that is worth as much as a sweep of our balance."""
+    weight = commitment.weight + commitment.child_weight
+    sweep_sat = min(
+        commitment.balance_sat * BUDGET_PERCENT // 100, fee_sat(NO_DEADLINE_FEERATE_PER_KW, weight)
+    )
+    return max(sweep_sat, fee_sat(MIN_ZERO_FEE_CAP_PER_KW, weight) if commitment.is_ours else 0)
 
 
 def htlcs_cap_sat(htlcs: Iterable[HtlcFeeRequest], height: int) -> int:

@@ -26,8 +26,6 @@ from node.channel.onchain.claim_fees import (
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.wallet.planner import caps
 from node.wallet.planner.model import (
-    ANCHOR_SAT,
-    CHILD_WEIGHT,
     HTLC_TX_WEIGHT,
     HTLC_WEIGHT,
     WALLET_WEIGHT,
@@ -67,6 +65,17 @@ class BumpJob(Struct, kw_only=True, gc=False):
     value_per_fee: float
     after: "BumpJob | None" = None  # useless unless that is paid for
     granted_sat: int = 0
+    is_release: bool = False  # the payment to ourselves that comes before it
+
+    @property
+    def is_truc(self) -> bool:
+        return self.request is not None and self.request.is_truc and not self.is_release
+
+    @property
+    def rival_child(self) -> ReplaceableTx | None:
+        """Another's transaction that gets the commitment confirmed as well as ours would."""
+        pending = self.request.pending if self.request and self.parent_weight else None
+        return pending if pending and pending.is_rival and not pending.is_doubted else None
 
     def is_last(self, height: int) -> bool:
         """Whether it is in its last blocks. A commitment has to leave time for what spends it."""
@@ -83,7 +92,7 @@ class BumpJob(Struct, kw_only=True, gc=False):
 
 def jobs_of(situation: PlannerInput, plan: FeePlan) -> tuple[list[BumpJob], list[BumpJob]]:
     """The jobs with a deadline and those without, each in the order in which they get wallet funds."""
-    found = [job for each in situation.commitments for job in _of_commitment(each, situation)]
+    found = [job for each in situation.commitments for job in of_commitment(each, situation)]
     found += [of_htlcs(each, situation) for each in _batches(situation, plan)]
     found.sort(key=attrgetter("value_per_fee"), reverse=True)
     near, far, calm = list[BumpJob](), list[BumpJob](), list[BumpJob]()
@@ -115,15 +124,16 @@ def wanted_per_kw(job: BumpJob, situation: PlannerInput, ancestor_weight: int = 
     return max(rate, job.goal_per_kw)
 
 
-def _of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) -> Iterator[BumpJob]:
+def of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) -> Iterator[BumpJob]:
     """A commitment's jobs: its child with the largest HTLC's claim, then a provision for the rest."""
     deadline = min((each.deadline_height for each in commitment.stakes), default=None)
     market = cpfp_estimate_per_kw(deadline, situation.height, situation.estimates)
-    weight, paid_sat = commitment.weight + CHILD_WEIGHT, commitment.fee_sat + ANCHOR_SAT
+    weight, paid_sat = commitment.weight + commitment.child_weight, commitment.fee_sat + commitment.anchor_sat
     wished, cap_sat = commitment.wished_per_kw, caps.commitment_cap_sat(commitment)
     goal = max(wished, min(market, (cap_sat + paid_sat) * 1_000 // weight))
     child_sat = 0 if commitment.feerate_per_kw >= goal else max(0, fee_sat(goal, weight) - paid_sat)
-    child_sat = max(child_sat, commitment.pending.fee_sat - ANCHOR_SAT if commitment.pending else 0)
+    bid = None if commitment.pending is None or commitment.pending.is_rival else commitment.pending
+    child_sat = max(child_sat, bid.fee_sat - commitment.anchor_sat if bid else 0)
     value_sat, each_sat = sum(each.sat for each in commitment.stakes), fee_sat(market, HTLC_WEIGHT)
     least_value_sat = each_sat * 100 // LAST_BUDGET_PERCENT
     worth = sorted(
@@ -138,7 +148,7 @@ def _of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) ->
     )
     child = BumpJob(
         request=commitment,
-        bid=commitment.pending,
+        bid=bid,
         parent_weight=commitment.weight,
         value_sat=value_sat,
         deadline_height=deadline,
@@ -244,4 +254,5 @@ def _kind(htlc: HtlcFeeRequest, height: int) -> Hashable:
     deadline = htlc.deadline_height
     horizon = None if deadline is None else (max(0, deadline - height) // URGENT_BLOCKS).bit_length()
     is_contested = htlc.locktime or horizon == 0
-    return htlc.locktime, horizon, htlc.outpoint[0] if is_contested else b"", htlc.is_blocked
+    # the peer's signature covers the version too
+    return htlc.locktime, horizon, htlc.outpoint[0] if is_contested else b"", htlc.is_blocked, htlc.is_truc

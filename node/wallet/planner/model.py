@@ -18,6 +18,8 @@ Outpoint = tuple[bytes, int]
 ANCHOR_SAT, ANCHOR_INPUT_WEIGHT = 330, 279
 WALLET_WEIGHT = P2WPKH_INPUT_WEIGHT + CHANGE_WEIGHT  # one fee input, and change
 CHILD_WEIGHT = BARE_WEIGHT + ANCHOR_INPUT_WEIGHT + WALLET_WEIGHT
+SHARED_ANCHOR_INPUT_WEIGHT = 165  # with an empty witness
+TRUC_CHILD_WEIGHT = BARE_WEIGHT + SHARED_ANCHOR_INPUT_WEIGHT + WALLET_WEIGHT
 HTLC_WEIGHT = 664  # that an HTLC-success adds to a transaction; an HTLC-timeout adds 40 less
 HTLC_TX_WEIGHT = BARE_WEIGHT + HTLC_WEIGHT + WALLET_WEIGHT
 
@@ -28,6 +30,7 @@ class PlannerUtxo(Struct, frozen=True, gc=False):
     utxo: CandidateUtxo
     ancestors: int = 0  # in the mempool, with its own transaction
     ancestor_txids: frozenset[bytes] = frozenset()  # of those: its own, and at least all fee bumps
+    is_truc: bool = False  # change of an unconfirmed version 3 fee bump, which nothing may spend yet
 
 
 class ReplaceableTx(Struct, frozen=True, kw_only=True):
@@ -39,7 +42,7 @@ class ReplaceableTx(Struct, frozen=True, kw_only=True):
     weight: int = 0  # 0: the mempool lacks it, or did not say
     descendant_fee_sat: int = 0  # with its own
     feerate_per_kw: int = 0  # of the package with its unconfirmed ancestors
-    is_rival: bool = False  # the peer's
+    is_rival: bool = False  # the peer's; at a shared anchor, anyone's
     is_doubted: bool = False  # reported by a fallback bitcoind, which is not trusted
 
 
@@ -53,6 +56,9 @@ class FeeRequest(Struct, frozen=True, kw_only=True):
     is_passed_over: bool = False  # a block has been mined without it
     avoided: frozenset[bytes] = frozenset()  # txids: the mempool rejected it with an output of these
     is_blocked: bool = False  # nothing can be broadcast for it now, whatever the inputs
+    is_truc: bool = (
+        False  # of a zero-fee channel: version 3, so limited in size, and with confirmed UTXOs only
+    )
 
 
 class HtlcAtStake(Struct, frozen=True):
@@ -63,7 +69,10 @@ class HtlcAtStake(Struct, frozen=True):
 
 
 class CommitmentFeeRequest(FeeRequest, frozen=True, kw_only=True):
-    """An unconfirmed commitment with an anchor of ours."""
+    """An unconfirmed commitment with an anchor that we can spend.
+
+    At a shared anchor, `pending` is the commitment's one child, or else what spends the funding in its place.
+    """
 
     weight: int
     fee_sat: int
@@ -71,6 +80,14 @@ class CommitmentFeeRequest(FeeRequest, frozen=True, kw_only=True):
     balance_sat: int  # ours, with the HTLCs that we offered
     stakes: tuple[HtlcAtStake, ...] = ()
     funding: CandidateUtxo | None = None  # while the mempool has it: a miner has to take it too
+    anchor_sat: int = ANCHOR_SAT
+    is_in_mempool: bool = False  # only looked up for a shared anchor
+    own_output: CandidateUtxo | None = None  # our balance in it, where the child may spend that
+
+    @property
+    def child_weight(self) -> int:
+        """With one fee input and change."""
+        return TRUC_CHILD_WEIGHT if self.is_truc else CHILD_WEIGHT
 
     @property
     def feerate_per_kw(self) -> int:
@@ -116,13 +133,22 @@ class PlannedBump(Struct, frozen=True, kw_only=True, gc=False):
     name: bytes  # stands for its txid where a later bump spends its change: (name, index in `change_sat`)
     commitment: CommitmentFeeRequest | None = None
     htlcs: tuple[HtlcFeeRequest, ...] = ()
-    is_release: bool = False  # not the child yet: a payment to ourselves that frees or confirms a UTXO for it
+    is_release: bool = False  # not that yet: a payment to ourselves that frees or confirms a UTXO for it
     selection: FeeInputSelection
     replaces: tuple[ReplaceableTx, ...] = ()
 
     @property
     def requests(self) -> tuple[FeeRequest, ...]:
         return self.htlcs if self.commitment is None else (self.commitment,)
+
+    @property
+    def is_truc(self) -> bool:
+        return self.requests[0].is_truc and not self.is_release
+
+    @property
+    def is_self_funded(self) -> bool:
+        """Whether our output of the commitment pays, and not the wallet."""
+        return self.commitment is not None and self.selection.inputs == (self.commitment.own_output,)
 
 
 class BumpObstacle(Enum):
@@ -132,6 +158,8 @@ class BumpObstacle(Enum):
     TOO_EXPENSIVE = "not worth its fee now"
     OUTBID = "outbid by the peer"
     RESERVED = "the wallet's UTXOs are kept for HTLCs with a deadline; a deposit would pay for it"
+    UNCONFIRMED = "waits for a wallet UTXO to confirm"
+    FUNDING = "waits for the funding transaction to confirm"
 
 
 class FeePlan(Struct, kw_only=True):

@@ -4,10 +4,15 @@
 2. The rest of the wallet is shared among those by value: for the rise near a deadline, or for a bump below the estimate.
 3. A job that has its grant and no UTXO replaces a lower-ranked bump or, as a last resort, a withdrawal.
 4. What has no deadline gets only UTXOs and sats that no HTLC may need.
+
+The child of the peer's zero-fee commitment needs no wallet where our output of that commitment can pay.
 """
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
+from node.bitcoin.fees import DUST_P2WPKH_SAT
 from node.channel.onchain.claim_fees import (
     BUDGET_PERCENT,
     FIRST_FEERATE_FACTOR,
@@ -17,8 +22,16 @@ from node.channel.onchain.claim_fees import (
 )
 from node.channel.onchain.fee_inputs import net_sat
 from node.wallet.planner.bump_builder import BumpBuilder
-from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, jobs_of
-from node.wallet.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, BumpObstacle, FeePlan, PlannerInput
+from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, jobs_of, of_commitment, wanted_per_kw
+from node.wallet.planner.model import (
+    CHILD_WEIGHT,
+    HTLC_TX_WEIGHT,
+    BumpObstacle,
+    CommitmentFeeRequest,
+    FeePlan,
+    PlannerInput,
+    PlannerUtxo,
+)
 
 # A wallet that cannot pay the estimate for a job:
 SHARED_PERCENT = 90  # of its share is spent; the rest pays for one last replacement
@@ -30,7 +43,43 @@ CLOSE_WEIGHT = 1_296 + CHILD_WEIGHT + HTLC_TX_WEIGHT  # a commitment with one HT
 
 
 def plan(situation: PlannerInput) -> FeePlan:
-    return _FeeAllocator(situation).run()
+    self_funded = {each.outpoint: each for each in situation.commitments if _pays_for_itself(each, situation)}
+    others = [each for each in situation.commitments if each.outpoint not in self_funded]
+    found = _FeeAllocator(replace(situation, commitments=others)).run()
+    for commitment in self_funded.values():
+        own = _FeeAllocator(_without_wallet(commitment, situation)).run()
+        found.bumps += [replace(each, name=b"self-funded %d" % len(found.bumps)) for each in own.bumps]
+        found.obstacles |= own.obstacles
+        found.lacking_sat += own.lacking_sat
+        found.is_partial |= bool(own.bumps and commitment.pending and commitment.pending.inputs)
+    return found
+
+
+def _pays_for_itself(commitment: CommitmentFeeRequest, situation: PlannerInput) -> bool:
+    """Whether our output covers the child's fee, or at least more of it than the wallet could."""
+    if commitment.own_output is None:
+        return False
+    job, pending = next(of_commitment(commitment, situation)), commitment.pending
+    most_sat = fee_sat(wanted_per_kw(job, situation), job.weight) + (
+        pending.descendant_fee_sat if pending else 0
+    )
+    if commitment.own_output.sat - DUST_P2WPKH_SAT >= min(most_sat, job.most_sat):
+        return True
+    coins = (*situation.coins, *(pending.inputs if pending else ()))
+    return commitment.own_output.sat > sum(each.utxo.sat for each in coins if not each.is_truc)
+
+
+def _without_wallet(commitment: CommitmentFeeRequest, situation: PlannerInput) -> PlannerInput:
+    """The commitment alone, with our output of it in place of the wallet."""
+    assert commitment.own_output is not None, "it pays for itself"
+    return PlannerInput(
+        height=situation.height,
+        estimates=situation.estimates,
+        coins=[PlannerUtxo(commitment.own_output)],
+        commitments=[
+            replace(commitment, pending=commitment.pending and replace(commitment.pending, inputs=()))
+        ],
+    )
 
 
 class _FeeAllocator:
@@ -157,11 +206,13 @@ class _FeeAllocator:
     def _serve_untimed(self, jobs: Sequence[BumpJob], free_sat: int | None) -> None:
         """Serve jobs without a deadline. `free_sat` is None if the HTLCs may need the whole wallet."""
         reserve_sat = self._situation.reserve_sat
-        # CPFP only saves time, so it also leaves enough for an HTLC that is yet to come
+        # CPFP of a keyed anchor only saves time, so it also leaves enough for an HTLC that is yet to come
         next_close_sat = reserve_sat and fee_sat(FIRST_FEERATE_FACTOR * self._next_block_per_kw, CLOSE_WEIGHT)
         for job in jobs:
             before_sat = job.bid.fee_sat if job.bid else 0
-            kept_sat = 0 if job.htlcs or job.wished_per_kw else max(0, next_close_sat - reserve_sat)
+            kept_sat = (
+                0 if job.htlcs or job.wished_per_kw or job.is_truc else max(0, next_close_sat - reserve_sat)
+            )
             budget_sat = 0 if free_sat is None else max(0, free_sat - kept_sat) + before_sat
             self._bidding.split_sat = budget_sat // 4
             paid_sat, _ = self._bidding.serve(job, budget_sat, budget_sat, job.goal_per_kw // MAX_SHORTFALL)

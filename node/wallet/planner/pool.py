@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 
 from node.channel.onchain.fee_inputs import MAX_INPUTS, CandidateUtxo, ancestor_deficit_sat, net_sat
-from node.wallet.planner.model import ANCHOR_SAT, Outpoint, PlannedBump, PlannerUtxo, ReplaceableTx
+from node.wallet.planner.model import Outpoint, PlannedBump, PlannerUtxo, ReplaceableTx
 
 # Transactions in a mempool chain, which Bitcoin Core limits to 25: near a deadline, with one, and without
 MAX_URGENT_CHAIN, MAX_CHAIN, MAX_NO_DEADLINE_CHAIN = 25, 18, 10
@@ -54,6 +54,7 @@ class UtxoPool:
             tuple[PlannedBump, Sequence[PlannerUtxo]]
         ] = []  # with their inputs; their change is no PlannerUtxo yet
         self._unconfirmed: dict[int, list[tuple[int, Outpoint]]] = {each: [] for each in CHAIN_LIMITS}
+        self._all_unconfirmed: list[tuple[int, Outpoint]] = []  # whether or not their chains have room
         self._descendants = Counter([name for each in pendings for name in ancestry(each.inputs)])
         self.count = len(coins)
         self.evicted = set[bytes]()  # txids that the plan replaces
@@ -65,7 +66,7 @@ class UtxoPool:
         for coin in self._unsorted:
             self._coins[coin.utxo.outpoint] = coin
             entry = -net_sat(coin.utxo, self._feerate_per_kw), coin.utxo.outpoint
-            for entries in self._unconfirmed.values():
+            for entries in (*self._unconfirmed.values(), self._all_unconfirmed):
                 insort(entries, entry)
         self._planned, self._unsorted = [], []
 
@@ -102,10 +103,21 @@ class UtxoPool:
             at += 1
         return found
 
+    def confirming(self) -> list[PlannerUtxo]:
+        """The largest unconfirmed UTXOs, including those that nothing can spend before they confirm."""
+        self.sort()
+        coins = (self._coins.get(outpoint) for _, outpoint in self._all_unconfirmed[:MAX_UNCONFIRMED_SCANNED])
+        return [each for each in coins if each and each.ancestor_txids.isdisjoint(self.evicted)]
+
     def _has_room(self, coin: PlannerUtxo, max_chain: int) -> bool:
+        if coin.is_truc:
+            return False
         if coin.ancestors + 2 > max_chain or not coin.ancestor_txids.isdisjoint(self.evicted):
             return False  # a child brings its commitment
         return max(map(self._descendants.__getitem__, coin.ancestor_txids), default=0) + 2 <= max_chain
+
+    def has(self, utxo: CandidateUtxo) -> bool:
+        return utxo.outpoint in self._coins
 
     def take(self, outpoint: Outpoint) -> PlannerUtxo:
         coin = self._coins.pop(outpoint)
@@ -137,12 +149,17 @@ def _change(bump: PlannedBump, inputs: Sequence[PlannerUtxo]) -> list[PlannerUtx
     chosen, parent = bump.selection, None if bump.is_release else bump.commitment
     weight, paid_sat, ancestors = chosen.weight, chosen.fee_sat, 1
     if parent is not None:
-        paid_sat, ancestors = paid_sat + parent.fee_sat + ANCHOR_SAT, 2
+        paid_sat, ancestors = paid_sat + parent.fee_sat + parent.anchor_sat, 2
     for coin in {each.utxo.outpoint[0]: each for each in inputs if each.ancestors}.values():
         weight, paid_sat = weight + coin.utxo.ancestor_weight, paid_sat + coin.utxo.ancestor_fee_sat
         ancestors += coin.ancestors
     names = ancestry(inputs) | {bump.name}
     return [
-        PlannerUtxo(CandidateUtxo((bump.name, n), sat, CHANGE_SCRIPT, weight, paid_sat), ancestors, names)
+        PlannerUtxo(
+            CandidateUtxo((bump.name, n), sat, CHANGE_SCRIPT, weight, paid_sat),
+            ancestors,
+            names,
+            bump.is_truc,
+        )
         for n, sat in enumerate(chosen.change_sat)
     ]

@@ -47,6 +47,10 @@ def commitment(*stakes_sat, left=28, **more):
     return CommitmentFeeRequest(outpoint=(txid(), 0), weight=1_124 + 172 * len(stakes), stakes=stakes, **more)
 
 
+def zero_fee(request, **more):
+    return replace(request, weight=request.weight - 348, fee_sat=0, anchor_sat=0, is_truc=True, **more)
+
+
 def htlc(sat, left=28, **more):
     return HtlcFeeRequest(outpoint=(txid(), 2), sat=sat, deadline_height=left and HEIGHT + left, **more)
 
@@ -79,7 +83,7 @@ def broadcast(situation, planned):
         coins = {outpoint: each for outpoint, each in coins.items() if not each.ancestor_txids & gone}
         inputs = tuple(coins.pop((real.get(name, name), n)) for name, n in spent(bump))
         name, chosen, parent = real.setdefault(bump.name, txid()), bump.selection, parent_of(bump)
-        fee_sat = chosen.fee_sat + (ANCHOR_SAT if parent else 0)
+        fee_sat = chosen.fee_sat + (parent.anchor_sat if parent else 0)
         parents = {each.utxo.outpoint[0]: each for each in inputs}.values()
         ancestors = frozenset().union(*(each.ancestor_txids for each in inputs))
         for each in ancestors & bids.keys():
@@ -97,7 +101,10 @@ def broadcast(situation, planned):
         for n, sat in enumerate(chosen.change_sat):
             depth = (2 if parent else 1) + sum(each.ancestors for each in parents)
             coins[name, n] = PlannerUtxo(
-                CandidateUtxo((name, n), sat, SCRIPT, weight, fee_sat), depth, ancestors | {name}
+                CandidateUtxo((name, n), sat, SCRIPT, weight, fee_sat),
+                depth,
+                ancestors | {name},
+                bump.is_truc,
             )
         for each in () if bump.is_release else bump.requests:
             requests[each.outpoint] = replace(each, pending=bids[name], last_per_kw=chosen.feerate_per_kw)
@@ -293,7 +300,7 @@ def test_only_what_can_pay_counts_as_payable():
     assert payable_sat([each.utxo for each in coins], 25 * 250) == 20_000 + 20_000 - 2_400
 
 
-def drawn(draw, *, is_rich=False):
+def drawn(draw, *, is_rich=False, truc_share=0):
     def amount(low, high):
         return int(10 ** draw.uniform(low, high))
 
@@ -321,6 +328,9 @@ def drawn(draw, *, is_rich=False):
         )
         for _ in range(draw.randrange(12))
     ]
+    if truc_share:
+        commitments = [zero_fee(each) if draw.random() < truc_share else each for each in commitments]
+        htlcs = [replace(each, is_truc=draw.random() < truc_share) for each in htlcs]
     coins = [coin(amount(3, 7), draw.choice([0, 0, 150, 7_000])) for _ in range(draw.randrange(6))]
     coins += [coin(10**9) for _ in range(20 * is_rich)]
     return at(
@@ -423,3 +433,91 @@ def test_a_rich_wallet_lacks_nothing_and_pays_the_estimate_for_what_is_worth_it(
         for each in situation.commitments:
             if sum(stake.sat for stake in each.stakes) > 8 * rate:
                 assert reached.get(each.outpoint, each.feerate_per_kw) >= rate, seed
+
+
+# Zero-fee channels
+
+
+def test_every_version_3_bump_keeps_to_the_limits_of_truc_and_to_the_caps():
+    for seed in range(60):
+        for situation, planned in spike(seed, truc_share=0.6):
+            closed = {each.utxo.outpoint[0] for each in situation.coins if each.is_truc}
+            for bump in planned.bumps:
+                chosen, parent = bump.selection, parent_of(bump)
+                caps.check(bump, chosen.inputs, sum(chosen.change_sat), situation.height, situation.estimates)
+                assert closed.isdisjoint(name for name, _ in spent(bump)), seed
+                assert len({each.is_truc for each in bump.requests}) == 1, seed
+                if bump.is_truc:
+                    closed.add(bump.name)
+                    assert not any(each.ancestor_weight for each in chosen.inputs), seed
+                    assert chosen.weight - parent.weight <= 4_000 if parent else chosen.weight <= 40_000, seed
+
+
+def test_a_child_of_many_small_utxos_stays_within_1_000_vbytes():
+    request = zero_fee(commitment(900_000))
+    (bump,) = plan(at(200, *(coin(15_000) for _ in range(40)), commitments=[request])).bumps
+    assert 4_000 - 272 < bump.selection.weight - request.weight <= 4_000
+
+
+def test_a_batch_of_htlcs_stays_within_10_000_vbytes_with_its_fee_inputs():
+    # bolt5.general.truc_size
+    legacy = b"\x76\xa9\x14" + bytes(20) + b"\x88\xac"
+    coins = [PlannerUtxo(replace(coin(15_000).utxo, script=legacy)) for _ in range(80)]
+    for is_truc in (False, True):
+        bumps = plan(at(18, *coins, htlcs=[htlc(900_000, 100, is_truc=is_truc) for _ in range(114)])).bumps
+        assert (max(each.selection.weight for each in bumps) <= 40_000) == is_truc
+        assert all(each.selection.feerate_per_kw >= 4_500 for each in bumps)
+
+
+def test_a_child_pays_for_the_weight_of_a_full_commitment():
+    request = zero_fee(commitment(*[90_000] * 228, left=100))
+    (bump,) = plan(at(50, coin(10**8), commitments=[request])).bumps
+    change_weight = 124 * len(bump.selection.change_sat)
+    assert bump.selection.fee_sat == pytest.approx(50 * (776 + 228 * 172 + 479 + change_weight) / 4, abs=1)
+
+
+def test_one_utxo_is_split_for_the_closes_that_wait_for_it_to_confirm():
+    requests = [zero_fee(commitment(900_000)) for _ in range(5)]
+    planned = plan(at(20, coin(10**8), commitments=requests))
+    assert [len(each.selection.change_sat) >= 4 for each in planned.bumps] == [True]
+    assert (list(planned.obstacles.values()), planned.lacking_sat) == ([BumpObstacle.UNCONFIRMED] * 4, 0)
+
+
+def test_a_larger_close_that_has_time_yields_the_only_utxo_to_one_in_its_last_blocks():
+    before = at(20, only := coin(10**7), commitments=[zero_fee(commitment(9_000_000, left=100))])
+    after, last = broadcast(before, plan(before)), htlc(900_000, 2, last_per_kw=20_000)
+    (bump,) = plan(replace(after, htlcs=[last])).bumps
+    assert (bump.htlcs, spent(bump)) == ((last,), [only.utxo.outpoint])
+
+
+def test_a_payment_to_ourselves_frees_the_utxo_where_package_rbf_cannot():
+    before = at(5, coin(300_000), commitments=[commitment()])
+    after = replace(broadcast(before, plan(before)), estimates=dict.fromkeys(TARGETS, 10_000))
+    victim = after.commitments[0].pending.txid
+    for hindrance in ({}, {"is_in_mempool": True}, {"avoided": frozenset([victim])}):
+        urgent = replace(after, commitments=[*after.commitments, zero_fee(commitment(900_000), **hindrance)])
+        (bump,) = (planned := plan(urgent)).bumps
+        assert ([each.txid for each in bump.replaces], bump.is_release) == ([victim], bool(hindrance))
+        assert not plan(broadcast(urgent, planned)).bumps, "the child waits for that to confirm"
+
+
+@pytest.mark.parametrize(("own_sat", "is_self_funded"), [(400_000, True), (5_000, False)])
+def test_our_output_of_the_peers_commitment_pays_if_it_can(own_sat, is_self_funded):
+    request = zero_fee(commitment(900_000, is_ours=False), own_output=coin(own_sat).utxo)
+    (bump,) = plan(at(40, coin(10**6), commitments=[request], reserve_sat=10_000)).bumps
+    assert (bump.is_self_funded, bump.selection.feerate_per_kw >= 10_000) == (is_self_funded, True)
+
+
+@pytest.mark.parametrize(("rival_per_kw", "is_replaced"), [(10_000, False), (2_000, True)])
+def test_a_conflicting_spend_of_the_funding_is_replaced_only_if_it_is_slow(rival_per_kw, is_replaced):
+    splice = replace(rival(40_000), weight=40_000_000 // rival_per_kw, feerate_per_kw=rival_per_kw)
+    bumps = plan(at(40, coin(10**6), commitments=[zero_fee(commitment(900_000), pending=splice)])).bumps
+    assert [each.selection.fee_sat >= 40_000 + each.selection.weight / 4 for each in bumps] == [
+        True
+    ] * is_replaced
+
+
+def test_a_zero_fee_commitment_waits_for_its_funding():
+    request = zero_fee(commitment(900_000), funding=coin(10**6, 200).utxo)
+    planned = plan(at(40, coin(10**6), commitments=[request]))
+    assert (planned.bumps, planned.obstacles) == ([], {request.outpoint: BumpObstacle.FUNDING})

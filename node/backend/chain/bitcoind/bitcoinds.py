@@ -314,6 +314,9 @@ class Bitcoinds:
             lambda source: source.ask(lambda client: client.notices(source.server.zmq))
         )
 
+    async def version(self) -> int:
+        return await self._ask(BitcoindClient.version)
+
     async def relays_transactions(self) -> bool:
         return await self._ask(BitcoindClient.relays_transactions)
 

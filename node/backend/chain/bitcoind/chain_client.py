@@ -242,6 +242,10 @@ class ChainClient(Protocol):
         """Sat per 1000 weight, rounded up, below which the mempool takes no transaction."""
         ...
 
+    async def version(self) -> int:
+        """Bitcoin Core's major version, such as 29."""
+        ...
+
     async def relays_transactions(self) -> bool:
         """Whether it takes unconfirmed transactions from its peers; with -blocksonly it does not."""
         ...

@@ -178,6 +178,9 @@ class BitcoindClient(BitcoindWallet):
         mempool = await self.rpc.call("getmempoolinfo")  # its mempoolminfee is never below minrelaytxfee
         return -(-sat_of(mempool["mempoolminfee"]) // WEIGHT_PER_VBYTE)
 
+    async def version(self) -> int:
+        return int((await self.rpc.call("getnetworkinfo"))["version"]) // 10_000
+
     async def relays_transactions(self) -> bool:
         return bool((await self.rpc.call("getnetworkinfo"))["localrelay"])
 

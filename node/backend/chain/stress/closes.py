@@ -54,6 +54,7 @@ class CloseModeler:
             return ForecastClose(
                 channel_id=ch.channel_id,
                 is_ours=is_ours,
+                is_zero_fee=ch.form.is_zero_fee,
                 has_anchor=False,
                 is_confirmed=True,
                 htlcs=tuple(self._unclaimed(record, is_ours=is_ours)),
@@ -82,7 +83,8 @@ class CloseModeler:
         return ForecastClose(
             channel_id=ch.channel_id,
             is_ours=is_ours,
-            has_anchor=form.has_keyed_anchors and (ours_sat >= least_sat or count > 0),
+            is_zero_fee=form.is_zero_fee,
+            has_anchor=form.is_zero_fee or (form.has_keyed_anchors and (ours_sat >= least_sat or count > 0)),
             weight=commitment_weight(form, count) - absent * HTLC_OUTPUT_WEIGHT,
             fee_sat=fee_sat + sum(h.amount_msat // SAT for h, _, has_output in sides if not has_output),
             opener_sat=cost_sat if ch.is_opener else 0,
@@ -102,7 +104,7 @@ class CloseModeler:
         self.has_open_outcome |= is_open
         if is_open and not is_offered and not self._is_settled:
             return None
-        rate = ch.funded.local_commit.feerate_per_kw if is_ours and not ch.form.has_keyed_anchors else None
+        rate = ch.funded.local_commit.feerate_per_kw if is_ours and not ch.form.needs_fee_input else None
         return ForecastHtlc(
             payment=other if is_offered and other is not None else key,
             sat=htlc.amount_msat // SAT,
@@ -125,7 +127,7 @@ class CloseModeler:
                 due = self._due(ch, ch.offered[claim.htlc_id], is_offered=True, is_ours=is_ours)
                 yield from filter(None, [due])
             elif claim.deadline_height is not None:
-                is_presigned = claim.pays is not None and not ch.form.has_keyed_anchors
+                is_presigned = claim.pays is not None and not ch.form.needs_fee_input
                 rate = ch.funded.local_commit.feerate_per_kw if is_presigned else None
                 yield ForecastHtlc(
                     payment=claim.outpoint,

@@ -123,7 +123,8 @@ def target(
 def unsigned(batch: Sequence[SweepableOutput], outputs: Sequence[TxOut], more: Sequence[TxIn] = ()) -> bytes:
     """An unsigned transaction whose first inputs are the claims."""
     inputs = [TxIn(*due.claim.outpoint, due.claim.sequence) for due in batch]  # bolt5.revoked.separate
-    return Transaction(VERSION, (*inputs, *more), tuple(outputs), batch[0].claim.locktime).serialize()
+    first = batch[0].claim
+    return Transaction(first.version, (*inputs, *more), tuple(outputs), first.locktime).serialize()
 
 
 async def signed_by_us(batch: Sequence[SweepableOutput], tx: bytes) -> bytes:

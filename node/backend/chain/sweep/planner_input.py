@@ -10,10 +10,11 @@ from msgspec.structs import replace
 from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
 from node.backend.chain.publisher import CLAIM, TxPublisher
 from node.backend.chain.sweep.requests import UnconfirmedCommitment, commitment_of, htlc_of
+from node.backend.chain.sweep.shared_anchors import SharedAnchorLookup, SharedAnchorState
 from node.backend.chain.sweep.sweep_txs import SweepableOutput, SweepTx, SweepTxTracker
 from node.backend.chain.wallet.fee_coins import EVICTED, MAX_UNTRUSTED_WEIGHT, FeeUtxoSource
 from node.backend.channels.channels import ChannelRecord
-from node.bitcoin.transaction import parse
+from node.bitcoin.transaction import TRUC_VERSION, parse
 from node.channel.onchain.claims import ClaimableOutput
 from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.channel.opening import output_script
@@ -24,6 +25,7 @@ from node.wallet.planner.model import (
     FeeRequest,
     HtlcFeeRequest,
     PlannerInput,
+    PlannerUtxo,
     ReplaceableTx,
 )
 
@@ -66,7 +68,9 @@ class PlannerInputBuilder:
         self._coins = coins
         self._demand = demand
         self._mempool = coins.mempool()
-        self._children: dict[Outpoint, bytes] = {}  # txids, by anchor
+        self._children: dict[Outpoint, bytes] = {}  # txids of ours, by anchor
+        self._shared: dict[Outpoint, SharedAnchorState] = {}  # by anchor
+        self._truc = set[bytes]()  # txids of our version 3 fee bumps
         self._inputs: dict[bytes, list[CandidateUtxo]] = {}  # the wallet's, in our sweeps
         self._withdrawals: dict[bytes, list[CandidateUtxo]] = {}
         self._free: list[CandidateUtxo] = []
@@ -83,20 +87,28 @@ class PlannerInputBuilder:
         """
         self._reserved, demand = reserved, self._demand
         anchors = [each.anchor.outpoint for each in demand.stuck if each.anchor]
-        try:  # only we can spend our anchor while the commitment is unconfirmed
-            spenders = await self._client.mempool_spenders(anchors) if anchors else []
+        try:  # only we can spend a keyed anchor while the commitment is unconfirmed
+            found = await self._client.mempool_spenders(anchors) if anchors else []
+            spenders = dict(zip(anchors, found, strict=True))
+            shared = SharedAnchorLookup(self._client, self._sweeps, self._coins, self._mempool)
+            self._shared = await shared.states(demand.stuck, spenders)
+            spenders |= {anchor: state.our_child for anchor, state in self._shared.items()}
         except Refused:
-            spenders = [bid.txid if (bid := self._sweeps.get(each)) else None for each in anchors]
-        self._children = {each: name for each, name in zip(anchors, spenders, strict=True) if name}
-        for anchor, name in self._children.items():
+            spenders = {each: bid.txid if (bid := self._sweeps.get(each)) else None for each in anchors}
+        self._children = {each: name for each, name in spenders.items() if name}
+        for stuck in demand.stuck:
+            if stuck.anchor is None or (name := self._children.get(anchor := stuck.anchor.outpoint)) is None:
+                continue
             is_known = anchor in known and self._sweeps.is_ours(anchor, name)
             self.spends[anchor] = known[anchor] if is_known else await self._spends(name)
-            await self._link(name, self.spends[anchor] - {anchor})
+            await self._link(name, [each for each in self.spends[anchor] if each[0] != anchor[0]])
+            self._truc |= {name} if stuck.is_truc else set()
         claimed = {due.claim.outpoint for due in demand.dues}
         for due in demand.dues:
             ours = due.spender if self._sweeps.is_ours(due.claim.outpoint, due.spender) else None
             if ours and ours not in self._inputs:
                 await self._link(ours, await self._spends(ours) - claimed)
+                self._truc |= {ours} if due.claim.version == TRUC_VERSION else set()
         taken = reserved.union(self._publisher.claim_coins, *self.spends.values())
         self._free = await self._coins.listed(self._mempool, taken)
 
@@ -134,7 +146,7 @@ class PlannerInputBuilder:
         return PlannerInput(
             height=demand.height,
             estimates=demand.estimates,
-            coins=[mempool.coin(each) for each in self._free],
+            coins=[self._coin(each) for each in self._free],
             commitments=[each if each.stakes else replace(each, avoided=sweeps) for each in commitments],
             htlcs=[
                 *(each if each.deadline_height else replace(each, avoided=sweeps) for each in htlcs),
@@ -150,9 +162,15 @@ class PlannerInputBuilder:
             ],
         )
 
+    def _coin(self, utxo: CandidateUtxo) -> PlannerUtxo:
+        coin = self._mempool.coin(utxo)
+        return replace(coin, is_truc=True) if coin.ancestors and utxo.outpoint[0] in self._truc else coin
+
     async def _commitment(self, stuck: UnconfirmedCommitment) -> CommitmentFeeRequest:
         found = replace(commitment_of(stuck), funding=await self._funding(stuck.record))
         anchor, pending = found.outpoint, None
+        if (shared := self._shared.get(anchor)) is not None:
+            found, pending = replace(found, is_in_mempool=shared.is_in_mempool), shared.rival
         if (name := self._children.get(anchor)) is not None:
             pending = await self._ours(anchor, name)
             if pending.weight and not pending.is_doubted:

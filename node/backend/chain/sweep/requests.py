@@ -6,11 +6,12 @@ from msgspec import Struct
 
 from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.fees import commitment_weight
-from node.bitcoin.transaction import parse, weight
+from node.bitcoin.transaction import TRUC_VERSION, parse, weight
 from node.channel.commitments import published
 from node.channel.model import SAT, Channel, ChannelLifecycle
 from node.channel.onchain.claim_fees import fee_sat, input_weight
-from node.channel.onchain.claims import ClaimableOutput, anchor, claims, htlcs_at_stake
+from node.channel.onchain.claims import ClaimableOutput, anchor, claims, htlcs_at_stake, spendable_balance
+from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.wallet.planner.model import (
     CHILD_WEIGHT,
     HTLC_TX_WEIGHT,
@@ -30,8 +31,13 @@ class UnconfirmedCommitment(Struct, frozen=True):
 
     record: ChannelRecord
     tx: bytes  # the one that was seen, or else ours
-    anchor: ClaimableOutput | None  # ours
+    anchor: ClaimableOutput | None  # ours, or the shared one
     stakes: tuple[HtlcAtStake, ...]
+    balance: ClaimableOutput | None = None  # our output, where the child may spend it
+
+    @property
+    def is_truc(self) -> bool:
+        return self.record.channel.form.is_zero_fee
 
     @property
     def sat(self) -> int:
@@ -64,7 +70,11 @@ def unconfirmed_commitment(
     stakes = (HtlcAtStake(*each) for each in htlcs_at_stake(channel, is_forward))
     least_sat = _dust_limit_sat(channel)
     return UnconfirmedCommitment(
-        record, tx, anchor(channel, tx), tuple(each for each in stakes if each.sat >= least_sat)
+        record,
+        tx,
+        anchor(channel, tx),
+        tuple(each for each in stakes if each.sat >= least_sat),
+        spendable_balance(channel),
     )
 
 
@@ -72,13 +82,18 @@ def commitment_of(unconfirmed: UnconfirmedCommitment) -> CommitmentFeeRequest:
     """The CPFP request, without mempool state and earlier attempts."""
     channel = unconfirmed.record.channel
     assert unconfirmed.anchor is not None, "only an anchor lets the wallet pay"
+    own = unconfirmed.balance
+    known_sat = (channel.local_msat + sum(htlc.amount_msat for htlc in channel.offered.values())) // SAT
     return CommitmentFeeRequest(
         outpoint=unconfirmed.anchor.outpoint,
         weight=weight(unconfirmed.tx),
         fee_sat=unconfirmed.fee_sat,
         is_ours=_is_ours(channel),
-        balance_sat=(channel.local_msat + sum(htlc.amount_msat for htlc in channel.offered.values())) // SAT,
+        balance_sat=max(known_sat, own.sat if own else 0),  # after a data loss, only the output tells
         stakes=unconfirmed.stakes,
+        is_truc=unconfirmed.is_truc,
+        anchor_sat=unconfirmed.anchor.sat,
+        own_output=None if own is None else CandidateUtxo(own.outpoint, own.sat, own.output_script),
     )
 
 
@@ -90,6 +105,7 @@ def htlc_of(claim: ClaimableOutput) -> HtlcFeeRequest:
         deadline_height=claim.deadline_height,
         weight=input_weight(claim) + HTLC_OUTPUT_WEIGHT,
         locktime=claim.locktime,
+        is_truc=claim.version == TRUC_VERSION,
     )
 
 
@@ -132,6 +148,8 @@ def bump_cost_sat(record: ChannelRecord, feerate_per_kw: int) -> int:
         cost_sat = max(
             0, fee_sat(feerate_per_kw, weight(unconfirmed.tx) + CHILD_WEIGHT) - unconfirmed.fee_sat
         )
+        if unconfirmed.balance is not None and unconfirmed.balance.sat > cost_sat:
+            return 0
         htlcs = channel.local_view.untrimmed_count if _is_ours(channel) else 0
     else:
         htlcs = sum(claim.pays is not None for claim in claims(channel, record.keys))

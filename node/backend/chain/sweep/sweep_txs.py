@@ -150,6 +150,10 @@ class SweepTxTracker:
         self._bids[outpoint] = sweep
         self._offered.setdefault(outpoint, (sweep.feerate_per_kw, 0))
 
+    def forget(self, outpoint: Outpoint) -> None:
+        """Our spend of this output is not in the mempool, or no longer."""
+        self._bids.pop(outpoint, None)
+
     async def entry(self, name: bytes) -> MempoolEntry | None:
         """The mempool entry. None also if the lookup fails: bitcoind then judges our replacement."""
         try:

@@ -418,7 +418,7 @@ class Sweeper:
         try:
             await bidding
         except Refused as error:
-            if claim.signer is ClaimKey.FUNDING:
+            if claim.signer in (ClaimKey.FUNDING, ClaimKey.NONE):
                 log.warning("not_pushed", txid=claim.txid[::-1].hex(), error=str(error))
             else:
                 log.warning("not_claimed", what=claim.what, sat=claim.sat, error=str(error))

@@ -44,7 +44,6 @@ from node.errors import Refused
 from node.runtime import logs
 from node.wallet.planner import caps
 from node.wallet.planner.model import (
-    CHILD_WEIGHT,
     BumpObstacle,
     FeePlan,
     FeeRequest,
@@ -149,6 +148,8 @@ class WalletFeeBumper:
         for stuck in demand.stuck:
             assert stuck.anchor is not None, "the others were left out"
             await self._tried(stuck.anchor, self._readmit(stuck, stuck.anchor, demand))
+        # nothing tells us when another's child replaces ours at a shared anchor, or is itself replaced
+        self.is_incomplete |= any(each.is_truc and each.stakes for each in demand.stuck)
         await self._plan_and_send(demand)
         if self._short and await self._readmit_for_change(demand):
             dues = await self._sweeps.refresh([(due.record, due.claim) for due in demand.dues])
@@ -201,7 +202,9 @@ class WalletFeeBumper:
             return
         request, wished = commitment_of(stuck), self._sweeps.min_feerate(stuck.record)
         market = cpfp_estimate_per_kw(stuck.deadline_height, demand.height, demand.estimates)
-        cap_sat = max(caps.commitment_cap_sat(request), fee_sat(wished, request.weight + CHILD_WEIGHT))
+        cap_sat = max(
+            caps.commitment_cap_sat(request), fee_sat(wished, request.weight + request.child_weight)
+        )
         script = partial(self._health.script_for, anchor.outpoint, can_wait=True)
         await self._evicted.readmit(
             funding.txid, script, max(market, wished), channel.funding_sat if wished >= market else cap_sat
@@ -272,7 +275,11 @@ class WalletFeeBumper:
             claimed = bump.requests[0].outpoint
             channel_id = targets[claimed].record.channel.channel_id
             real = (each.outpoint for each in bump.selection.inputs if each.outpoint[0] not in names)
-            return [BumpInput(each, claimed, channel_id, demand.height) for each in real]
+            return [
+                BumpInput(each, claimed, channel_id, demand.height)
+                for each in real
+                if not bump.is_self_funded
+            ]
 
         known.set([*relayed, *(each for bump in planned.bumps for each in inputs_of(bump))])
         for bump in planned.bumps:
@@ -310,13 +317,18 @@ class WalletFeeBumper:
             failures.note(bump, (), situation)
             return
         old = {coin.utxo.outpoint for each in bump.replaces for coin in each.inputs}
-        new = [each for each in bump.selection.inputs if each.outpoint not in old]
+        new = [each for each in bump.selection.inputs if each.outpoint not in old and not bump.is_self_funded]
         htlcs = [each.outpoint for each in bump.htlcs if each.pending is None and len(bump.htlcs) > 1]
         gone = await self.coins.missing([*(each.outpoint for each in new), *htlcs])
         self.coins.exclude(gone.difference(htlcs))
         failures.blocked |= gone.intersection(htlcs)
         if not gone:
-            failures.note(bump, {each.outpoint[0] for each in new if each.ancestor_weight}, situation)
+            avoided = {each.outpoint[0] for each in new if each.ancestor_weight}
+            if (
+                bump.is_truc and bump.commitment and not bump.commitment.pending
+            ):  # package RBF has its own limits
+                avoided |= {each.txid for each in bump.replaces}
+            failures.note(bump, avoided, situation)
 
     def _sending(
         self,
@@ -327,9 +339,11 @@ class WalletFeeBumper:
         found = [targets[each.outpoint] for each in bump.requests]
         if isinstance(stuck := found[0], UnconfirmedCommitment):
             assert stuck.anchor is not None, "the others were left out"
-            send = self._send_release if bump.is_release else self._send_child
+            send = self._release_for_child if bump.is_release else self._send_child
             return stuck.anchor, send(stuck, stuck.anchor, bump, demand)
         dues = [each for each in found if isinstance(each, SweepableOutput)]
+        if bump.is_release:
+            return dues[0].claim, self._release_for_htlcs(dues[0].claim, bump, demand)
         return dues[0].claim, self._send_htlcs(dues, bump, demand)
 
     async def _signed(
@@ -342,9 +356,9 @@ class WalletFeeBumper:
         tx, known = parse(bare), {each.outpoint: each for each in bump.selection.inputs}
         claimed = {claim.outpoint for claim in claims}
         inputs = [known[each.outpoint] for each in tx.inputs if each.outpoint not in claimed]
-        change_sat = sum(each.sat for each in tx.outputs[len(bump.htlcs) :])
+        change_sat = sum(each.sat for each in tx.outputs[0 if bump.is_release else len(bump.htlcs) :])
         caps.check(bump, inputs, change_sat, demand.height, demand.estimates)
-        return await self.coins.sign(bare, claims, inputs)
+        return bare if bump.is_self_funded else await self.coins.sign(bare, claims, inputs)
 
     async def _send_htlcs(
         self, dues: Sequence[SweepableOutput], bump: PlannedBump, demand: WalletFeeDemand
@@ -368,11 +382,14 @@ class WalletFeeBumper:
         record, chosen = stuck.record, bump.selection
         if not await self._is_unconfirmed(record.channel, demand.height):
             return None
-        inputs, change = added(chosen, await self._health.script_for(anchor.outpoint, can_wait=True))
-        inputs.append(TxIn(*anchor.outpoint, REPLACEABLE_SEQUENCE))
-        bare = Transaction(VERSION, tuple(inputs), tuple(change), 0).serialize()
+        can_wait = not (bump.is_self_funded and stuck.stakes)
+        inputs, change = added(chosen, await self._health.script_for(anchor.outpoint, can_wait=can_wait))
+        inputs.append(TxIn(*anchor.outpoint, RELEASE_SEQUENCE if stuck.is_truc else REPLACEABLE_SEQUENCE))
+        bare = Transaction(anchor.version, tuple(inputs), tuple(change), 0).serialize()
         complete = await self._signed(bare, [anchor], bump, demand)
         child = signed(record.channel, record.keys, anchor, complete, len(inputs) - 1)
+        if bump.is_self_funded and stuck.balance is not None:
+            child = signed(record.channel, record.keys, stuck.balance, child, 0)
         if not await self._may_broadcast(stuck):
             return None
         try:
@@ -384,6 +401,7 @@ class WalletFeeBumper:
         self._children[anchor.outpoint] = frozenset(each.outpoint for each in inputs)
         self._sweeps.offered(anchor.outpoint, chosen.feerate_per_kw)  # a rejected child is no attempt
         self._sweeps.adopt(anchor.outpoint, SweepTx(txid(child), chosen.feerate_per_kw))
+        self._sweeps.obstacles.pop(anchor.outpoint, None)
         log.info(
             "pushed",
             channel=record.channel.channel_id.hex(),
@@ -401,7 +419,7 @@ class WalletFeeBumper:
             with disputes_as_rejections():
                 await self._client.submit_package([commitment, child])
 
-    async def _send_release(
+    async def _release_for_child(
         self,
         stuck: UnconfirmedCommitment,
         anchor: ClaimableOutput,
@@ -410,9 +428,7 @@ class WalletFeeBumper:
     ) -> bytes | None:
         if not await self._is_unconfirmed(stuck.record.channel, demand.height):
             return None
-        inputs, change = added(bump.selection, await self._health.script_for(anchor.outpoint, can_wait=True))
-        marked = tuple(replace(each, sequence=RELEASE_SEQUENCE) for each in inputs)
-        tx = await self._signed(Transaction(VERSION, marked, tuple(change), 0).serialize(), [], bump, demand)
+        tx = await self._signed_release(anchor, bump, demand)
         if not await self._may_broadcast(stuck):
             return None
         try:
@@ -421,6 +437,25 @@ class WalletFeeBumper:
         except BitcoindRpcError as error:
             if error.code == MISSING_INPUTS:  # no child would help, so nothing is replaced for one
                 raise
+        return await self._send_release(tx, bump)
+
+    async def _release_for_htlcs(
+        self, claim: ClaimableOutput, bump: PlannedBump, demand: WalletFeeDemand
+    ) -> bytes:
+        tx = await self._signed_release(claim, bump, demand)
+        await self._journal.stored()  # with the inputs of the fee bumps
+        return await self._send_release(tx, bump)
+
+    async def _signed_release(
+        self, claim: ClaimableOutput, bump: PlannedBump, demand: WalletFeeDemand
+    ) -> bytes:
+        inputs, change = added(bump.selection, await self._health.script_for(claim.outpoint, can_wait=True))
+        marked = tuple(replace(each, sequence=RELEASE_SEQUENCE) for each in inputs)
+        return await self._signed(
+            Transaction(VERSION, marked, tuple(change), 0).serialize(), [], bump, demand
+        )
+
+    async def _send_release(self, tx: bytes, bump: PlannedBump) -> bytes:
         with disputes_as_rejections():
             await self._client.send_raw_transaction(tx, is_child=True)
         log.info("utxo_released", txid=txid(tx)[::-1].hex(), fee_sat=bump.selection.fee_sat)

@@ -23,7 +23,6 @@ from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
 from node.bitcoin.block import ChainTransaction
-from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxIn, TxOut, parse
 from node.channel.onchain import fee_inputs
 from node.channel.onchain.claims import ClaimableOutput
@@ -216,6 +215,14 @@ class FeeUtxoSource:
             if is_usable(output.script) and self._is_spendable(outpoint, output.script)
         ]
 
+    async def is_ours(self, tx: bytes) -> bool:
+        """Whether it spends a UTXO of a wallet that answers."""
+        for wallet in self._signers:
+            with suppress(Refused):
+                if (await wallet.wallet_details([tx], self._wallets.network))[0].our_inputs:
+                    return True
+        return False
+
     async def withdrawals(
         self, mempool: MempoolCache, is_needed: Callable[[Outpoint], bool]
     ) -> dict[bytes, list[CandidateUtxo]]:
@@ -258,7 +265,7 @@ class FeeUtxoSource:
         self, tx: bytes, claims: Sequence[ClaimableOutput], inputs: Sequence[CandidateUtxo]
     ) -> bytes:
         """Sign the wallets' inputs. Raises Refused."""
-        previous = {claim.outpoint: UnspentOutput(claim.sat, p2wsh(claim.script), 0) for claim in claims}
+        previous = {claim.outpoint: UnspentOutput(claim.sat, claim.output_script, 0) for claim in claims}
         previous |= {each.outpoint: UnspentOutput(each.sat, each.script, 0) for each in inputs}
         builtin, ours = self._wallets.builtin, {each.outpoint for each in inputs}
         # bitcoind's first: its nested inputs change the txid, which the built-in wallet has to know

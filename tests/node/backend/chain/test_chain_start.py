@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from backend_bench import Bench
+from backend_bench import Bench, ask
 from core_double import LOADING, NO_KEYS, NO_WALLET, WHICH_WALLET, CoreDouble
 
 from lnsim.process.waiting import wait_until
@@ -12,10 +12,13 @@ from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.backend.chain.chain_start import BitcoindStartupCheck
 from node.backend.health import readiness_problems
 from node.backend.store.identity import CHAIN_HASHES
-from node.errors import Misconfigured
+from node.errors import Misconfigured, Refused
+from node.runtime.config.features import FeaturesConfig
 from node.runtime.config.model import BackendConfig, BitcoindConfig
 from node.standalone import chain_client
+from node.wire import bolt1
 
+ZERO_FEE = FeaturesConfig(zero_fee_commitments=True)
 PATIENCE_S = 10.0  # only a failing test waits for so long
 
 
@@ -187,3 +190,42 @@ async def test_wrong_credentials_are_refused(core, status):
         Misconfigured, match=rf"HTTP {status}.*bitcoind\.user and bitcoind\.password, or .*cookie"
     ):
         await on(core).run()
+
+
+def core_28(core):
+    core.changes["getnetworkinfo"] = lambda info: info | {"version": 280_100}
+
+
+async def test_zero_fee_commitments_with_bitcoin_core_28_are_a_startup_error(core):
+    core_28(core)
+    await on(core).run()
+    with pytest.raises(
+        Misconfigured, match=r"zero_fee_commitments: bitcoind is Bitcoin Core 28, .* Core 29 or later"
+    ):
+        await on(core, features=ZERO_FEE).run()
+
+
+async def test_a_node_with_channels_starts_on_bitcoin_core_28_with_an_alarm_and_opens_no_more(core, tmp_path):
+    bench = await Bench(tmp_path / "node", core, features=ZERO_FEE).start()
+    await bench.connect(alice := bench.peer("alice"), bench.frontend())
+    await bench.open_from(alice)
+    core_28(core)
+    await bench.drop()
+    await bench.start()
+    await bench.connect(alice, bench.frontend())
+    await bench.settle()
+    (alarm,) = (each for each in await ask(bench, "alarms") if "Core 28" in each["text"])
+    assert (alarm["urgent"], "the 1 that exist cannot be force-closed" in alarm["text"]) == (True, True)
+    with pytest.raises(Refused, match="channel_type: bitcoind is Bitcoin Core 28"):
+        await ask(
+            bench, "open", node_id=alice.node_id.hex(), funding_sat=10**6, channel_type="zero_fee_commitments"
+        )
+    alice.open(bench.backend.node_id)
+    await bench.settle()
+    assert [b"Bitcoin Core 28" in each.data for each in alice.heard if isinstance(each, bolt1.Error)] == [
+        True
+    ]
+    del core.changes["getnetworkinfo"]
+    await bench.backend.chain.look()
+    assert not [each for each in await ask(bench, "alarms") if "Core 28" in each["text"]]
+    await bench.drop()

@@ -7,11 +7,11 @@ nobody has an output without an owner, a cheater keeps nothing, and an HTLC that
 from itertools import product
 
 import pytest
-from channel_pair import ANCHORS, STATIC
+from channel_pair import ANCHORS, STATIC, ZERO_FEE
 from claim_checks import CLOSED_AT, WALLET, Life, Seen, accepted
 from msgspec.structs import replace
 
-from node.bitcoin.scripts import anchor, p2wsh
+from node.bitcoin.scripts import PAY_TO_ANCHOR, anchor, p2wsh
 from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid
 from node.channel import effects as fx
 from node.channel import events as ev
@@ -23,7 +23,10 @@ MAX_STEPS = 40  # an HTLC that comes and goes takes 12 messages
 def owned(seen: Seen, tx: bytes) -> set[int]:
     """The outputs that are somebody's: all but the anchors."""
     channel = seen.channel
-    anchors = {p2wsh(anchor(party.funding_pubkey)) for party in (channel.local, channel.remote)}
+    anchors = {
+        PAY_TO_ANCHOR,
+        *(p2wsh(anchor(party.funding_pubkey)) for party in (channel.local, channel.remote)),
+    }
     return {index for index, output in enumerate(parse(tx).outputs) if output.script not in anchors}
 
 
@@ -47,7 +50,7 @@ def _with_output(tx: Transaction) -> bytes:
 
 
 # bolt5.general.resolve, bolt5.theirs.either
-@pytest.mark.parametrize("kind", [ANCHORS, STATIC], ids=["anchors", "static_remotekey"])
+@pytest.mark.parametrize("kind", [ANCHORS, STATIC, ZERO_FEE], ids=["anchors", "static_remotekey", "zero_fee"])
 @pytest.mark.parametrize("offerer", ["alice", "bob"])
 @pytest.mark.parametrize("outcome", ["open", "fulfilled", "failed"])
 def test_whatever_ends_a_channel_everybody_gets_what_is_theirs(engine, kind, offerer, outcome) -> None:

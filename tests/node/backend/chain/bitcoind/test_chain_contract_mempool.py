@@ -1,7 +1,7 @@
 """The chain contract: relay policy, RBF and packages.
 
 The embedded chain accepts only what each of Bitcoin Core 28 to 31 accepts. Where they differ, a test names the
-versions that refuse.
+versions that refuse. The exception is ephemeral dust, which it accepts as Core 29 and later do.
 """
 
 from contextlib import nullcontext
@@ -10,6 +10,7 @@ import pytest
 from contract_kit import ANYONES, ELSEWHERE, NO_SUCH_HASH, Tx, Utxo, confirmed, mempool, refused, send, spend
 from ledgers import sat
 
+from node.bitcoin.scripts import PAY_TO_ANCHOR
 from node.bitcoin.transaction import TxOut
 
 ANCHOR = [TxOut(330, ANYONES)]
@@ -281,3 +282,74 @@ def test_a_full_mempool_takes_a_parent_only_with_a_child_that_pays(ledger, coins
         assert package(ledger, parent, spend(parent[0], coins[1], fee=9_000)) == ("success", [None, None])
     finally:
         ledger.fill_mempool(0)
+
+
+# Zero-fee commitments
+
+
+def zero_fee(ledger, coin, anchor_sat=0, **more):
+    if ledger.version is not None and ledger.version < 29:
+        pytest.skip("ephemeral dust needs Bitcoin Core 29")
+    return spend(coin, **{"fee": 0, "version": 3, "first": [TxOut(anchor_sat, PAY_TO_ANCHOR)]} | more)
+
+
+def test_ephemeral_dust_needs_a_parent_without_a_fee_and_a_child_that_spends_it(ledger, coins):
+    with refused(-26, "dust, tx with dust output must be 0-fee"):
+        send(ledger, zero_fee(ledger, coins[0], 239, fee=1_000))
+    with refused(-26, "^dust$"):
+        send(ledger, zero_fee(ledger, coins[0], first=[TxOut(0, PAY_TO_ANCHOR), TxOut(329, ANYONES)]))
+    parent = zero_fee(ledger, coins[0], 239)
+    with refused(-26, "min relay fee not met"):
+        send(ledger, parent)
+    message, (_, of_child) = package(ledger, parent, spend(parent[1], version=3))
+    assert (message, of_child.split(",")[0]) == ("unspent-dust", "missing-ephemeral-spends")
+    assert package(ledger, parent, spend(parent[0], coins[1], version=3)) == ("success", [None, None])
+    with refused(-26, "missing-ephemeral-spends"):
+        send(ledger, spend(parent[1], version=3, fee=9_000))
+
+
+def test_an_anchor_at_the_dust_limit_need_not_be_spent_and_its_child_evicts_the_sibling(ledger, coins):
+    parent = zero_fee(ledger, coins[0], 240)
+    assert package(ledger, parent, spend(parent[1], version=3, fee=5_000))[0] == "success"
+    with refused(-26, "insufficient fee"):
+        send(ledger, spend(parent[0], coins[1], version=3, fee=5_000))
+    child = send(ledger, spend(parent[0], coins[1], version=3, fee=9_000))
+    assert mempool(ledger) == {parent.txid, child.txid}
+
+
+def test_a_truc_child_is_small_and_has_no_other_unconfirmed_parent(ledger, coins):
+    parent, other = zero_fee(ledger, coins[0]), send(ledger, spend(coins[2], version=3))
+    for child in (
+        spend(parent[0], coins[1], version=3, fee=9_000, first=ANCHOR * 21),
+        spend(parent[0], other[0], version=3),
+        spend(parent[0], coins[1], version=2),
+    ):
+        assert package(ledger, parent, child)[0] != "success"
+    largest = spend(parent[0], coins[1], version=3, fee=9_000, first=ANCHOR * 20)
+    assert (package(ledger, parent, largest)[0], 957 < largest.vsize <= 1_000) == ("success", True)
+
+
+def test_a_commitment_stays_without_its_child_and_takes_another(ledger, coins):
+    """Replacement cycling: the child is replaced by its other input."""
+    parent = zero_fee(ledger, coins[0])
+    assert package(ledger, parent, spend(parent[0], coins[1], version=3))[0] == "success"
+    other = send(ledger, spend(coins[1], fee=5_000))
+    assert mempool(ledger) == {parent.txid, other.txid}
+    send(ledger, spend(parent[0], coins[2], version=3))
+
+
+def test_a_zero_fee_package_replaces_another_if_it_pays_for_both_of_its_transactions(ledger, coins):
+    theirs, ours = zero_fee(ledger, coins[0], to=ELSEWHERE), zero_fee(ledger, coins[0])
+    assert package(ledger, theirs, spend(theirs[0], coins[1], version=3, fee=4_000))[0] == "success"
+    message, _ = package(ledger, ours, spend(ours[0], coins[2], version=3, fee=4_010))
+    assert message.startswith("package RBF failed: insufficient anti-DoS fees")
+    child = spend(ours[0], coins[2], version=3, fee=4_300)
+    assert package(ledger, ours, child)[0] == "success"
+    assert mempool(ledger) == {ours.txid, child.txid}
+
+
+def test_a_package_replaces_nothing_with_two_descendants_before_31(ledger, coins):
+    descend(ledger, coins[0], 3)
+    ours = zero_fee(ledger, coins[0])
+    message, _ = package(ledger, ours, spend(ours[0], coins[1], version=3, fee=9_000))
+    assert message.startswith("package RBF failed" if refuses(ledger, before=31) else "success")
