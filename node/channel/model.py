@@ -274,6 +274,14 @@ class SpliceAttempt(Struct, frozen=True, kw_only=True):
         return self.funding is not None and bool(self.funding.remote_commits)
 
 
+class AbortedSplice(Struct, frozen=True):
+    """A splice that was given up after our commitment_signed. The peer keeps that signature until it revokes."""
+
+    commitment_number: int
+    txid: bytes
+    local_sat: int  # our contribution
+
+
 class SignatureBatch(Struct, frozen=True):
     """The commitment_signed messages received since start_batch."""
 
@@ -293,6 +301,7 @@ class Splicing(Struct, frozen=True, kw_only=True):
     inactive: tuple[Funding, ...] = ()  # no longer signed for, but watched until no reorg can revive them
     attempt: SpliceAttempt | None = None
     contribution: Contribution = Contribution()  # ours to the newest candidate, for the peer's RBF
+    aborted: tuple[AbortedSplice, ...] = ()  # for the peer's present commitment number
     batch: SignatureBatch | None = None
     lock_sent: bytes = b""  # txids of the last splice_locked for a candidate
     lock_received: bytes = b""

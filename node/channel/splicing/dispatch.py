@@ -109,6 +109,10 @@ def settle(before: Channel, after: Channel, effects: Effects, keys: ChannelKeys)
         published = rebroadcast_commitment(chosen, keys) if is_switched and chosen.spent is None else ()
         stored = (StoreChannel(),) if chosen is not ended else ()
         after, effects = chosen, (*stored, *effects, *dropped, *published)
+    if (aborted := after.splicing.aborted) and aborted[
+        0
+    ].commitment_number < after.funded.remote_commit.number:
+        after = replace(after, splicing=replace(after.splicing, aborted=()))  # revoked now
     if after.splicing is before.splicing:
         return after, effects
     if after.splicing == NEVER_SPLICED:  # back on the fast path, as after an abort

@@ -107,6 +107,8 @@ def _begin(
     """Begin to construct the transaction, now that both contributions are known."""
     if isinstance(message, bolt2.SpliceInit | bolt2.SpliceAck):
         remote_sat, remote_pubkey = message.funding_contribution_satoshis, message.funding_pubkey
+    elif not ch.splicing.candidates:
+        raise NegotiationFailed("the splice to replace was double-spent")
     else:
         remote_sat = message.funding_output_contribution or 0
         remote_pubkey = ch.splicing.candidates[-1].remote_pubkey
@@ -145,8 +147,7 @@ def receive_construction(
     sends = () if reply is None else (SendMessage(reply),)
     if tx is None:
         return _with_attempt(ch, replace(attempt, construction=state)), sends
-    if any(each.txid == tx.txid for each in requests.replaced(ch)):
-        raise NegotiationFailed("the replacement is the same transaction")
+    requests.check_transaction(ch, tx)
     after, effects = signatures.begin(ch, replace(attempt, construction=None), tx, keys)
     return after, (StoreChannel(), *sends, *effects)
 

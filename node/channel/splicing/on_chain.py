@@ -78,7 +78,9 @@ def _double_spent(ch: Channel, funding: Funding, keys: ChannelKeys) -> tuple[Cha
     splicing = ch.splicing
     if funding.info.txid == splicing.disowned_txid:  # the peer has dropped it already
         candidates = tuple(each for each in splicing.candidates if each.outpoint != funding.outpoint)
-        ch = replace(ch, splicing=replace(splicing, candidates=candidates, disowned_txid=b""))
+        ch = replace(
+            ch, splicing=replace(splicing, candidates=candidates, disowned_txid=b"", lock_received=b"")
+        )
     if ch.phase in ENDED or funding.outpoint not in _lineage(ch):
         return ch, (StoreChannel(),)
     after, effects = force_close(ch, keys, "the locked splice was double-spent")

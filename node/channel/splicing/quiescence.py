@@ -14,7 +14,7 @@ from node.channel.effects import (
 )
 from node.channel.failing import warn
 from node.channel.interactive.model import abort_message
-from node.channel.model import UPDATING, Channel, Quiescence, UpdateState
+from node.channel.model import UPDATING, AbortedSplice, Channel, Quiescence, UpdateState
 from node.wire import bolt2
 
 
@@ -92,7 +92,11 @@ def drop_attempt(ch: Channel, reason: str) -> tuple[Channel, Effects]:
     effects: list[Effect] = [StoreChannel(), SpliceAborted(reason)]
     if attempt.contribution.inputs:
         effects.append(ReleaseContribution(attempt.signing.tx.txid if attempt.signing else b""))
-    after, replies = answer(replace(ch, splicing=replace(ch.splicing, attempt=None)), reason)
+    aborted = ch.splicing.aborted
+    if attempt.is_committed and attempt.signing is not None:
+        signed = AbortedSplice(ch.funded.remote_commit.number, attempt.signing.tx.txid, attempt.amount_sat)
+        aborted += () if signed in aborted else (signed,)
+    after, replies = answer(replace(ch, splicing=replace(ch.splicing, attempt=None, aborted=aborted)), reason)
     return after, (*effects, *replies)
 
 

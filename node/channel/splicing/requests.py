@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from node.bitcoin.fees import script_dust_sat
-from node.bitcoin.scripts import is_standard_output
+from node.bitcoin.scripts import is_p2wsh, is_standard_output
 from node.channel import fundings, views
 from node.channel.events import StartSplice
 from node.channel.feerates import is_fee_excessive
@@ -33,6 +33,7 @@ MAX_CANDIDATES = MAX_BATCH_SIZE - 1
 MAX_PEER_CANDIDATES = 15  # so that the peer cannot use up our replacements
 MAX_SLOW_CANDIDATES = 10  # BOLT 2, tx_init_rbf: further ones must pay enough to confirm soon
 MAX_UNCONFIRMED_FUNDINGS = 5  # in a row, on a zero-conf channel: a force close must get all of them mined
+MAX_ABORTED = 64  # splices given up after commitment_signed, between two updates of the channel
 MAX_LOCKTIME_BLOCKS = 144  # above our height, which may lag
 RESERVE_SHARE = 100  # of the capacity
 
@@ -93,12 +94,27 @@ def check_proposal(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcceptanc
         raise NegotiationFailed(f"locktime {attempt.locktime} is far above the height {ch.height}")
 
 
+def check_transaction(ch: Channel, tx: SharedTransaction) -> None:
+    """Raise NegotiationFailed if the peer could count a part of this transaction twice."""
+    name, local_sat = tx.txid, tx.parameters.local_sat
+    if any(each.txid == name for each in replaced(ch)):
+        raise NegotiationFailed("the replacement is the same transaction")
+    # With our splice-out presented as its own, the peer would still hold a valid commitment that charges it to us.
+    if any(each.txid == name and each.local_sat != local_sat for each in ch.splicing.aborted):
+        raise NegotiationFailed("this transaction was negotiated before, with other contributions")
+    # It may be the funding of another channel of ours, whose equal splice-out the peer merges with this one.
+    if tx.local_outputs and any(is_p2wsh(each.spent.script) for each in tx.remote_inputs):
+        raise NegotiationFailed("a splice with outputs of ours cannot have P2WSH inputs of the peer")
+
+
 def _state_objection(ch: Channel, *, is_rbf: bool) -> str:
     splicing = ch.splicing
     if ch.phase not in UPDATING or not (ch.ready.sent and ch.ready.received):
         return f"the channel is {ch.phase.value}"
     if not ch.has_live_funding:
         return "the channel's funding output is spent, or not deep enough"
+    if len(splicing.aborted) >= MAX_ABORTED:
+        return f"{MAX_ABORTED} splices were aborted since the channel's last update; make a payment first"
     if is_rbf:
         return _rbf_objection(ch)
     if ch.closing is not None:  # bolt2.splice_init.shutdown

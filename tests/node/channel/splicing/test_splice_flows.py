@@ -111,6 +111,7 @@ def test_a_disconnection_with_one_commitment_signed():  # bolt2.channel_reestabl
     pair.bounce()
     assert [said(pair, end) for end in pair.ends] == [["TxAbort"]] * 2
     assert pair.alice.told(fx.ReleaseContribution) == [fx.ReleaseContribution(pair.alice.reply.value)]
+    pair.pay(pair.alice)
     assert [end.channel.splicing for end in pair.ends] == [NEVER_SPLICED] * 2
     pair.assert_healthy()
 

@@ -5,6 +5,7 @@ from channel_pair import HEIGHT, ONION, funding_tx
 from msgspec.structs import replace
 from splice_pair import ADDRESS, SPLICING, SplicePair
 
+from node.bitcoin.transaction import txid
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import NEVER_SPLICED, ChannelLifecycle
@@ -19,8 +20,8 @@ def assert_aborted(pair, end, words):
     assert words in end.sent(bolt2.TxAbort)[0].data.decode()
     assert not end.sent(bolt2.TxSignatures)
     assert not end.told(fx.DisconnectPeer)
-    assert end.channel.splicing is NEVER_SPLICED
     pair.pay(pair.alice, seed=9)
+    assert end.channel.splicing is NEVER_SPLICED
     pair.assert_healthy()
 
 
@@ -169,7 +170,7 @@ def test_a_peer_that_leaves_does_not_keep_our_utxos():
     assert pair.alice.channel.needs_splice_messages
     pair.mine(blocks=1)
     assert pair.alice.told(fx.ReleaseContribution) == [fx.ReleaseContribution(pair.alice.reply.value)]
-    assert pair.alice.channel.splicing is NEVER_SPLICED
+    assert not pair.alice.channel.needs_splice_messages
 
 
 @pytest.mark.parametrize("kind", [bolt2.Stfu, bolt2.TxAddInput])
@@ -263,15 +264,44 @@ def test_an_htlc_that_only_the_present_funding_can_pay_fails_the_channel():
     assert "cannot afford" in pair.alice.channel.failure
 
 
-def test_the_peer_changes_its_funding_key():
+def test_the_peer_repeats_our_aborted_splice_out_as_its_own():
+    """It holds our signature of a commitment on that transaction, in which we pay for the output."""
+    pair = SplicePair()
+    alice = pair.alice
+    pair.start(alice, -100_000)
+    pair.until(alice, bolt2.CommitmentSigned)
+    proposal, ours = alice.sent(bolt2.SpliceInit)[0], alice.sent(bolt2.TxAddInput | bolt2.TxAddOutput)
+    channel_id = proposal.channel_id
+    alice.get(bolt2.TxAbort(channel_id, b""))
+    alice.restart()
+    pair.bounce()
+    stfu = bolt2.Stfu(channel_id, 1)
+    for message in (stfu, replace(proposal, funding_pubkey=alice.channel.remote.funding_pubkey), *ours):
+        alice.get(message)
+    alice.get(bolt2.TxComplete(channel_id))
+    assert b"negotiated before" in alice.sent(bolt2.TxAbort)[-1].data
+    assert len(alice.sent(bolt2.CommitmentSigned)) == 1
+
+
+def test_we_may_repeat_our_own_aborted_splice():
     pair = SplicePair()
     pair.start(pair.alice, -100_000)
-    pair.until(pair.bob, bolt2.SpliceAck)
-    key = pair.bob.node_id
-    pair.alter(pair.bob, funding_pubkey=key)
-    pair.deliver(pair.bob)
-    funding = pair.alice.channel.splicing.attempt.funding
-    assert funding.remote_pubkey == key != pair.alice.channel.remote.funding_pubkey
+    pair.until(pair.alice, bolt2.CommitmentSigned)
+    pair.bounce()
+    (aborted,) = pair.alice.channel.splicing.aborted
+    assert txid(pair.splice(pair.alice, -100_000)) == aborted.txid
+
+
+def test_the_peer_adds_another_channels_funding_to_our_splice_out():
+    """With equal splice-outs of two channels in one transaction, one output would pass for both."""
+    pair = SplicePair()
+    pair.start(pair.alice, -100_000)
+    pair.until(pair.alice, bolt2.TxAddInput)
+    channel_id, other = pair.alice.channel.channel_id, funding_tx(ADDRESS, 500_000)
+    pair.alice.get(bolt2.TxAddInput(channel_id, 1, other, 0, 0))
+    for _ in range(3):
+        pair.alice.get(bolt2.TxComplete(channel_id))
+    assert "P2WSH inputs" in pair.alice.reply.error
 
 
 STRAY = [
