@@ -14,7 +14,10 @@ def bitcoind_version() -> int:
     """Of the real one; 0 where there is none."""
     if (path := find("bitcoind")) is None:
         return 0
-    said = subprocess.run([path, "--version"], capture_output=True, text=True, check=True).stdout
+    # else it rewrites settings.json in the user's data directory, and fails where two do so at once
+    said = subprocess.run(
+        [path, "-nosettings", "--version"], capture_output=True, text=True, check=True
+    ).stdout
     return int(re.search(r" v(\d+)", said)[1])
 
 

@@ -194,6 +194,9 @@ async def test_open_after_funding(pair, opener, step):
     await pair.chain.mine(friend.confirmations, node, friend)
     if step is not None:
         await pair.strike()
+    if pair.fault == "kill_them" and step is not None and "AnnouncementSignatures" in step.names:
+        # LND may restart with its graph a block behind, and then holds signatures until the next block
+        await pair.chain.mine(1, node, friend)
     pair.usable[txid] = opener
     await pair.agree()
     await pair.end_calls()
