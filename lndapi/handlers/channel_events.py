@@ -112,6 +112,12 @@ def _changes(before: ChannelSnapshot, view: ChannelDetails) -> Iterator[Update]:
     now = _seen(view)
     if now.stage is ChannelStage.UNFUNDED:
         return
+    if before.stage is now.stage is ChannelStage.OPEN and before.point != now.point:
+        # LND has no splices, and its clients know a channel by its funding outpoint
+        if before.is_active:
+            yield Update(type=Update.INACTIVE_CHANNEL, inactive_channel=stages.point_of(before.point))
+        yield Update(type=Update.OPEN_CHANNEL, open_channel=shown(view))
+        before = before._replace(is_active=False)
     point, passed = stages.point_of(now.point), range(before.stage + 1, now.stage + 1)
     if ChannelStage.PENDING_OPEN in passed:
         pending = ln.PendingUpdate(txid=point.funding_txid_bytes, output_index=point.output_index)

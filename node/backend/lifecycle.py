@@ -76,6 +76,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(timers={BEAT: node.messenger.sweep}),
         LifecycleHooks(offers.load, offers.restored, timers={BEAT: offers.sweep}),
         LifecycleHooks(node.openings.external.load, timers={TICK: node.openings.sweep}),
+        LifecycleHooks(timers={TICK: node.splicer.sweep}),
         LifecycleHooks(recovery.peer_storage.load, timers={TICK: recovery.peer_storage.sweep}),
         LifecycleHooks(
             recovery.backups.load, recovery.backups.restored, timers={TICK: recovery.backups.sweep}

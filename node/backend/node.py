@@ -9,6 +9,7 @@ from node.backend.books.books import Accounting
 from node.backend.books.idempotency import IdempotencyKeys
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.splicer import Splicer
 from node.backend.chain.wallet import reserve
 from node.backend.chain.wallet.choice import WalletSelector, note_new_seed
 from node.backend.chain.wallet.interface import OnChainWallet
@@ -141,6 +142,7 @@ class Node:
         self.openings = ChannelOpener(
             runtime, journal, channels, self._features, config.channels, self.chain_hash, depth, self.chain
         )
+        self.splicer = Splicer(runtime, channels, self.openings, self.chain)
 
     def _build_graph(self) -> None:
         runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config
@@ -257,6 +259,7 @@ class Node:
             self.books.events,
             self.switchboard,
             self.openings,
+            self.splicer,
             self.announcer,
             self.htlcs,
             self.receiving,

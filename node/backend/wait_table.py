@@ -211,7 +211,7 @@ class WaitKind(Enum):
         deadline=_NEXT_BLOCK,
         action="Broadcast it again. Payments go on.",
         alarm=_HALF_A_DAY,
-        remedy="ask the operator of {peer} to replace {txid} at a higher feerate",
+        remedy="`lnnode splice {id} --bump` raises its feerate by RBF",
     )
     SPLICE_LOCKED = WaitRule(
         subject="channel",

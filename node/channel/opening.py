@@ -207,9 +207,12 @@ def _our_party(
 ) -> PartyParams:
     params = terms.params
     commits = params.commit_to_shutdown_script and terms.features.upfront_shutdown_script
+    in_flight_msat = params.max_htlc_value_in_flight_msat
+    if not terms.features.splice:  # the limit is for good, and a splice may raise the capacity
+        in_flight_msat = min(in_flight_msat, funding_sat * SAT)
     return PartyParams(
         dust_limit_sat=params.dust_limit_sat,
-        max_htlc_value_in_flight_msat=min(params.max_htlc_value_in_flight_msat, funding_sat * SAT),
+        max_htlc_value_in_flight_msat=in_flight_msat,
         channel_reserve_sat=reserve_sat,
         htlc_minimum_msat=params.htlc_minimum_msat,
         to_self_delay=params.to_self_delay,

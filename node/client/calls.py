@@ -58,6 +58,8 @@ class Calls(Declared):
     disconnect = returning(type(None))(Declared.disconnect)
     channels = returning(list[r.Channel])(Declared.channels)
     open = returning(r.Opened)(Declared.open)
+    splice = returning(r.Spliced)(Declared.splice)
+    bumpsplice = returning(r.Spliced)(Declared.bumpsplice)
     close = returning(r.Closing)(Declared.close)
     forceclose = returning(r.Closing)(Declared.forceclose)
     invoice = returning(r.NewInvoice)(Declared.invoice)

@@ -138,6 +138,18 @@ class PendingSplice(Struct, frozen=True):
     state: str
 
 
+class Spliced(Struct, frozen=True):
+    """A splice transaction that was broadcast."""
+
+    channel_id: str
+    txid: str
+    output_index: int
+    capacity_sat: int
+    amount_sat: int
+    fee_sat: int
+    feerate_per_kw: int
+
+
 class _LaterChannelFields(Struct, frozen=True, kw_only=True):
     """By keyword, so that `ChannelEvent` can add required fields."""
 

@@ -30,6 +30,7 @@ from node.wire.bolt7 import ChannelUpdate
 from node.wire.codec import encode
 
 CHANNEL_UPDATE = ChannelUpdate.number.to_bytes(2, "big")
+START_BATCH, BATCH_SIZE_FIELD, MAX_BATCHED_MESSAGES = (127).to_bytes(2, "big"), slice(34, 36), 20
 PEER_STORAGE = PeerStorage.number.to_bytes(2, "big")
 WRITE_HIGH_BYTES = 256 * 1024
 STRANGERS_WRITE_HIGH_BYTES = 64 * 1024  # memory that a stranger who does not read can hold, plus one slice
@@ -53,6 +54,7 @@ class PeerConnection(asyncio.Protocol):
     __slots__ = (
         "_acts",
         "_allowance",
+        "_batch",
         "_frontend",
         "_holds",
         "_out",
@@ -89,6 +91,7 @@ class PeerConnection(asyncio.Protocol):
     ) -> None:
         self._frontend = frontend
         self.number = frontend.next_number()
+        self._batch: list[bytes] | None = None  # a start_batch, and the messages that have followed it
         self.dial = dial
         self.address = address
         self.since_s = frontend.runtime.monotonic()
@@ -341,6 +344,16 @@ class PeerConnection(asyncio.Protocol):
         self.release(PauseReason.GOSSIP)
         if self._socket is not None:
             self._socket.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
+
+    def relay(self, raw: bytes) -> None:
+        """Queue a message of the backend. BOLT 2: no gossip or ping may come between those of a batch."""
+        if self._batch is None and raw[:2] != START_BATCH:
+            self.send([raw])
+            return
+        batch = self._batch = [*(self._batch or ()), raw]
+        if len(batch) > min(int.from_bytes(batch[0][BATCH_SIZE_FIELD], "big"), MAX_BATCHED_MESSAGES):
+            self._batch = None
+            self.send(batch)
 
     def send(self, raws: list[bytes]) -> None:
         """Queue messages. Those of one event loop iteration go out in one write."""

@@ -236,7 +236,7 @@ class BackendLink(asyncio.Protocol):
                 return
             if connection.receive_window.receive(sequence):
                 self._unacked_bytes += len(raw)
-                connection.send([raw])
+                connection.relay(raw)
                 self._take_over(connection)
         elif kind == frames.ONION:
             number, raw = frames.split_onion(body)

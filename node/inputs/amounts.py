@@ -60,6 +60,13 @@ def parse_sat(text: str, field: str) -> int:
     return sat
 
 
+def parse_signed_sat(text: str, field: str) -> int:
+    """Whole satoshis, after an optional + or -. Raises Invalid."""
+    written = text.strip()
+    sat = parse_sat(written[1:] if written.startswith(("+", "-")) else written, field)
+    return -sat if written.startswith("-") else sat
+
+
 def parse_field(text: str, field: str) -> int | None:
     """The value of a field whose name ends in its unit, `_sat` or `_msat`; None for any other. Raises Invalid."""
     match re.split(r"[._]", re.sub(r"(\[\d+\])+$", "", field))[-1]:

@@ -22,6 +22,7 @@ from node.operations import (
     seed,
     settings,
     signing,
+    splicing,
     stress,
     upgrade,
     wallet,
@@ -41,6 +42,7 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 def register(app: typer.Typer) -> None:
     launch.register(app)
     daily.register(app)
+    splicing.register(app)
     offers.register(app)
     history.register(app)
     wallet.register(app)

@@ -22,6 +22,7 @@ MESSAGES = {
     "funding_changed": "A splice is locked, or the chain has chosen another funding for a closed channel.",
     "splice_aborted": "A splice was given up before we signed it.",
     "splice_signed": "We have signed a splice, so it may confirm.",
+    "lsp_not_spliced": "A client's channel could not be grown by a splice; one is opened unless that is pending.",
     "forged_spend": "A bitcoind reported an unconfirmed close that we never signed; it is ignored.",
     "block_unreadable": "A block could not be read from bitcoind and will be retried.",
     "call_failed": "A call of LND's API failed with an internal error.",

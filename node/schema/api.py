@@ -20,6 +20,7 @@ from node.schema.payments import PaymentCalls
 from node.schema.peers import PeerCalls
 from node.schema.routes import RouteCalls
 from node.schema.signing import SigningCalls
+from node.schema.splicing import SplicingCalls
 from node.schema.status import StatusCalls
 from node.schema.transactions import TransactionCalls
 from node.schema.wallet import WalletCalls
@@ -31,6 +32,7 @@ class Calls(
     PeerCalls,
     ChannelCalls,
     OpeningCalls,
+    SplicingCalls,
     ClosingCalls,
     InvoiceCalls,
     PaymentCalls,

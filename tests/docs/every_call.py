@@ -12,6 +12,7 @@ from crash_world import World
 from incoming_payments import AMOUNT_MSAT, PREIMAGE, pay
 from ledgers import EmbeddedLedger
 from road import Road
+from splice_town import in_a_splice_town
 from strangers import Strangers
 from world_line import on_a_line
 
@@ -41,6 +42,7 @@ LIKE = {
     "openmany": "open",
     "fundpsbt": "open",
     "splitreserve": "rbf",
+    "bumpsplice": "splice",
 }
 
 
@@ -130,6 +132,16 @@ def offer_responses() -> dict[str, object]:
     return found
 
 
+def splice_responses() -> dict[str, object]:
+    found = {}
+
+    async def story(town) -> None:
+        found["splice"] = await town.splice(town.alice, 100_000)
+
+    in_a_splice_town(story)
+    return found
+
+
 async def lsp_responses(road: Road) -> dict[str, object]:
     """From a wallet and its LSP."""
     world = World(
@@ -171,6 +183,7 @@ async def responses(road: Road) -> dict[str, object]:
         | await lsp_responses(road)
         | await settings_responses(road)
         | await asyncio.to_thread(offer_responses)
+        | await asyncio.to_thread(splice_responses)
     )
 
     async def ask(name: str, **arguments):

@@ -40,6 +40,10 @@ class Citizen:
 
     async def start(self, store: Store | None = None, *, accept_older: bool = False) -> None:
         """On its SQLite database, or on one that was opened elsewhere."""
+        await self.start_backend(store, accept_older=accept_older)
+        await self.start_frontend(self.program, self.runtime, self.name, self.address)
+
+    async def start_backend(self, store: Store | None = None, *, accept_older: bool = False) -> None:
         use, link = self.program, f"unix:/{self.name}/link"
         self.runtime = runtime = self.town.world.process(self.name)
         if store is None:
@@ -65,9 +69,11 @@ class Citizen:
         self.backend = use.Backend(
             runtime, config, client, store, release(), hints, accept_older=accept_older
         )
-        door = use.FrontendConfig(id=self.name, listen=self.address, backend=link, reconnect_s=0.1)
-        frontend = use.Frontend(runtime, door, self.name, release())
         await runtime.process.spawn(self.backend.start(), "start")
+
+    async def start_frontend(self, use, runtime: WorldRuntime, name: str, address: str) -> None:
+        door = use.FrontendConfig(id=name, listen=address, backend=f"unix:/{self.name}/link", reconnect_s=0.1)
+        frontend = use.Frontend(runtime, door, name, release())
         await runtime.process.spawn(frontend.start(), "start frontend")
         async with asyncio.timeout(WAIT_S):
             await frontend.listening.wait()

@@ -22,6 +22,7 @@ from node.backend.api.handlers.payments import PaymentHandlers
 from node.backend.api.handlers.peers import PeerHandlers
 from node.backend.api.handlers.routes import RouteHandlers
 from node.backend.api.handlers.signing import SigningHandlers
+from node.backend.api.handlers.splicing import SplicingHandlers
 from node.backend.api.handlers.status import StatusHandlers
 from node.backend.api.handlers.transactions import TransactionHandlers
 from node.backend.api.handlers.wallet import WalletHandlers
@@ -49,6 +50,7 @@ SUBJECTS: tuple[type[Handlers], ...] = (
     PeerHandlers,
     RouteHandlers,
     SigningHandlers,
+    SplicingHandlers,
     StatusHandlers,
     TransactionHandlers,
     WalletHandlers,

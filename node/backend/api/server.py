@@ -20,14 +20,14 @@ from node.backend.api.chunked import encode_json
 from node.backend.api.commands import READS, Commands
 from node.backend.api.wait_alarms import start_alarm
 from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, Refused
-from node.inputs.amounts import parse_field
+from node.inputs.amounts import parse_field, parse_signed_sat
 from node.runtime import logs
 from node.runtime.http.body import read_body
 from node.runtime.release import release
 from node.schema import openapi
 from node.schema.api import CALLS, calls_with
 from node.schema.call import Permission
-from node.schema.limits import MAX_MSAT
+from node.schema.limits import MAX_MSAT, SignedSat
 
 # With the server's 64 connections, this allows 64 guesses a second.
 WRONG_PASSWORD_S = 1.0
@@ -194,12 +194,18 @@ def _checked(signature: inspect.Signature, arguments: dict[str, Any]) -> dict[st
     """Arguments of the types that the call declares. Raises Refused naming the one that is not."""
     checked = {}
     for name, given in arguments.items():
-        value = _with_amounts(name, given)
+        declared = signature.parameters[name].annotation
+        is_signed = declared is SignedSat
+        value = (
+            parse_signed_sat(given, name)
+            if is_signed and isinstance(given, str)
+            else _with_amounts(name, given)
+        )
         try:
-            checked[name] = msgspec.convert(value, signature.parameters[name].annotation, strict=True)
+            checked[name] = msgspec.convert(value, declared, strict=True)
         except msgspec.ValidationError as error:
             raise Invalid(f"{name}: {error}") from error
-        if isinstance(value, int | float) and not 0 <= value <= MAX_MSAT:
+        if isinstance(value, int | float) and not is_signed and not 0 <= value <= MAX_MSAT:
             raise Invalid(f"{name}: {value} is out of range; use 0 to {MAX_MSAT}")
     return checked
 

@@ -5,6 +5,7 @@ only our own page may add; other sites would have to ask us first, and we don't 
 """
 
 from importlib import resources
+from typing import Any
 
 from starlette.applications import Starlette
 from starlette.requests import Request
@@ -14,9 +15,11 @@ from starlette.types import Receive, Scope, Send
 
 from node.backend.api.commands import READS, Commands
 from node.backend.api.server import ApiServer
+from node.errors import ErrorCode, Refused
 from node.runtime.config.web import WebConfig
 
 CONTROLS = frozenset({"drain", "undrain", "createoffer", "disableoffer"})
+SPLICES = frozenset({"splice", "bumpsplice"})
 HEADER, HEADER_VALUE = b"x-asked-by", b"page"
 FILES = {"": "text/html", "page.css": "text/css", "page.js": "text/javascript"}
 HEADERS = {
@@ -28,10 +31,27 @@ HEADERS = {
 }
 
 
+class _PageCommands(Commands):
+    """The dashboard's password must not be enough to take funds from the node, or to burn them as fees."""
+
+    def __init__(self, commands: Commands) -> None:
+        self._commands = commands
+
+    async def call(self, name: str, /, **arguments: Any) -> Any:
+        for field in ("address", "feerate_per_kw", "max_fee_sat") if name in SPLICES else ():
+            if arguments.get(field):
+                raise Refused(
+                    f"{field}: the dashboard cannot set it; use `lnnode splice`",
+                    error_code=ErrorCode.FORBIDDEN,
+                )
+        return await self._commands.call(name, **arguments)
+
+
 class WebPage:
     def __init__(self, commands: Commands, web: WebConfig) -> None:
         self._web = web
-        self._api = ApiServer(commands, web.password, calls=READS | CONTROLS if web.controls else READS)
+        calls = READS.union(CONTROLS if web.controls else (), SPLICES if web.splices else ())
+        self._api = ApiServer(_PageCommands(commands), web.password, calls=calls)
         self._calls = self._api.application
 
     @property
@@ -53,4 +73,4 @@ class WebPage:
         return Response(text, headers=HEADERS, media_type=FILES[name])
 
     async def _settings(self, request: Request) -> Response:
-        return JSONResponse({"controls": self._web.controls})
+        return JSONResponse({"controls": self._web.controls, "splices": self._web.splices})

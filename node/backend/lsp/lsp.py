@@ -3,6 +3,7 @@
 from node.backend.books.events import EventBus
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.splicer import Splicer
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.channels.openings import ChannelOpener
 from node.backend.graph.announcer import Announcer
@@ -44,6 +45,7 @@ class Lsp:
         events: EventBus,
         switchboard: Switchboard,
         openings: ChannelOpener,
+        splicer: Splicer,
         announcer: Announcer,
         htlcs: HtlcSwitch,
         receiving: PaymentReceiver,
@@ -56,7 +58,7 @@ class Lsp:
         settings, session_of = config.lsp, switchboard.session_of
         orders = self.orders = LspOrderBook(runtime, journal, channels, events, settings)
         supply = self._supply = OrderChannelOpener(
-            runtime, client, channels, openings, orders, chain, settings
+            runtime, client, channels, openings, splicer, orders, chain, settings
         )
         self.jit = JitChannels(runtime, switchboard, htlcs, announcer, orders, supply, chain, settings)
         self._prepaid = PrepaidChannels(runtime, session_of, htlcs, receiving, orders, supply, settings)

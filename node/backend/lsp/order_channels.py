@@ -7,9 +7,10 @@ from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.splicer import Splicer, SpliceRequest
 from node.backend.chain.wallet.fundings import NOT_FUNDED
 from node.backend.channels.batch import FundingBatch, FundingRequests, FundingTxOptions
-from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.channels.openings import ChannelOpener, ChannelOverrides, OpenTimedOut
 from node.backend.link.session import Session
 from node.backend.lsp.orders import LspOrderBook
@@ -17,6 +18,7 @@ from node.backend.relay.channel_htlcs import INTERNAL
 from node.backend.wait_table import SALE_OPEN_S, WaitKind
 from node.channel import events as ev
 from node.channel.feerates import for_close
+from node.channel.fundings import current
 from node.channel.model import ENDED, Channel, ChannelLifecycle
 from node.errors import Refused
 from node.payment.lsps.order import ChannelOrder, ChannelOrderState
@@ -45,6 +47,7 @@ class OrderChannelOpener:
         client: ChainClient,
         channels: ChannelRegistry,
         openings: ChannelOpener,
+        splicer: Splicer,
         orders: LspOrderBook,
         chain: ChainService,
         config: LspConfig,
@@ -54,6 +57,7 @@ class OrderChannelOpener:
         self.config = config
         self._channels = channels
         self._openings = openings
+        self._splicer = splicer
         self._orders = orders
         self._chain = chain
         self._funding: set[int] = set()  # orders whose funding is being made, signed or broadcast
@@ -134,11 +138,69 @@ class OrderChannelOpener:
             )
         await chain.publisher.tried(record.channel.funded.funding.txid)
 
+    async def grow(
+        self, order: ChannelOrder, sat: int, objection: Callable[[], str], *, announce: bool
+    ) -> bool:
+        """Fill the order by a splice into a channel of its client. Returns False if one must be opened."""
+        if self.is_splicing(order):
+            return True
+        able = (r for r in self._channels.of_peer(order.node_id) if _can_grow(r.channel, announce=announce))
+        record = max(able, key=lambda each: each.channel.funding_sat, default=None)
+        if record is not None and self.config.grow_by_splice:
+            limit_sat = max_funding_fee_sat(order.fee_msat or 0, self.config.chain_fee_percent)
+            async with self._chain.precedence.sale():
+                order = await self._splice(order, record, sat, limit_sat, objection)
+            await self._look(order)
+        if order.splice is not None and not self.is_splicing(order) and self._orders.splice(order) is None:
+            order = self._orders.put(replace(order, splice=None))
+        return order.splice is not None
+
+    async def _splice(
+        self,
+        order: ChannelOrder,
+        record: ChannelRecord,
+        sat: int,
+        limit_sat: int | None,
+        objection: Callable[[], str],
+    ) -> ChannelOrder:
+        def begin() -> str:
+            """The order is stored with the splice's first message, so that no restart fills it twice."""
+            if self._chain.sweeper.open.lacking_sat:
+                return "force closes need the wallet's UTXOs for their fees"
+            if not (why := objection()):
+                self._orders.put(
+                    replace(order, splice=(record.channel.channel_id, current(record.channel).index + 1))
+                )
+            return why
+
+        try:
+            await self._splicer.splice(
+                record, SpliceRequest(sat), FundingTxOptions(max_fee_sat=limit_sat), begin
+            )
+        except Refused as error:
+            log.warning("lsp_not_spliced", order=order.order_id, peer=order.node_id.hex(), error=str(error))
+        return self._orders.current(order)
+
+    def is_splicing(self, order: ChannelOrder) -> bool:
+        """Whether the order's splice has begun, and its client may still complete it."""
+        record = None if order.splice is None else self._channels.by_id.get(order.splice[0])
+        return (
+            record is not None
+            and record.channel.splicing.attempt is not None
+            and record.channel.phase not in ENDED
+        )
+
+    def abort_splice(self, order: ChannelOrder) -> None:
+        if order.splice is not None and self.is_splicing(order):
+            self._channels.apply_all(
+                [self._channels.by_id[order.splice[0]]], ev.AbandonSplice("its order has expired")
+            )
+
     async def _look(self, order: ChannelOrder) -> None:
         """Check whether the funding is published. A restart or timeout can lose a broadcast's answer."""
-        if (record := self._orders.channel(order)) is None:
+        if (found := self._orders.funding(order)) is None:
             return
-        self._look_s[order.alias], funding = math.inf, record.channel.funded.funding
+        self._look_s[order.alias], funding = math.inf, found[1].info
         try:
             is_published = funding.height or await self._client.mempool_entry(funding.txid) is not None
         except Refused as error:
@@ -184,3 +246,8 @@ class OrderChannelOpener:
                 self._channels.apply_all(
                     [record], ev.StartMutualClose(INTERNAL, chain.shutdown_script, feerates)
                 )
+
+
+def _can_grow(channel: Channel, *, announce: bool) -> bool:
+    is_idle = not channel.is_paused and not channel.splicing.candidates
+    return channel.is_usable and channel.features.splice and channel.announce is announce and is_idle

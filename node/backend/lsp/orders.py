@@ -12,7 +12,9 @@ from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import LSP_ORDERS, LspOrderRow
-from node.payment.lsps.order import ChannelOrder, ChannelOrderState
+from node.channel.fundings import current, fundings
+from node.channel.model import Funding
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState, PrepaidOrderTerms
 from node.payment.lsps.rpc import LspsErrorCode, LspsRefused
 from node.runtime import logs
 from node.runtime.config.lsp import LspConfig
@@ -113,18 +115,41 @@ class LspOrderBook:
                 return record
         return None
 
+    def splice(self, order: ChannelOrder) -> tuple[ChannelRecord, Funding] | None:
+        """The fully signed splice that fills the order, and its channel."""
+        if order.splice is None or not isinstance(order.terms, PrepaidOrderTerms):
+            return None
+        record, sat = self._channels.by_id.get(order.splice[0]), int(order.terms.asked.lsp_balance_sat)
+        if record is None:
+            return None
+        found = (
+            each
+            for each in fundings(record.channel)
+            if each.index == order.splice[1]
+            and each.splice
+            and each.splice.tx
+            and each.splice.shared.parameters.local_sat == sat
+        )
+        funding = max(found, key=lambda each: (each.info.height, each.info.first_height), default=None)
+        return None if funding is None else (record, funding)
+
+    def funding(self, order: ChannelOrder) -> tuple[ChannelRecord, Funding] | None:
+        """The channel that was opened or grown for the order, and the funding that did so."""
+        record = self.channel(order)
+        return self.splice(order) if record is None else (record, current(record.channel))
+
     def current(self, order: ChannelOrder) -> ChannelOrder:
         """The order's current state. Whether it was opened is read from the channel, so none opens twice."""
         order = self._by_alias.get(order.alias, order)
-        if order.channel_id is not None or (record := self.channel(order)) is None:
+        if order.channel_id is not None or (found := self.funding(order)) is None:
             return order
-        channel, funding = record.channel, record.channel.funded.funding
+        record, funding = found
         opened = replace(
             order,
             state=ChannelOrderState.OPENED,
-            channel_id=channel.channel_id,
-            funding_outpoint=outpoint_text((funding.txid, funding.output_index)),
-            capacity_sat=channel.funding_sat,
+            channel_id=record.channel.channel_id,
+            funding_outpoint=outpoint_text(funding.outpoint),
+            capacity_sat=funding.sat,
             opened_s=self._runtime.now(),
         )
         return self.put(opened)

@@ -12,7 +12,8 @@ from node.backend.lsp.orders import LspOrderBook
 from node.backend.payments.receiving import PaymentReceiver, Sale
 from node.backend.relay.htlcs import HtlcSwitch
 from node.channel.deadlines import CONFIRMATION_BLOCKS
-from node.channel.model import STEADY, Channel
+from node.channel.fundings import on_funding
+from node.channel.model import STEADY
 from node.errors import ErrorCode, Refused
 from node.payment.lsps.order import ChannelOrder, ChannelOrderState, PrepaidOrderTerms
 from node.runtime import logs
@@ -114,10 +115,10 @@ class PrepaidChannels:
         """Fails an order whose funding is overdue, or whose channel is gone before that was published."""
         if not order.awaits_broadcast:
             return False
-        record = self._orders.channel(order)
-        if record is not None and record.channel.phase in STEADY:
+        found = self._orders.funding(order)
+        if found is not None and found[0].channel.phase in STEADY:
             is_overdue = self._runtime.now() >= order.opened_s + self.config.valid_s
-            if not (is_overdue and await self._supply.is_missing(record.channel)):
+            if not (is_overdue and await self._supply.is_missing(on_funding(found[0].channel, found[1]))):
                 return False
             if not (order := self._orders.current(order)).awaits_broadcast:
                 return False
@@ -126,6 +127,7 @@ class PrepaidChannels:
 
     async def _open(self, order: ChannelOrder) -> None:
         if self._runtime.now() >= order.expires_s:
+            self._supply.abort_splice(order)
             self._orders.fail(order, "the client did not connect in time", self._htlcs.height)
             return
         session, asked = self._session_of(order.node_id), _terms(order).asked
@@ -134,9 +136,17 @@ class PrepaidChannels:
         choices = ChannelOverrides(allows_zero_conf=True, max_to_self_delay=self.config.max_to_self_delay)
         objection, announce = partial(self._objection, order), asked.announce_channel
         capacity_sat, fee_msat = int(asked.lsp_balance_sat), order.fee_msat or 0
+        if await self._supply.grow(order, capacity_sat, objection, announce=announce):
+            return
         try:
             await self._supply.open(
-                order, session, capacity_sat, choices, objection, fee_msat=fee_msat, announce=announce
+                self._orders.current(order),
+                session,
+                capacity_sat,
+                choices,
+                lambda _: objection(),
+                fee_msat=fee_msat,
+                announce=announce,
             )
         except Refused as error:
             log.warning("lsp_not_opened", order=order.order_id, peer=order.node_id.hex(), error=str(error))
@@ -146,7 +156,7 @@ class PrepaidChannels:
             ):  # else it is tried again
                 self._orders.fail(order, str(error), self._htlcs.height)
 
-    def _objection(self, order: ChannelOrder, _: Channel) -> str:
+    def _objection(self, order: ChannelOrder) -> str:
         row = self._receiving.held().get(_terms(order).payment_hash)
         if row is None or row.is_in_doubt or row.state.stranded_msat:
             return "the payment is gone"

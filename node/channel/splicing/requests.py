@@ -40,13 +40,20 @@ RESERVE_SHARE = 100  # of the capacity
 
 def check_start(ch: Channel, event: StartSplice, policy: ChannelAcceptanceLimits) -> None:
     """Raise Refused if this splice cannot begin now."""
+    check_state(ch, is_rbf=event.is_rbf)
+    if reason := own_objection(ch, attempt_of(event), policy):
+        raise Refused(reason)
+
+
+def check_state(ch: Channel, *, is_rbf: bool) -> None:
+    """Raise Refused if no splice can begin now, whatever its amount."""
     if ch.link is not PeerConnectivity.ONLINE:
         raise Refused(f"the channel is {ch.link.value}; try again once the peer is connected")
     if not (ch.features.splice and ch.features.quiesce):
         raise Refused("splicing is not negotiated with this peer")  # bolt2.stfu.our_feature
     if ch.quiescence is not None or ch.splicing.attempt is not None:  # bolt2.splice_init.our_turn
         raise Refused("another splice of this channel is being negotiated; try again in a minute")
-    if reason := own_objection(ch, attempt_of(event), policy):
+    if reason := _state_objection(ch, is_rbf=is_rbf):
         raise Refused(reason)
 
 

@@ -50,6 +50,8 @@ class ChannelOrder(Struct, frozen=True, kw_only=True):
     failed_height: int = 0
     is_published: bool = False  # its funding was seen in the mempool or in a block: nothing is charged before
     opening_hash: bytes = b""  # LSPS2: of the payment for which its channel was opened
+    # LSPS1: the channel that is grown in place of opening one, and the position of that splice among its fundings
+    splice: tuple[ChannelId, int] | None = None
 
     @property
     def order_id(self) -> str:

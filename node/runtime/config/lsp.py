@@ -46,6 +46,12 @@ class LspConfig(ConfigSection, frozen=True):
     max_unpaid_channels: Annotated[
         int, about("Maximum JIT channels whose fee is unpaid. One that is never paid counts for a day.", ge=1)
     ] = 10
+    grow_by_splice: Annotated[
+        bool,
+        about(
+            "Fill an LSPS1 order by a splice into the client's channel, if it has one that can be spliced."
+        ),
+    ] = True
     hold_s: Annotated[
         float,
         about(

@@ -17,6 +17,12 @@ class WebConfig(ConfigSection, frozen=True):
             "Allow the dashboard to drain frontends, and to create and disable offers. Otherwise it is read-only."
         ),
     ] = False
+    splices: Annotated[
+        bool,
+        about(
+            "Allow the dashboard to splice funds between the wallet and channels, but to no other address."
+        ),
+    ] = False
 
 
 def check_web(web: WebConfig, network: str, source: str) -> None:

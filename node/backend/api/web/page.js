@@ -144,7 +144,7 @@ function place(parent, cards) {
   while (parent.children.length > cards.length) parent.lastChild.remove();
 }
 
-let controls = false;
+let controls = false, maySplice = false;
 const gone = new Map();  // frontends that ended, for a while
 
 async function showCluster() {
@@ -322,18 +322,63 @@ function outputs(close) {
   return [{ what: "nothing to sweep", sat: 0, state: close.depth ? `${close.depth} confirmations` : "unconfirmed" }];
 }
 
+const pendingSplice = (each) => each.splices.findLast((splice) => splice.state !== "conflicted");
+
+function spliceNote(each) {
+  const splice = pendingSplice(each);
+  if (!splice) return "";
+  const progress = splice.depth ? `${splice.depth} confirmation${splice.depth > 1 ? "s" : ""}` : splice.state;
+  return element("small", { title: splice.txid }, `splicing to ${count.format(splice.capacity_sat)} sat, ${progress}`);
+}
+
+async function spliceChannel(each) {
+  const box = $("splice"), form = box.querySelector("form");
+  $("splice-title").textContent = `Splice ${channelName(each)}`;
+  form.reset();
+  box.returnValue = "no";
+  box.showModal();
+  await new Promise((closed) => box.addEventListener("close", closed, { once: true }));
+  const sign = { in: 1, out: -1 }[box.returnValue];
+  if (sign) await ask("splice", { channel_id: each.channel_id, amount_sat: sign * form.elements.sat.valueAsNumber });
+}
+
+async function bumpSplice(each) {
+  if (await question(`Pay a higher fee for the splice of ${channelName(each)}?`)) await ask("bumpsplice", { channel_id: each.channel_id });
+}
+
+function spliceButton(each) {
+  const splice = pendingSplice(each);
+  if (!each.usable || (splice && splice.state !== "unconfirmed")) return "";
+  const onclick = async () => {
+    $("splice-error").hidden = true;
+    try {
+      await (splice ? bumpSplice : spliceChannel)(each);
+      await showChannels();
+    } catch (error) {
+      $("splice-error").textContent = error.message;
+      $("splice-error").hidden = false;
+    }
+  };
+  return element("button", { type: "button", onclick }, splice ? "Bump fee" : "Splice");
+}
+
+let shownChannels = "";
+
 async function showChannels() {
   const [channels, { closes }, peers] = await Promise.all([ask("channels"), ask("closes", { mempool: true }), ask("peers")]);
   aliases = new Map(peers.map((each) => [each.node_id, each.alias]));
   channels.sort((a, b) => b.capacity_sat - a.capacity_sat);
   $("channel-count").textContent = channels.length > MOST_CHANNELS ? `${count.format(channels.length)}, the largest ${MOST_CHANNELS}` : channels.length;
-  const head = ["channel", "peer", "state", ...BALANCE];
+  const now = JSON.stringify([channels.slice(0, MOST_CHANNELS), closes, [...aliases]]);
+  if (now === shownChannels) return;  // a button that has the focus keeps it
+  shownChannels = now;
+  const head = ["channel", "peer", "state", ...BALANCE, ...(maySplice ? [""] : [])];
   $("channels").replaceChildren(
     element("tr", {}, ...head.map((name) => element("th", BALANCE.includes(name) && name ? { class: "number" } : {}, name))),
     ...channels.slice(0, MOST_CHANNELS).map((each) => element("tr", {},
       element("td", {}, channelName(each)), element("td", { title: each.node_id }, element("bdi", {}, aliases.get(each.node_id) ?? ""), " ", element("code", { class: "soft" }, each.node_id.slice(0, 16))),
-      element("td", {}, each.state),
-      ...balances(each))));
+      element("td", {}, each.state, spliceNote(each)),
+      ...balances(each), ...(maySplice ? [element("td", {}, spliceButton(each))] : []))));
   $("closes-section").hidden = !closes.length;
   $("closes").replaceChildren(element("tr", {}, ...["channel", "output", "sat", "deadline", "state"].map((name) => element("th", {}, name))),
     ...closes.flatMap((close) => outputs(close)
@@ -411,7 +456,7 @@ async function again(work, pause) {
   }
 }
 
-controls = (await (await fetch("settings.json")).json()).controls;
+({ controls, splices: maySplice } = await (await fetch("settings.json")).json());
 again(showCluster, EVERY_MS);
 again(showNode, EVERY_MS);
 again(showChannels, CHANNELS_MS);

@@ -90,7 +90,9 @@ class AnchorReserve:
         return sum(each.output.sat for each in counted) - payable_sat(utxos, rate)
 
     @asynccontextmanager
-    async def promise(self, funding_sat: int, channels: int = 1) -> AsyncIterator[None]:
+    async def promise(
+        self, funding_sat: int, channels: int = 1, *, field: str = "funding_sat"
+    ) -> AsyncIterator[None]:
         """Set funds aside while channels are opened. Raises Refused if that cuts into the reserve."""
         async with self.spending:
             wallet_sat, kept_sat = await self.balance_sat(), self.wanted_sat(channels)
@@ -98,7 +100,7 @@ class AnchorReserve:
             if funding_sat > free_sat:
                 others = f", {self.promised_sat} go into other channels now" if self.promised_sat else ""
                 raise Refused(
-                    f"funding_sat: {funding_sat} is too much: the wallet has {wallet_sat} sat{others}, and {kept_sat} sat "
+                    f"{field}: {funding_sat} is too much: the wallet has {wallet_sat} sat{others}, and {kept_sat} sat "
                     f"are the anchor reserve; at most {max(0, free_sat)} sat, less the fee, can go into a channel"
                 )
             self.promised_sat += funding_sat

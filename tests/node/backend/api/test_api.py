@@ -121,7 +121,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "createoffer", "disableoffer", "fetchinvoice", "payoffer", "createrefund", "refunds", "disablerefund", "claimrefund",
         "startpayment", "startpart", "cancelpayment", "deletepayments", "preimages", "importpairs", "resetpairs",
         "withdrawmany", "withdrawfee", "cpfp", "broadcast", "label", "lease", "release", "accounts", "restorebackup",
-        "openpsbt", "fundpsbt", "cancelpsbt", "revoketoken",
+        "openpsbt", "fundpsbt", "cancelpsbt", "revoketoken", "splice", "bumpsplice",
         "getconfig", "setconfig",
         "rbf", "abandon", "splitreserve", "descriptors", "rescan", "migratewallet", "finishmigration",
         "sendmessage", "messages", "token", "remove", "balancers", "firewall", "renew", "rotate_ca",

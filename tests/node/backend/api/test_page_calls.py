@@ -1,4 +1,4 @@
-"""Who may ask through the page: whoever has its password, by our own page alone, and nothing that moves money."""
+"""Who may ask through the page: whoever has its password, by our own page alone, and nothing that takes money from the node."""
 
 import asyncio
 

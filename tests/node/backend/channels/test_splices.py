@@ -1,0 +1,285 @@
+"""Splices between whole nodes, with their wallets, gossip, books and backups."""
+
+import asyncio
+import shutil
+
+import pytest
+from in_process_cli import lnnode, total, wallet_sat
+from splice_town import ANNOUNCE_BLOCKS, CAPACITY_SAT, LOCK_BLOCKS, PUSH_SAT, in_a_splice_town
+from town import elapse
+
+from node.backend.api.formats import format_scid
+from node.backend.chain.splicer import QUIESCENCE_S
+from node.backend.recovery.static_backups import FILE
+from node.channel.deadlines import DOUBT_BLOCKS
+from node.errors import ErrorCode, Refused
+from node.operations.splicing import splice
+from node.payment.lsps.rpc import Json
+from node.wire import bolt2
+
+OURS_SAT = CAPACITY_SAT - PUSH_SAT
+
+
+def routable(node):
+    graph = node.backend.graph
+    return {format_scid(each) for each in graph.channels.keys() - (graph.spent.keys() - graph.splicing)}
+
+
+def test_a_splice_in_is_bumped_locked_announced_and_accounted_for():
+    async def story(town):
+        alice, bob, carol = town.alice, town.bob, town.carol
+        old, wallet_before = (await town.channel())["short_channel_id"], await wallet_sat(alice.ask)
+        first = await town.splice(alice, 700_000, key="once")
+        assert await town.splice(alice, 700_000, key="once") == first
+        await town.pay_both_ways()
+        second = await alice.ask("bumpsplice", channel_id=town.channel_id, feerate_per_kw=5_000)
+        assert second["fee_sat"] > first["fee_sat"]
+        assert town.rpc("getrawmempool") == [second["txid"]]
+        await town.restart(bob)
+        await town.pay_both_ways()
+        shown = await town.channel(bob)
+        assert [each["txid"] for each in shown["splices"]] == [first["txid"], second["txid"]]
+        assert shown["status"] == "waiting for the splice transaction to confirm"
+        await town.reconciled(alice)
+
+        await town.blocks(1)
+        assert old in routable(carol), "spent, and still used for routes"
+        await town.pay_both_ways()
+        before = await town.channel()
+        await town.blocks(LOCK_BLOCKS - 1)
+        after = await town.channel()
+        assert (after["capacity_sat"], after["splices"]) == (CAPACITY_SAT + 700_000, [])
+        assert after["local_msat"] - before["local_msat"] == 700_000_000
+        assert (after["funding_txid"], after["former_short_channel_ids"]) == (second["txid"], [old])
+        assert await wallet_sat(alice.ask) == wallet_before - 700_000 - second["fee_sat"]
+        await town.restart(bob)
+        await town.pay(carol, alice)
+        assert (await bob.ask("forwards"))[0]["out_channel"] in (old, after["short_channel_id"])
+
+        await town.blocks(ANNOUNCE_BLOCKS - LOCK_BLOCKS)
+        assert {old, after["short_channel_id"]} & routable(carol) == {after["short_channel_id"]}
+        await town.pay(alice, bob, 1_100_000_000)  # more than the old capacity
+        await town.pay(carol, alice)
+        assert await alice.ask("channeldetails", funding_outpoint=after["funding_outpoint"])
+        await town.blocks(101)  # the channel forgets its first funding
+        assert total(await town.reconciled(alice), "fee_sat", "splice") == second["fee_sat"]
+        await town.reconciled(bob)
+        assert await alice.ask("alarms") == []
+
+    in_a_splice_town(story)
+
+
+def test_the_accepter_splices_out_and_in_and_the_channel_closes():
+    async def story(town):
+        alice, bob = town.alice, town.bob
+        address, wallet_before = town.rpc("getnewaddress"), await wallet_sat(bob.ask)
+        said = await lnnode(bob.ask, splice, town.channel_id[:8], "-100k", to=address, yes=True)
+        (out,) = (await town.channel(bob))["splices"]
+        assert said.startswith(f"splice {out['txid']}\n{out['fee_sat']:,} sat of fees")
+        bumped = await bob.ask("bumpsplice", channel_id=town.channel_id)
+        await town.blocks(LOCK_BLOCKS)
+        outputs = town.rpc("getrawtransaction", bumped["txid"], True)["vout"]
+        assert [each["value"] for each in outputs if each["scriptPubKey"]["address"] == address] == [0.001]
+        assert (await town.channel(bob))["local_msat"] == (PUSH_SAT - 100_000 - bumped["fee_sat"]) * 1_000
+        await town.splice(bob, -50_000)
+        await town.blocks(LOCK_BLOCKS)
+        assert await wallet_sat(bob.ask) == wallet_before + 50_000
+        await town.splice(bob, 1_500_000)
+        await town.blocks(LOCK_BLOCKS)
+        await town.pay_both_ways()
+        await alice.ask("close", channel_id=town.channel_id)
+        await elapse(1)
+        await town.blocks(1)
+        assert total(await town.reconciled(bob), what="withdrawal") == -100_000
+        await town.reconciled(alice)
+
+    in_a_splice_town(story)
+
+
+def test_what_cannot_be_spliced_is_refused_and_holds_no_utxo():
+    async def story(town):
+        alice = town.alice
+        coins = await alice.ask("coins")
+        for amount_sat, more, why in (
+            (0, {}, "amount_sat: is 0"),
+            (10_000_000, {}, "amount_sat: 10000000 is too much"),
+            (-OURS_SAT, {}, "reserve"),
+            (-1, {}, "dust|max_fee_sat"),
+            (50_000, {"address": "bcrt1q"}, "address: only a splice-out"),
+            (-50_000, {"address": "nonsense"}, "address"),
+            (50_000, {"max_fee_sat": 10}, "max_fee_sat: the splice would cost"),
+        ):
+            with pytest.raises(Refused, match=why):
+                await town.splice(alice, amount_sat, **more)
+        with pytest.raises(Refused, match="no pending splice"):
+            await alice.ask("bumpsplice", channel_id=town.channel_id)
+        with pytest.raises(Refused, match="has no sign"):
+            await lnnode(alice.ask, splice, town.channel_id[:8], "50k", yes=True)
+        await elapse(1)
+        assert await alice.ask("coins") == coins
+        await town.splice(alice, 50_000)
+        with pytest.raises(Refused):
+            await town.splice(alice, 50_000)
+        with pytest.raises(Refused, match="too low to replace"):
+            await alice.ask("bumpsplice", channel_id=town.channel_id, feerate_per_kw=253)
+
+    in_a_splice_town(story)
+
+
+def test_payments_wait_for_a_quiescent_channel_and_a_silent_peer_has_a_minute():
+    async def story(town):
+        alice, bob, carol = town.alice, town.bob, town.carol
+        with town.deaf(alice, bolt2.SpliceInit):
+            splicing = asyncio.ensure_future(town.splice(bob, 200_000))
+            await elapse(1)
+            paying = asyncio.gather(town.pay(carol, alice), town.pay(bob, alice), town.pay(alice, carol))
+            await elapse(5)
+            assert (await town.channel(bob))["quiescent"]
+            assert not paying.done()
+        await asyncio.gather(splicing, paying)
+        assert await bob.ask("forwards", failed=True) == []
+        await town.blocks(LOCK_BLOCKS)
+
+        coins = await bob.ask("coins")
+        with town.deaf(alice, bolt2.TxAddInput), pytest.raises(Refused) as refusal:
+            async with asyncio.timeout(QUIESCENCE_S + 10):
+                await town.splice(bob, 200_000)
+        assert refusal.value.error_code is ErrorCode.REFUSED
+        await elapse(10)
+        await town.pay_both_ways()
+        assert await bob.ask("coins") == coins
+
+    in_a_splice_town(story)
+
+
+def test_a_splice_whose_signatures_are_lost_in_a_crash_is_finished():
+    async def story(town):
+        with town.deaf(town.bob, bolt2.CommitmentSigned):
+            splicing = asyncio.ensure_future(town.splice(town.alice, 300_000))
+            await elapse(1)
+            town.bob.kill()
+        with pytest.raises(Refused) as refusal:
+            await splicing
+        assert refusal.value.error_code is ErrorCode.OUTCOME_UNKNOWN
+        assert [each["state"] for each in (await town.channel())["splices"]] == ["signing"]
+        town.alice.kill()
+        await town.bob.start()
+        await town.restart(town.alice)
+        await town.blocks(LOCK_BLOCKS)
+        assert (await town.channel())["capacity_sat"] == CAPACITY_SAT + 300_000
+        await town.pay_both_ways()
+
+    in_a_splice_town(story)
+
+
+def test_a_reorg_while_we_are_down_lets_the_replaced_splice_win():
+    async def story(town):
+        first = await town.splice(town.alice, -100_000)
+        raw = town.rpc("getrawtransaction", first["txid"])
+        await town.alice.ask("bumpsplice", channel_id=town.channel_id, feerate_per_kw=5_000)
+        await town.blocks(1)
+        town.alice.kill()
+        await town.reorg(1)
+        await town.block_of(raw)
+        await town.restart(town.alice)
+        assert [each["state"] for each in (await town.channel())["splices"]] == ["confirmed", "conflicted"]
+        await town.blocks(LOCK_BLOCKS)
+        for node in (town.alice, town.bob):
+            assert (await town.channel(node))["funding_txid"] == first["txid"]
+        await town.pay_both_ways()
+        await town.reconciled(town.alice)
+        assert await town.alice.ask("alarms") == []
+
+    in_a_splice_town(story)
+
+
+@pytest.mark.parametrize("winner", ["splice", "commitment"])
+def test_a_force_close_follows_the_funding_that_confirms(winner):
+    async def story(town):
+        alice, bob = town.alice, town.bob
+        before = {node: await wallet_sat(node.ask) for node in (alice, bob)}
+        made = await town.splice(alice, 300_000, feerate_per_kw=5_000)
+        raw = town.rpc("getrawtransaction", made["txid"])
+        held = await bob.ask("invoice", amount_msat=50_000_000, hold=True)
+        alice.begin("pay", bolt11=held["bolt11"])
+        await elapse(1)
+        await alice.ask("forceclose", channel_id=town.channel_id)
+        await town.block_of(raw if winner == "splice" else (await town.channel())["close"]["tx"])
+        await bob.ask("stress")
+        for blocks in (1, 1, 1, 170, 1, 150, 1):
+            await town.blocks(blocks)
+        assert ((await town.channel())["funding_txid"] == made["txid"]) is (winner == "splice")
+        assert 0 < before[alice] + OURS_SAT - await wallet_sat(alice.ask) < 20_000
+        assert 0 < before[bob] + PUSH_SAT - await wallet_sat(bob.ask) < 5_000
+        for node in (alice, bob):
+            await town.reconciled(node)
+            assert await node.ask("alarms") == []
+
+    in_a_splice_town(story)
+
+
+@pytest.mark.parametrize("copy", ["from before", "rewritten"])
+def test_a_static_channel_backup_recovers_a_spliced_channel(copy):
+    async def story(town):
+        alice, kept = town.alice, town.world.directory / "kept"
+        shutil.copy(alice.directory / FILE, kept)
+        for node, amount_sat in ((alice, 500_000), (town.bob, -100_000)):
+            await town.splice(node, amount_sat)
+            await town.blocks(ANNOUNCE_BLOCKS)
+        shown, wallet_before = await town.channel(), await wallet_sat(alice.ask)
+        if copy == "rewritten":
+            shutil.copy(alice.directory / FILE, kept)
+        (listed,) = (await alice.ask("verifybackup", backup=kept.read_bytes().hex()))["channels"]
+        assert listed["channel_id"] == town.channel_id
+        assert (listed["funding_outpoint"] == shown["funding_outpoint"]) is (copy == "rewritten")
+        town.kill()  # Bob too, or he would return the newest backup before the old one is read
+        for path in alice.directory.iterdir():
+            if path.name != "seed":
+                path.unlink()
+        await alice.start()
+        await alice.ask("recover", source=str(kept))
+        await town.restart(alice)
+        await town.restart(town.bob)
+        await elapse(60)
+        for blocks in (DOUBT_BLOCKS, 1, 1, 1):
+            await town.blocks(blocks)
+        assert [each["state"] for each in await alice.ask("recover")] == ["done"]
+        assert 0 < wallet_before + OURS_SAT + 500_000 - await wallet_sat(alice.ask) < 5_000
+
+    in_a_splice_town(story)
+
+
+@pytest.mark.parametrize("announce", [True, False])
+def test_the_lsp_grows_a_channel_that_is_like_the_ordered_one(announce):
+    async def story(town):
+        alice, bob = town.alice, town.bob
+
+        async def ask(method, params):
+            asking = alice.backend.lsp.transport.ask(bob.backend.node_id, method, params, Json)
+            return await alice.runtime.process.spawn(asking, method)
+
+        order = await ask(
+            "lsps1.create_order",
+            {
+                "lsp_balance_sat": "500000",
+                "client_balance_sat": "0",
+                "required_channel_confirmations": 0,
+                "funding_confirms_within_blocks": 6,
+                "channel_expiry_blocks": 144,
+                "announce_channel": announce,
+            },
+        )
+        assert (await alice.ask("pay", bolt11=order["payment"]["bolt11"]["invoice"]))["status"] == "settled"
+        await town.restart(bob)
+        await town.blocks(LOCK_BLOCKS)
+        order = await ask("lsps1.get_order", {"order_id": order["order_id"]})
+        channels = await alice.ask("channels")
+        assert [each["capacity_sat"] for each in channels] == (
+            [1_500_000] if announce else [1_000_000, 500_000]
+        )
+        assert (order["order_state"], order["channel"]["funding_outpoint"]) == (
+            "COMPLETED",
+            channels[-1]["funding_outpoint"],
+        )
+
+    in_a_splice_town(story, bob={"lsp": {"lsps1": True}})
