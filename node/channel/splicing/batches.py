@@ -10,15 +10,15 @@ from node.channel.failing import ignore, warn
 from node.channel.model import Channel, SignatureBatch
 from node.channel.signing import COMMITMENT_SIGNED_TYPE, receive_commitment_signed
 from node.channel.splicing import locking
-from node.channel.splicing.requests import MAX_BATCH_SIZE
+from node.channel.splicing.requests import MAX_SIGNATURE_BATCH
 from node.crypto.derivation import ChannelKeys
 from node.errors import PeerFault
 from node.wire import bolt2
 
 
 def receive_start(ch: Channel, message: bolt2.StartBatch) -> tuple[Channel, Effects]:
-    if message.batch_size > MAX_BATCH_SIZE:  # bolt2.start_batch.large
-        return warn(ch, f"batch_size is {message.batch_size}, above {MAX_BATCH_SIZE}")
+    if message.batch_size > MAX_SIGNATURE_BATCH:  # bolt2.start_batch.large
+        return warn(ch, f"batch_size is {message.batch_size}, above {MAX_SIGNATURE_BATCH}")
     if message.batch_size <= 1:  # bolt2.start_batch.small
         return ignore(ch, f"start_batch with a batch_size of {message.batch_size}")
     if message.message_type != COMMITMENT_SIGNED_TYPE:  # bolt2.start_batch.type

@@ -28,8 +28,8 @@ from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.channel.parameters import MIN_FEERATE_PER_KW, ChannelAcceptanceLimits
 from node.errors import Refused
 
-MAX_BATCH_SIZE = 20  # BOLT 2, start_batch
-MAX_CANDIDATES = MAX_BATCH_SIZE - 1
+MAX_SIGNATURE_BATCH = 20  # BOLT 2, start_batch
+MAX_CANDIDATES = MAX_SIGNATURE_BATCH - 1
 MAX_PEER_CANDIDATES = 15  # so that the peer cannot use up our replacements
 MAX_SLOW_CANDIDATES = 10  # BOLT 2, tx_init_rbf: further ones must pay enough to confirm soon
 MAX_UNCONFIRMED_FUNDINGS = 5  # in a row, on a zero-conf channel: a force close must get all of them mined
