@@ -158,11 +158,14 @@ def for_close(ch: Channel) -> Channel:
     """
     if not ch.splicing.candidates and not ch.splicing.inactive:
         return ch
-    best = None if ch.spent is None else spent_by(ch, ch.spent.tx)
-    if best is None or not (has_commitment(ch, best) or (ch.spent is not None and ch.spent.height)):
-        usable = [each for each in fundings(ch) if has_commitment(ch, each)]
-        confirmed = [each for each in usable if each.info.height]
-        best = confirmed[-1] if confirmed else usable[0] if usable else current(ch)
+    usable = [each for each in fundings(ch) if has_commitment(ch, each)]
+    confirmed = [each for each in usable if each.info.height]
+    best = confirmed[-1] if confirmed else usable[0] if usable else current(ch)
+    if ch.spent is not None and (spent := spent_by(ch, ch.spent.tx)) is not None:
+        if not ch.spent.height and not spent.info.height and confirmed:
+            ch = replace(ch, spent=None)  # CPFP would not get it mined, behind a splice that pays little
+        elif ch.spent.height or spent in usable:
+            best = spent
     is_settled = best.outpoint == current(ch).outpoint and not ch.splicing.candidates
     return ch if is_settled else switched(ch, best)
 

@@ -154,6 +154,16 @@ def test_a_force_close_follows_the_chain(engine):
     )
 
 
+def test_a_force_close_does_not_wait_behind_an_unconfirmed_splice():
+    pair, txs = busy_pair()
+    alice, first = pair.alice, pair.alice.channel.funding.txid
+    theirs = ev.FundingSpent(published_on(pair.bob, txid(txs[0])), 0, alice.candidates[0].outpoint)
+    for event in (theirs, ev.ForceClose(1, "test"), theirs):
+        alice.do(event)
+    assert [parse(tx).inputs[0].txid for tx in alice.published("commitment")] == [first]
+    assert (alice.channel.funding.txid, alice.channel.spent) == (first, None)
+
+
 def test_a_close_that_is_reported_before_its_splice(engine):
     pair, txs = busy_pair()
     tx = pair.bob.commitments[txid(txs[0]), pair.bob.channel.local_commit.number]
