@@ -71,7 +71,7 @@ def issue_member(
     """Issue a member's certificate and key. Use the same name again to renew it."""
     place = place.expanduser()
     role = role or _role_of(place, name)
-    if role in (MemberRole.SHARED, MemberRole.TOR, MemberRole.BALANCER) or name in (
+    if role not in (MemberRole.BACKEND, MemberRole.FRONTEND) or name in (
         "authority",
         "revoked",
         "shared",

@@ -26,6 +26,7 @@ from node.runtime.config.cluster import ClusterConfig
 from node.runtime.config.default_files import config_of
 from node.runtime.config.loading import KINDS, load, load_backend
 from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
+from node.runtime.config.tower import TowerConfig
 from node.runtime.extras import install_line
 from node.runtime.files import cap_by_file_limit, raise_file_limit, share_with_group
 from node.runtime.release import release
@@ -159,6 +160,15 @@ def standalone(config: ConfigFile = None, accept_older: AcceptOlder = False) -> 
         _run(partial(_standalone, settings, accept_older))
 
 
+def run_tower(config: ConfigFile = None) -> None:
+    """Run a watchtower, for this node and for others. It has no key that can spend."""
+    config = config_of("tower", config)
+    settings = load(TowerConfig, config)
+    logs.configure(settings.log, process="tower")
+    with _fields_of(config):
+        _run(partial(_tower, settings))
+
+
 @_app.command("check-config", rich_help_panel="Setup")
 def check_config(
     kind: Annotated[str, typer.Argument(help=f"One of: {', '.join(KINDS)}.")],
@@ -218,8 +228,10 @@ def show_version() -> None:
 @cache
 def _whole_app() -> typer.Typer:
     from node import certs
+    from node.operations import towers
     from node.operations.commands import register
 
+    towers.app.command("run")(run_tower)
     _app.add_typer(certs.app, name="certs", rich_help_panel="Setup")
     register(_app)
     return _app
@@ -376,6 +388,21 @@ async def _standalone(
         await watched.aclose()
         await servers.stop()
         await node.stop()
+
+
+async def _tower(settings: TowerConfig, runtime: SystemRuntime, stop: asyncio.Event) -> None:
+    from node.tower.bitcoind import bitcoind_client
+    from node.tower.tower import Tower
+
+    client, http = bitcoind_client(settings.bitcoind)
+    tower = Tower(runtime, settings, client)
+    async with http, await _watched(settings.admin, [(tower.problems, tower.metrics)]):
+        try:
+            await tower.start()
+            _announce(ready="tower", listen=tower.addresses[0], public_listen="".join(tower.addresses[1:]))
+            await stop.wait()
+        finally:
+            await tower.stop()
 
 
 def _of_backend(node: "Backend") -> "tuple[Part, ...]":

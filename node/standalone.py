@@ -3,23 +3,21 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from pathlib import Path
 
 from node.backend.api.commands import Commands
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
-from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable
+from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.bitcoind.client import BitcoindClient
-from node.backend.chain.bitcoind.rpc import BitcoindRpc, Credentials
+from node.backend.chain.bitcoind.credentials import credentials as credentials  # noqa: PLC0414 - released here
+from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import Server
 from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.backend.store.damage import loading
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Store
-from node.errors import Misconfigured, Refused
+from node.errors import Refused
 from node.frontend.frontend import Frontend
-from node.inputs.files import decode_text
-from node.runtime.config.bitcoind import BitcoindFallbackConfig
 from node.runtime.config.model import BackendConfig, BitcoindConfig, FrontendConfig, StandaloneConfig
 from node.runtime.extras import pip_install
 from node.runtime.http.client import HttpClient
@@ -36,28 +34,6 @@ def chain_client(config: BitcoindConfig) -> tuple[ChainClient, HttpClient]:
     http = HttpClient(config.url)
     rpc = BitcoindRpc(http, credentials(config), wallet=config.wallet or None)
     return BitcoindClient(rpc), http
-
-
-def credentials(config: BitcoindConfig | BitcoindFallbackConfig, field: str = "bitcoind") -> Credentials:
-    if config.user:
-        return lambda: (config.user, config.password)
-    cookie = Path(config.cookie_file).expanduser()
-
-    def read() -> tuple[str, str]:
-        try:
-            text = decode_text(cookie.read_bytes(), f"{field}.cookie_file: {cookie}")
-        except FileNotFoundError as error:  # bitcoind writes it when it starts, and removes it when it ends
-            raise ChainUnavailable(
-                f"{field}.cookie_file: {cookie} is not there; start bitcoind, or name its .cookie"
-            ) from error
-        except OSError as error:
-            raise Misconfigured(
-                f"{field}.cookie_file: {cookie}: {error.strerror}; let our user read it, or set user and password"
-            ) from error
-        user, _, password = text.strip().partition(":")
-        return user, password
-
-    return read
 
 
 class BitcoindConnections:

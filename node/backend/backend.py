@@ -198,6 +198,7 @@ class Backend(Node):
         settled = await self._rest() if self._tasks else False
         for link in links:
             link.close()
+        await self.towers.stop(flush=settled and self.may_speak())
         if self._tasks:
             await asyncio.sleep(0)
             if settled:  # what the end of the links has changed

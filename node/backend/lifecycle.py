@@ -34,6 +34,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
     """The order protects funds. Only `channels` and `sending` have a second entry, for a step that has to wait."""
     chain, channels, htlcs, sending = node.chain, node.channels, node.htlcs, node.sending
     board, announcer, offers, recovery = node.switchboard, node.announcer, node.offers, node.recovery
+    towers = node.towers
     look, check_wallet = _spawning(node, chain.look, "look"), _spawning(node, chain.check_wallet, "wallet")
     return (
         # before the chain, which tells the wallet what we have published
@@ -82,6 +83,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
             recovery.backups.load, recovery.backups.restored, timers={TICK: recovery.backups.sweep}
         ),
         LifecycleHooks(node.past.load, timers={TICK: node.past.sweep}),
+        LifecycleHooks(towers.load, towers.restored, towers.resume, {TICK: towers.sweep, BEAT: towers.beat}),
         LifecycleHooks(node.migration.load),
         LifecycleHooks(partial(chain.fundings.load, is_older=is_restored)),
         LifecycleHooks(timers={TICK: lambda: chain.stress.sweep(chain.height)}),

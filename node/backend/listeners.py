@@ -16,6 +16,7 @@ from node.backend.peers.switchboard import Switchboard
 from node.backend.recovery.static_backups import StaticBackupWriter
 from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.store.journal import Journal
+from node.backend.towers.towers import TowerClient
 from node.channel import effects as fx
 from node.channel.model import ChannelLifecycle
 
@@ -36,6 +37,7 @@ class ChannelListener:
         wallets: WalletSelector,
         offers: Bolt12Service,
         backups: StaticBackupWriter,
+        towers: TowerClient,
     ) -> None:
         self._journal = journal
         self._channels = channels
@@ -48,6 +50,7 @@ class ChannelListener:
         self._wallets = wallets
         self._offers = offers
         self._backups = backups
+        self._towers = towers
         self.session_of = switchboard.session_of
         self.end_session = switchboard.end_session
 
@@ -105,6 +108,7 @@ class ChannelListener:
         if record.channel.channel_id not in self._channels.by_id:
             self._chain.forget(record)
             self._past.closed(record)
+            self._towers.closed(record)
             self._switchboard.left(record.node_id)
 
     def data_lost(self) -> None:

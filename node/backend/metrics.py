@@ -8,6 +8,7 @@ from prometheus_client.metrics_core import Metric
 from node.backend.api.bitcoinds import statuses
 from node.backend.api.handlers.cluster import graph_sequence, sessions
 from node.backend.api.handlers.lsp import state_of
+from node.backend.api.tower_alarms import tower_state
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.failover import STANDINGS
 from node.backend.chain.chain_health import CAUSES
@@ -31,6 +32,7 @@ def gather(node: Backend) -> Iterator[Metric]:
         return
     yield from _links(node)
     yield from _members(node)
+    yield from _towers(node)
     yield from _peers(node)
     yield from _channels(node)
     yield from _payments(node)
@@ -55,6 +57,18 @@ def _members(node: Backend) -> Iterator[Metric]:
     states = [(row, node.membership.state(row)) for row in rows]
     up: Rows = [((row.name, row.role), state != "down") for row, state in states if state != "unknown"]
     yield gauges("lnnode_member_up", "1 if the member is in touch with the leader", by, up)
+
+
+def _towers(node: Backend) -> Iterator[Metric]:
+    towers = {(key.hex(),): each for key, each in node.towers.by_key.items() if each.record.is_active}
+    up: Rows = [(key, tower_state(node, each)[0] == "ok") for key, each in towers.items()]
+    yield gauges("lnnode_watchtower_up", "1 if the tower answers and keeps up", ("tower",), up)
+    waiting: Rows = [(key, each.backlog) for key, each in towers.items()]
+    yield gauges("lnnode_watchtower_backlog", "revoked states that wait for the tower", ("tower",), waiting)
+    missed: Rows = [(key, each.record.missed) for key, each in towers.items()]
+    yield counters(
+        "lnnode_watchtower_missed", "revoked states that the tower lacks for good", ("tower",), missed
+    )
 
 
 def _links(node: Backend) -> Iterator[Metric]:

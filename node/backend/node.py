@@ -50,6 +50,8 @@ from node.backend.settings import NodeSettings
 from node.backend.store import identity
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
+from node.backend.towers.dialler import TowerDialler
+from node.backend.towers.towers import TowerClient
 from node.backend.waits.monitor import WaitMonitor
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.crypto.derivation import node_secret
@@ -282,6 +284,10 @@ class Node:
             self.chain_hash,
             self.membership.offer_backup,
         )
+        dialler, members = TowerDialler(runtime, config, seed, self.chain_hash), self.membership.towers
+        self.towers = TowerClient(
+            runtime, journal, self.store, channels, dialler, lambda: self.chain.shutdown_script, members
+        )
         self.waits = WaitMonitor(self)
 
     def _set_handlers(self) -> None:
@@ -297,7 +303,9 @@ class Node:
             self.wallets,
             self.offers,
             self.recovery.backups,
+            self.towers,
         )
+        self.migration.set_handlers(tower_payouts=self.towers.payouts)
         self.channels.set_handlers(delivery, decider=self.htlcs)
         self.channels.contributor = self.chain.contributions
         self.switchboard.set_handlers(
@@ -319,6 +327,7 @@ class Node:
         self.allowance.configure(config.allowance.per_payment_sat, config.allowance.per_day_sat)
         self.openings.configure(config.channels)
         self.lsp.configure(config)
+        self.towers.configure(config)
         self.chain.stress.configure(config.stress)
         self.recovery.backups.configure(config.channel_backup)
         self.announcer.configure(config, self.switchboard.session_of)

@@ -101,6 +101,7 @@ class CommitmentTransaction(Struct, frozen=True):
     holder_sat: int
     other_sat: int
     fee_sat: int
+    points: CommitmentKeys = CommitmentKeys(b"", b"", b"", b"")
 
 
 class _StaticCommitmentData(Struct, frozen=True):
@@ -160,6 +161,7 @@ def build_commitment(
         holder_sat=holder_sat,
         other_sat=other_sat,
         fee_sat=fee_sat,
+        points=points,
     )
 
 

@@ -127,9 +127,12 @@ def derive_revocation_public_key(
 
 
 def derive_revocation_secret(revocation_base_secret: bytes, per_commitment_secret: bytes) -> bytes:
-    basepoint = public_key(revocation_base_secret)
-    point = public_key(per_commitment_secret)
+    basepoint, point = public_key(revocation_base_secret), public_key(per_commitment_secret)
+    return revocation_secret_of(revocation_base_secret, basepoint, per_commitment_secret, point)
+
+
+def revocation_secret_of(base_secret: bytes, basepoint: bytes, secret: bytes, point: bytes) -> bytes:
+    """As `derive_revocation_secret`, and much faster, for a caller that has both points."""
     return add_secrets(
-        mul_secrets(revocation_base_secret, sha256(basepoint + point)),
-        mul_secrets(per_commitment_secret, sha256(point + basepoint)),
+        mul_secrets(base_secret, sha256(basepoint + point)), mul_secrets(secret, sha256(point + basepoint))
     )

@@ -24,6 +24,7 @@ from node.operations import (
     signing,
     splicing,
     stress,
+    towers,
     upgrade,
     wallet,
     wallet_upkeep,
@@ -62,6 +63,7 @@ def register(app: typer.Typer) -> None:
     app.command(rich_help_panel="Monitoring and maintenance")(doctor)
     upgrade.register(app)
     recovery.register(app)
+    app.add_typer(towers.app, name="tower", rich_help_panel="Cluster")
     app.add_typer(seed.app, name="seed", rich_help_panel="Setup")
     app.add_typer(database.app, name="db", rich_help_panel="Monitoring and maintenance")
     bundles = typer.Typer(no_args_is_help=True, help="Build a deployment bundle for a cloud platform.")

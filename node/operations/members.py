@@ -43,7 +43,7 @@ def register(app: typer.Typer) -> None:
 def token(
     node: CommandClient,
     role: Annotated[
-        str, typer.Option(help="What the new member is: frontend, standby, balancer or tor.")
+        str, typer.Option(help="What the new member is: frontend, standby, balancer, tower or tor.")
     ] = "frontend",
     ttl: Annotated[
         str | None,

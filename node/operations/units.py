@@ -11,10 +11,12 @@ from node.operations.templating import filled
 
 BACKEND_USER = "lnnode"
 FRONTEND_USER = "lnnode-frontend"
+TOWER_USER = "lnnode-tower"
 CONFIG_DIR = Path("/etc/lnnode")
 BACKEND_STATE = Path("/var/lib/lnnode")
 FRONTEND_STATE = Path("/var/lib/lnnode-frontend")
 BALANCER_STATE = Path("/var/lib/lnnode-balancer")
+TOWER_STATE = Path("/var/lib/lnnode-tower")
 FIREWALL_STATE = Path("/var/lib/lnnode-firewall")
 BACKUPS = Path("/var/backups/lnnode")
 INSTANCE = re.compile(r"\w[\w.-]{0,199}", re.ASCII)
@@ -57,6 +59,12 @@ def balancer_unit(*, program: Path | None = None) -> SystemdUnit:
     config = CONFIG_DIR / "balancer.yaml"
     text = _text("balancer", "root", program or installed("lnnode"), config)
     return SystemdUnit("lnnode-balancer.service", text, "root", config, BALANCER_STATE)
+
+
+def tower_unit(*, program: Path | None = None) -> SystemdUnit:
+    config = CONFIG_DIR / "tower.yaml"
+    text = _text("tower", TOWER_USER, program or installed("lnnode"), config)
+    return SystemdUnit("lnnode-tower.service", text, TOWER_USER, config, TOWER_STATE)
 
 
 def firewall_unit(*, program: Path | None = None) -> SystemdUnit:

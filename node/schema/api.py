@@ -22,6 +22,7 @@ from node.schema.routes import RouteCalls
 from node.schema.signing import SigningCalls
 from node.schema.splicing import SplicingCalls
 from node.schema.status import StatusCalls
+from node.schema.towers import TowerCalls
 from node.schema.transactions import TransactionCalls
 from node.schema.wallet import WalletCalls
 
@@ -45,6 +46,7 @@ class Calls(
     SigningCalls,
     AccountingCalls,
     BackupCalls,
+    TowerCalls,
     LspCalls,
     EventCalls,
 ):

@@ -5,7 +5,7 @@ from typing import Literal, TypedDict
 
 from node.schema.call import Permission, call
 
-TokenRole = Literal["frontend", "standby", "tor", "balancer"]
+TokenRole = Literal["frontend", "standby", "tor", "balancer", "tower"]
 
 
 class BitcoindInfo(TypedDict):

@@ -71,6 +71,11 @@ class Database(Server):
         argv += ["-subj", f"/CN={self._address}", "-addext", f"subjectAltName=IP:{self._address}"]
         argv += ["-keyout", "server.key", "-out", "server.crt"]
         subprocess.run(argv, check=True, capture_output=True, cwd=data, user="postgres", umask=0o077)
+        self.serve()
+
+    def serve(self) -> None:
+        """Also after `stop`."""
+        data = self.directory / "data"
         settings = [
             f"listen_addresses={self._address}",
             f"unix_socket_directories={self.directory}",

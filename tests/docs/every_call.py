@@ -9,6 +9,7 @@ from pathlib import Path
 
 from backend_bench import START_S, Bench
 from crash_world import World
+from guarded import guarded
 from incoming_payments import AMOUNT_MSAT, PREIMAGE, pay
 from ledgers import EmbeddedLedger
 from road import Road
@@ -17,6 +18,7 @@ from strangers import Strangers
 from world_line import on_a_line
 
 from lnsim.chain.embedded import EmbeddedBitcoind
+from lnsim.stages.world.loop import run
 from node.backend.backend import Backend
 from node.backend.recovery import recovery
 from node.channel import events as ev
@@ -142,6 +144,18 @@ def splice_responses() -> dict[str, object]:
     return found
 
 
+async def tower_responses() -> dict[str, object]:
+    async with guarded() as scene:
+        ask, uri = scene.alice.ask, scene.towers[0].uri
+        await scene.backed_up()
+        found = {"addtower": await ask("addtower", tower=uri), "towers": await ask("towers", sessions=True)}
+        session_id = found["towers"]["towers"][0]["sessions"][0]["session_id"]
+        found["endtowersession"] = await ask("endtowersession", session_id=session_id)
+        for name in ("deactivatetower", "removetower"):
+            found[name] = await ask(name, tower=uri.partition("@")[0])
+        return found
+
+
 async def lsp_responses(road: Road) -> dict[str, object]:
     """From a wallet and its LSP."""
     world = World(
@@ -184,6 +198,7 @@ async def responses(road: Road) -> dict[str, object]:
         | await settings_responses(road)
         | await asyncio.to_thread(offer_responses)
         | await asyncio.to_thread(splice_responses)
+        | await asyncio.to_thread(lambda: run(tower_responses()))
     )
 
     async def ask(name: str, **arguments):

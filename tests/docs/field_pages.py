@@ -14,6 +14,7 @@ from lnsim.scenario.model import Scenario
 from lnsim.scenario.workloads import Workload
 from node.runtime.config.balancer import BalancerConfig
 from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
+from node.runtime.config.tower import TowerConfig
 
 NAMES = {
     mi.StrType: "string", mi.IntType: "integer", mi.FloatType: "number", mi.BoolType: "boolean",
@@ -45,6 +46,7 @@ def configuration() -> str:
         "## lnnode standalone",
         "The section `backend` takes the keys of [`lnnode backend`](#lnnode-backend).",
         section(StandaloneConfig, "backend"),
+        *("## lnnode tower run", section(TowerConfig)),
         *("## lnnode balancer", "Environment variables do not apply to it.", section(BalancerConfig)),
         *("## lnd-api", section(lndapi.config.Config)),
         *("## lntor", section(tor.config.Config)),

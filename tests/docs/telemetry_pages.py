@@ -1,8 +1,10 @@
 """The references of Prometheus metrics and log events."""
 
 import ast
+import tempfile
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 from markup import codes, page, sources, table
@@ -14,7 +16,9 @@ from node.frontend import metrics as frontend_metrics
 from node.frontend.frontend import Frontend
 from node.runtime import logs
 from node.runtime.config.model import FrontendConfig
+from node.runtime.config.tower import TowerConfig
 from node.runtime.metrics import certificate_expiry
+from node.tower.tower import Tower
 from tor import status
 from tor.config import BackendApiConfig, Config
 from tor.following import RosterFollower
@@ -46,8 +50,16 @@ def metrics(backend) -> str:
         "metrics. `lntor` serves it on `admin.metrics`. [Monitoring](../operate/monitoring.md) covers the alerts.",
         *("## Backend", table(head, sorted(backend_rows.values()))),
         *("## Frontend", table(head, sorted((_rows(frontend_metrics.gather(frontend)) | with_tls).values()))),
+        *("## Tower", table(head, sorted(_tower_rows(backend.runtime).values()))),
         *("## lntor", table(head, sorted(_rows(status.LntorMetrics(keeper).collect()).values()))),
     )
+
+
+def _tower_rows(runtime) -> dict[str, tuple[str, ...]]:
+    with tempfile.TemporaryDirectory() as directory:
+        tower = Tower(runtime, TowerConfig(tower_dir=directory), None)
+        with closing(tower.store):
+            return _rows(tower.metrics())
 
 
 def _rows(families: Iterable) -> dict[str, tuple[str, ...]]:

@@ -128,7 +128,7 @@ def test_commands_and_options_exist():
     assert wrong == []
 
 
-@pytest.mark.parametrize("page", ["manual-setup.md", "tor.md"])
+@pytest.mark.parametrize("page", ["manual-setup.md", "tor.md", "watchtowers.md"])
 def test_the_configurations_of_a_guide_are_valid(page, tmp_path):
     files = [each for each in fences(PAGES[DOCS / "operate" / page]) if each.title]
     assert files

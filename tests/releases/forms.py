@@ -20,6 +20,7 @@ from node.backend.offers.refunding import OwnRefund
 from node.backend.payments.learned import Stored
 from node.backend.payments.receiving import InvoiceRecord
 from node.backend.store.store import SCHEMA
+from node.backend.towers.records import SessionRecord, TowerRecord
 from node.channel.model import STORED_FORM
 from node.channel.onchain.revoked import LegacyRevokedCommitment, RevocationLogEntry
 from node.payment.forward import ForwardCircuit
@@ -43,6 +44,8 @@ STORED = {
     "own_terms": PolicyHistory,
     "learned": Stored,
     "lsp_orders": ChannelOrder,
+    "towers": TowerRecord,
+    "tower_sessions": SessionRecord,
     "meta": UtxoLockRecord,
     "meta wallet_address": LastWalletAddress,
     "meta leases": UtxoLease,

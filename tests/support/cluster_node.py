@@ -35,7 +35,7 @@ class Process:
     async def start(self) -> None:
         with self._log.open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
-                LNNODE, self._kind, self._config, stdout=asyncio.subprocess.PIPE, stderr=log
+                LNNODE, *self._kind.split(), self._config, stdout=asyncio.subprocess.PIPE, stderr=log
             )
         line = await asyncio.wait_for(self.process.stdout.readline(), START_S)
         assert line, f"{self._kind} ended: {self._log.read_text()[-2000:]}"

@@ -6,6 +6,7 @@ from itertools import islice
 from node.backend.api.bitcoinds import bitcoind_alarms
 from node.backend.api.member_alarms import member_alarms
 from node.backend.api.offer_alarms import offer_alarms
+from node.backend.api.tower_alarms import tower_alarms
 from node.backend.api.wait_alarms import wait_alarms
 from node.backend.api.wallet_alarms import reserve_remedy, wallet_alarms
 from node.backend.chain.chain_start import (
@@ -45,7 +46,7 @@ def alarms(node: Node) -> Iterator[AlarmInfo]:
         yield _alarm("no frontend is connected: no peer can reach the node", "start `lnnode frontend`")
     for text, remedy, is_urgent in (*bitcoind_alarms(node), *member_alarms(node), *wallet_alarms(node)):
         yield _alarm(text, remedy, urgent=is_urgent)
-    for text, remedy, is_urgent in node.settings.troubles():
+    for text, remedy, is_urgent in (*node.settings.troubles(), *tower_alarms(node)):
         yield _alarm(text, remedy, urgent=is_urgent)
     yield from _stale(node)
     for text, remedy, is_urgent in wait_alarms(node):

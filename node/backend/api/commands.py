@@ -24,6 +24,7 @@ from node.backend.api.handlers.routes import RouteHandlers
 from node.backend.api.handlers.signing import SigningHandlers
 from node.backend.api.handlers.splicing import SplicingHandlers
 from node.backend.api.handlers.status import StatusHandlers
+from node.backend.api.handlers.towers import TowerHandlers
 from node.backend.api.handlers.transactions import TransactionHandlers
 from node.backend.api.handlers.wallet import WalletHandlers
 from node.backend.api.payer import Payer
@@ -52,6 +53,7 @@ SUBJECTS: tuple[type[Handlers], ...] = (
     SigningHandlers,
     SplicingHandlers,
     StatusHandlers,
+    TowerHandlers,
     TransactionHandlers,
     WalletHandlers,
 )

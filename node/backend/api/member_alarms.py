@@ -39,6 +39,7 @@ def member_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
     yield from _expiring(node, tls.expires_s)
     if not membership.is_managed or node.runtime.now() - membership.since_s < DOWN_AFTER_S:
         return
+    towers = {each.record.member for each in node.towers.by_key.values()}  # these have alarms of their own
     for row in membership.registry.active:
         if row.role == "backend" and membership.state(row) == "down":
             report = membership.reports.get(row.name)
@@ -50,6 +51,8 @@ def member_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
                 _start_or_remove(row.name),
                 False,
             )
+        if row.role == "tower" and row.name not in towers and (why := membership.tower_trouble(row.name)):
+            yield f'the tower "{row.name}" is not in use: {printable(why)}', _start_or_remove(row.name), False
         if warning := member_warning(membership, row):
             yield (
                 f'"{row.name}" reports: {printable(warning)}',

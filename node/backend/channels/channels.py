@@ -179,6 +179,8 @@ class ChannelRegistry:
         self.moved: dict[ChannelId, None] = {}
         self.quiescent: dict[ChannelRecord, float] = {}  # since when, by the journal's clock
         self._outpoints = OutpointIndex()
+        # set while there are watchtowers; it gets the channel's value before the peer's revocation
+        self.on_revoked: Callable[[ChannelRecord, Channel], None] | None = None
         self._to_sign: dict[ChannelRecord, None] = {}
         self._notifications: deque[Callable[[], None]] = deque()
         self._is_notifying = False
@@ -301,6 +303,8 @@ class ChannelRegistry:
             # security: two channels never share an id, so the step is discarded
             return self.apply(record, ev.AbandonOpening("this funding output is in use"))
         record.channel = after
+        if self.on_revoked is not None and before.revocations.shachain is not after.revocations.shachain:
+            self.on_revoked(record, before)
         # rare; unchanged fields are the same objects, so identity is enough
         is_moved = (
             before.phase is not after.phase

@@ -40,8 +40,15 @@ ROLES = {
     "standby": MemberRole.BACKEND,
     "tor": MemberRole.TOR,
     "balancer": MemberRole.BALANCER,
+    "tower": MemberRole.TOWER,
 }
-NEEDED_PORTS = {"frontend": ("listen",), "backend": ("link", "join"), "tor": (), "balancer": ("listen",)}
+NEEDED_PORTS = {
+    "frontend": ("listen",),
+    "backend": ("link", "join"),
+    "tor": (),
+    "balancer": ("listen",),
+    "tower": ("tower",),
+}
 STATUSES = {
     ErrorCode.UNAUTHORIZED: 401,
     ErrorCode.FORBIDDEN: 403,
@@ -217,6 +224,7 @@ class JoinEndpoint:
                 request.warning[:MAX_TROUBLE],
                 request.backup_id,
                 request.version,
+                request.tower_key,
             )
             self._membership.departures.seen(row.name)
             self._membership.issuer.trusts(row.name, request.trusts)

@@ -66,4 +66,6 @@ def openings(
         ]
     elif row.role == MemberRole.BALANCER.value:
         found = [(ports.listen, None), (ports.admin, watchers)]
+    elif row.role == MemberRole.TOWER.value:
+        found = [(ports.tower, backends), (ports.public_tower, None), (ports.admin, watchers)]
     return tuple(AllowedPort(port, who and tuple(dict.fromkeys(who))) for port, who in found if port)

@@ -18,6 +18,7 @@ from node.backend.members.tokens import JoinTokens
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, MemberRow
+from node.crypto.keys import is_valid_point
 from node.errors import ErrorCode, Invalid, Misconfigured, Refused
 from node.runtime import logs
 from node.runtime.addresses import join_address, split_address
@@ -39,7 +40,13 @@ UPKEEP_INTERVAL_S = 1.0
 DOWN_AFTER_S = 10.0  # without a call
 MAX_BALANCERS = 64
 BALANCERS, FIREWALL = "balancers", "firewall"
-JOBS = {"frontend": "lnnode-frontend", "backend": "lnnode-backend", "tor": "lntor", "balancer": "haproxy"}
+JOBS = {
+    "frontend": "lnnode-frontend",
+    "backend": "lnnode-backend",
+    "tor": "lntor",
+    "balancer": "haproxy",
+    "tower": "lnnode-tower",
+}
 TAG_SIZE = 8
 
 log = logs.get("members")
@@ -53,6 +60,7 @@ class MemberReport(NamedTuple):
     warning: str = ""
     backup_id: str = ""
     version: str = ""
+    tower_key: str = ""
 
 
 class ClusterMembership:
@@ -281,6 +289,23 @@ class ClusterMembership:
         if report is None or report.trouble or self._runtime.now() - report.at_s > DOWN_AFTER_S:
             return "down"
         return "standby" if row.role == MemberRole.BACKEND.value else "up"
+
+    def towers(self) -> dict[str, tuple[bytes, str] | None]:
+        """By name, each tower's key and address; None until it has called this leader."""
+        found: dict[str, tuple[bytes, str] | None] = {}
+        for row in self.registry.of_role(MemberRole.TOWER):
+            report, address = self.reports.get(row.name), addresses(row)["tower"]
+            key = bytes.fromhex(report.tower_key if report else "")
+            found[row.name] = (key, address) if address and is_valid_point(key) else None
+        return found
+
+    def tower_trouble(self, name: str) -> str:
+        """Why this member would not punish a breach now. Empty also for a name that is no member's."""
+        row, report = self.registry.rows.get(name), self.reports.get(name)
+        if row is None or self.state(row) != "down" or self._runtime.now() - self.since_s < DOWN_AFTER_S:
+            return ""
+        is_recent = report is not None and self._runtime.now() - report.at_s <= DOWN_AFTER_S
+        return report.trouble if report and is_recent else "it does not call the leader"
 
     def remove(self, name: str) -> MemberRow:
         """Its certificates are refused and its link ends, from now on. Raises Refused."""

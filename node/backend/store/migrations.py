@@ -249,7 +249,15 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         "ALTER TABLE join_tokens ADD COLUMN subnet TEXT NOT NULL DEFAULT ''",
         "ALTER TABLE join_tokens ADD COLUMN remove_after_s INTEGER NOT NULL DEFAULT 0",
     ),
-    6: (),  # 0.4.0.dev1
+    6: (  # 0.4.0.dev1
+        "CREATE TABLE towers (key BLOB PRIMARY KEY, data BLOB NOT NULL) WITHOUT ROWID",
+        "CREATE TABLE tower_sessions (key_index INTEGER PRIMARY KEY, data BLOB NOT NULL)",
+        "CREATE TABLE tower_channels (key_index INTEGER PRIMARY KEY, script BLOB NOT NULL)",
+        (
+            "CREATE TABLE tower_queue (number INTEGER PRIMARY KEY, key_index INTEGER NOT NULL, "
+            "feerate_per_kw INTEGER NOT NULL, hint BLOB NOT NULL, sealed BLOB NOT NULL)"
+        ),
+    ),
 }
 
 

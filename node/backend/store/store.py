@@ -123,6 +123,13 @@ CREATE TABLE join_tokens (
     max_members INTEGER NOT NULL DEFAULT 0, subnet TEXT NOT NULL DEFAULT '', remove_after_s INTEGER NOT NULL DEFAULT 0
 ) WITHOUT ROWID;
 CREATE TABLE revocations (serial TEXT PRIMARY KEY, revoked_s INTEGER NOT NULL) WITHOUT ROWID;
+CREATE TABLE towers (key BLOB PRIMARY KEY, data BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE tower_sessions (key_index INTEGER PRIMARY KEY, data BLOB NOT NULL);
+CREATE TABLE tower_channels (key_index INTEGER PRIMARY KEY, script BLOB NOT NULL);
+CREATE TABLE tower_queue (
+    number INTEGER PRIMARY KEY, key_index INTEGER NOT NULL, feerate_per_kw INTEGER NOT NULL, hint BLOB NOT NULL,
+    sealed BLOB NOT NULL
+);
 CREATE TABLE peer_storage (node_id BLOB PRIMARY KEY, gone_height INTEGER NOT NULL, blob BLOB NOT NULL)
 """
 

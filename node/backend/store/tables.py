@@ -307,6 +307,33 @@ class CertificateRevocationRow(NamedTuple):
     revoked_s: int
 
 
+class TowerRow(NamedTuple):
+    key: bytes
+    data: bytes  # towers.records.TowerRecord
+
+
+class TowerSessionRow(NamedTuple):
+    key_index: int
+    data: bytes  # towers.records.SessionRecord
+
+
+class TowerChannelRow(NamedTuple):
+    """A channel that has states on towers, and the script that the first of them pays."""
+
+    key_index: int
+    script: bytes
+
+
+class TowerQueueRow(NamedTuple):
+    """A revoked state that some tower still lacks."""
+
+    number: int
+    key_index: int  # of its channel
+    feerate_per_kw: int
+    hint: bytes
+    sealed: bytes
+
+
 Row = TypeVar("Row", bound=tuple[Any, ...])
 
 
@@ -413,12 +440,17 @@ SEEN_ONIONS = SqlTable("seen_onions", SeenOnionRow, keys=2)
 MEMBERS = SqlTable("members", MemberRow)
 TOKENS = SqlTable("join_tokens", JoinTokenRow)
 REVOCATIONS = SqlTable("revocations", CertificateRevocationRow)
+TOWERS = SqlTable("towers", TowerRow)
+TOWER_SESSIONS = SqlTable("tower_sessions", TowerSessionRow)
+TOWER_CHANNELS = SqlTable("tower_channels", TowerChannelRow)
+TOWER_QUEUE = SqlTable("tower_queue", TowerQueueRow)
 
 TABLES: dict[str, SqlTable[Any]] = {
     table.name: table
     for table in (
         *(MEMBERS, TOKENS, REVOCATIONS),
         *(LSP_ORDERS, LSP_PURCHASES),
+        *(TOWERS, TOWER_SESSIONS, TOWER_CHANNELS, TOWER_QUEUE),
         *(OFFERS, REFUNDS, CLOSED),
         *(
             META,
@@ -492,7 +524,10 @@ FORWARDED_IN_ORDER = PagedQuery(FORWARDED, "number")
 NOT_FORWARDED_IN_ORDER = PagedQuery(NOT_FORWARDED, "number")
 GOSSIP_IN_ORDER = GOSSIP.query("ORDER BY kind, key")
 SEEN_ONIONS_IN_ORDER = SEEN_ONIONS.query("ORDER BY expiry_height, number")
+TOWER_QUEUE_AFTER = TOWER_QUEUE.query("WHERE number > ? ORDER BY number LIMIT ?")
+TOWER_QUEUE_NEWEST = TOWER_QUEUE.query("ORDER BY number DESC LIMIT 1")
 
+DELETE_TOWER_QUEUE = "DELETE FROM tower_queue WHERE number <= ?"
 DELETE_GOSSIP_OF_CHANNEL = "DELETE FROM gossip WHERE kind < 2 AND key BETWEEN ? AND ?"
 DELETE_OLD_IDEMPOTENCY_KEYS = "DELETE FROM asked WHERE begun_s < ?"
 DELETE_EXPIRED_ONIONS = "DELETE FROM seen_onions WHERE expiry_height < ?"

@@ -21,8 +21,9 @@ from node.operations.probe import is_alive
 from node.runtime import seed_file
 from node.runtime.addresses import split_address
 from node.runtime.config.loading import KINDS, kind_of_file, load
-from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, TlsConfig
+from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, TlsConfig, managed_tls
 from node.runtime.config.section import ConfigSection
+from node.runtime.config.tower import TowerConfig
 from node.runtime.files import raise_file_limit
 from node.runtime.release import release
 from node.runtime.tls import mutual as tls
@@ -63,6 +64,8 @@ async def examine(who: ExaminedConfig, now_s: float) -> list[Finding]:
             found += [each async for each in _backend(config.backend, now_s)]
             proxy = config.backend.tor.socks
             found += [each async for each in doctor_tor.socks("tor.socks", proxy, elsewhere=False)]
+        case TowerConfig():
+            found += [each async for each in _tower(config, now_s)]
         case _:
             assert_never(config)  # type: ignore[arg-type]  # no other section is in KINDS
     return found
@@ -109,6 +112,24 @@ async def _frontend(config: FrontendConfig, now_s: float) -> AsyncIterator[Findi
     for finding in found:
         yield finding
     async for finding in doctor_link.backends(config):
+        yield finding
+
+
+async def _tower(config: TowerConfig, now_s: float) -> AsyncIterator[Finding]:
+    from node.operations.doctor.tower import chain  # noqa: PLC0415 - a frontend never needs it
+
+    is_running = await asyncio.to_thread(is_alive, config.admin)
+    for name, address in (
+        ("listen", config.listen),
+        ("public.listen", config.public.listen),
+        ("admin", config.admin),
+    ):
+        for finding in port(name, address, is_running=is_running):
+            yield finding
+    if config.cluster.is_managed:
+        for finding in certificates(managed_tls(config.cluster), MemberRole.TOWER, now_s):
+            yield finding
+    async for finding in chain(config):
         yield finding
 
 

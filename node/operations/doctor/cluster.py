@@ -83,6 +83,8 @@ async def _member(
         )
     if member["role"] == "balancer":
         yield good(f"{name}: follows the membership")
+    elif member["role"] == "tower":
+        yield good(f"{name}: follows the chain; `lnnode tower list` shows what it has")
     elif member["role"] == "tor":
         yield good(f"{name}: lntor reports to the leader over mutual TLS")
     elif member["role"] == "frontend" and member["listen"]:

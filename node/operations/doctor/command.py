@@ -25,7 +25,8 @@ def doctor(
         typer.Argument(help="YAML configuration of a process. By default, each one of this host."),
     ] = None,
     kind: Annotated[
-        str | None, typer.Option(help="backend, frontend or standalone. Detected from the file by default.")
+        str | None,
+        typer.Option(help="backend, frontend, standalone or tower. Detected from the file by default."),
     ] = None,
     *,
     cluster: Annotated[

@@ -179,6 +179,7 @@ def join(
     bitcoind_url: Url = "",
     bitcoind_user: User = "",
     bitcoind_password: Password = "",
+    bitcoind_cookie: Annotated[Path | None, typer.Option(help="bitcoind's .cookie file.")] = None,
     bitcoind_zmq: Zmq = "",
     directory: Directory = None,
     start: Start = True,
@@ -190,7 +191,7 @@ def join(
         ),
     ] = None,
 ) -> None:
-    """Set up and start a frontend, a standby or a balancer on this host. A standby gets the leader's settings, unless flags replace them."""
+    """Set up and start a frontend, a standby, a balancer or a tower on this host. A standby gets the leader's settings, unless flags replace them."""
     from node.operations.launch import join as steps  # noqa: PLC0415 - loads much
     from node.operations.launch.host import InstallHost  # noqa: PLC0415 - as above
 
@@ -198,6 +199,7 @@ def join(
         "url": bitcoind_url,
         "user": bitcoind_user,
         "password": bitcoind_password,
+        "cookie_file": str(bitcoind_cookie.expanduser().absolute()) if bitcoind_cookie else "",
         "zmq": bitcoind_zmq,
     }
     wishes = steps.JoinOptions(

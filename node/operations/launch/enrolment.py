@@ -18,6 +18,7 @@ from node.runtime.config.balancer import BalancerConfig
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.config.section import ConfigSection
+from node.runtime.config.tower import TowerConfig
 from node.runtime.membership import backups, joining
 from node.runtime.membership.join_protocol import JoinToken, MemberPorts
 
@@ -28,6 +29,7 @@ KINDS: dict[str, type[ConfigSection]] = {
     "backend": BackendConfig,
     "frontend": FrontendConfig,
     "balancer": BalancerConfig,
+    "tower": TowerConfig,
 }
 
 
@@ -98,14 +100,14 @@ def _check_replaceable(service: ServiceInstaller, wishes: JoinOptions) -> None:
 
 
 def _check_no_overrides(service: ServiceInstaller, wishes: JoinOptions) -> None:
-    if service.kind == "backend":
-        config = load(BackendConfig, service.config, {})
+    if service.kind in ("backend", "tower"):
+        config: Any = load(KINDS[service.kind], service.config, {})
         others = [
             f"bitcoind.{key}"
             for key, value in wishes.bitcoind.items()
-            if getattr(config.bitcoind, key) != value
+            if getattr(config.bitcoind, key, None) != value
         ]
-        others += ["database"] if wishes.database not in ("", config.database) else []
+        others += ["database"] if wishes.database and wishes.database != config.database else []
         if others:
             raise Refused(
                 f"{service.config} exists with another {', '.join(others)}; edit it there, or leave the flag out"

@@ -18,6 +18,7 @@ from node.runtime import logs
 from node.runtime.config.balancer import BalancerConfig
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.config.tower import TowerConfig
 from node.runtime.membership import files
 from node.runtime.membership.join_protocol import AllowedPort, MemberPorts
 from node.runtime.private_files import Stamp, stamps
@@ -82,6 +83,9 @@ def _members(config_directory: Path) -> Iterator[tuple[Path, MemberPorts]]:
         if path.stem == "balancer":
             config = load(BalancerConfig, path, {})
             yield config.cluster.path, balancer.ports_of(config)
+        elif path.stem == "tower":
+            if (tower := load(TowerConfig, path, {})).cluster.is_managed:
+                yield tower.cluster.path, files.ports_of(tower)
         elif path.stem == "backend" or path.stem.partition("-")[0] == "frontend":
             member = (
                 load(BackendConfig, path, {}) if path.stem == "backend" else load(FrontendConfig, path, {})

@@ -1,4 +1,4 @@
-"""`lnnode join`: a frontend, standby or balancer from a token. Repeating it with the same token resumes where it stopped."""
+"""`lnnode join`: a frontend, standby, balancer or tower from a token. Repeating it with the same token resumes where it stopped."""
 
 import asyncio
 import importlib.util
@@ -21,6 +21,7 @@ from node.operations.launch.enrolment import (
 )
 from node.operations.launch.host import InstallHost, any_address, bindable
 from node.operations.launch.join_balancer import balance, enrol_balancer
+from node.operations.launch.join_tower import enrol_tower, watch
 from node.operations.launch.ports import ADMIN, JOIN, LINK, PROXY, PortAllocator
 from node.operations.launch.service import ServiceInstaller, examined, not_ready, say, tell_how_to_start
 from node.runtime.addresses import join_address
@@ -43,13 +44,18 @@ def join(host: InstallHost, text: str, wishes: JoinOptions) -> None:
     token = parse_token(text)
     if token.role == "tor":
         raise Refused("this token is for an onion service; run `lntor init TOKEN` on Tor's host")
-    if token.role != "standby" and (wishes.database or wishes.bitcoind):
+    if token.role != "standby" and (wishes.database or (wishes.bitcoind and token.role != "tower")):
         raise Refused(f"--database and --bitcoind-* are for a standby, and this token is for a {token.role}")
-    if token.role == "standby" and wishes.listen:
-        raise Refused("--listen is for a frontend, and this token is for a standby")
+    if token.role in ("standby", "tower") and wishes.listen:
+        raise Refused(f"--listen is for a frontend, and this token is for a {token.role}")
     if wishes.firewall:
         firewall.check_host(host)
-    enrolments = {"frontend": enrol_frontend, "standby": _enrol_standby, "balancer": enrol_balancer}
+    enrolments = {
+        "frontend": enrol_frontend,
+        "standby": _enrol_standby,
+        "balancer": enrol_balancer,
+        "tower": enrol_tower,
+    }
     service = enrolments[token.role](host, token, wishes)
     _guard(service, wishes)
     if not wishes.start:
@@ -67,7 +73,9 @@ def join(host: InstallHost, text: str, wishes: JoinOptions) -> None:
         if token.role == "balancer":
             balance(service)
         else:
-            (serve if token.role == "frontend" else _stand_by)(service, stack, wishes.wait_s)
+            {"frontend": serve, "standby": _stand_by, "tower": watch}[token.role](
+                service, stack, wishes.wait_s
+            )
     tell_how_to_start([service])
 
 

@@ -8,6 +8,7 @@ from node.operations.launch.host import InstallHost, bind_error
 from node.runtime.addresses import split_address
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.config.tower import TowerConfig
 
 PEER, LINK, JOIN, PROXY, ADMIN = 9735, 9736, 9737, 9738, 9740
 MAX_TRIED = 100
@@ -27,6 +28,9 @@ class PortAllocator:
         with suppress(Refused):
             backend = load(BackendConfig, host.config_directory / "backend.yaml", {})
             self._taken |= _ports(backend.link, backend.api, backend.admin, backend.cluster.listen)
+        with suppress(Refused):
+            tower = load(TowerConfig, host.config_directory / "tower.yaml", {})
+            self._taken |= _ports(tower.listen, tower.public.listen, tower.admin)
 
     def shared(self, address: str) -> int:
         """The peers' port, which the frontends of a host share. Raises Refused where another program has it."""

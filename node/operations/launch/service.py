@@ -56,9 +56,15 @@ class ServiceInstaller:
     def balancer(cls, host: InstallHost) -> Self:
         return cls(host, "balancer", units.balancer_unit(), Path("balancer"))
 
+    @classmethod
+    def tower(cls, host: InstallHost) -> Self:
+        return cls(host, "tower", units.tower_unit(), Path("tower"), "run")
+
     def prepare(self) -> None:
         """Its user and directories. Raises Refused where that user could not run it."""
-        self.host.make_user(self.user, self.directory if self.kind == "backend" else self.directory.parent)
+        self.host.make_user(
+            self.user, self.directory if self.kind in ("backend", "tower") else self.directory.parent
+        )
         if self.host.is_system and not self.host.succeeds(self.user, [self._argv[0], "version"]):
             raise Refused(
                 f"the user {self.user} cannot run {self._argv[0]}; install lnsim and its Python where every user "

@@ -98,6 +98,7 @@ def _chains(cluster: Deployment, wall: FirewallOptions) -> dict[str, list[Firewa
     subnet, monitoring = _networks(wall.subnet, "--subnet"), _networks(wall.monitoring, "--monitoring")
     balancers = _networks(cluster.all_balancers, "balancers")
     backends, frontends, tors = (_sources(cluster.with_role(role)) for role in ("backend", "frontend", "tor"))
+    towers = _sources(cluster.with_role("tower"))
     callers = [*balancers, *tors, *backends, *subnet]
 
     def ports(role: str, *fields: str) -> list[int]:
@@ -118,12 +119,16 @@ def _chains(cluster: Deployment, wall: FirewallOptions) -> dict[str, list[Firewa
         "backend": [
             FirewallRule(ports("backend", "link"), [*frontends, *backends, *subnet]),
             FirewallRule(
-                ports("backend", "join"), [*frontends, *backends, *tors, *subnet] if subnet else None
+                ports("backend", "join"), [*frontends, *backends, *tors, *towers, *subnet] if subnet else None
             ),
             FirewallRule(ports("backend", "admin"), [*backends, *monitoring]),
             FirewallRule(api, [*tors, *_networks(wall.operators, "--operators")]),
         ],
         "tor": [FirewallRule(ports("tor", "admin"), [*backends, *monitoring])],
+        "tower": [
+            FirewallRule(ports("tower", "listen"), backends),
+            FirewallRule(ports("tower", "admin"), [*backends, *monitoring]),
+        ],
         "database": [FirewallRule(wall.database_ports, backends)],
         "bitcoind": [FirewallRule(wall.bitcoind_ports, backends)],
     }

@@ -8,7 +8,7 @@ from node.operations.render.membership import Deployment, RenderedFiles, checked
 from node.operations.templating import TEMPLATES, filled
 from node.runtime.addresses import join_address
 
-JOBS = {"lnnode-frontend": "frontend", "lnnode-backend": "backend", "lntor": "tor"}
+JOBS = {"lnnode-frontend": "frontend", "lnnode-backend": "backend", "lntor": "tor", "lnnode-tower": "tower"}
 ALERTMANAGER_PORT = 9093
 
 

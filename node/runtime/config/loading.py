@@ -23,6 +23,7 @@ from node.runtime.config.environment import override
 from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, managed_tls
 from node.runtime.config.section import ConfigSection
 from node.runtime.config.tor import check_announced, check_socks, check_tor
+from node.runtime.config.tower import TowerConfig
 from node.runtime.config.web import check_web
 
 ENVIRONMENT_PREFIX = "LNNODE_"
@@ -32,6 +33,7 @@ KINDS: dict[str, type[ConfigSection]] = {
     "backend": BackendConfig,
     "frontend": FrontendConfig,
     "standalone": StandaloneConfig,
+    "tower": TowerConfig,
 }
 C = TypeVar("C", bound=ConfigSection)
 # Obsolete fields of earlier releases. They are ignored, so that a node still starts after an upgrade.
@@ -83,6 +85,7 @@ def checked(kind: type[C], raw: dict[str, Any], source: str) -> C:
     _check_alias(inner, source)
     _check_link(inner, source)
     _check_front(config, source)
+    _check_tower(config, source)
     _check_api(inner, source)
     _check_bitcoind(inner, source)
     _check_tor(inner, source, config.listen if isinstance(config, StandaloneConfig) else "")
@@ -110,6 +113,8 @@ def kind_of_file(path: Path) -> str:
 def _kind_of(raw: dict[str, Any]) -> str:
     if isinstance(raw.get("backend"), dict):
         return "standalone"
+    if set(raw) & {"tower_dir", "max_states", "public"} or {"listen", "bitcoind"} <= set(raw):
+        return "tower"
     backends, frontends = set(BackendConfig.__struct_fields__), set(FrontendConfig.__struct_fields__)
     return "frontend" if set(raw) & (frontends - backends) else "backend"
 
@@ -170,7 +175,9 @@ def _check_tor(config: ConfigSection, source: str, listen: str) -> None:
     """`listen`: the peer address of a standalone node's frontend."""
     if isinstance(config, BackendConfig):
         check_announced(config.announce_addresses, source)
+        check_socks(config.towers.socks, f"{source}: towers.socks")
         elsewhere = config.bitcoind.urls | {"database": config.database}
+        elsewhere |= {"towers.socks": f"socks://{config.towers.socks}"} if config.towers.socks else {}
         check_tor(config.tor, source, config.announce_addresses, elsewhere, listen)
 
 
@@ -222,6 +229,20 @@ def _check_front(config: ConfigSection, source: str) -> None:
         and not config.node_key.path
     ):
         raise Refused(f"{source}: node_key.path: is missing; name the file")
+
+
+def _check_tower(config: ConfigSection, source: str) -> None:
+    if not isinstance(config, TowerConfig):
+        return
+    expand_home(config.tower_dir, f"{source}: tower_dir")
+    check_cluster(config.cluster, source, is_backend=False)
+    if config.public.listen:
+        check_address(config.public.listen, f"{source}: public.listen")
+    for field, address in (("listen", config.listen), ("public.listen", config.public.listen or "any:1")):
+        if not address or split_address(address)[0] != "tcp":
+            raise Refused(f"{source}: {field}: {address!r} is not a TCP address; use HOST:PORT")
+    own = config.bitcoind
+    check_bitcoind(BitcoindConfig(own.url, own.user, own.password, own.cookie_file), source)
 
 
 def _check_api(config: ConfigSection, source: str) -> None:

@@ -18,6 +18,7 @@ from node.runtime.config.lsp import LspConfig
 from node.runtime.config.section import ConfigSection, about
 from node.runtime.config.stress import StressConfig
 from node.runtime.config.tor import TorConfig
+from node.runtime.config.towers import TowersConfig
 from node.runtime.config.wallet import WalletConfig
 from node.runtime.config.web import WebConfig
 
@@ -236,6 +237,7 @@ class BackendConfig(ConfigSection, frozen=True):
     lsp: LspConfig = LspConfig()
     stress: StressConfig = StressConfig()
     features: FeaturesConfig = FeaturesConfig()
+    towers: TowersConfig = TowersConfig()
 
     def __post_init__(self) -> None:
         _fill_tls(self)

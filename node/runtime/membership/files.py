@@ -8,6 +8,7 @@ from node.errors import Refused
 from node.runtime.addresses import is_loopback, split_address
 from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE
 from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.config.tower import TowerConfig
 from node.runtime.membership.join_protocol import MemberPorts, Roster
 from node.runtime.private_files import write_private
 from node.runtime.tls.certificates import Key, MemberIdentity, key_pem, member_of, read_certificate
@@ -90,10 +91,12 @@ def keep_member(directory: Path, key: Key, certificate: bytes) -> None:
     write_private(directory / MEMBER_FILE, certificate + key_pem(key))
 
 
-def ports_of(config: BackendConfig | FrontendConfig) -> MemberPorts:
+def ports_of(config: BackendConfig | FrontendConfig | TowerConfig) -> MemberPorts:
     """The ports that other hosts can reach. A loopback admin port counts only if the member is on loopback too."""
     if isinstance(config, BackendConfig):
         main, ports = config.cluster.listen, {"link": config.link, "join": config.cluster.listen}
+    elif isinstance(config, TowerConfig):
+        main, ports = config.listen, {"tower": config.listen, "public_tower": config.public.listen}
     else:
         main = config.proxy_listen or config.listen
         ports = {"listen": config.listen, "proxy_listen": config.proxy_listen}

@@ -15,7 +15,7 @@ TOKEN_PREFIX = "lnjoin1."  # noqa: S105 - names the format
 SYNC_INTERVAL_S = 2.0
 MAX_AUTHORITIES = 8
 
-TokenRole = Literal["frontend", "standby", "tor", "balancer"]
+TokenRole = Literal["frontend", "standby", "tor", "balancer", "tower"]
 Port = Annotated[int, Meta(ge=0, le=65_535)]
 Tag = Annotated[str, Meta(pattern=r"^[0-9a-f]{0,32}\Z")]  # becomes part of a file name
 
@@ -54,6 +54,8 @@ class MemberPorts(Struct, frozen=True):
     link: Port = 0
     join: Port = 0
     admin: Port = 0
+    tower: Port = 0
+    public_tower: Port = 0
 
 
 DEFAULT_PORTS = {
@@ -61,6 +63,7 @@ DEFAULT_PORTS = {
     "standby": MemberPorts(link=9736, join=9737, admin=9740),
     "tor": MemberPorts(),
     "balancer": MemberPorts(listen=9735, admin=8404),
+    "tower": MemberPorts(tower=9911, admin=9740),
 }
 
 
@@ -138,6 +141,7 @@ class MemberSyncRequest(Struct, frozen=True):
     warning: str = ""  # failures on its host: firewall, HAProxy, storing the backup
     backup_id: Tag = ""  # the leader's static channel backup, if it has that
     version: Annotated[str, Meta(max_length=64)] = ""  # the release that it runs, from 0.4.0 on
+    tower_key: Annotated[str, Meta(pattern=r"^(0[23][0-9a-f]{64})?\Z")] = ""  # of a tower's own port
 
 
 class RenewRequest(Struct, frozen=True):

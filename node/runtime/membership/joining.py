@@ -141,6 +141,8 @@ def _own_settings(
             settings[field] = join_address(bound, port)
     if token.role == "frontend":
         settings["listen"] = join_address("::" if ":" in bound else "0.0.0.0", ports.listen)  # noqa: S104 - for peers
+    if token.role == "tower":
+        settings["listen"] = join_address(bound, ports.tower)
     if token.role == "standby":
         own = next(each for each in roster.backends if each.name == roster.name)
         cluster |= {"listen": join_address(bound, ports.join), "host": split_address(own.join)[1]}

@@ -1,4 +1,4 @@
-"""How a frontend, standby or balancer follows the cluster: it polls the leader, and renews its certificate when asked."""
+"""How a frontend, standby, balancer or tower follows the cluster: it polls the leader, and renews its certificate when asked."""
 
 import asyncio
 from collections.abc import Callable
@@ -28,6 +28,7 @@ class MemberSync:
         self._failure = ""
         self._backup_failure = ""
         self.warning = ""  # for the leader's alarms
+        self.tower_key = ""
         self.roster = required_roster(self._directory)
         self.removed = ""  # the leader's error, while it refuses this member
 
@@ -70,6 +71,7 @@ class MemberSync:
             version=release(),
             ports=self._ports,
             trouble=trouble,
+            tower_key=self.tower_key,
             warning="; ".join(filter(None, (self.warning, self._backup_failure, firewall_failure()))),
             backup_id=known if known and has_backup(self._directory, known) else "",
         )

@@ -31,6 +31,7 @@ USAGES = {
     "frontend": (ExtendedKeyUsageOID.CLIENT_AUTH,),
     "balancer": (ExtendedKeyUsageOID.CLIENT_AUTH,),
     "tor": (ExtendedKeyUsageOID.CLIENT_AUTH,),
+    "tower": (ExtendedKeyUsageOID.CLIENT_AUTH,),
     "shared": (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
 }
 
@@ -41,6 +42,7 @@ class MemberRole(Enum):
     SHARED = "shared"
     TOR = "tor"
     BALANCER = "balancer"
+    TOWER = "tower"
 
 
 class MemberIdentity(Struct, frozen=True):

@@ -3,6 +3,8 @@
 import base64
 import hmac
 
+from ports import free_port
+
 from lndapi.table import CALLS
 
 WHOLE = {"features", "build_tags", "config"}
@@ -192,12 +194,14 @@ async def checking(story):
 
 
 async def towers(story):
-    """As an LND without wtclient.active."""
+    """The tower never answers."""
     await story.step("towers", "ListTowers", include_sessions=True)
-    await story.step("add a tower", "AddTower", address="127.0.0.1:9911", **TOWER)
+    await story.step("an unknown tower", "GetTowerInfo", **TOWER)
+    await story.step("add a tower", "AddTower", address=f"127.0.0.1:{free_port()}", **TOWER)
     await story.step("a tower", "GetTowerInfo", **TOWER)
     await story.step("deactivate a tower", "DeactivateTower", **TOWER)
     await story.step("remove a tower", "RemoveTower", **TOWER)
+    await story.step("towers afterwards", "ListTowers")
     await story.step("end a session", "TerminateSession", session_id=TOWER["pubkey"])
     await story.step("tower statistics", "Stats")
     await story.step("tower policy", "Policy")

@@ -21,7 +21,7 @@ COINS, COIN_BTC = 6, "0.1"
 PUSH_SAT = 1_000_000
 LND_OPTIONS = """--noseedbackup --nobootstrap --trickledelay=200 --accept-keysend --maxpendingchannels=10
     --bitcoin.regtest --bitcoin.node=bitcoind --bitcoin.defaultchanconfs=3 --bitcoin.feerate=200
-    --caches.rpc-graph-cache-duration=0 --color=#3399ff"""
+    --caches.rpc-graph-cache-duration=0 --color=#3399ff --wtclient.active --wtclient.sweep-fee-rate=40"""
 
 
 class Story:

@@ -170,7 +170,7 @@ def _member_info(node: Node, row: MemberRow) -> MemberInfo:
         "remove_after_s": row.remove_after_s or None,
         "joined_s": row.joined_s,
         "seen_s": int(node.runtime.now()) if is_here else int(report.at_s) if report else None,
-        "listen": ports["listen"],
+        "listen": ports["listen"] or ports["tower"],
         "proxy_listen": ports["proxy_listen"],
         "link": ports["link"],
         "join": ports["join"],

@@ -9,7 +9,7 @@ crash at any point repeats a step at worst.
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Literal
 
@@ -72,6 +72,10 @@ class WalletMigrator:
         self.on_way: list[bytes] = []  # txids of unconfirmed transfers
         self.left_sat = 0  # in bitcoind's wallet, when it last answered
         self.needed_by: list[str] = []  # reasons why bitcoind's wallet is still needed
+        self._tower_payouts: Callable[[], Iterable[tuple[str, bytes]]] = tuple
+
+    def set_handlers(self, tower_payouts: Callable[[], Iterable[tuple[str, bytes]]]) -> None:
+        self._tower_payouts = tower_payouts
 
     def load(self, store: Store) -> None:
         if (data := store.meta(KEY)) is not None:
@@ -303,6 +307,7 @@ class WalletMigrator:
                 yield f"the cooperative close of {name} pays it", ch.closing.local_script
             elif ch.local.upfront_shutdown_script:
                 yield f"{name} has it as its upfront shutdown script", ch.local.upfront_shutdown_script
+        yield from self._tower_payouts()
         publisher, kinds = self._chain.publisher, {CLAIM: "sweep", FUNDING: "funding transaction"}
         for each, why in publisher.waiting.items():
             for output in parse(publisher.transaction(each)).outputs if why in kinds else ():

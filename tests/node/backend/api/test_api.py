@@ -123,6 +123,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "withdrawmany", "withdrawfee", "cpfp", "broadcast", "label", "lease", "release", "accounts", "restorebackup",
         "openpsbt", "fundpsbt", "cancelpsbt", "revoketoken", "splice", "bumpsplice",
         "getconfig", "setconfig",
+        "addtower", "removetower", "deactivatetower", "endtowersession",
         "rbf", "abandon", "splitreserve", "descriptors", "rescan", "migratewallet", "finishmigration",
         "sendmessage", "messages", "token", "remove", "balancers", "firewall", "renew", "rotate_ca",
     }  # fmt: skip

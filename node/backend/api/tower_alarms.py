@@ -1,0 +1,55 @@
+"""The state of each watchtower, and the alarms for them."""
+
+from collections.abc import Iterator
+
+from node.backend.node import Node
+from node.backend.towers.uploader import TowerUploader
+from node.inputs.text import printable
+
+FAILING_S = 30.0  # a restart of the tower raises no alarm
+LAGGING_S = 60.0
+
+
+def tower_state(node: Node, tower: TowerUploader) -> tuple[str, str]:
+    """As the API shows it, and why it fails."""
+    if not tower.record.is_active:
+        return "inactive", ""
+    if failure := tower.failure or node.membership.tower_trouble(tower.record.member):
+        return "failing", printable(failure)
+    if tower.backlog and node.runtime.monotonic() - tower.caught_up_s >= LAGGING_S:
+        return "lagging", ""
+    return "ok" if tower.has_answered else "connecting", ""
+
+
+def tower_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
+    """Text, remedy, and whether it is urgent."""
+    towers = [each for each in node.towers.by_key.values() if each.record.is_active]
+    for tower in towers:
+        record, (state, failure) = tower.record, tower_state(node, tower)
+        name = f'the tower "{record.member}"' if record.member else f"the tower {record.key.hex()}"
+        gone = (
+            f"lnnode remove {record.member}" if record.member else f"lnnode tower remove {record.key.hex()}"
+        )
+        waiting = (
+            f"{tower.backlog:,} revoked states wait for it, of at most {node.config.towers.max_backlog:,}"
+        )
+        is_brief = tower.failure and node.runtime.monotonic() - tower.working_s < FAILING_S
+        if state == "failing" and not is_brief:
+            yield f"{name} fails: {failure}; {waiting}", f"start or repair it, or run `{gone}`", False
+        elif tower.backlog and node.runtime.monotonic() - tower.caught_up_s >= LAGGING_S:
+            yield f"{name} lags: {waiting}", "check its disk and the connection, or use a nearer tower", False
+        if missed := record.missed - record.missed_accepted:
+            yield (
+                f"{name} has missed or lost {missed:,} revoked states, and cannot punish a breach with them",
+                (
+                    "they cannot be sent again. Rely on another tower for the open channels, or close them; "
+                    f"then `lnnode tower add {record.key.hex()}` clears this alarm"
+                ),
+                False,
+            )
+    if towers and node.chain.feerate_per_kw > (fixed := node.config.towers.feerate_per_kw):
+        yield (
+            f"the towers' penalties pay {fixed:,} sat/kw, and confirming takes {node.chain.feerate_per_kw:,} now",
+            "raise towers.feerate_per_kw with `lnnode config set`; states that are backed up keep their feerate",
+            False,
+        )

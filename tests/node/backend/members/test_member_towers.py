@@ -1,0 +1,55 @@
+"""A tower that joins is used without a command, until it is removed."""
+
+import asyncio
+import shutil
+
+import pytest
+from joined_cluster import refusal, until
+from ports import free_port
+
+from node.backend.api.tower_alarms import tower_alarms
+from node.runtime.config.tower import TowerConfig
+from node.runtime.membership.joining import MemberPorts, join
+from node.tower.tower import Tower
+
+pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
+
+
+async def start_tower(cluster, settings, **changes) -> Tower:
+    own = {"tower_dir": str(cluster.directory / "states"), "bitcoind": {"user": "rpc"}}
+    tower = Tower(
+        cluster.runtime,
+        cluster.config(TowerConfig, "tower", settings | own | changes),
+        cluster.chain.client(),
+    )
+    cluster.running.append(tower)
+    await tower.start()
+    return tower
+
+
+async def test_the_backend_follows_a_member_tower(cluster, monkeypatch):
+    monkeypatch.setattr("node.backend.backend.SWEEP_INTERVAL_S", 0.02)
+    token, ports = await cluster.token("tower"), MemberPorts(tower=free_port())
+    joined = await asyncio.to_thread(join, token, cluster.directory / "t1", "t1", "", ports)
+    assert (joined.seed, set(joined.settings)) == ("", {"cluster", "listen"})
+    public = {"listen": f"127.0.0.1:{free_port()}"}
+    tower = await start_tower(cluster, joined.settings, public=public)
+    await until(lambda: tower.sessions.counts[False] == 1)
+    membership = cluster.leader.membership
+    assert [each.sources for each in membership.roster(membership.registry.rows["t1"]).openings] == [
+        ("127.0.0.1",),
+        None,
+    ]
+    assert "lnnode remove t1" in str(await refusal(cluster.api.removetower(tower=tower.key.hex())))
+
+    await cluster.stop(tower)
+    shutil.rmtree(cluster.directory / "states")
+    tower = await start_tower(cluster, joined.settings, network="signet")
+    await until(lambda: list(cluster.leader.towers.by_key) == [tower.key])
+    membership.since_s = 0.0
+    await until(lambda: "bitcoind is on another network" in membership.tower_trouble("t1"))
+    monkeypatch.setattr("node.backend.api.tower_alarms.FAILING_S", 0.0)
+    assert 'the tower "t1" fails' in next(tower_alarms(cluster.leader))[0]
+
+    await cluster.api.remove(name="t1")
+    await until(lambda: not cluster.leader.towers.by_key)
