@@ -29,6 +29,17 @@ class HubHost(Protocol):
 
     def wallet_fault(self, how: str) -> AbstractContextManager[None]: ...
 
+    def backends_down(self) -> AbstractContextManager[None]:
+        """Kill every backend at once."""
+        ...
+
+    @property
+    def is_backed_up(self) -> bool:
+        """Whether a backend leads, and its towers have every revoked state."""
+        ...
+
+    def kill_tower(self, down_s: float) -> None: ...
+
     def skip(self, by_s: float) -> None:
         """The clocks of all nodes jump ahead. The run's own time, and timers that are set, do not."""
         ...

@@ -40,6 +40,7 @@ from lnsim.run.payment_log import PaymentLog
 from lnsim.run.script import ScriptFailed, ScriptRunner
 from lnsim.run.timing import ScenarioClock
 from lnsim.run.workloads.blocks import ChainEventRunner, FeeMarketRunner, mine_every
+from lnsim.run.workloads.breach_while_down import BreachWhileDownRunner
 from lnsim.run.workloads.channel_churn import ChannelChurnRunner
 from lnsim.run.workloads.edge_cases.runner import EdgeCaseRunner
 from lnsim.run.workloads.faults import FaultRunner, PeerOfflineRunner, RollingRestartRunner, TorFaultRunner
@@ -437,6 +438,8 @@ def _runner(context: RunContext, workload: wl.Workload, number: int) -> Coroutin
             return FaultRunner(context, workload, number).run()
         case wl.TorRestart() | wl.TorKill() | wl.TorControlCut() | wl.TorCircuits():
             return TorFaultRunner(context, workload, number).run()
+        case wl.BreachWhileDown():
+            return BreachWhileDownRunner(context, workload, number).run()
         case wl.ForceClose() | wl.Cheat() | wl.Withhold() | wl.Contest() | wl.StuckHtlcs():
             return ForceCloseRunner(context, workload, number).run()
         case wl.RpcErrors() | wl.BitcoindRestart() | wl.WalletFault():

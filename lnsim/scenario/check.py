@@ -153,6 +153,8 @@ def _topology(scenario: Scenario) -> Complaints:
         yield from _bitcoind(scenario)
     cluster = topology.cluster
     yield from _wallet(scenario)
+    if cluster.tower:
+        yield from _world_only("topology.cluster.tower", "a tower", scenario)
     if cluster.bitcoinds > 1:
         yield from _world_only("topology.cluster.bitcoinds", "a second bitcoind", scenario)
     yield from _settings("topology.cluster.channels", cluster.channels, ChannelConfig)
@@ -547,6 +549,11 @@ def _by_force(workload: wl.ByForce, scenario: Scenario) -> Complaints:
         yield from _simulated("group", (workload.group,), scenario)
     if any(workload.group in between.of for between in scenario.topology.channels):
         yield "group", "a group that has channels with the hub alone: topology.channels gives it others"
+    if isinstance(workload, wl.BreachWhileDown):
+        if not scenario.topology.cluster.tower:
+            yield "run", "nobody would punish the breach; set topology.cluster.tower: true"
+        if workload.every_s is not None:
+            yield "every_s", "breach_while_down happens once; leave it out"
     if isinstance(workload, wl.ForceClose) and workload.by not in CLOSERS:
         yield "by", f"one of {', '.join(CLOSERS)}"
     if isinstance(workload, wl.StuckHtlcs):

@@ -69,7 +69,7 @@ COUNTS = {
     "channels": ("opened", "not_opened", "never_usable", "closed"),
     "closes": (
         "forced", "cheated", "withheld", "contested", "given_way", "nothing_to_steal", "fees_sat", "left_sat", "unclaimed_msat",
-        "claim_reorgs",
+        "claim_reorgs", "punished_by_tower",
         "stuck_htlcs",
     ),
     "soak": ("samples", "failed"),

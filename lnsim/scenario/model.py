@@ -75,6 +75,7 @@ class ClusterSpec(ScenarioSection, frozen=True, kw_only=True):
     wallet_kind: str | None = None
     bitcoinds: Annotated[int, Meta(ge=1, le=3)] = 1  # all but the first are fallbacks without a wallet
     hosts: HostsSpec = HostsSpec()
+    tower: bool = False  # a watchtower, which gets every revoked state
 
 
 class ChannelsSpec(ScenarioSection, frozen=True, kw_only=True):

@@ -449,6 +449,13 @@ class Cheat(Fault, frozen=True, kw_only=True, tag="cheat"):
     group: str
 
 
+class BreachWhileDown(Cheat, frozen=True, kw_only=True, tag="breach_while_down"):
+    """Every backend of the hub goes down, a peer cheats, and blocks are mined until its delay is over."""
+
+    tower_down: bool = False  # the tower misses the block with the breach
+    reorg_depth: Annotated[int, Meta(ge=0, le=2)] = 0  # 1 undoes the penalty, and 2 the breach too
+
+
 class Withhold(Fault, frozen=True, kw_only=True, tag="withhold"):
     """A peer of the group is paid and closes by force; the preimage is shown on the chain alone, or (a share) never.
 
@@ -580,6 +587,7 @@ Workload = (
     | TorCircuits
     | ForceClose
     | Cheat
+    | BreachWhileDown
     | Withhold
     | Contest
     | StuckHtlcs

@@ -21,6 +21,7 @@ from lnsim.commands.bench.internal import (
     primitives,
     route,
     scale,
+    tower,
     wallet,
 )
 from lnsim.commands.bench.payments import comparison
@@ -162,6 +163,21 @@ BENCHMARKS = {
             "a forward over TLS between frontends and backend",
             forwards.run_tls,
             (BenchmarkGoal(("ratio",), at_most=1.34),),
+        ),
+        Benchmark(
+            "tower",
+            "a forward with a watchtower, over one without",
+            tower.client,
+            (
+                BenchmarkGoal(("serial", "ratio"), at_most=1.15),
+                BenchmarkGoal(("parallel", "ratio"), at_most=1.15),
+            ),
+        ),
+        Benchmark(
+            "tower_block",
+            "a tower with ten million states checks a full block",
+            tower.block,
+            (BenchmarkGoal(("wall_s",), at_most=1.0),),
         ),
         Benchmark(
             "closes",

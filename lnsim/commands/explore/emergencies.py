@@ -47,7 +47,8 @@ def emergency(draw: Draw) -> tuple[Topology, tuple[wl.Workload, ...]]:
 def is_emergency(workloads: tuple[wl.Workload, ...]) -> bool:
     """Whether they leave room for bounded faults only."""
     return any(
-        isinstance(each, wl.StuckHtlcs | wl.DataLoss | wl.WalletFault | wl.FeeMarket) for each in workloads
+        isinstance(each, wl.StuckHtlcs | wl.DataLoss | wl.WalletFault | wl.FeeMarket | wl.BreachWhileDown)
+        for each in workloads
     )
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
-from lnsim.commands.explore import edge_cases, markets
+from lnsim.commands.explore import edge_cases, markets, towers
 from lnsim.commands.explore.emergencies import (
     BURST_S,
     FAULTS_END_S,
@@ -95,6 +95,8 @@ def scenario_of(seed: int) -> Scenario:
     if is_calm or seed % 10 == FAULTY_DIGIT:
         topology, workloads = edge_cases.edge_cases(random.Random(f"edge cases {seed}"), is_calm=is_calm)
         duration_s = edge_cases.CALM_DURATION_S if is_calm else edge_cases.FAULTY_DURATION_S
+    elif towers.is_drawn(seed) and seed % 10 != MARKET_DIGIT:
+        topology, workloads = towers.breach_while_down(seed)
     elif of_market.random() < MARKET_SHARE or seed % 10 == MARKET_DIGIT:
         (topology, workloads), duration_s = markets.market(of_market), markets.DURATION_S
     else:

@@ -39,6 +39,9 @@ class BreachingPeer:
                 tx = published(record.channel, record.keys)
                 self._kept[record.channel.channel_id] = SavedCommitment(commit.number, commit.local_msat, tx)
 
+    def may_cheat(self) -> bool:
+        return any(self._gain(record) > 0 for record in self._backend.channels.by_id.values())
+
     async def cheat(self) -> dict[str, Any]:
         """Publish the most profitable one. Returns the channel, our true balance and our claim. Raises Refused."""
         gains = [

@@ -42,7 +42,7 @@ RUNTIME = "worker"  # the name under which the worker asks for a runtime of its 
 WATCH_INTERVAL_S = 0.05  # how exactly a reconnection is timed
 PAYING = frozenset({"pay", "payoffer", "keysend", "send"})
 BY_COURIER = frozenset({"prepare", "send", "offer"})
-CHEATING = frozenset({"remember", "cheat"})
+CHEATING = frozenset({"remember", "may_cheat", "cheat"})
 SILENCE = frozenset({"fall_silent", "speak_again"})
 HABITS = frozenset(name for name in vars(PeerQuirks) if not name.startswith("_"))
 UNCHECKED = frozenset(name for name in vars(UncheckedRequests) if not name.startswith("_"))
@@ -214,7 +214,7 @@ class PeerWorker:
         commands, loop = self._nodes[target].commands, asyncio.get_running_loop()
         if name in CHEATING:
             cheater = self._cheaters.setdefault(target, BreachingPeer(self._nodes[target].backend))
-            return cheater.remember() if name == "remember" else await cheater.cheat()
+            return await cheater.cheat() if name == "cheat" else getattr(cheater, name)()
         if name == "contest":
             return await HtlcAttacker(
                 self._nodes[target].backend, msgspec.convert(arguments, HtlcAttack)

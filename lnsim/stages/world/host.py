@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import AbstractContextManager, closing, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +20,7 @@ from lnsim.stages.world.checks.fee_caps import FeeCapChecker
 from lnsim.stages.world.cluster import WorldCluster
 from lnsim.stages.world.loop import VirtualLoop
 from lnsim.stages.world.runtime import WorldRuntime
+from lnsim.stages.world.tower import WorldTower
 from node.backend.backend import Backend
 from node.backend.inspection import inspect
 from node.backend.recovery.static_backups import FILE as STATIC_BACKUP
@@ -49,6 +50,7 @@ class WorldHost:
     ) -> None:
         self.reports: list[Mapping[str, Any]] = []
         self.has_lost_data = False
+        self.tower: WorldTower | None = None
         self.bypassed: set[str] = set()  # peers whose commitment was mined without their knowing
         self.broadcasts = BroadcastChecker(chain, backends)
         self.builtin: BuiltinWalletTracker | None = None  # where the hub has the built-in wallet
@@ -100,6 +102,24 @@ class WorldHost:
         self.bypassed.add(peer)
         with suppress(Refused):  # the funding output is spent
             call(self._node.session(), "generateblock", [burn_address(FIRST_TIP), [tx.hex()]])
+
+    # the tower
+
+    @contextmanager
+    def backends_down(self) -> Iterator[None]:
+        with ExitStack() as stack:
+            for name in self._hub.backends:
+                stack.enter_context(self._hub.services[name].held_down())
+            yield
+
+    @property
+    def is_backed_up(self) -> bool:
+        hub = self._backends().get(HUB)
+        return hub is not None and not any(each.backlog for each in hub.towers.by_key.values())
+
+    def kill_tower(self, down_s: float) -> None:
+        assert self.tower is not None, "the scenario's check asks for one"
+        self.tower.service.keep_down(down_s)
 
     # the chain
 

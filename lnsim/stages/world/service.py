@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import Context
 from typing import Protocol
 
@@ -46,7 +46,7 @@ class WorldService:
         self._program: WorldProgram | None = None
         # one stop per instance, however many callers ask
         self._stopping: asyncio.Task[None] | None = None
-        self._wanted = False
+        self._wanted = self._is_held = False
         self._not_before_s = 0.0
         self._chance = world.random(f"{name} lives")
 
@@ -88,6 +88,18 @@ class WorldService:
         if self.runtime is not None:
             self.runtime.process.kill()
 
+    @contextlib.contextmanager
+    def held_down(self) -> Iterator[None]:
+        """Kill it at once, and start it again after the block."""
+        self._is_held = True
+        if self.runtime is not None:
+            self.runtime.process.kill()
+        try:
+            yield
+        finally:
+            self._is_held = False
+            self._world.loop.call_soon(self._begin, context=Context())
+
     async def pause(self, for_s: float) -> None:
         if self.runtime is None:
             return
@@ -97,7 +109,7 @@ class WorldService:
         process.go_on()
 
     def _begin(self) -> None:
-        if not self._wanted or self.runtime is not None:
+        if not self._wanted or self._is_held or self.runtime is not None:
             return
         if (wait_s := self._not_before_s - self._world.loop.time()) > 0:
             self._world.loop.call_later(max(wait_s, MIN_WAIT_S), self._begin, context=Context())

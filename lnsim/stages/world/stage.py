@@ -43,6 +43,7 @@ from lnsim.stages.world.cluster import WorldCluster, WorldEnvironment
 from lnsim.stages.world.host import WorldHost
 from lnsim.stages.world.peers import WorldPeers
 from lnsim.stages.world.process import WorldProcess
+from lnsim.stages.world.tower import WorldTower
 from lnsim.stages.world.work import steps_during
 from lnsim.stages.world.world import World
 from node.backend.backend import Backend
@@ -119,6 +120,9 @@ class WorldStage(Stage):
             await self._control.fund_builtin(HUB, self._hub.api.call, self._purse, MINER, self.world.complain)
             self.host.builtin = self._control.builtin[HUB]
         self.hub_id = self._hub.node_id
+        if self.scenario.topology.cluster.tower:
+            self.host.tower = WorldTower(self.world, self._chain)
+            await self.host.tower.start(self._hub.api)
         crew = WorkerAssignment(
             nodes=tuple((g, name) for g, spec in self._specs.items() for name in _nodes(g, spec)),
             light={group: spec.count for group, spec in self._specs.items() if spec.channels is None},
@@ -145,6 +149,8 @@ class WorldStage(Stage):
         await self._peers.stop()
         for cluster in reversed(self._clusters.values()):
             await cluster.stop()
+        if self.host.tower is not None:
+            await self.host.tower.service.stop()
         self._chain.close()
         self.world.close()
 

@@ -211,6 +211,20 @@ def test_postgresql_over_tls_against_sqlite(plan, monkeypatch):
 
 
 @pytest.mark.e2e
+def test_a_tower_gets_the_states_of_each_forward(plan, monkeypatch):
+    monkeypatch.setattr("lnsim.commands.bench.internal.tower.TURNS", 1)
+    serial = BENCHMARKS["tower"].run(replace(plan, seconds=0.4, active_channels=2))["serial"]
+    assert serial["ratio"] == serial["tower_cpu_ms"] / serial["plain_cpu_ms"]
+    assert serial["states_per_forward"] > 2, "a payer that never pauses shares some commitments"
+
+
+def test_a_tower_checks_a_block(plan, monkeypatch):
+    monkeypatch.setattr("lnsim.commands.bench.internal.tower.BLOCKS", 1)
+    figures = BENCHMARKS["tower_block"].run(plan)
+    assert (figures["states"], 330 < figures["bytes_per_state"] < 450) == (plan.past_htlcs, True)
+
+
+@pytest.mark.e2e
 def test_relay(plan):
     figures = BENCHMARKS["relay"].run(replace(plan, seconds=0.2, loads=(RelayLoad(1, 1), RelayLoad(2, 21))))
     assert figures.keys() == {"lnsim"}
@@ -297,6 +311,8 @@ def test_every_benchmark_is_tested():
         "relay",
         "store",
         "tls",
+        "tower",
+        "tower_block",
     }
 
 

@@ -1,0 +1,32 @@
+"""The hub's watchtower in a simulation: a supervised process of its own, with its own line to the chain."""
+
+from lnsim.process.api_client import CallableNode, calls
+from lnsim.stages.world.chain import MINER, WorldChain
+from lnsim.stages.world.runtime import WorldRuntime
+from lnsim.stages.world.service import WorldProgram, WorldService
+from lnsim.stages.world.world import World
+from node.runtime.config.tower import TowerBitcoindConfig, TowerConfig
+from node.tower.tower import Tower
+
+NAME = "tower"
+POLL_INTERVAL_S = 0.2  # simulated blocks come every half second
+
+
+class WorldTower:
+    def __init__(self, world: World, chain: WorldChain) -> None:
+        self._chain = chain
+        bitcoind = TowerBitcoindConfig(poll_interval_s=POLL_INTERVAL_S)
+        self._config = TowerConfig(tower_dir=str(world.directory / "the tower"), bitcoind=bitcoind)
+        self._key = b""
+        self.service = WorldService(world, NAME, self._make)
+
+    async def start(self, hub: CallableNode) -> None:
+        """Before the hub has channels, so that it gets every revoked state. Raises CallFailed."""
+        await self.service.start()
+        await calls(hub).addtower(tower=f"{self._key.hex()}@{self._config.listen}")
+
+    def _make(self, runtime: WorldRuntime) -> WorldProgram:
+        tower = Tower(runtime, self._config, self._chain.client(MINER, runtime)[0])
+        runtime.process.detach.append(tower.store.close)
+        self._key = tower.key
+        return tower
