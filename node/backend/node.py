@@ -145,6 +145,7 @@ class Node:
             runtime, journal, channels, self._features, config.channels, self.chain_hash, depth, self.chain
         )
         self.splicer = Splicer(runtime, channels, self.openings, self.chain)
+        self.openings.dual.config = config.dual_funding
 
     def _build_graph(self) -> None:
         runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config
@@ -326,6 +327,7 @@ class Node:
         self.config = config
         self.allowance.configure(config.allowance.per_payment_sat, config.allowance.per_day_sat)
         self.openings.configure(config.channels)
+        self.openings.dual.config = config.dual_funding
         self.lsp.configure(config)
         self.towers.configure(config)
         self.chain.stress.configure(config.stress)

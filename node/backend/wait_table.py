@@ -20,6 +20,9 @@ SALE_OPEN_S = 20.0  # for an LSP's client to accept and sign: two round trips, w
 # After so many blocks we double-spend our inputs of a shared transaction that the peer holds back.
 RECLAIM_BLOCKS, RECLAIM_FROM_PEER_BLOCKS = 144, 6
 
+DUAL_FUNDING_S = MINUTE_S  # to negotiate and sign a funding transaction
+STORED_DUAL_FUNDING_S = 15 * MINUTE_S  # once it is stored, the peer has time to restart
+
 _POLICY = ChannelAcceptanceLimits()
 
 
@@ -147,6 +150,27 @@ class WaitKind(Enum):
         WaitLimit(15 * MINUTE_S),
         "Abandon the open; sooner if others need its slot of `channels.max_pending`.",
         _LATER,
+    )
+    DUAL_FUNDING = _bounded(
+        "channel",
+        "the peer to negotiate and sign a dual-funded transaction",
+        f"{WaitLimit(DUAL_FUNDING_S)}; {WaitLimit(STORED_DUAL_FUNDING_S)} after our `commitment_signed`, unless we "
+        "contribute to the peer's open",
+        "Abort the open or the RBF attempt; we have not signed it.",
+        _LATER,
+    )
+    TX_SIGNATURES = _message(
+        "tx_signatures",
+        then=f"Double-spend our inputs after {RECLAIM_BLOCKS} blocks, or {RECLAIM_FROM_PEER_BLOCKS} in the peer's open.",
+    )
+    DUAL_FUNDED_TX = WaitRule(
+        subject="channel",
+        awaited="the dual-funded transaction to confirm",
+        deadline=_NEXT_BLOCK,
+        action=f"Broadcast it again. In the peer's open, double-spend our inputs after {RECLAIM_FROM_PEER_BLOCKS} "
+        "blocks if the mempool lacks it.",
+        alarm=_HALF_A_DAY,
+        remedy="`lnnode bump-open {id} FEERATE` replaces it by RBF, unless the channel is zero-conf",
     )
     OUR_FUNDING = WaitRule(
         subject="channel",

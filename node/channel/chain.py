@@ -294,7 +294,7 @@ def _is_never_funded(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
     """BOLT 2, channel_ready: only the accepter may forget, since it has no money in the channel."""
     is_empty = ch.is_zero_conf and not (ch.local_msat or ch.offered or ch.received)
     return (
-        not ch.is_opener
+        not (ch.is_opener or ch.contributed_sat)
         # a channel that was used may hold our funds, should its funding confirm after all
         and (is_empty or not ch.ready.sent)
         and ch.phase in _FORGETTABLE

@@ -131,6 +131,15 @@ class AbandonOpening(Struct, frozen=True):
 
     reason: str
     told: str = ""  # sent to the peer instead of a private reason
+    is_attempt_only: bool = False  # a dual-funded channel that has a funding gives up only its replacement
+
+
+class BumpFunding(Struct, frozen=True):
+    """Replace the funding transaction of a dual-funded channel. The reply's value is the new txid."""
+
+    command_id: int
+    feerate_per_kw: int
+    max_fee_sat: int
 
 
 class FundingTxBuilt(Struct, frozen=True):
@@ -265,6 +274,7 @@ ChannelInput = (
     | StartMutualClose
     | ForceClose
     | AbandonOpening
+    | BumpFunding
     | FundingTxBuilt
     | OutputSpent
     | OutputUnspent

@@ -15,6 +15,7 @@ from msgspec import Struct, field
 from node.bitcoin.formats import CommitmentFormat
 from node.bitcoin.transaction import txid
 from node.channel.closing.model import MutualCloseState
+from node.channel.dual.model import DualFunding
 from node.channel.flat_codec import FlatCodec
 from node.channel.interactive.construction import Construction
 from node.channel.interactive.model import Contribution, Outpoint, SharedTransaction
@@ -478,6 +479,9 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     splicing: Splicing = NEVER_SPLICED
     quiescence: Quiescence | None = None
 
+    dual: DualFunding | None = None  # until the funding is irrevocably confirmed
+    contributed_sat: int | None = None  # by us to a dual-funded open; None for version 1
+
     @property
     def form(self) -> CommitmentFormat:
         """The commitment format."""
@@ -569,6 +573,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
         """Whether a peer opened it and no block has held its funding: it may never exist, and we have nothing in it."""
         if (
             self.is_opener
+            or self.contributed_sat
             or (self.ready.sent and (self.ready.received or not self.is_zero_conf))
             or self.spent is not None
             or self.phase in {ChannelLifecycle.FORGOTTEN, ChannelLifecycle.DATA_LOSS}
@@ -613,6 +618,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
             and not self.restart.is_old_copy
             and self.remote_next is None
             and self.quiescence is None
+            and (self.dual is None or not (self.dual.attempt or self.dual.is_aborting))
             and self.splicing.batch is None
             and len(self.feerates) <= 1
             and all(htlc.state is UpdateState.COMMITTED for htlc in self.offered.values())
@@ -622,7 +628,15 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     @property
     def needs_interactive_tx(self) -> bool:
         """Whether the peer may send messages of splicing or dual funding that must not be lost."""
-        return self.needs_splice_messages
+        is_open_pending = self.dual is not None and self.phase not in ENDED and not self.ready.received
+        return self.needs_splice_messages or is_open_pending
+
+    @property
+    def awaited_funding(self) -> Signing | None:
+        """The dual-funded transaction that we have signed, while the peer's tx_signatures are still of use."""
+        if self.dual is None or self.ready.received or (self.funding is not None and self.funding.height):
+            return None
+        return self.dual.awaited
 
     @property
     def short_channel_id(self) -> int | None:

@@ -97,7 +97,7 @@ def open_outgoing(
         height=terms.height,
         memo=request.memo,
     )
-    return ch, (SendMessage(_open_message(ch, request, keys)),)
+    return ch, (SendMessage(open_message(ch, request, keys)),)
 
 
 def _may_skip_depth(terms: OpenContext) -> bool:
@@ -105,7 +105,7 @@ def _may_skip_depth(terms: OpenContext) -> bool:
     return terms.allows_zero_conf and terms.features.scid_alias
 
 
-def _open_message(ch: Channel, request: OpenRequest, keys: ChannelKeys) -> bolt2.OpenChannel:
+def open_message(ch: Channel, request: OpenRequest, keys: ChannelKeys) -> bolt2.OpenChannel:
     return bolt2.OpenChannel(
         chain_hash=ch.chain_hash,  # bolt2.open_channel.our_chain
         temporary_channel_id=ch.channel_id,
@@ -147,7 +147,7 @@ def open_incoming(
         open_checks.check_own_points(ch.local, message)
     except PeerFault as fault:
         return None, (SendMessage(unknown_channel_error(message.temporary_channel_id, str(fault))),)
-    return ch, (SendMessage(_accept_message(ch, keys)),)
+    return ch, (SendMessage(accept_message(ch, keys)),)
 
 
 def _incoming_channel(
@@ -181,7 +181,7 @@ def _incoming_channel(
     )
 
 
-def _accept_message(ch: Channel, keys: ChannelKeys) -> bolt2.AcceptChannel:
+def accept_message(ch: Channel, keys: ChannelKeys) -> bolt2.AcceptChannel:
     return bolt2.AcceptChannel(
         temporary_channel_id=ch.channel_id,  # bolt2.accept_channel.our_temporary_id
         dust_limit_satoshis=ch.local.dust_limit_sat,
@@ -256,7 +256,7 @@ def funded(ch: Channel, event: FundingTxBuilt, keys: ChannelKeys) -> tuple[Chann
     txid = _checked_funding(ch, event)
     funding = FundingTxInfo(txid, event.output_index, event.tx, first_height=event.since_height or ch.height)
     ch = _with_first_balances(replace(ch, funding=funding))
-    after, signature = _sign_first(ch, keys)  # bolt2.funding_created.our_signature
+    after, signature = sign_first(ch, keys)  # bolt2.funding_created.our_signature
     channel_id = channel_id_of(txid, event.output_index)
     after = replace(after, channel_id=channel_id, phase=ChannelLifecycle.FUNDING_SIGNED)
     return after, (
@@ -299,7 +299,7 @@ def _with_first_balances(ch: Channel) -> Channel:
     return replace(ch, local_view=view, remote_view=view, feerates=feerates, push_msat=ch.opening.push_msat)
 
 
-def _sign_first(ch: Channel, keys: ChannelKeys) -> tuple[Channel, bytes]:
+def sign_first(ch: Channel, keys: ChannelKeys) -> tuple[Channel, bytes]:
     balances = commitments.next_balances(ch, local=False)
     commitment = commitments.build(ch, views.NEXT, 0, ch.revocations.point, balances, local=False)
     signature, _ = commitments.sign(ch, keys, commitment, ch.revocations.point)
@@ -309,7 +309,7 @@ def _sign_first(ch: Channel, keys: ChannelKeys) -> tuple[Channel, bytes]:
     return replace(ch, remote_commit=commit), signature
 
 
-def _take_first(ch: Channel, keys: ChannelKeys, signature: bytes) -> Channel:
+def take_first(ch: Channel, keys: ChannelKeys, signature: bytes) -> Channel:
     point = per_commitment_point(keys.commitment_seed, 0)
     balances = commitments.next_balances(ch, local=True)
     commitment = commitments.build(ch, views.NEXT, 0, point, balances, local=True)
@@ -337,8 +337,8 @@ def receive_funding_created(
         raise PeerFault("funding_txid is zero")
     funding = FundingTxInfo(message.funding_txid, message.funding_output_index, first_height=ch.height)
     # bolt2.funding_signed.our_signature
-    after, signature = _sign_first(_with_first_balances(replace(ch, funding=funding)), keys)
-    after = _take_first(after, keys, message.signature)
+    after, signature = sign_first(_with_first_balances(replace(ch, funding=funding)), keys)
+    after = take_first(after, keys, message.signature)
     channel_id = channel_id_of(funding.txid, funding.output_index)
     return replace(after, channel_id=channel_id), (
         AssignChannelId(ch.channel_id, channel_id),
@@ -356,7 +356,7 @@ def receive_funding_signed(
         raise PeerFault("funding_signed is not awaited")
     assert ch.funding is not None, "funding_created named it"
     assert ch.opening is not None, "an opening channel knows what it opens"
-    after = _take_first(ch, keys, message.signature)
+    after = take_first(ch, keys, message.signature)
     replies = (
         () if ch.opening.command_id is None else (CommandReply(ch.opening.command_id, value=ch.channel_id),)
     )

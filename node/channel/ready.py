@@ -45,6 +45,8 @@ def _send_ready(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     # bolt2.channel_ready.our_depth
     if ch.phase is not ChannelLifecycle.FUNDING_CONFIRMED or ch.ready.sent or ch.depth < ch.minimum_depth:
         return ch, ()
+    if ch.awaited_funding is not None:  # zero-conf: after channel_ready, tx_signatures are ignored
+        return ch, ()
     ch, effects = _if_both(replace(ch, ready=replace(ch.ready, sent=True)))
     return ch, (StoreChannel(), SendMessage(ready_message(ch, keys)), *effects)
 

@@ -4,11 +4,13 @@ It uses no IO, clock or randomness. A peer's message can at worst fail the chann
 worst be refused; neither raises. The caller must run the effects in order.
 """
 
+from functools import partial
 from typing import assert_never
 
 from node.channel import chain, events, normal, opening, ready
 from node.channel.closing import shutdown
 from node.channel.closing import simple as closing_simple
+from node.channel.dual import dispatch as dual
 from node.channel.effects import CommandReply, DisconnectPeer, Effects, HtlcLockedIn, ReleaseContribution
 from node.channel.failing import fail, force_close, forget, rebroadcast_commitment, receive_error, warn
 from node.channel.model import (
@@ -51,7 +53,7 @@ def step(
 ) -> tuple[Channel, Effects]:
     """Advance a channel by one event. Never raises for what a peer or a user can cause."""
     try:
-        after, effects = _step(ch, event, keys, policy)
+        after, effects = (_step if ch.dual is None else _dual_step)(ch, event, keys, policy)
     except PeerFault as fault:
         after, effects = fail(ch, keys, str(fault))
     except Refused as why:
@@ -60,10 +62,32 @@ def step(
         # messages that the peer sent before it sees this belong to the ended session
         after, undone = disconnected(after)
         effects += undone
+    if after.dual is not None:
+        after, effects = _dual_settled(after, effects, event, keys, policy)
     if after.splicing is not NEVER_SPLICED or after.quiescence is not None:
         after, effects = splicing.settle(ch, after, effects, keys)
     _check_balances(ch, after)
     return after, effects
+
+
+def _dual_step(
+    ch: Channel, event: events.ChannelInput, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
+    result = dual.step(ch, event, keys, policy, partial(_step, keys=keys, policy=policy))
+    return _step(ch, event, keys, policy) if result is None else _followed(result, keys, policy)
+
+
+def _dual_settled(
+    ch: Channel,
+    effects: Effects,
+    event: events.ChannelInput,
+    keys: ChannelKeys,
+    policy: ChannelAcceptanceLimits,
+) -> tuple[Channel, Effects]:
+    after, more = dual.settle(ch, event, keys)
+    if after.funding is not ch.funding:  # another attempt has confirmed, and may be deep enough
+        after, more = _followed((after, more), keys, policy)
+    return after, effects + more
 
 
 def _check_balances(before: Channel, after: Channel) -> None:
@@ -88,7 +112,13 @@ def unprocessed_htlcs(ch: Channel) -> Effects:
 
 def _refusal(event: events.ChannelInput, why: str) -> Effects:
     match event:
-        case events.Add() | events.StartMutualClose() | events.ForceClose() | events.StartSplice():
+        case (
+            events.Add()
+            | events.StartMutualClose()
+            | events.ForceClose()
+            | events.StartSplice()
+            | events.BumpFunding()
+        ):
             return (CommandReply(event.command_id, why),)
         case _:
             return ()  # commands without a reply are retried by their callers
@@ -143,6 +173,10 @@ def _step(
             return forget(ch, reason, told=told) if ch.phase in OPENING or ch.is_pending_inbound else (ch, ())
         case events.FundingTxBuilt():
             return opening.funded(ch, event, keys)
+        case events.BumpFunding():
+            raise Refused(
+                "channel_id: only an unconfirmed dual-funded open can be replaced; use `bump-tx` for CPFP"
+            )
         case events.SharedTxDoubleSpent():
             return ch, ()
         case events.OutputSpent():

@@ -158,6 +158,8 @@ class _LaterChannelFields(Struct, frozen=True, kw_only=True):
     funding_outpoint: str | None = None
     quiescent: bool = False
     splices: list[PendingSplice] = []
+    contributed_sat: int | None = None
+    funding_candidates: list[str] = []
 
 
 class Channel(_LaterChannelFields, frozen=True):

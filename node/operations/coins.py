@@ -9,12 +9,15 @@ from node.errors import DoesNotExist, Invalid, Refused
 from node.inputs.amounts import parse_sat
 from node.inputs.text import printable
 from node.operations.daily import (
+    OPEN_ANSWER_S,
     SHOWN,
     AsJson,
+    ChannelName,
     Count,
     SatPerVbyte,
     Yes,
     confirm_spending,
+    find_channel,
     given_per_kw,
     per_kw,
     print_json,
@@ -33,7 +36,7 @@ Txid = Annotated[str, typer.Argument(help="As in `lnnode transactions`.")]
 
 
 def register(app: typer.Typer) -> None:
-    for command in (coins, transactions, label, freeze, unfreeze, bump_tx, abandon, split_reserve):
+    for command in (coins, transactions, label, freeze, unfreeze, bump_tx, bump_open, abandon, split_reserve):
         app.command(rich_help_panel="On-chain wallet")(with_node_options(command))
 
 
@@ -148,6 +151,25 @@ def bump_tx(
         coin=f"{name}:{max(ours, key=ours.__getitem__)}", feerate_per_kw=rate, max_fee_sat=max_fee_sat
     )
     typer.echo(f"its child {made['txid']} pays a fee of {made['fee_sat']:,} sat")
+
+
+def bump_open(
+    node: CommandClient,
+    channel: ChannelName,
+    sat_per_vbyte: Annotated[float, typer.Argument(min=1, help="New feerate in sat/vB.")],
+    max_fee: Annotated[
+        str | None, typer.Option(metavar="AMOUNT", help="Limit of our fee. Default: 5% of the capacity.")
+    ] = None,
+    yes: Yes = False,
+) -> None:
+    """Replace the unconfirmed funding of a dual-funded channel by RBF, together with the peer."""
+    max_fee_sat = None if max_fee is None else parse_sat(max_fee, "--max-fee")
+    found = find_channel(node.channels(), channel)
+    confirm_spending(f"Replace {found['funding_txid']} by one that pays {sat_per_vbyte:g} sat/vB?", yes=yes)
+    made = node.within(OPEN_ANSWER_S).bumpopen(
+        found["channel_id"], per_kw(sat_per_vbyte), max_fee_sat=max_fee_sat
+    )
+    typer.echo(f"replaced by {made['funding_txid']}")
 
 
 def abandon(node: CommandClient, txid: Txid, yes: Yes = False) -> None:

@@ -26,7 +26,10 @@ class PendingSplice(TypedDict):
 
 
 class ChannelInfo(TypedDict):
-    """A channel. `usable` says whether it can carry a payment now; `offered` and `received` count pending HTLCs."""
+    """A channel. `usable` says whether it can carry a payment now; `offered` and `received` count pending HTLCs.
+
+    `contributed_sat` is our part of a dual-funded open, and `funding_candidates` are its other RBF attempts.
+    """
 
     channel_id: str
     short_channel_id: str | None
@@ -60,6 +63,8 @@ class ChannelInfo(TypedDict):
     failure: str
     quiescent: bool
     splices: list[PendingSplice]
+    contributed_sat: int | None
+    funding_candidates: list[str]
 
 
 class ChannelLimits(TypedDict):

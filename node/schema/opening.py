@@ -97,7 +97,8 @@ class OpeningCalls:
         With `funding_sat: null`, it gets all that the wallet has beyond the anchor reserve, up to the largest channel
         allowed. `feerate_per_kw` is the funding feerate. `coins` restricts the inputs to these UTXOs (TXID:OUTPUT),
         and `min_confirmations` to confirmed ones. `key` is an idempotency key. With `zero_conf`, the channel is
-        usable at once; the peer must trust this node for that, or it refuses.
+        usable at once; the peer must trust this node for that, or it refuses. With `features.dual_funding` and a
+        peer that supports it, the channel is dual-funded, and the peer may add funds of its own.
 
         `channel_type` is `anchors`, `static_remotekey` or `zero_fee_commitments`. The default is the last where both
         nodes have it switched on and the channel cannot be zero-conf, and otherwise `anchors` where the peer has them.
@@ -122,6 +123,16 @@ class OpeningCalls:
         """Open several channels with one funding transaction (batch open). Either all open or none does.
 
         The other arguments, and the fields of each channel, are as for `open`. `label` is for the transaction.
+        """
+
+    @call(Permission.ADMIN)
+    def bumpopen(
+        self, channel_id: str, feerate_per_kw: int, *, max_fee_sat: int | None = None, key: str = ""
+    ) -> OpenResult:
+        """Replace the unconfirmed funding transaction of a dual-funded channel by one with a higher feerate (RBF).
+
+        Either side can, while the peer is connected. Our contribution stays the same, and any of the attempts may
+        confirm. `max_fee_sat` limits our part of the fee; the default is 5% of the capacity. `key` is an idempotency key.
         """
 
     @call(Permission.ADMIN)

@@ -5,6 +5,7 @@ from typing import Annotated
 from node.wire.codec import Message, WireStruct, message
 from node.wire.fields import (
     S64,
+    TU64,
     U8,
     U16,
     U32,
@@ -26,6 +27,7 @@ from node.wire.fields import (
 )
 
 ACCOUNTABLE_TYPE, UNACCOUNTABLE, ACCOUNTABLE = 106_823, b"\0", b"\7"  # bLIP 4
+PUSH_AMOUNT_TYPE = 0x47000007  # Eclair's: BOLT 2 has no push amount in open_channel2
 
 
 class FeeRange(WireStruct, frozen=True):
@@ -174,6 +176,7 @@ class OpenChannel2(Message, frozen=True):
     upfront_shutdown_script: Annotated[Remainder | None, Tlv(0)] = None
     channel_type: Annotated[Remainder | None, Tlv(1)] = None
     require_confirmed_inputs: Annotated[Flag | None, Tlv(2)] = None
+    push_msat: Annotated[TU64 | None, Tlv(PUSH_AMOUNT_TYPE)] = None
 
 
 @message(65)

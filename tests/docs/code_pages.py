@@ -23,6 +23,13 @@ def feature_bits() -> str:
     def support(feature: Feature) -> str:
         if feature is Feature.OPTION_SUPPORTS_LSPS:
             return "optional, if `lsp.lsps1` or `lsp.lsps2` is set"
+        settings = {
+            Feature.OPTION_DUAL_FUND: "dual_funding",
+            Feature.OPTION_QUIESCE: "quiescence` or `features.splicing",
+            Feature.OPTION_SPLICE: "splicing",
+        }
+        if feature in settings:
+            return f"optional, if `features.{settings[feature]}` is set"
         if feature is Feature.ZERO_FEE_COMMITMENTS:
             return "optional, if `features.zero_fee_commitments` is set"
         return (

@@ -43,6 +43,7 @@ LIKE = {
     "sendtoroute": "keysend",
     "openmany": "open",
     "fundpsbt": "open",
+    "bumpopen": "open",
     "splitreserve": "rbf",
     "bumpsplice": "splice",
 }

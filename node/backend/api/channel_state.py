@@ -101,6 +101,10 @@ def channel_info(record: ChannelRecord, channels: ChannelRegistry) -> ChannelInf
         "failure": ch.failure or ch.restart.deferred_close_reason,
         "quiescent": ch.quiescence is not None,
         "splices": list(_pending_splices(ch)),
+        "contributed_sat": ch.contributed_sat,
+        "funding_candidates": [
+            outpoint_text(e.outpoint) for e in ch.splicing.inactive if not (ch.depth or ch.splicing.index)
+        ],
     }
 
 

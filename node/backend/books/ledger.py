@@ -3,7 +3,7 @@
 Nothing is stored, so a restart, a reorg, a replaced transaction and an older database need no care.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -25,7 +25,7 @@ class OnChainLedger:
         self.entries: list[OnChainEntry] = []
         self.channels_msat = 0  # ours in open channels and in limbo, after all entries
         self._txids = {each.tx.txid: each for each in wallet}
-        self._splices = set[bytes]()  # txids
+        self._shared = set[bytes]()  # txids of splices and dual-funded opens
         self._spenders = {spent.outpoint: each for each in wallet for spent in each.tx.inputs}
         self._coins = {(each.tx.txid, n): each.tx.outputs[n].sat for each in wallet for n in each.ours}
         self._fundings: dict[Outpoint, Channel] = {}
@@ -51,13 +51,25 @@ class OnChainLedger:
             or ch.is_pending_inbound
         ):
             return
+        # of a dual-funded open, the wallet may have another RBF attempt than the newest
+        attempts = (funding, *(each.info for each in ch.splicing.inactive if not each.index))
+        paid = next((self._txids[each.txid] for each in attempts if each.txid in self._txids), None)
         is_from_wallet = ch.is_opener and funding.txid in self._txids
-        if ch.is_opener and not (is_from_wallet or funding.height or ch.is_recovered):
+        if ch.contributed_sat and paid is None and not funding.height:
+            return
+        if (
+            ch.is_opener
+            and ch.contributed_sat is None
+            and not (is_from_wallet or funding.height or ch.is_recovered)
+        ):
             return  # the funding transaction is not in the mempool: the wallet has not paid
         self._fundings[funding.txid, funding.output_index] = opened
         self._fundings.setdefault((ch.funding.txid, ch.funding.output_index), ch)
         self._anchors[anchor(ch.local.funding_pubkey)] = ch
-        self.entries += _opening(opened, is_from_wallet=is_from_wallet)
+        if ch.contributed_sat is None:
+            self.entries += _opening(opened, is_from_wallet=is_from_wallet)
+        else:
+            self._add_dual_funding(opened, ch.contributed_sat, paid)
         heights = (*(each.previous.height for each in splices[1:]), ch.funding.height)
         for splice, height in zip(splices, heights, strict=False):
             self._add_splice(ch, splice, height)
@@ -72,6 +84,30 @@ class OnChainLedger:
             if (own := spendable_balance(ch)) is not None:  # a CPFP child may spend it before it confirms
                 self._limbo.setdefault(own.outpoint, LimboOutput(ch, OUTPUTS[own.what], own.sat))
 
+    def _add_dual_funding(self, ch: Channel, contributed_sat: int, paid: WalletTransaction | None) -> None:
+        """Our fee is what left the wallet beyond our contribution."""
+        assert ch.funding is not None
+        name, height, wallet_msat = ch.funding.txid, ch.funding.height or ch.funding.first_height, 0
+        if paid is not None:
+            name, height, wallet_msat = paid.tx.txid, paid.height, self._wallet_msat(paid)
+            self._shared.add(name)
+        entry = partial(OnChainEntry, txid=name, height=height, channels=(ch,))
+        text = f"dual-funded channel of {ch.funding_sat:,} sat" + (
+            "" if ch.is_opener else ", opened by the peer"
+        )
+        ours_msat = contributed_sat * SAT
+        fee_msat = max(0, -wallet_msat - ours_msat)
+        self.entries.append(
+            entry(
+                LedgerEntryKind.OPEN,
+                text,
+                wallet_msat=wallet_msat,
+                channels_msat=ours_msat,
+                fee_msat=fee_msat,
+            )
+        )
+        self.entries += _push(ch, entry)
+
     def _add_pending_splice(self, ch: Channel) -> None:
         """The candidate that a block or the wallet has. The channel's balance does not include it yet."""
         for each in ch.splicing.candidates:
@@ -85,7 +121,7 @@ class OnChainLedger:
                 return
 
     def _add_splice(self, ch: Channel, splice: SpliceRecord, height: int) -> None:
-        self._splices.add(splice.txid)
+        self._shared.add(splice.txid)
         known = self._txids.get(splice.txid)
         height = height if known is None else known.height
         entry = partial(OnChainEntry, txid=splice.txid, height=height, channels=(ch,))
@@ -110,7 +146,7 @@ class OnChainLedger:
         return (known.sat - sum(self._coins.get(each.outpoint, 0) for each in known.tx.inputs)) * SAT
 
     def add_transaction(self, known: WalletTransaction) -> None:
-        if known.tx.txid in self._splices:
+        if known.tx.txid in self._shared:
             return
         if not any(each.outpoint in self._fundings for each in known.tx.inputs):  # else it is a close
             self.entries += self._of_transaction(known)
@@ -196,7 +232,12 @@ def _opening(ch: Channel, *, is_from_wallet: bool) -> Iterator[OnChainEntry]:
     if ch.is_recovered and ch.is_opener:
         text = "restored from a static channel backup; the balance is unknown until the peer closes"
         yield entry(LedgerEntryKind.RECOVERY, text, channels_msat=-funded_msat)
-    elif ch.push_msat and ch.is_opener:
+    else:
+        yield from _push(ch, entry)
+
+
+def _push(ch: Channel, entry: Callable[..., OnChainEntry]) -> Iterator[OnChainEntry]:
+    if ch.push_msat and ch.is_opener:
         yield entry(LedgerEntryKind.PUSH, "given to the peer at the open", channels_msat=-ch.push_msat)
     elif ch.push_msat:
         yield entry(LedgerEntryKind.PUSH, "given by the peer at the open", channels_msat=ch.push_msat)

@@ -44,6 +44,7 @@ from node.backend.store.store import Store
 from node.backend.store.tables import META
 from node.bitcoin.transaction import TxOut, txid
 from node.channel import events as ev
+from node.channel.dual.attempts import ask_wallet
 from node.channel.feerates import for_opening
 from node.channel.model import ENDED, Channel
 from node.channel.opening import output_script
@@ -417,6 +418,9 @@ class ChainService:
         await self.reserve.look()
 
     def fund(self, wants: FundingRequests, funding_options: FundingTxOptions) -> None:
+        if (record := wants[0][0]).channel.dual is not None:
+            self.contributions.run(record, ask_wallet(record.channel))
+            return
         rate = funding_options.feerate_per_kw or self.feerate_per_kw  # bolt2.funding_created.our_fee
         self.fundings.fund(
             wants, rate, funding_options.coins, funding_options.min_confirmations, funding_options.max_fee_sat

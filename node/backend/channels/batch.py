@@ -16,6 +16,8 @@ from node.channel.model import OPENING
 from node.channel.step import step
 from node.wire import bolt2
 
+MAX_FEE_SHARE = 2  # the fee is at most 1/N of the channel: estimates have been absurd, and fees fall again
+
 FundingRequests = list[tuple[ChannelRecord, fx.BuildFundingTx]]
 
 
@@ -28,6 +30,9 @@ class FundingTxOptions(Struct, frozen=True):
     max_fee_sat: int | None = None
 
 
+NO_OPTIONS = FundingTxOptions()
+
+
 class FundingBatch:
     def __init__(
         self,
@@ -37,14 +42,17 @@ class FundingBatch:
         *,
         is_timed: bool = True,
         timeout_s: float | None = None,
+        options: FundingTxOptions = NO_OPTIONS,
     ) -> None:
         """`fund` is called once, with the outputs of all `count` channels.
 
         `timeout_s` replaces the usual timeout of an open. Unless `is_timed`, there is none: the caller has
-        its own.
+        its own. A dual-funded open needs the `options` before its first message.
         """
         self.is_timed = is_timed
         self.timeout_s = timeout_s
+        self.options = options
+        self.is_single = count == 1
         self._channels = channels
         self._count = count
         self._fund = fund

@@ -31,7 +31,7 @@ from node.backend.store.tables import (
 from node.bitcoin.transaction import txid
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import ENDED, Channel, ChannelLifecycle, PeerConnectivity, decode, encode
+from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, PeerConnectivity, decode, encode
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.step import step, unprocessed_htlcs
 from node.crypto.derivation import ChannelKeys, keys_with, random_key_index
@@ -290,7 +290,7 @@ class ChannelRegistry:
         """The channel that a peer's error is about, if there is one."""
         if (found := self.find(node_id, channel_id)) is not None:
             return [found]  # bolt1.error.one
-        unsigned = (r for r in self.of_peer(node_id) if r.channel.phase is ChannelLifecycle.FUNDING_SIGNED)
+        unsigned = (r for r in self.of_peer(node_id) if r.channel.phase in OPENING)
         return [record for record in unsigned if record.temporary_id == channel_id]  # bolt1.error.none
 
     # events

@@ -5,8 +5,9 @@ import asyncio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.backend.channels.batch import FundingBatch, FundingRequests, FundingTxOptions
+from node.backend.channels.batch import MAX_FEE_SHARE, FundingBatch, FundingRequests, FundingTxOptions
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.channels.dual_opens import DualFundedOpens
 from node.backend.channels.external_funding import PsbtFundingFlows
 from node.backend.channels.pending_open_limiter import FundingChain, PendingOpenLimiter
 from node.backend.link.session import Session
@@ -15,10 +16,13 @@ from node.backend.wait_table import WaitKind
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel import size_scaling
+from node.channel.dual import opening as dual_opening
+from node.channel.dual.model import FundingTerms
 from node.channel.failing import unknown_channel_error
-from node.channel.model import OPENING, ChannelLifecycle
+from node.channel.model import OPENING, Channel, ChannelLifecycle
 from node.channel.opening import open_incoming, open_outgoing
 from node.channel.parameters import LocalParams, OpenContext, OpenRequest
+from node.crypto.derivation import ChannelKeys
 from node.errors import Refused
 from node.payment.routing_policy import PolicyOverride
 from node.runtime import logs
@@ -33,6 +37,8 @@ OPEN_TIMEOUT_S = WaitKind.ACCEPT_CHANNEL.deadline.s  # from open_channel to the 
 FIRST_ALIAS = 0x700000 << 40
 ALIASES = 0x0FFFFF << 40
 LND_LONGEST_DELAY_SAT = 16_777_215
+
+LATE = ev.AbandonOpening("the peer did not answer in time", is_attempt_only=True)
 
 log = logs.get("open")
 
@@ -117,6 +123,7 @@ class ChannelOpener:
         self._waiting: dict[ChannelRecord, float] = {}  # the deadline for each one's funding_created
         self._pending_limiter = PendingOpenLimiter(runtime, channels, config, chain)
         self.external = PsbtFundingFlows(runtime, journal, channels, OPEN_TIMEOUT_S)
+        self.dual = DualFundedOpens(runtime, channels)
         self._chain_hash = chain_hash
         self._minimum_depth = minimum_depth
         self.configure(config)
@@ -128,7 +135,7 @@ class ChannelOpener:
 
     # incoming opens
 
-    def open_channel(self, session: Session, message: bolt2.OpenChannel) -> None:
+    def open_channel(self, session: Session, message: bolt2.OpenChannel | bolt2.OpenChannel2) -> None:
         """Handle a peer's open_channel. The limits on pending channels are checked first."""
         try:
             self._check_incoming(session, message.temporary_channel_id)
@@ -137,22 +144,31 @@ class ChannelOpener:
             session.post(self._journal, unknown_channel_error(message.temporary_channel_id, str(why)))
             return
         key_index, keys = self._channels.new_keys(self._runtime.entropy(8), session.node_id)
-        channel, effects = open_incoming(
-            message, self._terms(session, message.funding_satoshis), keys, self._channels.policy
-        )
+        context, policy = self._terms(session, message.funding_satoshis), self._channels.policy
+        if isinstance(message, bolt2.OpenChannel):
+            channel, effects = open_incoming(message, context, keys, policy)
+        else:
+            terms = self.dual.terms(session.node_id, message, self._chain.feerate_per_kw)
+            context = self._terms(session, message.funding_satoshis + terms.amount_sat)
+            channel, effects = dual_opening.open_incoming(message, context, terms, keys, policy)
         if channel is None:
             for effect in effects:
                 if isinstance(effect, fx.SendMessage):
                     session.post(self._journal, effect.message)
             return
         record = self._channels.add(channel, keys, key_index, effects)
-        self._waiting[record] = self._runtime.monotonic() + WaitKind.FUNDING_CREATED.deadline.s
+        record.temporary_id = message.temporary_channel_id
+        if channel.dual is None:
+            self._waiting[record] = self._runtime.monotonic() + WaitKind.FUNDING_CREATED.deadline.s
+        else:
+            self.dual.add(record)
         self._pending_limiter.take(record, session)
 
     def sweep(self) -> None:
         """Abandon incoming opens that have stalled, since slots for pending channels are few."""
         self._pending_limiter.sweep()
         self.external.sweep()
+        self.dual.sweep()
         now_s = self._runtime.monotonic()
         for record, until_s in list(self._waiting.items()):
             if record.channel.phase is not ChannelLifecycle.FUNDING_CREATED:
@@ -224,7 +240,7 @@ class ChannelOpener:
                 )
             terms = replace(terms, allows_zero_conf=False)
         key_index, keys = self._channels.new_keys(self._runtime.entropy(8), session.node_id)
-        channel, effects = open_outgoing(request, terms, keys, self._channels.policy)
+        channel, effects = self._outgoing(request, terms, keys, batch)
         if channel is None:
             refusals = [
                 effect.error for effect in effects if isinstance(effect, fx.CommandReply) and effect.error
@@ -232,20 +248,67 @@ class ChannelOpener:
             raise Refused(refusals[0] if refusals else "refused")
         reply = self.expect(request.command_id)
         record = self._channels.add(channel, keys, key_index, effects)
+        if channel.dual is not None:
+            self.dual.add(record)
         if choices.fees.given:
             self._fees[record] = choices.fees
         batch.add(record)
         self._batches[record] = batch
+        return await self._opened(record, reply, batch)
+
+    def _outgoing(
+        self, request: OpenRequest, context: OpenContext, keys: ChannelKeys, batch: FundingBatch
+    ) -> tuple[Channel | None, fx.Effects]:
+        """Begin the open in the version that the peer's features call for. Raises Refused."""
+        policy, options = self._channels.policy, batch.options
+        if not context.features.dual_fund:  # bolt2.open_channel2.no_version_1
+            return open_outgoing(request, context, keys, policy)
+        if not (batch.is_single and batch.is_timed):
+            raise Refused(
+                "the peer supports dual funding, which has no batch or PSBT opens here; use `open`, or turn off "
+                "features.dual_funding"
+            )
+        if context.params.reserve_sat is not None:
+            raise Refused(
+                "options.reserve_sat: the reserve of a dual-funded channel is 1% of its capacity; leave it out"
+            )
+        may_be_zero_conf = request.zero_conf or context.allows_zero_conf  # see `_safe`
+        most_sat = request.funding_sat // MAX_FEE_SHARE
+        terms = FundingTerms(
+            amount_sat=request.funding_sat,
+            max_fee_sat=most_sat if options.max_fee_sat is None else min(most_sat, options.max_fee_sat),
+            min_depth=self._minimum_depth,
+            coins=options.coins,
+            min_confirmations=max(options.min_confirmations, bool(options.coins) and may_be_zero_conf),
+        )
+        feerate_per_kw = options.feerate_per_kw or self._chain.feerate_per_kw
+        return dual_opening.open_outgoing(request, context, terms, feerate_per_kw, keys, policy)
+
+    async def _opened(
+        self, record: ChannelRecord, reply: asyncio.Future[fx.CommandReply], batch: FundingBatch
+    ) -> ChannelRecord:
         await asyncio.wait({reply}, timeout=(batch.timeout_s or OPEN_TIMEOUT_S) if batch.is_timed else None)
         self._batches.pop(record, None)
         if not reply.done():
             # This does nothing if the peer has signed: the funding is being broadcast, and an error would
             # make the caller fund twice.
-            self._channels.apply(record, ev.AbandonOpening("the peer did not answer in time"))
+            self._channels.apply(record, LATE)
             if (error := (await reply).error) is not None:
                 raise OpenTimedOut(error)
         _check(await reply)
         return record
+
+    async def bump(self, record: ChannelRecord, feerate_per_kw: int, max_fee_sat: int) -> bytes:
+        """Replace a dual-funded channel's funding, and return the txid once we have signed it. Raises Refused."""
+        command_id = self.new_command()
+        reply = self.expect(command_id)
+        self._channels.apply(record, ev.BumpFunding(command_id, feerate_per_kw, max_fee_sat))
+        await asyncio.wait({reply}, timeout=OPEN_TIMEOUT_S)
+        if not reply.done():
+            self._channels.apply(record, LATE)
+        txid = _check(await reply).value
+        assert isinstance(txid, bytes), "the reply names the transaction"
+        return txid
 
     def take_fees(self, record: ChannelRecord) -> PolicyOverride | None:
         """Return the routing policy chosen at `open`, once, in the step that first stores the channel."""
@@ -257,7 +320,10 @@ class ChannelOpener:
     def batch(self, count: int, funding_options: FundingTxOptions) -> FundingBatch:
         """A batch for `count` channels that share a funding transaction."""
         return FundingBatch(
-            self._channels, count, lambda wants: self._chain.fund(wants, _safe(funding_options, wants))
+            self._channels,
+            count,
+            lambda wants: self._chain.fund(wants, _safe(funding_options, wants)),
+            options=funding_options,
         )
 
     def fund(self, record: ChannelRecord, effect: fx.BuildFundingTx) -> None:

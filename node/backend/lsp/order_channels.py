@@ -133,7 +133,7 @@ class OrderChannelOpener:
                 feerate_per_kw=chain.commitment_feerate(anchors=anchors),
                 announce=announce,
                 kind=None,
-                batch=FundingBatch(self._channels, 1, fund, timeout_s=SIGN_S),
+                batch=FundingBatch(self._channels, 1, fund, timeout_s=SIGN_S, options=purse),
                 choices=replace(choices, alias=order.alias, memo=f"{order.protocol} order {order.order_id}"),
             )
         await chain.publisher.tried(record.channel.funded.funding.txid)

@@ -98,16 +98,16 @@ class PeerMessageDispatcher:
                 log.warning("peer_warning", peer=session.node_id.hex(), text=notice(raw))
             case bolt1.PeerStorage() | bolt1.PeerStorageRetrieval():
                 self._handlers.depot.receive(session, message)
-            case bolt2.OpenChannel():
+            case bolt2.OpenChannel() | bolt2.OpenChannel2():
                 self._offer(session, message, raw)
-            case bolt2.AcceptChannel() | bolt2.FundingCreated():
+            case bolt2.AcceptChannel() | bolt2.AcceptChannel2() | bolt2.FundingCreated():
                 self._to_channel(session, message.temporary_channel_id, message)
             case ChannelUpdate():
                 self._private_update(session, message, raw)
             case _:
                 raise PeerFault(f"{type(message).__name__} is not for a backend")
 
-    def _offer(self, session: Session, offer: bolt2.OpenChannel, raw: bytes) -> None:
+    def _offer(self, session: Session, offer: bolt2.OpenChannel | bolt2.OpenChannel2, raw: bytes) -> None:
         def answer() -> None:
             self._checkpoints.begin(session)
             self._handlers.opener.open_channel(session, offer)
@@ -129,7 +129,9 @@ class PeerMessageDispatcher:
                 and self._handlers.opener.holds_funding_signed(record, message)
             ):
                 self._channels.apply(record, ev.MessageReceived(message))
-        elif not isinstance(message, bolt2.Shutdown | AnnouncementSignatures | bolt2.ClosingSigned):
+        elif not isinstance(
+            message, bolt2.Shutdown | AnnouncementSignatures | bolt2.ClosingSigned | bolt2.TxAbort
+        ):
             session.unknown_channel_messages += 1
             if session.unknown_channel_messages > MAX_UNKNOWN_CHANNEL_MESSAGES:
                 raise PeerFault("too many messages for channels that are not there")

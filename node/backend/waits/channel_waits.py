@@ -8,7 +8,7 @@ from node.backend.wait_table import WaitKind
 from node.backend.waits.waiting import PendingWait
 from node.bitcoin.transaction import txid
 from node.channel import deadlines
-from node.channel.model import Channel, ChannelLifecycle, FulfillResolution, PeerConnectivity
+from node.channel.model import ENDED, Channel, ChannelLifecycle, FulfillResolution, PeerConnectivity
 from node.channel.updates import awaited_responses
 
 _OPENING = {
@@ -24,6 +24,12 @@ def channel_waits(ch: Channel, *, is_lsp: bool = False) -> Iterator[PendingWait]
     if ch.spent is not None and ch.spent.height:
         return
     waiting = partial(PendingWait, id=ch.channel_id, peer=ch.remote_node_id)
+    if ch.dual is not None and ch.dual.attempt is not None:
+        yield waiting(WaitKind.DUAL_FUNDING, number=ch.dual.attempt.number)
+        if ch.phase in _OPENING:
+            return
+    elif ch.awaited_funding is not None and ch.link is PeerConnectivity.ONLINE and ch.phase not in ENDED:
+        yield waiting(WaitKind.TX_SIGNATURES)
     match ch.phase:
         case (
             ChannelLifecycle.ACCEPT_CHANNEL
@@ -68,6 +74,7 @@ def _chain(ch: Channel) -> Iterator[PendingWait]:
         yield PendingWait(WaitKind.THEIR_COMMITMENT, channel_id, peer)
     elif not funding.height:
         wait = WaitKind.OUR_FUNDING if ch.is_opener else WaitKind.THEIR_FUNDING
+        wait = WaitKind.DUAL_FUNDED_TX if ch.contributed_sat else wait
         yield PendingWait(wait, channel_id, peer, since_height=funding.first_height, txid=funding.txid)
     elif ch.depth < ch.minimum_depth:
         due_height, detail = funding.height + ch.minimum_depth - 1, f"{ch.depth} of {ch.minimum_depth}"

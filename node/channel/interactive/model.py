@@ -176,4 +176,5 @@ class ContributionRequest(Struct, frozen=True):
     coins: tuple[Outpoint, ...] = ()  # these UTXOs and no others
     dust_limit_sat: int = 1_000  # smaller change goes to fees, since the peer would reject it
     max_fee_sat: int | None = None
+    min_confirmations: int = 0
     is_for_peer: bool = False  # the peer began it, so the anchor reserve must stay out of the transaction

@@ -12,6 +12,7 @@ from node.runtime.config.allowance import AllowanceConfig
 from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.config.bitcoind import BitcoindConfig as BitcoindConfig  # noqa: PLC0414 - released here
 from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, ClusterConfig
+from node.runtime.config.dual_funding import DualFundingConfig
 from node.runtime.config.features import FeaturesConfig
 from node.runtime.config.limits import LimitsConfig
 from node.runtime.config.lsp import LspConfig
@@ -238,6 +239,7 @@ class BackendConfig(ConfigSection, frozen=True):
     stress: StressConfig = StressConfig()
     features: FeaturesConfig = FeaturesConfig()
     towers: TowersConfig = TowersConfig()
+    dual_funding: DualFundingConfig = DualFundingConfig()
 
     def __post_init__(self) -> None:
         _fill_tls(self)

@@ -25,7 +25,7 @@ from node.bitcoin.transaction import TxOut, parse, txid
 from node.channel.model import OPENING, ChannelLifecycle
 from node.channel.onchain.claim_fees import fee_sat
 from node.channel.open_checks import LARGE_FUNDING_SAT
-from node.errors import ErrorCode, Invalid, Refused
+from node.errors import AlreadyDone, ErrorCode, Invalid, Refused
 from node.payment.routing_policy import PolicyOverride
 from node.schema.call import Empty
 from node.schema.opening import ChannelOptions, ChannelRequest, OpenResult, PsbtOpen
@@ -34,6 +34,7 @@ from node.wire.features import Feature
 LND_MIN_FORWARD_MSAT = 1_000
 MAX_BATCH = 50  # channels of one transaction: the slowest peer decides when all are open
 
+MAX_RBF_FEE_PERCENT = 5
 MAX_TIMEOUT_S = 86_400  # of a PSBT open
 
 
@@ -203,9 +204,33 @@ class OpeningHandlers(Handlers):
         """The result of an open, after the funding was broadcast, so that the next block can include it."""
         funding = records[0].channel.funding
         assert funding is not None
+        _check_signed(records[0], funding.txid)
         await self._node.chain.publisher.tried(funding.txid)
         ids = [record.channel.channel_id.hex() for record in records]
         return {"channel_id": ids[0], "funding_txid": funding.txid[::-1].hex(), "channel_ids": ids}
+
+    async def bumpopen(
+        self, *, channel_id: str, feerate_per_kw: int, max_fee_sat: int | None, key: str
+    ) -> OpenResult:
+        funding_options(feerate_per_kw, None, 0)
+        if max_fee_sat is not None and max_fee_sat < 0:
+            raise Invalid(f"max_fee_sat: {max_fee_sat} is negative; leave it out for the default")
+
+        async def work() -> OpenResult:
+            record = self._record(channel_id)
+            most_sat = (
+                record.channel.funding_sat * MAX_RBF_FEE_PERCENT // 100
+                if max_fee_sat is None
+                else max_fee_sat
+            )
+            async with self._node.chain.precedence.own():
+                name = await self._node.openings.bump(record, feerate_per_kw, most_sat)
+            _check_signed(record, name)
+            await self._node.chain.publisher.tried(name)
+            shown = record.channel.channel_id.hex()
+            return {"channel_id": shown, "funding_txid": name[::-1].hex(), "channel_ids": [shown]}
+
+        return await self._node.once.run(key, "bumpopen", (channel_id, feerate_per_kw), work)
 
     async def openpsbt(self, *, channels: Sequence[ChannelRequest], timeout_s: int) -> PsbtOpen:
         if not 0 < len(channels) <= MAX_BATCH:
@@ -305,6 +330,21 @@ class OpeningHandlers(Handlers):
         if why := await client.rejection(tx):
             raise Invalid(f"psbt: bitcoind rejects the transaction: {why}; correct it, and try again")
         await self._node.chain.conflicts.note_ancestors(parse_transaction(tx))
+
+
+def _check_signed(record: ChannelRecord, name: bytes) -> None:
+    """Raise AlreadyDone if only we have signed this dual-funded transaction: the peer may still publish it."""
+    ch = record.channel
+    if (
+        ch.dual
+        and not ch.depth
+        and any(each.tx.txid == name and not each.is_complete for each in ch.dual.signed)
+    ):
+        raise AlreadyDone(
+            f"we have signed {name[::-1].hex()} and the peer has not, so it may still confirm; `channels` shows "
+            f"channel {ch.channel_id.hex()}",
+            error_code=ErrorCode.OUTCOME_UNKNOWN,
+        )
 
 
 def _overrides_of(

@@ -33,6 +33,9 @@ from node.wallet import contribution
 from node.wallet.contribution import ContributionPlan
 
 SELECTION_TIMEOUT_S = 600.0  # far above any negotiation's deadline: it only guards against a missed release
+RELEASED = "the inputs were released meanwhile, and may be in use; try again"
+# the peer could count one output of ours in both negotiations
+OF_TWO_CHANNELS = "it has signed the same transaction for another channel"
 
 log = logs.get("funding")
 
@@ -81,12 +84,13 @@ class Contributions:
             case fx.SignContribution(tx):
                 selection = self._selected.pop(record, _Selection({}, 0, is_for_peer=False))
                 held = self.shared.reserved(self._height()) | selection.inputs
-                is_held = all(each.outpoint in held for each in tx.local_inputs)
-                self.shared.add(tx, self._height(), is_for_peer=selection.is_for_peer)
+                obstacle = "" if all(each.outpoint in held for each in tx.local_inputs) else RELEASED
+                if not self.shared.add(tx, self._height(), is_for_peer=selection.is_for_peer):
+                    obstacle = OF_TWO_CHANNELS
                 self._update()
-                self._runtime.spawn(self._sign(record, tx, is_held=is_held), "sign contribution")
+                self._runtime.spawn(self._sign(record, tx, obstacle), "sign contribution")
             case fx.ReleaseContribution(txid) if txid:
-                self.shared.discard(txid)
+                self.shared.discard(txid, record.channel.channel_id)
                 self._update()
             case fx.ReleaseContribution():
                 self.release(record)
@@ -165,6 +169,7 @@ class Contributions:
             for each in coins
             if (is_p2wpkh(each.output.script) or is_p2tr(each.output.script))
             and (each.output.confirmations or not needs_confirmed)  # bolt2.tx_add_input.our_confirmed
+            and each.output.confirmations >= request.min_confirmations
             and (each.is_trusted or each.outpoint in request.coins)
         ]
         free = await MempoolCache(self._client).listed(usable)
@@ -203,10 +208,10 @@ class Contributions:
 
     # signing
 
-    async def _sign(self, record: ChannelRecord, tx: SharedTransaction, *, is_held: bool) -> None:
+    async def _sign(self, record: ChannelRecord, tx: SharedTransaction, obstacle: str) -> None:
         try:
             await self._journal.stored()
-            _check_held(is_held=is_held)
+            _refuse(obstacle)
             await self._check_remote_inputs(tx)
             await self._check_reserve_is_elsewhere(tx)
             await self.shared.follow(tx.txid, self._height())
@@ -284,9 +289,9 @@ class Contributions:
                 log.warning("contribution_not_reclaimed", channel=channel_id.hex(), error=str(error))
 
 
-def _check_held(*, is_held: bool) -> None:
-    if not is_held:
-        raise Refused("the inputs were released meanwhile, and may be in use; try again")
+def _refuse(obstacle: str) -> None:
+    if obstacle:
+        raise Refused(obstacle)
 
 
 def _bare(raw: bytes) -> bytes:

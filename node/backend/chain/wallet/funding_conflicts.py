@@ -168,6 +168,8 @@ class FundingConflictDetector:
         """Handle a confirmed spend of an input of the funding `name`, or of one of its ancestors."""
         if self._watched.get(name, {}).get(key, spender) == spender or not self._publisher.is_funding(name):
             return
+        if self._channels.funded_by(spender) == self._channels.funded_by(name) != []:
+            return  # another RBF attempt of the same open
         if name not in self._conflicts:
             log.error("funding_double_spent", txid=name[::-1].hex(), conflict=spender[::-1].hex())
             self._publisher.set_conflicted(name, is_conflicted=True)

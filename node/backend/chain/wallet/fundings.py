@@ -26,7 +26,7 @@ from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.chain.wallet.leases import UtxoLeases
 from node.backend.chain.wallet.reserve import AnchorReserve
 from node.backend.chain.wallet.unconfirmed import contested, outputs_of, unconfirmed
-from node.backend.channels.batch import FundingRequests
+from node.backend.channels.batch import MAX_FEE_SHARE, FundingRequests
 from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -44,7 +44,6 @@ NOT_FUNDED = "the channel can't be funded now"  # sent to the peer, which must n
 IN_A_BUMP = (
     "is an input of a fee bump that may still confirm; wait for the close, or `withdraw` it to an own address"
 )
-MAX_FEE_SHARE = 2  # the fee is at most 1/N of the channel: estimates have been absurd, and fees fall again
 
 log = logs.get("funding")
 
@@ -434,6 +433,10 @@ class WalletFunder:
             self._needed -= coins
             self.awaits_mempool(tx)
             self._write(replace(self._notes, ours=self._notes.ours - coins))
+
+    def forget_published(self, name: bytes) -> None:
+        """Release what a published transaction still reserves, once a conflict is buried."""
+        self._published.pop(name, None)
 
     def awaits_mempool(self, tx: bytes) -> None:
         self._published[txid(tx)] = _coins(tx)

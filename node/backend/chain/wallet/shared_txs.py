@@ -94,15 +94,17 @@ class SharedTxTracker:
             for each in row.tx.local_inputs
         }
 
-    def add(self, tx: SharedTransaction, height: int, *, is_for_peer: bool) -> None:
+    def add(self, tx: SharedTransaction, height: int, *, is_for_peer: bool) -> bool:
+        """Track a transaction. False if it belongs to another channel."""
         if tx.txid not in self.signed:
             self._put(tx.txid, SignedSharedTx(tx, height, is_for_peer))
             share = WalletShare(tx.local_fee_sat, (tx.parameters.funding_script,))
             self._journal.write(META.put, SHARE_PREFIX + tx.txid.hex(), msgpack.encode(share))
+        return self.signed[tx.txid].channel_id == tx.parameters.channel_id
 
-    def discard(self, name: bytes) -> None:
+    def discard(self, name: bytes, channel_id: ChannelId) -> None:
         """Forget a transaction whose signatures never left."""
-        if name in self.signed:
+        if name in self.signed and self.signed[name].channel_id == channel_id:
             self._put(name, None)
             self._journal.write(META.delete, SHARE_PREFIX + name.hex())
 
@@ -120,24 +122,35 @@ class SharedTxTracker:
         inputs = [each.outpoint for each in row.tx.inputs]
         funding = name, row.tx.funding_index
         *unspent, is_mined = await self._client.unspent([*inputs, funding])
-        if self.signed.get(name) is not row:
-            return
         present = frozenset(each for each, is_there in zip(inputs, unspent, strict=True) if is_there)
         known = frozenset(
             e for e in inputs if is_mined or any(e in each.confirmed for each in self.signed.values())
         )
         is_decided = is_mined or not known <= present
-        after = replace(
-            row,
-            confirmed=known | present,
-            decided_height=(row.decided_height or height) if is_decided else 0,
+        decided_height = (
+            (row.decided_height or await self._winners_height(inputs, height)) if is_decided else 0
         )
+        if self.signed.get(name) is not row:
+            return
+        after = replace(row, confirmed=known | present, decided_height=decided_height)
+        if is_decided and height - after.decided_height + 1 >= BURIED_BLOCKS:
+            self._fundings.forget_published(name)
         if is_decided and height - after.decided_height + 1 >= IRREVOCABLE_BLOCKS:
             self._put(name, None)
             if not is_mined and (record := self._channels.at(funding)) is not None:
                 self._channels.apply(record, ev.SharedTxDoubleSpent(name))
         elif after != row:
             self._put(name, after)
+
+    async def _winners_height(self, inputs: Collection[Outpoint], height: int) -> int:
+        """The block of the attempt that has spent these inputs. For a foreign spend, the tip is a safe guess."""
+        for name, row in list(self.signed.items()):
+            is_rival = any(each.outpoint in inputs for each in row.tx.inputs)
+            if is_rival and (
+                found := await self._client.txout(name, row.tx.funding_index, with_mempool=False)
+            ):
+                return min(height, (await self._client.best_block()).height - found.confirmations + 1)
+        return height
 
     def overdue(self, height: int) -> list[ChannelId]:
         """The channels whose shared transactions are so late that we take our inputs back."""

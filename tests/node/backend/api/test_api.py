@@ -121,7 +121,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "createoffer", "disableoffer", "fetchinvoice", "payoffer", "createrefund", "refunds", "disablerefund", "claimrefund",
         "startpayment", "startpart", "cancelpayment", "deletepayments", "preimages", "importpairs", "resetpairs",
         "withdrawmany", "withdrawfee", "cpfp", "broadcast", "label", "lease", "release", "accounts", "restorebackup",
-        "openpsbt", "fundpsbt", "cancelpsbt", "revoketoken", "splice", "bumpsplice",
+        "openpsbt", "fundpsbt", "cancelpsbt", "bumpopen", "revoketoken", "splice", "bumpsplice",
         "getconfig", "setconfig",
         "addtower", "removetower", "deactivatetower", "endtowersession",
         "rbf", "abandon", "splitreserve", "descriptors", "rescan", "migratewallet", "finishmigration",

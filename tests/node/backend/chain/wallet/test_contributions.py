@@ -1,9 +1,11 @@
 """The wallets' part in interactive transactions: what is reserved, and when it is free again."""
 
+from types import SimpleNamespace
+
 import pytest
 import wallets
 from backend_bench import ask
-from interactive_pair import BOB, both_parameters, negotiate
+from interactive_pair import BOB, CHANNEL, both_parameters, negotiate
 from msgspec.structs import replace
 from wallets import answer
 
@@ -22,6 +24,9 @@ REQUEST = ContributionRequest(300_000, 2_000, is_initiator=True)
 
 class Record:
     """In place of a channel, which would only pass these effects on."""
+
+    def __init__(self, channel_id=CHANNEL):
+        self.channel = SimpleNamespace(channel_id=channel_id)
 
 
 class Answers:
@@ -104,6 +109,21 @@ async def test_inputs_that_a_peer_holds_back_are_double_spent(chain, start_bench
 
     assert not any(await chain.client("").unspent([each.outpoint for each in tx.local_inputs]))
     assert await chain.client("").txout(tx.txid, tx.funding_index) is None
+
+
+@wallets.ON_BUILTIN
+async def test_one_transaction_is_signed_for_one_channel_only(chain, start_bench):
+    bench = await start_bench(chain)
+    tx, _ = await signed(bench)
+    contributions, other = bench.backend.chain.contributions, Record(bytes(32))
+    again = replace(tx, parameters=replace(tx.parameters, channel_id=bytes(32)))
+
+    contributions.run(other, fx.SignContribution(again))
+    await bench.until(lambda: len(contributions._channels.events) == 2)
+    contributions.run(other, fx.ReleaseContribution(tx.txid))
+
+    assert "for another channel" in contributions._channels.events[1].reason
+    assert is_reserved(bench, tx)
 
 
 @pytest.mark.parametrize("script", [BOB.script, b"\x51\x20" + bytes(32)])

@@ -1,0 +1,1 @@
+"""Dual funding: BOLT 2, channel establishment version 2."""
