@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from hypothesis import is_hypothesis_test, settings
 
+gc.disable()  # until the tests are collected, which makes little garbage
+
 pytest.register_assert_rewrite(*(path.stem for path in Path(__file__).with_name("support").glob("*.py")))
 
 # What runs in the background (nohup, some CI runners) ignores SIGINT, and so does all that it starts: Ctrl-C tests need it.
@@ -62,6 +64,7 @@ def pytest_collection_finish():
     """A full garbage collection over all modules and tests would stall a test with timers for half a second."""
     gc.collect()
     gc.freeze()
+    gc.enable()
 
 
 @pytest.fixture(scope="session", autouse=True)
