@@ -51,6 +51,8 @@ def htlc_transactions(
     feerate_per_kw: int,
 ) -> tuple[HtlcTransaction, ...]:
     """One transaction for each HTLC output of a commitment, in output order, all paying to `paid_script`."""
+    if not htlcs:
+        return ()
     timeout_fee_sat = htlc_fee_sat(form, feerate_per_kw, offered=True)
     success_fee_sat = htlc_fee_sat(form, feerate_per_kw, offered=False)
     version, sequence, kind = _pack_u32(form.version), _pack_u32(form.delay_blocks), form.other_sighash

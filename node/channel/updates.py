@@ -132,6 +132,8 @@ def _moved(
     htlcs: dict[int, Htlc], moves: dict[UpdateState, UpdateState], number: int
 ) -> tuple[dict[int, Htlc], Moved]:
     """Return the remaining and the advanced HTLCs. `number` is the peer's new current commitment."""
+    if not htlcs:  # most channels carry HTLCs in one direction at a time
+        return htlcs, {}
     by_state: Moved = {before: [] for before in moves}
     for htlc in htlcs.values():
         if htlc.state in moves:
