@@ -13,6 +13,7 @@ from node.channel.closing import simple as closing_simple
 from node.channel.dual import dispatch as dual
 from node.channel.effects import CommandReply, DisconnectPeer, Effects, HtlcLockedIn, ReleaseContribution
 from node.channel.failing import fail, force_close, forget, rebroadcast_commitment, receive_error, warn
+from node.channel.fundings import fundings
 from node.channel.model import (
     ENDED,
     NEVER_SPLICED,
@@ -177,8 +178,13 @@ def _step(
             raise Refused(
                 "channel_id: only an unconfirmed dual-funded open can be replaced; use `bump-tx` for CPFP"
             )
-        case events.SharedTxDoubleSpent():
-            return ch, ()
+        case events.SharedTxDoubleSpent(txid):
+            splice = next((e for e in fundings(ch) if e.index and e.info.txid == txid), None)
+            return (
+                (ch, ())
+                if splice is None
+                else _step(ch, events.FundingDoubleSpent(splice.outpoint), keys, policy)
+            )
         case events.OutputSpent():
             return spends.output_spent(ch, event, keys)
         case events.OutputUnspent():

@@ -240,6 +240,9 @@ def receive_signatures(
         if dual.attempt is None or dual.attempt.signing is None:
             raise NegotiationFailed("tx_signatures for an unknown transaction")
         signing = signatures.receive(dual.attempt.signing, message)
+        if not dual.terms.may_sign_first and not signatures.has_only_key_spends(signing):
+            # an invalid script would be as good as no signature
+            raise NegotiationFailed("we contribute only beside P2WPKH and Taproot key inputs; open again")
         return stored(sign(updated(ch, replace(dual.attempt, signing=signing)), keys))
     if known.remote is not None or ch.ready.sent:  # bolt2.dual_tx_signatures.late
         return ch, ()

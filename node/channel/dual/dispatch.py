@@ -47,7 +47,7 @@ def step(
             return rbf.start(ch, event)
         case events.AbandonOpening(reason, told) if ch.phase not in OPENING and event.is_attempt_only:
             return attempts.abort(ch, reason, told=told) if dual.attempt else attempts.answered(ch)
-        case events.SharedTxDoubleSpent(txid):
+        case events.SharedTxDoubleSpent(txid) if any(each.tx.txid == txid for each in dual.signed):
             return on_chain.double_spent(ch, txid)
         case events.FundingDoubleSpent() if len(dual.signed) > 1 and not ch.splicing.index:
             return ch, ()  # it tells nothing of the other attempts

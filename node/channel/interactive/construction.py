@@ -26,6 +26,7 @@ MAX_ADD_MESSAGES = 4_096  # of each kind, in one negotiation
 MAX_INPUTS = MAX_OUTPUTS = 252
 MAX_STANDARD_WEIGHT = 400_000
 MAX_MONEY_SAT = 2_100_000_000_000_000
+SEQUENCE_DISABLE_FLAG, SEQUENCE_MASK = 1 << 31, 0xFFFF
 MAX_PREVTX_BYTES = 65_535 - 52  # what fits into tx_add_input
 
 
@@ -219,7 +220,16 @@ def _completed(state: Construction) -> SharedTransaction:
     if remote_weight + min_weight(tx, is_local=True) > MAX_STANDARD_WEIGHT:  # bolt2.tx_complete.weight
         raise NegotiationFailed(f"the transaction's weight is above {MAX_STANDARD_WEIGHT}")
     _check_replaces(tx, state.previous)
+    if tx.local_inputs or parameters.shared_input is not None:
+        _check_no_timelock(tx)
     return tx
+
+
+def _check_no_timelock(tx: SharedTransaction) -> None:
+    """A relative timelock (BIP 68) would hold our funds up. One block is allowed: anchor channels' outputs need it."""
+    for each in tx.inputs:
+        if not each.sequence & SEQUENCE_DISABLE_FLAG and each.sequence & SEQUENCE_MASK > 1:
+            raise NegotiationFailed(f"input {each.serial_id} has a relative timelock")
 
 
 def _check_replaces(tx: SharedTransaction, previous: tuple[SharedTransaction, ...]) -> None:

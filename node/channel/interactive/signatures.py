@@ -99,6 +99,16 @@ def receive(signing: Signing, message: bolt2.TxSignatures) -> Signing:
     return replace(signing, remote=message)
 
 
+def has_only_key_spends(signing: Signing) -> bool:
+    """Whether `receive` has verified all of the peer's witnesses in full."""
+    assert signing.remote is not None, "the peer has not signed"
+    pairs = zip(signing.tx.remote_inputs, map(parse_witness, signing.remote.witnesses), strict=True)
+    return all(
+        is_p2wpkh(each.spent.script) or (is_p2tr(each.spent.script) and len(witness) == 1)
+        for each, witness in pairs
+    )
+
+
 def shared_sighash(tx: SharedTransaction, witness_script: bytes) -> bytes:
     """What each side signs with the funding key of the shared input."""
     index = tx.shared_index

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 from neighbour import KINDS, Neighbour, installed
 from processes import until
-from scenes import CHANNEL_SAT, OPEN_S, PUSH_MSAT, closed, meet, pay_both_ways, seen_by_both
+from scenes import CHANNEL_SAT, OPEN_S, PUSH_MSAT, closed, meet, pay_both_ways, pays, seen_by_both
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 
@@ -101,6 +101,7 @@ async def test_each_side_opens_and_replaces_a_dual_funded_channel(chain, cluster
         await node.restart_backend(kill=True)
         (ours,) = await usable(chain, node, peer, 1)
         assert (ours["funding_txid"], ours["contributed_sat"]) == (made["funding_txid"], CHANNEL_SAT)
+        await pays(node, await peer.invoice(100_000_000))  # above its reserve
         await pay_both_ways(node, peer)
         await node.close(channel_id=ours["channel_id"])
         await closed(chain, node, peer)

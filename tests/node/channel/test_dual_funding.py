@@ -6,6 +6,7 @@ import pytest
 from dual_pair import FEATURES, HEIGHT, DualPair, changing
 from msgspec.structs import replace
 
+from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import parse, txid, weight
 from node.channel import effects as fx
 from node.channel import events as ev
@@ -244,6 +245,15 @@ def test_we_do_not_sign_first_for_an_unlisted_peer():
     pair = opened(may_sign_first=False)
     assert (pair.b.ch, pair.b.reserved, pair.b.sent(bolt2.TxSignatures)) == (None, set(), [])
     assert opened(200_000, 9_000_000, may_sign_first=False).b.told(fx.PublishTx)
+
+
+def test_an_unlisted_peer_cannot_hide_an_invalid_witness_in_a_script():
+    pair = DualPair(200_000, 9_000_000, may_sign_first=False)
+    pair.a.wallet.script = p2wsh(b"\0")
+    pair.a.wallet.sign = lambda _: ((b"\0",),)
+    pair.run()
+    assert b"key inputs" in pair.b.sent(bolt2.TxAbort)[0].data
+    assert (pair.b.sent(bolt2.TxSignatures), pair.b.reserved) == ([], set())
 
 
 def test_we_contribute_nothing_under_a_locktime_or_without_funds():

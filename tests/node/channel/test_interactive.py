@@ -189,6 +189,7 @@ SHARED_INPUT = add_input(4, b"", shared=SHARED.txid)
         ([SHARED_INPUT, replace(SHARED_INPUT, serial_id=6)], "same output"),
         ([add_input(), add_output(sat=800_000), COMPLETE], "shared input is missing"),
         ([SHARED_INPUT, add_output(sat=800_000), COMPLETE], "300000 sat short"),
+        ([SHARED_INPUT, add_input(sequence=2), add_output(sat=800_000), COMPLETE], "relative timelock"),
     ],
 )
 def test_the_shared_input_is_never_the_peers_own(messages, why):

@@ -75,7 +75,7 @@ class Contributions:
 
     def load(self, store: Store) -> None:
         self.shared.load(store)
-        self._fundings.contributing(self.shared.reserved(self._height()))
+        self._fundings.contributing(self.shared.reserved(self._height()), self.shared.contested)
 
     def run(self, record: ChannelRecord, effect: fx.WalletEffect) -> None:
         match effect:
@@ -112,7 +112,7 @@ class Contributions:
         selected = {
             outpoint: sat for each in self._selected.values() for outpoint, sat in each.inputs.items()
         }
-        self._fundings.contributing(self.shared.reserved(self._height()) | selected)
+        self._fundings.contributing(self.shared.reserved(self._height()) | selected, self.shared.contested)
         self._fundings.sweep()
 
     # selecting

@@ -84,6 +84,7 @@ class WalletFunder:
         self._needed: frozenset[Outpoint] = frozenset()  # by what will be published
         self._claiming: frozenset[Outpoint] = frozenset()  # by pending sweeps and fee bumps
         self._contributed: frozenset[Outpoint] = frozenset()  # by splices and dual-funded opens
+        self._contested: frozenset[Outpoint] = frozenset()
         self._one = asyncio.Lock()
 
     @property
@@ -329,6 +330,7 @@ class WalletFunder:
             await self._unlock_ours()
         locked = await self._wallet.locked()
         await self._note(replace(self._notes, before=locked))
+        unsafe |= self._contested
         if not chosen and not unsafe and not self._reserved and not self.leases.held:
             return frozenset()
         listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
@@ -398,8 +400,9 @@ class WalletFunder:
             finally:
                 await self._try_to_unlock()
 
-    def contributing(self, inputs: Mapping[Outpoint, int]) -> None:
-        """Set the UTXOs that interactive transactions use now, with their amounts."""
+    def contributing(self, inputs: Mapping[Outpoint, int], contested: frozenset[Outpoint]) -> None:
+        """Set the UTXOs that interactive transactions use now, and their change that nothing should build on."""
+        self._contested = contested
         self._contributed, self._reserve.contributed = frozenset(inputs), inputs
 
     async def leave_wallet(self, switch: Callable[[], None]) -> None:

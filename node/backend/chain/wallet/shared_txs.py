@@ -94,6 +94,19 @@ class SharedTxTracker:
             for each in row.tx.local_inputs
         }
 
+    @property
+    def contested(self) -> frozenset[Outpoint]:
+        """Our outputs of transactions that a signed replacement may yet void."""
+        open_rows = [(name, row) for name, row in self.signed.items() if not row.decided_height]
+        channel_ids = [row.channel_id for _, row in open_rows]
+        return frozenset(
+            (name, index)
+            for name, row in open_rows
+            if channel_ids.count(row.channel_id) > 1
+            for index, each in enumerate(row.tx.outputs)
+            if each.is_local
+        )
+
     def add(self, tx: SharedTransaction, height: int, *, is_for_peer: bool) -> bool:
         """Track a transaction. False if it belongs to another channel."""
         if tx.txid not in self.signed:
@@ -166,8 +179,10 @@ class SharedTxTracker:
         if record is not None and record.channel.phase not in ENDED:
             if not record.channel.minimum_depth:
                 return False  # it would be used without a confirmation, and could never have one
-            if not first.is_for_peer and any(row.tx.txid in self._publisher.waiting for row in rows):
-                return False  # fully signed: the operator can bump it
+            if not first.is_for_peer and any(
+                row.tx.txid in self._publisher.waiting and not row.tx.remote_inputs for row in rows
+            ):
+                return False  # it is complete, and the peer has no part in it: the operator can bump it
         return height - first.since_height >= (
             RECLAIM_FROM_PEER_BLOCKS if first.is_for_peer else RECLAIM_BLOCKS
         )

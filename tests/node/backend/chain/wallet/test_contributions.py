@@ -74,6 +74,9 @@ async def test_inputs_stay_reserved_through_a_restart_and_a_replacement_until_bu
     await chain.client("").send_raw_transaction(raw)
 
     better, raw = await signed(bench, replace(REQUEST, feerate_per_kw=3_000, previous=(tx,)))
+    change = {(tx.txid, n) for n in range(len(tx.outputs))}
+    async with bench.backend.chain.fundings.selecting(()) as free:
+        assert change.isdisjoint(each.outpoint for each in free), "the peer could void it"
     await chain.client("").send_raw_transaction(raw)
 
     await mine(bench, 5)
