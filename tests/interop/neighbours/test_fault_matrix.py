@@ -14,6 +14,8 @@ from fault_pair import Pair, started_pair
 from lossy_node import THEM, US, Step
 from neighbour import NEIGHBOURS, needs
 
+from lnsim.process.api_client import CallFailed
+
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(1_200), pytest.mark.asyncio(loop_scope="module")]
 
 FAULTS = ("cut", "kill_us", "kill_them")
@@ -25,6 +27,7 @@ LOST_RECORDS = {
     "core-lightning": "Core Lightning, killed before it stored the HTLC, lists the payment as pending for good",
     "eclair": "Eclair, killed after it removed the fulfilled HTLC, never lists the payment as sent",
 }
+LOST_SIGNATURES = "LND, killed while its announcement_signatures were only in memory, never makes them again"
 SIGNATURES = ("ClosingSigned", "ClosingComplete")  # the first of a side, by either protocol
 
 
@@ -194,11 +197,17 @@ async def test_open_after_funding(pair, opener, step):
     await pair.chain.mine(friend.confirmations, node, friend)
     if step is not None:
         await pair.strike()
-    if pair.fault == "kill_them" and step is not None and "AnnouncementSignatures" in step.names:
-        # LND may restart with its graph a block behind, and then holds signatures until the next block
-        await pair.chain.mine(1, node, friend)
     pair.usable[txid] = opener
-    await pair.agree()
+    try:
+        await pair.agree()
+    except CallFailed:
+        channel_id = (await pair.ours())[txid]["channel_id"]
+        waits = [each["wait"] for each in await node.waits() if each["id"] == channel_id]
+        if (friend.name, pair.fault, waits) != ("lnd", "kill_them", ["announcement_signatures"]):
+            raise
+        pair.abandoned.add(channel_id)
+        await pair.agree()
+        pytest.xfail(LOST_SIGNATURES)
     await pair.end_calls()
     assert await node.graphchannel(short_channel_id=(await pair.ours())[txid]["short_channel_id"])
 
