@@ -9,6 +9,7 @@ from typing import assert_never
 from msgspec import Struct
 
 from lnsim.conformance.commitment import (
+    MAX_ZERO_FEE_HTLCS,
     SUCCESS_WEIGHT,
     CommitmentSpec,
     CommittedHtlc,
@@ -112,6 +113,10 @@ class ChannelChecker:
         lower_node_id: int = US,
     ) -> None:
         """A dual-funded channel has a `channel_id`, and `terms` without a funding."""
+        if terms.is_zero_fee:
+            most = max(terms.opener.max_htlcs, terms.accepter.max_htlcs)
+            require(not feerate_per_kw, f"a zero-fee channel with a feerate of {feerate_per_kw}")
+            require(most <= MAX_ZERO_FEE_HTLCS, f"a zero-fee channel for {most} HTLCs")
         txid, index = terms.funding_txid, terms.funding_index.to_bytes(2, "big")
         self.channel_id = channel_id or txid[:-2] + bytes(
             a ^ b for a, b in zip(txid[-2:], index, strict=True)
@@ -252,6 +257,7 @@ class ChannelChecker:
         own.said += 1
 
     def _fee(self, by: int, feerate_per_kw: int) -> None:
+        require(not self.terms.is_zero_fee, "update_fee in a zero-fee channel")
         require(by == self._opener, "update_fee from the one who does not pay it")
         self._feerates.append((self.halves[by].said, feerate_per_kw))
         self.halves[by].said += 1

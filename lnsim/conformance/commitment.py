@@ -17,6 +17,7 @@ ONE, TWO, SIXTEEN = b"\x51", b"\x52", b"\x60"
 ALL, SINGLE_ANYONECANPAY = 1, 0x83
 
 ANCHOR_SAT = 330
+SHARED_ANCHOR, MAX_SHARED_ANCHOR_SAT, MAX_ZERO_FEE_HTLCS = ONE + b"\x02\x4e\x73", 240, 114
 HTLC_WEIGHT = 172
 MAX_POINTS = 4_096  # derived and remembered: some keys of a commitment return in each
 TIMEOUT_WEIGHT, SUCCESS_WEIGHT = 663, 703  # of HTLC transactions without anchors
@@ -47,6 +48,11 @@ class StaticChannelParams(Struct, frozen=True):
     funding_sat: int
     opener: SideParams
     accepter: SideParams
+    is_zero_fee: bool = False  # its feerate is 0, and its scripts are those without anchors
+
+    @property
+    def version(self) -> bytes:
+        return (3 if self.is_zero_fee else 2).to_bytes(4, "little")
 
 
 class CommittedHtlc(Struct, frozen=True):
@@ -89,13 +95,13 @@ def signature_error(
     outpoint = terms.funding_txid + terms.funding_index.to_bytes(4, "little")
     paid = _serialized(outputs)
     funding = funding_script(holder.funding, other.funding)
-    digest = _digest(outpoint, sequence, funding, terms.funding_sat, paid, locktime, ALL)
+    digest = _digest(terms, outpoint, sequence, funding, terms.funding_sat, paid, locktime, ALL)
     if not verify(other.funding, digest, signature):
         return f"its signature is not that of commitment {state.number} as BOLT 3 has it"
     pending = [(place, output) for place, output in enumerate(outputs) if output[3] is not None]
     if len(pending) != len(htlc_signatures):
         return f"{len(htlc_signatures)} HTLC signatures, and {len(pending)} HTLCs have outputs"
-    raw = (2).to_bytes(4, "little") + b"\1" + outpoint + b"\0" + sequence.to_bytes(4, "little")
+    raw = terms.version + b"\1" + outpoint + b"\0" + sequence.to_bytes(4, "little")
     txid = hash256(raw + _size(len(outputs)) + paid + locktime.to_bytes(4, "little"))
     key = _derived(other.htlc, state.point)
     for (place, output), htlc_signature in zip(pending, htlc_signatures, strict=True):
@@ -133,6 +139,9 @@ def _outputs(
         has_htlcs = bool(outputs)
         found += [(ANCHOR_SAT, _anchor(holder))] if has_holder or has_htlcs else []
         found += [(ANCHOR_SAT, _anchor(other))] if has_other or has_htlcs else []
+    if terms.is_zero_fee:
+        left_sat = terms.funding_sat - sum(each[0] for each in outputs) - sum(sat for sat, _ in found)
+        found.append((min(left_sat, MAX_SHARED_ANCHOR_SAT), SHARED_ANCHOR))
     every = [*outputs, *((sat, script, 0, None, b"") for sat, script in found)]
     return sorted(every, key=lambda output: output[:3])
 
@@ -157,10 +166,10 @@ def _htlc_digest(
     assert htlc is not None, "the others have no second transaction"
     paid_sat = sat - _htlc_fee_sat(terms, state, htlc)
     paid = _paid(paid_sat, _p2wsh(_delayed(state, holder, other)))
-    kind = SINGLE_ANYONECANPAY if terms.has_anchors else ALL
+    kind = SINGLE_ANYONECANPAY if terms.has_anchors or terms.is_zero_fee else ALL
     outpoint = txid + place.to_bytes(4, "little")
     locktime = htlc.cltv_expiry if htlc.offered else 0
-    return _digest(outpoint, int(terms.has_anchors), script, sat, paid, locktime, kind)
+    return _digest(terms, outpoint, int(terms.has_anchors), script, sat, paid, locktime, kind)
 
 
 def _number(terms: StaticChannelParams, number: int) -> tuple[int, int]:
@@ -171,14 +180,21 @@ def _number(terms: StaticChannelParams, number: int) -> tuple[int, int]:
 
 
 def _digest(
-    outpoint: bytes, sequence: int, script: bytes, sat: int, paid: bytes, locktime: int, kind: int
+    terms: StaticChannelParams,
+    outpoint: bytes,
+    sequence: int,
+    script: bytes,
+    sat: int,
+    paid: bytes,
+    locktime: int,
+    kind: int,
 ) -> bytes:
     """BIP 143, of a transaction with one input."""
     spends, sequences = hash256(outpoint), hash256(sequence.to_bytes(4, "little"))
     if kind != ALL:
         spends = sequences = bytes(32)
     signed = (
-        (2).to_bytes(4, "little"),
+        terms.version,
         *(spends, sequences, outpoint, _size(len(script)), script, sat.to_bytes(8, "little")),
         *(sequence.to_bytes(4, "little"), hash256(paid), locktime.to_bytes(4, "little")),
         kind.to_bytes(4, "little"),

@@ -275,6 +275,7 @@ def _terms(offer: Offer, accept: Acceptance, txid: bytes, index: int, sat: int) 
     features = Features.from_bytes(offer.channel_type or b"")
     return StaticChannelParams(
         has_anchors=features.supports(Feature.OPTION_ANCHORS),
+        is_zero_fee=features.supports(Feature.ZERO_FEE_COMMITMENTS),
         funding_txid=txid,
         funding_index=index,
         funding_sat=sat,

@@ -18,7 +18,16 @@ from node.backend.chain.bitcoind.bitcoind_wallet import wallet_of
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, Outpoint, UnspentOutput, WalletCoin
 from node.bitcoin.fees import script_dust_sat
 from node.bitcoin.scripts import p2wsh
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Transaction, TxIn, TxOut, parse, txid
+from node.bitcoin.transaction import (
+    MAX_TRUC_WEIGHT,
+    REPLACEABLE_SEQUENCE,
+    TRUC_VERSION,
+    Transaction,
+    TxIn,
+    TxOut,
+    parse,
+    txid,
+)
 from node.channel.model import Channel, FulfillResolution
 from node.channel.onchain.claim_witness import signed
 from node.channel.onchain.claims import ClaimableOutput, claims
@@ -176,8 +185,14 @@ class HtlcAttacker:
         coin, value_sat = await self._coin(), sum(prize.claim.sat for prize in prizes)
         least_sat = (len(prizes) * CLAIM_WEIGHT + COIN_WEIGHT) * PIN_FEERATE_PER_KW // 1_000
         fee_sat = max(least_sat, int(value_sat * PIN_SHARE))
-        is_alone = self._way == "pin"
+        is_truc = any(prize.claim.version == TRUC_VERSION for prize in prizes)  # one small child at most
+        is_alone = self._way == "pin" or is_truc
         filling = _filling(fee_sat - least_sat) if is_alone else 0
+        if is_truc:
+            filling = min(
+                filling, (MAX_TRUC_WEIGHT - len(prizes) * CLAIM_WEIGHT - 2 * COIN_WEIGHT) // OUTPUT_WEIGHT
+            )
+            fee_sat = least_sat + filling * OUTPUT_WEIGHT * PIN_FEERATE_PER_KW // 1_000
         tx = await self._claim(prizes, coin, fee_sat if is_alone else least_sat, filling)
         self._pins.add(await self._client.send_raw_transaction(tx))
         self._fee_sat = fee_sat + 2 * least_sat  # to replace it in the end
@@ -200,7 +215,7 @@ class HtlcAttacker:
         inputs = [TxIn(claim.txid, claim.output_index, claim.sequence) for claim in spent]
         outputs = [claim.pays or TxOut(claim.sat, script) for claim in spent]
         tx = Transaction(
-            VERSION,
+            max(claim.version for claim in spent),
             (*inputs, TxIn(*coin.outpoint, REPLACEABLE_SEQUENCE)),
             (*outputs, *_change(script, coin.output.sat - fee_sat, filling)),
             0,

@@ -14,6 +14,8 @@ from node.bitcoin.block import ChainTransaction
 
 ANCHOR_SAT = 330
 CHILD_WEIGHT = 717  # the anchor, a wallet input and change
+SHARED_ANCHOR, SHARED_CHILD_WEIGHT = bytes.fromhex("51024e73"), 603  # of a zero-fee commitment
+SELF_PAYMENT_WEIGHT = 438  # that confirms a UTXO, since version 3 may spend no other
 HTLC_WEIGHT = 706  # HTLC-success; a timeout is lighter
 INPUT_WEIGHT, FEE_INPUT_WEIGHT = 272, 396  # P2WPKH; with its change
 PARENT_WEIGHT = 1_200  # the most that a withdrawal's change may cost: the node can replace a larger one
@@ -21,7 +23,9 @@ CAP = 0.5  # of their value: claims that cost more are not asked for
 MARGIN = 1.25  # a node does not know the feerate in advance, and bumps in steps
 NOTICE_BLOCKS = 12  # before a deadline, by which the funds and the preimage have to be there
 WINDOW_BLOCKS = 40  # before a deadline, in which a node may be paying for it
-BUMP_SEQUENCE = 0xFFFFFFB1  # marks a payment of the wallet to itself that frees a UTXO for a CPFP child
+BUMP_SEQUENCE = (
+    0xFFFFFFB1  # marks a self-payment that frees a UTXO for a fee bump, and the spend of a shared anchor
+)
 P2WSH = b"\0\x20"
 
 
@@ -62,10 +66,16 @@ class _ObservedClose(Struct, frozen=True):
     commitment: ChainTransaction
     htlcs: tuple[HtlcAtRisk, ...]  # those that have an output in it
 
+    @property
+    def is_zero_fee(self) -> bool:
+        return any(output.script == SHARED_ANCHOR for output in self.commitment.outputs)
+
     def cpfp_sat(self, feerate_per_kw: float) -> float:
         paid_sat = self.htlcs[0].funding_sat - sum(output.sat for output in self.commitment.outputs)
         if paid_sat >= feerate_per_kw * self.commitment.weight / 1_000:
             return 0.0
+        if self.is_zero_fee:
+            return feerate_per_kw * (self.commitment.weight + SHARED_CHILD_WEIGHT) / 1_000 - paid_sat
         if all(output.sat != ANCHOR_SAT for output in self.commitment.outputs):
             return float("inf")
         return feerate_per_kw * (self.commitment.weight + CHILD_WEIGHT) / 1_000 - paid_sat
@@ -207,8 +217,11 @@ def _own(tx: ChainTransaction, history: ChainHistory) -> dict[Outpoint, int]:
 
 
 def _is_claim(tx: ChainTransaction) -> bool:
-    """Whether it spends a script: a wallet's witness is a signature, or one and a key."""
-    return any(len(i.witness) > 2 or (len(i.witness) == 2 and len(i.witness[1]) != 33) for i in tx.inputs)
+    """Whether it spends a script: a wallet's witness is a signature, or one and a key. A shared anchor has none."""
+    is_child = any(i.sequence == BUMP_SEQUENCE and not i.witness for i in tx.inputs)
+    return is_child or any(
+        len(i.witness) > 2 or (len(i.witness) == 2 and len(i.witness[1]) != 33) for i in tx.inputs
+    )
 
 
 def _spendable_sat(wallet: Wallet, feerate_per_kw: int) -> float:
@@ -233,6 +246,7 @@ def _at_peak(close: _ObservedClose, feerate_per_kw: int) -> _ClaimCosts:
     """The costs with one transaction per HTLC, and with a CPFP child even if the commitment needs none."""
     claim_sat = MARGIN * feerate_per_kw * (HTLC_WEIGHT + FEE_INPUT_WEIGHT) / 1_000
     cpfp_sat = max(close.cpfp_sat(feerate_per_kw), feerate_per_kw * CHILD_WEIGHT / 1_000)
+    cpfp_sat += feerate_per_kw * SELF_PAYMENT_WEIGHT / 1_000 if close.is_zero_fee else 0
     return _ClaimCosts(MARGIN * cpfp_sat, claim_sat, claim_sat)
 
 

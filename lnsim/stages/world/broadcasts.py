@@ -6,7 +6,8 @@ never above what is at stake.
 
 from collections.abc import Callable, Iterator, Mapping
 
-from lnsim.chain.model import Event, Outpoint, TransactionAdded
+from lnsim.chain.model import ChainUtxo, Event, Outpoint, TransactionAdded
+from lnsim.run.checks.oracle import SHARED_ANCHOR
 from lnsim.scenario.workloads import HUB
 from lnsim.stages.world.chain import WorldChain
 from node.backend.backend import Backend
@@ -93,7 +94,7 @@ class BroadcastChecker:
             if coin is None or parent is None:
                 return  # replaced within the same package
             stake_sat += coin.sat
-            if coin.sat == ANCHOR_SAT:  # a CPFP child pays for its commitment, and is worth what that holds
+            if is_anchor(coin):  # a CPFP child pays for its commitment, and is worth what that holds
                 channel = closed[each.txid]
                 stake_sat += channel.funding_sat - channel.remote_msat // 1_000
                 weight += parent[0].weight
@@ -116,9 +117,13 @@ class BroadcastChecker:
             )
 
     def _is_channels(self, outpoint: Outpoint) -> bool:
-        """Whether the output is P2WSH, which the change of an HTLC transaction is not."""
+        """Whether the output is P2WSH or a shared anchor, which the change of an HTLC transaction is not."""
         coin = self._chain.gate.coin(outpoint)
-        return coin is not None and coin.script[:2] == b"\0\x20"
+        return coin is not None and (coin.script[:2] == b"\0\x20" or is_anchor(coin))
+
+
+def is_anchor(coin: ChainUtxo) -> bool:
+    return coin.script == SHARED_ANCHOR or (coin.sat == ANCHOR_SAT and coin.script[:2] == b"\0\x20")
 
 
 def by_parent(hub: Backend) -> dict[bytes, Channel]:

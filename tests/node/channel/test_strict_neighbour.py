@@ -4,7 +4,7 @@ import os
 
 import pytest
 from channel_machine import Channels
-from channel_pair import ANCHORS, STATIC, End, Pair, codec, fx
+from channel_pair import ANCHORS, FEATURES, STATIC, ZERO_FEE, End, Pair, codec, fx
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant
@@ -43,7 +43,7 @@ class Talkative(End):
 
 class Overheard(Pair):
     def __init__(self, forwards=None) -> None:
-        super().__init__(Talkative(forwards))
+        super().__init__(Talkative(forwards), features=replace(FEATURES, zero_fee=True))
         self.alice.connect(self.bob.node_id)
 
     def deliver(self, sender):
@@ -56,7 +56,7 @@ class Overheard(Pair):
         super().reconnect()
 
 
-@pytest.fixture(params=[ANCHORS, STATIC], ids=["anchors", "static_remotekey"])
+@pytest.fixture(params=[ANCHORS, STATIC, ZERO_FEE], ids=["anchors", "static_remotekey", "zero_fee"])
 def pair(request):
     pair = Overheard().ready(request.param)
     yield pair
@@ -71,6 +71,12 @@ def test_payments_both_ways_and_a_new_fee_rate(pair):
             pair.fulfill(pair.other(sender), htlc_id, seed)
     pair.settle()
     assert pair.alice.neighbour.checked >= 12
+
+
+def test_update_fee_in_a_zero_fee_channel_is_a_violation():
+    pair = Overheard().ready(ZERO_FEE)
+    pair.alice.take((fx.SendMessage(bolt2.UpdateFee(pair.alice.channel.channel_id, 253)),))
+    assert ["update_fee in a zero-fee channel" in each for each in pair.alice.complaints] == [True]
 
 
 @pytest.mark.parametrize("is_closed", [True, False])
@@ -116,7 +122,9 @@ def test_of_paid_forwards_only_dust_of_an_ended_channel_may_be_failed(amount_msa
 class Channelled(Channels):
     """The whole of what two channels can live through, with him beside them."""
 
-    @initialize(channel_type=st.sampled_from([ANCHORS, STATIC]), push_msat=st.sampled_from([0, 400_000_000]))
+    @initialize(
+        channel_type=st.sampled_from([ANCHORS, STATIC, ZERO_FEE]), push_msat=st.sampled_from([0, 400_000_000])
+    )
     def open(self, channel_type, push_msat):
         self.push_msat = push_msat
         self.pair = Overheard().ready(channel_type, push_msat=push_msat)

@@ -10,9 +10,16 @@ from msgspec import Struct
 from lnsim.chain.close_outputs import HTLC_HASH
 from lnsim.chain.mempool import PoolEntry
 from lnsim.chain.model import Event, Outpoint, TransactionAdded, TransactionRemoved
-from lnsim.run.checks.oracle import BUMP_SEQUENCE
+from lnsim.run.checks.oracle import BUMP_SEQUENCE, SHARED_CHILD_WEIGHT
 from lnsim.scenario.workloads import HUB
-from lnsim.stages.world.broadcasts import ANCHOR_SAT, FALLBACK_PER_KW, HTLC_TX_ITEMS, by_parent, deadlines
+from lnsim.stages.world.broadcasts import (
+    ANCHOR_SAT,
+    FALLBACK_PER_KW,
+    HTLC_TX_ITEMS,
+    by_parent,
+    deadlines,
+    is_anchor,
+)
 from lnsim.stages.world.chain import WorldChain
 from lnsim.stages.world.checks.chain_record import htlcs_with_deadlines
 from node.backend.backend import Backend
@@ -22,6 +29,8 @@ SHARE, LAST_SHARE, LAST_BLOCKS = 0.5, 0.95, 6  # of the value
 REORG_BLOCKS = 2  # a claim's deadline, as `closes` shows it, is so long before the expiry
 IDLE_SHARE, MAX_IDLE_SAT = 0.05, 10_000  # of the balance, for a CPFP without HTLCs
 MAX_SWEEP_PER_KW = 2_500  # without a deadline
+MIN_ZERO_FEE_PER_KW = 500  # the least cap for its own zero-fee commitment
+ZERO_FEE_WEIGHT, HTLC_OUTPUT_WEIGHT = 776, 172
 FIRST_BID_FACTOR, STEP_FACTOR = 5, 4
 RELAY_PER_KW = 260  # what RBF adds
 TOLERANCE, DUST_SAT = 1.03, 550  # signatures may be shorter than assumed, and change too small for an output
@@ -34,6 +43,7 @@ class _ClaimedOutput(Struct, frozen=True):
     sat: int
     channel: Channel
     is_htlc: bool
+    is_anchor: bool
 
 
 class FeeCapChecker:
@@ -73,7 +83,7 @@ class FeeCapChecker:
 
     def _excesses(self, hub: Backend, entry: PoolEntry) -> Iterator[str]:
         tx, claimed = entry.tx, list(self._claimed(hub, entry))
-        if not claimed and tx.inputs[0].sequence == BUMP_SEQUENCE:  # it has the cap of the child that follows
+        if not claimed and tx.inputs[0].sequence == BUMP_SEQUENCE:  # it has the cap of the bump that follows
             caps_sat = (self._cpfp_cap_sat(hub, record.channel) for record in hub.channels.closing.values())
             if entry.fee_sat > (cap_sat := max(caps_sat, default=0.0)) + DUST_SAT:
                 yield f"and the cap for a CPFP is {cap_sat:,.0f} sat"
@@ -98,12 +108,16 @@ class FeeCapChecker:
         closed = by_parent(hub)
         for each in entry.tx.inputs:
             coin = self._chain.gate.coin(each.outpoint)
-            if each.txid in closed and coin is not None and coin.script.startswith(b"\0\x20"):
-                is_htlc = HTLC_HASH.search(each.witness[-1]) is not None
-                yield _ClaimedOutput(each.outpoint, coin.sat, closed[each.txid], is_htlc)
+            if (
+                each.txid in closed
+                and coin is not None
+                and (coin.script.startswith(b"\0\x20") or is_anchor(coin))
+            ):
+                is_htlc = any(map(HTLC_HASH.search, each.witness[-1:]))
+                yield _ClaimedOutput(each.outpoint, coin.sat, closed[each.txid], is_htlc, is_anchor(coin))
 
     def _cap_sat(self, hub: Backend, claimed: _ClaimedOutput) -> float:
-        if claimed.sat == ANCHOR_SAT:
+        if claimed.is_anchor:
             return self._cpfp_cap_sat(hub, claimed.channel)
         is_last = any(
             each - REORG_BLOCKS - self._chain.height <= LAST_BLOCKS
@@ -116,7 +130,18 @@ class FeeCapChecker:
         funding = channel.funded.funding.txid, channel.funded.funding.output_index
         htlcs_sat = sum(htlc.sat for _, htlc in htlcs_with_deadlines(hub, height) if htlc.funding == funding)
         balance_sat = (channel.local_msat + channel.local_view.offered_msat) / 1_000
-        return ANCHOR_SAT + max(SHARE * htlcs_sat, min(IDLE_SHARE * balance_sat, MAX_IDLE_SAT))
+        idle_sat = min(IDLE_SHARE * balance_sat, MAX_IDLE_SAT)
+        if channel.type.zero_fee:
+            count = len(channel.offered) + len(channel.received)
+            kw = (ZERO_FEE_WEIGHT + HTLC_OUTPUT_WEIGHT * count + SHARED_CHILD_WEIGHT) / 1_000
+            if (
+                channel.local_commit is None
+            ):  # recovered: its balance is in the commitment, whatever that weighs
+                return ANCHOR_SAT + min(SHARE * channel.funding_sat, MAX_IDLE_SAT + MAX_SWEEP_PER_KW * kw)
+            idle_sat = max(
+                idle_sat, min(SHARE * balance_sat, MAX_SWEEP_PER_KW * kw), MIN_ZERO_FEE_PER_KW * kw
+            )
+        return ANCHOR_SAT + max(SHARE * htlcs_sat, idle_sat)
 
     def _most_per_kw(self, hub: Backend, claimed: Sequence[_ClaimedOutput]) -> float:
         height = self._chain.height
@@ -136,7 +161,7 @@ class FeeCapChecker:
 
 def _may_have_deadline(claimed: _ClaimedOutput) -> bool:
     spent = claimed.channel.spent
-    return claimed.is_htlc or claimed.sat == ANCHOR_SAT or (spent is not None and spent.kind == "revoked")
+    return claimed.is_htlc or claimed.is_anchor or (spent is not None and spent.kind == "revoked")
 
 
 def _feerate_per_kw(entries: Sequence[PoolEntry]) -> float:

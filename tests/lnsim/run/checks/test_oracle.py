@@ -116,3 +116,10 @@ def test_in_hindsight_the_cheapest_blocks_are_taken_in_order():
     found = verdict([(1, deposit(ENOUGH_SAT)), LATE], taken={CLOSE: 253, 25: 1_000, 40: 2_000})
     assert found.oracle_fees_sat == (LATE[1].weight + 717) - 200 + 2 * 1_102
     assert found.oracle_lost_sat == 0
+
+
+@pytest.mark.parametrize(("wallet_sat", "is_violation"), [(42_000, True), (TOO_LITTLE_SAT, False)])
+def test_a_zero_fee_commitment_can_be_bumped_by_a_wallet_that_pays_for_all_of_it(wallet_sat, is_violation):
+    outputs = (400_000, SCRIPT), (0, bytes.fromhex("51024e73")), (FUNDING_SAT - 400_000, SCRIPT)
+    found = verdict([(1, deposit(wallet_sat)), (60, tx([(FUNDING, SCRIPT_SPEND)], *outputs))])
+    assert (found.lost_sat, bool(found.complaints)) == (400_000, is_violation)
