@@ -23,7 +23,8 @@ PASSWORD = "lnsim"  # noqa: S105 - of an API on loopback, for as long as the run
 TOKEN = b64encode(f":{PASSWORD}".encode()).decode()
 SENT_S = 60.0
 FUNDING_SAT_PER_VB = 5
-TYPE = "anchor_outputs_zero_fee_htlc_tx"
+# by our names; the second needs `features.zero_fee_commitments` among its settings
+TYPES = {"anchors": "anchor_outputs_zero_fee_htlc_tx", "zero_fee_commitments": "zero_fee_commitments"}
 WARNINGS_ONLY = """<configuration>
 <appender name="out" class="ch.qos.logback.core.ConsoleAppender"><encoder><pattern>%d %msg%n</pattern></encoder></appender>
 <root level="WARN"><appender-ref ref="out"/></root>
@@ -119,12 +120,11 @@ class EclairDriver(BitcoindWalletDriver):
     async def open_channel(
         self, node_id: str, sat: int, push_msat: int = 0, *, kind: str = "anchors", announce: bool = True
     ) -> str:
-        assert kind in self.kinds
         opened = await self.call(
             "open",
             nodeId=node_id,
             fundingSatoshis=sat,
-            channelType=TYPE,
+            channelType=TYPES[kind],
             announceChannel=announce,
             pushMsat=push_msat,
             fundingFeerateSatByte=FUNDING_SAT_PER_VB,
@@ -229,7 +229,9 @@ def _channel(found: Json) -> PeerChannel:
         usable=found["state"] == "NORMAL",
         is_open=found["state"] in ("NORMAL", "OFFLINE", "SYNCING"),
         state=found["state"],
-        channel_type="anchors",
+        channel_type="zero_fee_commitments"
+        if latest.get("commitmentFormat") == "zero_fee_commitments"
+        else "anchors",
         announced=commitments.get("channelParams", {}).get("channelFlags", {}).get("announceChannel", False),
         funding=str(latest.get("fundingInput")),
         offered=ways.count("OUT"),

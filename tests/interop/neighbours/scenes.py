@@ -1,12 +1,18 @@
 """What every story begins with or ends in: channels that are usable at both ends, payments that settle."""
 
 import asyncio
+import contextlib
 from collections.abc import Sequence
 
-from bitcoin import Bitcoin
+import pytest
+from bitcoin import COINS, Bitcoin
+from chain_rpc import RpcFailed
 from cluster_node import ClusterNode
 from neighbour import Neighbour
 from processes import until
+
+from node.bitcoin.block import serialize_transaction
+from node.bitcoin.transaction import TxIn, TxOut
 
 CHANNEL_SAT = 1_000_000
 PUSH_MSAT = 400_000_000
@@ -15,6 +21,8 @@ OPEN_S = 120
 CLOSE_S = 600  # hundreds of blocks after a force close
 GRAPH_S = 180  # Core Lightning and LND tell others of channels in batches
 REST_S = 90
+ANYONES, DUST_SAT = bytes.fromhex("51024e73"), 240  # the output that takes most memory for its size
+OUTPUTS, BIG_FEE_SAT = 7_000, 3_000_000  # 91 kvB at 33 sat/vB
 
 
 async def meet(node: ClusterNode, friend: Neighbour) -> None:
@@ -144,3 +152,22 @@ async def is_usable(node: ClusterNode, friend: Neighbour) -> bool:
 
 async def session_of(node: ClusterNode, friend: Neighbour) -> str | None:
     return next(p["session"] for p in await node.peers() if p["node_id"] == friend.node_id)
+
+
+async def fill(chain: Bitcoin) -> None:
+    """Big transactions, until it refuses the cheap ones."""
+    if not chain.bitcoind:
+        await chain.rpc.call("setmempoolminfee", "0.00034")
+        return
+    await chain.pay(*[await chain.rpc.call("getnewaddress", "", "bech32") for _ in range(2 * COINS)])
+    for coin in await chain.rpc.call("listunspent", 1):
+        spent = TxIn(bytes.fromhex(coin["txid"])[::-1], coin["vout"])
+        outputs = [TxOut(DUST_SAT, ANYONES)] * OUTPUTS
+        outputs.append(TxOut(round(coin["amount"] * 1e8) - OUTPUTS * DUST_SAT - BIG_FEE_SAT, ANYONES))
+        bare = serialize_transaction(2, [spent], outputs, 0)
+        signed = await chain.rpc.call("signrawtransactionwithwallet", bare.hex())
+        with contextlib.suppress(RpcFailed):  # "mempool full"
+            await chain.rpc.call("sendrawtransaction", signed["hex"])
+            continue
+        return
+    pytest.fail("it takes them all")

@@ -1,19 +1,15 @@
 """Two nodes of ours as real processes, on the embedded chain and on a real bitcoind, from the funding to the last claim."""
 
 import asyncio
-import contextlib
 
 import pytest
 import pytest_asyncio
-from bitcoin import COINS, PASSWORD, USER, Bitcoin
-from chain_rpc import JsonRpc, RpcFailed
+from bitcoin import PASSWORD, USER, Bitcoin
+from chain_rpc import JsonRpc
 from cluster_node import LNNODE, CallFailed, ClusterNode
 from processes import until
 from programs import VARIABLES, find
-from scenes import attach, pays
-
-from node.bitcoin.block import serialize_transaction
-from node.bitcoin.transaction import TxIn, TxOut
+from scenes import attach, fill, pays
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 MISSING = pytest.mark.skipif(not find("bitcoind"), reason=f"no bitcoind in PATH or {VARIABLES['bitcoind']}")
@@ -21,8 +17,6 @@ MISSING = pytest.mark.skipif(not find("bitcoind"), reason=f"no bitcoind in PATH 
 HTLC_MSAT = 40_000_000
 CLAIM_S = 300
 BURIED_STEP = 12  # blocks at a time once all that hurries is claimed
-ANYONES, DUST_SAT = bytes.fromhex("51024e73"), 240  # the output that takes most memory for its size
-OUTPUTS, BIG_FEE_SAT = 7_000, 3_000_000  # 91 kvB at 33 sat/vB
 FEES_SAT = 100_000  # more than all claims of a test pay together
 
 
@@ -134,25 +128,6 @@ async def test_a_full_mempool_takes_a_commitment_with_its_child(chain, pair):
 
     await until(there, 60, "the commitment and its child are in the mempool or in the block")
     paying.cancel()
-
-
-async def fill(chain: Bitcoin) -> None:
-    """Big transactions, until it refuses the cheap ones."""
-    if not chain.bitcoind:
-        await chain.rpc.call("setmempoolminfee", "0.00034")
-        return
-    await chain.pay(*[await chain.rpc.call("getnewaddress", "", "bech32") for _ in range(2 * COINS)])
-    for coin in await chain.rpc.call("listunspent", 1):
-        spent = TxIn(bytes.fromhex(coin["txid"])[::-1], coin["vout"])
-        outputs = [TxOut(DUST_SAT, ANYONES)] * OUTPUTS
-        outputs.append(TxOut(round(coin["amount"] * 1e8) - OUTPUTS * DUST_SAT - BIG_FEE_SAT, ANYONES))
-        bare = serialize_transaction(2, [spent], outputs, 0)
-        signed = await chain.rpc.call("signrawtransactionwithwallet", bare.hex())
-        with contextlib.suppress(RpcFailed):  # "mempool full"
-            await chain.rpc.call("sendrawtransaction", signed["hex"])
-            continue
-        return
-    pytest.fail("it takes them all")
 
 
 async def test_a_locked_wallet_opens_nothing_and_closes_all(chain, pair):

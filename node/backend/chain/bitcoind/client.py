@@ -24,6 +24,7 @@ from node.backend.chain.bitcoind.values import (
     sat_of,
 )
 from node.bitcoin import block_filter
+from node.bitcoin.transaction import TRUC_VERSION, parse
 from node.errors import MalformedMessage
 from node.runtime.batched_iteration import in_batches
 
@@ -31,6 +32,7 @@ MAX_SPENDERS_ASKED = 500  # outpoints in one request
 MAX_FILTERS_ASKED = 50  # some 40 kB each
 VERIFY_REJECTED = -26
 TRANSACTION_FAILED = "transaction failed"
+MISSING_PARENT = "bad-txns-inputs-missingorspent"
 UNCONFIRMED_COINS = "package-not-child-with-unconfirmed-parents"
 ABOVE_FLOOR = 2  # times what a full mempool takes at all, to be mined and not only taken
 # bitcoind raises its estimates to the floor exactly. A fee by weight then falls short: it counts whole vbytes.
@@ -167,6 +169,8 @@ class BitcoindClient(BitcoindWallet):
         reasons = [entry["error"] for entry in answer["tx-results"].values() if "error" in entry]
         # Where the package as a whole is at fault, each transaction has only the error that it had alone.
         is_one = reasons and answer["package_msg"] == TRANSACTION_FAILED
+        if is_one and parse(txs[0]).version == TRUC_VERSION:  # alone, it always lacks its fee
+            reasons = [each for each in reasons[1:] if each != MISSING_PARENT] or reasons
         raise BitcoindRpcError(VERIFY_REJECTED, reasons[0] if is_one else answer["package_msg"])
 
     async def notices(self, endpoint: str) -> frozenset[str]:

@@ -1,5 +1,6 @@
 """Gathers the fee planner's input from the closing channels, the mempool and the wallets."""
 
+import math
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeVar
@@ -15,6 +16,7 @@ from node.backend.chain.sweep.sweep_txs import SweepableOutput, SweepTx, SweepTx
 from node.backend.chain.wallet.fee_coins import EVICTED, MAX_UNTRUSTED_WEIGHT, FeeUtxoSource
 from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.transaction import TRUC_VERSION, parse
+from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.onchain.claims import ClaimableOutput
 from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.channel.opening import output_script
@@ -170,7 +172,13 @@ class PlannerInputBuilder:
         found = replace(commitment_of(stuck), funding=await self._funding(stuck.record))
         anchor, pending = found.outpoint, None
         if (shared := self._shared.get(anchor)) is not None:
-            found, pending = replace(found, is_in_mempool=shared.is_in_mempool), shared.rival
+            # the peer's commitment is better for us than ours, and is bumped once the watcher reports it
+            left_blocks = (stuck.deadline_height or math.inf) - self._demand.height
+            is_blocked = shared.is_other_commitment and left_blocks > CONFIRMATION_BLOCKS
+            found, pending = (
+                replace(found, is_in_mempool=shared.is_in_mempool, is_blocked=is_blocked),
+                shared.rival,
+            )
         if (name := self._children.get(anchor)) is not None:
             pending = await self._ours(anchor, name)
             if pending.weight and not pending.is_doubted:

@@ -14,7 +14,7 @@ from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
 from node.backend.chain.sweep.requests import UnconfirmedCommitment
 from node.backend.chain.sweep.sweep_txs import SweepTxTracker
 from node.backend.chain.wallet.fee_coins import FeeUtxoSource, MempoolCache
-from node.bitcoin.transaction import parse
+from node.bitcoin.transaction import TRUC_VERSION, parse
 from node.wallet.planner.model import ReplaceableTx
 
 MAX_CHILDREN = 25  # of a conflicting transaction, that are looked up for its feerate
@@ -25,6 +25,7 @@ class SharedAnchorState(Struct, frozen=True):
     is_in_mempool: bool
     our_child: bytes | None = None  # txid
     rival: ReplaceableTx | None = None
+    is_other_commitment: bool = False  # the rival is one, which the channel has yet to hear of
 
 
 class SharedAnchorLookup:
@@ -56,9 +57,7 @@ class SharedAnchorLookup:
         self, anchor: Outpoint, commitment: UnconfirmedCommitment, close: bytes | None, child: bytes | None
     ) -> SharedAnchorState:
         if child is None and close != anchor[0]:
-            return SharedAnchorState(
-                is_in_mempool=False, rival=await self._conflict(close) if close else None
-            )
+            return await self._conflict(close) if close else SharedAnchorState(is_in_mempool=False)
         child = child or next(iter(await self._children(anchor[0], commitment.tx)), None)
         if child is None or await self._is_ours(anchor, commitment, child):
             return SharedAnchorState(is_in_mempool=True, our_child=child)
@@ -82,10 +81,14 @@ class SharedAnchorLookup:
     async def _rival(self, name: bytes) -> ReplaceableTx:
         return replace(await self._mempool.pending(name, ()), is_rival=True)
 
-    async def _conflict(self, name: bytes) -> ReplaceableTx:
+    async def _conflict(self, name: bytes) -> SharedAnchorState:
         """Another commitment or a splice, at the feerate of its best child if that is higher than its own."""
         found, tx = await self._rival(name), await self._client.raw_transaction(name)
         children = await self._children(name, tx) if tx else []
         entries = [await self._mempool.entry(each) for each in children[:MAX_CHILDREN]]
         rates = (each.package_per_kw for each in entries if each)
-        return replace(found, feerate_per_kw=max(found.feerate_per_kw, *rates, 0))
+        return SharedAnchorState(
+            is_in_mempool=False,
+            rival=replace(found, feerate_per_kw=max(found.feerate_per_kw, *rates, 0)),
+            is_other_commitment=tx is not None and parse(tx).version == TRUC_VERSION,
+        )

@@ -94,7 +94,9 @@ class _FailedBumps:
         if not avoided and request.outpoint not in self.blocked:
             return request
         return replace(
-            request, avoided=request.avoided | avoided, is_blocked=request.outpoint in self.blocked
+            request,
+            avoided=request.avoided | avoided,
+            is_blocked=request.is_blocked or request.outpoint in self.blocked,
         )
 
 
