@@ -4,6 +4,8 @@ import pytest
 from splice_town import CAPACITY_SAT, LOCK_BLOCKS, NAMES, in_a_splice_town
 from town import elapse
 
+from node.errors import Refused
+
 ZERO_FEE = "zero_fee_commitments"
 
 
@@ -12,6 +14,7 @@ def everyone(**features):
 
 
 async def spliced_and_closed(town):
+    assert [each.channel.dual is not None for each in town.alice.backend.channels.by_id.values()] == [True]
     await town.splice(town.alice, 300_000)
     await town.pay_both_ways()
     await town.blocks(LOCK_BLOCKS)
@@ -31,8 +34,8 @@ async def spliced_and_closed(town):
         assert not [row for row in await town.reconciled(node) if row["what"] == "lost"]
 
 
-def test_a_zero_fee_channel_is_spliced_in_and_out_and_force_closed():
-    in_a_splice_town(spliced_and_closed, **everyone())
+def test_a_zero_fee_channel_is_dual_funded_spliced_in_and_out_and_force_closed():
+    in_a_splice_town(spliced_and_closed, **everyone(dual_funding=True))
 
 
 async def closed_amid_a_slow_splice(town):
@@ -57,3 +60,17 @@ async def closed_amid_a_slow_splice(town):
 
 def test_the_commitment_and_its_child_replace_a_splice_that_no_block_takes():
     in_a_splice_town(closed_amid_a_slow_splice, **everyone())
+
+
+async def only_bob_has_it(town):
+    assert (await town.channel())["type"] == "anchors"
+    for node, peer, why in (
+        (town.alice, town.bob, "needs features.zero_fee_commitments"),
+        (town.bob, town.alice, "the peer does not support zero_fee_commitments"),
+    ):
+        with pytest.raises(Refused, match=why):
+            await node.ask("open", node_id=peer.node_id, funding_sat=100_000, channel_type=ZERO_FEE)
+
+
+def test_it_is_off_by_default_and_needs_both_sides():
+    in_a_splice_town(only_bob_has_it, bob=everyone()["bob"])

@@ -1,5 +1,6 @@
 """Force closes of zero-fee channels, from each side and in fee spikes. On both chains."""
 
+import msgspec
 import pytest
 import wallets
 from chain_rig import Rig
@@ -7,7 +8,7 @@ from contract_kit import Tx, Utxo, confirmed, spend
 from fee_bump_steps import EMBEDDED, mempool, texts_of_alarms, two_channels
 from force_closes import seen, spending
 from full_blocks import HTLC_SAT, claimed_in_time, deposit, full_blocks, owed_soon, withdraw_all
-from in_process_cli import channels_sat, exported, total, wallet_sat
+from in_process_cli import channels_sat, exported, lnnode, total, wallet_sat
 from ledgers import sat
 from msgspec.structs import replace
 from structlog.testing import capture_logs
@@ -19,7 +20,9 @@ from node.channel import events as ev
 from node.channel.commitments import published
 from node.crypto.hashes import sha256
 from node.errors import Refused
+from node.operations.daily import open_channel
 from node.runtime.config.features import FeaturesConfig
+from node.schema.opening import ChannelRequest
 
 pytestmark = ON_BUILTIN
 SPIKE = 60  # sat/vB
@@ -117,11 +120,14 @@ async def test_our_output_of_the_peers_commitment_replaces_its_pinning_child_wit
     await two_channels(rig)
     (coin,) = confirmed(rig.ledger, 1_000_000)
     await rig.owed_by_alice(1, HTLC_SAT)
+    predicted = (await rig.ask("stress", feerate_per_kw=250 * SPIKE))["peers_close"]
+    assert (predicted["lost_sat"], predicted["wallet_fee_sat"]) == (0, 0)
     rig.ledger.sat_per_vbyte = SPIKE
     commitment = await peer_closes(rig, rig.alice, coin, 5_000, first=[TxOut(330, coin.script)] * 20)
     child = child_of(rig, commitment)
     assert {name for name, _ in child["tx"].outpoints} == {txid(commitment)}
     assert SPIKE * 0.99 < package_rate(child) < SPIKE * 1.05
+    assert sat(child["fees"]["base"]) == pytest.approx(predicted["cpfp_fee_sat"], rel=0.05)
     await assert_books_add_up(rig)
     await rig.restart()
     assert child_of(rig, commitment)["tx"].txid == child["tx"].txid, "it is known as ours"
@@ -244,3 +250,16 @@ async def test_a_static_channel_backup_recovers_the_balance_from_a_commitment_th
     await peer_closes(rig, rig.alice, coin, 500)
     await full_blocks(rig, 2)
     assert 396_000 < rig.ledger.balance() < 400_000
+
+
+@EMBEDDED
+async def test_lnnode_opens_the_type_that_is_named(rig):
+    async def ask(name, **given):
+        if "channels" in given:
+            given["channels"] = msgspec.convert(given["channels"], list[ChannelRequest])
+        return await rig.ask(name, **given)
+
+    await deposit(rig, 1_000_000, 1_000_000)
+    for peer, kind in ((rig.alice, "anchors"), (rig.bob, "zero_fee_commitments")):
+        await lnnode(ask, open_channel, [peer.node_id.hex(), "500000"], yes=True, channel_type=kind)
+        assert rig.channel(peer).form.name == kind
