@@ -240,6 +240,13 @@ groups:
         annotations:
           summary: "A certificate expires within 14 days"
           description: "See `lnnode members`. With an offline CA, issue a new one."
+      - alert: WatchtowerBehind
+        expr: lnnode_watchtower_up == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The tower {{ $labels.tower }} fails or lags"
+          description: "It could not punish a breach with the newest states. `lnnode tower list` has the cause."
       - alert: MemberDown
         expr: lnnode_member_up == 0
         for: 5m

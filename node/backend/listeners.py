@@ -117,6 +117,7 @@ class ChannelListener:
     def on_database_stale(self) -> None:
         self._offers.refunding.mark_database_stale()
         self._wallets.distrust()
+        self._towers.distrust()
 
 
 class ChainListener:

@@ -60,7 +60,7 @@ def _members(node: Backend) -> Iterator[Metric]:
 
 
 def _towers(node: Backend) -> Iterator[Metric]:
-    towers = {(key.hex(),): each for key, each in node.towers.by_key.items() if each.record.is_active}
+    towers = {(each.name,): each for each in node.towers.by_key.values() if each.record.is_active}
     up: Rows = [(key, tower_state(node, each)[0] == "ok") for key, each in towers.items()]
     yield gauges("lnnode_watchtower_up", "1 if the tower answers and keeps up", ("tower",), up)
     waiting: Rows = [(key, each.backlog) for key, each in towers.items()]

@@ -71,11 +71,13 @@ def uri(
     """On a tower's host: print the KEY@HOST:PORT for `lnnode tower add` or `lncli wtclient add`."""
     from node.tower.keys import load_secrets  # noqa: PLC0415 - only here
 
-    settings = load(TowerConfig, config_of("tower", config))
+    settings = load(TowerConfig, config_of("tower", config, {}))
     own, public = map(public_key, load_secrets(settings.directory))
     typer.echo(f"own     {own.hex()}@{settings.listen}")
     if settings.public.listen:
         typer.echo(f"public  {public.hex()}@{settings.public.listen}")
+    if any(each.startswith(("0.0.0.0:", "[::]:")) for each in (settings.listen, settings.public.listen)):
+        typer.echo("replace 0.0.0.0 or [::] with the address at which clients reach this host", err=True)
 
 
 app.command()(with_node_options(add))

@@ -166,6 +166,7 @@ MESSAGES = {
     "tower_missed_states": "A watchtower lacks revoked states that cannot be sent again.",
     "tower_penalty_confirmed": "A justice transaction of the tower confirmed.",
     "tower_penalty_rejected": "bitcoind rejected a justice transaction of the tower; it will be retried.",
+    "tower_session_kept": "A session of closed channels could not be deleted from a watchtower; it will be retried.",
     "tower_session_refused": "The tower refused a new session, since it is at a limit.",
     "tower_store_failed": "The tower cannot write its database, and refuses states meanwhile.",
     "unknown_key_ignored": "A request had a key that is not in LND's API. It was ignored, as LND would, and is logged once.",

@@ -1,6 +1,7 @@
 """Follows the chain for the tower: finds breaches in each block, also after downtime and reorgs."""
 
 import asyncio
+import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -16,6 +17,7 @@ from node.tower.sessions import LANE
 from node.tower.store import KEPT_BLOCKS, Penalty, TowerStore
 
 STATES_AT_ONCE = 1_000
+MAX_PUBLIC_STATES = 100_000  # tried in one block, so that false ones delay the next by seconds at most
 PRUNED_WARNING_BLOCKS = 2_016  # no to_self_delay of ours is longer
 
 log = logs.get("tower")
@@ -70,7 +72,7 @@ class Lookout:
             else:
                 log.info("chain_well", height=self.height)
         self.failure = failure
-        with suppress(ChainUnavailable):  # also while one block cannot be read
+        with suppress(Refused):  # also while one block cannot be read
             await self.penalties.broadcast(self.height)
 
     async def _catch_up(self) -> None:
@@ -121,14 +123,21 @@ class Lookout:
         self.penalties.note_confirmed(txids)
         # Our own clients go first: anybody who knows a txid can bury it under false public states.
         for is_public in (False, True) if known else ():
+            most = -(-MAX_PUBLIC_STATES // len(known)) if is_public else sys.maxsize
             for hint in (each for each in by_hint if each in known):
-                await self._punish(height, block_hash, by_hint[hint], is_public=is_public)
+                await self._punish(height, block_hash, by_hint[hint], most, is_public=is_public)
             await self.penalties.broadcast(self.height)
 
-    async def _punish(self, height: int, block_hash: bytes, txid: bytes, *, is_public: bool) -> None:
+    async def _punish(
+        self, height: int, block_hash: bytes, txid: bytes, most: int, *, is_public: bool
+    ) -> None:
+        """Try this many states of the transaction, those of the oldest sessions first."""
         breach, after = None, 0
         read = partial(self._store.states, justice.hint_of(txid), is_public=is_public)
-        while states := await self._runtime.run_blocking(LANE, partial(read, after, STATES_AT_ONCE)):
+        while states := await self._runtime.run_blocking(
+            LANE, partial(read, after, min(most, STATES_AT_ONCE))
+        ):
+            most -= len(states)
             breach, after = breach or await self._transaction(txid, block_hash), states[-1].id
             for state in states:
                 try:

@@ -23,6 +23,7 @@ HUB = "hub"
 NAME = re.compile(r"\b(?:lnnode|process)_[a-z0-9_]+")
 # There only with a PostgreSQL database or several bitcoinds, or once something of the kind has happened.
 SOMETIMES = {
+    "lnnode_watchtower_up",
     "lnnode_lease_left_seconds",
     "lnnode_bitcoind_standing",
     "lnnode_frontend_sessions_ended_total",

@@ -72,6 +72,13 @@ class TowerClient:
         forgotten = [each.forget_open_session() for each in self.by_key.values()]
         return [(TOWER_SESSIONS.delete, [(index,)]) for index in forgotten if index is not None]
 
+    def distrust(self) -> None:
+        """As `restored`, for a database that turns out to be an older copy while we run."""
+        for tower in self.by_key.values():
+            tower.start()  # ends an upload
+            if (index := tower.forget_open_session()) is not None:
+                self._journal.write(TOWER_SESSIONS.delete, index)
+
     def resume(self) -> None:
         for tower in self.by_key.values():
             tower.start()
@@ -265,5 +272,5 @@ class TowerClient:
         if successor is not None and successor[0] not in self.by_key:
             record = replace(old, key=successor[0], addresses=(successor[1],), backed_up=0)
             if lost := sum(each.applied for each in tower.sessions.values()):
-                log.error("tower_missed_states", tower=record.key, why="it has a new key")
+                log.error("tower_missed_states", tower=record.member, why="it has a new key")
             self._change(replace(record, missed=old.missed + lost))

@@ -28,6 +28,7 @@ from node.wire.wtwire import ReplyCode
 
 SESSION_UPDATES = 4_096  # a session is deleted only once all its channels are closed, so it is not larger
 MAX_BATCH = 256  # states that are sent before their replies are read
+MAX_DELETIONS = 8  # between two rounds of backups
 IDLE_S = 5.0  # then the connection is closed; LND's tower would close it after 15 s
 PROBE_S = 60.0  # an idle tower is asked this often, so that its absence is noticed
 RETRY_FIRST_S, RETRY_MOST_S = 1.0, 30.0
@@ -65,6 +66,11 @@ class TowerUploader:
         # when it last answered, last lacked nothing, and last did all that was asked
         self.contact_s = self.caught_up_s = self.working_s = runtime.monotonic()
         self.has_answered = False
+
+    @property
+    def name(self) -> str:
+        """For logs and metrics. The whole key would let their readers use a private tower."""
+        return self.record.member or self.record.key[:8].hex()
 
     @property
     def backlog(self) -> int:
@@ -121,7 +127,7 @@ class TowerUploader:
 
     def miss(self, count: int, why: str) -> None:
         if self.record.missed == self.record.missed_accepted:
-            log.error("tower_missed_states", tower=self.record.key, why=why)
+            log.error("tower_missed_states", tower=self.name, why=why)
         self.record = replace(self.record, missed=self.record.missed + count)
 
     def retire(self, index: int) -> None:
@@ -152,11 +158,11 @@ class TowerUploader:
             except (OSError, MalformedMessage, Refused) as error:
                 self._failed(str(error) or "no connection in time")
             except Exception:  # whatever a tower sends must not stop the backend
-                log.exception("internal_error", tower=self.record.key)
+                log.exception("internal_error", tower=self.name)
                 self._failed("internal error, see the log")
             else:
                 if self.failure:
-                    log.info("tower_back", tower=self.record.key)
+                    log.info("tower_back", tower=self.name)
                 self.failure, self._failures = "", 0
                 self._wake.clear()
                 await self._wake.wait()
@@ -167,19 +173,18 @@ class TowerUploader:
         if not self.failure:
             self.working_s = self._runtime.monotonic()
         if why != self.failure:
-            log.warning("tower_failed", tower=self.record.key, error=why)
+            log.warning("tower_failed", tower=self.name, error=why)
         self.failure, self._is_synced = why, False
         self._failures += 1
         self._address += 1
         self._hang_up()
 
     async def _work(self) -> None:
-        # deletions first, since they may be what makes room on a full tower
-        while self._obsolete and not (self.backlog and self._is_synced):
-            if not await self._delete(self._obsolete.pop()):
-                break
         if self._runtime.monotonic() - self.contact_s >= PROBE_S:
             self._is_synced = False
+        if not self._is_synced:
+            self.find_obsolete()
+        await self._delete_obsolete()  # first, since it may be what makes room on a full tower
         if not self.backlog:
             await self._session(self._dialler.config.towers.feerate_per_kw)
         newest, began_s = self._queue.newest, self._runtime.monotonic()
@@ -191,8 +196,6 @@ class TowerUploader:
                 self._advance(newest, 0)
                 self.miss(gone, "the database lacks them")
         self.caught_up_s = max(self.caught_up_s, began_s)
-        if self._obsolete:
-            await self._delete(self._obsolete.pop())
 
     async def _upload(self, rows: list[TowerQueueRow]) -> None:
         """Send as many of these as one session takes."""
@@ -221,7 +224,7 @@ class TowerUploader:
                     raise MalformedMessage(f"it acknowledges state {reply.last_applied} for {sequence}")
                 done += 1
         finally:
-            if done:
+            if done and session.index in self.sessions:  # unless it was forgotten meanwhile
                 self.sessions[session.index] = replace(self.sessions[session.index], applied=applied + done)
                 self._advance(wanted[done - 1].number, done)
                 self._answered()
@@ -283,28 +286,29 @@ class TowerUploader:
         else:
             self.sessions[session.index], self._is_synced = replace(session, applied=applied), True
 
-    async def _delete(self, index: int) -> bool:
-        """Whether the tower has deleted the session. Otherwise it is tried again after the next close."""
-        session = self.sessions.get(index)
-        if session is None or not session.is_obsolete(self._live()):
-            return True
-        self.retire(index)
+    async def _delete_obsolete(self) -> None:
+        """A failure here must not hold up backups, so it only postpones the deletions."""
+        for _ in range(min(MAX_DELETIONS, len(self._obsolete))):
+            session = self.sessions.get(self._obsolete.pop()) if self._obsolete else None
+            if session is None or not session.is_obsolete(self._live()):
+                continue
+            try:
+                await self._delete(session)
+            except (OSError, MalformedMessage, Refused) as error:
+                log.info("tower_session_kept", tower=self.name, error=str(error))
+                self._obsolete.clear()
+                return
+
+    async def _delete(self, session: SessionRecord) -> None:
+        self.retire(session.index)
         await self._journal.stored()  # the closes are durable, and we still lead
-        try:
-            with closing(await self._open(session)) as stream:
-                await stream.send([wtwire.DeleteSession()])
-                reply = await stream.receive(wtwire.DeleteSessionReply)
-        except (OSError, MalformedMessage):
-            self._obsolete.append(index)
-            raise
-        self._answered()
+        with closing(await self._open(session)) as stream:
+            await stream.send([wtwire.DeleteSession()])
+            reply = await stream.receive(wtwire.DeleteSessionReply)
         if reply.code not in (ReplyCode.OK, ReplyCode.NOT_FOUND):
-            log.warning("tower_failed", tower=self.record.key, error="it refuses to delete a session")
-            self._obsolete.clear()
-            return False
-        del self.sessions[index]
-        self._journal.write(TOWER_SESSIONS.delete, index)
-        return True
+            raise Refused(f"it refuses to delete a session: {wtwire.code_name(reply.code)}")
+        del self.sessions[session.index]
+        self._journal.write(TOWER_SESSIONS.delete, session.index)
 
     async def _open(self, session: SessionRecord) -> TowerStream:
         addresses = self.record.addresses

@@ -11,7 +11,7 @@ from node.bitcoin import justice, scripts
 from node.bitcoin.justice import BlobType, JusticeInput, JusticeKit
 from node.bitcoin.transaction import read_transaction
 from node.channel import commitments, fundings, views
-from node.channel.model import Channel
+from node.channel.model import Channel, RemoteCommit
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys, revocation_secret_of
 from node.crypto.shachain import FIRST_INDEX
@@ -32,22 +32,27 @@ def revoked_states(
     There is one for each funding that has a commitment of this number. The funding before a locked splice counts
     too, since a reorg may revive it.
     """
-    secret = after.revocations.shachain.lookup(FIRST_INDEX - before.funded.remote_commit.number)
+    assert before.remote_commit is not None, "the peer has revoked it"
+    secret = after.revocations.shachain.lookup(FIRST_INDEX - before.remote_commit.number)
     assert secret is not None, "the peer has revealed it"
     basepoint, point = before.local.revocation_basepoint, before.revocations.point
     key = revocation_secret_of(keys.revocation_base_secret, basepoint, secret, point)
-    others = (*before.splicing.candidates, *before.splicing.inactive)
+    others = before.splicing.candidates + before.splicing.inactive
     return [
-        RevokedState(txid, _kit(ch, keys, key, sweep_script, feerate_per_kw))
-        for ch in (before, *(fundings.on_funding(before, each) for each in others))
-        if (txid := ch.funded.remote_commit.txid)
+        RevokedState(commit.txid, _kit(ch, commit, keys, key, sweep_script, feerate_per_kw))
+        for ch in (before, *[fundings.on_funding(before, each) for each in others])
+        if (commit := ch.remote_commit) is not None and commit.txid
     ]
 
 
 def _kit(
-    ch: Channel, keys: ChannelKeys, revocation_secret: bytes, sweep_script: bytes, feerate_per_kw: int
+    ch: Channel,
+    commit: RemoteCommit,
+    keys: ChannelKeys,
+    revocation_secret: bytes,
+    sweep_script: bytes,
+    feerate_per_kw: int,
 ) -> JusticeKit | None:
-    commit = ch.funded.remote_commit
     commitment = commitments.rebuilt(ch, views.UNREVOKED, commit, ch.revocations.point, keys)
     assert commitment.txid == commit.txid, "it is the commitment that we signed"
     if not commitment.holder_sat:

@@ -40,6 +40,18 @@ async def commitment(node, scratch) -> bytes:
     return published(channel, keys)
 
 
+async def splice(chain, node, *others) -> None:
+    (channel,) = await node.channels()
+    await node.splice(channel_id=channel["channel_id"], amount_sat=250_000)
+    await chain.mempool()
+    await chain.mine(6, node, *others)
+
+    async def is_locked():
+        return (await node.channels())[0]["capacity_sat"] == channel["capacity_sat"] + 250_000
+
+    await until(is_locked, OPEN_S, "the splice is locked")
+
+
 async def punished(chain, revoked: bytes):
     """Mine the breach, and then the one transaction that a tower answers with."""
     await chain.rpc.call("generateblock", await chain.rpc.call("getnewaddress"), [revoked.hex()])
@@ -71,7 +83,7 @@ async def our_tower(chain, directory):
         print((directory / "tower.log").read_text())
 
 
-CASES = {"anchors": "anchors", "static_remotekey": "static_remotekey"}
+CASES = ("anchors", "static_remotekey", "zero_fee_commitments", "spliced")
 
 
 @pytest.mark.parametrize("case", CASES)
@@ -79,12 +91,16 @@ async def test_lnds_tower_punishes_a_breach_against_our_stopped_node(chain, clus
     """LND needs the build tag watchtowerrpc."""
     address = f"{HOST}:{free_port()}"
     async with Neighbour(Lnd, chain, "tower", "watchtower.active", f"watchtower.listen={address}") as lnd:
-        ours, cheater = await cluster("ours", frontends=1), await cluster("cheater", frontends=1)
+        features = {"splicing": True, "zero_fee_commitments": case == "zero_fee_commitments"}
+        ours, cheater = [await cluster(name, frontends=1, features=features) for name in ("ours", "cheater")]
         key = base64.b64decode((await lnd.get("/v2/watchtower/server"))["pubkey"])
         await ours.addtower(tower=f"{key.hex()}@{address}")
         await cheater.connect_to(ours)
         await cheater.open(
-            node_id=ours.node_id, funding_sat=1_000_000, push_msat=100_000_000, channel_type=CASES[case]
+            node_id=ours.node_id,
+            funding_sat=1_000_000,
+            push_msat=100_000_000,
+            channel_type="anchors" if case == "spliced" else case,
         )
         await chain.mempool()
         await chain.mine(6, ours, cheater, lnd)
@@ -95,6 +111,8 @@ async def test_lnds_tower_punishes_a_breach_against_our_stopped_node(chain, clus
         await ours.restart_backend(kill=True)  # so LND is asked how far the session has come
         await ours.channel_with(cheater.node_id, OPEN_S)
         await cheater.channel_with(ours.node_id, OPEN_S)
+        if case == "spliced":
+            await splice(chain, cheater, ours, lnd)
         revoked = await commitment(cheater, tmp_path)
         await pays(cheater, (await ours.invoice(amount_msat=STOLEN_MSAT))["bolt11"])
         await at_rest(ours)

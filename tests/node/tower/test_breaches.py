@@ -6,7 +6,11 @@ from in_process_cli import channels_sat, exported, total, wallet_sat
 from town import elapse
 
 from lnsim.stages.world.loop import run
-from node.bitcoin.transaction import parse
+from node.bitcoin.justice import BLOB_SIZE, hint_of
+from node.bitcoin.transaction import parse, txid
+from node.channel import fundings
+from node.channel.commitments import published
+from node.tower.store import TowerSession
 
 FEE_SAT = 4_870  # 487 weight units by LND's estimate, at 10,000 sat/kw
 
@@ -117,15 +121,76 @@ def test_a_penalty_is_rebroadcast_after_a_reorg_a_restart_and_an_empty_mempool()
     run(story())
 
 
-def test_a_penalty_below_the_market_is_reported_and_confirms_when_fees_fall():
+@pytest.mark.parametrize("remedy", ["fees fall", "the node returns"])
+def test_a_penalty_below_the_market_is_reported_and_confirms_later(remedy):
     async def story():
         async with guarded() as scene:
             tower, revoked = scene.towers[0].tower, await breach(scene)
             await scene.chain.fill_blocks(50_000)
             await scene.mine(7)
             assert "is unconfirmed after 7 blocks" in next(tower.warnings())
-            await scene.chain.fill_blocks(250)
+            await (scene.chain.fill_blocks(250) if remedy == "fees fall" else scene.alice.start())
+            await scene.mine(3)
+            (penalty,) = penalties(scene, revoked)
+            assert (penalty.outputs[0].sat == largest_sat(revoked) - FEE_SAT) == (remedy == "fees fall")
+            assert list(tower.warnings()) == []
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    "moment", ["before", "pending on the old", "pending on the new", "last of the old", "locked"]
+)
+def test_a_breach_around_a_splice(moment):
+    """One revocation may revoke a commitment on each funding."""
+
+    async def story():
+        async with guarded(features={"splicing": True}) as scene:
+            (record,) = scene.bob.backend.channels.by_id.values()
+            kept = {"before": scene.commitment()}
+            await scene.pay()
+            await scene.bob.ask("splice", channel_id=record.channel.channel_id.hex(), amount_sat=200_000)
+            await elapse(1.0)
+            await scene.pay()
+            (candidate,) = fundings.on_candidates(record.channel)
+            kept |= {
+                "pending on the old": scene.commitment(),
+                "pending on the new": published(candidate, record.keys),
+            }
+            await scene.pay()
+            kept["last of the old"] = scene.commitment()
+            if moment not in ("before", "pending on the old"):
+                await scene.mine(3)
+                assert not record.channel.splicing.candidates
+            kept["locked"] = await revoke(scene)
+            if moment == "last of the old":
+                await scene.chain.reorg(3, empty=True)
+            scene.confirm(revoked := kept[moment])
+            await elapse(1.5)
             await scene.mine(1)
-            assert (len(penalties(scene, revoked)), list(tower.warnings())) == (1, [])
+            (penalty,) = penalties(scene, revoked)
+            assert penalty.outputs[0].sat == largest_sat(revoked) - FEE_SAT
+
+            before_sat = await scene.chain.wallet_msat("alice") // 1_000
+            await scene.alice.start()
+            await scene.mine(3)
+            rows = await exported(scene.alice.ask)
+            assert total(rows, "wallet_sat") == await wallet_sat(scene.alice.ask) > before_sat
+            assert "lost" not in {each["what"] for each in rows}
+
+    run(story())
+
+
+def test_false_states_under_the_same_hint_do_not_hide_ours():
+    async def story():
+        async with guarded() as scene:
+            store, hint = scene.towers[0].tower.store, hint_of(txid(scene.commitment()))
+            for is_public in (0, 1):
+                false = store.create(TowerSession(0, b"cheater", is_public, "", 6, 1_000, 9, 0))
+                store.add(false, [(1, hint, bytes(BLOB_SIZE))])
+            await scene.alice.ask("setconfig", values={"towers.feerate_per_kw": 20_000})  # a younger session
+            revoked = await breach(scene)
+            await scene.mine(1)
+            assert len(penalties(scene, revoked)) == 1
 
     run(story())

@@ -39,7 +39,6 @@ from node.tower.lookout import Lookout
 from node.tower.store import DATABASE, SEQUENCE_BITS, TowerStore
 
 TURNS = 6  # with the tower, and as many without
-MANY = 100  # channels
 DRAIN_S = 60.0
 EVENTS_PER_FORWARD = 20  # of channels; there are fewer
 BLOCK_TRANSACTIONS = 12_000  # a block holds no more of the smallest standard ones
@@ -50,11 +49,11 @@ async def client(plan: BenchmarkPlan) -> Figures:
     """The backend's CPU time for a forward with a real tower process, over that without, in alternating turns.
 
     Each channel has at most one HTLC, so a forward revokes four commitments. In `serial`, one payment is in flight.
-    In `parallel`, each of 50 payers has one, and they share commits, which makes a forward cheaper. A turn lasts
+    In `parallel`, as in `active`, each of 500 payers has one, and they share commits, which makes a forward cheaper. A turn lasts
     until the tower has every state. `unused_ratio` is for a node without towers: its timers and checks are too small
     for the turns to show, so they are measured by themselves.
     """
-    count = min(MANY, plan.active_channels)
+    count = plan.active_channels
     async with busy_cluster(plan.scratch("tower"), count) as busy:
         uri = await _start_tower(busy.hub)
         await busy.load(busy.peers, count // 2, min(WARM_UP_S, plan.seconds))

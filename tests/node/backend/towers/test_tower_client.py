@@ -5,7 +5,7 @@ import shutil
 import pytest
 from guarded import guarded
 from in_process_cli import lnnode
-from town import DATABASE, elapse
+from town import elapse
 
 from lnsim.stages.world.loop import run
 from node.backend.store.tables import TOWER_QUEUE
@@ -115,20 +115,23 @@ def test_sessions_fill_follow_the_feerate_and_are_deleted_once_all_their_channel
     run(story())
 
 
-def test_an_older_database_never_deletes_a_session_that_it_knows_only_in_part():
+@pytest.mark.parametrize("is_known", [True, False])
+def test_an_older_database_never_deletes_a_session_that_it_knows_only_in_part(is_known):
     async def story():
         async with guarded() as scene:
             alice, host = scene.alice, scene.towers[0]
             await scene.pay()
             await scene.backed_up()
             (known,) = (await scene.listed())[0]["sessions"]
-            copy = alice.directory.with_name("copy")
-            alice.backend.store.backup(copy)
+            copy = shutil.copytree(alice.directory, alice.directory.with_name("copy"))
+            await scene.pay()
             alice.kill()
-            for path in alice.directory.glob(f"{DATABASE}*"):
-                path.unlink()
-            shutil.copy(copy, alice.directory / DATABASE)
-            await alice.start(accept_older=True)
+            shutil.rmtree(alice.directory)
+            copy.rename(alice.directory)
+            if is_known:
+                (alice.directory / "watermark").unlink()
+            await alice.start(accept_older=is_known)
+            await elapse(10.0)  # the peer proves it
             await scene.backed_up()
             (new,) = (await scene.listed())[0]["sessions"]
             assert new["session_id"] != known["session_id"]
