@@ -8,13 +8,15 @@ from chain_rig import Rig
 
 from lndapi.backend import BackendClient
 from lndapi.events import EventFanout
-from lndapi.handlers import channel_events, channels, invoices, peers
+from lndapi.handlers import channel_events, channels, invoices, peers, sweeps
 from lndapi.handlers.channel_stages import point_of
 from lndapi.node import HandlerContext
 from lndapi.protos import lightning_pb2 as ln
+from lndapi.protos import walletkit_pb2 as kit
 from node.backend.api.server import ApiServer
 from node.backend.peers.dialler import MAX_PAUSE_S
 from node.link.messages import DialFailed, DialPeer, FrontendStatus, SessionTraffic
+from node.runtime.config.features import FeaturesConfig
 from node.runtime.http.server import HttpServer
 from node.wire.bolt2 import ACCOUNTABLE_TYPE
 
@@ -35,8 +37,13 @@ class Recording(BackendClient):
 
 
 @pytest.fixture
-async def rig(ledger, tmp_path):
-    made = await Rig.start(ledger, tmp_path / "node", reconnect=True)
+def features():
+    return FeaturesConfig()
+
+
+@pytest.fixture
+async def rig(ledger, tmp_path, features):
+    made = await Rig.start(ledger, tmp_path / "node", reconnect=True, features=features)
     yield made
     await made.bench.drop()
     assert not made.bench.runtime.failures
@@ -181,3 +188,28 @@ async def test_a_forward_is_unaccountable_like_a_payment_of_ours(rig):
         await rig.bench.open_from(peer)
     await rig.forward(b"\1" * 32)
     assert [htlc.accountable for htlc in rig.bob.channel.received.values()] == [0]
+
+
+@pytest.mark.parametrize("features", [FeaturesConfig(zero_fee_commitments=True)])
+async def test_a_zero_fee_channel_is_of_an_unknown_type_and_its_close_can_be_bumped(rig, node):
+    rig.ledger.give(1_000_000)
+    await rig.bench.open_from(rig.alice)
+    (listed,) = (await done(rig, channels.list_channels(node, ln.ListChannelsRequest()))).channels
+    assert (listed.commitment_type, listed.commit_fee, listed.fee_per_kw) == (
+        ln.UNKNOWN_COMMITMENT_TYPE,
+        0,
+        0,
+    )
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    await rig.seen()
+    txid, _, index = listed.channel_point.partition(":")
+    point = ln.ChannelPoint(funding_txid_str=txid, output_index=int(index))
+    await done(
+        rig,
+        sweeps.bump_force_close_fee(
+            node, kit.BumpForceCloseFeeRequest(chan_point=point, starting_feerate=30)
+        ),
+    )
+    await rig.seen()
+    (anchor,) = (await done(rig, sweeps.pending_sweeps(node, kit.PendingSweepsRequest()))).pending_sweeps
+    assert (anchor.witness_type, anchor.amount_sat, anchor.sat_per_vbyte) == (kit.COMMITMENT_ANCHOR, 0, 30)

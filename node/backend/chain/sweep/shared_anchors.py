@@ -90,5 +90,7 @@ class SharedAnchorLookup:
         return SharedAnchorState(
             is_in_mempool=False,
             rival=replace(found, feerate_per_kw=max(found.feerate_per_kw, *rates, 0)),
-            is_other_commitment=tx is not None and parse(tx).version == TRUC_VERSION,
+            is_other_commitment=self._client.is_trusted
+            and tx is not None
+            and parse(tx).version == TRUC_VERSION,
         )
