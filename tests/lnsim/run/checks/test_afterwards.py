@@ -5,6 +5,7 @@ import random
 from hashlib import sha256
 
 import pytest
+from world_line import elapse
 
 from lnsim.process.api_client import CallFailed
 from lnsim.run.checks.afterwards import AMOUNT_MSAT, can_pay, pay_all
@@ -127,7 +128,7 @@ def test_only_an_unpaid_invoice_past_its_retention_may_be_gone():
         for name, kept_s in (("aa", 100), ("bb", 100), ("cc", 300), ("dd", None)):
             ledger.invoiced(name * 32, kept_s)
         ledger.settled("ann", "hub", 1_000, 0, "bb" * 32)
-        await asyncio.sleep(60)
+        await elapse(60)
         ledger.skipped_s += 60
         return [complaint.split()[2][:2] async for complaint in lost_invoices(ledger)]
 
