@@ -44,6 +44,7 @@ __all__ = [
     "commitment_fee_sat",
     "commitment_points",
     "holder_htlc_sighash",
+    "holder_output",
     "is_trimmed",
     "signed_commitment",
     "signed_funding_spend",
@@ -101,7 +102,6 @@ class CommitmentTransaction(Struct, frozen=True):
     holder_sat: int
     other_sat: int
     fee_sat: int
-    points: CommitmentKeys = CommitmentKeys(b"", b"", b"", b"")
 
 
 class _StaticCommitmentData(Struct, frozen=True):
@@ -161,8 +161,22 @@ def build_commitment(
         holder_sat=holder_sat,
         other_sat=other_sat,
         fee_sat=fee_sat,
-        points=points,
     )
+
+
+def holder_output(
+    side: CommitmentParams, feerate_per_kw: int, holder_msat: int, other_msat: int, htlcs_sat: Sequence[int]
+) -> tuple[int | None, int]:
+    """The index and amount of to_local, without building the commitment. `htlcs_sat`: of the untrimmed HTLCs.
+
+    Outputs are sorted by amount first, so the index is None where another output may have the same.
+    """
+    holder_sat, other_sat = _payable_sat(side, feerate_per_kw, holder_msat, other_msat, len(htlcs_sat))
+    others = [*htlcs_sat, other_sat] if other_sat else htlcs_sat
+    if holder_sat in others or holder_sat <= max(side.form.anchor_sat, MAX_SHARED_ANCHOR_SAT):
+        return None, holder_sat
+    anchors = 1 + bool(others) if side.form.anchor_sat else int(side.form.is_zero_fee)
+    return anchors + sum([sat < holder_sat for sat in others]), holder_sat
 
 
 @lru_cache(maxsize=MAX_KNOWN_POINTS)

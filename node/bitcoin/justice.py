@@ -6,6 +6,7 @@ LND's weight estimates, so these must not differ from LND's by one unit.
 
 from collections.abc import Sequence
 from enum import IntEnum
+from functools import cache
 from hashlib import sha256
 from struct import Struct as Layout
 
@@ -29,6 +30,8 @@ BLOB_SIZE = xchacha.NONCE_SIZE + _KIT.size + xchacha.TAG_SIZE
 
 _u32 = Layout("<I").pack
 _output = Layout("<QB").pack
+_SIGNED_HEAD, _SIGNED_TAIL = Layout("<I32s32s32sIB"), Layout("<QI32sII")  # around the script code
+_hash_of_sequences = cache(hash256)  # there are four
 
 
 class BlobType(IntEnum):
@@ -111,17 +114,21 @@ def swept(
 
 def sighash(txid: bytes, inputs: Sequence[JusticeInput], signed: JusticeInput, output: TxOut) -> bytes:
     """BIP 143. `inputs` are in the transaction's order. A backend needs it for every revocation."""
-    outpoints = b"".join([txid + _u32(each.output_index) for each in inputs])
-    sequences = b"".join([_u32(each.sequence) for each in inputs])
+    outpoints = sequences = b""
+    for each in inputs:
+        outpoints += txid + _u32(each.output_index)
+        sequences += _u32(each.sequence)
+    head = _SIGNED_HEAD.pack(
+        VERSION,
+        hash256(outpoints),
+        _hash_of_sequences(sequences),
+        txid,
+        signed.output_index,
+        len(signed.script_code),
+    )
+    paid = hash256(_output(output.sat, len(output.script)) + output.script)
     return hash256(
-        b"".join(
-            (
-                *(_u32(VERSION), hash256(outpoints), hash256(sequences), txid, _u32(signed.output_index)),
-                *(bytes((len(signed.script_code),)), signed.script_code, signed.sat.to_bytes(8, "little")),
-                *(_u32(signed.sequence), hash256(_output(output.sat, len(output.script)) + output.script)),
-                *(_u32(0), _u32(SIGHASH_ALL)),
-            )
-        )
+        head + signed.script_code + _SIGNED_TAIL.pack(signed.sat, signed.sequence, paid, 0, SIGHASH_ALL)
     )
 
 

@@ -168,14 +168,10 @@ def remote_next_commitment(ch: Channel, commit: RemoteCommit) -> CommitmentTrans
 
 
 def rebuilt(
-    ch: Channel,
-    states: tuple[range, range],
-    commit: RemoteCommit,
-    point: bytes,
-    keys: ChannelKeys | None = None,
+    ch: Channel, states: tuple[range, range], commit: RemoteCommit, point: bytes
 ) -> CommitmentTransaction:
     """Rebuild a commitment of the peer as we signed it."""
-    return build(ch, states, commit.number, point, _balances(commit), local=False, keys=keys)
+    return build(ch, states, commit.number, point, _balances(commit), local=False)
 
 
 def _balances(commit: LocalCommit | RemoteCommit) -> CommitmentBalances:

@@ -53,6 +53,8 @@ class TowerClient:
         self._queue = BackupQueue(runtime, journal, store)
         self.by_key: dict[bytes, TowerUploader] = {}
         self._payouts: dict[int, bytes] = {}  # by key index: what each backed-up channel's first kit pays
+        self._revoked: list[tuple[ChannelRecord, Channel, Channel]] = []  # for the next transaction
+        self._has_commit_hook = False
         self._has_closes = True
         self.too_small = 0  # states since the start whose peer balance did not cover the fee
 
@@ -182,16 +184,27 @@ class TowerClient:
 
     def _hook(self) -> None:
         is_wanted = any(each.record.is_active for each in self.by_key.values())
-        self._channels.on_revoked = self._back_up if is_wanted else None
+        self._channels.on_revoked = self._note if is_wanted else None
+        if is_wanted and not self._has_commit_hook:
+            self._has_commit_hook = True
+            self._journal.before_commit(self._back_up_all)
 
-    def _back_up(self, record: ChannelRecord, before: Channel) -> None:
-        """Queue the kits in the transaction that stores the revocation."""
+    def _note(self, record: ChannelRecord, before: Channel) -> None:
+        self._revoked.append((record, before, record.channel))
+
+    def _back_up_all(self) -> None:
+        """Queue the kits in the transaction that stores their revocations. In one go they take less CPU time."""
+        revoked, self._revoked = self._revoked, []
+        for each in revoked:
+            self._back_up(*each)
+
+    def _back_up(self, record: ChannelRecord, before: Channel, after: Channel) -> None:
         script, feerate_per_kw = self._sweep_script(), self.dialler.config.towers.feerate_per_kw
         if len(script) not in justice.DUST_SAT:
             self._miss("the wallet has given no native segwit address")
             return
         try:
-            states = revoked_states(before, record.channel, record.keys, script, feerate_per_kw)
+            states = revoked_states(before, after, record.keys, script, feerate_per_kw)
         except Exception:  # a bug here must not stop the channel
             log.exception("internal_error", channel=before.channel_id.hex())
             self._miss("internal error")

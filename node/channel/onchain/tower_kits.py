@@ -8,10 +8,11 @@ commitment format, so one kind of session serves all channels.
 from msgspec import Struct
 
 from node.bitcoin import justice, scripts
+from node.bitcoin.commitment import holder_output, is_trimmed
 from node.bitcoin.justice import BlobType, JusticeInput, JusticeKit
-from node.bitcoin.transaction import read_transaction
+from node.bitcoin.transaction import parse
 from node.channel import commitments, fundings, views
-from node.channel.model import Channel, RemoteCommit
+from node.channel.model import SAT, Channel, RemoteCommit
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys, revocation_secret_of
 from node.crypto.shachain import FIRST_INDEX
@@ -53,15 +54,28 @@ def _kit(
     sweep_script: bytes,
     feerate_per_kw: int,
 ) -> JusticeKit | None:
-    commitment = commitments.rebuilt(ch, views.UNREVOKED, commit, ch.revocations.point, keys)
-    assert commitment.txid == commit.txid, "it is the commitment that we signed"
-    if not commitment.holder_sat:
+    """Rebuilding the commitment would take as long as the signature, so it is done only where amounts are equal."""
+    side, rate, point = commitments.side(ch, local=False), commit.feerate_per_kw, ch.revocations.point
+    ours, theirs = views.select(ch, views.UNREVOKED, local=False)
+    htlcs_sat = [
+        htlc.amount_msat // SAT
+        for htlcs, offered in ((ours, False), (theirs, True))
+        for htlc in htlcs
+        if not is_trimmed(side.dust_limit_sat, side.form, rate, offered, htlc.amount_msat)
+    ]
+    index, sat = holder_output(side, rate, commit.remote_msat, commit.local_msat, htlcs_sat)
+    if not sat:
         return None
-    points, delay = commitment.points, ch.local.to_self_delay
-    script = scripts.to_local(points.revocation, delay, points.holder_delayed)
-    paid = [each.script for each in read_transaction(commitment.tx, 0)[0].outputs]
-    spent = JusticeInput(paid.index(scripts.p2wsh(script)), commitment.holder_sat, script)
+    # with the arguments of `commitments.build`, whose result is still cached
+    points = commitments.points(
+        ch, point, local=False, has_htlcs=bool(htlcs_sat), secret=keys.revocation_base_secret
+    )
+    script = scripts.to_local(points.revocation, side.to_self_delay, points.holder_delayed)
+    if index is None:
+        outputs = parse(commitments.rebuilt(ch, views.UNREVOKED, commit, point).tx).outputs
+        index = [each.script for each in outputs].index(scripts.p2wsh(script))
+    spent = JusticeInput(index, sat, script)
     if (output := justice.swept((spent,), sweep_script, BLOB_TYPE, feerate_per_kw)) is None:
         return None
     signature = secp.sign(revocation_secret, justice.sighash(commit.txid, (spent,), spent, output))
-    return JusticeKit(sweep_script, points.revocation, points.holder_delayed, delay, signature)
+    return JusticeKit(sweep_script, points.revocation, points.holder_delayed, side.to_self_delay, signature)
