@@ -79,6 +79,12 @@ class ChainControl:
             await self._mine(depth + 1, bytes.fromhex(lost_tip))
         return await self.height()
 
+    async def mine_only(self, transactions: Sequence[str]) -> None:
+        await self._call(None, "generateblock", burn_address(FIRST_TIP), list(transactions))
+
+    async def transaction(self, txid: str) -> str:
+        return str(await self._call(None, "getrawtransaction", txid))
+
     async def set_feerate(self, feerate_per_kw: int | None) -> None:
         if self._first_estimates is None:
             self._first_estimates = {target: await self._estimate(target) for target in ESTIMATE_TARGETS}

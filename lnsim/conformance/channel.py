@@ -198,7 +198,7 @@ class ChannelChecker:
             case bolt2.ChannelReestablish():
                 self._return(by, message)
             case bolt2.Shutdown():
-                self.fundings.check_may_shut_down()
+                self.fundings.check_may_shut_down(by)
                 self.halves[by].is_leaving = True
             case _:
                 assert_never(message)
@@ -227,7 +227,7 @@ class ChannelChecker:
         )
         in_flight_msat = sum(h.amount_msat for h in offered)
         require(in_flight_msat <= other.party.max_in_flight_msat, f"{in_flight_msat} msat in flight")
-        for funding in self.fundings.live:
+        for funding in self.fundings.live(by):
             self._check_reserve(by, funding, self._balances(self._next(by), by, funding)[by])
 
     def _check_reserve(self, side: int, funding: Funding, left_msat: int) -> None:

@@ -98,12 +98,11 @@ class FundingChecker:
         self._superseded: dict[int, list[Funding]] = {}
         self._owing_signatures: set[int] = set()  # or a tx_abort
 
-    @property
-    def live(self) -> list[Funding]:
-        """The fundings for which every update must be valid."""
+    def live(self, by: int) -> list[Funding]:
+        """The fundings for which this side's updates must be valid: the other can publish what it has signed."""
         if self._is_opening:  # the candidate that has confirmed is not known
             return []
-        pending = (each.funding for each in self._attempts if each.is_signed)
+        pending = (each.funding for each in self._attempts if by in each.signed and not each.aborted)
         return [self.current, *filter(None, pending)]
 
     @property
@@ -174,7 +173,7 @@ class FundingChecker:
             and attempt in self._attempts
             and attempt.is_unfinished_splice
         ):
-            require(by not in attempt.committed, f"{name} while a splice is being signed")
+            require(by not in attempt.committed - attempt.signed, f"{name} before its tx_signatures")
 
     def _check_initiator(self, by: int, name: str) -> None:
         require(len(self._stfu) == 2, f"{name}, and the channel is not quiescent")
@@ -191,7 +190,7 @@ class FundingChecker:
     def _propose_splice(self, by: int, message: bolt2.SpliceInit) -> None:
         self._check_initiator(by, "splice_init")
         require(len(self._ready) == 2, "splice_init before both channel_ready")
-        require(len(self.live) <= 1, "splice_init, and the last splice is not locked")
+        require(len(self.live(by)) <= 1, "splice_init, and the last splice is not locked")
         self._superseded.pop(by, None)
         amount_sat, feerate = message.funding_contribution_satoshis, message.funding_feerate_perkw
         self.propose(by, Proposal(amount_sat, feerate, message.locktime, message.funding_pubkey))
@@ -313,7 +312,7 @@ class FundingChecker:
         was_signed = attempt.is_signed
         attempt.signed.add(by)
         self._owing_signatures.discard(by)
-        if attempt.is_signed and not was_signed:
+        if attempt.is_signed and not was_signed and attempt.is_connected:
             self._stfu.clear()
 
     def _abort(self, by: int) -> None:
@@ -335,7 +334,7 @@ class FundingChecker:
             self._identify(txids[0] or b"")
         if list(txids) == [None]:
             txids = [self.current.txid]
-        due = {each.txid: each for each in self.live}
+        due = {each.txid: each for each in self.live(by)}
         if knows_lock or len(txids) == len(due):
             self._superseded.pop(by, None)
         due |= {each.txid: each for each in self._superseded.get(by, ())}
@@ -346,8 +345,8 @@ class FundingChecker:
         )
         return found
 
-    def check_may_shut_down(self) -> None:
-        require(len(self.live) <= 1, "shutdown, and a splice is not locked")
+    def check_may_shut_down(self, by: int) -> None:
+        require(len(self.live(by)) <= 1, "shutdown, and a splice is not locked")
 
     def _lock(self, by: int, txid: bytes) -> None:
         if txid == self.current.txid:
@@ -357,8 +356,9 @@ class FundingChecker:
             raise BoltViolation("a lock of a transaction that is not a pending splice")
         self._locked[by] = txid
         if self._locked.get(1 - by) == txid:
-            others = [each for each in self.live if each.txid != txid]
-            self._superseded = {US: others, PEER: others}
+            self._superseded = {
+                side: [each for each in self.live(side) if each.txid != txid] for side in (US, PEER)
+            }
             self.current, self._attempts = attempt.funding, []
 
     # a new connection
@@ -382,9 +382,10 @@ class FundingChecker:
         if locked is not None and not self._is_opening:
             self._lock(by, locked.funding_txid)
         if wanted is None:
-            has_confirmed = locked is not None and locked.funding_txid != self.current.txid
+            # who has signed first may have found the other's signatures on the chain
+            has_signed = self._latest is not None and by in self._latest.signed
             require(
-                has_confirmed or not self._lacks_signatures(by), "no next_funding, and it lacks tx_signatures"
+                has_signed or not self._lacks_signatures(by), "no next_funding, and it lacks tx_signatures"
             )
             return
         attempt = self._attempt(wanted.funding_txid)
@@ -407,6 +408,13 @@ class FundingChecker:
     def resume(self, said: Mapping[int, bolt2.ChannelReestablish]) -> bool:
         """Note what each side must retransmit. Returns whether either channel_reestablish names a splice."""
         names_splice = False
+        for side, message in said.items():
+            if message.next_funding is None and self._lacks_signatures(side) and self._latest is not None:
+                require(
+                    said[1 - side].next_funding is None,
+                    "no next_funding, and neither side has both tx_signatures",
+                )
+                self._latest.signed.add(1 - side)
         for side, message in said.items():
             wanted, theirs = message.next_funding, said[1 - side].next_funding
             if wanted is None or (attempt := self._attempt(wanted.funding_txid)) is None:

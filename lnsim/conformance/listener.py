@@ -162,7 +162,11 @@ class ConformanceChecker:
     def _message(self, name: SessionName, session: TappedSession, by: int, raw: bytes) -> None:
         node_id, number = session.node_id, int.from_bytes(raw[:2], "big")
         batching = session.batching.pop(by, None)
-        if batching and (number, raw[2:34]) != (bolt2.CommitmentSigned.number, batching.channel_id):
+        if (
+            batching
+            and batching.is_open
+            and (number, raw[2:34]) != (bolt2.CommitmentSigned.number, batching.channel_id)
+        ):
             self._report(batching.channel_id, node_id, by, f"a message of type {number} within a batch")
         if not FIRST_CHANNEL_MESSAGE <= number <= LAST_CHANNEL_MESSAGE and number != bolt2.Stfu.number:
             if raw[:2] == bolt1.Error.number.to_bytes(2, "big"):
@@ -255,7 +259,7 @@ class ConformanceChecker:
             _halves(opener, offer, accept),
             opener,
             offer.commitment_feerate_perkw,
-            0,
+            offer.push_msat or 0,
             channel_id=_dual_funded_id(offer.revocation_basepoint, accept.revocation_basepoint),
             lower_node_id=US if self.node_id < node_id else PEER,
         )

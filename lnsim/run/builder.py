@@ -19,7 +19,7 @@ from lnsim.scenario.model import ONION, OURS, BetweenSpec, ChannelsSpec, Limits
 from lnsim.scenario.network import edges
 from lnsim.scenario.policies import ChannelEnd, ends
 from lnsim.scenario.stage import PeerGroup, Stage, chain_of, onion_of
-from lnsim.scenario.workloads import HUB
+from lnsim.scenario.workloads import BACKEND, HUB
 from node.runtime.config.model import ChannelConfig
 from node.schema.api import AsyncApi
 from node.schema.graph import GraphChannel
@@ -83,6 +83,7 @@ class NetworkBuilder:
         `hurry`: our nodes reconnect, since that exchanges at once the gossip that would wait for two flushes.
         """
         if self._nodes:
+            await self._list_peers()
             await all_of(*map(_connect, self._ties()))
             self._say("info", f"{len(self._nodes)} peers connected")
             if spread:
@@ -95,6 +96,13 @@ class NetworkBuilder:
             await self._learn()
         if self._light:
             await all_of(*(self._crowd(group) for group in self._light))
+
+    async def _list_peers(self) -> None:
+        """A hub that contributes to dual-funded opens does so for all peers, whose ids its file could not name."""
+        if self._stage.hub is not None and self._stage.scenario.topology.cluster.backend.get("dual_funding"):
+            node_ids = [node.node_id for node in self._nodes]
+            await calls(self._stage.hub).setconfig(values={"dual_funding.peers": node_ids})
+            await self._stage.restart(BACKEND)
 
     async def spread(self) -> None:
         """While a frontend has no session, reconnect a peer of the fullest one. Raises CallFailed."""

@@ -35,7 +35,13 @@ class RunContext(Struct, eq=False):
     logs_routes: bool = True  # which costs a call for each payment
     block_stalls: int = 0  # while there is any, no block comes by the chain's interval
     is_paused: bool = False  # payments at a rate are not offered
-    exclusive: asyncio.Lock = field(default_factory=asyncio.Lock)  # a skip of time, or a sample of growth
+    exclusive: asyncio.Lock = field(
+        default_factory=asyncio.Lock
+    )  # a skip of time, a sample of growth, or staged blocks
+    negotiating: set[str] = set()  # peers amid a splice or a dual-funded open
+    each_message: asyncio.Lock = field(default_factory=asyncio.Lock)  # a workload that interrupts them all
+    interrupting: int = 0  # faults that are being injected into those
+    interruptions: int = 0  # grows as each of them begins, and as it ends
 
     def end_s(self, workload: Lasting) -> float:
         return end_s(workload, self.stage.scenario)

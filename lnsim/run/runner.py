@@ -45,6 +45,8 @@ from lnsim.run.workloads.channel_churn import ChannelChurnRunner
 from lnsim.run.workloads.edge_cases.runner import EdgeCaseRunner
 from lnsim.run.workloads.faults import FaultRunner, PeerOfflineRunner, RollingRestartRunner, TorFaultRunner
 from lnsim.run.workloads.force_closes import ForceCloseRunner
+from lnsim.run.workloads.fundings.dual_opens import DualOpenRunner
+from lnsim.run.workloads.fundings.splices import SpliceRunner
 from lnsim.run.workloads.growth import GrowthRunner
 from lnsim.run.workloads.hold_invoices import HoldInvoiceRunner
 from lnsim.run.workloads.host_faults import BitcoindFaultRunner, DataLossRunner
@@ -179,6 +181,9 @@ class ScenarioRun:
         stage.limit_cpu(is_limited=False)
         await self._confirm_all(ledger)
         after = await balances.read(nodes, stage.chain, ledger)
+        if ledger.negotiators and not after.complaints:
+            # BOLT 7 keeps a spent funding for 72 blocks, in just those graphs that had it before its splice
+            await chain_of(stage).mine(BURIED_BLOCKS)
         after, probed = await self._afterwards(ledger, opened, before, after)
         if stage.hub is not None and not ledger.violations.get(LIVENESS):
             # if the balances are not settled, they have been waited for already
@@ -456,6 +461,10 @@ def _runner(context: RunContext, workload: wl.Workload, number: int) -> Coroutin
             return DepositRunner(context, workload, number).run()
         case wl.Open():
             return ChannelOpenRunner(context, workload, number).run()
+        case wl.Splice():
+            return SpliceRunner(context, workload, number).run()
+        case wl.DualOpen():
+            return DualOpenRunner(context, workload, number).run()
         case wl.MigrateWallet():
             return WalletMigrationRunner(context, workload, number).run()
         case wl.FeeMarket():

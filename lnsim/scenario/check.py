@@ -329,7 +329,7 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
             yield from _host_fault(workload, scenario)
         case wl.InvalidHtlcs() | wl.PeerOffline() | wl.Withdraw():
             yield from _of_peers(workload, scenario)
-        case wl.FeeMarket() | wl.Deposit() | wl.Open() | wl.MigrateWallet():
+        case wl.FeeMarket() | wl.Deposit() | wl.Open() | wl.MigrateWallet() | wl.Splice() | wl.DualOpen():
             yield from _on_chain(workload, scenario)
         case (
             wl.RollingRestart()
@@ -407,10 +407,14 @@ def _of_peers(workload: wl.InvalidHtlcs | wl.PeerOffline | wl.Withdraw, scenario
 
 
 def _on_chain(
-    workload: wl.FeeMarket | wl.Deposit | wl.Open | wl.MigrateWallet, scenario: Scenario
+    workload: wl.FeeMarket | wl.Deposit | wl.Open | wl.MigrateWallet | wl.Splice | wl.DualOpen,
+    scenario: Scenario,
 ) -> Complaints:
     if isinstance(workload, wl.FeeMarket):
         yield from _fee_market(workload, scenario)
+        return
+    if isinstance(workload, wl.Splice | wl.DualOpen):
+        yield from _negotiated(workload, scenario)
         return
     yield from _world_only("run", str(workload.__struct_config__.tag), scenario)
     if not isinstance(workload, wl.MigrateWallet):
@@ -422,6 +426,42 @@ def _on_chain(
         yield from _one_of("funds", workload.funds, FUNDS)
         if workload.funds == "psbt" and workload.capacity_sat is None:
             yield "capacity_sat", "an external wallet has to be told an amount; name one"
+
+
+def _negotiated(workload: wl.Splice | wl.DualOpen, scenario: Scenario) -> Complaints:
+    is_splice = isinstance(workload, wl.Splice)
+    yield from _group(workload.group, scenario, light=False)
+    yield from _simulated("group", (workload.group,), scenario)
+    yield from _one_of("by", workload.by, (*CLOSERS, "both") if is_splice else CLOSERS)
+    yield from _one_of("bump_by", workload.bump_by, ("initiator", "other", "any"))
+    yield from _one_of("confirms", workload.confirms, ("latest", "replaced", "commitment"))
+    yield from _one_of("close_when", workload.close_when, ("pending", "confirmed", "locked"))
+    if workload.close is not None:
+        yield from _one_of(
+            "close", workload.close, (wl.HUB, "peer", "breach") if is_splice else (wl.HUB, "peer")
+        )
+    elif workload.close_when != "locked":
+        yield "close_when", "nobody closes; set close, or leave close_when out"
+    if workload.confirms == "replaced" and not workload.bumps:
+        yield "confirms", "nothing is replaced; set bumps to 1 or more"
+    if workload.confirms == "commitment":
+        yield from _world_only("confirms", "commitment", scenario)
+        if not is_splice or workload.close not in (wl.HUB, "peer") or workload.close_when != "pending":
+            yield "confirms", "commitment needs a splice with close: hub or peer, and close_when: pending"
+    for how in workload.interruptions:
+        yield from _one_of("interruptions", how, wl.INTERRUPTIONS)
+    for message in workload.after:
+        yield from _one_of("after", message, wl.SPLICE_MESSAGES if is_splice else wl.OPEN_MESSAGES)
+    if "peer" in workload.interruptions:
+        yield from _world_only("interruptions", "peer", scenario)
+    if not workload.interruptions and (workload.after or workload.after_each_message):
+        yield "interruptions", f"name what happens after the message: {', '.join(wl.INTERRUPTIONS)}"
+    if workload.after and workload.after_each_message:
+        yield "after", "after_each_message takes every message; leave one of the two out"
+    if isinstance(workload, wl.Splice):
+        yield from _one_of("direction", workload.direction, ("in", "out", "any"))
+        if workload.amount_sat[0] > workload.amount_sat[1]:
+            yield "amount_sat", "the smaller amount first"
 
 
 def _fee_market(workload: wl.FeeMarket, scenario: Scenario) -> Complaints:

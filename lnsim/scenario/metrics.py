@@ -72,6 +72,8 @@ COUNTS = {
         "claim_reorgs", "punished_by_tower",
         "stuck_htlcs",
     ),
+    "splices": ("signed", "bumped", "refused", "interrupted", "completed", "payments"),
+    "dual_opens": ("signed", "bumped", "refused", "interrupted", "completed", "matched"),
     "soak": ("samples", "failed"),
     "skipped": ("days", "blocks"),
     "habits": ("shown", "not_shown"),

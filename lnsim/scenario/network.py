@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lnsim.scenario.model import MORTAL, BetweenSpec, ChannelsSpec, PeersSpec, Scenario, Topology
-from lnsim.scenario.workloads import HUB, EdgeCases, WalletFault, Wallets
+from lnsim.scenario.workloads import HUB, DualOpen, EdgeCases, Splice, WalletFault, Wallets
 
 SHAPES = ("layers", "spread", "chain", "ring", "mesh", "public")
 PUBLIC_SEED = 1  # the same graph for the same number of nodes
@@ -104,11 +104,25 @@ def buyers(scenario: Scenario) -> list[str]:
 
 
 def peer_settings(scenario: Scenario, name: str, hub_id: str) -> dict[str, dict[str, Any]]:
-    """`node_settings`, plus zero-conf trust in the hub for a wallet that buys its channel."""
-    settings: dict[str, dict[str, Any]] = {**node_settings(scenario.topology, name)}
+    """`node_settings`, `feature_settings`, the hub's policy for dual funding, and zero-conf trust for a channel's buyer."""
+    settings: dict[str, dict[str, Any]] = {
+        **node_settings(scenario.topology, name),
+        **feature_settings(scenario),
+    }
+    if (policy := scenario.topology.cluster.backend.get("dual_funding")) and hub_id:
+        settings["dual_funding"] = policy | {"peers": [hub_id]}
     if name in buyers(scenario):
         settings["channels"] = settings["channels"] | {"zero_conf_peers": [hub_id]}
     return settings
+
+
+def feature_settings(scenario: Scenario) -> dict[str, dict[str, Any]]:
+    """The section `features` of every simulated node: the hub's, and what the workloads need."""
+    kinds = {"splicing": Splice, "dual_funding": DualOpen}
+    needed = {
+        name: True for name, kind in kinds.items() if any(isinstance(w, kind) for w in scenario.workloads)
+    }
+    return {"features": needed | scenario.topology.cluster.backend.get("features", {})}
 
 
 def wallet_kind(scenario: Scenario) -> str:

@@ -64,6 +64,14 @@ class StageChain(Protocol):
         """Take `depth` blocks back and mine one more than that, `empty` or not; returns the new height."""
         ...
 
+    async def mine_only(self, transactions: Sequence[str]) -> None:
+        """Mine a block with just these transactions, in hex, whatever the mempool has."""
+        ...
+
+    async def transaction(self, txid: str) -> str:
+        """A transaction of the mempool, in hex."""
+        ...
+
     async def set_feerate(self, feerate_per_kw: int | None) -> None:
         """Set the chain's fee estimates. None restores the initial ones."""
         ...

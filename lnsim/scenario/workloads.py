@@ -409,6 +409,46 @@ class Open(Fault, frozen=True, kw_only=True, tag="open"):
     feerate_per_kw: Feerate | None = None  # None: the estimate
 
 
+INTERRUPTIONS = ("disconnect", "frontend", "backend", "peer", "offline", "blocks", "stall", "force_close")
+NEGOTIATION = (
+    *("tx_init_rbf", "tx_ack_rbf", "tx_add_input", "tx_add_output", "tx_complete"),
+    *("commitment_signed", "tx_signatures"),
+)
+SPLICE_MESSAGES = ("stfu", "splice_init", "splice_ack", *NEGOTIATION, "batch", "splice_locked")
+OPEN_MESSAGES = ("open_channel2", "accept_channel2", *NEGOTIATION, "channel_ready")
+SENT_ONCE = ("splice_init", "splice_ack", "open_channel2", "accept_channel2", "tx_init_rbf", "tx_ack_rbf")
+
+
+class Negotiated(Fault, frozen=True, kw_only=True):
+    """The fields of a funding transaction that the hub and a peer of the group build together."""
+
+    group: str
+    by: str = "any"  # hub, peer, any of the two, or both at once
+    bumps: Annotated[int, Meta(ge=0, le=10)] = 0  # RBF attempts
+    bump_by: str = "initiator"  # or other, or any
+    confirms: str = "latest"  # or replaced: the first attempt; or commitment: that of the force close
+    reorg: bool = False  # another attempt confirms first, and a reorg takes it back
+    close: str | None = None  # hub or peer force-closes; or breach: the peer publishes a revoked commitment
+    close_when: str = "locked"  # or pending, or confirmed
+    # one of disconnect, frontend, backend, peer, offline, blocks, stall and force_close follows one of its messages
+    interruptions: tuple[str, ...] = ()
+    after: tuple[str, ...] = ()  # those messages; empty: any
+    after_each_message: bool = False  # it is repeated for each interruption and each of its messages
+
+
+class Splice(Negotiated, frozen=True, kw_only=True, tag="splice"):
+    """A channel with a peer of the group is spliced, and carries a payment before the splice locks."""
+
+    direction: str = "any"  # in, out, or any of the two
+    amount_sat: AmountRange = (20_000, 200_000)  # a splice-out takes at most what can be spent
+
+
+class DualOpen(Negotiated, frozen=True, kw_only=True, tag="dual_open"):
+    """The hub and a peer of the group open a dual-funded channel. The acceptor adds what its policy says."""
+
+    capacity_sat: Annotated[int, Meta(ge=20_000, le=5_000_000)] = 200_000  # the opener's part
+
+
 class MigrateWallet(Timed, frozen=True, kw_only=True, tag="migrate_wallet"):
     """The hub moves from bitcoind's wallet to the built-in one."""
 
@@ -580,6 +620,8 @@ Workload = (
     | Withdraw
     | Deposit
     | Open
+    | Splice
+    | DualOpen
     | MigrateWallet
     | TorRestart
     | TorKill

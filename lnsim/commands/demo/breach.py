@@ -69,7 +69,7 @@ class BreachDemo:
             began_s=self._now_s(),
             claimed_sat=loot["claimed_msat"] // SAT,
             stake_sat=loot["stake_msat"] // SAT,
-            capacity_sat=CAPACITY_SAT,
+            capacity_sat=loot["capacity_sat"],
         )
         had, wants = self.theft.stake_sat // 1_000, self.theft.claimed_sat // 1_000
         self._say("bad", f"{thief.name} cheats: had {had}k sat, claims {wants}k")

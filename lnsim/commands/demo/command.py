@@ -127,6 +127,15 @@ def cheat_command() -> None:
     )
 
 
+@demo_app.command("splice")
+def splice_command() -> None:
+    """Splice funds into a channel of the running demo, and the next time out of it."""
+    splice = _command({"splice": True})
+    typer.echo(
+        f"{splice['amount_sat']:+,} sat in the channel with {splice['with']}, by transaction {splice['txid']}"
+    )
+
+
 @demo_app.command("address")
 def address_command() -> None:
     """Print the addresses that your own node needs to join the running demo."""

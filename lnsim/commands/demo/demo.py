@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from lnsim.chain.model import COIN, in_coins
 from lnsim.commands.demo.breach import BreachDemo
 from lnsim.commands.demo.options import TOR, DemoOptions, scenario_of
+from lnsim.commands.demo.splice import SpliceDemo
 from lnsim.commands.demo.watch import DemoMonitor, DemoTor
 from lnsim.commands.view.scene import BreachState, ViewSnapshot, scene_of
 from lnsim.metrics.recorder import MetricsRecorder, failures
@@ -70,6 +71,7 @@ class DemoRun(ScenarioRun):
         self._watch = DemoMonitor(stage)
         self._tor = None if stage.onion is None else DemoTor(stage.onion, stage.frontends, self._tell)
         self._thieves = BreachDemo(stage, self._watch.now_s, self._tell)
+        self._splices = SpliceDemo(stage, self._tell)
         self._stop = asyncio.Event()
         self._pressed = WorkloadTasks()  # what keys have begun
         self._chain_version = ""
@@ -119,6 +121,7 @@ class DemoRun(ScenarioRun):
         self._lasted_s, self.phase = self.now_s, "settling"
         await self._pressed.drain(2 * CALM_S)
         await self._thieves.finish()
+        await self._splices.finish()
         if self._tor is not None:
             await self._tor.finish()
 
@@ -147,7 +150,8 @@ class DemoRun(ScenarioRun):
         *more: Found,
     ) -> None:
         after = replace(after, fees_sat=after.fees_sat - self._gift_fees_sat)
-        if not ledger.forced:  # guests may use the chain: without a close, check only channels
+        # guests may use the chain: without a close or a splice, check only channels
+        if not (ledger.forced or ledger.negotiators):
             before, after = (replace(each, wallets_msat={}, fees_sat=0) for each in (before, after))
         await super()._check(ledger, before, after, given_up, *more)
         await self.stage.sample()
@@ -213,6 +217,8 @@ class DemoRun(ScenarioRun):
             self.context.is_paused = not self.context.is_paused
         elif key in ("k", "c") and self.phase == "running":
             self._pressed.begin(self._try(self._kill(ANY_FRONTEND) if key == "k" else self._cheat()), key)
+        elif key == "s" and self.phase == "running":
+            self._pressed.begin(self._try(self._splice()), key)
 
     async def _try(self, work: Coroutine[Any, Any, object]) -> None:
         try:
@@ -230,6 +236,13 @@ class DemoRun(ScenarioRun):
             return await self._thieves.begin(context.ledger)
         finally:
             context.is_paused = was_paused and context.is_paused
+
+    async def _splice(self) -> Command:
+        """Raises Refused, CallFailed."""
+        if self.context is None or self.phase != "running":
+            raise Refused("no payments are running")
+        name, result = await self._splices.begin(self.context.ledger)
+        return {"with": name, "amount_sat": result["amount_sat"], "txid": result["txid"]}
 
     async def _kill(self, what: str) -> str:
         """End a process as a crash would; returns its name. Raises Refused, CallFailed."""
@@ -272,6 +285,8 @@ class DemoRun(ScenarioRun):
             if "cheat" in command:
                 theft = await self._cheat()
                 return {"thief": theft.thief, "claimed_sat": theft.claimed_sat, "stake_sat": theft.stake_sat}
+            if "splice" in command:
+                return await self._splice()
             if "fund" in command:
                 return await self._fund(str(command["fund"]), int(command["amount_sat"]))
         except (Refused, CallFailed) as error:

@@ -104,7 +104,11 @@ def scenario_of(options: DemoOptions) -> Scenario:
         duration_s=options.for_s or math.inf,
         topology=replace(
             topology,
-            cluster=ClusterSpec(frontends=options.frontends, tor=TorSpec() if options.tor else None),
+            cluster=ClusterSpec(
+                frontends=options.frontends,
+                tor=TorSpec() if options.tor else None,
+                backend={"features": {"splicing": True}},
+            ),
             peers=topology.peers | others,
             chain=ChainSpec(bitcoind=options.bitcoind, block_interval_s=BLOCK_S),
         ),

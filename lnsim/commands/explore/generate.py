@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
-from lnsim.commands.explore import edge_cases, markets, towers
+from lnsim.commands.explore import edge_cases, fundings, markets, towers
 from lnsim.commands.explore.emergencies import (
     BURST_S,
     FAULTS_END_S,
@@ -68,8 +68,10 @@ PATIENCE_S = (1.0, 20.0)  # payment timeouts: the shorter ends while parts are i
 EXPIRY_SHARE = 0.08  # of seeds in which nothing breaks, and blocks race past the expiry of held payments
 RACE_BLOCKS, RACE_EVERY_S = 5, 0.25  # in ten seconds more than an HTLC has, in a round trip next to none
 EMERGENCY_SHARE = 0.4  # of seeds that are drawn by `lnsim.commands.explore.emergencies`
-# By a seed's last digit, so that any ten in a row have edge cases, alone and under faults, and a fee market.
+# By a seed's last digit, so that any ten in a row have edge cases, alone and under faults, a fee market,
+# splices under faults, and closes amid splices.
 CALM_DIGIT, FAULTY_DIGIT, MARKET_DIGIT = 0, 7, 8
+FUNDING_DIGITS = {2: fundings.resizing, 5: fundings.closing}
 MARKET_SHARE = 0.25  # of the other seeds: they are drawn by `lnsim.commands.explore.markets` too
 DEPOSIT_SHARE = 0.5  # of seeds that restore an older database
 MARKET_ALONE_SHARE = 0.5  # of these: no process fails, so that each command comes about
@@ -89,12 +91,14 @@ Draw = random.Random
 
 
 def scenario_of(seed: int) -> Scenario:
-    """What is explored where no file is named: a small network of this seed, in everyday use, an emergency, a fee market or edge cases."""
+    """What is explored where no file is named: a small network of this seed, in everyday use, an emergency, a fee market, splices or edge cases."""
     draw, of_market = random.Random(f"emergency {seed}"), random.Random(f"{seed} fee markets")
     is_calm, duration_s = seed % 10 == CALM_DIGIT, DURATION_S
     if is_calm or seed % 10 == FAULTY_DIGIT:
         topology, workloads = edge_cases.edge_cases(random.Random(f"edge cases {seed}"), is_calm=is_calm)
         duration_s = edge_cases.CALM_DURATION_S if is_calm else edge_cases.FAULTY_DURATION_S
+    elif (kind := FUNDING_DIGITS.get(seed % 10)) is not None:
+        (topology, workloads), duration_s = kind(random.Random(f"fundings {seed}")), fundings.DURATION_S
     elif towers.is_drawn(seed) and seed % 10 != MARKET_DIGIT:
         topology, workloads = towers.breach_while_down(seed)
     elif of_market.random() < MARKET_SHARE or seed % 10 == MARKET_DIGIT:
@@ -296,11 +300,15 @@ def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Sce
     if needs(scenario, wl.EdgeCases):
         drawn = edge_cases.process_faults(random.Random(f"process faults {seed}"), scenario.duration_s)
         faults = [each for each in drawn if seed % 10 != CALM_DIGIT and each.start_s < scenario.duration_s]
+    elif needs(scenario, wl.Negotiated):  # they bring their own, which are aimed
+        faults = list(_beside_fundings(seed, end_s))
     elif is_bounded:
         faults = [each for each in _bounded(scenario, seed, end_s) if each.start_s < scenario.duration_s]
     else:
         faults = list(_expiries(scenario, seed)) or list(_faults(scenario, seed, end_s))
         faults += [] if any(_expiries(scenario, seed)) else list(habits(scenario, faults, seed))
+    if not any(_expiries(scenario, seed)):
+        faults += fundings.beside(scenario, faults, _simulated_groups(scenario), seed)
     chain = scenario.topology.chain
     if any(isinstance(fault, wl.Contest) for fault in faults):  # which may leave things for no block to take
         chain = msgspec.structs.replace(chain, min_feerate_per_kw=MIN_FULL_PER_KW)
@@ -312,6 +320,13 @@ def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Sce
     return msgspec.structs.replace(
         scenario, topology=topology, workloads=(*scenario.workloads, *faults), seed=seed, modes=("world",)
     )
+
+
+def _beside_fundings(seed: int, end_s: float) -> Iterator[wl.Workload]:
+    draw = random.Random(f"beside fundings {seed}")
+    if draw.random() < SLOW_SHARE:
+        yield wl.SlowDisk(delay_s=_seconds(draw, 0.003, 0.03), for_s=end_s)
+    yield from _fee_changes(seed, end_s)
 
 
 def _bounded(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:

@@ -212,6 +212,10 @@ def _milder(workload: wl.Workload) -> Iterator[wl.Workload]:
     if isinstance(workload, wl.EdgeCases) and (half := len(workload.areas) // 2):
         yield replace(workload, areas=workload.areas[:half])
         yield replace(workload, areas=workload.areas[half:])
+    if isinstance(workload, wl.Negotiated) and workload.interruptions:
+        yield replace(workload, interruptions=(), after=(), after_each_message=False)
+    if isinstance(workload, wl.Negotiated) and workload.bumps:
+        yield replace(workload, bumps=workload.bumps - 1)
     if isinstance(workload, wl.Fault) and workload.every_s is not None:
         yield replace(workload, every_s=None)
     if isinstance(workload, wl.Pause | wl.LinkFault | wl.SlowDisk | wl.DatabaseAway) and workload.for_s > 0.5:

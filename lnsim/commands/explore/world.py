@@ -30,7 +30,7 @@ def find_violations(scenario: Scenario, seed: int) -> tuple[str, ...]:
 
 def _settling_s(scenario: Scenario) -> float:
     if any(
-        isinstance(each, wl.ByForce | wl.DataLoss | wl.PeerHabit | wl.EdgeCases)
+        isinstance(each, wl.ByForce | wl.DataLoss | wl.PeerHabit | wl.EdgeCases | wl.Negotiated)
         for each in scenario.workloads
     ):
         return MAX_SETTLING_S

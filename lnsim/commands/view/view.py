@@ -10,7 +10,7 @@ MIN_DEMO_SIZE, MIN_RUN_SIZE = (80, 24), (70, 20)
 MAX_CLAIM_ROWS = 3
 HEADER_ROWS = 1
 MIN_PANEL_ROWS = 7
-KEYS = (("k", "kill a frontend"), ("c", "cheat"), ("p", "pause"), ("q", "quit"))
+KEYS = (("k", "kill a frontend"), ("s", "splice"), ("c", "cheat"), ("p", "pause"), ("q", "quit"))
 TOR_KEYS = (KEYS[0], ("t", "restart tor"), *KEYS[1:])
 SHORT_KEYS = (("k", "kill"), *KEYS[1:])  # where a large seed or a long phase needs the room
 SHORT_TOR_KEYS = (("k", "kill"), ("t", "tor"), *KEYS[1:])
@@ -88,17 +88,20 @@ def _rows(scene: ViewSnapshot, free: int) -> tuple[int, int, int]:
 
 def _header(scene: ViewSnapshot, width: int) -> Text:
     phase = "paused" if scene.paused else scene.phase
-    left = Text.assemble(
-        (" ↯ lnsim demo ", style.HUB_STRONG),
+    status = Text.assemble(
         (f" {panels.clock(scene.now_s)} ", style.TEXT),
         (f" seed {scene.seed}", style.DIM),
         (f" {_spinner(scene)} {phase} ", style.WARM if scene.paused else style.GOOD),
     )
-    right = _keys(scene, KEYS if scene.tor is None else TOR_KEYS, "  ")
-    if left.cell_len + right.cell_len > width:
-        right = _keys(scene, SHORT_KEYS if scene.tor is None else SHORT_TOR_KEYS, " ")
-    if left.cell_len + right.cell_len > width:
-        right = _keys(scene, KEYS[-1:], " ")  # in a phase whose name is long the others do nothing
+    titled = Text.assemble((" ↯ lnsim demo ", style.HUB_STRONG), status)
+    short = _keys(scene, SHORT_KEYS if scene.tor is None else SHORT_TOR_KEYS, " ")
+    layouts = (
+        (titled, _keys(scene, KEYS if scene.tor is None else TOR_KEYS, "  ")),
+        (titled, short),
+        *([(status, short)] if scene.phase == "running" else []),  # in other phases only `q` does anything
+    )
+    fitting = (each for each in layouts if each[0].cell_len + each[1].cell_len <= width)
+    left, right = next(fitting, (titled, _keys(scene, KEYS[-1:], " ")))
     return panels.fit(left, width - right.cell_len).append_text(right)
 
 

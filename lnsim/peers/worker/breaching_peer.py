@@ -5,15 +5,19 @@ from typing import Any
 from msgspec import Struct
 
 from node.backend.backend import Backend
-from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.transaction import txid
 from node.channel.commitments import published
-from node.channel.model import SAT, LocalCommit
+from node.channel.fundings import on_candidates
+from node.channel.model import SAT, Channel, LocalCommit
 from node.errors import Refused
+from node.wire.ids import ChannelId
 
 # The node signs our commitment N only once it has our revocation of N-2. That of N-1 may still be in flight,
 # and without it the node cannot penalize us.
 SURELY_REVOKED = 2
+MAX_LATEST = 8  # commitments that are kept for each funding, beside the best
+
+FundingKey = tuple[bytes, ChannelId]
 
 
 class SavedCommitment(Struct, frozen=True):
@@ -29,43 +33,76 @@ class BreachingPeer:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._kept: dict[bytes, SavedCommitment] = {}  # by channel: the one with the largest balance so far
+        self._best: dict[FundingKey, SavedCommitment] = {}  # with the largest balance so far
+        self._latest: dict[FundingKey, list[SavedCommitment]] = {}
 
     def remember(self) -> None:
-        """Save the best commitment of every channel. Call it often: only a saved one can be published."""
+        """Save the commitments of every channel, on each funding. Call it often: only a saved one can be published."""
         for record in self._backend.channels.by_id.values():
-            commit, best = record.channel.local_commit, self._kept.get(record.channel.channel_id)
-            if commit is not None and (best is None or commit.local_msat > best.local_msat):
-                tx = published(record.channel, record.keys)
-                self._kept[record.channel.channel_id] = SavedCommitment(commit.number, commit.local_msat, tx)
+            if record.channel.local_commit is None:
+                continue
+            for channel in (record.channel, *on_candidates(record.channel)):
+                commit, key = channel.funded.local_commit, _key(channel)
+                latest = self._latest.setdefault(key, [])
+                if commit.txid and not (latest and latest[-1].number == commit.number):
+                    tx = published(channel, record.keys)
+                    latest.append(SavedCommitment(commit.number, commit.local_msat, tx))
+                    del latest[:-MAX_LATEST]
+                    if key not in self._best or commit.local_msat > self._best[key].local_msat:
+                        self._best[key] = latest[-1]
 
     def may_cheat(self) -> bool:
-        return any(self._gain(record) > 0 for record in self._backend.channels.by_id.values())
+        return any(self._gain(record.channel) > 0 for record in self._backend.channels.by_id.values())
 
     async def cheat(self) -> dict[str, Any]:
         """Publish the most profitable one. Returns the channel, our true balance and our claim. Raises Refused."""
-        gains = [
-            (gain, record)
-            for record in self._backend.channels.by_id.values()
-            if (gain := self._gain(record)) > 0
-        ]
+        channels = (record.channel for record in self._backend.channels.by_id.values())
+        gains = [(gain, channel) for channel in channels if (gain := self._gain(channel)) > 0]
         if not gains:
             raise Refused("no revoked commitment is worth more than the newest")
-        _, record = max(gains, key=lambda each: each[0])
-        kept, stake_msat = self._kept[record.channel.channel_id], record.channel.local_msat
+        _, channel = max(gains, key=lambda each: each[0])
+        kept = self._best[_key(channel)]
         await self._backend.client.send_raw_transaction(kept.tx)
-        return {
-            "channel_id": record.channel.channel_id.hex(),
-            "stake_msat": stake_msat,
-            "claimed_msat": kept.local_msat,
-            "txid": txid(kept.tx)[::-1].hex(),
-        }
+        return _described(channel, kept)
 
-    def _gain(self, record: ChannelRecord) -> int:
-        commit, kept = record.channel.local_commit, self._kept.get(record.channel.channel_id)
-        if commit is None or kept is None or not record.channel.is_usable:
+    def revoked(self, *, channel_id: str, funding_txid: str) -> dict[str, Any]:
+        """The saved and revoked commitment with most outputs on this funding, or on the current one, for a block.
+
+        Returns what `cheat` does, and the transaction as `tx`. Raises Refused.
+        """
+        record = self._backend.channels.by_id.get(ChannelId(bytes.fromhex(channel_id)))
+        for channel in () if record is None else (record.channel, *on_candidates(record.channel)):
+            if funding_txid not in ("", channel.funded.funding.txid[::-1].hex()):
+                continue
+            newest = channel.funded.local_commit.number
+            if saved := [
+                c for c in self._latest.get(_key(channel), ()) if c.number + SURELY_REVOKED <= newest
+            ]:
+                kept = max(saved, key=lambda each: len(each.tx))
+                return _described(channel, kept) | {"tx": kept.tx.hex()}
+            break
+        raise Refused("no commitment on this funding was saved and then revoked")
+
+    def _gain(self, channel: Channel) -> int:
+        """A breach that a pending splice replaces would leave the channel open, and is not tried."""
+        if not channel.is_usable or channel.is_paused or channel.splicing.candidates:
             return 0
-        return gain_sat(kept, commit)
+        kept = self._best.get(_key(channel))
+        return 0 if kept is None else gain_sat(kept, channel.funded.local_commit)
+
+
+def _key(channel: Channel) -> FundingKey:
+    return channel.funded.funding.txid, channel.channel_id
+
+
+def _described(channel: Channel, kept: SavedCommitment) -> dict[str, Any]:
+    return {
+        "channel_id": channel.channel_id.hex(),
+        "capacity_sat": channel.funding_sat,
+        "stake_msat": channel.local_msat,
+        "claimed_msat": kept.local_msat,
+        "txid": txid(kept.tx)[::-1].hex(),
+    }
 
 
 def gain_sat(kept: SavedCommitment, newest: LocalCommit) -> int:

@@ -9,6 +9,7 @@ from lnsim.peers.worker.prepared_payments import PreparedPayer
 from node.backend.backend import Backend
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.channel.model import NEVER_SPLICED
 from node.errors import Refused
 from node.payment.htlc import HtlcKey
 from node.payment.relay import IncomingHtlc
@@ -20,10 +21,12 @@ class FastPathPeer(LeanPeer):
     """Implements `lean_channel.HtlcListener` and `prepared_payments.HtlcSender`."""
 
     def __init__(self, backend: Backend, courier: PreparedPayer, hub_id: NodeId) -> None:
-        """Raises Refused unless there is exactly one channel with that node."""
+        """Raises Refused unless there is exactly one channel with that node, which was never spliced."""
         records = backend.channels.of_peer(hub_id)
         if len(records) != 1:
             raise Refused(f"{len(records)} channels with this node, and one is needed")
+        if records[0].channel.splicing != NEVER_SPLICED:
+            raise Refused("the channel with this node was spliced; load needs one that has a single funding")
         self._backend, self._courier = backend, courier
         self._record = records[0]
         policy = backend.channels.policy

@@ -42,8 +42,8 @@ class PeerQuirks:
         self._withheld: dict[ChannelId, tuple[Session, list[Message]]] = {}
         self._stalled: dict[Session, set[ChannelId]] = {}
         self._session_of = backend.switchboard.session_of
-        self._run = _hook(backend.channels, "_run", self._run_unless_withheld)
-        self._apply = _hook(backend.channels, "apply", self._applied)
+        self._run = hook(backend.channels, "_run", self._run_unless_withheld)
+        self._apply = hook(backend.channels, "apply", self._applied)
 
     async def be_silent_while_unconfirmed(self) -> None:
         """LND 0.21 makes no link for a pending channel (`loadActiveChannels` in peer/brontide.go).
@@ -61,7 +61,7 @@ class PeerQuirks:
         """
         known = frozenset(self._backend.channels.by_id)
         self._rules.append(partial(self._unless_stalled, MESSAGES[message], connections, known))
-        _hook(self._backend.waits, "_reconnect_late", lambda: None)  # or it would reconnect by itself
+        hook(self._backend.waits, "_reconnect_late", lambda: None)  # or it would reconnect by itself
 
     async def recover_from_stall(self) -> None:
         self._rules = [each for each in self._rules if each == self._unless_pending]
@@ -86,7 +86,7 @@ class PeerQuirks:
                 if number == INVOICE_REQUEST:
                     sent.add(content)
 
-        _hook(messenger, "send", send_once)
+        hook(messenger, "send", send_once)
 
     async def refuse_connections(self, *, node_id: str) -> None:
         """Refuse connections with this node, a former channel peer, and stay reachable for all others."""
@@ -99,7 +99,7 @@ class PeerQuirks:
             else:
                 ready(session, init)
 
-        _hook(board, "ready", unless_unwanted)
+        hook(board, "ready", unless_unwanted)
         board.end_session(peer, "unwanted")
 
     async def open_slowly(self, *, node_id: str, funding_sat: int, signing_s: float) -> dict[str, str]:
@@ -187,7 +187,7 @@ class PeerQuirks:
             self._run(record, effect)
 
 
-def _hook(part: object, name: str, replacement: F) -> F:
+def hook(part: object, name: str, replacement: F) -> F:
     """Replace a method of this one object, and return it. The node itself has no switches for misbehaviour."""
     method: F = getattr(part, name)
     setattr(part, name, replacement)

@@ -15,6 +15,7 @@ from node.bitcoin.commitment import CommitmentTransaction, HtlcOutput, build_com
 from node.channel import commitments, signing, views
 from node.channel.events import Add
 from node.channel.model import (
+    NEVER_SPLICED,
     SAT,
     Channel,
     CommitmentTotals,
@@ -131,11 +132,12 @@ class LeanChannel:
 
     @staticmethod
     def can_take_over(channel: Channel) -> bool:
-        """Whether the channel is online and has no pending updates."""
+        """Whether the channel is online, has no pending updates, and was never spliced: it signs for one funding."""
         return (
             channel.link is PeerConnectivity.ONLINE
             and channel.is_quiet
             and not (channel.offered or channel.received)
+            and channel.splicing == NEVER_SPLICED
         )
 
     @property

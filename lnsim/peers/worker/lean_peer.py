@@ -32,8 +32,10 @@ _OF_CHANNELS = range(128, 137)  # updates, signatures, revocations and channel_r
 class LeanPeer(ConnectionHandler, HtlcListener):
     """A subclass decides what happens to HTLCs."""
 
-    # A lean channel neither makes nor verifies attribution data.
-    unannounced_bits = 3 << Feature.OPTION_ATTRIBUTION_DATA
+    # A lean channel neither makes nor verifies attribution data, and cannot be spliced.
+    unannounced_bits = (
+        3 << Feature.OPTION_ATTRIBUTION_DATA | 3 << Feature.OPTION_QUIESCE | 3 << Feature.OPTION_SPLICE
+    )
 
     def __init__(
         self,

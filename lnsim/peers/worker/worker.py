@@ -21,6 +21,7 @@ from lnsim.peers.worker.fast_path import FastPathPeer
 from lnsim.peers.worker.habits import PeerQuirks
 from lnsim.peers.worker.htlc_attacker import HtlcAttack, HtlcAttacker
 from lnsim.peers.worker.latency import with_latency
+from lnsim.peers.worker.message_trap import MessageTrap
 from lnsim.peers.worker.prepared_payments import PreparedPayer
 from lnsim.peers.worker.unchecked import UncheckedRequests
 from lnsim.process.api_client import CallFailed
@@ -42,7 +43,8 @@ RUNTIME = "worker"  # the name under which the worker asks for a runtime of its 
 WATCH_INTERVAL_S = 0.05  # how exactly a reconnection is timed
 PAYING = frozenset({"pay", "payoffer", "keysend", "send"})
 BY_COURIER = frozenset({"prepare", "send", "offer"})
-CHEATING = frozenset({"remember", "may_cheat", "cheat"})
+CHEATING = frozenset({"remember", "may_cheat", "cheat", "revoked"})
+TRAPPING = frozenset(name for name in vars(MessageTrap) if not name.startswith("_"))
 SILENCE = frozenset({"fall_silent", "speak_again"})
 HABITS = frozenset(name for name in vars(PeerQuirks) if not name.startswith("_"))
 UNCHECKED = frozenset(name for name in vars(UncheckedRequests) if not name.startswith("_"))
@@ -73,8 +75,8 @@ class PeerWorker:
     `stop_node {name}`; `restart_node {name}`; `serve_api {name}` -> its address;
     `watch {hub_id}`; `stats` -> {nodes, swarms: {group: its stats}, snapshot: what was measured so far}.
     A node takes the commands of its API, `prepare`/`send`/`offer` (`lnsim.peers.worker.prepared_payments`),
-    `remember`/`cheat` (`lnsim.peers.worker.breaching_peer`), `contest` (`lnsim.peers.worker.htlc_attacker`), `fall_silent`/`speak_again`,
-    those of `lnsim.peers.worker.habits` and `lnsim.peers.worker.unchecked`, and
+    `remember`/`cheat`/`revoked` (`lnsim.peers.worker.breaching_peer`), `contest` (`lnsim.peers.worker.htlc_attacker`), `fall_silent`/`speak_again`,
+    those of `lnsim.peers.worker.habits`, `lnsim.peers.worker.message_trap` and `lnsim.peers.worker.unchecked`, and
     `begin_express {node_id, address}`/`express_commitments`/`end_express` (`lnsim.peers.worker.fast_path`); payments come back with `latency_ms`. A group
     takes the commands of `lnsim.peers.swarm.swarm.LocalSwarm`.
     """
@@ -100,6 +102,7 @@ class PeerWorker:
         self._expresses: dict[str, FastPathPeer] = {}
         self._cheaters: dict[str, BreachingPeer] = {}
         self._habits: dict[str, PeerQuirks] = {}
+        self._traps: dict[str, MessageTrap] = {}
         self._silences = Counter[str]()
         self._swarms: dict[str, LocalSwarm] = {}
         self._apis: dict[str, HttpServer] = {}
@@ -188,6 +191,7 @@ class PeerWorker:
         """
         self._cheaters.pop(name, None)
         self._habits.pop(name, None)
+        self._traps.pop(name, None)
         self._silences.pop(name, None)
         await self._begin(self._started[name])
 
@@ -214,7 +218,11 @@ class PeerWorker:
         commands, loop = self._nodes[target].commands, asyncio.get_running_loop()
         if name in CHEATING:
             cheater = self._cheaters.setdefault(target, BreachingPeer(self._nodes[target].backend))
-            return await cheater.cheat() if name == "cheat" else getattr(cheater, name)()
+            return await cheater.cheat() if name == "cheat" else getattr(cheater, name)(**arguments)
+        if name in TRAPPING:
+            if target not in self._traps:
+                self._traps[target] = MessageTrap(self._nodes[target].backend)
+            return await getattr(self._traps[target], name)(**arguments)
         if name == "contest":
             return await HtlcAttacker(
                 self._nodes[target].backend, msgspec.convert(arguments, HtlcAttack)

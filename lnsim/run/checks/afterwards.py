@@ -5,6 +5,7 @@ import random
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import pairwise, permutations
+from typing import Any
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.checks.ledger import ExpectedBalances
@@ -102,17 +103,20 @@ async def _has_room(ledger: ExpectedBalances, payer: str, payee: str) -> bool:
     return can_pay(payer, payee, dict(zip(ledger.nodes, channels, strict=True)))
 
 
-async def pay(ledger: ExpectedBalances, payer: str, payee: str) -> str:
+async def pay(ledger: ExpectedBalances, payer: str, payee: str, out_channel: str | None = None) -> str:
     """Make and record one payment.
 
     Returns why it failed, or an empty string. Raises CallFailed if it hangs.
     """
+    first_hop: dict[str, Any] = {"out_channel": out_channel} if out_channel else {}  # other nodes lack it
     try:
         made = await calls(ledger.nodes[payee]).invoice(
             amount_msat=AMOUNT_MSAT, description="afterwards", expiry_s=INVOICE_EXPIRY_S
         )
         async with asyncio.timeout(END_TIMEOUT_S):
-            paid = await calls(ledger.nodes[payer]).pay(bolt11=made["bolt11"], timeout_s=PAY_TIMEOUT_S)
+            paid = await calls(ledger.nodes[payer]).pay(
+                bolt11=made["bolt11"], timeout_s=PAY_TIMEOUT_S, **first_hop
+            )
     except TimeoutError as error:
         raise CallFailed(f"{payer}: a payment to {payee} has no end after {END_TIMEOUT_S:g} s") from error
     except CallFailed as failure:

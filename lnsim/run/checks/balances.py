@@ -86,7 +86,7 @@ async def read(
         ]
         found.update(zip(nodes, answers, strict=True))
         at_rest = all(_at_rest(channel, closed) for channels in answers for channel in channels)
-        if chain is not None and not at_rest and any(c["phase"] in ENDING for own in answers for c in own):
+        if chain is not None and not at_rest and any(_needs_block(c) for own in answers for c in own):
             await chain.mine(1)  # until it is deep: its fee counts once it is in a block
         return at_rest
 
@@ -126,11 +126,23 @@ def _at_rest(channel: ChannelInfo, closed: frozenset[str]) -> bool:
     if channel["channel_id"] in closed:
         # claims were waited for earlier; other implementations report every closing state as OTHER
         return bool(channel["phase"] in (PHASE_FORCED, PHASE_CLOSED, OTHER))
-    return bool(channel["usable"]) and not htlcs(channel)
+    return bool(channel["usable"]) and not htlcs(channel) and not is_splicing(channel)
+
+
+def is_splicing(channel: ChannelInfo) -> bool:
+    """Whether it is quiescent, or has a splice that is not locked. Other implementations do not say."""
+    return bool(channel.get("splices") or channel.get("quiescent"))
+
+
+def _needs_block(channel: ChannelInfo) -> bool:
+    return channel["phase"] in ENDING or any(
+        each["state"] != "signing" for each in channel.get("splices", ())
+    )
 
 
 def _restless(name: str, channel: ChannelInfo) -> str:
     state = "usable" if channel["usable"] else f"{channel['phase']} and not usable"
+    state += " and splicing" if is_splicing(channel) else ""
     return f"{channel['channel_id'][:8]} is {state} at {name}, with {htlcs(channel)} HTLCs"
 
 
@@ -227,7 +239,8 @@ def unexplained(before: BalanceSnapshot, after: BalanceSnapshot, ledger: Expecte
     odd = {name: change[name] - ledger.moved_msat[name] for name in names}
     rounding_msat = MAX_ROUNDING_MSAT * len(ledger.closed)
     for name, msat in odd.items():
-        on_chain = before.wallets_msat.get(name) != after.wallets_msat.get(name)
+        # the fee of a splice may come out of a channel
+        on_chain = before.wallets_msat.get(name) != after.wallets_msat.get(name) or name in ledger.negotiators
         vague_msat = before.tolerance_msat(name) + after.tolerance_msat(name)
         lowest_msat = -vague_msat - (burnt_msat + rounding_msat if on_chain else 0)
         highest_msat = ledger.seized_msat(odd) if name == HUB else ledger.returnable_msat[name]

@@ -50,6 +50,7 @@ class ExpectedBalances:
         self.replaced_withdrawals: set[str] = set()  # addresses that the hub reported as unpaid for good
         self.deposits: dict[str, tuple[str, int]] = {}  # payer and sat, by txid; each counts if it confirms
         self.has_funded = self.has_migrated = False  # the hub was told to
+        self.negotiators: set[str] = set()  # nodes that have spliced, or opened a dual-funded channel
         self.unfunded: set[str] = set()  # channels whose funding was double-spent
         self.judged: set[str] = set()  # payment hashes of HTLCs that the oracle found claimed late, or never
         self.recoverable_msat: int | None = None  # after a data loss: the least that the hub must end with
@@ -64,7 +65,7 @@ class ExpectedBalances:
     @property
     def touched_the_chain(self) -> bool:
         by_wallet = self.withdrawals or self.deposits or self.has_funded or self.has_migrated
-        return bool(self.opened or self.closed or by_wallet or self.withheld_msat)
+        return bool(self.opened or self.closed or by_wallet or self.withheld_msat or self.negotiators)
 
     def invoiced(self, payment_hash: str, kept_s: float | None) -> None:
         """The node under test made an invoice. Unless it is paid, it may be deleted after `kept_s`."""

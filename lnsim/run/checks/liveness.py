@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.checks.afterwards import AMOUNT_MSAT, can_pay
+from lnsim.run.checks.balances import is_splicing
 from lnsim.run.checks.ledger import MAX_ASKED, ExpectedBalances
 from lnsim.scenario.model import OURS
 from lnsim.scenario.stage import Stage, chain_of
@@ -57,7 +58,8 @@ async def _without_alarm(stage: Stage, ledger: ExpectedBalances, *, mines: bool)
     if mines and any(map(_needs_blocks, channels)):
         await chain_of(stage).mine(1)
         return ["a funding is not deep enough"]
-    found = [_channel(each) for each in channels if not each["usable"] and each["phase"] not in CLOSED_PHASES]
+    live = (each for each in channels if each["phase"] not in CLOSED_PHASES)
+    found = [_channel(each) for each in live if not each["usable"] or is_splicing(each)]
     for more in (
         _payments(ledger),
         _orders(ledger),
@@ -76,15 +78,16 @@ async def _without_alarm(stage: Stage, ledger: ExpectedBalances, *, mines: bool)
 def _needs_blocks(channel: ChannelInfo) -> bool:
     is_open = channel["phase"] in ("funding_confirmed", "normal")
     return is_open and (
-        channel["state"].startswith("opening") or (channel["announce"] and channel["depth"] < ANNOUNCE_DEPTH)
+        channel["state"].startswith("opening")
+        or any(each["state"] != "signing" and each["depth"] < ANNOUNCE_DEPTH for each in channel["splices"])
+        or (channel["announce"] and channel["depth"] < ANNOUNCE_DEPTH)
     )
 
 
 def _channel(channel: ChannelInfo) -> UnfinishedOperation:
     state = f"{channel['phase']}, link {channel['link']}, depth {channel['depth']}"
-    return UnfinishedOperation(
-        channel["channel_id"], f"channel {channel['channel_id'][:8]} is neither usable nor closed: {state}"
-    )
+    what = "has an unfinished splice" if is_splicing(channel) else "is neither usable nor closed"
+    return UnfinishedOperation(channel["channel_id"], f"channel {channel['channel_id'][:8]} {what}: {state}")
 
 
 async def _payments(ledger: ExpectedBalances) -> AsyncIterator[UnfinishedOperation]:

@@ -11,7 +11,7 @@ from msgspec import Struct
 from lnsim.process.api_client import CallableNode, CallFailed, CallUnanswered, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.balances import PHASE_OPEN
-from lnsim.run.context import RepeatingRunner
+from lnsim.run.context import RepeatingRunner, RunContext
 from lnsim.run.host import host_of
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import MAX_DURATION_S
@@ -103,20 +103,7 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
         return None
 
     async def _close(self, node: PeerNode, channel_id: str, *, by_hub: bool) -> None:
-        """Force-close with retries, since the backend may be down just then."""
-        closer = self._context.node(HUB if by_hub else node.name)
-
-        async def asked() -> bool:
-            try:
-                await calls(closer).forceclose(channel_id=channel_id, reason=REASON)
-            except CallFailed as error:
-                return error.error_code in OVER
-            return True
-
-        self._ledger.force_closed(node.name, channel_id)
-        self._mark(f"{HUB if by_hub else node.name} closes a channel by force")
-        await wait_until(asked, ASK_TIMEOUT_S, "closed by force", POLL_S)
-        self._recorder.count("closes.forced")
+        await force_close(self._context, node, channel_id, by_hub=by_hub)
 
     # breaches
 
@@ -379,6 +366,23 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
             self._ledger.book(payer, payee, amount_msat, await call())
         except CallFailed:
             self._ledger.unknown(payer)
+
+
+async def force_close(context: RunContext, peer: PeerNode, channel_id: str, *, by_hub: bool) -> None:
+    """Force-close with retries, since the backend may be down just then. Raises CallFailed."""
+    closer = HUB if by_hub else peer.name
+
+    async def asked() -> bool:
+        try:
+            await calls(context.node(closer)).forceclose(channel_id=channel_id, reason=REASON)
+        except CallFailed as error:
+            return error.error_code in OVER
+        return True
+
+    context.ledger.force_closed(peer.name, channel_id)
+    context.stage.recorder.mark("fault", f"{closer} closes a channel by force")
+    await wait_until(asked, ASK_TIMEOUT_S, "closed by force", POLL_S)
+    context.stage.recorder.count("closes.forced")
 
 
 async def _holds(node: CallableNode, payment_hash: str) -> bool:

@@ -31,6 +31,7 @@ from lnsim.scenario.clusters import BACKENDS, clustered, other_processes, proces
 from lnsim.scenario.metrics import DATABASE_BYTES
 from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario, Topology
 from lnsim.scenario.network import (
+    feature_settings,
     node_names,
     node_settings,
     peer_settings,
@@ -272,6 +273,7 @@ class ClusterStage(ProcessStage):
             **self._serves_admin(name),
             **topology.cluster.backend,
             **wallet_settings(self.scenario),
+            **feature_settings(self.scenario),
         }
 
     def _plant(self, now: Callable[[], float]) -> None:

@@ -170,7 +170,9 @@ def _of_workload(workload: wl.Workload, path: str, *, has_chain: bool) -> Iterat
         yield f"{path}.run", f"{run} cannot be set on a target's chain; leave it out"
     if isinstance(workload, wl.ByForce):
         yield f"{path}.run", f"{run} is for a node that can be asked whether it has claimed what is its own"
-    if isinstance(workload, wl.InvalidHtlcs | wl.Withdraw | wl.Deposit | wl.Open | wl.MigrateWallet):
+    if isinstance(
+        workload, wl.InvalidHtlcs | wl.Withdraw | wl.Deposit | wl.Open | wl.MigrateWallet | wl.Negotiated
+    ):
         yield f"{path}.run", f"{run} needs the API of the node under test, and a target has none for us"
     if not has_chain and isinstance(workload, ON_CHAIN | wl.Payments | wl.Script | wl.Hodl | wl.Wallets):
         yield f"{path}.run", f"{run} needs a chain: name its RPC by --chain"

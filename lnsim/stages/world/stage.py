@@ -22,7 +22,14 @@ from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.metrics import CONTAINER, DATABASE_BYTES
 from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
-from lnsim.scenario.network import node_names, peer_settings, wallet_kind, wallet_settings, wallets
+from lnsim.scenario.network import (
+    feature_settings,
+    node_names,
+    peer_settings,
+    wallet_kind,
+    wallet_settings,
+    wallets,
+)
 from lnsim.scenario.policies import ends
 from lnsim.scenario.stage import LinkState, Stage, StageChain, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, EdgeCases, FeeMarket, InvalidHtlcs, SkipTime
@@ -52,6 +59,8 @@ from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store
 from node.frontend.frontend import Frontend
 from node.gossip.graph import Delta
+from node.runtime.config.dual_funding import DualFundingConfig
+from node.runtime.config.features import FeaturesConfig
 from node.runtime.config.model import (
     BackendConfig,
     BitcoindConfig,
@@ -314,7 +323,7 @@ class WorldStage(Stage):
         for port, (name, spec) in enumerate(specs.items(), PORT):
             address = f"127.0.0.1:{port}"
             own = {**msgspec.to_builtins(self._config(name)), "announce_addresses": [address], **spec.backend}
-            own |= wallet_settings(self.scenario) if name == HUB else {}
+            own |= wallet_settings(self.scenario) | feature_settings(self.scenario) if name == HUB else {}
             policies = [end.policy for end in ends(topology) if end.node == name and end.policy]
             config = msgspec.convert(own, BackendConfig)
             clusters[name] = WorldCluster(ground, name, address, spec, config, policies)
@@ -327,9 +336,11 @@ class WorldStage(Stage):
             alias=name,
             link=f"unix:/{name}/link",
             flush_interval_s=FLUSH_INTERVAL_S,
-            bitcoind=BitcoindConfig(wallet=name, poll_interval_s=POLL_INTERVAL_S),
+            bitcoind=BitcoindConfig(user=name, password=name, wallet=name, poll_interval_s=POLL_INTERVAL_S),
             channels=msgspec.convert(settings["channels"], ChannelConfig),
             fees=msgspec.convert(settings["fees"], FeeConfig),
+            features=msgspec.convert(settings["features"], FeaturesConfig),
+            dual_funding=msgspec.convert(settings.get("dual_funding", {}), DualFundingConfig),
             assume_channels_valid=self.scenario.topology.graph is not None,
         )
 

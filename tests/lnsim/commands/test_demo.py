@@ -121,6 +121,11 @@ def test_commands_from_another_terminal_and_ctrl_c(place: Path, chain: tuple[str
         read_until(demo, "backend up again")
         settle_more(demo)
 
+        while (splice := command_of(place, "splice")).returncode:  # until a channel is usable again
+            settle_more(demo)
+        assert splice.stdout.startswith("+500,000 sat in the channel with ")
+        read_until(demo, "splice locked: 1,500,000 sat")
+
         while (cheat := command_of(place, "cheat")).returncode:  # until an old state is worth publishing
             settle_more(demo)
         assert "with a revoked commitment" in cheat.stdout

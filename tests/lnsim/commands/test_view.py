@@ -36,7 +36,7 @@ def test_the_view_shows_the_key_figures(width: int, height: int) -> None:
     text = drawn(running(), width, height)
     for word in (
         "alice", "erin", "f1", "f2", "backend", "chain", "117", "p50", "p99", "2,466 settled", "seed 42",
-        "k kill", "c cheat", "p pause", "q quit", NODE_ID, "127.0.0.1:38411", "http://127.0.0.1:41873", "3.80M",
+        "k kill", "s splice", "c cheat", "p pause", "q quit", NODE_ID, "127.0.0.1:38411", "http://127.0.0.1:41873", "3.80M",
     ):  # fmt: skip
         assert word in text, word
 

@@ -14,7 +14,7 @@ from lnsim.peers.worker.prepared_payments import PreparedPayer
 from lnsim.stages.world.checks.close_dry_run import ForceCloseDryRun
 from lnsim.stages.world.loop import ScheduledCallback
 from node.backend.backend import Backend
-from node.backend.channels.channels import ChannelRecord
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.graph.graph_service import GraphService
 from node.backend.inspection import Inspection, inspect
 from node.backend.payments.receiving import InvoiceRecord
@@ -23,23 +23,26 @@ from node.backend.store.store import StoreUnavailable
 from node.backend.store.tables import CHANNEL_OF_ID
 from node.bitcoin.transaction import txid
 from node.channel import views
+from node.channel.events import PeerDisconnected
+from node.channel.fundings import on_candidates
 from node.channel.model import (
     ENDED,
     OPENING,
     UPDATING,
     Channel,
+    ChannelLifecycle,
     CommitmentTotals,
     PeerConnectivity,
     UpdateState,
     decode,
 )
 from node.channel.reestablish import disconnected
+from node.channel.step import step
 from node.gossip.raw import ChannelAnnouncementFields
 from node.payment.forward import ForwardCircuit
 from node.payment.htlc import HtlcKey
 from node.payment.receive import IncomingPhase
 from node.runtime.runtime import Runtime
-from node.wire.ids import ChannelId
 
 LOOK_S = 0.5  # between audits
 POLL_S = 0.05  # until a node has no pending writes
@@ -167,6 +170,9 @@ def contradictions(backend: Backend) -> Iterator[str]:
 
 def _sums(channel: Channel) -> Iterator[str]:
     """Compare the cached totals of both next commitments with a recount of their HTLCs."""
+    for each in (channel, *on_candidates(channel)):
+        if min(each.local_view.local_msat, each.local_view.remote_msat) < 0:
+            yield f"a balance is negative on its funding {each.funded.funding.txid[::-1].hex()[:8]}"
     for local, view in ((True, channel.local_view), (False, channel.remote_view)):
         offered, received = views.select(channel, views.NEXT, local=local)
         rate = views.next_feerate(channel, local=local)
@@ -184,6 +190,8 @@ def _sums(channel: Channel) -> Iterator[str]:
 def _unsaid(backend: Backend, state: Inspection, channel: Channel) -> Iterator[str]:
     """Updates and signatures that are due, and that will not be sent unless the peer reconnects."""
     if channel.link is not PeerConnectivity.ONLINE:
+        if channel.link is PeerConnectivity.OFFLINE and channel.quiescence is not None:
+            yield "its quiescence outlives the connection"
         return
     timer = cast(
         ScheduledCallback | None, backend.channels.by_id[channel.channel_id].pacer.timer
@@ -191,7 +199,9 @@ def _unsaid(backend: Backend, state: Inspection, channel: Channel) -> Iterator[s
     if channel.wants_to_sign and not _is_pending(timer):
         yield "there are changes, and nobody signs them"
     for htlc in channel.received.values():
-        is_decided = htlc.state is UpdateState.COMMITTED and htlc.resolution is not None
+        is_decided = (
+            htlc.state is UpdateState.COMMITTED and htlc.resolution is not None and not channel.is_paused
+        )
         if is_decided and HtlcKey(channel.channel_id, False, htlc.id) not in state.delayed_failures:
             yield f"HTLC {htlc.id} was decided, and its peer is not told"
 
@@ -263,14 +273,16 @@ def unstored(live: Backend, runtime: Runtime) -> Iterator[str]:
 
 
 def premature(live: Backend, tx: bytes) -> Iterator[str]:
-    """Checks "store, then publish": a funding or commitment was broadcast before its channel was stored."""
+    """Checks "store, then publish": a funding, splice or commitment was broadcast before its channel was stored."""
     name = txid(tx)
     for channel_id, record in live.channels.by_id.items():
         channel = record.channel
-        is_funding = channel.funding is not None and channel.funding.txid == name
+        is_funding = any(each[0] == name for each in channel.funding_outpoints)
         if is_funding or (channel.local_commit is not None and channel.local_commit.txid == name):
-            phases = {decode(row.data).phase for row in CHANNEL_OF_ID.read(live.store, channel_id)}
-            if phases <= set(OPENING if is_funding else UPDATING):
+            stored = [decode(row.data) for row in CHANNEL_OF_ID.read(live.store, channel_id)]
+            if is_funding:
+                stored = [each for each in stored if name in dict(each.funding_outpoints)]
+            if {each.phase for each in stored} <= set(OPENING if is_funding else UPDATING):
                 yield f"{'the funding' if is_funding else 'a commitment'} of {channel_id.hex()[:8]}, and has not stored that"
 
 
@@ -292,7 +304,7 @@ def _known(backend: Backend) -> Known:
     # an invoice that has expired stays in memory until the next sweep, and a start does not load it
     soon_s = backend.runtime.now() + 1
     return {
-        "channel": _channels(backend.channels.by_id),
+        "channel": _channels(backend.channels),
         "forward": _forwards(state.forwards),
         "invoice": {k: row for k, row in _invoices(state.invoices).items() if not row.has_expired(soon_s)},
         "payment": _payments(state.payments),
@@ -307,14 +319,25 @@ def _known(backend: Backend) -> Known:
     }
 
 
-def _channels(by_id: Mapping[ChannelId, ChannelRecord]) -> Mapping[Any, Any]:
-    channels = (record.channel for record in by_id.values())
-    return {each.channel_id: _resumed(each) for each in channels if each.phase not in OPENING}
+def _channels(registry: ChannelRegistry) -> Mapping[Any, Any]:
+    channels = (_without_attempt(record, registry) for record in registry.by_id.values())
+    kept = (each for each in channels if each.phase not in OPENING or (each.dual and each.dual.is_committed))
+    return {each.channel_id: _resumed(each) for each in kept if each.phase is not ChannelLifecycle.FORGOTTEN}
+
+
+def _without_attempt(record: ChannelRecord, registry: ChannelRegistry) -> Channel:
+    """A dual-funded open as after a disconnection, which drops an attempt that we have not signed."""
+    channel = record.channel
+    if channel.dual is not None:
+        channel, _ = step(channel, PeerDisconnected(), record.keys, registry.policy)
+    if channel.dual is None:
+        return channel
+    return replace(channel, dual=replace(channel.dual, attempts=0, peer_requires_confirmed=False))
 
 
 def _resumed(channel: Channel) -> Channel:
     """The channel as after a disconnection, without heights: blocks are replayed after a restart."""
-    offline, _ = disconnected(channel)
+    offline = channel if channel.phase in OPENING else disconnected(channel)[0]
     return replace(offline, height=0, restart=replace(offline.restart, grace_until_height=0))
 
 

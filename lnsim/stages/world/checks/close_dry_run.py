@@ -1,4 +1,4 @@
-"""Dry-runs force closes: tries each commitment that could confirm now on copies of both channel ends.
+"""Dry-runs force closes: tries each commitment that could confirm now, on any funding, on copies of both channel ends.
 
 Real force closes are rare in a run, and have few HTLCs in flight. The channel is a pure function, so a dry
 run has no side effects.
@@ -17,8 +17,9 @@ from node.bitcoin.scripts import anchor, p2wsh
 from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel import views
+from node.channel import fundings, views
 from node.channel.commitments import published
+from node.channel.interactive.model import Outpoint
 from node.channel.model import UPDATING, Channel, FulfillResolution, UpdateState
 from node.channel.onchain.claim_fees import feerate_per_kw, sweep_weight
 from node.channel.onchain.claims import ClaimableOutput, claims
@@ -53,7 +54,7 @@ class ForceCloseDryRun:
     """Keeps some old commitments, to dry-run breaches too."""
 
     def __init__(self) -> None:
-        self._kept: dict[tuple[ChannelId, str], list[_OldCommitment]] = {}
+        self._kept: dict[tuple[ChannelId, str], dict[Outpoint, list[_OldCommitment]]] = {}  # by funding
         self._turn = 0
 
     def complaints(self, backends: Mapping[str, Backend]) -> Iterator[str]:
@@ -72,11 +73,31 @@ class ForceCloseDryRun:
             yield from (f"should {holder.name} end {channel_id.hex()[:8]}: {each}" for each in found)
 
     def _now(self, channel_id: ChannelId, holder: _ChannelCopy, other: _ChannelCopy) -> Iterator[str]:
-        """Dry-run the holder's latest commitment, if it has HTLCs and was not tried before."""
-        channel, kept = holder.record.channel, self._kept.setdefault((channel_id, holder.name), [])
+        """Dry-run the holder's latest commitment on each funding that can confirm: the other end has signed it."""
+        channel, kept = holder.record.channel, self._kept.setdefault((channel_id, holder.name), {})
+        for each in (channel, *fundings.on_candidates(channel)):
+            outpoint = each.funded.funding.outpoint
+            if outpoint not in other.record.channel.funding_outpoints:
+                # the other end has not signed it yet, or has long since locked another
+                splice, is_behind = (
+                    each.splicing.current,
+                    any(c.info.height for c in channel.splicing.candidates),
+                )
+                if splice is not None and splice.tx and not is_behind:
+                    yield f"{other.name} does not know its funding {outpoint[0][::-1].hex()[:8]}"
+            elif not each.funded.local_commit.txid:
+                yield f"it has no commitment on its funding {outpoint[0][::-1].hex()[:8]}"
+            else:
+                yield from self._on_funding(each, kept.setdefault(outpoint, []), holder, other)
+
+    def _on_funding(
+        self, channel: Channel, kept: list[_OldCommitment], holder: _ChannelCopy, other: _ChannelCopy
+    ) -> Iterator[str]:
+        """Only a commitment that was not tried before, and that has HTLCs or is the first on a splice."""
         offered, received = views.select(channel, views.SIGNED, local=True)
         number = channel.funded.local_commit.number
-        if not (offered or received) or (kept and kept[-1].number == number):
+        is_new_splice = channel.splicing.index and not kept
+        if not (offered or received or is_new_splice) or (kept and kept[-1].number == number):
             return
         tx = published(channel, holder.record.keys)
         kept.append(
@@ -98,9 +119,11 @@ class ForceCloseDryRun:
         """Dry-run the holder's revoked commitments, once their HTLCs have left the channel's state."""
         channel, kept = other.record.channel, self._kept[channel_id, holder.name]
         there = {htlc.payment_hash for htlc in (*channel.offered.values(), *channel.received.values())}
-        for old in list(kept):
+        for outpoint in kept.keys() - set(channel.funding_outpoints):
+            del kept[outpoint]
+        for olds, old in [(some, each) for some in kept.values() for each in some]:
             if old.number < channel.funded.remote_commit.number and not old.hashes & there:
-                kept.remove(old)
+                olds.remove(old)
                 ended = _ended(other, old.tx)
                 found = (
                     *_ownerless(channel, old.tx, claims(ended, other.record.keys)),
@@ -111,7 +134,8 @@ class ForceCloseDryRun:
 
 def _ended(end: _ChannelCopy, tx: bytes) -> Channel:
     """A copy of the channel after this commitment has confirmed in the next block."""
-    ended, _ = _step(end, end.record.channel, ev.FundingSpent(tx, end.record.channel.height + 1))
+    channel = end.record.channel
+    ended, _ = _step(end, channel, ev.FundingSpent(tx, channel.height + 1, parse(tx).inputs[0].outpoint))
     if (number := breach_awaiting_log(ended)) is not None:
         rows = REVOCATION_LOG_OF_NUMBER.read(end.backend.store, ended.channel_id, number, number)
         ended, _ = _step(end, ended, ev.RevocationLogLoaded(tuple(row.data for row in rows)))

@@ -8,8 +8,8 @@ from lnsim.commands.explore.world import find_violations
 pytestmark = pytest.mark.exploration
 
 # A minute of one core; `lnsim explore` takes as many as one likes.
-# 14 loses the disk and 43 the wallet; in 5 and 12 HTLCs are claimed on-chain; 7 has edge cases under faults.
-# In 18 and 161 a withdrawal holds the wallet during a fee spike. In 33 the tower punishes a breach.
+# 14 loses the disk and 43 the wallet; 12 splices, and 5 closes amid splices and dual-funded opens;
+# 7 has edge cases under faults. In 18 and 161 a withdrawal holds the wallet during a fee spike. In 33 the tower punishes a breach.
 SEEDS = (*range(3, 8), 9, 12, 14, 18, 33, 43, 161)
 
 
