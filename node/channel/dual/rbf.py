@@ -71,17 +71,15 @@ def contributed(ch: Channel, contribution: Contribution, keys: ChannelKeys) -> t
     """Send tx_init_rbf, or answer the peer's."""
     dual, attempt = attempts.current(ch)
     ch = attempts.updated(ch, replace(attempt, contribution=contribution))
-    # bolt2.tx_init_rbf.our_contribution
-    amount_sat, requires_confirmed = dual.terms.amount_sat or None, attempts.requires_confirmed(ch) or None
+    # We leave out require_confirmed_inputs, and only check before we sign: Core Lightning takes its own input for
+    # unconfirmed once the earlier attempt spends it in the mempool.
+    amount_sat = dual.terms.amount_sat or None  # bolt2.tx_init_rbf.our_contribution
     if attempt.is_initiator:
-        message = bolt2.TxInitRbf(
-            ch.channel_id, attempt.locktime, attempt.feerate_per_kw, amount_sat, requires_confirmed
+        return ch, (
+            SendMessage(bolt2.TxInitRbf(ch.channel_id, attempt.locktime, attempt.feerate_per_kw, amount_sat)),
         )
-        return ch, (SendMessage(message),)
     ch, _ = attempts.construct(ch, keys)
-    return ch, (
-        SendMessage(bolt2.TxAckRbf(ch.channel_id, amount_sat, requires_confirmed)),
-    )  # bolt2.tx_init_rbf.answer
+    return ch, (SendMessage(bolt2.TxAckRbf(ch.channel_id, amount_sat)),)  # bolt2.tx_init_rbf.answer
 
 
 def receive_init(

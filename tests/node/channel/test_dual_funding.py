@@ -121,7 +121,7 @@ def test_any_attempt_may_confirm(winner):
         pair.run()
     txs = attempts(pair.a)
     # bolt2.tx_init_rbf.answer, bolt2.tx_init_rbf.our_contribution, bolt2.tx_init_rbf.our_conflict
-    assert pair.b.sent(bolt2.TxAckRbf) == [bolt2.TxAckRbf(pair.a.ch.channel_id, 200_000, True)]
+    assert pair.b.sent(bolt2.TxAckRbf) == [bolt2.TxAckRbf(pair.a.ch.channel_id, 200_000)]
     assert pair.a.told(fx.Contribute)[-1].request.previous == txs[:2]
     assert txid(pair.a.told(fx.PublishTx)[-1].tx) == txs[2].txid
 
