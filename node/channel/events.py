@@ -142,6 +142,10 @@ class BumpFunding(Struct, frozen=True):
     max_fee_sat: int
 
 
+class SignFundingEarly(Struct, frozen=True):
+    """The opener of a dual-funded channel should have sent tx_signatures first, and seems to wait for ours."""
+
+
 class FundingTxBuilt(Struct, frozen=True):
     """The answer to BuildFundingTx: a signed, unpublished transaction with only segwit inputs."""
 
@@ -275,6 +279,7 @@ ChannelInput = (
     | ForceClose
     | AbandonOpening
     | BumpFunding
+    | SignFundingEarly
     | FundingTxBuilt
     | OutputSpent
     | OutputUnspent

@@ -174,7 +174,7 @@ def _step(
             return forget(ch, reason, told=told) if ch.phase in OPENING or ch.is_pending_inbound else (ch, ())
         case events.FundingTxBuilt():
             return opening.funded(ch, event, keys)
-        case events.BumpFunding():
+        case events.BumpFunding() | events.SignFundingEarly():
             raise Refused(
                 "channel_id: only an unconfirmed dual-funded open can be replaced; use `bump-tx` for CPFP"
             )

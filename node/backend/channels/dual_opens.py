@@ -11,6 +11,7 @@ from node.wire import bolt2
 from node.wire.ids import NodeId
 
 MIN_CONTRIBUTION_SAT = 10_000  # less is not worth an input
+SIGN_EARLY_S = 5.0
 COOLDOWN_S = HOUR_S
 MAX_COOLING = 1_000  # unlisted peers in their cooldown; while it is full, no other gets a contribution
 NOTHING = FundingTerms()
@@ -76,3 +77,5 @@ class DualFundedOpens:
                 if now_s - since_s > limit_s:
                     late = ev.AbandonOpening("the funding was not signed in time", is_attempt_only=True)
                     self._channels.apply_all([record], late)
+                elif now_s - since_s > SIGN_EARLY_S and attempt.signing and not attempt.signing.is_early:
+                    self._channels.apply_all([record], ev.SignFundingEarly())

@@ -230,6 +230,18 @@ def sign(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     return ch, (StoreChannel(), SendMessage(message), WatchFundings(), *effects)
 
 
+def sign_early(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
+    """Core Lightning's `fundchannel` waits for the accepter's signatures, whoever should sign first."""
+    dual = ch.dual
+    if dual is None or dual.attempt is None or dual.attempt.signing is None:
+        return ch, ()
+    if ch.is_opener or not dual.terms.may_sign_first:
+        return ch, ()
+    return sign(
+        updated(ch, replace(dual.attempt, signing=replace(dual.attempt.signing, is_early=True))), keys
+    )
+
+
 def receive_signatures(
     ch: Channel, message: bolt2.TxSignatures, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:

@@ -45,6 +45,8 @@ def step(
             return _wallet(ch, event, keys)
         case events.BumpFunding():
             return rbf.start(ch, event)
+        case events.SignFundingEarly():
+            return attempts.sign_early(ch, keys)
         case events.AbandonOpening(reason, told) if ch.phase not in OPENING and event.is_attempt_only:
             return attempts.abort(ch, reason, told=told) if dual.attempt else attempts.answered(ch)
         case events.SharedTxDoubleSpent(txid) if any(each.tx.txid == txid for each in dual.signed):

@@ -35,6 +35,7 @@ class Signing(Struct, frozen=True):
     local_witnesses: tuple[Witness, ...] | None = None  # of `tx.local_inputs`
     remote: bolt2.TxSignatures | None = None
     is_sent: bool = False  # from here on the peer may be able to publish it
+    is_early: bool = False  # we sign first although it is the peer's turn
 
     @property
     def needs_wallet(self) -> bool:
@@ -45,7 +46,9 @@ class Signing(Struct, frozen=True):
         """Whether we may send tx_signatures, or send them again."""
         # bolt2.tx_signatures.after_commitment, bolt2.tx_signatures.reply
         return (
-            self.has_commitment and not self.needs_wallet and (self.remote is not None or self.tx.signs_first)
+            self.has_commitment
+            and not self.needs_wallet
+            and (self.remote is not None or self.is_early or self.tx.signs_first)
         )
 
     @property

@@ -247,6 +247,16 @@ def test_we_do_not_sign_first_for_an_unlisted_peer():
     assert opened(200_000, 9_000_000, may_sign_first=False).b.told(fx.PublishTx)
 
 
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_an_opener_that_waits_out_of_turn_gets_our_signatures_only_if_listed(is_listed):
+    pair = DualPair(200_000, 9_000_000, may_sign_first=is_listed)
+    pair.tamper_a = lambda message: None if isinstance(message, bolt2.TxSignatures) else message
+    pair.run()
+    assert not pair.b.sent(bolt2.TxSignatures)
+    pair.b.do(ev.SignFundingEarly())
+    assert bool(pair.b.sent(bolt2.TxSignatures)) is is_listed
+
+
 def test_an_unlisted_peer_cannot_hide_an_invalid_witness_in_a_script():
     pair = DualPair(200_000, 9_000_000, may_sign_first=False)
     pair.a.wallet.script = p2wsh(b"\0")
