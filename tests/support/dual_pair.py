@@ -24,8 +24,11 @@ from node.crypto.derivation import channel_keys
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.wire import bolt1, bolt2, codec
+from node.wire.features import ChannelType
 
-FEATURES = NegotiatedFeatures(dual_fund=True, scid_alias=True, zero_conf=True, quiesce=True, splice=True)
+FEATURES = NegotiatedFeatures(
+    dual_fund=True, scid_alias=True, zero_conf=True, quiesce=True, splice=True, zero_fee=True
+)
 POLICY = ChannelAcceptanceLimits()
 HEIGHT = 100
 
@@ -121,7 +124,9 @@ class DualPair:
             "funding_sat": 1_000_000,
             "feerate_per_kw": 2_500,
         }
-        request = OpenRequest(**wanted | {"announce": False} | request)
+        request = OpenRequest(
+            **wanted | {"announce": False, "type": ChannelType(True, scid_alias=True)} | request
+        )
         terms = FundingTerms(amount_sat=request.funding_sat, max_fee_sat=50_000, min_depth=3)
         self.a.take(
             *opening.open_outgoing(request, self.a.context(self.b), terms, 1_000, self.a.keys, POLICY)

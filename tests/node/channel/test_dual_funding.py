@@ -16,6 +16,7 @@ from node.channel.model import ChannelLifecycle
 from node.channel.static_backup import backup_of
 from node.crypto.hashes import sha256
 from node.wire import bolt1, bolt2
+from node.wire.features import ChannelType
 
 # the accepter's contribution and UTXO: it has no input, signs first, or signs second
 SHAPES = [(0, 0), (200_000, 3_000_000), (200_000, 9_000_000)]
@@ -61,6 +62,14 @@ def test_an_open_gives_each_side_its_contribution(shape):
     # bolt2.open_channel2.confirmed
     assert [each.request.requires_confirmed for each in b.told(fx.Contribute)] == [False] * bool(shape[0])
     assert a.ch.dual.peer_requires_confirmed is bool(shape[0])
+
+
+@pytest.mark.parametrize("kind", [ChannelType(False), ChannelType(True), ChannelType(False, zero_fee=True)])
+def test_every_commitment_format_can_be_dual_funded(kind):
+    pair = opened(type=kind)
+    pair.confirm(attempts(pair.a)[0])
+    pair.check_usable()
+    assert pair.b.ch.type == kind
 
 
 def check_no_signature_is_forgotten(pair):

@@ -114,6 +114,19 @@ async def test_inputs_that_a_peer_holds_back_are_double_spent(chain, start_bench
     assert await chain.client("").txout(tx.txid, tx.funding_index) is None
 
 
+async def test_a_migration_waits_for_what_bitcoinds_wallet_has_signed(chain, start_bench):
+    bench = await start_bench(chain)
+    _, raw = await signed(bench)
+    with pytest.raises(Refused, match="a channel is being funded"):
+        await answer(bench, bench.backend.chain.use_builtin_wallet())
+    await chain.client("").send_raw_transaction(raw)
+    await mine(bench)
+
+    await answer(bench, bench.backend.chain.use_builtin_wallet())
+
+    assert bench.backend.wallets.kind == "builtin"
+
+
 @wallets.ON_BUILTIN
 async def test_one_transaction_is_signed_for_one_channel_only(chain, start_bench):
     bench = await start_bench(chain)
