@@ -80,7 +80,7 @@ class HubStatusPage:
     @property
     def config(self) -> dict[str, Any]:
         """The backend's section."""
-        return {"listen": self._address, "controls": True}
+        return {"listen": self._address, "controls": True, "splices": True}
 
     @property
     def _address(self) -> str:

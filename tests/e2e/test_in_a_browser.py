@@ -18,7 +18,9 @@ CARD = "document.querySelector('[data-id={}]')"
 async def cluster(tmp_path_factory):
     if program() is None:
         missing("chromium is not installed; run `make peers`")
-    made = ManualCluster(tmp_path_factory.mktemp("run"), 2, ["alice", "bob"], lambda *_: None)
+    made = ManualCluster(
+        tmp_path_factory.mktemp("run"), 2, ["alice", "bob"], lambda *_: None, features={"splicing": True}
+    )
     made.serve_page()
     try:
         await made.start()
@@ -62,6 +64,22 @@ async def test_the_cluster_and_its_payments(cluster, page):
     assert await page.value("document.documentElement.scrollWidth <= innerWidth")
     await cluster.api.call("note", text="<b>an upgrade</b>")
     await shows(page, "document.querySelector('#notes span:last-child')?.textContent", "<b>an upgrade</b>")
+
+
+async def test_a_channel_is_spliced_and_its_fee_is_bumped(cluster, page):
+    button = "document.querySelector('#channels button')"
+    await shows(page, f"{button}?.textContent", "Splice")
+    await page.value(f"{button}.click(); document.querySelector('#splice input').value = 50000")
+    await page.value("document.querySelector('#splice [value=out]').click()")
+    await shows(page, f"{button}?.textContent", "Bump fee")
+    ((splice,),) = (each["splices"] for each in await cluster.api.call("channels") if each["splices"])
+    assert splice["amount_sat"] == -50_000 - splice["fee_sat"]
+    note = "document.querySelector('#channels small')"
+    assert (
+        await page.value(f"{note}.textContent") == f"splicing to {splice['capacity_sat']:,} sat, unconfirmed"
+    )
+    await page.value(f"{button}.click(); document.querySelector('#question .do').click()")
+    await shows(page, f"{note}.title !== '{splice['txid']}'", True)
 
 
 async def test_a_frontend_that_is_killed_shows_until_it_is_back(cluster, page):

@@ -34,8 +34,7 @@ class Cluster(SpliceTown):
             if self.bob.runtime is not None:
                 await self.bob.stop()
             self.bob.program = program
-            self.bob.settings = self.alice.settings.copy() if program is TODAY else {}
-            self.bob.settings.pop("wallet", None)
+            self.bob.settings = {"features": {"splicing": True}} if program is TODAY else {}
             await self.bob.start_backend()
         await elapse(SETTLE_S)
 

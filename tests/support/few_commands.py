@@ -21,6 +21,9 @@ class FewCommands(Commands):
     ):
         return {"to": node_id, "amount_msat": amount_msat, "timeout_s": timeout_s}
 
+    async def splice(self, **arguments):
+        return arguments
+
     async def disconnect(self, *, node_id: str):
         raise Refused("this peer is not connected")
 

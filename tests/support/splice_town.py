@@ -1,4 +1,4 @@
-"""Alice, Bob and Carol in a line, with splicing, in world mode. Alice has the built-in wallet."""
+"""Alice, Bob and Carol in a line, in world mode. Alice has the built-in wallet."""
 
 from contextlib import contextmanager
 

@@ -27,7 +27,7 @@ from lnsim.process.ports import LOOPBACK
 MAX_ANSWER_BYTES = 1 << 24  # a graph in one JSON text
 TYPES = {"static_remotekey": [12], "anchors": [12, 22]}  # as feature bits
 STATUS = {"complete": "settled", "failed": "failed"}
-NORMAL = "CHANNELD_NORMAL"
+OPEN = ("CHANNELD_NORMAL", "CHANNELD_AWAITING_SPLICE")
 
 
 class CoreLightningDriver(NodeDriver):
@@ -207,8 +207,8 @@ def _channel(found: Json) -> PeerChannel:
         capacity_sat=total_msat // 1_000,
         local_msat=local_msat,
         remote_msat=total_msat - local_msat - pending_msat,
-        usable=found["state"] == NORMAL and found["peer_connected"],
-        is_open=found["state"] == NORMAL,
+        usable=found["state"] in OPEN and found["peer_connected"],
+        is_open=found["state"] in OPEN,
         state=found["state"],
         channel_type=types.get(tuple(found.get("channel_type", {}).get("bits", ())), "unknown"),
         announced=not found.get("private", False),

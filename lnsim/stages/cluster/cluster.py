@@ -37,12 +37,13 @@ class ManualCluster(NodeUnderTest):
         channels: Mapping[str, Any] | None = None,
         *,
         tls: bool = False,
+        features: Mapping[str, Any] | None = None,
     ) -> None:
-        """`channels` is that section of every node's configuration; `tls`: the link is TLS over TCP."""
+        """`channels` and `features` are those sections of every node's configuration; `tls`: the link is TLS over TCP."""
         super().__init__(directory, frontends, report)
         if tls:
             self.use_tls()
-        self._channels = dict(channels or {})
+        self._sections = {"channels": dict(channels or {}), "features": dict(features or {})}
         self.peers = [DedicatedPeer(name) for name in peers]
 
     async def start(self) -> None:
@@ -56,11 +57,11 @@ class ManualCluster(NodeUnderTest):
     async def _start_hub(self) -> None:
         await self.start_chain(dict.fromkeys((HUB, *(peer.name for peer in self.peers)), InitialUtxos()))
         await all_of(
-            self.start_backend({"channels": self._channels}),
+            self.start_backend(self._sections),
             *(self.start_frontend(name, {}) for name in self.frontends),
         )
 
     async def _begin(self, peer: DedicatedPeer) -> None:
         config = peer_config(self.directory, peer.name, self.endpoint, FLUSH_INTERVAL_S)
-        config["backend"]["channels"] = self._channels
+        config["backend"] |= self._sections
         await peer.begin(config)

@@ -44,7 +44,7 @@ class _PageCommands(Commands):
                     f"{field}: the dashboard cannot set it; use `lnnode splice`",
                     error_code=ErrorCode.FORBIDDEN,
                 )
-        return await self._commands.call(name, **arguments)
+        return await getattr(self._commands, name)(**arguments)
 
 
 class WebPage:

@@ -73,10 +73,12 @@ def broadcast_action(name: bytes, spends: frozenset[Outpoint], ch: Channel | Non
 
 
 def _is_replaced(made: Funding, known: Iterable[Funding]) -> bool:
-    """Whether a rival has confirmed, or is complete and pays more."""
+    """Whether a rival has confirmed, or pays more and still can."""
 
     def feerate(funding: Funding) -> int:
-        return funding.splice.shared.parameters.feerate_per_kw if funding.splice and funding.splice.tx else 0
+        splice = funding.splice
+        can_confirm = splice is not None and splice.tx and not splice.is_double_spent
+        return splice.shared.parameters.feerate_per_kw if splice and can_confirm else 0
 
     return any(
         each.index == made.index and (each.info.height or feerate(each) > feerate(made)) for each in known

@@ -153,7 +153,11 @@ class BumpBuilder:
         """The current feerate, without a new bump."""
         alone = job.request.feerate_per_kw if isinstance(job.request, CommitmentFeeRequest) else 0
         if (bid := job.bid) is None:
-            return max(alone, job.rival_child.feerate_per_kw) if job.rival_child else alone
+            if job.rival_child is None:
+                return alone
+            # the commitment's own fee is of no use while a conflict keeps it out of the mempool
+            is_kept_out = isinstance(job.request, CommitmentFeeRequest) and not job.request.is_in_mempool
+            return max(0 if is_kept_out else alone, job.rival_child.feerate_per_kw)
         return max(alone, bid.feerate_per_kw, self._lifted_per_kw.get(bid.txid, 0))
 
     def _is_due(self, job: BumpJob, known: int, wanted: int) -> bool:
@@ -432,7 +436,9 @@ class BumpBuilder:
             replaced_per_kw=replaced_per_kw,
             parent_weight=job.parent_weight,
             own_sat=parent.anchor_sat if parent else 0,
-            is_package=job.is_truc and parent is not None and not parent.is_in_mempool,
+            is_package=parent is not None
+            and not parent.is_in_mempool
+            and bool(job.is_truc or job.rival_child),
             max_weight=truc_weight if job.is_truc else MAX_STANDARD_WEIGHT,
             needs_change=job.is_release or not job.htlcs,
             max_per_kw=max(feerate_per_kw, ceiling_per_kw(job.htlcs, estimates)) if job.htlcs else None,

@@ -72,6 +72,7 @@ class CommitmentFeeRequest(FeeRequest, frozen=True, kw_only=True):
     """An unconfirmed commitment with an anchor that we can spend.
 
     At a shared anchor, `pending` is the commitment's one child, or else what spends the funding in its place.
+    At a keyed one, it is our child, or else a splice of the funding.
     """
 
     weight: int

@@ -11,7 +11,7 @@ from node.link.messages import (
     SessionEnded,
     SessionReady,
 )
-from node.wire import bolt1
+from node.wire import bolt1, bolt2
 from node.wire.codec import decode, encode, message_type
 
 
@@ -54,6 +54,20 @@ async def test_messages_reach_the_backend_as_the_very_bytes_numbered_from_one(si
     client.send(*raws)
     frames = await site.backend.messages(ready.session, 3)
     assert [(frame.sequence, frame.raw) for frame in frames] == [(1, raws[0]), (2, raws[1]), (3, raws[2])]
+
+
+async def test_nothing_comes_between_the_messages_of_a_batch(site: Site):
+    await site.open()
+    client, ready = await site.peer("ann")
+    before = error(b"before")
+    batch = [encode(bolt2.StartBatch(bytes(32), 2, 132)), b"\x00\x84 one", b"\x00\x84 two"]
+    site.backend.message(ready.session, before, *batch[:2])
+    await client.gets(before)
+    client.send(encode(bolt1.Ping(1, b"")))
+    (pong,) = await client.of_type(bolt1.Pong.number)
+    site.backend.message(ready.session, batch[2])
+    await client.gets(batch[2])
+    assert client.messages[-4:] == [pong, *batch]
 
 
 async def test_messages_of_the_backend_reach_the_peer_in_order(site: Site):

@@ -94,6 +94,7 @@ class PlannerInputBuilder:
             spenders = dict(zip(anchors, found, strict=True))
             shared = SharedAnchorLookup(self._client, self._sweeps, self._coins, self._mempool)
             self._shared = await shared.states(demand.stuck, spenders)
+            self._shared |= await shared.splices(demand.stuck)
             spenders |= {anchor: state.our_child for anchor, state in self._shared.items()}
         except Refused:
             spenders = {each: bid.txid if (bid := self._sweeps.get(each)) else None for each in anchors}

@@ -53,6 +53,19 @@ class SharedAnchorLookup:
                 self._sweeps.obstacles.setdefault(anchor, CARRIED)
         return found
 
+    async def splices(
+        self, commitments: Sequence[UnconfirmedCommitment]
+    ) -> dict[Outpoint, SharedAnchorState]:
+        """By keyed anchor: the splice that keeps its commitment out of the mempool. Raises Refused."""
+        spliced = [each for each in commitments if not each.is_truc and each.record.channel.splicing.inactive]
+        fundings = [parse(each.tx).inputs[0].outpoint for each in spliced]
+        spenders = await self._client.mempool_spenders(fundings) if spliced else []
+        return {
+            each.anchor.outpoint: await self._conflict(name)
+            for each, name in zip(spliced, spenders, strict=True)
+            if each.anchor and name and any(name == txid for txid, _ in each.record.channel.funding_outpoints)
+        }
+
     async def _state(
         self, anchor: Outpoint, commitment: UnconfirmedCommitment, close: bytes | None, child: bytes | None
     ) -> SharedAnchorState:

@@ -42,6 +42,25 @@ async def test_what_the_page_may_ask(page):
     assert opened == (READS | CONTROLS if page.controls else READS)
 
 
+async def test_the_page_splices_only_to_the_wallet_and_at_the_usual_feerate():
+    server = HttpServer(WebPage(FewCommands(), WebConfig(splices=True)).application, "127.0.0.1:0")
+    await server.start()
+    async with aiohttp.ClientSession(headers=OURS) as http:
+
+        async def splice(**arguments):
+            url = f"http://{server.address}/call/splice"
+            async with http.post(url, json={"channel_id": "00", **arguments}) as answer:
+                return await answer.json()
+
+        for given, sat in ((-50_000, -50_000), ("-50k", -50_000), ("+0.01btc", 1_000_000)):
+            assert (await splice(amount_sat=given))["amount_sat"] == sat
+        for bad in (-(10**18), "--5", "5-"):
+            assert (await splice(amount_sat=bad))["code"] == "invalid_argument"
+        for more in ({"address": "bc1q"}, {"feerate_per_kw": 100_000}, {"max_fee_sat": 10**6}):
+            assert (await splice(amount_sat=-50_000, **more))["code"] == "forbidden"
+    await server.stop()
+
+
 async def test_another_site_can_not_have_a_browser_ask(page):
     assert await page("POST", "call/getinfo") == (403, "asked by another page")
 

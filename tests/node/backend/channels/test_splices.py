@@ -8,10 +8,12 @@ from in_process_cli import lnnode, total, wallet_sat
 from splice_town import ANNOUNCE_BLOCKS, CAPACITY_SAT, LOCK_BLOCKS, PUSH_SAT, in_a_splice_town
 from town import elapse
 
+from lndapi.handlers import channel_events
+from lndapi.handlers.channel_events import Update
 from node.backend.api.formats import format_scid
 from node.backend.chain.splicer import QUIESCENCE_S
 from node.backend.recovery.static_backups import FILE
-from node.channel.deadlines import DOUBT_BLOCKS
+from node.channel.deadlines import CLOSE_FOR_OFFERED_BLOCKS, DOUBT_BLOCKS
 from node.errors import ErrorCode, Refused
 from node.operations.splicing import splice
 from node.payment.lsps.rpc import Json
@@ -60,7 +62,15 @@ def test_a_splice_in_is_bumped_locked_announced_and_accounted_for():
         assert {old, after["short_channel_id"]} & routable(carol) == {after["short_channel_id"]}
         await town.pay(alice, bob, 1_100_000_000)  # more than the old capacity
         await town.pay(carol, alice)
-        assert await alice.ask("channeldetails", funding_outpoint=after["funding_outpoint"])
+        for outpoint in (before["funding_outpoint"], after["funding_outpoint"]):
+            assert await alice.ask("channeldetails", funding_outpoint=outpoint) == [await town.channel()]
+        told = list(channel_events._changes(channel_events._seen(before), after))
+        assert [each.type for each in told] == [
+            Update.INACTIVE_CHANNEL,
+            Update.OPEN_CHANNEL,
+            Update.ACTIVE_CHANNEL,
+        ]
+        assert told[1].open_channel.channel_point == after["funding_outpoint"]
         await town.blocks(101)  # the channel forgets its first funding
         assert total(await town.reconciled(alice), "fee_sat", "splice") == second["fee_sat"]
         await town.reconciled(bob)
@@ -214,6 +224,33 @@ def test_a_force_close_follows_the_funding_that_confirms(winner):
         for node in (alice, bob):
             await town.reconciled(node)
             assert await node.ask("alarms") == []
+
+    in_a_splice_town(story)
+
+
+def test_a_large_splice_that_is_stuck_in_a_fee_spike_is_outbid_for_an_htlc():
+    async def story(town):
+        alice, bob = town.alice, town.bob
+        amounts = {(await alice.ask("newaddress"))["address"]: 0.0002 for _ in range(60)}
+        deposit = town.rpc("sendmany", "", amounts)
+        await town.blocks(1)
+        outputs = town.rpc("getrawtransaction", deposit, True)["vout"]
+        coins = [f"{deposit}:{each['n']}" for each in outputs if each["scriptPubKey"]["address"] in amounts]
+        stuck = await town.splice(alice, 1_000_000, coins=coins, feerate_per_kw=2_500)
+        town.rpc("setblockmintxfee", 0.0002)
+        town.rpc("setfeeestimate", 1, 0.00025)
+        held = await alice.ask("invoice", amount_msat=350_000_000, hold=True)
+        town.carol.begin("pay", bolt11=held["bolt11"])
+        await elapse(1)
+        alice.kill()
+        (htlc,) = (each for each in (await bob.ask("htlcs"))["htlcs"] if each["direction"] == "offered")
+        await town.blocks(htlc["blocks_left"] + CLOSE_FOR_OFFERED_BLOCKS)
+        assert (await town.channel(bob))["phase"] == "force_closed"
+        assert stuck["txid"] not in town.rpc("getrawmempool")
+        for _ in range(3):
+            await town.blocks(1)
+        (close,) = (await bob.ask("closes"))["closes"]
+        assert "htlc_delayed" in [each["what"] for each in close["claims"]]
 
     in_a_splice_town(story)
 
