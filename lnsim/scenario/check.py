@@ -55,7 +55,7 @@ MAX_WALLET_SAT = 2_000_000_000
 MAX_COMPLAINTS = 10  # per file: fixing these may fix others
 MAX_SKIPPED_DAYS = 730  # a world begins in 2023, and the chain takes no block from the real future
 MODES = ("cluster", "world")
-CHANNEL_TYPES = ("anchors", "static_remotekey")
+CHANNEL_TYPES = ("anchors", "static_remotekey", "zero_fee_commitments")
 AMOUNTS = ("log", "uniform", "lognormal")
 ARRIVALS = ("poisson", "fixed", "interval")
 PAIRS = ("uniform", "capacity")
@@ -194,7 +194,11 @@ def _balances(scenario: Scenario) -> Complaints:
         if spec.type == "anchors":
             cost_sat = opener_cost_sat(ANCHORS, min(estimate_per_kw, ANCHOR_FEERATE_PER_KW), 0)
         else:
-            cost_sat = opener_cost_sat(STATIC_REMOTEKEY, estimate_per_kw, 0)
+            cost_sat = (
+                opener_cost_sat(STATIC_REMOTEKEY, estimate_per_kw, 0)
+                if spec.type == "static_remotekey"
+                else 0
+            )
         if (kept_sat := spec.capacity_sat * (1 - spec.balance)) < cost_sat:
             short = f"{spec.balance:g} leaves the opener {kept_sat:,.0f} sat, and the commitment fee is {cost_sat:,} sat"
             yield f"{path}.balance", f"{short}; lower balance or raise capacity_sat"

@@ -84,7 +84,7 @@ class ChannelsSpec(ScenarioSection, frozen=True, kw_only=True):
     each: Annotated[int, Meta(ge=0, le=20)] = 1  # 0: none before a `channel_churn` opens some
     capacity_sat: Annotated[int, Meta(ge=20_000, le=MAX_CAPACITY_SAT)] = 1_000_000
     balance: Share = 0.5  # of the capacity that the node under test has at the start
-    type: str = "anchors"  # or static_remotekey
+    type: str = "anchors"  # or static_remotekey, or zero_fee_commitments
     announce: bool = True
 
 

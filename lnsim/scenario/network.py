@@ -12,6 +12,7 @@ from lnsim.scenario.model import MORTAL, BetweenSpec, ChannelsSpec, PeersSpec, S
 from lnsim.scenario.workloads import HUB, DualOpen, EdgeCases, Splice, WalletFault, Wallets
 
 SHAPES = ("layers", "spread", "chain", "ring", "mesh", "public")
+ZERO_FEE = "zero_fee_commitments"  # a channel type, and its setting
 PUBLIC_SEED = 1  # the same graph for the same number of nodes
 SPARE_COINS = 4  # of a wallet, beyond one for each channel that it funds
 LEAST_COIN_SAT = 10_000_000
@@ -117,11 +118,14 @@ def peer_settings(scenario: Scenario, name: str, hub_id: str) -> dict[str, dict[
 
 
 def feature_settings(scenario: Scenario) -> dict[str, dict[str, Any]]:
-    """The section `features` of every simulated node: the hub's, and what the workloads need."""
+    """The section `features` of every simulated node: the hub's, and what the channels and workloads need."""
     kinds = {"splicing": Splice, "dual_funding": DualOpen}
     needed = {
         name: True for name, kind in kinds.items() if any(isinstance(w, kind) for w in scenario.workloads)
     }
+    specs = (*(each.channels for each in scenario.topology.peers.values()), *scenario.topology.channels)
+    if any(each is not None and each.type == ZERO_FEE for each in specs):
+        needed[ZERO_FEE] = True
     return {"features": needed | scenario.topology.cluster.backend.get("features", {})}
 
 

@@ -30,7 +30,7 @@ from lnsim.scenario.model import (
     Scenario,
     Topology,
 )
-from lnsim.scenario.network import at_hub_alone, killable_peers, wallet_kind
+from lnsim.scenario.network import ZERO_FEE, at_hub_alone, killable_peers, wallet_kind
 from node.channel.deadlines import MIN_DELTA_BLOCKS
 from node.runtime.config.model import BackendConfig
 
@@ -72,6 +72,7 @@ EMERGENCY_SHARE = 0.4  # of seeds that are drawn by `lnsim.commands.explore.emer
 # splices under faults, and closes amid splices.
 CALM_DIGIT, FAULTY_DIGIT, MARKET_DIGIT = 0, 7, 8
 FUNDING_DIGITS = {2: fundings.resizing, 5: fundings.closing}
+ZERO_FEE_EVERY, ZERO_FEE_TEN = 5, 2  # one such ten in five has zero-fee channels: 20 to 29, 70 to 79, ...
 MARKET_SHARE = 0.25  # of the other seeds: they are drawn by `lnsim.commands.explore.markets` too
 DEPOSIT_SHARE = 0.5  # of seeds that restore an older database
 MARKET_ALONE_SHARE = 0.5  # of these: no process fails, so that each command comes about
@@ -117,9 +118,22 @@ def scenario_of(seed: int) -> Scenario:
         claim="Whatever breaks, no msat is lost.",
         modes=("world",),
         duration_s=duration_s,
-        topology=_asymmetric(seed, topology),
+        topology=_asymmetric(seed, _with_zero_fee(topology) if is_zero_fee(seed) else topology),
         workloads=(*workloads, *_forgotten_deposit(seed, workloads)),
     )
+
+
+def is_zero_fee(seed: int) -> bool:
+    return seed // 10 % ZERO_FEE_EVERY == ZERO_FEE_TEN
+
+
+def _with_zero_fee(topology: Topology) -> Topology:
+    """The channels of the payers have zero-fee commitments in place of anchors. Other groups share the wallet with them."""
+    spec = topology.peers["payers"]
+    if spec.channels is None or spec.channels.type != "anchors":
+        return topology
+    spec = msgspec.structs.replace(spec, channels=msgspec.structs.replace(spec.channels, type=ZERO_FEE))
+    return msgspec.structs.replace(topology, peers=topology.peers | {"payers": spec})
 
 
 def _forgotten_deposit(seed: int, workloads: Sequence[wl.Workload]) -> Iterator[wl.Workload]:

@@ -5,11 +5,25 @@ from typing import Any
 from msgspec import Struct
 
 from node.backend.backend import Backend
-from node.bitcoin.transaction import txid
+from node.backend.chain.bitcoind.chain_client import UnspentOutput
+from node.bitcoin.scripts import PAY_TO_ANCHOR
+from node.bitcoin.transaction import (
+    REPLACEABLE_SEQUENCE,
+    TRUC_VERSION,
+    Transaction,
+    TxIn,
+    TxOut,
+    parse,
+    txid,
+    weight,
+)
 from node.channel.commitments import published
 from node.channel.fundings import on_candidates
 from node.channel.model import SAT, Channel, LocalCommit
+from node.channel.onchain.claim_fees import fee_sat
+from node.channel.onchain.fee_inputs import RELEASE_SEQUENCE
 from node.errors import Refused
+from node.wallet.planner.model import CHILD_WEIGHT
 from node.wire.ids import ChannelId
 
 # The node signs our commitment N only once it has our revocation of N-2. That of N-1 may still be in flight,
@@ -62,8 +76,27 @@ class BreachingPeer:
             raise Refused("no revoked commitment is worth more than the newest")
         _, channel = max(gains, key=lambda each: each[0])
         kept = self._best[_key(channel)]
-        await self._backend.client.send_raw_transaction(kept.tx)
+        if channel.type.zero_fee:
+            await self._backend.client.submit_package([kept.tx, await self._child(kept.tx)])
+        else:
+            await self._backend.client.send_raw_transaction(kept.tx)
         return _described(channel, kept)
+
+    async def _child(self, commitment: bytes) -> bytes:
+        """A CPFP child of a zero-fee commitment, at the estimate. Raises Refused."""
+        wallet = self._backend.wallets.current
+        coins = [each for each in await wallet.wallet_coins() if each.output.confirmations]
+        if not coins:
+            raise Refused("no confirmed UTXO pays for the commitment")
+        coin = max(coins, key=lambda each: each.output.sat)
+        index, anchor = next(
+            each for each in enumerate(parse(commitment).outputs) if each[1].script == PAY_TO_ANCHOR
+        )
+        paid_sat = fee_sat(self._backend.chain.feerate_per_kw, weight(commitment) + CHILD_WEIGHT)
+        inputs = TxIn(*coin.outpoint, REPLACEABLE_SEQUENCE), TxIn(txid(commitment), index, RELEASE_SEQUENCE)
+        change = TxOut(coin.output.sat - paid_sat, await wallet.new_script())
+        previous = {inputs[1].outpoint: UnspentOutput(anchor.sat, anchor.script, 0)}
+        return await wallet.sign(Transaction(TRUC_VERSION, inputs, (change,), 0).serialize(), previous)
 
     def revoked(self, *, channel_id: str, funding_txid: str) -> dict[str, Any]:
         """The saved and revoked commitment with most outputs on this funding, or on the current one, for a block.

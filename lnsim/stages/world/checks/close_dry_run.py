@@ -13,7 +13,7 @@ from lnsim.run.checks import deadlines
 from node.backend.backend import Backend
 from node.backend.channels.channels import ChannelRecord
 from node.backend.store.tables import REVOCATION_LOG_OF_NUMBER
-from node.bitcoin.scripts import anchor, p2wsh
+from node.bitcoin.scripts import PAY_TO_ANCHOR, anchor, p2wsh
 from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse
 from node.channel import effects as fx
 from node.channel import events as ev
@@ -144,7 +144,10 @@ def _ended(end: _ChannelCopy, tx: bytes) -> Channel:
 
 def _ownerless(channel: Channel, tx: bytes, taken: Iterable[ClaimableOutput]) -> Iterator[str]:
     """Every output except the anchors must be claimed by one side."""
-    anchors = {p2wsh(anchor(party.funding_pubkey)) for party in (channel.local, channel.remote)}
+    anchors = {
+        PAY_TO_ANCHOR,
+        *(p2wsh(anchor(party.funding_pubkey)) for party in (channel.local, channel.remote)),
+    }
     owned = {claim.output_index for claim in taken}
     for index, output in enumerate(parse(tx).outputs):
         if output.script not in anchors and index not in owned:
@@ -235,9 +238,8 @@ def _too_late(end: _ChannelCopy) -> Iterator[str]:
     channel = end.record.channel
     if channel.is_broadcast_unsafe:
         return
-    worth_msat = 2 * views.cost_msat(
-        channel, views.next_feerate(channel, local=True), channel.local_view.untrimmed_count
-    )
+    rate = CALM_PER_KW if channel.type.zero_fee else views.next_feerate(channel, local=True)
+    worth_msat = 2 * views.cost_msat(channel, rate, channel.local_view.untrimmed_count)
     worth_msat += views.dust(channel, local=True).received_msat
     for is_offered, htlcs in ((True, channel.offered), (False, channel.received)):
         undecided = (
