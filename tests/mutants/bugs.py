@@ -385,8 +385,8 @@ BUGS = (
     Bug(
         "what the backend sends is acknowledged only after a peer has been slow",
         "frontend/uplink.py",
-        "                connection.send([raw])\n                self._take_over(connection)\n",
-        "                connection.send([raw])\n",
+        "                connection.relay(raw)\n                self._take_over(connection)\n",
+        "                connection.relay(raw)\n",
     ),
     Bug(
         "a stranger that leaves keeps its place on the way to the backend",
