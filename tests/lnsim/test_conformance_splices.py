@@ -95,7 +95,6 @@ def test_honest_splices_break_no_rule(pair):
         (bolt2.ChannelReestablish, 2, {"my_current_funding_locked": None}, "its last splice_locked"),
         (bolt2.TxInitRbf, 0, {"feerate": 1_040}, "below 1041"),
         (bolt2.StartBatch, 0, {"batch_size": 2}, "not one for each of 3 fundings"),
-        (bolt2.StartBatch, 0, {"batch_size": 4}, "within a batch"),
         (bolt2.StartBatch, 0, None, "commitment_signed"),
         (bolt2.SpliceLocked, 0, {"splice_txid": bytes(32)}, "not a pending splice"),
         (bolt2.CommitmentSigned, 2, {"htlc_signatures": ()}, "0 HTLC signatures"),
@@ -111,8 +110,11 @@ def test_an_altered_or_missing_message_is_a_violation(pair, kind, nth, change, w
     assert words in complaint
 
 
-def test_an_update_after_stfu_is_a_violation(pair):
-    place = next(number for number, (_, message) in enumerate(pair.seen) if type(message) is bolt2.Stfu)
+@pytest.mark.parametrize(
+    ("kind", "words"), [(bolt2.Stfu, "after stfu"), (bolt2.StartBatch, "within a batch")]
+)
+def test_an_update_at_the_wrong_moment_is_a_violation(pair, kind, words):
+    place = next(number for number, (_, message) in enumerate(pair.seen) if type(message) is kind)
     update = bolt2.UpdateFee(pair.alice.channel.channel_id, 300)
     (complaint,) = complaints(pair, [*pair.seen[: place + 1], ("alice", update)])
-    assert "an update after stfu" in complaint
+    assert words in complaint

@@ -146,11 +146,11 @@ class SpliceRunner(FundingRunner[wl.Splice]):
                 saving.cancel()
 
     async def _pay(self, change: FundingChange, payer: str) -> None:
+        """A second try follows a disconnection, which drops an HTLC that is not signed yet."""
+        pay = partial(afterwards.pay, self._ledger, payer, change.other(payer), change.channel_id)
         try:
-            self._count(
-                "payments",
-                not await afterwards.pay(self._ledger, payer, change.other(payer), change.channel_id),
-            )
+            if not await pay() or (await self._at_rest(change) and not await pay()):
+                self._count("payments")
         except CallFailed:  # its HTLC waits for blocks, in a channel that was closed
             self._ledger.unknown(payer)
 
