@@ -162,10 +162,10 @@ def for_close(ch: Channel) -> Channel:
     confirmed = [each for each in usable if each.info.height]
     best = confirmed[-1] if confirmed else usable[0] if usable else current(ch)
     if ch.spent is not None and (spent := spent_by(ch, ch.spent.tx)) is not None:
-        if not ch.spent.height and not spent.info.height and confirmed:
-            ch = replace(ch, spent=None)  # CPFP would not get it mined, behind a splice that pays little
-        elif ch.spent.height or spent in usable:
+        if ch.spent.height or (spent in usable and (spent.info.height or not confirmed)):
             best = spent
+        elif not spent.info.height and confirmed:
+            ch = replace(ch, spent=None)  # CPFP would not get it mined, behind a splice that pays little
     is_settled = best.outpoint == current(ch).outpoint and not ch.splicing.candidates
     return ch if is_settled else switched(ch, best)
 
