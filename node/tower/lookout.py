@@ -1,12 +1,17 @@
 """Follows the chain for the tower: finds breaches in each block, also after downtime and reorgs."""
 
 import asyncio
-import sys
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
-from node.backend.chain.bitcoind.chain_client import ChainClient, ChainState, ChainUnavailable
+from node.backend.chain.bitcoind.chain_client import (
+    BitcoindRpcError,
+    ChainClient,
+    ChainState,
+    ChainUnavailable,
+)
 from node.bitcoin import justice
 from node.bitcoin.block import ChainTransaction, parse_transaction
 from node.errors import MalformedMessage, Refused
@@ -14,10 +19,10 @@ from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.tower.penalties import PenaltyBroadcaster
 from node.tower.sessions import LANE
-from node.tower.store import KEPT_BLOCKS, Penalty, TowerStore
+from node.tower.store import KEPT_BLOCKS, HintMatch, Penalty, TowerStore
 
-STATES_AT_ONCE = 1_000
-MAX_PUBLIC_STATES = 100_000  # tried in one block, so that false ones delay the next by seconds at most
+STATES_AT_ONCE = 200
+PUBLIC_SLICE_S = 0.5  # of work on public states, before new blocks are looked for again
 PRUNED_WARNING_BLOCKS = 2_016  # no to_self_delay of ours is longer
 
 log = logs.get("tower")
@@ -30,14 +35,18 @@ class Lookout:
         client: ChainClient,
         store: TowerStore,
         chain_hash: bytes,
-        has_states: Callable[[], bool],
+        states: Counter[bool],
     ) -> None:
+        """`states`: how many the tower has, by whether they are public."""
         self._runtime = runtime
         self._client = client
         self._store = store
         self._chain_hash = chain_hash
-        self._has_states = has_states
+        self._states = states
         self._blocks = store.blocks()
+        # Matches whose public states are still to be tried, each with the id of the last one that was.
+        self.public: dict[HintMatch, int] = dict.fromkeys(store.matches(), 0)
+        self._unstored: list[HintMatch] = []
         self.penalties = PenaltyBroadcaster(runtime, client, store)
         self.failure = "it has not reached bitcoind yet"
         self.store_failure = ""
@@ -57,12 +66,13 @@ class Lookout:
     async def run(self, interval_s: float) -> None:
         while True:
             await self.look()
-            await asyncio.sleep(interval_s)
+            await asyncio.sleep(0 if self.public and not self.failure else interval_s)
 
     async def look(self) -> None:
         """Check the new blocks, and broadcast what is due."""
         try:
             await self._catch_up()
+            await self._try_public()
             failure = ""
         except Refused as error:
             failure = str(error)
@@ -80,7 +90,7 @@ class Lookout:
         if self.failure and await self._client.block_hashes([0]) != [self._chain_hash]:
             raise Refused("bitcoind is on another network; correct `network` or `bitcoind.url`")
         self.tip_time_s, tip = state.time_s, state.tip
-        if not self._has_states() and (state.downloading or not self._blocks):
+        if not self._states.total() and (state.downloading or not self._blocks):
             await self._checked(tip.height, tip.hash)
         elif not self._blocks:  # states came before bitcoind first answered
             await self._scan(max(1, tip.height - KEPT_BLOCKS, state.pruned_below or 0), state)
@@ -121,41 +131,63 @@ class Lookout:
         by_hint = {justice.hint_of(txid): txid for txid in txids}
         known = await self._runtime.run_blocking(LANE, partial(self._store.known_hints, list(by_hint)))
         self.penalties.note_confirmed(txids)
-        # Our own clients go first: anybody who knows a txid can bury it under false public states.
-        for is_public in (False, True) if known else ():
-            most = -(-MAX_PUBLIC_STATES // len(known)) if is_public else sys.maxsize
-            for hint in (each for each in by_hint if each in known):
-                await self._punish(height, block_hash, by_hint[hint], most, is_public=is_public)
+        matches = [HintMatch(txid, height, block_hash) for hint, txid in by_hint.items() if hint in known]
+        for match in matches:
+            after: int | None = 0
+            while after is not None:
+                after = await self._try(match, after, is_public=False)
+        if matches:
             await self.penalties.broadcast(self.height)
+        if matches and self._states[True]:
+            self.public |= dict.fromkeys(matches, 0)
+            self._unstored += matches
 
-    async def _punish(
-        self, height: int, block_hash: bytes, txid: bytes, most: int, *, is_public: bool
-    ) -> None:
-        """Try this many states of the transaction, those of the oldest sessions first."""
-        breach, after = None, 0
-        read = partial(self._store.states, justice.hint_of(txid), is_public=is_public)
-        while states := await self._runtime.run_blocking(
-            LANE, partial(read, after, min(most, STATES_AT_ONCE))
-        ):
-            most -= len(states)
-            breach, after = breach or await self._transaction(txid, block_hash), states[-1].id
-            for state in states:
-                try:
-                    kit = justice.decrypt(state.sealed, txid)
-                    made = justice.justice(
-                        kit, breach, justice.BlobType(state.blob_type), state.feerate_per_kw
-                    )
-                except MalformedMessage as error:
-                    log.warning("tower_kit_invalid", breach=txid[::-1], error=str(error))
-                else:
-                    terms = made.to_local_index, made.tx, made.sat, made.fee_sat, is_public, height
-                    self.penalties.add(Penalty(txid, *terms))
+    async def _try_public(self) -> None:
+        """In turns, and after our own: anybody who knows a txid can bury its state under false ones."""
+        end_s, tried = self._runtime.monotonic() + PUBLIC_SLICE_S, []
+        while self.public and self._runtime.monotonic() < end_s:
+            match = next(iter(self.public))
+            after = await self._try(match, self.public[match], is_public=True)
+            del self.public[match]
+            if after is None:
+                tried.append(match.txid)
+            else:
+                self.public[match] = after
+        if tried:
+            with suppress(Refused):  # they are only tried again after a restart
+                await self.penalties.store()
+                await self._runtime.run_blocking(LANE, partial(self._store.tried, tried))
 
-    async def _transaction(self, txid: bytes, block_hash: bytes) -> ChainTransaction:
-        raw = await self._client.raw_transaction(txid, block_hash)
-        if raw is None:
-            raise ChainUnavailable(f"bitcoind does not serve transaction {txid[::-1].hex()}")
-        return parse_transaction(raw)
+    async def _try(self, match: HintMatch, after: int, *, is_public: bool) -> int | None:
+        """Try the next states of a match. Returns the id of the last, or None if there are no more."""
+        txid, breach, errors = match.txid, None, []
+        read = partial(self._store.states, justice.hint_of(txid), after, STATES_AT_ONCE, is_public=is_public)
+        states = await self._runtime.run_blocking(LANE, read)
+        for state in states:
+            try:
+                kit = justice.decrypt(state.sealed, txid)
+                breach = breach or await self._transaction(match)
+                made = justice.justice(kit, breach, justice.BlobType(state.blob_type), state.feerate_per_kw)
+            except MalformedMessage as error:
+                errors.append(str(error))
+            else:
+                terms = made.to_local_index, made.tx, made.sat, made.fee_sat, is_public, match.height
+                self.penalties.add(Penalty(txid, *terms))
+        if errors and not after:
+            log.warning("tower_kit_invalid", breach=txid[::-1], error=errors[0])
+        return states[-1].id if len(states) == STATES_AT_ONCE else None
+
+    async def _transaction(self, match: HintMatch) -> ChainTransaction:
+        """Raises Refused, or MalformedMessage if asking again would not help."""
+        try:
+            raw = await self._client.raw_transaction(match.txid, match.block_hash)
+        except BitcoindRpcError:
+            raw = None
+        if raw is not None:
+            return parse_transaction(raw)
+        if match.height < ((await self._client.state()).pruned_below or 0):
+            raise MalformedMessage("bitcoind has pruned its block")
+        raise ChainUnavailable(f"bitcoind does not serve transaction {match.txid[::-1].hex()}")
 
     async def _checked(self, height: int, block_hash: bytes) -> None:
         """With a full disk the tower goes on in memory, and checks these blocks again after a restart."""
@@ -166,7 +198,10 @@ class Lookout:
         self.penalties.is_due = True
         try:
             await self.penalties.store()  # first, or a restart would neither have them nor look for them
-            await self._runtime.run_blocking(LANE, partial(self._store.checked, height, block_hash))
+            await self._runtime.run_blocking(
+                LANE, partial(self._store.checked, height, block_hash, self._unstored)
+            )
+            self._unstored = []
             self.store_failure = ""
         except Refused as error:
             self.store_failure = str(error)

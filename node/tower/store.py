@@ -30,6 +30,7 @@ CREATE TABLE penalties (
     spent_height INTEGER NOT NULL, PRIMARY KEY (breach, output_index)
 )
 """
+MATCHES = "CREATE TABLE IF NOT EXISTS matches (txid BLOB PRIMARY KEY, height INTEGER NOT NULL, block_hash BLOB NOT NULL)"
 
 
 class TowerSession(NamedTuple):
@@ -49,6 +50,14 @@ class StoredState(NamedTuple):
     is_public: int
     blob_type: int
     feerate_per_kw: int
+
+
+class HintMatch(NamedTuple):
+    """A confirmed transaction whose hint the tower has states for."""
+
+    txid: bytes
+    height: int
+    block_hash: bytes
 
 
 class Penalty(NamedTuple):
@@ -91,6 +100,7 @@ class TowerStore:
                     db.execute(statement)
                 db.execute("INSERT INTO chain VALUES (?)", (network,))
                 db.execute(f"PRAGMA user_version={VERSION}")
+            db.execute(MATCHES)
             (known,) = db.execute("SELECT network FROM chain").fetchone()
             if known != network:
                 raise Refused(
@@ -143,9 +153,18 @@ class TowerStore:
         """The hashes of the last blocks that were checked, by height."""
         return dict(self._read("SELECT height, hash FROM blocks ORDER BY height"))
 
-    def checked(self, height: int, block_hash: bytes) -> None:
-        """Make it the last block that was checked."""
+    def matches(self) -> list[HintMatch]:
+        """Those whose public states have yet to be tried."""
+        return [HintMatch(*row) for row in self._read("SELECT * FROM matches ORDER BY height")]
+
+    def tried(self, txids: Sequence[bytes]) -> None:
         with self._transaction() as db:
+            db.executemany("DELETE FROM matches WHERE txid = ?", [(each,) for each in txids])
+
+    def checked(self, height: int, block_hash: bytes, matches: Sequence[HintMatch] = ()) -> None:
+        """Make it the last block that was checked, but for the public states of these matches."""
+        with self._transaction() as db:
+            db.executemany("REPLACE INTO matches VALUES (?, ?, ?)", matches)
             db.execute("DELETE FROM blocks WHERE height >= ? OR height <= ?", (height, height - KEPT_BLOCKS))
             db.execute("INSERT INTO blocks VALUES (?, ?)", (height, block_hash))
 

@@ -47,7 +47,7 @@ class Tower:
         self.store = TowerStore(config.directory / DATABASE, config.network)
         chain_hash = CHAIN_HASHES[config.network]
         self.sessions = sessions = TowerSessions(runtime, config, self.store)
-        self.lookout = Lookout(runtime, client, self.store, chain_hash, lambda: sessions.states.total() > 0)
+        self.lookout = Lookout(runtime, client, self.store, chain_hash, sessions.states)
         self._ports = [(config.listen, TowerPort(runtime, sessions, own, chain_hash, is_public=False))]
         if address := config.public.listen:
             self._ports.append((address, TowerPort(runtime, sessions, public, chain_hash, is_public=True)))
@@ -121,6 +121,8 @@ class Tower:
         ):
             rows = [(("own",), counts[False]), (("public",), counts[True])]
             yield gauges(f"lnnode_tower_{name}", about, ("clients",), rows)
+        about = "confirmed transactions whose public states have yet to be tried"
+        yield gauge("lnnode_tower_unchecked_matches", about, len(self.lookout.public))
         yield counter("lnnode_tower_breaches", "breaches that the tower has found", penalties.found)
         yield gauge(
             "lnnode_tower_pending_penalties", "unconfirmed justice transactions", len(penalties.pending)

@@ -10,6 +10,7 @@ from node.bitcoin.justice import BLOB_SIZE, hint_of
 from node.bitcoin.transaction import parse, txid
 from node.channel import fundings
 from node.channel.commitments import published
+from node.tower import lookout
 from node.tower.store import TowerSession
 
 FEE_SAT = 4_870  # 487 weight units by LND's estimate, at 10,000 sat/kw
@@ -181,16 +182,25 @@ def test_a_breach_around_a_splice(moment):
     run(story())
 
 
-def test_false_states_under_the_same_hint_do_not_hide_ours():
+@pytest.mark.parametrize("is_public", [False, True])
+def test_false_states_under_the_same_hint_do_not_hide_ours(is_public, monkeypatch):
+    monkeypatch.setattr(lookout, "STATES_AT_ONCE", 2)
+
     async def story():
-        async with guarded() as scene:
-            store, hint = scene.towers[0].tower.store, hint_of(txid(scene.commitment()))
-            for is_public in (0, 1):
-                false = store.create(TowerSession(0, b"cheater", is_public, "", 6, 1_000, 9, 0))
-                store.add(false, [(1, hint, bytes(BLOB_SIZE))])
-            await scene.alice.ask("setconfig", values={"towers.feerate_per_kw": 20_000})  # a younger session
-            revoked = await breach(scene)
-            await scene.mine(1)
-            assert len(penalties(scene, revoked)) == 1
+        async with guarded(has_tower=False) as scene:
+            host = await scene.new_tower(public={"listen": "127.0.0.1:9912"})
+            store, hint = host.tower.store, hint_of(txid(scene.commitment()))
+            false = store.create(TowerSession(0, b"cheater", is_public, "", 6, 1_000, 9, 0))
+            store.add(false, [(sequence, hint, bytes(BLOB_SIZE)) for sequence in range(1, 6)])
+            public = f"{host.tower.public_key.hex()}@127.0.0.1:9912"
+            await scene.alice.ask("addtower", tower=public if is_public else host.uri)
+            with monkeypatch.context() as patch:
+                patch.setattr(lookout, "PUBLIC_SLICE_S", 0.0)
+                revoked = await breach(scene)
+                assert len(host.tower.lookout.public) == is_public
+                host.kill()  # before any public state was tried
+            await host.start()
+            await scene.mine(2)
+            assert (len(penalties(scene, revoked)), host.tower.store.matches()) == (1, [])
 
     run(story())

@@ -4,6 +4,7 @@ import os
 import random
 import sqlite3
 import time
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -202,7 +203,7 @@ async def _checks(path: Path, blocks: int, seed: int = 0) -> list[tuple[float, f
     with closing(TowerStore(path, "regtest")) as store:
         for height in range(blocks):
             bitcoind = BitcoindClient(BitcoindRpc(_OneBlock(draw), lambda: ("", "")))
-            lookout, block_hash = Lookout(runtime, bitcoind, store, b"", bool), draw.randbytes(32)
+            lookout, block_hash = Lookout(runtime, bitcoind, store, b"", Counter()), draw.randbytes(32)
             cpu_s, wall_s = time.process_time(), time.monotonic()
             await lookout.check(height, block_hash, await bitcoind.block_txids(block_hash) or ())
             store.checked(height, block_hash)
