@@ -71,7 +71,7 @@ BANS = [
         r"\"(SELECT|INSERT INTO|DELETE FROM|UPDATE) ",
         "a query of node.backend.store.tables",
         ("node",),
-        but=("node/backend/store/", "node/operations/"),
+        but=("node/backend/store/", "node/operations/", "node/tower/store.py"),  # the tower's own database
     ),
     Ban(
         r"\b(grpc|protobuf)\b",
