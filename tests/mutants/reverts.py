@@ -123,8 +123,8 @@ REVERTS = (
     Bug(
         "a restart during a recovery ends the rescan above the close",
         "backend/chain/watch/channel_watches.py",
-        "funding.earliest_height if is_new else since or 0",
-        "self._watcher.tip.height if record.channel.is_recovered else funding.earliest_height if is_new else since or 0",
+        "each.info.earliest_height if is_new else since or 0",
+        "self._watcher.tip.height if record.channel.is_recovered else each.info.earliest_height if is_new else since or 0",
         test="tests/node/backend/recovery/test_disk_loss.py::test_an_interrupted_rescan_begins_again",
         needs="data_loss:static_backup,force_close,rpc_errors,kill",
     ),

@@ -213,10 +213,11 @@ def test_a_force_close_follows_the_funding_that_confirms(winner):
         held = await bob.ask("invoice", amount_msat=50_000_000, hold=True)
         alice.begin("pay", bolt11=held["bolt11"])
         await elapse(1)
+        (htlc,) = (await alice.ask("htlcs"))["htlcs"]
         await alice.ask("forceclose", channel_id=town.channel_id)
         await town.block_of(raw if winner == "splice" else (await town.channel())["close"]["tx"])
         await bob.ask("stress")
-        for blocks in (1, 1, 1, 170, 1, 150, 1):
+        for blocks in (1, 1, 1, htlc["blocks_left"], 1, 150, 1):
             await town.blocks(blocks)
         assert ((await town.channel())["funding_txid"] == made["txid"]) is (winner == "splice")
         assert 0 < before[alice] + OURS_SAT - await wallet_sat(alice.ask) < 20_000
