@@ -62,7 +62,7 @@ def funding_confirmed(ch: Channel, event: events.FundingConfirmed) -> tuple[Chan
         return ch, ()
     # bolt2.channel_ready.our_funding
     if (event.script, event.amount_sat) != (output_script(ch), ch.funding_sat):
-        return _void(ch, "the funding output is not what was agreed")
+        return wrong_funding(ch)
     funding = replace(ch.funding, height=event.height, tx_index=event.tx_index, tx=b"")
     is_coinbase = event.tx_index == 0
     depth = max(ch.minimum_depth, COINBASE_MATURITY) if is_coinbase else ch.minimum_depth
@@ -71,9 +71,19 @@ def funding_confirmed(ch: Channel, event: events.FundingConfirmed) -> tuple[Chan
     )
 
 
-def _void(ch: Channel, reason: str) -> tuple[Channel, Effects]:
-    after, effects = forget(ch, reason)
+def wrong_funding(ch: Channel) -> tuple[Channel, Effects]:
+    after, effects = forget(ch, "the funding output is not what was agreed")
     return after, (*effects, *_void_htlcs(ch))
+
+
+def is_foreign_output(ch: Channel, spend: bytes) -> bool:
+    """Whether this confirmed spend shows that the peer's funding_created named some other output.
+
+    One that confirmed before the open is never checked, and its spend must not pass for proof of data loss.
+    """
+    if ch.is_opener or ch.contributed_sat is not None or ch.splicing.index or ch.local_commit is None:
+        return False
+    return not ch.funded.funding.height and not is_signed_by_us(ch, spend)
 
 
 def funding_double_spent(ch: Channel) -> tuple[Channel, Effects]:

@@ -107,6 +107,8 @@ def _spent(
         funding = replace(funding, remote_pubkey=_remote_pubkey(ch, funding, event.tx))
         ch = fundings.updated(ch, funding)
     kind, number = chain.classify(fundings.on_funding(ch, funding), event.tx, keys)
+    if event.height and kind in {"local", *chain.LOSSES} and chain.is_foreign_output(ch, event.tx):
+        return chain.wrong_funding(ch)
     is_forgotten = kind == "unknown" and (ch.local_commit is None or chain.proves_data_loss(ch, kind, number))
     if is_forgotten and (found := _possible_fundings(ch, funding, event)):
         spent = None if fundings.spend_of(ch, funding) else ch.spent

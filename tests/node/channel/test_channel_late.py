@@ -2,8 +2,9 @@
 
 import pytest
 from channel_pair import ANCHORS, FEERATES, HEIGHT, ONION, Pair, assert_agree, preimage
+from msgspec.structs import replace
 
-from node.bitcoin.transaction import Transaction, TxIn, TxOut
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, with_witness
 from node.channel import effects as fx
 from node.channel.balance import expected_claims
 from node.channel.commitments import published
@@ -172,6 +173,45 @@ def test_an_htlc_added_after_our_closing_signature_is_no_evidence_of_a_stale_dat
     assert alice.channel.received
     alice.do(FundingSpent(bob.told(fx.PublishTx)[0].tx, HEIGHT + 9))
     assert (alice.channel.phase, alice.told(fx.DataLossDetected)) == (ChannelLifecycle.CLOSING, [])
+
+
+@pytest.mark.parametrize(
+    ("sequence", "locktime", "script"),
+    [(0, 0, b"\0\x14" + bytes(20)), (0, 0, b"\0\x20" + bytes(32)), (0x80 << 24, 0x20 << 24, b"\x51")],
+    ids=["payment", "like a splice", "like a commitment"],
+)
+def test_the_spend_of_an_old_output_that_a_peer_named_is_no_evidence_of_a_stale_database(
+    sequence, locktime, script
+):
+    """It confirmed before the open, so its script is never checked."""
+    pair = Pair().open()
+    pair.settle()
+    named = TxIn(*pair.bob.channel.funding.outpoint, sequence, witness=(b"signature", b"key"))
+    tx = Transaction(2, (named,), (TxOut(1_000, script),), locktime).serialize()
+    pair.bob.do(FundingSpent(tx, HEIGHT + 1))
+    assert (pair.bob.channel.phase, pair.bob.told(fx.DataLossDetected)) == (ChannelLifecycle.FORGOTTEN, [])
+
+
+def test_our_commitment_without_our_signature_is_no_evidence_of_a_stale_database():
+    """The peer knows that transaction, and can sign it alone if it named an output of its own."""
+    pair = Pair().open()
+    pair.settle()
+    bob = pair.bob
+    bob.do(
+        FundingSpent(with_witness(published(bob.channel, bob.keys), 0, (b"signature", b"key")), HEIGHT + 1)
+    )
+    assert (bob.channel.phase, bob.told(fx.DataLossDetected)) == (ChannelLifecycle.FORGOTTEN, [])
+
+
+def test_a_newer_commitment_is_evidence_of_a_stale_database_before_the_funding_is_seen():
+    pair = Pair().ready(ANCHORS)
+    alice, bob = pair.ends
+    old = replace(bob.channel, funding=replace(bob.channel.funding, height=0))
+    pair.add(alice)
+    pair.settle()
+    bob.channel = old
+    bob.do(FundingSpent(published(alice.channel, alice.keys), HEIGHT + 9))
+    assert bob.told(fx.DataLossDetected)
 
 
 @pytest.mark.parametrize("is_funded", [True, False])
