@@ -192,7 +192,7 @@ class FundingUnconfirmed(Struct, frozen=True):
 class FundingDoubleSpent(Struct, frozen=True):
     """A transaction that conflicts with our funding, or with one of its ancestors, is irrevocably confirmed."""
 
-    outpoint: Outpoint | None = None
+    outpoint: Outpoint | None = None  # None: the channel's first funding
 
 
 class FundingSpent(Struct, frozen=True):

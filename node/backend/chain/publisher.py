@@ -57,10 +57,9 @@ def broadcast_action(name: bytes, spends: frozenset[Outpoint], ch: Channel | Non
     known = fundings(ch)
     if (made := next((each for each in known if each.info.txid == name), None)) is not None:
         height = made.info.height
-        if not height and not made.index and made.outpoint != ch.funding.outpoint:
-            return (
-                BroadcastAction.DROP
-            )  # an RBF attempt of an open: the channel publishes it again if it has to
+        if not (height or made.index or ch.splicing.index) and made.outpoint != ch.funding.outpoint:
+            # an RBF attempt of an open: the channel publishes it again if it has to
+            return BroadcastAction.DROP
         if not height and _is_replaced(made, known):
             return BroadcastAction.KEEP
     else:

@@ -34,7 +34,8 @@ def funding_event(ch: Channel, event: events.FundingEvent, keys: ChannelKeys) ->
         case events.FundingUnspent():
             return chain.funding_unspent(ch, keys) if fundings.spend_of(ch, funding) else (ch, ())
         case events.FundingDoubleSpent():
-            return _double_spent(ch, funding, keys) if funding.index else chain.funding_double_spent(ch)
+            is_splice = funding.index and event.outpoint is not None
+            return _double_spent(ch, funding, keys) if is_splice else chain.funding_double_spent(ch)
         case events.FundingConfirmed():
             return chain.funding_confirmed(ch, event) if is_current else _confirmed(ch, funding, event, keys)
         case events.FundingUnconfirmed() if is_current:
