@@ -109,8 +109,10 @@ def backup_of(ch: Channel, key_index: int, address: str) -> ChannelBackup | None
 
 def merged(known: ChannelBackup, now: ChannelBackup) -> ChannelBackup:
     """Fill gaps in `now` from `known`, so an old database or unfinished rescan loses no backup data."""
-    if (known.funding_txid, known.output_index) != (now.funding_txid, now.output_index):  # spliced
-        return replace(now, address=now.address or known.address)
+    if (known.funding_txid, known.output_index) != (now.funding_txid, now.output_index):
+        # after a splice or an RBF; an attempt that lost would lead a recovery nowhere
+        chosen = known if known.funding_height and not now.funding_height else now
+        return replace(chosen, address=now.address or known.address)
     funded = now if now.funding_height else known
     return replace(
         now,

@@ -15,6 +15,7 @@ from node.channel.static_backup import (
     ChannelBackup,
     StaticBackup,
     backup_of,
+    merged,
     needs_peer,
     pack,
     pack_for_peer,
@@ -194,3 +195,11 @@ def test_a_channel_that_is_pending_in_an_older_copy_is_left_to_the_peer_to_close
     pair.bob.do(ev.MessageReceived(Error(pair.bob.channel.channel_id, b"sync error")))
     assert pair.bob.channel.phase is ChannelLifecycle.DATA_LOSS
     assert backup_of(pair.bob.channel, 0, "") is not None
+
+
+def test_an_unconfirmed_rbf_attempt_never_replaces_the_confirmed_funding():
+    confirmed = backup_of(Pair().ready(ANCHORS).alice.channel, 0, "alice:9735")
+    attempt = replace(confirmed, funding_txid=bytes(32), funding_height=0)
+    assert merged(confirmed, attempt) == merged(attempt, confirmed) == confirmed
+    later = replace(attempt, funding_height=confirmed.funding_height + 1)
+    assert merged(confirmed, later) == later
