@@ -65,7 +65,7 @@ class DualFundedOpens:
         pending, now_s = self._records(), self._runtime.monotonic()
         for record, (number, since_s) in list(pending.items()):
             ch = record.channel
-            if ch.dual is None or ch.phase in ENDED or ch.ready.received:
+            if ch.dual is None or ch.phase in ENDED or (ch.ready.received and ch.depth):
                 del pending[record]
             elif (attempt := ch.dual.attempt) is not None and attempt.number != number:
                 pending[record] = attempt.number, now_s

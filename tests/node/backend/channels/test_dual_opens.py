@@ -9,6 +9,7 @@ from wallets import rpc
 
 from lnsim.stages.world.loop import run
 from node.channel import events as ev
+from node.channel.ready import ready_message
 from node.errors import Refused
 from node.schema.opening import ChannelRequest
 
@@ -164,6 +165,28 @@ def test_a_peer_that_falls_silent_holds_our_utxos_for_a_minute():
         await elapse(62)
         assert (await bob.ask("channels"), bob.backend.chain.fundings.funding_inputs) == ([], frozenset())
         opening.cancel()
+        finish(town)
+
+    run(story())
+
+
+def test_an_early_channel_ready_does_not_lift_the_limit_on_pending_contributions():
+    async def story():
+        town, alice, bob = await started(max_pending=1)
+        await alice.ask("open", node_id=bob.node_id, funding_sat=1_000_000)
+        await elapse(1)
+        (record,) = bob.backend.channels.by_id.values()
+        (theirs,) = alice.backend.channels.by_id.values()
+        early = ev.MessageReceived(ready_message(theirs.channel, theirs.keys))
+
+        async def receive():
+            bob.backend.channels.apply(record, early)
+
+        await bob.runtime.process.spawn(receive(), "channel_ready")
+        await elapse(3)
+        await alice.ask("open", node_id=bob.node_id, funding_sat=1_000_000)
+        await elapse(1)
+        assert sorted(each["contributed_sat"] for each in await bob.ask("channels")) == [0, 500_000]
         finish(town)
 
     run(story())
