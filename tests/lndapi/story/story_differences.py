@@ -39,6 +39,11 @@ DELIBERATE = {
     "a cancelled invoice has been paid nothing; LND goes on showing what it once held": (
         "payments/hold invoice cancelled, changes: 2.amt_paid*",
     ),
+    "all channels share watchtower sessions of the anchor type, with 4,096 states each": (
+        "node/a tower: session_info.*",
+        "node/tower policy: max_updates",
+    ),
+    "the node names the watchtower session that it does not know": ("node/end a session: error.message",),
     "attempt ids are unique, but do not count from 0": ("payments/events of a payment: ?.incoming_htlc_id",),
     "an interceptor gets no onion": ("payments/intercepted: 0.onion_blob",),
     "channel backups are in the node's format": ("channels/one backup: chan_backup",),
