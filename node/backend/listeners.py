@@ -84,7 +84,7 @@ class ChannelListener:
         self._announcer.phase_changed(record)
         if record.channel.phase is ChannelLifecycle.DATA_LOSS:
             for outpoint in record.channel.funding_outpoints:
-                self._chain.publisher.forget(outpoint)  # our commitment may be revoked
+                self._chain.publisher.forget(outpoint, record.channel.channel_id)  # it may be revoked
 
     def claimable(self) -> None:
         self._chain.sweeper.look()

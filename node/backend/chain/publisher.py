@@ -20,7 +20,7 @@ from node.backend.chain.bitcoind.chain_client import (
 )
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.unconfirmed import ancestors, unconfirmed
-from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.channels import ChannelRegistry, most_credible
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import PUBLISHES, BroadcastRow
@@ -247,7 +247,8 @@ class TxPublisher:
     def _channel_of(self, waiting: _PendingTx) -> Channel | None:
         """A funding output is an input or an output of all that is published here, except sweeps."""
         records = (*map(self._channels.at, sorted(waiting.spends)), *self._channels.funded_by(waiting.name))
-        return next((record.channel for record in records if record is not None), None)
+        record = most_credible(filter(None, records))
+        return None if record is None else record.channel
 
     def _needs_child(self, waiting: _PendingTx) -> bool:
         """Whether it is a zero-fee commitment. The sweeper submits that as a package, and reports a rejection."""
@@ -284,9 +285,12 @@ class TxPublisher:
         self._drop(surplus)
         return surplus
 
-    def forget(self, outpoint: Outpoint) -> None:
-        """Drop the transactions that spend this outpoint."""
-        self._drop(sorted(self._spenders.get(outpoint, ())))  # a set's order differs between processes
+    def forget(self, outpoint: Outpoint, channel_id: bytes = b"") -> None:
+        """Drop the channel's spends of this funding output. A peer may have named an output that others spend."""
+        for name in sorted(self._spenders.get(outpoint, ())):  # a set's order differs between processes
+            channel = self._channel_of(waiting := self._waiting[name])
+            if waiting.why != CLAIM and (channel is None or channel.channel_id == channel_id):
+                self._drop([name])
 
     def _drop(self, names: Iterable[bytes]) -> None:
         for name in names:

@@ -279,8 +279,7 @@ class ChannelRegistry:
 
     def at(self, outpoint: Outpoint) -> ChannelRecord | None:
         """The channel that this output funds, or may come to fund."""
-        channel_id = self._outpoints.at(outpoint)
-        return None if channel_id is None else self.by_id.get(channel_id)
+        return most_credible(self.by_id[each] for each in self._outpoints.at(outpoint) if each in self.by_id)
 
     def funded_by(self, name: bytes) -> list[ChannelRecord]:
         """The channels that the transaction with this txid funds, or may come to fund."""
@@ -299,8 +298,8 @@ class ChannelRegistry:
         """Advance a channel by one event; its effects are queued, and returned for the caller to look at."""
         before = record.channel
         after, effects = step(before, event, record.keys, self._policy(record, event))
-        if after.channel_id != before.channel_id and after.channel_id in self.by_id:
-            # security: two channels never share an id, so the step is discarded
+        if after.channel_id != before.channel_id and self._is_taken(after):
+            # security: two channels never share an id or a funding output, so the step is discarded
             return self.apply(record, ev.AbandonOpening("this funding output is in use"))
         record.channel = after
         if self.on_revoked is not None and before.revocations.shachain is not after.revocations.shachain:
@@ -327,6 +326,9 @@ class ChannelRegistry:
         if before.quiescence is not after.quiescence or before.splicing is not after.splicing:
             self._note_pause(record, before)
         return effects
+
+    def _is_taken(self, opened: Channel) -> bool:
+        return opened.channel_id in self.by_id or any(map(self._outpoints.at, opened.funding_outpoints))
 
     def _note_pause(self, record: ChannelRecord, before: Channel) -> None:
         after = record.channel
@@ -538,6 +540,11 @@ class ChannelRegistry:
         self._outpoints.set(effect.temporary_channel_id, ())
         self.by_peer[record.node_id].pop(effect.temporary_channel_id, None)
         self._enter(record)
+
+
+def most_credible(records: Iterable[ChannelRecord]) -> ChannelRecord | None:
+    """Of channels that name one transaction. Until a peer's funding confirms, it may have named any output."""
+    return min(records, key=lambda record: record.channel.is_pending_inbound, default=None)
 
 
 def _nothing() -> None:

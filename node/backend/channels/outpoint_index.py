@@ -29,10 +29,8 @@ class OutpointIndex:
             if (txid, index) not in before:
                 self._by_txid.setdefault(txid, []).append((index, channel_id))
 
-    def at(self, outpoint: Outpoint) -> ChannelId | None:
-        return next(
-            (each for index, each in self._by_txid.get(outpoint[0], ()) if index == outpoint[1]), None
-        )
+    def at(self, outpoint: Outpoint) -> list[ChannelId]:
+        return [each for index, each in self._by_txid.get(outpoint[0], ()) if index == outpoint[1]]
 
     def funded_by(self, txid: bytes) -> list[ChannelId]:
         """In the order of the outputs."""

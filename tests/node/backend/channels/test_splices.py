@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 from in_process_cli import lnnode, total, wallet_sat
+from msgspec.structs import replace
 from splice_town import ANNOUNCE_BLOCKS, CAPACITY_SAT, LOCK_BLOCKS, PUSH_SAT, in_a_splice_town
 from town import elapse
 
@@ -13,7 +14,10 @@ from lndapi.handlers.channel_events import Update
 from node.backend.api.formats import format_scid
 from node.backend.chain.splicer import QUIESCENCE_S
 from node.backend.recovery.static_backups import FILE
+from node.bitcoin.transaction import parse
 from node.channel.deadlines import CLOSE_FOR_OFFERED_BLOCKS, DOUBT_BLOCKS
+from node.channel.model import FundingTxInfo
+from node.channel.opening import sign_first
 from node.errors import ErrorCode, Refused
 from node.operations.splicing import splice
 from node.payment.lsps.rpc import Json
@@ -252,6 +256,46 @@ def test_a_large_splice_that_is_stuck_in_a_fee_spike_is_outbid_for_an_htlc():
             await town.blocks(1)
         (close,) = (await bob.ask("closes"))["closes"]
         assert "htlc_delayed" in [each["what"] for each in close["claims"]]
+
+    in_a_splice_town(story)
+
+
+@pytest.mark.parametrize("named", ["the spliced funding", "an input of a pending funding"])
+def test_a_peer_that_names_an_output_of_others_cannot_make_us_drop_their_transaction(named):
+    async def story(town):
+        bob, carol = town.bob, town.carol
+        if named == "the spliced funding":
+            await town.splice(bob, 100_000)
+            await town.blocks(LOCK_BLOCKS)
+            await bob.ask("forceclose", channel_id=town.channel_id)
+        else:
+            await bob.ask("open", node_id=town.alice.node_id, funding_sat=100_000)
+        await elapse(1)
+        publisher = bob.backend.chain.publisher
+        (name,) = (each for each, why in publisher.waiting.items() if why != "claim")
+        spent = parse(publisher.transaction(name)).inputs[0]
+        channels = bob.backend.channels
+        apply = channels.apply
+
+        def renamed(record, event):
+            """As if Carol had sent funding_created, with a valid signature, for that output."""
+            if not isinstance(message := getattr(event, "message", None), bolt2.FundingCreated):
+                return apply(record, event)
+            (theirs,) = (r for r in carol.backend.channels.by_id.values() if r.channel.local_commit is None)
+            lying = replace(theirs.channel, funding=FundingTxInfo(spent.txid, spent.vout))
+            signature = sign_first(lying, theirs.keys)[1]
+            message = replace(
+                message, funding_txid=spent.txid, funding_output_index=spent.vout, signature=signature
+            )
+            return apply(record, replace(event, message=message))
+
+        channels.apply = renamed
+        opening = asyncio.ensure_future(carol.ask("open", node_id=bob.node_id, funding_sat=100_000))
+        await elapse(2)
+        await asyncio.gather(opening, return_exceptions=True)
+        await elapse(2)
+        assert len(channels.of_peer(carol.backend.node_id)) == 1, "her channel was refused or forgotten"
+        assert name in publisher.waiting
 
     in_a_splice_town(story)
 
