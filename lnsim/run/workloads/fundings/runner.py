@@ -277,7 +277,7 @@ class FundingRunner(RepeatingRunner[F]):
                 await chain_of(self._stage).mine(1)
                 mined += 1
             await asyncio.sleep(BLOCK_S)
-        return None
+        raise CallFailed(f"not complete after {MAX_BLOCKS} blocks")
 
     # closes
 

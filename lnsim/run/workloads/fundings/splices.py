@@ -53,7 +53,7 @@ class SpliceRunner(FundingRunner[wl.Splice]):
         ]
         if not usable:
             return False
-        change.channel_id = self._draw.choice(usable)
+        change.channel_id, change.initiator = self._draw.choice(usable), HUB
         for _ in range(TRIES):
             if (ends := await self._at_rest(change)) is None:
                 return False
