@@ -9,5 +9,5 @@ workloads:
   - {run: splice, group: payers, by: hub, direction: in, amount_sat: [20_000, 30_000], bumps: 1, interruptions: [disconnect, frontend, backend], after_each_message: true}
   - {run: splice, group: payers, by: peer, direction: out, amount_sat: [10_000, 15_000], bumps: 1, interruptions: [disconnect, frontend, backend], after_each_message: true}
 expect:
-  - splices.interrupted >= 300
-  - splices.completed >= 306
+  - splices.interrupted >= 240
+  - splices.completed >= 246

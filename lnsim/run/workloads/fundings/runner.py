@@ -194,8 +194,9 @@ class FundingRunner(RepeatingRunner[F]):
             self._count("refused")
             self._recorder.fail(f"{self._spec.__struct_config__.tag}: {error}")
             is_calm = was_calm and all(isinstance(each, HARMLESS) for each in self._stage.scenario.workloads)
-            if is_calm and not await is_excused() and interruptions == context.interruptions:
-                self._violations.append(f"with {change.peer.name}: {error}")
+            with suppress(CallFailed):  # a node that does not answer was killed
+                if is_calm and not await is_excused() and interruptions == context.interruptions:
+                    self._violations.append(f"with {change.peer.name}: {error}")
 
     async def _signed(self, change: FundingChange, txid: str) -> None:
         with suppress(CallFailed):  # a mempool takes a replacement only if it pays enough more
