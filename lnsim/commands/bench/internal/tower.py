@@ -49,7 +49,7 @@ BLOCKS = 5
 async def client(plan: BenchmarkPlan) -> Figures:
     """The backend's CPU time for a forward with a real tower process, over that without, in alternating turns.
 
-    Each channel has at most one HTLC, so a forward revokes four commitments. In `serial`, one payment is in flight.
+    Each channel has at most one HTLC, so a forward revokes up to four commitments. In `serial`, one payment is in flight.
     In `parallel`, as in `active`, each of 500 payers has one, and they share commits, which makes a forward cheaper. A turn lasts
     until the tower has every state. `unused_ratio` is for a node without towers: its timers and checks are too small
     for the turns to show, so they are measured by themselves.
