@@ -18,6 +18,8 @@ class Backend:
     async def __call__(self, name, **arguments):
         if name == "peers":
             return [{"node_id": PEER.hex(), "connected": True}]
+        if name == "channeldetails":
+            return [{"funding_outpoint": f"{'cd' * 32}:0"}]
         self.asked = arguments
         return {"txid": "", "funding_txid": "", "channel_id": "00" * 32}
 

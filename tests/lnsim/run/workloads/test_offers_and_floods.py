@@ -69,7 +69,7 @@ def test_what_cannot_run_is_refused(workload, said):
 
 
 def test_explore_draws_them_beside_its_faults():
-    faulty = [each for seed in range(100) if needs(each := with_faults(scenario_of(seed), seed), wl.Kill)]
+    faulty = [each for seed in range(150) if needs(each := with_faults(scenario_of(seed), seed), wl.Kill)]
     assert any(needs(each, wl.OnionFlood) for each in faulty)
     assert any(needs(each, wl.Wallets) for each in faulty)
     assert any(isinstance(w, wl.Payments) and w.offers for each in faulty for w in each.workloads)
