@@ -14,7 +14,7 @@ from node.schema.call import Stream
 pytestmark = pytest.mark.e2e
 
 # Random arguments would have these dial any address, use any path, run any command, or end the test.
-UNSAFE = ("connect", "backup", "recover", "setconfig", "stop")
+UNSAFE = ("connect", "addtower", "backup", "recover", "setconfig", "stop")
 STREAMS = [name for name, call in CALLS.items() if isinstance(call, Stream)]
 CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
 PROGRAM = """
