@@ -18,7 +18,7 @@ from node.backend.relay.channel_htlcs import INTERNAL
 from node.backend.wait_table import SALE_OPEN_S, WaitKind
 from node.channel import events as ev
 from node.channel.feerates import for_close
-from node.channel.fundings import current
+from node.channel.fundings import current, fundings
 from node.channel.model import ENDED, Channel, ChannelLifecycle
 from node.errors import Refused
 from node.payment.lsps.order import ChannelOrder, ChannelOrderState
@@ -200,9 +200,13 @@ class OrderChannelOpener:
         """Check whether the funding is published. A restart or timeout can lose a broadcast's answer."""
         if (found := self._orders.funding(order)) is None:
             return
-        self._look_s[order.alias], funding = math.inf, found[1].info
+        self._look_s[order.alias] = math.inf
+        # the client may have replaced it by RBF
+        versions = [each.info for each in fundings(found[0].channel) if each.index == found[1].index]
         try:
-            is_published = funding.height or await self._client.mempool_entry(funding.txid) is not None
+            is_published = any(each.height for each in versions)
+            for each in versions:
+                is_published = is_published or await self._client.mempool_entry(each.txid) is not None
         except Refused as error:
             log.debug("not_seen", error=str(error))
             return
