@@ -236,6 +236,15 @@ class DatabaseRestored(Struct, frozen=True):
     """The database is an older copy. Our commitment may be revoked until the peer confirms it."""
 
 
+class FundingRecovered(Struct, frozen=True):
+    """A static channel backup names a funding that we have signed, and that this copy of the channel lacks."""
+
+    outpoint: Outpoint
+    amount_sat: int
+    remote_pubkey: bytes
+    since_height: int
+
+
 class NodeStarted(Struct, frozen=True):
     """The backend has started. The second event of every channel after a restart."""
 
@@ -285,6 +294,7 @@ ChannelInput = (
     | OutputUnspent
     | RevocationLogLoaded
     | DatabaseRestored
+    | FundingRecovered
     | SharedTxDoubleSpent
     | NodeStarted
     | SpliceCommand

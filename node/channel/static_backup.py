@@ -14,7 +14,8 @@ from msgspec.msgpack import Decoder, Encoder
 from msgspec.structs import replace
 
 from node.bitcoin.formats import ZERO_FEE
-from node.channel.fundings import for_backup
+from node.channel.events import FundingRecovered
+from node.channel.fundings import for_backup, fundings
 from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, FundingTxInfo, PeerConnectivity
 from node.channel.opening import channel_id_of
 from node.channel.parameters import NegotiatedFeatures, PartyParams
@@ -131,6 +132,17 @@ def rescan_height(backup: ChannelBackup, backup_height: int) -> int:
     """
     known = filter(None, (backup.first_height, backup.funding_height))
     return min(known, default=max(1, backup_height - MAX_UNCONFIRMED_BLOCKS))
+
+
+def missing_funding(ch: Channel, backup: ChannelBackup, backup_height: int) -> FundingRecovered | None:
+    """The backup's funding, if the channel lacks it and may know only attempts that an RBF has replaced."""
+    outpoint = backup.funding_txid, backup.output_index
+    if not (ch.dual or ch.is_recovered) or ch.phase in OPENING or ch.splicing.index:
+        return None  # an old backup names a funding that such a channel may rightly have forgotten
+    if any(each.info.height or each.outpoint == outpoint for each in fundings(ch)):
+        return None
+    since_height = rescan_height(backup, backup_height)
+    return FundingRecovered(outpoint, backup.funding_sat, backup.points[:POINT_SIZE], since_height)
 
 
 def recovered_channel(

@@ -199,7 +199,7 @@ def _step(
 
 def _splice(
     ch: Channel,
-    event: events.SpliceCommand | events.WalletEvent,
+    event: events.SpliceCommand | events.WalletEvent | events.FundingRecovered,
     keys: ChannelKeys,
     policy: ChannelAcceptanceLimits,
 ) -> tuple[Channel, Effects]:
@@ -210,6 +210,8 @@ def _splice(
             return negotiation.abandon(ch, reason)
         case events.QuiescenceTimedOut():
             return negotiation.timed_out(ch)
+        case events.FundingRecovered():
+            return on_chain.recovered(ch, event)
         case events.Contributed():  # too late for the opening that asked for it
             return ch, (ReleaseContribution(),)
         case events.ContributionSigned() | events.ContributionFailed():

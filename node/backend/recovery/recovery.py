@@ -19,10 +19,18 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store, StoreUnavailable
 from node.backend.store.tables import CHANNEL_OF_ID
 from node.channel import effects as fx
-from node.channel.model import ChannelLifecycle
+from node.channel import events as ev
+from node.channel.model import OPENING, ChannelLifecycle
 from node.channel.onchain.claims import claims
 from node.channel.onchain.spends import SETTLED_BLOCKS
-from node.channel.static_backup import ChannelBackup, StaticBackup, recovered_channel, rescan_height, unpack
+from node.channel.static_backup import (
+    ChannelBackup,
+    StaticBackup,
+    missing_funding,
+    recovered_channel,
+    rescan_height,
+    unpack,
+)
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
@@ -140,6 +148,8 @@ class ChannelRecovery:
 
     async def _take_up(self, backup: StaticBackup) -> bool:
         """Recover the backup's missing channels, and return whether there were any."""
+        for each in backup.channels:
+            self._catch_up(each, backup.height)
         by_id = self._channels.by_id
         missing = [each for each in backup.channels if each.channel_id not in by_id]
         lost = await self._unknown(missing) if missing else []
@@ -155,6 +165,18 @@ class ChannelRecovery:
             self._channels.delivery.end_session(node_id, "channels were recovered")
         return bool(taken)
 
+    def _catch_up(self, kept: ChannelBackup, height: int) -> None:
+        """Follow a dual-funded open that went on after the copy that we have of it."""
+        record = self._channels.by_id.get(kept.channel_id)
+        if record is None or record.key_index != kept.key_index:
+            return
+        if record.channel.phase in OPENING:
+            # no backup has an unsigned open, so ours is stale: it is forgotten, and then recovered
+            self._channels.apply(record, ev.DatabaseRestored())
+        elif (event := missing_funding(record.channel, kept, height)) is not None:
+            self._channels.apply(record, event)
+            self._chain.watches.search(record)
+
     def _predates_a_channel(self, backup: StaticBackup) -> bool:
         """Whether it is older than a channel that this database opened, and so no evidence that the database is stale."""
         opened = (r.channel.funding for r in self._channels.by_id.values() if not r.channel.is_recovered)
@@ -166,9 +188,9 @@ class ChannelRecovery:
         if record is None or not record.channel.is_recovered or record.channel.spent is not None:
             return False
         funding = record.channel.funding
-        return (
-            funding is not None and not funding.height and rescan_height(kept, height) < funding.first_height
-        )
+        if funding is None or funding.outpoint != (kept.funding_txid, kept.output_index):
+            return False
+        return not funding.height and rescan_height(kept, height) < funding.first_height
 
     async def _unknown(self, channels: list[ChannelBackup]) -> list[ChannelBackup]:
         await self._journal.stored()  # the row of a channel that was just forgotten is gone

@@ -145,6 +145,14 @@ def _possible_fundings(ch: Channel, spent: Funding, event: events.FundingSpent) 
     )
 
 
+def recovered(ch: Channel, event: events.FundingRecovered) -> tuple[Channel, Effects]:
+    """Watch another attempt of a dual-funded open. Unlike a splice, it cannot be found from the funding that we know."""
+    info = FundingTxInfo(*event.outpoint, first_height=event.since_height)
+    found = Funding(info=info, sat=event.amount_sat, remote_pubkey=event.remote_pubkey)
+    ch = replace(ch, splicing=replace(ch.splicing, inactive=(*ch.splicing.inactive, found)))
+    return (ch, (StoreChannel(),)) if ch.phase is ChannelLifecycle.DATA_LOSS else outdated(ch)
+
+
 def _remote_pubkey(ch: Channel, funding: Funding, tx: bytes) -> bytes:
     """The peer's key in the two-of-two script that this spend reveals."""
     script = next(each for each in transaction.parse(tx).inputs if each.outpoint == funding.outpoint).witness[

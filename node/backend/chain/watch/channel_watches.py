@@ -13,7 +13,7 @@ from node.backend.store.tables import META
 from node.bitcoin.transaction import parse, txid
 from node.channel import events as ev
 from node.channel.chain import is_signed_by_us
-from node.channel.fundings import current, fundings, spend_of
+from node.channel.fundings import at, fundings, spend_of
 from node.channel.model import Channel, Funding
 from node.channel.onchain.losses import lost_sat
 from node.channel.onchain.spends import watched_outputs
@@ -88,17 +88,16 @@ class ChannelWatches:
                 self._watch_funding(record, each, each.info.earliest_height)
 
     def search(self, record: ChannelRecord) -> None:
-        """Rescan for the spend of a recovered channel's funding output. A restart repeats the rescan."""
+        """Rescan for the spend of a recovered channel's funding outputs. A restart repeats the rescan."""
         self._journal.write(META.delete, trail.KEY)
-        funding = current(record.channel)
-        self._watch_funding(record, funding, funding.info.first_height)
+        for each in fundings(record.channel):
+            self._watch_funding(record, each, each.info.earliest_height)
 
     def _watch_funding(self, record: ChannelRecord, funding: Funding, since_height: int) -> None:
         """Watch the funding's confirmation and spend, starting from the channel's stored state."""
         channel_id, outpoint = record.channel.channel_id, funding.outpoint
         if outpoint not in (watched := self._watched.get(channel_id, ())):
             self._watched[channel_id] = (*watched, outpoint)
-        spender, spent_height = _known_spend(record.channel, funding)
         self._watcher.watch_confirmed(
             (FUNDING, channel_id, outpoint),
             min_depth=1,
@@ -106,9 +105,13 @@ class ChannelWatches:
             txid=funding.info.txid,
             told_height=funding.info.height or None,
         )
+        self._watch_spend(record.channel, funding, since_height)
+
+    def _watch_spend(self, channel: Channel, funding: Funding, since_height: int) -> None:
+        spender, spent_height = _known_spend(channel, funding)
         self._watcher.watch_spent(
-            (SPENDING, channel_id, outpoint),  # bolt5.general.watch
-            *outpoint,
+            (SPENDING, channel.channel_id, funding.outpoint),  # bolt5.general.watch
+            *funding.outpoint,
             since_height=since_height,
             patient=True,  # a peer that wants to hide its commitment sends it to a miner anyway
             spender=spender,
@@ -195,6 +198,11 @@ class ChannelWatches:
         outputs, index = parse(tx).outputs, outpoint[1]
         script, sat = (outputs[index].script, outputs[index].sat) if index < len(outputs) else (b"", 0)
         self._channels.apply(record, ev.FundingConfirmed(height, tx_index, script, sat, outpoint))
+        channel = record.channel
+        has_several = len(channel.funding_outpoints) > 1 and self._record(channel_id) is record
+        if has_several and channel.spent is None and (funding := at(channel, outpoint)) is not None:
+            # the channel may have set aside a commitment on it while it was unconfirmed: have that reported again
+            self._watch_spend(channel, funding, height)
 
     def _funding_spent(self, channel_id: object, event: ev.FundingSpent) -> None:
         record, tx = self._record(channel_id), event.tx

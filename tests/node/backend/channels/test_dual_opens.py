@@ -1,6 +1,7 @@
 """Dual-funded opens between two whole nodes in a simulated world, each with its own wallet."""
 
 import asyncio
+import shutil
 from itertools import count
 
 import pytest
@@ -8,7 +9,9 @@ from town import Town, elapse
 from wallets import rpc
 
 from lnsim.stages.world.loop import run
+from node.backend.recovery.static_backups import FILE
 from node.channel import events as ev
+from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.ready import ready_message
 from node.errors import Refused
 from node.schema.opening import ChannelRequest
@@ -188,5 +191,64 @@ def test_an_early_channel_ready_does_not_lift_the_limit_on_pending_contributions
         await elapse(1)
         assert sorted(each["contributed_sat"] for each in await bob.ask("channels")) == [0, 500_000]
         finish(town)
+
+    run(story())
+
+
+async def check_recovery(town, copy, names="*"):
+    """The channel confirms. Alice then starts from these files of an older copy, and gets the newest backup."""
+    alice, newest = town["alice"], town.world.directory / "newest"
+    await mine(town, 12)
+    await usable(town)
+    before_sat = (await alice.ask("wallet"))["confirmed_sat"]
+    shutil.copy(alice.directory / FILE, newest)
+    town.kill()
+    for path in alice.directory.iterdir():
+        if path.name != "seed":
+            path.unlink()
+    for path in copy.glob(names):
+        shutil.copy(path, alice.directory)
+    await alice.start()
+    await elapse(3)
+    await alice.ask("recover", source=str(newest))
+    alice.kill()
+    await town.start()
+    await elapse(60)
+    for blocks in (DOUBT_BLOCKS, 1, 1, 1):
+        await mine(town, blocks)
+    assert [each["state"] for each in await alice.ask("recover")] == ["done"]
+    assert 0 < before_sat + 1_000_000 - (await alice.ask("wallet"))["confirmed_sat"] < 5_000
+    finish(town)
+
+
+@pytest.mark.parametrize("names", [FILE, "*"], ids=["static channel backup", "machine snapshot"])
+def test_a_newer_backup_recovers_the_attempt_that_an_older_copy_lacks(names):
+    async def story():
+        town, alice, bob = await started()
+        first = await alice.ask("open", node_id=bob.node_id, funding_sat=1_000_000, feerate_per_kw=2_500)
+        await elapse(1)
+        copy = shutil.copytree(alice.directory, town.world.directory / "copy")
+        await alice.ask("bumpopen", channel_id=first["channel_id"], feerate_per_kw=3_000)
+        await check_recovery(town, copy, names)
+
+    run(story())
+
+
+def test_a_backup_recovers_an_open_that_a_machine_snapshot_has_unsigned():
+    async def story():
+        town, alice, bob = await started()
+        wallet, is_copied = alice.backend.chain.contributions, asyncio.Event()
+
+        async def slowly(tx, usual=wallet._witnesses):
+            await is_copied.wait()
+            return await usual(tx)
+
+        wallet._witnesses = slowly
+        opening = asyncio.ensure_future(alice.ask("open", node_id=bob.node_id, funding_sat=1_000_000))
+        await elapse(1)
+        copy = shutil.copytree(alice.directory, town.world.directory / "copy")
+        is_copied.set()
+        await opening
+        await check_recovery(town, copy)
 
     run(story())
