@@ -151,6 +151,20 @@ def has_commitment(ch: Channel, funding: Funding) -> bool:
     return ours is not None and commit is not None and commit.number == ours.number and bool(commit.txid)
 
 
+def without_void_close(ch: Channel) -> Channel:
+    """Forget an unconfirmed close of a funding that has lost. No eviction is reported for an output that never existed."""
+    if ch.spent is None or ch.spent.height:
+        return ch
+    spent = spent_by(ch, ch.spent.tx)
+    has_lost = spent is None or (
+        not spent.info.height
+        and any(
+            e.index == spent.index and e.info.height and e.info.txid != spent.info.txid for e in fundings(ch)
+        )
+    )
+    return replace(ch, spent=None) if has_lost else ch
+
+
 def for_close(ch: Channel) -> Channel:
     """The channel on the funding that its close spends, or else on the best one for our commitment.
 

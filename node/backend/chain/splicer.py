@@ -130,6 +130,8 @@ class Splicer:
                     has_shared_input=True,
                     previous=previous,
                     coins=options.coins,
+                    # It locks at once, so a replaced parent would leave us only revoked commitments.
+                    requires_confirmed=record.channel.is_zero_conf,
                 )
                 command = replace(
                     command, contribution=await self._chain.contributions.select(record, request)

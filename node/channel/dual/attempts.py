@@ -79,6 +79,9 @@ def requires_confirmed(ch: Channel) -> bool:
 
 def ask_wallet(ch: Channel) -> Contribute:
     dual, attempt = current(ch)
+    confirmations = dual.terms.min_confirmations
+    if dual.terms.coins and not ch.minimum_depth:  # replacing a chosen UTXO's parent would void the channel
+        confirmations = max(1, confirmations)
     request = ContributionRequest(
         dual.terms.amount_sat,
         attempt.feerate_per_kw,
@@ -86,7 +89,7 @@ def ask_wallet(ch: Channel) -> Contribute:
         requires_confirmed=dual.peer_requires_confirmed,  # bolt2.open_channel2.confirmed
         previous=dual.previous,  # bolt2.tx_init_rbf.our_conflict
         coins=() if dual.signed else dual.terms.coins,
-        min_confirmations=dual.terms.min_confirmations,
+        min_confirmations=confirmations,
         dust_limit_sat=max(ch.local.dust_limit_sat, ch.remote.dust_limit_sat),
         max_fee_sat=attempt.max_fee_sat,
         is_for_peer=not ch.is_opener,
@@ -149,11 +152,13 @@ def _checked(ch: Channel, tx: SharedTransaction) -> Channel:
     if opener_msat < SAT * opener_cost_sat(ch.form, ch.feerates[UpdateState.COMMITTED], 0):
         raise NegotiationFailed("the opener cannot pay for the first commitment")
     depth = ch.minimum_depth
-    if ch.is_opener and (tx.remote_inputs or not tx.parameters.is_initiator):
+    # a reorg could then void it, by a double-spend of the peer or by another attempt
+    has_rivals = bool(tx.remote_inputs or dual.signed)
+    if ch.is_opener and has_rivals:
         if ch.type.zero_conf:
             raise NegotiationFailed("the accepter of a zero-conf channel must add no inputs")
         depth = max(depth, dual.terms.min_depth)
-    if depth and (tx.remote_inputs or not ch.is_opener):
+    if depth and (has_rivals or not ch.is_opener):
         depth = scaled_minimum_depth(tx.parameters.funding_sat, depth)
     return replace(ch, minimum_depth=depth)
 

@@ -13,7 +13,7 @@ class FundingTerms(Struct, frozen=True, kw_only=True):
     amount_sat: int = 0
     max_fee_sat: int = 0  # the most that we pay in an attempt that the peer begins
     may_sign_first: bool = True  # if not, the peer can never hold back a transaction with our inputs
-    min_depth: int = 1  # if the peer adds inputs to our open, it could double-spend them in a reorg
+    min_depth: int = 1  # of our open, if the peer adds inputs or it is replaced
     coins: tuple[Outpoint, ...] = ()
     min_confirmations: int = 0
 

@@ -101,6 +101,8 @@ def proceed(ch: Channel, policy: ChannelAcceptanceLimits) -> tuple[Channel, Effe
 
 def settle(before: Channel, after: Channel, effects: Effects, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """After any event: make an ended channel follow the chain, and report how its fundings have changed."""
+    if (cleared := fundings.without_void_close(after)) is not after:
+        after, effects = cleared, (StoreChannel(), *effects)
     if after.phase in ENDED:
         reason = f"the channel is {after.phase.value}"
         ended, dropped = quiescence.interrupted(after, reason, is_final=True)

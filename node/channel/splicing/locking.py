@@ -21,7 +21,9 @@ def required_depth(ch: Channel, funding: Funding, policy: ChannelAcceptanceLimit
     # The accepter of a zero-conf channel trusts the opener. The opener trusts nobody: the peer must have no part in
     # the transaction by which it could double-spend, timelock or pin it.
     is_ours_alone = tx.parameters.is_initiator and not tx.remote_inputs and not tx.remote_outputs
-    if ch.is_zero_conf and (is_ours_alone or not ch.is_opener):
+    # A force close needs the splice in the mempool. After an eviction, only a child on its change gets it back there.
+    has_change = bool(tx.local_inputs and tx.local_outputs)
+    if ch.is_zero_conf and ((is_ours_alone and has_change) or not ch.is_opener):
         return 0  # bolt2.splice_locked.our_zero_conf
     return scaled_minimum_depth(funding.sat, max(ch.minimum_depth, policy.splice_depth))
 

@@ -102,7 +102,7 @@ def check_proposal(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcceptanc
 
 
 def check_transaction(ch: Channel, tx: SharedTransaction) -> None:
-    """Raise NegotiationFailed if the peer could count a part of this transaction twice."""
+    """Raise NegotiationFailed if the peer could count a part of this transaction twice, or hold it back."""
     name, local_sat = tx.txid, tx.parameters.local_sat
     if any(each.txid == name for each in replaced(ch)):
         raise NegotiationFailed("the replacement is the same transaction")
@@ -112,6 +112,9 @@ def check_transaction(ch: Channel, tx: SharedTransaction) -> None:
     # It may be the funding of another channel of ours, whose equal splice-out the peer merges with this one.
     if tx.local_outputs and any(is_p2wsh(each.spent.script) for each in tx.remote_inputs):
         raise NegotiationFailed("a splice with outputs of ours cannot have P2WSH inputs of the peer")
+    # It could keep the splice out of the mempool, and publish it once an LSP has refunded its order or filled it again.
+    if tx.local_inputs and not ch.splicing.candidates and (tx.remote_inputs or tx.remote_outputs):
+        raise NegotiationFailed("our splice-in can have no inputs or outputs of the peer; add them by RBF")
 
 
 def _state_objection(ch: Channel, *, is_rbf: bool) -> str:

@@ -10,6 +10,7 @@ from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import parse, txid, weight
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.channel.dual.attempts import ask_wallet
 from node.channel.dual.model import FundingTerms
 from node.channel.dual.rbf import MAX_SIGNED
 from node.channel.model import ChannelLifecycle
@@ -140,6 +141,17 @@ def test_any_attempt_may_confirm(winner):
     assert pair.a.ch.funding.txid == txs[winner].txid
     pair.a.do(ev.NewBlock(HEIGHT + 100))
     assert (pair.a.ch.dual, len(pair.a.ch.funding_outpoints)) == (None, 1)
+
+
+def test_the_peer_does_not_choose_the_depth_of_an_open_that_we_have_replaced():
+    """A reorg could confirm the other attempt, on which the first update revokes our commitment."""
+    pair = opened(0, 0)
+    bump(pair.a)
+    pair.run()
+    pair.a.confirm(attempts(pair.a)[1], depth=pair.b.ch.minimum_depth)
+    assert not pair.a.sent(bolt2.ChannelReady)
+    pair.confirm(attempts(pair.a)[1])
+    pair.check_usable()
 
 
 def test_a_force_close_follows_the_attempt_that_confirms():
@@ -324,6 +336,16 @@ def test_a_zero_conf_open_has_only_the_openers_inputs_and_no_rbf():  # bolt2.dua
     assert bump(pair.a)[0].error
     (again,) = pair.b.sent(bolt2.TxSignatures)
     assert pair.a.do(ev.MessageReceived(replace(again, witnesses=(b"x",)))) == ()
+
+
+@pytest.mark.parametrize("is_zero_conf", [False, True])
+def test_chosen_utxos_of_a_zero_conf_open_must_be_confirmed(is_zero_conf):
+    kind = ChannelType(True, scid_alias=True, zero_conf=is_zero_conf)
+    pair = DualPair(0, 0, is_trusted=is_zero_conf, type=kind)
+    pair.run(2)
+    dual = pair.a.ch.dual
+    ch = replace(pair.a.ch, dual=replace(dual, terms=replace(dual.terms, coins=((bytes(32), 0),))))
+    assert ask_wallet(ch).request.min_confirmations == int(is_zero_conf)
 
 
 def test_the_earlier_form_of_reestablish_asks_for_the_commitment_by_its_number():

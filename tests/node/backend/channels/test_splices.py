@@ -15,7 +15,9 @@ from node.backend.api.formats import format_scid
 from node.backend.chain.splicer import QUIESCENCE_S
 from node.backend.recovery.static_backups import FILE
 from node.bitcoin.transaction import parse
+from node.channel.commitments import published
 from node.channel.deadlines import CLOSE_FOR_OFFERED_BLOCKS, DOUBT_BLOCKS
+from node.channel.fundings import on_candidates
 from node.channel.model import FundingTxInfo
 from node.channel.opening import sign_first
 from node.errors import ErrorCode, Refused
@@ -233,6 +235,49 @@ def test_a_force_close_follows_the_funding_that_confirms(winner):
     in_a_splice_town(story)
 
 
+def test_the_peers_commitment_that_waited_behind_a_splice_is_the_close_once_that_confirms():
+    """Ours conflicts with it, so only a child on its anchor gets the HTLCs on chain."""
+
+    async def story(town):
+        made = await town.splice(town.alice, 300_000, feerate_per_kw=25_000)
+        (record,) = town.alice.backend.channels.by_id.values()
+        theirs = published(next(on_candidates(record.channel)), record.keys)
+        town.alice.kill()
+        await town.bob.ask("forceclose", channel_id=town.channel_id)
+        town.rpc("sendrawtransaction", theirs.hex())
+        await elapse(30)
+        await town.block_of(town.rpc("getrawtransaction", made["txid"]))
+        await elapse(30)
+        spent = town.bob.backend.channels.by_id[record.channel.channel_id].channel.spent
+        assert spent is not None
+        assert spent.tx == theirs
+
+    in_a_splice_town(story)
+
+
+def test_a_zero_conf_channel_is_spliced_only_with_confirmed_utxos():
+    """The splice locks at once. If the depositor then replaced its parent, no valid commitment would be left."""
+
+    async def story(town):
+        alice = town.alice
+        for node in (alice, town.bob):
+            record = node.backend.channels.by_id[bytes.fromhex(town.channel_id)]
+            record.channel = replace(record.channel, minimum_depth=0)
+        address = (await alice.ask("newaddress"))["address"]
+        deposit = town.rpc("sendtoaddress", address, 0.01)
+        await elapse(30)
+        outputs = town.rpc("getrawtransaction", deposit, True)["vout"]
+        coins = [f"{deposit}:{each['n']}" for each in outputs if each["scriptPubKey"]["address"] == address]
+        with pytest.raises(Refused, match="must be a confirmed"):
+            await town.splice(alice, 300_000, coins=coins)
+        await town.blocks(1)
+        made = await town.splice(alice, 300_000, coins=coins)
+        await elapse(1)
+        assert (await town.channel())["funding_txid"] == made["txid"]
+
+    in_a_splice_town(story)
+
+
 def test_a_large_splice_that_is_stuck_in_a_fee_spike_is_outbid_for_an_htlc():
     async def story(town):
         alice, bob = town.alice, town.bob
@@ -331,30 +376,32 @@ def test_a_static_channel_backup_recovers_a_spliced_channel(copy):
     in_a_splice_town(story)
 
 
+async def ask_lsp(town, method, params):
+    asking = town.alice.backend.lsp.transport.ask(town.bob.backend.node_id, method, params, Json)
+    return await town.alice.runtime.process.spawn(asking, method)
+
+
+async def ordered(town, *, announce):
+    wanted = {
+        "lsp_balance_sat": "500000",
+        "client_balance_sat": "0",
+        "required_channel_confirmations": 0,
+        "funding_confirms_within_blocks": 6,
+        "channel_expiry_blocks": 144,
+        "announce_channel": announce,
+    }
+    return await ask_lsp(town, "lsps1.create_order", wanted)
+
+
 @pytest.mark.parametrize("announce", [True, False])
 def test_the_lsp_grows_a_channel_that_is_like_the_ordered_one(announce):
     async def story(town):
         alice, bob = town.alice, town.bob
-
-        async def ask(method, params):
-            asking = alice.backend.lsp.transport.ask(bob.backend.node_id, method, params, Json)
-            return await alice.runtime.process.spawn(asking, method)
-
-        order = await ask(
-            "lsps1.create_order",
-            {
-                "lsp_balance_sat": "500000",
-                "client_balance_sat": "0",
-                "required_channel_confirmations": 0,
-                "funding_confirms_within_blocks": 6,
-                "channel_expiry_blocks": 144,
-                "announce_channel": announce,
-            },
-        )
+        order = await ordered(town, announce=announce)
         assert (await alice.ask("pay", bolt11=order["payment"]["bolt11"]["invoice"]))["status"] == "settled"
         await town.restart(bob)
         await town.blocks(LOCK_BLOCKS)
-        order = await ask("lsps1.get_order", {"order_id": order["order_id"]})
+        order = await ask_lsp(town, "lsps1.get_order", {"order_id": order["order_id"]})
         channels = await alice.ask("channels")
         assert [each["capacity_sat"] for each in channels] == (
             [1_500_000] if announce else [1_000_000, 500_000]
@@ -363,5 +410,29 @@ def test_the_lsp_grows_a_channel_that_is_like_the_ordered_one(announce):
             "COMPLETED",
             channels[-1]["funding_outpoint"],
         )
+
+    in_a_splice_town(story, bob={"lsp": {"lsps1": True}})
+
+
+def test_the_lsp_charges_for_a_splice_that_its_client_replaced_before_it_was_seen():
+    """Else the order would be refunded, and the replacement could still confirm."""
+
+    async def story(town):
+        order, supply = await ordered(town, announce=True), town.bob.backend.lsp._supply
+        is_replaced = asyncio.Event()
+
+        async def late(order, usual=supply._look):
+            await is_replaced.wait()
+            await usual(order)
+
+        supply._look = late
+        town.alice.begin("pay", bolt11=order["payment"]["bolt11"]["invoice"])
+        await elapse(3)
+        bumped = await town.alice.ask("bumpsplice", channel_id=town.channel_id)
+        assert town.rpc("getrawmempool") == [bumped["txid"]]
+        is_replaced.set()
+        await elapse(30)
+        order = await ask_lsp(town, "lsps1.get_order", {"order_id": order["order_id"]})
+        assert order["payment"]["bolt11"]["state"] == "PAID"
 
     in_a_splice_town(story, bob={"lsp": {"lsps1": True}})

@@ -164,6 +164,17 @@ def test_a_force_close_does_not_wait_behind_an_unconfirmed_splice():
     assert (alice.channel.funding.txid, alice.channel.spent) == (first, None)
 
 
+def test_a_commitment_on_a_splice_that_has_lost_is_not_taken_for_the_close():
+    """No eviction is reported for it, and CPFP would go to it in place of our commitment."""
+    pair, txs = busy_pair()
+    alice = pair.alice
+    alice.do(ev.FundingSpent(published_on(pair.bob, txid(txs[0])), 0, alice.candidates[0].outpoint))
+    pair.lock(txs[1])
+    pair.mine(blocks=IRREVOCABLE_BLOCKS)
+    alice.do(ev.ForceClose(1, "test"))
+    assert alice.channel.spent is None
+
+
 def test_a_close_that_is_reported_before_its_splice(engine):
     pair, txs = busy_pair()
     tx = pair.bob.commitments[txid(txs[0]), pair.bob.channel.local_commit.number]

@@ -508,6 +508,16 @@ def test_zero_conf_splices_lock_at_once_and_can_be_chained():
     assert pair.bob.do(ev.NewBlock(pair.height + 1)) == tuple(fx.PublishTx(tx, "splice") for tx in txs)
 
 
+def test_the_opener_of_a_zero_conf_channel_waits_for_a_splice_without_change():
+    """Once a fee spike has evicted it, nothing could get it or a commitment on it into the mempool."""
+    pair = zero_conf_pair()
+    alice, first = pair.alice, pair.alice.channel.funding.txid
+    tx = pair.splice(alice, -100_000)
+    pair.pay(alice)
+    assert alice.channel.funding.txid == first
+    pair.lock(tx)
+
+
 def test_the_opener_of_a_zero_conf_channel_does_not_trust_the_peers_splice():
     pair = zero_conf_pair()
     tx = pair.splice(pair.bob, 100_000)

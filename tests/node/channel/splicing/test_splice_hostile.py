@@ -304,6 +304,26 @@ def test_the_peer_adds_another_channels_funding_to_our_splice_out():
     assert "P2WSH inputs" in pair.alice.reply.error
 
 
+@pytest.mark.parametrize("part", ["input", "output"])
+def test_the_peer_adds_nothing_to_our_splice_in(part):
+    """It could keep the splice out of the mempool until its LSP order is refunded, and then publish it."""
+    pair = SplicePair()
+    alice, bob = pair.ends
+    channel_id = alice.channel.channel_id
+    pair.start(alice, 100_000)
+    pair.until(bob, bolt2.SpliceAck)
+    added = bolt2.TxAddInput(channel_id, 1, bob.wallet.utxo(50_000_000).prevtx, 0, 0)
+    if part == "output":
+        pair.alter(bob, funding_contribution_satoshis=-20_000)
+        added = bolt2.TxAddOutput(channel_id, 1, 10_000, ADDRESS)
+    pair.flush(bob)
+    alice.get(added)
+    for _ in range(4):
+        alice.get(bolt2.TxComplete(channel_id))
+    assert not alice.told(fx.SignContribution)
+    assert "no inputs or outputs of the peer" in alice.reply.error
+
+
 STRAY = [
     bolt2.SpliceInit(b"", 0, 1_000, 0, b"\2" * 33),  # bolt2.splice_init.quiescence
     bolt2.TxInitRbf(b"", 0, 1_000),  # bolt2.splice_rbf.quiescence
