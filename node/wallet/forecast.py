@@ -30,6 +30,7 @@ from node.wallet.planner.model import (
     PlannedBump,
     PlannerInput,
     PlannerUtxo,
+    ReplaceableTx,
 )
 from node.wallet.planner.plan import plan
 from node.wallet.planner.pool import CHANGE_SCRIPT, payable_sat
@@ -73,6 +74,7 @@ class ForecastClose(Struct, frozen=True, kw_only=True):
     offered_sat: int = 0
     dust_sat: int = 0  # our HTLCs without an output
     htlcs: tuple[ForecastHtlc, ...] = ()
+    splice: ReplaceableTx | None = None  # unconfirmed, and in conflict with the commitment
 
 
 class ForecastWallet(Struct, frozen=True, kw_only=True):
@@ -172,7 +174,7 @@ class _ForecastSimulation:
         for close in self._closes.values():
             self._request(close)
         for close in self._closes.values():
-            if close.is_confirmed or self._reaches(close.fee_sat * 1_000 // close.weight):
+            if close.is_confirmed or self._needs_no_child(close):
                 self._confirm(close)
         yield from self._stage()
         if any(each.locktime > self._height for each in self._htlcs.values()):
@@ -194,6 +196,15 @@ class _ForecastSimulation:
     def _reaches(self, feerate_per_kw: int) -> bool:
         return feerate_per_kw * 100 >= self._feerate_per_kw * REACHED_PERCENT
 
+    def _slow_splice(self, close: ForecastClose) -> ReplaceableTx | None:
+        return None if close.splice is None or self._reaches(close.splice.feerate_per_kw) else close.splice
+
+    def _needs_no_child(self, close: ForecastClose) -> bool:
+        splice = self._slow_splice(close)
+        if splice and close.fee_sat < splice.fee_sat + fee_sat(claim_fees.INCREMENT_PER_KW, close.weight):
+            return False
+        return self._reaches(close.fee_sat * 1_000 // close.weight)
+
     def _known(self, close: ForecastClose) -> list[tuple[int, ForecastHtlc]]:
         return [(n, h) for n, h in enumerate(close.htlcs) if not (h.is_late and h.payment in self._late)]
 
@@ -205,6 +216,7 @@ class _ForecastSimulation:
         own_output = CandidateUtxo((close.channel_id, -2), close.balance_sat, CHANGE_SCRIPT)
         commitment = self._unconfirmed[close.channel_id] = CommitmentFeeRequest(
             outpoint=(close.channel_id, -1),
+            pending=self._slow_splice(close),
             weight=close.weight,
             fee_sat=close.fee_sat,
             is_ours=close.is_ours,
@@ -349,7 +361,9 @@ class _ForecastSimulation:
         for bump in bumps:
             chosen = bump.selection
             above_per_kw = max(0, chosen.feerate_per_kw - self._feerate_per_kw)
-            above_sat = min(chosen.fee_sat, fee_sat(above_per_kw, chosen.weight))
+            relay_sat = fee_sat(claim_fees.INCREMENT_PER_KW, chosen.weight)
+            rbf_sat = sum(each.fee_sat + relay_sat for each in bump.replaces)  # due at any feerate
+            above_sat = min(max(0, chosen.fee_sat - rbf_sat), fee_sat(above_per_kw, chosen.weight))
             # it would have confirmed on its way up, when it first reached the feerate
             saved_sat = above_sat if self._is_last else 0
             if bump.is_self_funded:  # its change is not counted on, since the peer may pay in our place

@@ -78,7 +78,7 @@ class BumpBuilder:
         self._settled_txids = set[bytes]()  # higher-ranked fee bumps that will confirm, and their ancestors
         self._extended_txids = set[bytes]()  # have planned descendants
         self._lesser = deque(reversed(self.bids))
-        self._has_truc = any(job.is_truc for job in jobs)
+        self._may_await = any(job.needs_confirmed for job in jobs)
         self._awaited_sat = 0  # of the unconfirmed UTXOs: what jobs wait for
         self._is_awaiting = False  # the job that is being served is one of those
 
@@ -113,6 +113,9 @@ class BumpBuilder:
         if bid is not None and (self._is_evicted(bid) or bid.txid in self._extended_txids):
             self._plan.is_partial = True
             return None
+        if request.pending is not None and request.pending.txid in self._extended_txids:
+            self._plan.is_partial = True  # a planned bump spends the rival's change, and so pays for it
+            return None
         known = self._known_per_kw(job)
         if bid is None and self._is_hopeless(job, most_sat) and not job.reaches(known):
             self._await_utxo(job, job.goal_per_kw, most_sat)
@@ -146,6 +149,8 @@ class BumpBuilder:
     def _is_hopeless(self, job: BumpJob, most_sat: int) -> bool:
         """Whether a first bump cannot be funded. In a large spike this saves most jobs a futile search."""
         if most_sat > 0 and not self.pool.is_empty(self._max_chain(job)):
+            return False
+        if most_sat > 0 and job.request and job.request.pending and job.request.pending.inputs:
             return False
         return job.deadline_height is None or next(self._replacement_candidates(job, most_sat), None) is None
 
@@ -246,7 +251,7 @@ class BumpBuilder:
         if has_time and self._await_utxo(job, wanted, most_sat):
             return None
         # lifting the change of a fee bump would pay for that bump too, and take a block
-        may_lift = job.is_truc and has_time and not self._lesser_than(job)
+        may_lift = job.needs_confirmed and has_time and not self._lesser_than(job)
         if may_lift and self._confirm_utxo(job, wanted, most_sat):
             return None
         for victims, freed_sat in self._replacement_candidates(job, most_sat):
@@ -258,14 +263,14 @@ class BumpBuilder:
             found = self._select(job, job.goal_per_kw, most_sat + freed_sat, (*own, *victims))
             if found is not None and job.reaches(found.feerate_per_kw):
                 return found, (*own, *victims)
-        if not self._await_utxo(job, wanted, most_sat) and job.is_truc and not may_lift:
+        if not self._await_utxo(job, wanted, most_sat) and job.needs_confirmed and not may_lift:
             self._confirm_utxo(job, wanted, most_sat)
         return None
 
     def _await_utxo(self, job: BumpJob, wanted: int, most_sat: int) -> bool:
-        """Whether to wait for UTXOs that version 3 keeps from the job now, and that will confirm soon."""
-        if self._has_truc and not self._is_awaiting and most_sat >= max(1, job.least_sat - job.later_sat):
-            coins = (each for each in self.pool.confirming() if job.is_truc or each.is_truc)
+        """Whether to wait for UTXOs that the job may not spend now, and that will confirm soon."""
+        if self._may_await and not self._is_awaiting and most_sat >= max(1, job.least_sat - job.later_sat):
+            coins = (each for each in self.pool.confirming() if job.needs_confirmed or each.is_truc)
             utxos = (
                 each.utxo for each in coins if job.bid is None or job.bid.txid not in each.ancestor_txids
             )
@@ -279,11 +284,11 @@ class BumpBuilder:
     def _confirm_utxo(self, job: BumpJob, wanted: int, most_sat: int) -> bool:
         """Before Bitcoin Core 30, a commitment below the mempool's minimum fee needs a child with confirmed UTXOs.
 
-        Once its child was rejected, and at once for version 3, a payment to ourselves lifts their parents by CPFP.
+        Once its child was rejected, and at once if it needs those, a payment to ourselves lifts their parents by CPFP.
         Returns whether it planned one.
         """
         avoided = job.request.avoided if job.request else frozenset()
-        if job.is_truc:
+        if job.needs_confirmed:
             utxos = self.pool.unconfirmed(self._max_chain(job), avoided)
             utxos = [each for each in utxos if is_worth_bumping(_ancestor_per_kw(each), wanted)]
         else:
@@ -303,15 +308,15 @@ class BumpBuilder:
             chosen is None
             or not job.reaches(chosen.feerate_per_kw)
             or not is_worth_bumping(known, chosen.feerate_per_kw)
-            or (job.is_truc and not self._is_worth_release(job, chosen))
+            or (job.needs_confirmed and not self._is_worth_release(job, chosen))
         ):
             return False
         self._add(release, chosen, ())
-        self._is_awaiting = job.is_truc
+        self._is_awaiting = job.needs_confirmed
         return True
 
     def _is_worth_release(self, job: BumpJob, release: FeeInputSelection) -> bool:
-        """Whether its change will pay for the version 3 job, and the next plan will wait for that."""
+        """Whether its change will pay for the job, and the next plan will wait for that."""
         wanted = wanted_per_kw(job, self._situation)
         is_enough = release.change_sat[0] > job.least_sat - job.later_sat + fee_sat(wanted, WALLET_WEIGHT)
         return is_enough and not is_worth_bumping(release.feerate_per_kw, wanted)
@@ -497,6 +502,8 @@ class BumpBuilder:
         free: Sequence[CandidateUtxo],
     ) -> FeeInputSelection | None:
         own = job.bid
+        if replaced and replaced[0].is_rival:
+            free = [*free, *(each.utxo for each in replaced[0].inputs)]
         if not replaced or all(each.is_rival for each in replaced):
             chosen = select(need, (), free)
             if (
@@ -527,7 +534,7 @@ class BumpBuilder:
 
     def _unconfirmed(self, job: BumpJob) -> list[CandidateUtxo]:
         assert job.request is not None, "the others are only saved for"
-        if job.is_truc:
+        if job.needs_confirmed:
             return []
         avoided: Collection[bytes] = job.request.avoided
         if job.deadline_height is None:  # a descendant would raise the price of each replacement

@@ -77,6 +77,14 @@ class BumpJob(Struct, kw_only=True, gc=False):
         pending = self.request.pending if self.request and self.parent_weight else None
         return pending if pending and pending.is_rival and not pending.is_doubted else None
 
+    @property
+    def needs_confirmed(self) -> bool:
+        """Whether it takes no unconfirmed UTXO: by version 3, or to replace a splice by package RBF."""
+        request = self.request
+        if request is None or self.is_release:
+            return False
+        return request.is_truc or (request.pending is not None and self.rival_child is not None)
+
     def is_last(self, height: int) -> bool:
         """Whether it is in its last blocks. A commitment has to leave time for what spends it."""
         blocks = LAST_BLOCKS if self.htlcs else CONFIRMATION_BLOCKS

@@ -37,7 +37,7 @@ class ReplaceableTx(Struct, frozen=True, kw_only=True):
     """An unconfirmed transaction that a fee bump may have to replace."""
 
     txid: bytes
-    inputs: tuple[PlannerUtxo, ...] = ()  # the wallet's
+    inputs: tuple[PlannerUtxo, ...] = ()  # the wallet's; of a splice, those that we may double-spend
     fee_sat: int = 0
     weight: int = 0  # 0: the mempool lacks it, or did not say
     descendant_fee_sat: int = 0  # with its own

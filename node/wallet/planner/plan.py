@@ -46,13 +46,27 @@ def plan(situation: PlannerInput) -> FeePlan:
     self_funded = {each.outpoint: each for each in situation.commitments if _pays_for_itself(each, situation)}
     others = [each for each in situation.commitments if each.outpoint not in self_funded]
     found = _FeeAllocator(replace(situation, commitments=others)).run()
+    served = {each.commitment.outpoint for each in found.bumps if each.commitment}
     for commitment in self_funded.values():
-        own = _FeeAllocator(_without_wallet(commitment, situation)).run()
-        found.bumps += [replace(each, name=b"self-funded %d" % len(found.bumps)) for each in own.bumps]
+        own = _add_self_funded(commitment, situation, found)
         found.obstacles |= own.obstacles
         found.lacking_sat += own.lacking_sat
-        found.is_partial |= bool(own.bumps and commitment.pending and commitment.pending.inputs)
+    # the wallet looked better for these, but others may have taken its UTXOs
+    for commitment in others:
+        if commitment.own_output and commitment.stakes and commitment.outpoint not in served:
+            own = _add_self_funded(commitment, situation, found)
+            is_paid = own.bumps and not own.obstacles
+            if is_paid and found.obstacles.pop(commitment.outpoint, None) is BumpObstacle.NO_FUNDS:
+                found.lacking_sat -= own.needed_sat
     return found
+
+
+def _add_self_funded(commitment: CommitmentFeeRequest, situation: PlannerInput, found: FeePlan) -> FeePlan:
+    """Plan a child that our output of the commitment pays for, and add it to `found`."""
+    own = _FeeAllocator(_without_wallet(commitment, situation)).run()
+    found.bumps += [replace(each, name=b"self-funded %d" % len(found.bumps)) for each in own.bumps]
+    found.is_partial |= bool(own.bumps and commitment.pending and commitment.pending.inputs)
+    return own
 
 
 def _pays_for_itself(commitment: CommitmentFeeRequest, situation: PlannerInput) -> bool:
@@ -134,6 +148,8 @@ class _FeeAllocator:
     def _wallet_sat(self) -> int:
         """The wallet's funds as if no bump with a deadline were pending, less uneconomical UTXOs."""
         bids = [job.bid for job in self._timed if job.bid]
+        rivals = (each.pending for each in self._situation.commitments if each.stakes)
+        bids += [each for each in rivals if each and each.is_rival and each.inputs]  # our splices
         names, coins = (
             {bid.txid for bid in bids},
             (*self._situation.coins, *(c for bid in bids for c in bid.inputs)),

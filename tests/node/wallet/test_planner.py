@@ -521,3 +521,19 @@ def test_a_zero_fee_commitment_waits_for_its_funding():
     request = zero_fee(commitment(900_000), funding=coin(10**6, 200).utxo)
     planned = plan(at(40, coin(10**6), commitments=[request]))
     assert (planned.bumps, planned.obstacles) == ([], {request.outpoint: BumpObstacle.FUNDING})
+
+
+def test_our_output_of_the_peers_commitment_pays_when_others_have_taken_the_wallet():
+    request = zero_fee(commitment(900_000, left=10, is_ours=False), own_output=coin(20_000).utxo)
+    situation = at(40, coin(30_000), commitments=[zero_fee(commitment(9_000_000, left=10)), request])
+    (bump,) = (each for each in plan(situation).bumps if each.commitment.outpoint == request.outpoint)
+    assert (bump.is_self_funded, bump.selection.feerate_per_kw >= 10_000) == (True, True)
+    assert not plan(situation).lacking_sat
+
+
+def test_slow_change_is_confirmed_first_since_package_rbf_takes_no_unconfirmed_utxo():
+    splice = replace(rival(500), weight=1_000, feerate_per_kw=500)
+    situation = at(40, coin(10**6, 150), commitments=[commitment(900_000, pending=splice)])
+    planned = plan(situation)
+    assert [each.is_release for each in planned.bumps] == [True]
+    assert not plan(broadcast(situation, planned)).bumps

@@ -4,11 +4,13 @@ from collections.abc import Callable, Collection, Iterator
 
 from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.fees import HTLC_OUTPUT_WEIGHT, commitment_fee_sat, commitment_weight, htlc_fee_sat
+from node.bitcoin.transaction import weight
 from node.channel import views
 from node.channel.model import OPENING, SAT, Channel, ChannelLifecycle, FulfillResolution, Htlc
 from node.channel.onchain.claims import claims, deadline_of
 from node.payment.htlc import HtlcKey
 from node.wallet.forecast import ForecastClose, ForecastHtlc
+from node.wallet.planner.model import ReplaceableTx
 from node.wire.ids import ChannelId
 
 PairedHtlcLookup = Callable[[HtlcKey], HtlcKey | None]
@@ -21,6 +23,25 @@ def can_close(ch: Channel) -> bool:
     if ch.is_force_close_confirmed:
         return bool(ch.offered or ch.received)
     return bool(ch.depth) or ch.is_zero_conf
+
+
+def _pending_splice(ch: Channel) -> ReplaceableTx | None:
+    """The version of an unconfirmed splice that a mempool keeps, and that a commitment has to replace."""
+    others = (*ch.splicing.candidates, *ch.splicing.inactive)
+    versions = [each for each in others if each.index == ch.splicing.index + 1]
+    splices = [e.splice for e in versions if e.splice and e.splice.tx and not e.splice.is_double_spent]
+    if not splices or ch.spent is not None or any(each.info.height for each in versions):
+        return None
+    best = max(splices, key=lambda each: each.shared.fee_sat)
+    fee_sat, size = best.shared.fee_sat, weight(best.tx)
+    return ReplaceableTx(
+        txid=best.shared.txid,
+        fee_sat=fee_sat,
+        weight=size,
+        descendant_fee_sat=fee_sat,
+        feerate_per_kw=fee_sat * 1_000 // size,
+        is_rival=True,
+    )
 
 
 class CloseModeler:
@@ -92,6 +113,7 @@ class CloseModeler:
             offered_sat=sum(each.amount_msat for each in offered) // SAT,
             dust_sat=sum(due.sat for due, has_output in dues if due and due.is_claimed and not has_output),
             htlcs=tuple(due for due, has_output in dues if due and has_output),
+            splice=_pending_splice(ch),
         )
 
     def _due(self, ch: Channel, htlc: Htlc, *, is_offered: bool, is_ours: bool) -> ForecastHtlc | None:

@@ -14,6 +14,7 @@ from node.backend.chain.sweep.requests import UnconfirmedCommitment, commitment_
 from node.backend.chain.sweep.shared_anchors import SharedAnchorLookup, SharedAnchorState
 from node.backend.chain.sweep.sweep_txs import SweepableOutput, SweepTx, SweepTxTracker
 from node.backend.chain.wallet.fee_coins import EVICTED, MAX_UNTRUSTED_WEIGHT, FeeUtxoSource
+from node.backend.chain.wallet.replaceable_contributions import ReplaceableContribution
 from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.transaction import TRUC_VERSION, parse
 from node.channel.deadlines import CONFIRMATION_BLOCKS
@@ -52,6 +53,15 @@ class WalletFeeDemand(Struct, frozen=True, kw_only=True):
         }
         return found | {each.anchor.outpoint: each for each in self.stuck if each.anchor}
 
+    def is_late(self, outpoints: Collection[Outpoint]) -> bool:
+        """Whether one of these requests is within one confirmation window of its deadline."""
+        deadlines = (
+            each.claim.deadline_height if isinstance(each, SweepableOutput) else each.deadline_height
+            for outpoint, each in self.targets().items()
+            if outpoint in outpoints
+        )
+        return any(each is not None and each - self.height <= CONFIRMATION_BLOCKS for each in deadlines)
+
 
 class PlannerInputBuilder:
     """One snapshot of the mempool and the wallets. Any broadcast makes it outdated."""
@@ -75,6 +85,7 @@ class PlannerInputBuilder:
         self._truc = set[bytes]()  # txids of our version 3 fee bumps
         self._inputs: dict[bytes, list[CandidateUtxo]] = {}  # the wallet's, in our sweeps
         self._withdrawals: dict[bytes, list[CandidateUtxo]] = {}
+        self._contributed: dict[bytes, list[CandidateUtxo]] = {}  # to splices and dual-funded opens
         self._free: list[CandidateUtxo] = []
         self._reserved: frozenset[Outpoint] = frozenset()
         self.spends: dict[Outpoint, frozenset[Outpoint]] = {}  # of each child, by its anchor
@@ -115,6 +126,14 @@ class PlannerInputBuilder:
         taken = reserved.union(self._publisher.claim_coins, *self.spends.values())
         self._free = await self._coins.listed(self._mempool, taken)
 
+    async def look_for_contributions(self, txs: Sequence[ReplaceableContribution]) -> None:
+        """Load the inputs of these. Those of a closing channel's splice are free while the mempool lacks it."""
+        with suppress(Refused):
+            self._contributed = await self._coins.contributed(txs, self._is_needed)
+        unwanted = {each for tx in txs if tx.is_unwanted for each in tx.inputs}
+        for utxo in self._contributed.pop(EVICTED, []):
+            (self._free if utxo in unwanted else self._contributed.setdefault(EVICTED, [])).append(utxo)
+
     async def _spends(self, name: bytes) -> frozenset[Outpoint]:
         tx = self._publisher.claim(name)
         with suppress(Refused):
@@ -125,10 +144,18 @@ class PlannerInputBuilder:
         self._inputs[name] = await self._coins.inputs_of(sorted(outpoints), self._mempool)
         self._mempool.link(name, self._inputs[name])
 
-    async def look_for_withdrawals(self) -> bool:
-        """Load the wallet's unconfirmed withdrawals, and return whether a fee bump could replace any."""
+    async def look_for_withdrawals(self, unpaid: Collection[Outpoint]) -> bool:
+        """Load the wallet's unconfirmed withdrawals, and return whether a fee bump could replace any.
+
+        Splices and dual-funded opens count as such once one of the `unpaid` requests is in its last blocks.
+        """
         with suppress(Refused):
             self._withdrawals = await self._coins.withdrawals(self._mempool, self._is_needed)
+        if self._contributed and self._demand.is_late(unpaid):
+            rivals = {each.rival.txid for each in self._shared.values() if each.rival}
+            for name, inputs in self._contributed.items():
+                if name not in rivals:
+                    self._withdrawals.setdefault(name, []).extend(inputs)
         for name, inputs in self._withdrawals.items():
             self._mempool.link(name, inputs)
         return bool(self._withdrawals)
@@ -180,6 +207,8 @@ class PlannerInputBuilder:
                 replace(found, is_in_mempool=shared.is_in_mempool, is_blocked=is_blocked),
                 shared.rival,
             )
+        if pending is not None and pending.txid in self._contributed:
+            pending = replace(pending, inputs=tuple(map(self._mempool.coin, self._contributed[pending.txid])))
         if (name := self._children.get(anchor)) is not None:
             pending = await self._ours(anchor, name)
             if pending.weight and not pending.is_doubted:

@@ -18,7 +18,7 @@ from node.backend.chain.bitcoind.chain_client import (
     Outpoint,
     disputes_as_rejections,
 )
-from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, TxPublisher
+from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, SPLICE, TxPublisher
 from node.backend.chain.sweep.fee_bumper import VERSION, signed_by_us, unsigned
 from node.backend.chain.sweep.planner_input import PlannerInputBuilder, WalletFeeDemand
 from node.backend.chain.sweep.requests import UnconfirmedCommitment, commitment_of, has_unconfirmed_commitment
@@ -168,8 +168,14 @@ class WalletFeeBumper:
         )
         rate = paced(curve, demand.estimates[TARGETS[0]], 0, is_next_block=False)
         script = partial(self._health.script_for, outpoint, can_wait=True)
-        for name in [name for name, why in self._publisher.waiting.items() if why == FUNDING]:
-            if await self._sweeps.entry(name) is not None:
+        in_use = self.in_use
+        conflicts = {  # with a commitment or a fee bump
+            tx.txid
+            for tx in self._fundings.replaceable_contributions()
+            if tx.is_unwanted or any(each.outpoint in in_use for each in tx.inputs)
+        }
+        for name in [name for name, why in self._publisher.waiting.items() if why in (FUNDING, SPLICE)]:
+            if name in conflicts or await self._sweeps.entry(name) is not None:
                 continue
             try:
                 await self._evicted.readmit(name, script, rate, stake.sat * FUNDING_BUDGET_PERCENT // 100)
@@ -198,7 +204,9 @@ class WalletFeeBumper:
     ) -> None:
         """Return the channel's evicted funding to the mempool. Only its own change can pay for that."""
         channel = stuck.record.channel
-        if (funding := channel.funding) is None or funding.height or not channel.is_opener:
+        if (funding := channel.funding) is None or funding.height:
+            return
+        if not channel.is_opener and not channel.splicing.index:
             return
         if await self._sweeps.entry(funding.txid) is not None:
             return
@@ -218,6 +226,7 @@ class WalletFeeBumper:
         """Plan until something is broadcast or nothing is left to try. Returns whether to plan again."""
         survey = PlannerInputBuilder(self._client, self._publisher, self._sweeps, self.coins, demand)
         await survey.look(reserved, self._children)
+        await survey.look_for_contributions(self._fundings.replaceable_contributions())
         self._children = dict(survey.spends)
         situation, has_looked = await survey.situation(), False
         while True:
@@ -225,7 +234,8 @@ class WalletFeeBumper:
             planned = plan(failures.applied(situation))
             if not has_looked and BumpObstacle.NO_FUNDS in planned.obstacles.values():
                 has_looked = True
-                if await survey.look_for_withdrawals():
+                unpaid = {each for each, why in planned.obstacles.items() if why is BumpObstacle.NO_FUNDS}
+                if await survey.look_for_withdrawals(unpaid):
                     situation = await survey.situation()
                     continue
             self._report(planned, demand, failures)

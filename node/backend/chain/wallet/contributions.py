@@ -75,7 +75,7 @@ class Contributions:
 
     def load(self, store: Store) -> None:
         self.shared.load(store)
-        self._fundings.contributing(self.shared.reserved(self._height()), self.shared.contested)
+        self._reserve_inputs()
 
     def run(self, record: ChannelRecord, effect: fx.WalletEffect) -> None:
         match effect:
@@ -109,11 +109,17 @@ class Contributions:
             self.release(record)
 
     def _update(self) -> None:
+        self._reserve_inputs()
+        self._fundings.sweep()
+
+    def _reserve_inputs(self) -> None:
         selected = {
             outpoint: sat for each in self._selected.values() for outpoint, sat in each.inputs.items()
         }
-        self._fundings.contributing(self.shared.reserved(self._height()) | selected, self.shared.contested)
-        self._fundings.sweep()
+        shared, height = self.shared, self._height()
+        self._fundings.contributing(
+            shared.reserved(height) | selected, shared.contested, shared.unburied(height)
+        )
 
     # selecting
 
@@ -150,6 +156,8 @@ class Contributions:
         ]
         for child in filter(None, await self._client.mempool_spenders(outputs) if outputs else ()):
             raise Refused(f"a replacement would cancel {child[::-1].hex()}, which spends from it; use CPFP")
+        for outpoint in sorted(self._fundings.bump_inputs.outpoints.intersection(ours)):
+            raise Refused(f"a force close has taken its input {outpoint_text(outpoint)} for a fee bump")
         mempool, found = MempoolCache(self._client), []
         for outpoint, is_confirmed in zip(ours, await self._client.unspent(list(ours)), strict=True):
             if is_confirmed or await mempool.entry(outpoint[0]) is not None:
@@ -205,6 +213,21 @@ class Contributions:
         if taken_sat > 0:
             fee_sat = min(taken_sat, plan.fee_sat)
             await self._fundings.check_reserve(taken_sat - fee_sat, fee_sat)
+        if reused and plan.fee_sat > request.previous[-1].local_fee_sat:
+            # the higher fee comes out of the change, which may be the reserve
+            lost_sat = added_sat + await self._counted_change_sat(request.previous) - sum(plan.change_sat)
+            if await self._reserve.balance_sat() - lost_sat < (wanted_sat := self._reserve.wanted_sat()):
+                raise Refused(
+                    f"a fee of {plan.fee_sat} sat would cut into the anchor reserve of {wanted_sat} sat; "
+                    "use a lower feerate, or deposit"
+                )
+
+    async def _counted_change_sat(self, attempts: Sequence[SharedTransaction]) -> int:
+        """Their change that the wallet's balance includes: none if there are foreign inputs."""
+        for tx in attempts:
+            if len(tx.local_inputs) == len(tx.inputs) and await self._client.mempool_entry(tx.txid):
+                return sum(each.sat for each in tx.local_outputs)
+        return 0
 
     # signing
 

@@ -1,11 +1,11 @@
-"""Puts an evicted funding of ours back into the mempool, as a package with a child on its change.
+"""Puts an evicted funding or splice back into the mempool, as a package with a child on its change.
 
 The force close, `funding_cpfp` and the operator each choose the fee. All their children of one output
 conflict, so only one is paid for. A caller of `change` must hold `WalletFunder.exclusive` until the child is
 sent.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 from node.backend.chain.bitcoind.chain_client import (
@@ -15,7 +15,7 @@ from node.backend.chain.bitcoind.chain_client import (
     UnspentOutput,
     disputes_as_rejections,
 )
-from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, TxPublisher
+from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, SPLICE, TxPublisher
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.fee_coins import added, is_fee_bump
 from node.backend.chain.wallet.fundings import WalletFunder, outpoint_text
@@ -88,7 +88,8 @@ class FundingReadmitter:
         log.info("funding_readmitted", txid=name[::-1].hex(), fee_sat=chosen.fee_sat)
 
     def _funding(self, name: bytes) -> bytes | None:
-        return self._publisher.transaction(name) if self._publisher.waiting.get(name) == FUNDING else None
+        is_funding = self._publisher.waiting.get(name) in (FUNDING, SPLICE)
+        return self._publisher.transaction(name) if is_funding else None
 
     async def _needs_child(self, funding: bytes) -> bool:
         try:
@@ -122,10 +123,10 @@ class FundingReadmitter:
             raise DoesNotExist(
                 f"coin: {outpoint_text(outpoint)} is not an output of the wallet; use the funding's change"
             )
-        await self._check_only_bumps_follow(outpoint)
+        await self.check_only_bumps_follow(outpoint)
         tx = parse_transaction(funding)
         output = tx.outputs[outpoint[1]]
-        # the inputs of an external wallet are unknown, and so is the fee
+        # the inputs of an external wallet or a splice are unknown, and so is the fee
         paid_sat = max(0, sum(details.our_inputs.values()) - sum(each.sat for each in tx.outputs))
         return EvictedFundingChange(
             funding, CandidateUtxo(outpoint, output.sat, output.script, tx.weight, paid_sat)
@@ -140,7 +141,7 @@ class FundingReadmitter:
         is_mined = await self._client.txout(*outpoint, with_mempool=False) is not None
         return not is_mined and outpoint[0] in self._publisher.waiting  # still
 
-    async def _check_only_bumps_follow(self, outpoint: Outpoint) -> None:
+    async def check_only_bumps_follow(self, outpoint: Outpoint) -> None:
         """Raise OutputInUse if a new child would cancel an evicted funding or payment.
 
         The sweeper rebuilds its own transactions.
@@ -170,6 +171,19 @@ class FundingReadmitter:
             return await builtin.send(child, is_child=True, parent=change.funding)
         await self._client.submit_package([change.funding, child])
         return await self._wallet.send(child, is_child=True)
+
+
+async def spend_back(
+    wallet: OnChainWallet, utxos: Sequence[CandidateUtxo], feerate_per_kw: int
+) -> tuple[bytes, int] | None:
+    """Pay these UTXOs to the wallet, for at most half of them. Returns txid and fee. Raises Refused."""
+    most_sat = sum(each.sat for each in utxos) // 2
+    need = FeeRequirement(
+        weight=BARE_WEIGHT, feerate_per_kw=feerate_per_kw, max_fee_sat=most_sat, needs_change=True
+    )
+    if (chosen := select(need, utxos, [])) is None:
+        return None
+    return await wallet.send(await signed_child(wallet, chosen, await wallet.new_script())), chosen.fee_sat
 
 
 async def signed_child(wallet: OnChainWallet, chosen: FeeInputSelection, script: bytes) -> bytes:

@@ -21,6 +21,7 @@ from node.backend.chain.bitcoind.chain_client import (
 from node.backend.chain.wallet.builtin import BuiltinWallet
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.interface import OnChainWallet
+from node.backend.chain.wallet.replaceable_contributions import ReplaceableContribution
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
 from node.bitcoin.block import ChainTransaction
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxIn, TxOut, parse
@@ -253,6 +254,28 @@ class FeeUtxoSource:
             coins = (each for each in await builtin.last_resort_coins() if not is_needed(each.outpoint))
             evicted |= {each.outpoint: CandidateUtxo(each.outpoint, each.sat, each.script) for each in coins}
         return found | ({EVICTED: list(evicted.values())} if evicted else {})
+
+    async def contributed(
+        self, txs: Sequence[ReplaceableContribution], is_needed: Callable[[Outpoint], bool]
+    ) -> dict[bytes, list[CandidateUtxo]]:
+        """The confirmed inputs of these, by the txid that spends them in the mempool, or `EVICTED`.
+
+        Those are left out on whose change a funding builds. Raises Refused.
+        """
+        if not txs or self._wallets.current not in self._answering:
+            return {}
+        pending = await unconfirmed(self._wallets.current)
+        utxos = {u.outpoint: u for tx in txs for u in tx.inputs if self._is_spendable(u.outpoint, u.script)}
+        for tx in txs:
+            if any(map(is_needed, [*tx.change, *outputs_of(descendants(pending, tx.change))])):
+                utxos = {outpoint: each for outpoint, each in utxos.items() if each not in tx.inputs}
+        found: dict[bytes, list[CandidateUtxo]] = {}
+        spenders = await self._client.mempool_spenders(list(utxos))
+        unspent = await self._client.unspent(list(utxos))
+        for utxo, spender, is_confirmed in zip(utxos.values(), spenders, unspent, strict=True):
+            if is_confirmed and (spender is None or any(spender == tx.txid for tx in txs)):
+                found.setdefault(spender or EVICTED, []).append(utxo)
+        return found
 
     async def _unspent(self, tx: ChainTransaction, inputs: Sequence[CandidateUtxo]) -> list[CandidateUtxo]:
         """The inputs; empty if another version of the transaction is in the mempool or a block."""

@@ -90,7 +90,7 @@ class FundingCpfp:
         """The urgent fundings and their HTLCs, by txid: one transaction may fund several channels."""
         found: dict[bytes, list[UrgentHtlc]] = {}
         for channel in (record.channel for record in self._channels.by_id.values()):
-            if channel.is_opener and channel.is_zero_conf and not channel.depth:
+            if (channel.is_opener or channel.splicing.index) and channel.is_zero_conf and not channel.depth:
                 for stake in stakes(channel, height, partial(self._is_forward, channel)):
                     found.setdefault(channel.funded.funding.txid, []).append(stake)
         waiting = self._publisher.waiting if found else {}
@@ -123,7 +123,8 @@ class FundingCpfp:
         for raw in waiting:
             tx = parse_transaction(raw)
             (details,) = await self._wallets.current.wallet_details([raw], self._wallets.network)
-            fee_sat = sum(details.our_inputs.values()) - sum(each.sat for each in tx.outputs)
+            # the wallet does not know a splice's shared input
+            fee_sat = max(0, sum(details.our_inputs.values()) - sum(each.sat for each in tx.outputs))
             if (entry := await self._client.mempool_entry(tx.txid)) is not None:
                 ancestors = entry.ancestor_weight, entry.ancestor_fee_sat
                 package.paid_per_kw = max(package.paid_per_kw, entry.package_per_kw)

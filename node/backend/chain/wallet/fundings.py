@@ -24,6 +24,7 @@ from node.backend.chain.wallet.bump_inputs import BumpInputs
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.chain.wallet.leases import UtxoLeases
+from node.backend.chain.wallet.replaceable_contributions import ReplaceableContribution, replaceable
 from node.backend.chain.wallet.reserve import AnchorReserve
 from node.backend.chain.wallet.unconfirmed import contested, outputs_of, unconfirmed
 from node.backend.channels.batch import MAX_FEE_SHARE, FundingRequests
@@ -33,6 +34,7 @@ from node.backend.store.store import Store
 from node.backend.store.tables import META, PUBLISHES
 from node.bitcoin.transaction import TxOut, parse, txid
 from node.channel import events as ev
+from node.channel.interactive.model import SharedTransaction
 from node.channel.model import OPENING, ChannelLifecycle
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
@@ -85,6 +87,7 @@ class WalletFunder:
         self._claiming: frozenset[Outpoint] = frozenset()  # by pending sweeps and fee bumps
         self._contributed: frozenset[Outpoint] = frozenset()  # by splices and dual-funded opens
         self._contested: frozenset[Outpoint] = frozenset()
+        self._shared: Sequence[SharedTransaction] = ()  # the signed ones among those
         self._one = asyncio.Lock()
 
     @property
@@ -400,10 +403,18 @@ class WalletFunder:
             finally:
                 await self._try_to_unlock()
 
-    def contributing(self, inputs: Mapping[Outpoint, int], contested: frozenset[Outpoint]) -> None:
+    def contributing(
+        self,
+        inputs: Mapping[Outpoint, int],
+        contested: frozenset[Outpoint],
+        signed: Sequence[SharedTransaction],
+    ) -> None:
         """Set the UTXOs that interactive transactions use now, and their change that nothing should build on."""
-        self._contested = contested
+        self._contested, self._shared = contested, signed
         self._contributed, self._reserve.contributed = frozenset(inputs), inputs
+
+    def replaceable_contributions(self) -> list[ReplaceableContribution]:
+        return replaceable(self._shared, self._channels)
 
     async def leave_wallet(self, switch: Callable[[], None]) -> None:
         """Call `switch` at a moment when nothing needs a signature of the present wallet. Raises Refused."""

@@ -17,7 +17,7 @@ from msgspec import Struct, msgpack
 
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient, Outpoint
 from node.backend.chain.channels_on_chain import ChainService
-from node.backend.chain.publisher import CLAIM, FUNDING
+from node.backend.chain.publisher import CLAIM, FUNDING, SPLICE
 from node.backend.chain.wallet.builtin import BuiltinWallet
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.channels.channels import ChannelRegistry
@@ -308,7 +308,8 @@ class WalletMigrator:
             elif ch.local.upfront_shutdown_script:
                 yield f"{name} has it as its upfront shutdown script", ch.local.upfront_shutdown_script
         yield from self._tower_payouts()
-        publisher, kinds = self._chain.publisher, {CLAIM: "sweep", FUNDING: "funding transaction"}
+        publisher = self._chain.publisher
+        kinds = {CLAIM: "sweep", FUNDING: "funding transaction", SPLICE: "splice"}
         for each, why in publisher.waiting.items():
             for output in parse(publisher.transaction(each)).outputs if why in kinds else ():
                 yield f"the {kinds[why]} {each[::-1].hex()} pays it", output.script

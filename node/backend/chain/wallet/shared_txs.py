@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
 from node.backend.chain.publisher import TxPublisher
 from node.backend.chain.wallet.choice import WalletSelector
-from node.backend.chain.wallet.evicted_fundings import signed_child
+from node.backend.chain.wallet.evicted_fundings import spend_back
 from node.backend.chain.wallet.fundings import WalletFunder
+from node.backend.chain.wallet.replaceable_contributions import is_relied_on
 from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -22,8 +23,7 @@ from node.backend.wait_table import RECLAIM_BLOCKS, RECLAIM_FROM_PEER_BLOCKS
 from node.channel import events as ev
 from node.channel.interactive.model import SharedTransaction
 from node.channel.model import ENDED
-from node.channel.onchain.claim_fees import BARE_WEIGHT
-from node.channel.onchain.fee_inputs import CandidateUtxo, FeeRequirement, select
+from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.runtime import logs
 from node.wire.ids import ChannelId
@@ -85,14 +85,16 @@ class SharedTxTracker:
         if (data := store.meta(KEY)) is not None:
             self.signed = msgpack.decode(data, type=dict[bytes, SignedSharedTx])
 
-    def reserved(self, height: int) -> dict[Outpoint, int]:
-        """The inputs that nothing else may spend, with their amounts."""
-        return {
-            each.outpoint: each.spent.sat
+    def unburied(self, height: int) -> list[SharedTransaction]:
+        return [
+            row.tx
             for row in self.signed.values()
             if not row.decided_height or height - row.decided_height + 1 < BURIED_BLOCKS
-            for each in row.tx.local_inputs
-        }
+        ]
+
+    def reserved(self, height: int) -> dict[Outpoint, int]:
+        """The inputs that no funding or withdrawal may spend, with their amounts."""
+        return {each.outpoint: each.spent.sat for tx in self.unburied(height) for each in tx.local_inputs}
 
     @property
     def contested(self) -> frozenset[Outpoint]:
@@ -176,13 +178,15 @@ class SharedTxTracker:
     def _is_overdue(self, rows: Collection[SignedSharedTx], height: int) -> bool:
         first = min(rows, key=lambda row: row.since_height)
         record = self._channels.by_id.get(first.channel_id)
-        if record is not None and record.channel.phase not in ENDED:
-            if not record.channel.minimum_depth:
-                return False  # it would be used without a confirmation, and could never have one
-            if not first.is_for_peer and any(
-                row.tx.txid in self._publisher.waiting and not row.tx.remote_inputs for row in rows
-            ):
-                return False  # it is complete, and the peer has no part in it: the operator can bump it
+        if any(is_relied_on(row.tx, self._channels) for row in rows):
+            return False
+        is_open = record is not None and record.channel.phase not in ENDED
+        if (
+            is_open
+            and not first.is_for_peer
+            and any(row.tx.txid in self._publisher.waiting and not row.tx.remote_inputs for row in rows)
+        ):
+            return False  # it is complete, and the peer has no part in it: the operator can bump it
         return height - first.since_height >= (
             RECLAIM_FROM_PEER_BLOCKS if first.is_for_peer else RECLAIM_BLOCKS
         )
@@ -205,16 +209,11 @@ class SharedTxTracker:
                 or any(await self._client.mempool_spenders(list(ours)))
             ):
                 return
-            most_sat = sum(each.sat for each in ours.values()) // 2
-            need = FeeRequirement(
-                weight=BARE_WEIGHT, feerate_per_kw=feerate_per_kw, max_fee_sat=most_sat, needs_change=True
-            )
-            if (chosen := select(need, list(ours.values()), [])) is not None:
-                wallet = self._wallets.current
-                name = await wallet.send(await signed_child(wallet, chosen, await wallet.new_script()))
+            if sent := await spend_back(self._wallets.current, list(ours.values()), feerate_per_kw):
+                name, fee_sat = sent
                 log.warning(
                     "contribution_reclaimed",
                     channel=channel_id.hex(),
                     txid=name[::-1].hex(),
-                    fee_sat=chosen.fee_sat,
+                    fee_sat=fee_sat,
                 )
