@@ -22,6 +22,7 @@ from node.backend.chain.stress.stress import StressTester
 from node.backend.chain.sweep.sweeper import Sweeper
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.contributions import Contributions
+from node.backend.chain.wallet.funding_cancellation import FundingCanceller
 from node.backend.chain.wallet.funding_conflicts import FUNDING_INPUT, FundingConflictDetector
 from node.backend.chain.wallet.funding_cpfp import FundingCpfp
 from node.backend.chain.wallet.fundings import WalletFunder
@@ -134,6 +135,7 @@ class ChainService:
         self.contributions = Contributions(
             runtime, journal, channels, client, wallets, *spenders, lambda: self.height
         )
+        self.canceller = FundingCanceller(client, wallets, self.fundings, self.publisher)
         self.manual = ManualSpends(channels, client, wallets, self.reserve, self.fundings, self.publisher)
         spending = self.reserve, self.precedence, self.fundings, self.publisher, self.manual
         self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, paired_htlc)

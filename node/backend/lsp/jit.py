@@ -230,6 +230,8 @@ class JitChannels:
 
     def _forward(self, order: ChannelOrder, channel: Channel, parts: list[JitPart]) -> None:
         shares = _shares(order, channel, parts)
+        if shares is None and channel.offered:  # surplus parts wait for those that carry the fee
+            return
         if shares is None or self._is_underpriced(order, channel, parts):
             self._refuse(order.alias, parts, UnknownNextPeer())
             return
@@ -362,14 +364,18 @@ def _fee_msat(terms: JitOrderTerms, parts: list[JitPart]) -> int:
 
 
 def _shares(order: ChannelOrder, channel: Channel, parts: list[JitPart]) -> list[int] | None:
-    """Each part's share of the fee that is still owed and not in flight."""
+    """Each part's share of the fee that is still owed and not in flight; None if one cannot get its share."""
     fee_msat = _fee_msat(_terms(order), parts)
     pending_msat = sum(
         h.extra_fee_msat for h in channel.offered.values() if not isinstance(h.resolution, FulfillResolution)
     )
     owed_msat = max(0, fee_msat - channel.totals.withheld_msat - pending_msat)
     amounts = [amount_msat(part.held) for part in parts]
-    return lsps2.withhold(amounts, owed_msat, max(1, channel.remote.htlc_minimum_msat))
+    shares = lsps2.withhold(amounts, owed_msat, max(1, channel.remote.htlc_minimum_msat))
+    if shares is None:
+        return None
+    size_msat, pairs = _terms(order).payment_msat or sum(amounts), zip(shares, amounts, strict=True)
+    return shares if all(lsps2.is_fair_share(*each, fee_msat, size_msat) for each in pairs) else None
 
 
 def _as_promised(terms: JitOrderTerms) -> relay.OutgoingChannel:

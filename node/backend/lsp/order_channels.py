@@ -62,6 +62,7 @@ class OrderChannelOpener:
         self._chain = chain
         self._funding: set[int] = set()  # orders whose funding is being made, signed or broadcast
         self._opened = 0
+        self._cancel_heights: dict[int, int] = {}  # by failed order: the last try to cancel its funding
         self._look_s: dict[int, float] = {}  # by order: when to look for its funding again
 
     async def open(
@@ -250,6 +251,17 @@ class OrderChannelOpener:
                 self._channels.apply_all(
                     [record], ev.StartMutualClose(INTERNAL, chain.shutdown_script, feerates)
                 )
+        self._cancel_fundings()
+
+    def _cancel_fundings(self) -> None:
+        """Once a block: nobody pays for the unpublished funding of a failed order, nor for its close."""
+        chain, before, self._cancel_heights = self._chain, self._cancel_heights, {}
+        for order in self._orders.unpaid.values():
+            if order.state is not ChannelOrderState.FAILED or order.is_published:
+                continue
+            self._cancel_heights[order.alias] = chain.height
+            if before.get(order.alias) != chain.height and (record := self._orders.channel(order)):
+                self._runtime.spawn(chain.canceller.cancel(record, chain.feerate_per_kw), "cancel a funding")
 
 
 def _can_grow(channel: Channel, *, announce: bool) -> bool:

@@ -10,6 +10,8 @@ from msgspec.structs import astuple, replace
 from node.crypto.hashes import hmac_sha256
 from node.payment.lsps.rpc import Amount, LspsErrorCode, LspsRefused, Token, time_of
 
+SHARE_TOLERANCE_MSAT = 1_000  # for rounding, and for a part of about the usual htlc_minimum_msat
+
 U32 = Annotated[int, Meta(ge=0, le=0xFFFF_FFFF)]
 
 
@@ -84,6 +86,14 @@ def size_refusal(quote: OpeningFeeParams, payment_msat: int) -> LspsRefused | No
             LspsErrorCode.PAYMENT_SIZE_TOO_SMALL, f"payment_size_msat: {payment_msat} is below {least_msat}"
         )
     return None
+
+
+def is_fair_share(share_msat: int, part_msat: int, fee_msat: int, payment_msat: int) -> bool:
+    """Whether a part bears enough of the fee, since a client that pays itself can claim that part alone.
+
+    Half of its proportion is enough: a payer may send twice the amount.
+    """
+    return 2 * (share_msat + SHARE_TOLERANCE_MSAT) * payment_msat >= fee_msat * part_msat
 
 
 def withhold(amounts_msat: Sequence[int], fee_msat: int, minimum_msat: int) -> list[int] | None:

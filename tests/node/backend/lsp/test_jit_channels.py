@@ -351,7 +351,7 @@ async def two_parts_at_dave(line, least_msat, preimage):
 @with_an_lsp()
 async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_channel(line):
     # blip52.forward.extra_fee
-    least_msat, preimage = AMOUNT_MSAT // 4, b"p" * 32
+    least_msat, preimage = 1_000, b"p" * 32
     hints, dave, record = await two_parts_at_dave(line, least_msat, preimage)
     free, charged = sorted(record.channel.received.values(), key=lambda each: each.extra_fee_msat)
     assert (free.extra_fee_msat, charged.extra_fee_msat) == (0, FEE_MSAT)
@@ -376,9 +376,32 @@ async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_chann
 
 
 @with_an_lsp()
+async def test_a_large_htlc_minimum_buys_no_part_without_a_fee(line):
+    await line.wallet("dave", htlc_minimum_msat=AMOUNT_MSAT // 4)
+    hints = await ordered(line, AMOUNT_MSAT, name="dave")
+    for quarters in (1, 3):
+        await send_part(line, hints, sha256(b"p" * 32), quarters * AMOUNT_MSAT // 4)
+    await elapse(3)
+    assert (len(await line.failures()), line.mempool_fees()) == (2, [])
+
+
+@with_an_lsp()
+async def test_a_surplus_part_waits_until_the_fee_is_paid(line):
+    preimage = b"p" * 32
+    hints, dave, record = await two_parts_at_dave(line, 1_000, preimage)
+    await send_part(line, hints, sha256(preimage), AMOUNT_MSAT // 2)
+    await elapse(3)
+    assert (len(record.channel.received), len(line.lsp.jit)) == (2, 1)
+    for each in list(record.channel.received):
+        dave.channels.apply(record, ev.Fulfill(each, preimage))
+    await line.until(lambda: not len(line.lsp.jit))
+    assert await line.states() == ["paid"]
+
+
+@with_an_lsp()
 async def test_a_client_may_claim_the_parts_one_by_one_across_a_restart(line):
     preimage = b"p" * 32
-    _, dave, record = await two_parts_at_dave(line, AMOUNT_MSAT // 4, preimage)
+    _, dave, record = await two_parts_at_dave(line, 1_000, preimage)
     for part in sorted(record.channel.received.values(), key=lambda each: each.extra_fee_msat):
         assert await line.states() == ["opened"]
         dave.channels.apply(record, ev.Fulfill(part.id, preimage))

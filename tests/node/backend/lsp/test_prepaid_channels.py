@@ -168,6 +168,45 @@ async def test_an_order_whose_funding_is_never_published_is_refunded_and_not_hel
     assert (await ordered(line))[0]["order_state"] == "CREATED"
 
 
+async def refunded_in_a_spike(line, *, is_used=False):
+    """Whether the funding confirms once the mempool has cleared."""
+    _, invoice = await ordered(line)
+    rpc(line.chain, "setmempoolminfee", "0.0003")
+    paying = line.paying(invoice, timeout_s=1)
+    await elapse(3)
+    (channel,) = await line.sold()
+    if is_used:
+        sent = await line["bob"].keysend(node_id=line.id("carol").hex(), amount_msat=9_000_000)
+        assert sent["status"] == "settled"
+    assert (await paying)["status"] == "failed"
+    await line.feerate(10_000)
+    await elapse(3)
+    rpc(line.chain, "setmempoolminfee", "0")
+    seen = []
+    for _ in range(3):
+        line.chain.mine(1)
+        await elapse(3)
+        seen += rpc(line.chain, "getrawmempool")
+    assert not line.nodes["bob"].backend.chain.publisher.unconfirmed_fundings()
+    return channel["funding_txid"] in seen
+
+
+@with_an_lsp(valid_s=10)
+async def test_the_funding_of_a_refunded_order_is_cancelled(line):
+    assert not await refunded_in_a_spike(line)
+
+
+@with_an_lsp(valid_s=10, utxo_sat=1_000_000)
+async def test_the_funding_of_a_refunded_order_is_cancelled_in_the_builtin_wallet(line):
+    assert not await refunded_in_a_spike(line)
+    assert await line.nodes["bob"].backend.chain.reserve.balance_sat() > 995_000
+
+
+@with_an_lsp(valid_s=10)
+async def test_the_funding_of_a_refunded_order_stays_if_the_client_has_a_balance(line):
+    assert await refunded_in_a_spike(line, is_used=True)
+
+
 @with_an_lsp(valid_s=10)
 async def test_a_published_funding_is_not_refunded_because_bitcoind_does_not_answer(line):
     async def away(*_, **__):
