@@ -64,6 +64,12 @@ def spent_by(ch: Channel, tx: bytes) -> Funding | None:
     return next((each for each in fundings(ch) if each.outpoint in outpoints), None)
 
 
+def close_fee_sat(ch: Channel, tx: bytes) -> int:
+    """The fee of a commitment or a mutual close, which need not spend the current funding."""
+    funding = spent_by(ch, tx) or current(ch)
+    return funding.sat - sum(output.sat for output in parse(tx).outputs)
+
+
 def spend_of(ch: Channel, funding: Funding) -> FundingSpend | None:
     """The channel's close, if it spends this funding."""
     if ch.spent is None or ch.funding_outpoints == (funding.outpoint,):

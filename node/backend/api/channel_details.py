@@ -14,6 +14,7 @@ from node.bitcoin.transaction import parse, txid, weight
 from node.channel import commitments
 from node.channel import views as sides
 from node.channel.balance import limbo_sat
+from node.channel.fundings import close_fee_sat
 from node.channel.model import Channel, ChannelLifecycle, Htlc
 from node.channel.onchain.resolutions import CloseOutputResolution, resolutions
 from node.channel.parameters import PartyParams
@@ -97,7 +98,7 @@ def _commitment(record: ChannelRecord) -> CommitmentInfo | None:
         "weight": weight(built.tx) + FUNDING_WITNESS_WEIGHT,
         "base_fee_sat": commitment_fee_sat(ch.form, commit.feerate_per_kw, len(built.htlcs)),
         "remote_base_fee_sat": _remote_base_fee_sat(ch),
-        "fee_sat": _fee_sat(ch, built.tx),
+        "fee_sat": close_fee_sat(ch, built.tx),
         "local_msat": max(0, commit.local_msat - cost_msat * ch.is_opener),
         "remote_msat": max(0, commit.remote_msat - cost_msat * (not ch.is_opener)),
     }
@@ -113,10 +114,6 @@ def _remote_base_fee_sat(ch: Channel) -> int:
     return commitment_fee_sat(
         ch.form, rate, count + sum(each.amount_msat >= dust.received_msat for each in received)
     )
-
-
-def _fee_sat(ch: Channel, tx: bytes) -> int:
-    return ch.funding_sat - sum(output.sat for output in parse(tx).outputs)
 
 
 def _htlcs(ch: Channel, node: Node) -> list[CommitmentHtlc]:
@@ -185,7 +182,7 @@ def _close(record: ChannelRecord, node: Node) -> CloseDetails | None:
         "txid": txid(tx)[::-1].hex() if tx else None,
         "tx": tx.hex(),
         "weight": weight(tx) if tx else 0,
-        "fee_sat": _fee_sat(ch, tx) if tx else 0,
+        "fee_sat": close_fee_sat(ch, tx) if tx else 0,
         "height": height,
         "depth": max(0, node.chain.height - height + 1) if height else 0,
         "cooperative": None

@@ -6,8 +6,9 @@ from msgspec import Struct
 
 from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.fees import commitment_weight
-from node.bitcoin.transaction import TRUC_VERSION, parse, weight
+from node.bitcoin.transaction import TRUC_VERSION, weight
 from node.channel.commitments import published
+from node.channel.fundings import close_fee_sat
 from node.channel.model import SAT, Channel, ChannelLifecycle
 from node.channel.onchain.claim_fees import fee_sat, input_weight
 from node.channel.onchain.claims import ClaimableOutput, anchor, claims, htlcs_at_stake, spendable_balance
@@ -49,7 +50,7 @@ class UnconfirmedCommitment(Struct, frozen=True):
 
     @property
     def fee_sat(self) -> int:
-        return self.record.channel.funding_sat - sum(output.sat for output in parse(self.tx).outputs)
+        return close_fee_sat(self.record.channel, self.tx)
 
 
 def has_unconfirmed_commitment(channel: Channel) -> bool:
