@@ -137,7 +137,7 @@ class Contributions:
             if record in self._selected:
                 raise Refused("the wallet is contributing to another transaction of this channel; try again")
             wallet = self._wallets.current
-            reused = await self._reused(request)
+            reused = await self._reused(request, coins)
             plan, prevtxs = await self._plan(request, reused, coins)
             await self._check_cost(request, plan, reused)
             change = [TxOut(sat, await wallet.new_script()) for sat in plan.change_sat]
@@ -148,7 +148,7 @@ class Contributions:
         inputs = tuple(WalletInput(prevtxs[name], vout) for name, vout in amounts)
         return Contribution(inputs, (*request.outputs, *change))
 
-    async def _reused(self, request: ContributionRequest) -> list[CandidateUtxo]:
+    async def _reused(self, request: ContributionRequest, free: Collection[WalletCoin]) -> list[CandidateUtxo]:
         """Our inputs of the attempts that this one replaces, as far as they still exist."""
         ours = {each.outpoint: each.spent for tx in request.previous for each in tx.local_inputs}
         outputs = [
@@ -158,9 +158,15 @@ class Contributions:
             raise Refused(f"a replacement would cancel {child[::-1].hex()}, which spends from it; use CPFP")
         for outpoint in sorted(self._fundings.bump_inputs.outpoints.intersection(ours)):
             raise Refused(f"a force close has taken its input {outpoint_text(outpoint)} for a fee bump")
+        # an attempt's inputs are released once its double spend is buried
+        unburied = {tx.txid for tx in self.shared.unburied(self._height())}
+        held = (each for tx in request.previous if tx.txid in unburied for each in tx.local_inputs)
+        usable = {each.outpoint for each in held} | {each.outpoint for each in free}
         mempool, found = MempoolCache(self._client), []
         for outpoint, is_confirmed in zip(ours, await self._client.unspent(list(ours)), strict=True):
             if is_confirmed or await mempool.entry(outpoint[0]) is not None:
+                if outpoint not in usable:
+                    raise Refused(f"another transaction has taken its input {outpoint_text(outpoint)}")
                 if not is_confirmed and request.requires_confirmed:
                     raise Refused(f"the peer requires confirmed inputs, and {outpoint_text(outpoint)} is not")
                 found.append(await mempool.utxo(outpoint, ours[outpoint]))

@@ -114,6 +114,23 @@ async def test_inputs_that_a_peer_holds_back_are_double_spent(chain, start_bench
     assert await chain.client("").txout(tx.txid, tx.funding_index) is None
 
 
+@wallets.ON_BOTH_WALLETS
+async def test_a_replacement_takes_a_released_input_only_while_it_is_free(chain, start_bench):
+    bench = await start_bench(chain)
+    contributions, record = bench.backend.chain.contributions, Record()
+    tx, _ = await signed(bench)
+    contributions.run(record, fx.ReleaseContribution(tx.txid))  # as once its double spend is buried
+    replacement = replace(REQUEST, feerate_per_kw=3_000, previous=(tx,))
+    assert (await answer(bench, contributions.select(record, replacement))).inputs
+    contributions.release(record)
+
+    coins = tuple(each.outpoint for each in tx.local_inputs)
+    await answer(bench, contributions.select(Record(bytes(32)), replace(REQUEST, coins=coins)))
+
+    with pytest.raises(Refused, match="another transaction has taken"):
+        await answer(bench, contributions.select(record, replacement))
+
+
 async def test_a_migration_waits_for_what_bitcoinds_wallet_has_signed(chain, start_bench):
     bench = await start_bench(chain)
     _, raw = await signed(bench)
