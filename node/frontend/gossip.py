@@ -138,27 +138,17 @@ class FrontendGossip:
         if self._next_graph is not None:
             before, self.graph, self._next_graph = self.graph, self._next_graph, None
             self.graph.sequence = sequence
-            if before.channels:
-                self._say_own_news(before)
+            if before.channels or self._connections:
+                self._relay_changes(before)
         if self.graph.sequence != sequence:
             self._want(-1)
             return
         self.current = True
 
-    def _say_own_news(self, before: NetworkGraph) -> None:
-        """Relay our own gossip that changed while the link was down, such as new fees or addresses after a restart."""
-        for channel in self.graph.channels.values():
-            if self._node_id not in (channel.node_id_1, channel.node_id_2):
-                continue
-            direction = int(channel.node_id_2 == self._node_id)
-            raw, known = channel.update(direction), before.channels.get(channel.short_channel_id)
-            if known is None:
-                self._rebroadcast.add(channel.announcement, own=True)
-            if raw is not None and (known is None or raw != known.update(direction)):
-                self._rebroadcast.add(raw, own=True)
-        node, former = self.graph.nodes.get(self._node_id), before.nodes.get(self._node_id)
-        if node and node.announcement and node.announcement != (former and former.announcement):
-            self._rebroadcast.add(node.announcement, own=True)
+    def _relay_changes(self, before: NetworkGraph) -> None:
+        """Relay the gossip that came in a snapshot instead of as a delta, such as ours after a restart."""
+        for raw in self.graph.messages_missing_in(before):
+            self._rebroadcast.add(raw, self._aggregation.origins(raw), own=self._is_own(raw))
 
     def _change(self, delta: Delta) -> None:
         is_revival = isinstance(delta, ChannelUpdated) and revival.revives(

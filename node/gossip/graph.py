@@ -250,6 +250,22 @@ class NetworkGraph:
             if node is not None and node.announcement is not None:
                 yield NodeAnnounced(node.announcement)
 
+    def messages_missing_in(self, other: "NetworkGraph") -> Iterator[bytes]:
+        """The gossip of nodes and unspent channels that `other` lacks, in an order in which it can be relayed."""
+        for short_channel_id, channel in self.channels.items():
+            known = other.channels.get(short_channel_id)
+            if known == channel or short_channel_id in self.spent:
+                continue
+            if known is None:
+                yield channel.announcement
+            for direction in (0, 1):
+                if (raw := channel.update(direction)) and (known is None or raw != known.update(direction)):
+                    yield raw
+        for node_id, node in self.nodes.items():
+            former = other.nodes.get(node_id)
+            if node.announcement and (former is None or node.announcement != former.announcement):
+                yield node.announcement
+
     def _deltas(self, channel: AnnouncedChannel) -> Iterator[Delta]:
         yield ChannelAdded(channel.announcement, channel.capacity_sat)
         if channel.update_1 is not None:

@@ -278,7 +278,7 @@ BUGS = (
     Bug(
         "what the node said while no frontend listened is never told",
         "frontend/gossip.py",
-        "                self._say_own_news(before)\n",
+        "                self._relay_changes(before)\n",
         "                pass\n",
     ),
     Bug(

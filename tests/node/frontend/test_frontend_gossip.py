@@ -353,3 +353,19 @@ async def test_what_the_next_backend_says_of_its_channels_reaches_the_peers_that
     lively.backend.epoch += 1
     lively.backend.hang_up()
     await ann.gets(raw)
+
+
+@pytest.mark.parametrize("known", [0, 2])
+async def test_gossip_that_comes_in_the_next_backends_snapshot_is_relayed_once(lively: Site, small, known):
+    """That backend accepts the offers that are sent again while it streams its snapshot."""
+    lively.backend.knows(small[:known])
+    await lively.open()
+    ann, _ = await lively.peer("ann")
+    ann.send(EVERYTHING)
+    await ann.pinged()
+    lively.backend.knows(small)
+    lively.backend.epoch += 1
+    lively.backend.hang_up()
+    for delta in small:
+        await ann.gets(message_of(delta))
+    assert len(await ann.of_type(258)) == sum(isinstance(each, ChannelUpdated) for each in small)
