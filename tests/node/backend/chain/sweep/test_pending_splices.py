@@ -7,8 +7,8 @@ from splice_town import in_a_splice_town
 from town import elapse
 
 from node.backend.wait_table import RECLAIM_BLOCKS
+from node.channel import size_scaling
 from node.channel.deadlines import DOUBT_BLOCKS
-from node.channel.splicing import locking
 from node.crypto.hashes import sha256
 from node.errors import Refused
 
@@ -55,6 +55,8 @@ def make_zero_conf(town):
     for node in (town.alice, town.bob):
         record = node.backend.channels.by_id[bytes.fromhex(town.channel_id)]
         record.channel = replace(record.channel, minimum_depth=0)
+    channels = town.alice.backend.channels
+    channels.policy = replace(channels.policy, splice_depth=0)  # as an opener that trusts its peer
 
 
 @pytest.mark.parametrize(
@@ -73,7 +75,7 @@ def test_the_inputs_of_a_stuck_splice_pay_for_an_htlc(name, payer, evicts):
 
 @pytest.mark.parametrize(("name", "payer"), [("alice", "bob"), ("bob", "alice"), ("bob", "carol")])
 def test_an_evicted_zero_conf_splice_is_put_back_for_an_htlc(name, payer, monkeypatch):
-    monkeypatch.setattr(locking, "required_depth", lambda *_: 0)  # as an opener that trusts its peer
+    monkeypatch.setattr(size_scaling, "SAFETY", 0)  # or the opener waits for a block all the same
 
     async def story(town):
         make_zero_conf(town)
