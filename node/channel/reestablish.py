@@ -89,6 +89,8 @@ def _mark_outdated(ch: Channel) -> tuple[Channel, Effects]:
 
 def started(ch: Channel, height: int) -> tuple[Channel, Effects]:
     """Begin the wait for channel_reestablish: a machine snapshot may have rolled the database back."""
+    if ch.dual is not None:  # the caller is gone
+        ch = replace(ch, dual=replace(ch.dual, command_id=None))
     if ch.phase in ENDED or ch.phase in OPENING:
         return ch, ()
     if height < ch.restart.grace_until_height:  # many restarts must not add up, or an HTLC is lost meanwhile

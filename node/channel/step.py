@@ -53,6 +53,9 @@ def step(
     ch: Channel, event: events.ChannelInput, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     """Advance a channel by one event. Never raises for what a peer or a user can cause."""
+    if isinstance(event, events.NodeStarted):
+        # the stored channel may still count as online, and any message that followed from this would be lost
+        return _step(ch, event, keys, policy)
     try:
         after, effects = (_step if ch.dual is None else _dual_step)(ch, event, keys, policy)
     except PeerFault as fault:

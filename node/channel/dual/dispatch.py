@@ -56,8 +56,6 @@ def step(
         case events.FundingUnconfirmed():
             after, effects = usual(ch, event)
             return after, (*effects, *(() if after.funding is None else attempts.published(after)))
-        case events.NodeStarted():
-            return usual(replace(ch, dual=replace(dual, command_id=None)), event)
         case events.PeerConnected() if ch.phase not in OPENING:
             after, effects = usual(ch, event)
             return after, effects if after.phase in ENDED else reconnection.with_next_funding(after, effects)

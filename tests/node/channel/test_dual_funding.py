@@ -65,6 +65,21 @@ def test_an_open_gives_each_side_its_contribution(shape):
     assert a.ch.dual.peer_requires_confirmed is bool(shape[0])
 
 
+def test_a_funding_that_gets_deep_during_a_failover_is_locked_in_the_adopted_session():
+    pair = opened()
+    for side in pair.sides:
+        side.confirm(attempts(pair.a)[0], depth=1)
+    pair.b.do(ev.NewBlock(HEIGHT + 3))
+
+    for event in (ev.NodeStarted(HEIGHT + 3), ev.SessionHeld(), ev.NewBlock(HEIGHT + 3)):
+        pair.a.do(event)
+    pair.a.outbox.clear()  # there was no session to send on
+    pair.a.do(ev.SessionAdopted())
+
+    pair.run()
+    pair.check_usable()
+
+
 @pytest.mark.parametrize("kind", [ChannelType(False), ChannelType(True), ChannelType(False, zero_fee=True)])
 def test_every_commitment_format_can_be_dual_funded(kind):
     pair = opened(type=kind)

@@ -148,7 +148,9 @@ class Contributions:
         inputs = tuple(WalletInput(prevtxs[name], vout) for name, vout in amounts)
         return Contribution(inputs, (*request.outputs, *change))
 
-    async def _reused(self, request: ContributionRequest, free: Collection[WalletCoin]) -> list[CandidateUtxo]:
+    async def _reused(
+        self, request: ContributionRequest, free: Collection[WalletCoin]
+    ) -> list[CandidateUtxo]:
         """Our inputs of the attempts that this one replaces, as far as they still exist."""
         ours = {each.outpoint: each.spent for tx in request.previous for each in tx.local_inputs}
         outputs = [
