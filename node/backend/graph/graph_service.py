@@ -192,9 +192,15 @@ class GraphService:
 
     def change(self, delta: Delta) -> bool:
         """Apply a change, store it, and have it sent to every frontend; False where it was nothing new."""
+        removed = (
+            self.graph.channels.get(delta.short_channel_id) if isinstance(delta, ChannelRemoved) else None
+        )
         is_new = self._take(delta)
         if is_new:
             self._store(delta)
+        for node_id in (removed.node_id_1, removed.node_id_2) if removed else ():
+            if node_id not in self.graph.nodes:
+                self._journal.write(GOSSIP.delete, _NODE, node_id)
         return is_new
 
     def say(self, delta: ChannelUpdated | NodeAnnounced) -> None:
@@ -218,6 +224,8 @@ class GraphService:
 
     def spent(self, short_channel_id: int, height: int | None, *, may_be_splice: bool = False) -> None:
         """The chain says that a public channel's output is spent (None: not any more)."""
+        if height is not None:  # a splice's announcement reports it again, later
+            height = min(height, self.graph.spent.get(short_channel_id, height))
         self.change(ChannelSpent(short_channel_id, height, may_be_splice))
 
     def prune(self, height: int, block_s: int | None) -> None:

@@ -52,6 +52,7 @@ def test_a_splice_in_is_bumped_locked_announced_and_accounted_for():
 
         await town.blocks(1)
         assert old in routable(carol), "spent, and still used for routes"
+        spent = dict(carol.backend.graph.spent)
         await town.pay_both_ways()
         before = await town.channel()
         await town.blocks(LOCK_BLOCKS - 1)
@@ -66,6 +67,7 @@ def test_a_splice_in_is_bumped_locked_announced_and_accounted_for():
 
         await town.blocks(ANNOUNCE_BLOCKS - LOCK_BLOCKS)
         assert {old, after["short_channel_id"]} & routable(carol) == {after["short_channel_id"]}
+        assert carol.backend.graph.spent == spent, "the 72 blocks count from the spend"
         await town.pay(alice, bob, 1_100_000_000)  # more than the old capacity
         await town.pay(carol, alice)
         for outpoint in (before["funding_outpoint"], after["funding_outpoint"]):

@@ -3,8 +3,9 @@
 from backend_bench import Bench
 
 from lnsim.scenario.graph_generator import TIMESTAMP, generate, message_of, node_secret
+from node.backend.store.tables import GOSSIP_IN_ORDER
 from node.crypto.keys import public_key
-from node.gossip.graph import ChannelAdded
+from node.gossip.graph import ChannelAdded, ChannelRemoved
 from node.link import frames
 from node.payment.route import Route
 from node.payment.send import FindRoutes
@@ -51,4 +52,19 @@ async def test_a_restarted_node_finds_routes_beyond_its_peers(chain, tmp_path): 
     await bench.connect(peer, bench.frontend())
     await bench.settle()
     assert [node_id for node_id in others if not isinstance(way_to(bench.backend, node_id), str)] == reached
+    await bench.drop()
+
+
+async def test_a_node_announcement_is_deleted_with_the_last_channel_of_its_node(chain, tmp_path):
+    bench = await Bench(tmp_path / "node", chain, assume_channels_valid=True).start()
+    backend = bench.backend
+    for delta in generate(SEED, channels=8, nodes=NODES):
+        backend.graph_service.change(delta)
+    assert len(backend.graph.nodes) == NODES
+
+    for short_channel_id in list(backend.graph.channels):
+        backend.graph_service.change(ChannelRemoved(short_channel_id))
+        await bench.settle()
+        stored = {row.key for row in GOSSIP_IN_ORDER.read(backend.store) if len(row.key) == 33}
+        assert stored == backend.graph.nodes.keys()
     await bench.drop()
