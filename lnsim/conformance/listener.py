@@ -12,7 +12,7 @@ from lnsim.conformance.violation import PEER, US, BoltViolation, require
 from node.crypto.hashes import sha256
 from node.link import frames
 from node.link.messages import CloseSession, HandshakeEstablished, HeldSessions, Hello, SessionEnded
-from node.wire import bolt1, bolt2
+from node.wire import bolt1, bolt2, bolt7
 from node.wire.codec import Message, Unknown, decode
 from node.wire.features import Feature, Features
 
@@ -161,6 +161,8 @@ class ConformanceChecker:
 
     def _message(self, name: SessionName, session: TappedSession, by: int, raw: bytes) -> None:
         node_id, number = session.node_id, int.from_bytes(raw[:2], "big")
+        if by == PEER and number == bolt7.ChannelUpdate.number:
+            return  # it has waited in the frontend's gossip queue, so its place on the link says nothing
         batching = session.batching.pop(by, None)
         if (
             batching
