@@ -62,6 +62,10 @@ class ParentCgroup(Struct, frozen=True):
         found = ((path, _GROUP_NAME.fullmatch(path.name)) for path in self.path.glob("lnsim-*"))
         return {path: int(match["pid"]) for path, match in found if match}
 
+    def take_thread(self, thread: int) -> None:
+        """Move one thread of a limited process back here. Raises OSError."""
+        (self.path / ("tasks" if self.version == 1 else "cgroup.threads")).write_text(str(thread))
+
     def remove_abandoned(self) -> None:
         """Remove the groups of runs that were killed. The kernel refuses for a group that holds a process."""
         for path, pid in self.groups().items():

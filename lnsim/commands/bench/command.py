@@ -13,6 +13,7 @@ from rich.table import Table
 from rich.text import Text
 
 from lnsim.commands.bench import plan as plans
+from lnsim.commands.bench.hosts import eclair
 from lnsim.commands.bench.plan import Figures
 from lnsim.commands.bench.registry import BENCHMARKS, Benchmark, BenchmarkGoal
 from lnsim.commands.bench.rivals import RIVALS, choose
@@ -41,7 +42,8 @@ AgainstOption = Annotated[
     list[str] | None,
     typer.Option(
         metavar="NAME",
-        help=f"For `relay`: start this node on a bitcoind, tuned, and compare ({', '.join(RIVALS)}). Repeatable.",
+        help=f"For `relay`: start this node on a bitcoind, tuned, and compare ({', '.join(RIVALS)}). Repeatable. "
+        f"For `hosts`: {eclair.NAME}.",
     ),
 ]
 TuneOption = Annotated[
@@ -118,6 +120,8 @@ def bench(
         _refuse("--graph, --seed, --seeds, --count and --remember are for `payments`; name that benchmark")
     if cores and "hosts" not in chosen:
         _refuse("--cores is for `hosts`; name that benchmark")
+    if "hosts" in chosen and "relay" not in chosen and set(against or ()) - {eclair.NAME}:
+        _refuse(f"--against: `hosts` compares only with {eclair.NAME}, since no other has frontends")
     # a short path: Unix sockets live in it
     with tempfile.TemporaryDirectory(prefix="lnsim-bench-") as directory:
         plan = plans.quick(Path(directory)) if quick else plans.BenchmarkPlan(directory=Path(directory))
@@ -127,7 +131,10 @@ def bench(
         plan = replace(plan, seeds=seeds or plan.seeds, payments=count or plan.payments)
         try:
             loads = tuple(dict.fromkeys(map(plans.RelayLoad.parse, load or ())))
-            plan = replace(plan, rivals=choose(against or (), tune or ()), loads=loads)
+            rivals = choose(against or (), tune or (), on_bitcoind="relay" in chosen)
+            plan = replace(plan, rivals=rivals, loads=loads)
+            if "hosts" in chosen and eclair.NAME in plan.rivals:
+                eclair.front_program()  # now, and not after minutes of measuring
             figures = measure(chosen, _aimed(plan, target or (), chain, chain_cookie, pid or ()))
         except Refused as error:
             _refuse(str(error))

@@ -75,7 +75,9 @@ class RunningRival(Struct, frozen=True):
     chain_version: str
 
 
-def choose(names: Iterable[str], tunings: Iterable[str] = ()) -> dict[str, RivalConfig]:
+def choose(
+    names: Iterable[str], tunings: Iterable[str] = (), *, on_bitcoind: bool = True
+) -> dict[str, RivalConfig]:
     """By name, each with the tunings NAME:SETTING=VALUE after its own settings. Raises Refused."""
     chosen = {}
     for name in names:
@@ -89,8 +91,9 @@ def choose(names: Iterable[str], tunings: Iterable[str] = ()) -> dict[str, Rival
         rival = chosen[name]
         chosen[name] = RivalConfig(rival.kind, (*rival.settings, setting), rival.warm_up_s)
     for name, rival in chosen.items():  # now, and not after minutes of measuring
-        for program in (rival.kind.program, "bitcoind"):
-            require(program, f"{OPTION} {name}")
+        require(rival.kind.program, f"{OPTION} {name}")
+        if on_bitcoind:
+            require("bitcoind", f"{OPTION} {name}")
     return chosen
 
 

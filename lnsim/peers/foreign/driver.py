@@ -284,6 +284,7 @@ VARIABLES = {
     "lnd": "LND",
     "lightningd": "LIGHTNINGD",
     "eclair-node.sh": "ECLAIR",
+    "eclair-front.sh": "ECLAIR_FRONT",
     "ldk-node-peer": "LDK_NODE",
     "electrum": "ELECTRUM",
     "node": "NODE",  # Node.js, which runs LDK

@@ -47,15 +47,21 @@ class EclairDriver(BitcoindWalletDriver):
             await self.open_wallet()
             (self.directory / "eclair.conf").write_text(self._configuration())
         argv = [self.path, f"-Declair.datadir={self.directory}", "-Declair.allow-unsafe-startup=true"]
-        if not self.is_verbose:
-            (logging := self.directory / "logback.xml").write_text(WARNINGS_ONLY)
-            argv.append(f"-Dlogback.configurationFile={logging}")
-        return argv
+        return [*argv, *self.logging()]
+
+    def logging(self) -> list[str]:
+        """The arguments that set what it logs."""
+        if self.is_verbose:
+            return []
+        if not (path := self.directory / "logback.xml").exists():
+            path.write_text(WARNINGS_ONLY)
+        return [f"-Dlogback.configurationFile={path}"]
 
     def _configuration(self) -> str:
         chain = self.bitcoin
         settings = {
             "chain": "regtest",
+            "enable-kamon": "false",
             "node-alias": self.name,
             "server.binding-ip": LOOPBACK,
             "server.port": self.port,
@@ -81,6 +87,7 @@ class EclairDriver(BitcoindWalletDriver):
         # otherwise it announces a new channel's low balance as its maximum for an hour, and sends no larger
         # part
         lines.append("eclair.channel.channel-update.balance-thresholds = []")
+        lines.append("eclair.blockchain-watchdog.sources = []")  # they are public servers
         return "\n".join([*lines, *(f"eclair.{setting}" for setting in self.settings)])
 
     async def _is_synced(self) -> bool:

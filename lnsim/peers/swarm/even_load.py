@@ -36,10 +36,12 @@ class EvenGossipLoad:
         graph: GraphShape,
         seed: int,
         by_frontend: Sequence[Sequence[str]],
+        download_channels: int | None = None,
     ) -> None:
         """`by_frontend`: the node ids of each frontend's peers. Raises Refused if one has too few of ours."""
         self._runtime = runtime
         self._crowd = crowd
+        self._download_channels = download_channels  # None: all
         ours = {public_key(peer.secret).hex(): peer for peer in crowd.ready()}
         groups = [[ours[node_id] for node_id in ids if node_id in ours] for ids in by_frontend]
         if min(map(len, groups)) < 2:
@@ -65,7 +67,7 @@ class EvenGossipLoad:
     ) -> dict[str, float]:
         """Returns once the frontends have processed everything. Raises Refused if they do not."""
         done = dict.fromkeys(("new", "duplicates", "downloaded", "skipped", "late_s"), 0.0)
-        known, ids = cycle(tuple(self._known)), SharedShortIds()
+        known, ids = cycle(tuple(self._known)), SharedShortIds(self._download_channels)
 
         def send_new(peer: LightPeer) -> None:
             raws = [self._signed.popleft() for _ in range(NEW_BATCH)]

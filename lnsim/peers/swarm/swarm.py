@@ -205,10 +205,16 @@ class LocalSwarm:
             takers[(first + place) % len(takers)].send(raws[place :: len(takers)])
         return 0
 
-    async def plan_load(self, graph: dict[str, Any], seed: int, by_frontend: list[list[str]]) -> Result:
+    async def plan_load(
+        self,
+        graph: dict[str, Any],
+        seed: int,
+        by_frontend: list[list[str]],
+        download_channels: int | None = None,
+    ) -> Result:
         """Set up an `EvenGossipLoad`, for a group that is in one worker. `graph` and `seed` are as for `storm`."""
         drawn = shape_of(msgspec.convert(graph, GraphSpec), seed)
-        self._load = EvenGossipLoad(self._runtime, self._crowd, drawn, seed, by_frontend)
+        self._load = EvenGossipLoad(self._runtime, self._crowd, drawn, seed, by_frontend, download_channels)
         return {}
 
     async def prepare_load(self, count: int) -> Result:

@@ -16,6 +16,7 @@ EVER = 0xFFFF_FFFF
 QUIET_S = 2.0
 MARKER = (0, 1)  # first_blocknum and number_of_blocks of that query: no channel is in the first block
 MAX_WAITING_REPLIES = 1_000  # of 8 thousand ids each
+SHORT_ID_SIZE = 8
 
 _ANNOUNCEMENTS = frozenset(
     kind.to_bytes(2, "big")
@@ -28,10 +29,13 @@ _END = bolt7.ReplyShortChannelIdsEnd.number.to_bytes(2, "big")
 class SharedShortIds:
     """The encoded_short_ids of all syncs of a storm, deduplicated."""
 
-    def __init__(self) -> None:
+    def __init__(self, channels: int | None = None) -> None:
+        """`channels`: keep only the first so many of each reply."""
+        self._size = None if channels is None else 1 + SHORT_ID_SIZE * channels  # after the encoding's type
         self._known: dict[bytes, bytes] = {}
 
     def shared(self, encoded: bytes) -> bytes:
+        encoded = encoded[: self._size]
         if len(self._known) >= MAX_WAITING_REPLIES:
             self._known.clear()
         return self._known.setdefault(encoded, encoded)

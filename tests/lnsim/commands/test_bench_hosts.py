@@ -59,6 +59,14 @@ async def test_figures_that_the_machine_or_the_search_limited_say_so():
     assert text.count("lost up to 40% of its quota") == text.count("every load held") == 1
 
 
+async def test_a_rival_that_fails_or_holds_no_load_is_shown_with_what_it_did():
+    slow = await scaling.highest(node(1_000, slow_from_per_s=0), 2_000, SECONDS)
+    row = {"peers": slow, "reconnects": slow | {"missing": 7}, "version": "Eclair 1", "settings": "a=b"}
+    text = shown(scaling.show({"eclair 1": row, "eclair 2": {"error": "f2 ended"}}))
+    for part in ("up to 1,000 a second", "7 peers were not back", "Eclair 1: a=b", "2 failed: f2 ended"):
+        assert part in text
+
+
 @pytest.mark.e2e
 def test_hosts_on_a_real_cluster(tmp_path, monkeypatch):
     cpu_cgroups.require()

@@ -1,9 +1,11 @@
 """A cluster with payers, gossiping peers and a crowd, on which one load after another is measured."""
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
-from typing import Any
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from itertools import cycle
+from typing import ClassVar
 
 import msgspec
 from msgspec import Struct
@@ -17,6 +19,7 @@ from lnsim.commands.run.show import QuietDisplay
 from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.footprint import cpu_s
+from lnsim.process.process import ChildProcess
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.run.context import RunContext
 from lnsim.run.payment_log import PaymentLogLine
@@ -32,7 +35,7 @@ from lnsim.scenario.model import (
 )
 from lnsim.scenario.stage import Stage
 from lnsim.scenario.workloads import BACKEND, Payments
-from lnsim.stages.cluster.cpu_limits import QuotaUse
+from lnsim.stages.cluster.cpu_limits import CpuLimits, QuotaUse
 from lnsim.stages.cluster.stage import ClusterStage
 
 PAYERS, PAYEES, GOSSIPS, CROWD = "payers", "payees", "gossips", "crowd"
@@ -71,40 +74,62 @@ class Measured(Struct, frozen=True, kw_only=True):
     late_s: float  # of the generator
     cores: dict[str, float]  # by process
     quotas: dict[str, QuotaUse]
+    missing: int = 0  # peers that did not reconnect in time
 
 
-class LoadedCluster:
-    """Call `begin`, then measure, then call `end`. Its methods raise CallFailed."""
+class LoadedCluster(ABC):
+    """A node of any implementation under load. Its methods raise CallFailed."""
 
-    def __init__(self, context: RunContext) -> None:
-        assert isinstance(context.stage, ClusterStage), "`on_cluster` made it"
+    first_share: ClassVar[float] = 1.0  # of the load at which a search starts for our node
+    download_channels: ClassVar[int | None] = None  # that a download asks for; None: all
+
+    def __init__(
+        self,
+        context: RunContext,
+        limits: CpuLimits,
+        processes: Mapping[str, ChildProcess],
+        addresses: Sequence[str],
+    ) -> None:
         self._context = context
         self._stage = context.stage
-        self._hub = calls(context.stage.cluster.api)
+        self._limits = limits
+        self._processes = processes
+        self._addresses = addresses
         self._gossips = context.swarm(GOSSIPS)
         self._crowd = context.swarm(CROWD)
         self._invoices: dict[str, str] = {}
         self._graph_messages = 1.0
 
-    async def begin(self) -> None:
+    async def run(self, measure: Callable[["LoadedCluster"], Awaitable[Figures]]) -> Figures:
+        await self._begin()
+        figures = await measure(self)
+        await self._end()
+        return figures
+
+    async def _begin(self) -> None:
         """Put the payments on the fast path, which ignores gossip, and warm up."""
         context, stage = self._context, self._stage
         stage.limit_cpu(is_limited=False)
         self._invoices = {node.name: await hinted_invoice(node) for node in context.whole(PAYEES)}
         await self._prepare_payments(1)
-        hub = {"node_id": stage.hub_id, "address": stage.hub_address}
-        await all_of(*(context.node(name).call("begin_express", **hub) for name in self._channel_peers))
-        by_frontend = defaultdict(list)
-        for peer in await self._hub.peers():
-            by_frontend[peer["frontend"]].append(peer["node_id"])
-        graph = msgspec.to_builtins(stage.scenario.topology.graph)
-        await self._gossips.call("plan_load", graph=graph, seed=SEED, by_frontend=list(by_frontend.values()))
+        ways = zip(map(context.node, self._channel_peers), cycle(self._addresses))
+        await all_of(*(node.call("begin_express", node_id=stage.hub_id, address=at) for node, at in ways))
+        await self._gossips.call(
+            "plan_load",
+            graph=msgspec.to_builtins(stage.scenario.topology.graph),
+            seed=SEED,
+            by_frontend=await self._peers_by_frontend(),
+            download_channels=self.download_channels,
+        )
+        await self._warm_up()
+        stage.limit_cpu(is_limited=True)
+
+    async def _warm_up(self) -> None:
         # 4 downloads and 500 updates, which later loads repeat as duplicates
         first = await self.measure(Load(payments_per_s=8, new_per_s=1_000, served_per_s=8), 0.5)
         self._graph_messages = first.done.served_per_s * first.duration_s / 4
-        stage.limit_cpu(is_limited=True)
 
-    async def end(self) -> None:
+    async def _end(self) -> None:
         self._stage.limit_cpu(is_limited=False)
         await self._crowd.call("stop")
         await all_of(*(self._context.node(name).call("end_express") for name in self._channel_peers))
@@ -117,7 +142,7 @@ class LoadedCluster:
 
     async def measure(self, load: Load, seconds: float) -> Measured:
         await self._gossips.call("prepare_load", count=round(load.new_per_s * seconds))
-        sequence = await self._graph_sequence()
+        until_in_graph = await self._graph_waiter()
 
         async def work() -> dict[str, float]:
             rates = {
@@ -129,12 +154,8 @@ class LoadedCluster:
                 self._gossips.call("run_load", duration_s=seconds, **rates),
                 self._crowd.call("churn", per_s=load.reconnects_per_s, duration_s=seconds),
             )
-
-            async def is_in_graph() -> bool:
-                return bool(await self._graph_sequence() >= sequence + sent["new"])
-
             if sent["new"]:
-                await wait_until(is_in_graph, SETTLE_TIMEOUT_S, "all new updates in the graph", POLL_S)
+                await until_in_graph(sent["new"])
             return {**sent, "reconnects": churned["replaced"]}
 
         return await self._during(work, load.payments_per_s, seconds)
@@ -144,9 +165,9 @@ class LoadedCluster:
 
         async def work() -> dict[str, float]:
             dropped = await self._crowd.call("drop", share=1.0)
-            await self._reach(count)
+            missing = await self._missing_of(count)
             self._context.is_paused = True
-            return {"reconnects": dropped["dropped"]}
+            return {"reconnects": max(0, dropped["dropped"] - missing), "missing": missing}
 
         return await self._during(work, payments_per_s, seconds)
 
@@ -156,7 +177,7 @@ class LoadedCluster:
         context, lines = self._context, list[PaymentLogLine]()
         await self._prepare_payments(round(payments_per_s * seconds))
         context.payment_log, context.is_paused = lines.append, False
-        quotas_before, cpu_before, began_s = self._stage.limits.read(), self._cpu_s(), context.clock.now_s()
+        quotas_before, cpu_before, began_s = self._limits.read(), self._cpu_s(), context.clock.now_s()
         paying = None
         if payments_per_s:
             spec = replace(PAYMENTS, rate_per_s=payments_per_s, start_s=began_s, duration_s=seconds)
@@ -164,7 +185,7 @@ class LoadedCluster:
             paying = context.background.begin(runner.run(self._invoices), "payments")
         counts = defaultdict(float, await work())
         took_s, cpu_after = context.clock.now_s() - began_s, self._cpu_s()
-        quotas = self._stage.limits.between(quotas_before, self._stage.limits.read())
+        quotas = self._limits.between(quotas_before, self._limits.read())
         if paying is not None:
             paying.cancel()
             await asyncio.wait([paying])
@@ -185,12 +206,16 @@ class LoadedCluster:
             late_s=counts["late_s"],
             cores={name: (cpu_after[name] - used_s) / took_s for name, used_s in cpu_before.items()},
             quotas=quotas,
+            missing=round(counts["missing"]),
         )
 
     async def _reach(self, count: int) -> None:
-        answer: dict[str, Any] = await self._crowd.call("connect", per_s=CONNECT_PER_S, count=count)
-        if answer["failed"]:
-            raise CallFailed(f"{answer['failed']} of {count} peers did not connect in time")
+        if missing := await self._missing_of(count):
+            raise CallFailed(f"{missing} of {count} peers did not connect in time")
+
+    async def _missing_of(self, count: int) -> int:
+        """Wait for a crowd of this size, as long as a swarm does."""
+        return int((await self._crowd.call("connect", per_s=CONNECT_PER_S, count=count))["failed"])
 
     async def _prepare_payments(self, count: int) -> None:
         """Make routes and onions for this many payments, so that the measurement does not wait for them."""
@@ -201,16 +226,49 @@ class LoadedCluster:
             *(payer.call("prepare", bolt11=bolt11, **each) for payer in payers for bolt11 in invoices)
         )
 
-    async def _graph_sequence(self) -> int:
-        return (await self._hub.getinfo())["graph"]["sequence"]
+    @abstractmethod
+    async def _peers_by_frontend(self) -> list[list[str]]:
+        """The node ids of each frontend's peers."""
+
+    @abstractmethod
+    async def _graph_waiter(self) -> Callable[[float], Awaitable[None]]:
+        """A function that waits until the graph has so many more updates than now."""
 
     def _cpu_s(self) -> dict[str, float]:
-        children = self._stage.cluster.supervisor.children
-        return {name: cpu_s(children[name].pid) for name in (BACKEND, *self._stage.frontends)}
+        return {name: cpu_s(child.pid) for name, child in self._processes.items()}
 
     @property
     def _channel_peers(self) -> list[str]:
         return self._context.names((PAYERS, PAYEES))
+
+
+class OurLoadedCluster(LoadedCluster):
+    def __init__(self, context: RunContext) -> None:
+        stage = context.stage
+        assert isinstance(stage, ClusterStage), "`on_cluster` made it"
+        processes = {name: stage.cluster.supervisor.children[name] for name in (BACKEND, *stage.frontends)}
+        super().__init__(context, stage.limits, processes, [stage.hub_address])
+        self._hub = calls(stage.cluster.api)
+
+    async def _peers_by_frontend(self) -> list[list[str]]:
+        by_frontend = defaultdict(list)
+        for peer in await self._hub.peers():
+            by_frontend[peer["frontend"]].append(peer["node_id"])
+        return list(by_frontend.values())
+
+    async def _graph_waiter(self) -> Callable[[float], Awaitable[None]]:
+        before = await self._graph_sequence()
+
+        async def wait(count: float) -> None:
+            async def is_in_graph() -> bool:
+                return await self._graph_sequence() >= before + count
+
+            await wait_until(is_in_graph, SETTLE_TIMEOUT_S, "all new updates in the graph", POLL_S)
+
+        return wait
+
+    async def _graph_sequence(self) -> int:
+        return (await self._hub.getinfo())["graph"]["sequence"]
 
 
 async def on_cluster(
@@ -220,7 +278,16 @@ async def on_cluster(
     measure: Callable[[LoadedCluster], Awaitable[Figures]],
 ) -> Figures:
     """Run `measure` on a cluster that has a channel with each of `pairs` payers and payees. Raises Refused."""
-    channel = ChannelsSpec(capacity_sat=OUR_CAPACITY_SAT, balance=0.0, announce=False)
+    scenario = scenario_of(cluster, pairs, graph_channels, OUR_CAPACITY_SAT)
+
+    async def stage_of(recorder: MetricsRecorder) -> Stage:
+        return ClusterStage(scenario, SEED, recorder, QuietDisplay().say)
+
+    return await perform(stage_of, lambda context: OurLoadedCluster(context).run(measure))
+
+
+def scenario_of(cluster: ClusterSpec, pairs: int, graph_channels: int, capacity_sat: int) -> Scenario:
+    channel = ChannelsSpec(capacity_sat=capacity_sat, balance=0.0, announce=False)
     peers = {
         PAYERS: PeersSpec(count=pairs, channels=channel),
         PAYEES: PeersSpec(count=pairs, channels=replace(channel, balance=0.5)),
@@ -235,16 +302,4 @@ async def on_cluster(
         channels={"max_peers_without_channels": MAX_STRANGERS},
     )
     topology = Topology(cluster=cluster, peers=peers, graph=GraphSpec(channels=graph_channels))
-    scenario = Scenario(duration_s=MAX_DURATION_S, topology=topology, workloads=(PAYMENTS,))
-
-    async def stage_of(recorder: MetricsRecorder) -> Stage:
-        return ClusterStage(scenario, SEED, recorder, QuietDisplay().say)
-
-    async def timeline(context: RunContext) -> Figures:
-        loaded = LoadedCluster(context)
-        await loaded.begin()
-        figures = await measure(loaded)
-        await loaded.end()
-        return figures
-
-    return await perform(stage_of, timeline)
+    return Scenario(duration_s=MAX_DURATION_S, topology=topology, workloads=(PAYMENTS,))

@@ -9,8 +9,10 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from lnsim.commands.bench.hosts import eclair
 from lnsim.commands.bench.hosts.load import Load, LoadedCluster, Measured, on_cluster
 from lnsim.commands.bench.plan import BenchmarkPlan, Figures
+from lnsim.commands.bench.rivals import RivalConfig
 from lnsim.process.cgroups import CpuCgroup, ParentCgroup
 from lnsim.run.caveats import MAX_STARVED_SHARE
 from lnsim.scenario.model import MIN_QUOTA_S, ClusterSpec, HostsSpec
@@ -69,6 +71,14 @@ def lacks_cgroups() -> str:
 
 async def run(plan: BenchmarkPlan) -> Figures:
     """For each number of frontends, with every process limited to `plan.host_cores`. Raises Refused."""
+    figures = await _rows(plan, partial(_our_row, plan))
+    if rival := plan.rivals.get(eclair.NAME):
+        rows = await _rows(plan, partial(_eclair_row, plan, rival))
+        figures |= {f"{eclair.NAME} {name}": row for name, row in rows.items()}
+    return figures
+
+
+async def _rows(plan: BenchmarkPlan, row_of: Callable[[ClusterSpec], Awaitable[Figures]]) -> Figures:
     period_s = max(HostsSpec().period_s, MIN_QUOTA_S / plan.host_cores)
     figures: Figures = {}
     for frontends in plan.frontends:
@@ -78,19 +88,32 @@ async def run(plan: BenchmarkPlan) -> Figures:
             period_s=period_s,
             link_delay_s=LINK_DELAY_S if frontends else 0.0,
         )
-        cluster = ClusterSpec(frontends=frontends, hosts=hosts)
-        row = await on_cluster(cluster, 1, GRAPH_CHANNELS, partial(_row, plan, frontends))
-        figures[str(frontends or STANDALONE)] = row
-    for row in figures.values() if "1" in figures else ():
-        for name, found in row.items():
-            if one := figures["1"][name]["per_s"]:
-                found["ratio"] = found["per_s"] / one
+        figures[str(frontends or STANDALONE)] = await row_of(ClusterSpec(frontends=frontends, hosts=hosts))
+    for row in figures.values():
+        for load in TITLES.keys() & row.keys() & figures.get("1", {}).keys():
+            if one := figures["1"][load]["per_s"]:
+                row[load]["ratio"] = row[load]["per_s"] / one
     return figures
+
+
+async def _our_row(plan: BenchmarkPlan, cluster: ClusterSpec) -> Figures:
+    return await on_cluster(cluster, 1, GRAPH_CHANNELS, partial(_row, plan, cluster.frontends))
+
+
+async def _eclair_row(plan: BenchmarkPlan, rival: RivalConfig, cluster: ClusterSpec) -> Figures:
+    """A run that fails gives a row with only an `error`, so that the other rows are not lost."""
+    try:
+        row = await eclair.on_eclair(rival, cluster, GRAPH_CHANNELS, partial(_row, plan, cluster.frontends))
+    except Refused as error:
+        return {"error": str(error)}
+    for load in TITLES:
+        del row[load]["starved_share"]  # it is that of the main thread, which sleeps in a JVM
+    return row
 
 
 async def _row(plan: BenchmarkPlan, frontends: int, cluster: LoadedCluster) -> Figures:
     row: Figures = {}
-    first_per_s = FIRST_PER_CORE_S * plan.host_cores
+    first_per_s = FIRST_PER_CORE_S * plan.host_cores * cluster.first_share
     for name, load_of in LOADS.items():
 
         async def step(per_s: float, load_of: Callable[[float], Load] = load_of) -> Measured:
@@ -100,7 +123,12 @@ async def _row(plan: BenchmarkPlan, frontends: int, cluster: LoadedCluster) -> F
         row[name] = await highest(step, first_per_s * scale, plan.seconds)
     await cluster.connect(plan.reconnecting_peers)
     storm = await cluster.reconnect_all(plan.reconnecting_peers, PAYMENTS_PER_S, RECONNECT_PAYMENTS_S)
-    row["reconnects"] = {"per_s": storm.done.reconnects_per_s, **_figures(storm), **_doubts([storm])}
+    row["reconnects"] = {
+        "per_s": storm.done.reconnects_per_s,
+        "missing": storm.missing,
+        **_figures(storm),
+        **_doubts([storm]),
+    }
     return row
 
 
@@ -126,6 +154,7 @@ async def highest(step: Callable[[float], Awaitable[Measured]], per_s: float, se
     shown = max(held.values(), key=_messages_per_s) if held else failed[min(failed)]
     return {
         "per_s": _messages_per_s(shown) if held else 0.0,
+        "most_per_s": max(map(_messages_per_s, (held | failed).values())),  # however late or slow
         "new_per_s": shown.done.new_per_s,
         "fails_at_per_s": min(failed, default=0.0),
         **_figures(shown),
@@ -172,28 +201,40 @@ def show(figures: Mapping[str, Mapping[str, Any]]) -> RenderableType:
             table.add_column(column, justify="right")
         parts.append(table)
         for name, row in figures.items():
-            found = row[load]
+            if (found := row.get(load)) is None:
+                continue
             table.add_row(
                 name,
                 f"{found['per_s'] * (60 if load == 'reconnects' else 1):,.0f}",
                 f"{found['ratio']:.2f}" if "ratio" in found else "",
                 f"{found['p99_s']:.2f} s",
                 f"{found['backend_quota_share']:.0%}",
-                "" if name == STANDALONE else f"{found['frontend_quota_share']:.0%}",
+                "" if name.endswith(STANDALONE) else f"{found['frontend_quota_share']:.0%}",
             )
             parts += [Text(f"{name}: {warning}", "yellow") for warning in _warnings(found)]
+    parts += [
+        Text(f"{name} failed: {row['error']}", "red") for name, row in figures.items() if "error" in row
+    ]
+    parts += map(
+        Text, {f"{row['version']}: {row['settings']}" for row in figures.values() if "version" in row}
+    )
     note = f"CPU is the share of a process's quota. The goal for four frontends is {GOAL:g} times the gossip of one."
     return Group(*parts, Text(note, "dim"))
 
 
 def _warnings(found: Mapping[str, float]) -> list[str]:
+    starved_share, missing = found.get("starved_share", 0), found.get("missing", 0)
     doubts = {
-        f"a process lost up to {found['starved_share']:.0%} of its quota to the busy machine; lower --cores": (
-            found["starved_share"] > MAX_STARVED_SHARE
+        f"a process lost up to {starved_share:.0%} of its quota to the busy machine; lower --cores": (
+            starved_share > MAX_STARVED_SHARE
         ),
         f"the load generator was up to {found['generator_late_s']:.1f} s late; lower --cores": (
             found["generator_late_s"] > MAX_BACKLOG_S / 2
         ),
+        f"no load held; ignoring delays, it did up to {found.get('most_per_s', 0):,.0f} a second": (
+            "most_per_s" in found and not found["per_s"]
+        ),
+        f"{missing:.0f} peers were not back in time; the rate is that of the others": missing > 0,
         "every load held, so the limit is higher": found.get("fails_at_per_s") == 0,
         f"{found['skipped']:.0f} payments or downloads failed": found["skipped"] > 0,
     }

@@ -1,0 +1,42 @@
+"""`lnsim bench hosts --against eclair`, on a real Eclair cluster."""
+
+import cpu_cgroups
+import pytest
+from msgspec.structs import replace
+from programs import find
+
+from lnsim.commands.bench.hosts import scaling
+from lnsim.commands.bench.plan import BenchmarkPlan
+from lnsim.commands.bench.registry import BENCHMARKS
+from lnsim.commands.bench.rivals import RIVALS
+
+MISSING = [program for program in ("eclair-node.sh", "eclair-front.sh") if not find(program)]
+
+pytestmark = [
+    pytest.mark.neighbours,
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(bool(MISSING), reason=f"not installed: {', '.join(MISSING)}"),
+]
+
+
+def test_an_eclair_cluster_carries_every_load_under_its_limits(tmp_path, monkeypatch):
+    cpu_cgroups.require()
+    monkeypatch.setattr(scaling, "MAX_STEPS", 1)
+    monkeypatch.setattr(scaling, "FIRST_PER_CORE_S", 10_000)
+    plan = BenchmarkPlan(
+        directory=tmp_path,
+        seconds=2.0,
+        host_cores=0.5,
+        frontends=(2,),
+        reconnecting_peers=20,
+        rivals={"eclair": replace(RIVALS["eclair"], warm_up_s=0.1)},
+    )
+    row = BENCHMARKS["hosts"].run(plan)["eclair 2"]
+    assert row.get("error") is None
+    for load in scaling.TITLES:
+        assert row[load]["skipped"] == 0
+        assert 0 < row[load]["backend_quota_share"] < 1.2
+        assert 0 < row[load]["frontend_quota_share"] < 1.2
+    assert row["flood"]["new_per_s"] > 0
+    assert row["reconnects"]["missing"] == 0
+    assert cpu_cgroups.groups_of() == []
