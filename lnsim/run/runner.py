@@ -73,6 +73,7 @@ DRAIN_TIMEOUT_S = 90.0  # for payments in flight: above any patience of a payer 
 STOPPED = "stopped by hand"
 BURY_BLOCKS = 7  # so that what was opened or closed last is deep enough
 REBROADCAST_S = 1.0  # after a block, for what a full mempool had evicted
+GOSSIP_S = 3.0  # for a splice's announcement to arrive, or its nodes are pruned with the old channel
 PACKAGES = ("lnsim", "msgspec", "coincurve", "wallycore", "cryptography", "uvloop")
 
 Timeline = Callable[[RunContext], Awaitable[None]]
@@ -183,6 +184,7 @@ class ScenarioRun:
         after = await balances.read(nodes, stage.chain, ledger)
         if ledger.negotiators and not after.complaints:
             # BOLT 7 keeps a spent funding for 72 blocks, in just those graphs that had it before its splice
+            await asyncio.sleep(GOSSIP_S)
             await chain_of(stage).mine(BURIED_BLOCKS)
         after, probed = await self._afterwards(ledger, opened, before, after)
         if stage.hub is not None and not ledger.violations.get(LIVENESS):
