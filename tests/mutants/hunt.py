@@ -32,13 +32,15 @@ def hunt(seeds):
 
 
 def likely_first(seeds, about):
-    """In order, but first the seeds with force closes (`chain`), without them (`other`), or with the named workloads."""
+    """In order, but first the seeds with force closes (`chain`), without them (`other`), or with the named workloads and channel types."""
 
     def unlikeliness(seed):
-        workloads = with_faults(scenario_of(seed), seed).workloads
+        scenario = with_faults(scenario_of(seed), seed)
+        workloads = scenario.workloads
         if about in ("chain", "other"):
             return any(isinstance(each, wl.ByForce | wl.DataLoss) for each in workloads) is (about == "other")
-        return len(set(about.split(",")) - {word for each in workloads for word in _words(each)})
+        types = {each.channels.type for each in scenario.topology.peers.values() if each.channels}
+        return len(set(about.split(",")) - types - {word for each in workloads for word in _words(each)})
 
     return sorted(seeds, key=unlikeliness)
 

@@ -19,13 +19,13 @@ from typing import Any, NamedTuple
 import pytest
 from bugs import BUGS, Bug
 from reverts import REVERTS
-from unseen import UNSEEN
+from unseen import UNSEEN, UNSEEN_FUNDINGS
 
 ROOT = Path(__file__).parents[2]
 HUNT = Path(__file__).with_name("hunt.py")
 TABLE = ROOT / "docs" / "develop" / "mutation-testing.md"
 COPIED = ("node", "lnsim", "lndapi", "tor", "tests")
-ALL = (*BUGS, *REVERTS, *UNSEEN)
+ALL = (*BUGS, *REVERTS, *UNSEEN, *UNSEEN_FUNDINGS)
 SEEDS = 200
 MAX_BUG_S = 3_600.0  # for all seeds of one bug
 WANTED_SHARE = 0.9
@@ -56,10 +56,15 @@ def main() -> int:
     )
     asked.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="bugs at a time")
     asked.add_argument("--table", type=Path, default=None, help=f"write it there, as {TABLE.name} has it")
-    asked.add_argument("--reverts", action="store_true", help="only the reverted fixes of reverts.py")
-    asked.add_argument("--unseen", action="store_true", help="only the mutants of unseen.py")
+    sets = asked.add_mutually_exclusive_group()
+    for flag, chosen, text in (
+        ("--reverts", REVERTS, "only the reverted fixes of reverts.py"),
+        ("--unseen", UNSEEN, "only the first ten mutants of unseen.py"),
+        ("--fundings", UNSEEN_FUNDINGS, "only those of splicing, dual funding and zero-fee commitments"),
+    ):
+        sets.add_argument(flag, dest="chosen", action="store_const", const=chosen, help=text)
     options = asked.parse_args()
-    bugs = list(REVERTS if options.reverts else UNSEEN if options.unseen else ALL if options.words else BUGS)
+    bugs = list(options.chosen or (ALL if options.words else BUGS))
     if options.words:
         bugs = [bug for bug in bugs if any(word in bug.what + bug.file for word in options.words)]
     seeds = [str(seed) for seed in range(options.first, options.first + options.seeds)]

@@ -64,3 +64,77 @@ UNSEEN = (
         "replace(own, tries=own.tries + 1)",
     ),
 )
+
+# Of splicing, dual funding and zero-fee commitments: `plant.py --fundings`
+UNSEEN_FUNDINGS = (
+    Bug(
+        "the fulfills and failures that waited during quiescence are not sent when it ends",
+        "channel/splicing/quiescence.py",
+        "after, messages = normal.send_decisions(replace(ch, quiescence=None))",
+        "after, messages = normal.send_decisions(ch)\n    after = replace(after, quiescence=None)",
+        needs="splice:both",
+    ),
+    Bug(
+        "channel_reestablish names the old funding as locked, so a lost splice_locked is never made up for",
+        "channel/splicing/reconnection.py",
+        "txid = ch.splicing.lock_sent or ch.funded.funding.txid",
+        "txid = ch.funded.funding.txid",
+        needs="splice:both",
+    ),
+    Bug(
+        "a force close uses the commitment on the old funding although the unlocked splice has confirmed",
+        "channel/fundings.py",
+        "best = confirmed[-1] if confirmed else usable[0]",
+        "best = confirmed[0] if confirmed else usable[0]",
+        needs="dual_open",
+    ),
+    Bug(
+        "a commitment that spends an unlocked splice is compared with those of the current funding",
+        "channel/splicing/on_chain.py",
+        "chain.classify(fundings.on_funding(ch, funding), event.tx, keys)",
+        "chain.classify(ch, event.tx, keys)",
+        needs="dual_open",
+    ),
+    Bug(
+        "a splice whose block a reorg removed keeps its confirmations, and the current funding loses them",
+        "backend/chain/watch/channel_watches.py",
+        "ev.FundingUnconfirmed((name, index))",
+        "ev.FundingUnconfirmed()",
+        needs="splice",
+    ),
+    Bug(
+        "an RBF is aborted unless our own share of its fee reaches the whole fee of the last attempt",
+        "channel/interactive/construction.py",
+        "if previous and tx.fee_sat < previous[-1].fee_sat:",
+        "if previous and tx.local_fee_sat < previous[-1].fee_sat:",
+        needs="splice:both",
+    ),
+    Bug(
+        "tx_signatures of a dual-funded open is not retransmitted by the side that signed second",
+        "channel/dual/reconnection.py",
+        "effects += (SendMessage(signatures.send(signing)[1]),)",
+        "effects += () if signing.is_complete else (SendMessage(signatures.send(signing)[1]),)",
+        needs="dual_open",
+    ),
+    Bug(
+        "a dual-funded channel stays on its RBF when the replaced funding transaction confirms",
+        "channel/dual/on_chain.py",
+        "if each.info.height and not each.index), None)",
+        "if each.info.height and each.index), None)",
+        needs="dual_open:replaced",
+    ),
+    Bug(
+        "the HTLC transactions of our zero-fee commitment are built as version 2, which the peer has not signed",
+        "channel/onchain/claims.py",
+        "            version=spending.version,\n",
+        "",
+        needs="zero_fee_commitments,stuck_htlcs",
+    ),
+    Bug(
+        "a zero-fee commitment with over 240 sat trimmed pays a fee beside a dust anchor, and is not relayed",
+        "bitcoin/commitment.py",
+        "shared_sat = min(fee_sat, MAX_SHARED_ANCHOR_SAT)",
+        "shared_sat = min(fee_sat, MAX_SHARED_ANCHOR_SAT - 1)",
+        needs="zero_fee_commitments,splice",
+    ),
+)
