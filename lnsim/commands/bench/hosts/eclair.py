@@ -63,7 +63,7 @@ async def on_eclair(
 ) -> Figures:
     """As `load.on_cluster`, with one payer and one payee. Raises Refused."""
     hub = NodeUnderTest(make_run_directory("rival"), cluster.frontends, QuietDisplay().say)
-    eclair = None
+    eclair: EclairCluster | None = None
 
     async def stage_of(recorder: MetricsRecorder) -> Stage:
         assert eclair is not None, "it has started"
