@@ -143,6 +143,10 @@ class WatchRescanner:
 
     def disconnected(self, tip: BlockId) -> None:
         """A reorg: the blocks above `tip` are gone, and the follower reads those that replace them."""
+        for key, spend in self._watches.spends.items():
+            # its height is only when we noticed, so the spend may be in a block that stays
+            if spend.spender is None and not spend.needs_spender and (spend.height or 0) > tip.height:
+                self._unverified[key] = None
         for search in (*self._active, *self._parked):
             search.cursor = min(search.cursor, tip, key=lambda block: block.height)
             search.skipped = [block for block in search.skipped if block.height <= tip.height]

@@ -204,6 +204,21 @@ async def test_outputs_whose_spender_does_not_matter_cost_no_block(node):
     assert not client.read
 
 
+async def test_an_output_that_was_gone_before_a_reorged_block_is_reported_again(node):
+    ((_, spent),) = (await spends_in_blocks(node, 1)).items()
+    node.mine(1)
+    watch = Watch(node)
+    watch.watcher.watch_gone("closed", *spent)
+    assert await watch.next() == OutpointSpent("closed", b"", b"", 112)
+
+    node.chain.invalidate(node.chain.tip.hash)
+    node.mine(2)
+
+    while not isinstance(news := await watch.next(), OutpointSpent):
+        pass
+    assert news == OutpointSpent("closed", b"", b"", 113)
+
+
 def test_a_watch_is_added_and_forgotten_without_a_copy_of_the_others(node):
     watches = Watches(tip_of(node))
     tables = (watches.spends, watches.by_outpoint, watches.urgent)
