@@ -273,7 +273,7 @@ class Announcer:
         self._keeper.change(ChannelAdded(raw, record.channel.funding_sat))
         # LND drops a node with the block that closes its last channel; our own graph keeps both for a while
         was_dropped = bool(self._node) and not any(map(self._is_open, self._updates))
-        self._update(record)
+        self._update(record, effect.message.short_channel_id)
         self._announce_node(again=was_dropped)
         session = self._channels.delivery.session_of(record.node_id)
         if session is not None and was_dropped:  # the peer knows the channel, and need not wait for a flush
@@ -390,7 +390,7 @@ class Announcer:
     def _resume_update(self, record: ChannelRecord, ours: bytes | None) -> None:
         channel = record.channel
         if ours is None:
-            self._update(record)
+            self._update(record, channel.short_channel_id)
             return
         assert channel.short_channel_id is not None
         self._updates[channel.channel_id] = ours
@@ -413,9 +413,10 @@ class Announcer:
         since_s = self._offline_since.setdefault(channel.channel_id, now_s)
         return channel.phase is not ChannelLifecycle.NORMAL or now_s - since_s > DISABLE_AFTER_S
 
-    def _update(self, record: ChannelRecord) -> None:
-        short_channel_id = record.channel.short_channel_id
-        assert short_channel_id is not None
+    def _update(self, record: ChannelRecord, short_channel_id: int | None = None) -> None:
+        """By default under the id of the last update: after a splice or a reorg, the channel's own may be unannounced or gone."""
+        if short_channel_id is None:
+            short_channel_id = int.from_bytes(gossip.update_channel(self._updates[record.channel.channel_id]))
         raw = encode(self._sign_update(record, short_channel_id, private=False))
         self._updates[record.channel.channel_id] = raw
         self._keeper.say(ChannelUpdated(raw))

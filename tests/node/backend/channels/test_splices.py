@@ -21,6 +21,7 @@ from node.channel.fundings import on_candidates
 from node.channel.model import FundingTxInfo
 from node.channel.opening import sign_first
 from node.errors import ErrorCode, Refused
+from node.gossip.raw import DISABLE, update_fields
 from node.operations.splicing import splice
 from node.payment.lsps.rpc import Json
 from node.wire import bolt2
@@ -253,6 +254,28 @@ def test_the_peers_commitment_that_waited_behind_a_splice_is_the_close_once_that
         spent = town.bob.backend.channels.by_id[record.channel.channel_id].channel.spent
         assert spent is not None
         assert spent.tx == theirs
+
+    in_a_splice_town(story)
+
+
+def test_a_close_on_a_splice_that_we_missed_disables_the_announced_channel():
+    async def story(town):
+        alice, bob = town.alice, town.bob
+        (record,) = alice.backend.channels.by_id.values()
+        announced = record.channel.short_channel_id
+        await town.splice(alice, -100_000)
+        await elapse(1)
+        bob.kill()
+        await town.blocks(1)
+        await alice.ask("forceclose", channel_id=town.channel_id)
+        await elapse(1)
+        await town.blocks(1)
+
+        await bob.start()  # its rescan finds the close before the splice
+        await elapse(5)
+
+        update = bob.backend.graph.channels[announced].update(int(bob.node_id > alice.node_id))
+        assert update_fields(update).channel_flags & DISABLE
 
     in_a_splice_town(story)
 
