@@ -326,13 +326,15 @@ def _channels(registry: ChannelRegistry) -> Mapping[Any, Any]:
 
 
 def _without_attempt(record: ChannelRecord, registry: ChannelRegistry) -> Channel:
-    """A dual-funded open as after a disconnection, which drops an attempt that we have not signed."""
+    """A dual-funded open as after a restart, which drops its caller and an attempt that we have not signed."""
     channel = record.channel
     if channel.dual is not None:
         channel, _ = step(channel, PeerDisconnected(), record.keys, registry.policy)
     if channel.dual is None:
         return channel
-    return replace(channel, dual=replace(channel.dual, attempts=0, peer_requires_confirmed=False))
+    return replace(
+        channel, dual=replace(channel.dual, command_id=None, attempts=0, peer_requires_confirmed=False)
+    )
 
 
 def _resumed(channel: Channel) -> Channel:
