@@ -34,7 +34,7 @@ WARNINGS_ONLY = """<configuration>
 class EclairDriver(BitcoindWalletDriver):
     program = "eclair-node.sh"
     kinds = ("anchors",)  # it offers static_remotekey no more
-    bitcoind = 30
+    bitcoind = 31
     confirmations = 8
     start_s = 240.0  # a Java machine on a busy one
 
