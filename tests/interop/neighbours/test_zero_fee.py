@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 import pytest_asyncio
-from bitcoin import PASSWORD, USER, Bitcoin
+from bitcoin import COIN_BTC, PASSWORD, USER, Bitcoin
 from chain_rpc import JsonRpc
 from neighbour import NEIGHBOURS, Neighbour, needs
 from processes import until
@@ -19,7 +19,7 @@ ZERO_FEE = "zero_fee_commitments"
 HTLC_MSAT, DELAY_BLOCKS = 200_000_000, 12
 FEES_SAT = 50_000  # more than one side pays
 # in sat/vB: what `fill` pays, what blocks take, what Eclair believes, and our estimate
-FLOOR, MINED, THEIRS, OURS = 34, 38, 40, 68
+FLOOR, MINED, THEIRS, OURS = 34, 38, 40, 66
 SETTINGS = (
     f"features.{ZERO_FEE} = optional",
     f"on-chain-fees.max-closing-feerate = {THEIRS}",
@@ -27,9 +27,22 @@ SETTINGS = (
 )
 
 
+class BitcoinWithoutEstimate(Bitcoin):
+    """Core would learn a low estimate from dozens of deposits. Without one, the node pays twice the mempool's minimum."""
+
+    async def pay(self, *addresses):
+        if not self.bitcoind:
+            await super().pay(*addresses)
+            return
+        await self.rpc.call("sendmany", "", {each: COIN_BTC * addresses.count(each) for each in addresses})
+        await self.mine()
+
+
 @pytest_asyncio.fixture
 async def chain():
-    async with Bitcoin("-maxmempool=5", embedded=bitcoind_version() < NEIGHBOURS["eclair"].bitcoind) as chain:
+    async with BitcoinWithoutEstimate(
+        "-maxmempool=5", embedded=bitcoind_version() < NEIGHBOURS["eclair"].bitcoind
+    ) as chain:
         yield chain
 
 
