@@ -467,7 +467,9 @@ class ChannelRegistry:
                 log.error("force_closed", channel=channel_id.hex(), reason=reason)
                 self.tell(partial(handler.closed, record, reason))
             case fx.DataLossDetected(was_known):
-                log.error("older_database", remedy="stop, and put the newest copy back if there is one")
+                # only once stored: a deposed leader also sees its successor's splices and closes, and cannot commit
+                remedy = "stop, and put the newest copy back if there is one"
+                journal.publish(partial(log.error, "older_database", remedy=remedy))
                 if not was_known:
                     self.tell(self.mark_database_stale)
                     handler.data_lost()
