@@ -469,7 +469,7 @@ class ChannelRegistry:
             case fx.DataLossDetected(was_known):
                 # only once stored: a deposed leader also sees its successor's splices and closes, and cannot commit
                 remedy = "stop, and put the newest copy back if there is one"
-                journal.publish(partial(log.error, "older_database", remedy=remedy))
+                journal.publish(lambda: log.error("older_database", remedy=remedy))
                 if not was_known:
                     self.tell(self.mark_database_stale)
                     handler.data_lost()
