@@ -5,7 +5,7 @@ import os
 import random
 import shutil
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +37,8 @@ class World:
         self.complaints: list[str] = []  # what must not happen in any run
         self.before: Callable[[], str] = str  # what had happened before a complaint, in words
         self._lives: dict[str, int] = {}
+        # unfinished tasks of dead processes: the garbage collector would run their clean-ups at any moment
+        self._abandoned: list[Collection[asyncio.Task[Any]]] = []
         loop.set_exception_handler(self._unhandled)
 
     def now(self) -> float:
@@ -61,6 +63,7 @@ class World:
     def _ended(self, on_end: Callable[[WorldProcess], None] | None) -> Callable[[WorldProcess], None]:
         def ended(process: WorldProcess) -> None:
             self.trace.note(process.name, process.name, "end")
+            self._abandoned.append(process.tasks)
             if process.failure is not None and not process.may_end_with(process.failure):
                 self.complain(f"{process.name}: {process.failure!r}")
             if on_end is not None:

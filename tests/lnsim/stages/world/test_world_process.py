@@ -30,3 +30,31 @@ def test_a_clean_up_that_a_kill_leaves_waiting_is_no_complaint():
         return complaints
 
     assert run(story()) == []
+
+
+def test_the_garbage_collector_runs_no_code_of_a_killed_process():
+    """It would at a moment that no seed decides."""
+    ran = []
+
+    async def stuck_in_its_clean_up():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            try:
+                await asyncio.Event().wait()
+            finally:
+                ran.append(True)
+
+    async def story():
+        world = World(1)
+        for _ in range(2):
+            runtime = world.process("backend")
+            runtime.spawn(stuck_in_its_clean_up(), "call")
+            await elapse(1)
+            runtime.process.kill()
+            await elapse(1)
+        gc.collect()
+        world.close()
+        return list(ran)
+
+    assert run(story()) == []
