@@ -1,8 +1,11 @@
 """Builds, signs and verifies both sides' commitment transactions from a channel's state."""
 
+from functools import lru_cache
+
 from msgspec import Struct
 
 from node.bitcoin.commitment import (
+    MAX_KNOWN_POINTS,
     CommitmentKeys,
     CommitmentParams,
     CommitmentTransaction,
@@ -23,6 +26,9 @@ from node.crypto.derivation import (
     per_commitment_secret,
 )
 from node.errors import PeerFault
+
+# A cache of their own, so that they do not evict the peer's: a justice kit needs those again at the revocation.
+_local_points = lru_cache(maxsize=MAX_KNOWN_POINTS)(commitment_points.__wrapped__)
 
 
 class CommitmentBalances(Struct, frozen=True):
@@ -64,7 +70,7 @@ def points(
 ) -> CommitmentKeys:
     """The keys of one side's commitment with this per-commitment point. `secret` is `_revocation_share`."""
     holder, other = (ch.local, ch.remote) if local else (ch.remote, ch.local)
-    return commitment_points(
+    return (_local_points if local else commitment_points)(
         point,
         holder.htlc_basepoint,
         other.htlc_basepoint,
