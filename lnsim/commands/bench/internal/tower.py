@@ -51,7 +51,7 @@ async def client(plan: BenchmarkPlan) -> Figures:
 
     Each channel has at most one HTLC, so a forward revokes up to four commitments. In `serial`, one payment is in flight.
     In `parallel`, as in `active`, each of 500 payers has one, and they share commits, which makes a forward cheaper. A turn lasts
-    until the tower has every state. `unused_ratio` is for a node without towers: its timers and checks are too small
+    until all channels are idle and the tower has every state. `unused_ratio` is for a node without towers: its timers and checks are too small
     for the turns to show, so they are measured by themselves.
     """
     count = plan.active_channels
@@ -94,6 +94,7 @@ async def _in_turns(
             await api.addtower(tower=uri)
         before_s = backend.usage().cpu_s
         load = await busy.load(peers, in_flight, seconds)
+        await busy.finish()  # the last payments' commitments follow their fulfills
         await wait_until(is_drained, DRAIN_S, "the tower has every state", 0.5)
         cpu_ms[has_tower].append((backend.usage().cpu_s - before_s) / load["settled"] * 1_000)
         rates.append(load["settled_per_s"])
