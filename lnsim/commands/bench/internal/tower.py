@@ -87,6 +87,8 @@ async def _in_turns(
     rates, states, forwards = [], 0, 0
 
     async def is_drained() -> bool:
+        if (await api.htlcs())["htlcs"]:  # the last payments' commitments follow their fulfills
+            return False
         return not any(each["backlog"] for each in (await api.towers())["towers"])
 
     for turn in range(2 * TURNS):
@@ -94,7 +96,6 @@ async def _in_turns(
             await api.addtower(tower=uri)
         before_s = backend.usage().cpu_s
         load = await busy.load(peers, in_flight, seconds)
-        await busy.finish()  # the last payments' commitments follow their fulfills
         await wait_until(is_drained, DRAIN_S, "the tower has every state", 0.5)
         cpu_ms[has_tower].append((backend.usage().cpu_s - before_s) / load["settled"] * 1_000)
         rates.append(load["settled_per_s"])
