@@ -21,6 +21,7 @@ AMOUNTS_SAT, FEERATES_PER_KW = (50_000, 400_000), (500, 8_000)
 DUST_SAT = 600  # of a deposit that the built-in wallet leaves alone
 REFILL_SAT = 3_000_000
 RESERVE_SAT, MAX_RESERVE_SAT = 10_000, 100_000  # the manual's: for each anchor channel, and for all
+LEAST_CHANGE_SAT = 294  # P2WPKH; a rest that cannot pay for one goes to the miner
 SPARE_WEIGHT = 12  # of each input and of the whole: signatures are shorter than estimated, and vbytes whole
 ONE_OUTPUT_WEIGHT, CHANGE_WEIGHT = 440, 124  # of a transaction with one P2WPKH input, and of its change
 EVICTING_PER_KW = 4_000  # that blocks take, while mempools take half as much
@@ -204,7 +205,7 @@ class WalletCases(EdgeCaseSuite):
         quoted_sat = (await self._hub.call("withdrawfee", **order))["fee_sat"]
         spend = self._spend((await self._hub.call("withdrawmany", key=own, **order))["txid"])
         _check_paid(spend, outputs)
-        _check_feerate([spend], feerate_per_kw)
+        _check_feerate([spend], feerate_per_kw, has_change=len(spend.tx.outputs) > len(outputs))
         expect(
             not self._is_builtin or spend.fee_sat == quoted_sat,
             f"quoted {quoted_sat} sat, and paid {spend.fee_sat}",
@@ -371,12 +372,13 @@ def _check_paid(spend: WalletSpend, outputs: Mapping[str, int]) -> None:
         expect(spend.paid_sat(address) == sat, f"paid {spend.paid_sat(address)} sat instead of {sat}")
 
 
-def _check_feerate(package: Sequence[WalletSpend], feerate_per_kw: int) -> None:
+def _check_feerate(package: Sequence[WalletSpend], feerate_per_kw: int, *, has_change: bool = True) -> None:
     weight, fee_sat = sum(each.tx.weight for each in package), sum(each.fee_sat for each in package)
     spare = SPARE_WEIGHT * sum(1 + len(each.tx.inputs) for each in package)
+    rest_sat = 0 if has_change else LEAST_CHANGE_SAT + CHANGE_WEIGHT * feerate_per_kw // 1_000
     expect(
         weight * feerate_per_kw // 1_000
         <= fee_sat
-        <= (weight + spare) * feerate_per_kw // 1_000 + len(package),
+        <= (weight + spare) * feerate_per_kw // 1_000 + len(package) + rest_sat,
         f"paid {fee_sat} sat for {weight} WU, and was asked for {feerate_per_kw} sat/kw",
     )
