@@ -151,7 +151,7 @@ async def _graphs(stage: Stage, closed: int) -> list[str]:
     """Every frontend's graph must equal the backend's, and every full peer must know as many channels.
 
     Other implementations may still have closed channels: LDK, for one, does not check its graph against the
-    chain. A peer that has lost its last channel does not reconnect, and so hears no gossip.
+    chain. A peer of ours that has lost its last channel does not reconnect, and so hears no gossip.
     """
     if stage.hub is None:
         return []
@@ -169,7 +169,9 @@ async def _graphs(stage: Stage, closed: int) -> list[str]:
             return False
         copies = {each["id"]: each["graph_sequence"] for each in own["frontends"]}
         counts = {
-            info["alias"]: info["graph"]["channels"] for info in answers if info["peers"] or info["channels"]
+            info["alias"]: info["graph"]["channels"]
+            for info in answers
+            if info["alias"] in others or info["peers"] or info["channels"]
         }
         wanted = own["graph"]["channels"]
         seen.clear()
