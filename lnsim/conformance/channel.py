@@ -39,6 +39,7 @@ class TrackedHtlc(Struct, eq=False):
     added: int
     removed: int | None = None
     is_paid: bool = False
+    may_be_forgotten: bool = False  # its fulfill reached a backend that died before acknowledging it
     is_undone: bool = False  # no signature covered it when the connection was lost
     is_blinded: bool = False  # it came with a path_key: its receiver is inside a blinded path
 

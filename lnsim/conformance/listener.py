@@ -11,7 +11,15 @@ from lnsim.conformance.fundings import FundingMessage, Proposal
 from lnsim.conformance.violation import PEER, US, BoltViolation, require
 from node.crypto.hashes import sha256
 from node.link import frames
-from node.link.messages import CloseSession, HandshakeEstablished, HeldSessions, Hello, SessionEnded
+from node.link.messages import (
+    CloseSession,
+    HandshakeEstablished,
+    HeldSessions,
+    Hello,
+    SessionAcks,
+    SessionEnded,
+    Welcome,
+)
 from node.wire import bolt1, bolt2, bolt7
 from node.wire.codec import Message, Unknown, decode
 from node.wire.features import Feature, Features
@@ -78,7 +86,7 @@ class ForwardChecker:
             where, other = went[0]
             is_open = where.is_open and not self._is_over(where.channel_id)
             # dust is given up when its channel ends, while its preimage may still wait in a held session
-            is_paid = other.is_paid and (is_open or not where.may_be_dust(other))
+            is_paid = other.is_paid and (is_open or not (where.may_be_dust(other) or other.may_be_forgotten))
             require(not is_paid, f"a failure of HTLC {htlc.id}, and its forward was paid")
             # no force close would decide dust: once it has expired, the node gives it up to save the channel upstream
             is_given_up = where.may_be_dust(other) and self._height() > other.cltv_expiry
@@ -110,6 +118,7 @@ class TappedSession(msgspec.Struct):
     node_id: bytes
     received: int = 0  # messages are resent to a backend that may have missed them
     batching: dict[int, ChannelChecker] = {}  # by side: the channel whose batch it is sending
+    fulfills: dict[int, TrackedHtlc] = {}  # by sequence number: the peer's, until they are acknowledged
 
 
 class ConformanceChecker:
@@ -124,6 +133,7 @@ class ConformanceChecker:
         self._accepted: dict[tuple[bytes, bytes], bolt2.AcceptChannel] = {}
         self._channels: dict[bytes, ChannelChecker] = {}
         self._spoken_in: dict[bytes, SessionName] = {}  # by channel
+        self._epoch = 0
         self.node_id = b""  # of the node: it decides who signs first if both add the same amount
         self.checked = 0  # commitments
         # hears each update_fail_htlc: channel, HTLC id, reason, and whether the node sent it
@@ -145,6 +155,20 @@ class ConformanceChecker:
 
     def ended(self, name: SessionName) -> None:
         self._sessions.pop(name, None)
+
+    def acknowledged(self, name: SessionName, sequence: int) -> None:
+        """The backend has stored the effects of the peer's messages up to this one."""
+        if session := self._sessions.get(name):
+            for number in [each for each in session.fulfills if each <= sequence]:
+                session.fulfills.pop(number).may_be_forgotten = False
+
+    def welcomed(self, epoch: int) -> None:
+        """A backend accepts a frontend. A new one knows only what the last one had stored."""
+        if epoch > self._epoch:
+            self._epoch = epoch
+            for session in self._sessions.values():
+                for htlc in session.fulfills.values():
+                    htlc.may_be_forgotten = True
 
     def heard(self, name: SessionName, sequence: int, raw: bytes) -> None:
         session = self._sessions.get(name)
@@ -221,8 +245,22 @@ class ConformanceChecker:
                 self.checked += isinstance(message, bolt2.CommitmentSigned)
                 assert isinstance(message, Update | Turn | FundingMessage), "the others were dealt with"
                 dialogue.hear(by, message)
-                if self._forwards is not None:
-                    _compare(self._forwards, dialogue, by, message)
+                self._compare(self._sessions[name], dialogue, by, message)
+
+    def _compare(self, session: TappedSession, dialogue: ChannelChecker, by: int, message: Message) -> None:
+        """Check a new or failed HTLC against those in other channels."""
+        if (forwards := self._forwards) is None:
+            return
+        match message:
+            case bolt2.UpdateAddHtlc():
+                (forwards.goes if by == US else forwards.came)(dialogue, dialogue.htlcs[-1])
+            case bolt2.UpdateFulfillHtlc() if by == PEER:
+                if htlc := dialogue.of(US, message.id):
+                    htlc.may_be_forgotten = False
+                    session.fulfills[session.received] = htlc
+            case bolt2.UpdateFailHtlc() | bolt2.UpdateFailMalformedHtlc() if by == US:
+                if htlc := dialogue.of(PEER, message.id):
+                    forwards.fails(htlc)
 
     def _close(self, channel_id: bytes) -> None:
         if dialogue := self._channels.pop(channel_id, None):
@@ -295,16 +333,6 @@ def _halves(opener: int, offer: Offer, accept: Acceptance) -> tuple[SideState, S
     return (one, other) if opener == US else (other, one)
 
 
-def _compare(forwards: ForwardChecker, dialogue: ChannelChecker, by: int, message: Message) -> None:
-    """Check a new or failed HTLC against those in other channels."""
-    match message:
-        case bolt2.UpdateAddHtlc():
-            (forwards.goes if by == US else forwards.came)(dialogue, dialogue.htlcs[-1])
-        case bolt2.UpdateFailHtlc() | bolt2.UpdateFailMalformedHtlc() if by == US:
-            if htlc := dialogue.of(PEER, message.id):
-                forwards.fails(htlc)
-
-
 def _party(said: Offer | Acceptance) -> SideParams:
     """The reserve of a dual-funded channel follows from its funding."""
     return SideParams(
@@ -355,8 +383,13 @@ class LinkTap:
                 number, _, raw = frames.split_peer(body)
                 self._neighbour.said((self._frontend_id, number), raw)
             elif kind == frames.CONTROL:
-                message = frames.decode_to_frontend(body)
-                if isinstance(message, HandshakeEstablished):
-                    self._neighbour.established((self._frontend_id, message.session), message.node_id)
-                elif isinstance(message, CloseSession):  # messages still in transit are not delivered
-                    self._neighbour.ended((self._frontend_id, message.session))
+                match frames.decode_to_frontend(body):
+                    case SessionAcks(acks=acks):
+                        for number, sequence in acks:
+                            self._neighbour.acknowledged((self._frontend_id, number), sequence)
+                    case Welcome(epoch=epoch):
+                        self._neighbour.welcomed(epoch)
+                    case HandshakeEstablished(session=number, node_id=node_id):
+                        self._neighbour.established((self._frontend_id, number), node_id)
+                    case CloseSession(session=number):  # messages still in transit are not delivered
+                        self._neighbour.ended((self._frontend_id, number))

@@ -101,10 +101,20 @@ def test_what_comes_late_in_a_session_that_the_node_has_closed_breaks_no_rule(is
 
 
 @pytest.mark.parametrize(
-    ("amount_msat", "has_ended", "is_wrong"),
-    [(100_000, True, False), (100_000, False, True), (10_000_000, True, True)],
+    ("amount_msat", "has_ended", "then", "is_wrong"),
+    [
+        (100_000, True, (), False),
+        (100_000, False, (), True),
+        (10_000_000, True, (), True),
+        (10_000_000, True, ("restart",), False),
+        (10_000_000, False, ("restart",), True),
+        (10_000_000, True, ("ack", "restart"), True),
+        (10_000_000, True, ("restart", "ack"), True),
+    ],
 )
-def test_of_paid_forwards_only_dust_of_an_ended_channel_may_be_failed(amount_msat, has_ended, is_wrong):
+def test_a_paid_forward_may_fail_only_in_an_ended_channel_as_dust_or_never_stored(
+    amount_msat, has_ended, then, is_wrong
+):
     forwards = ForwardChecker(ForwardingPolicy(0, 0, 0), lambda _: has_ended)
     upstream, downstream = Overheard(forwards).ready(), Overheard(forwards).ready()
     came = upstream.add(upstream.bob, amount_msat)
@@ -113,6 +123,12 @@ def test_of_paid_forwards_only_dust_of_an_ended_channel_may_be_failed(amount_msa
     downstream.settle()
     downstream.fulfill(downstream.bob, went)
     downstream.deliver(downstream.bob)
+    node = downstream.alice
+    for event in then:
+        if event == "ack":
+            node.neighbour.acknowledged(node.connection, node.heard)
+        else:
+            node.neighbour.welcomed(2)
     upstream.fail(upstream.alice, came)
     assert ["its forward was paid" in each for each in upstream.alice.complaints] == (
         [True] if is_wrong else []
