@@ -345,7 +345,7 @@ class TxPublisher:
         except BitcoindRpcError as error:
             if (
                 error.code != MISSING_INPUTS
-                or waiting.why != FUNDING
+                or waiting.why not in (FUNDING, SPLICE)
                 or not await self._send_ancestors(waiting)
             ):
                 raise
@@ -353,7 +353,7 @@ class TxPublisher:
                 await self._client.send_raw_transaction(waiting.tx)
 
     async def _send_ancestors(self, waiting: _PendingTx) -> bool:
-        """Rebroadcast a funding's unconfirmed ancestors. Returns whether there are any and all were accepted.
+        """Rebroadcast its unconfirmed ancestors. Returns whether there are any and all were accepted.
 
         bitcoind's wallet may wait 36 hours to rebroadcast an evicted CPFP child or withdrawal.
         """

@@ -160,6 +160,24 @@ def test_the_rbf_of_a_splice_leaves_the_anchor_reserve():
     in_a_splice_town(story)
 
 
+@pytest.mark.parametrize("name", ["alice", "bob"])
+def test_an_evicted_splice_is_rebroadcast_with_the_withdrawal_that_it_spends(name):
+    async def story(town):
+        node = town[name]
+        parent = await node.ask("withdraw", address=(await node.ask("newaddress"))["address"])
+        await elapse(1)
+        made = await town.splice(node, 1_200_000)
+        assert town.rpc("getmempoolentry", made["txid"])["depends"] == [parent["txid"]]
+        for each in (made, parent):
+            town.chain.node.chain.mempool.remove(bytes.fromhex(each["txid"])[::-1])
+        assert not town.rpc("getrawmempool")
+        for _ in range(2):
+            await town.block_of()
+        assert made["txid"] in town.rpc("getrawmempool")
+
+    in_a_splice_town(story)
+
+
 def test_a_migration_waits_for_a_splice_that_pays_the_old_wallet():
     async def story(town):
         made = await town.splice(town.bob, -100_000)
