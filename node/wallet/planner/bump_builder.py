@@ -372,9 +372,11 @@ class BumpBuilder:
         withdrawals = [
             each
             for each in self._situation.withdrawals
-            if (is_late or not each.weight) and self._is_free(each)
+            if (is_late or each.is_obsolete or not each.weight) and self._is_free(each)
         ]
-        withdrawals.sort(key=lambda each: (bool(each.weight), -sum(c.utxo.sat for c in each.inputs)))
+        withdrawals.sort(
+            key=lambda each: (not each.is_obsolete, bool(each.weight), -sum(c.utxo.sat for c in each.inputs))
+        )
         for count, each in enumerate(withdrawals[:MAX_VICTIMS], 1):
             for victims in ([each], withdrawals[:count])[:count]:
                 yield victims, sum(coin.utxo.sat for one in victims for coin in one.inputs)

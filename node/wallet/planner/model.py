@@ -44,6 +44,7 @@ class ReplaceableTx(Struct, frozen=True, kw_only=True):
     feerate_per_kw: int = 0  # of the package with its unconfirmed ancestors
     is_rival: bool = False  # the peer's; at a shared anchor, anyone's
     is_doubted: bool = False  # reported by a fallback bitcoind, which is not trusted
+    is_obsolete: bool = False  # a CPFP child whose commitment has confirmed without it
 
 
 class FeeRequest(Struct, frozen=True, kw_only=True):

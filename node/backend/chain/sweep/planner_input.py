@@ -85,6 +85,7 @@ class PlannerInputBuilder:
         self._truc = set[bytes]()  # txids of our version 3 fee bumps
         self._inputs: dict[bytes, list[CandidateUtxo]] = {}  # the wallet's, in our sweeps
         self._withdrawals: dict[bytes, list[CandidateUtxo]] = {}
+        self._obsolete = set[bytes]()  # txids among those: children that no commitment needs
         self._contributed: dict[bytes, list[CandidateUtxo]] = {}  # to splices and dual-funded opens
         self._free: list[CandidateUtxo] = []
         self._reserved: frozenset[Outpoint] = frozenset()
@@ -147,10 +148,15 @@ class PlannerInputBuilder:
     async def look_for_withdrawals(self, unpaid: Collection[Outpoint]) -> bool:
         """Load the wallet's unconfirmed withdrawals, and return whether a fee bump could replace any.
 
-        Splices and dual-funded opens count as such once one of the `unpaid` requests is in its last blocks.
+        Obsolete CPFP children count as such. So do splices and dual-funded opens, once
+        one of the `unpaid` requests is in its last blocks.
         """
         with suppress(Refused):
             self._withdrawals = await self._coins.withdrawals(self._mempool, self._is_needed)
+            parents = {each.outpoint[0] for each in self._free if each.ancestor_weight} - self._inputs.keys()
+            children = await self._coins.obsolete_children(parents, self._mempool) if parents else {}
+            self._obsolete = set(children)
+            self._withdrawals |= children
         if self._contributed and self._demand.is_late(unpaid):
             rivals = {each.rival.txid for each in self._shared.values() if each.rival}
             for name, inputs in self._contributed.items():
@@ -187,7 +193,7 @@ class PlannerInputBuilder:
             withdrawals=[
                 ReplaceableTx(txid=name, inputs=tuple(map(mempool.coin, inputs)))
                 if name == EVICTED
-                else await mempool.pending(name, inputs)
+                else replace(await mempool.pending(name, inputs), is_obsolete=name in self._obsolete)
                 for name, inputs in self._withdrawals.items()
             ],
         )

@@ -23,8 +23,8 @@ from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.chain.wallet.replaceable_contributions import ReplaceableContribution
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
-from node.bitcoin.block import ChainTransaction
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxIn, TxOut, parse
+from node.bitcoin.block import ChainTransaction, parse_transaction
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TRUC_VERSION, TxIn, TxOut, parse
 from node.channel.onchain import fee_inputs
 from node.channel.onchain.claims import ClaimableOutput
 from node.channel.onchain.fee_inputs import CandidateUtxo, FeeInputSelection, is_usable
@@ -254,6 +254,27 @@ class FeeUtxoSource:
             coins = (each for each in await builtin.last_resort_coins() if not is_needed(each.outpoint))
             evicted |= {each.outpoint: CandidateUtxo(each.outpoint, each.sat, each.script) for each in coins}
         return found | ({EVICTED: list(evicted.values())} if evicted else {})
+
+    async def obsolete_children(
+        self, names: Collection[bytes], mempool: MempoolCache
+    ) -> dict[bytes, list[CandidateUtxo]]:
+        """Of these txids, the version 3 CPFP children that their commitment confirmed without, and their UTXOs.
+
+        Nothing bumps such a child any more, and no fee bump may spend its change. Raises Refused.
+        """
+        found = {}
+        for wallet in self._answering:
+            for tx in map(parse_transaction, (await wallet.raw_wallet_transactions(sorted(names))).values()):
+                ours = [each.outpoint for each in tx.inputs if each.sequence != fee_inputs.RELEASE_SEQUENCE]
+                if (
+                    tx.version != TRUC_VERSION
+                    or len(ours) == len(tx.inputs)
+                    or not await self.is_ours(tx.raw)
+                ):
+                    continue
+                if (entry := await mempool.entry(tx.txid)) is not None and entry.ancestors == 1:
+                    found[tx.txid] = await self.inputs_of(ours, mempool)
+        return found
 
     async def contributed(
         self, txs: Sequence[ReplaceableContribution], is_needed: Callable[[Outpoint], bool]

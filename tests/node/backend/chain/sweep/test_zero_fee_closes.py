@@ -194,6 +194,21 @@ async def test_a_deadline_takes_the_only_utxo_from_an_idle_close_by_package_rbf(
 
 
 @ON_BOTH_WALLETS
+async def test_a_child_that_its_commitment_confirmed_without_gives_up_the_only_utxo(rig):
+    await two_channels(rig, 300_000)
+    await rig.owed_by_alice(1, HTLC_SAT)
+    rig.ledger.sat_per_vbyte = 5
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    await rig.seen()
+    assert child_of(rig, commitment := ours(rig, rig.alice))
+    rig.ledger.sat_per_vbyte = SPIKE
+    rig.ledger.mine_only(commitment)
+    await rig.seen()
+    await full_blocks(rig, 2)
+    assert await rig.claims("htlc_delayed")
+
+
+@ON_BOTH_WALLETS
 async def test_slow_change_is_confirmed_first_since_a_child_takes_no_unconfirmed_utxo(rig):
     await two_channels(rig)
     await deposit(rig, 5_000_000)
