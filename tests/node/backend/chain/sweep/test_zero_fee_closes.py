@@ -200,7 +200,8 @@ async def test_a_child_that_its_commitment_confirmed_without_gives_up_the_only_u
     rig.ledger.sat_per_vbyte = 5
     await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
     await rig.seen()
-    assert child_of(rig, commitment := ours(rig, rig.alice))
+    commitment = ours(rig, rig.alice)
+    assert child_of(rig, commitment)
     rig.ledger.sat_per_vbyte = SPIKE
     rig.ledger.mine_only(commitment)
     await rig.seen()
