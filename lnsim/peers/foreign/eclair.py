@@ -23,6 +23,7 @@ PASSWORD = "lnsim"  # noqa: S105 - of an API on loopback, for as long as the run
 TOKEN = b64encode(f":{PASSWORD}".encode()).decode()
 SENT_S = 60.0
 FUNDING_SAT_PER_VB = 5
+FUNDING_FEE_BUDGET_SAT = 50_000  # its default, 0.1% of the capacity, is too little for several inputs
 # by our names; the second needs `features.zero_fee_commitments` among its settings
 TYPES = {"anchors": "anchor_outputs_zero_fee_htlc_tx", "zero_fee_commitments": "zero_fee_commitments"}
 WARNINGS_ONLY = """<configuration>
@@ -135,6 +136,7 @@ class EclairDriver(BitcoindWalletDriver):
             announceChannel=announce,
             pushMsat=push_msat,
             fundingFeerateSatByte=FUNDING_SAT_PER_VB,
+            fundingFeeBudgetSatoshis=FUNDING_FEE_BUDGET_SAT,
         )
         if not opened.startswith("created"):
             raise CallFailed(f"{self.name}: open: {opened}")
