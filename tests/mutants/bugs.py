@@ -76,6 +76,7 @@ BUGS = (
         "channel/reestablish.py",
         "messages = signatures + revocations if ch.revoked_last else revocations + signatures",
         "messages = revocations + signatures",
+        needs="payments,link:cut",
     ),
     Bug(
         "removals are not repeated with the signature that covers them",
@@ -100,6 +101,7 @@ BUGS = (
         "channel/reestablish.py",
         "after, decisions = send_decisions(replace(ch, link=PeerConnectivity.ONLINE, restart=restart))",
         "after, decisions = replace(ch, link=PeerConnectivity.ONLINE, restart=restart), []",
+        needs="hodl,restart:backend",
     ),
     Bug(
         "a decision about an HTLC is not stored while its peer is away",
@@ -112,6 +114,7 @@ BUGS = (
         "channel/limits.py",
         "if view.received_count > ch.local.max_accepted_htlcs:",
         "if view.received_count >= ch.local.max_accepted_htlcs:",
+        needs="payments,rolling_restart,slow_disk",
     ),
     Bug(
         "the revocation of a commitment is not kept",
@@ -187,12 +190,14 @@ BUGS = (
         "payment/receive.py",
         "deadline_s=payment.deadline_s or event.now_s + MPP_TIMEOUT_S,",
         "deadline_s=payment.deadline_s,",
+        needs="payments,database_away,reconnect_storm",
     ),
     Bug(
         "a held payment is not stored",
         "payment/receive.py",
         "return replace(joined, phase=IncomingPhase.HELD, deadline_s=None), (StoreIncomingPayment(),)",
         "return replace(joined, phase=IncomingPhase.HELD, deadline_s=None), ()",
+        needs="hodl",
     ),
     Bug(
         "paid invoices stay in memory",
@@ -230,6 +235,7 @@ BUGS = (
         "backend/link/links.py",
         "        if session.receive_window.receive(sequence):\n            self._acks",
         "        session.receive_window.receive(sequence)\n        if sequence:\n            self._acks",
+        needs="payments,link:cut",
     ),
     Bug(
         "a session goes on although the peer was sent more than the channels know",
@@ -311,6 +317,7 @@ BUGS = (
         "channel/onchain/spends.py",
         "    return replace(ch, spent=spent), (StoreChannel(),)\n\n\ndef breach_awaiting_log",
         "    return ch, (StoreChannel(),)\n\n\ndef breach_awaiting_log",
+        needs="contest",
     ),
     Bug(
         "a preimage that is shown on the chain is not looked at",
@@ -332,12 +339,14 @@ BUGS = (
         "backend/link/links.py",
         "if not self._identity.may_speak():  # fenced",
         "if not (self.frontend_id or self._identity.may_speak()):  # fenced",
+        needs="standby,pause:backend",
     ),
     Bug(
         "the margin of a lease is added instead of taken off",
         "backend/store/term.py",
         "(1 - MARGIN_SHARE)",
         "(1 + MARGIN_SHARE)",
+        needs="standby,database_away",
     ),
     # written without a look at the simulator
     Bug(
@@ -381,6 +390,7 @@ BUGS = (
         "payment/receive.py",
         "release_height = event.htlc.cltv_expiry - LAST_CLAIM_BLOCKS",
         "release_height = event.htlc.cltv_expiry + LAST_CLAIM_BLOCKS",
+        needs="hodl,mine",
     ),
     Bug(
         "what the backend sends is acknowledged only after a peer has been slow",

@@ -4,6 +4,7 @@
 """
 
 import json
+import os
 import sys
 import time
 
@@ -13,34 +14,55 @@ from lnsim.commands.explore.generate import scenario_of, with_faults
 from lnsim.commands.explore.search import try_seed
 from lnsim.commands.explore.world import find_violations
 from lnsim.scenario import workloads as wl
+from lnsim.stages.world.world import World
 
 
 def hunt(seeds):
-    began_s = time.perf_counter()
-    for tried, seed in enumerate(seeds, 1):
-        found = try_seed(None, seed, find_violations)
-        if found.complaints:
-            faults = [each for each in found.scenario.workloads if _disturbs(each)]
-            return {
-                "seed": seed,
-                "tried": tried,
-                "seconds": time.perf_counter() - began_s,
-                "complaints": found.complaints,
-                "faults": sorted({type(each).__struct_config__.tag for each in faults}),
-            }
-    return {"seed": None, "tried": len(seeds), "seconds": time.perf_counter() - began_s}
+    """Ends the process at the first complaint: a broken node can keep its run going for minutes."""
+    began_s, complain = time.perf_counter(), World.complain
+
+    def report(complaints):
+        workloads = with_faults(scenario_of(seed), seed).workloads
+        found = {
+            "seed": seed if complaints else None,
+            "tried": seeds.index(seed) + 1,
+            "seconds": time.perf_counter() - began_s,
+            "complaints": complaints,
+            "faults": sorted({type(each).__struct_config__.tag for each in workloads if _disturbs(each)}),
+        }
+        print(json.dumps(found), flush=True)
+        os._exit(0)
+
+    def report_at_once(world, text):
+        complain(world, text)
+        world.close()
+        report(world.complaints)
+
+    World.complain = report_at_once
+    for seed in seeds:
+        if complaints := try_seed(None, seed, find_violations).complaints:
+            report(complaints)
+    report(())
 
 
 def likely_first(seeds, about):
-    """In order, but first the seeds with force closes (`chain`), without them (`other`), or with the named workloads and channel types."""
+    """In order, but first the seeds with force closes (`chain`), without them (`other`), or with the named workloads and channel types.
+
+    Among equals, the seeds with slow workloads come last.
+    """
 
     def unlikeliness(seed):
         scenario = with_faults(scenario_of(seed), seed)
         workloads = scenario.workloads
+        is_forced = any(isinstance(each, wl.ByForce | wl.DataLoss) for each in workloads)
+        is_slow = any(isinstance(each, wl.EdgeCases | wl.Negotiated | wl.FeeMarket) for each in workloads)
         if about in ("chain", "other"):
-            return any(isinstance(each, wl.ByForce | wl.DataLoss) for each in workloads) is (about == "other")
+            return is_forced is (about == "other"), is_slow
         types = {each.channels.type for each in scenario.topology.peers.values() if each.channels}
-        return len(set(about.split(",")) - types - {word for each in workloads for word in _words(each)})
+        types |= {"standby"} if scenario.topology.cluster.standby else set()
+        return len(
+            set(about.split(",")) - types - {word for each in workloads for word in _words(each)}
+        ), is_slow
 
     return sorted(seeds, key=unlikeliness)
 
@@ -57,4 +79,4 @@ def _disturbs(workload):
 
 if __name__ == "__main__":
     about, tries, *numbers = sys.argv[1:]
-    print(json.dumps(hunt(likely_first(map(int, numbers), about)[: int(tries)])))
+    hunt(likely_first(map(int, numbers), about)[: int(tries)])

@@ -4,6 +4,7 @@
 """
 
 import argparse
+import compileall
 import json
 import os
 import shutil
@@ -13,6 +14,7 @@ import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
+from py_compile import PycInvalidationMode
 from queue import SimpleQueue
 from typing import Any, NamedTuple
 
@@ -90,6 +92,10 @@ def _hunted(bugs: list[Bug], seeds: list[str], tries: int, jobs: int, place: Pat
                 ROOT / package, copy / package, ignore=shutil.ignore_patterns("__pycache__", "node_modules")
             )
         shutil.copy(ROOT / "pyproject.toml", copy)
+        for package in ("node", "lnsim"):
+            compileall.compile_dir(
+                copy / package, quiet=1, invalidation_mode=PycInvalidationMode.CHECKED_HASH
+            )
 
     holds: dict[int, bool] = {}  # seeds without any bug
 
@@ -132,7 +138,7 @@ def _test(copy: Path, bug: Bug) -> int:
 
 
 def _environment(copy: Path) -> dict[str, str]:
-    """Bytecode is not kept: a file that is changed twice within a second would be taken for the one before."""
+    """The copy keeps its first bytecode, which is checked by hash: a file may change twice within a second."""
     return {**os.environ, "PYTHONPATH": str(copy), "PYTHONDONTWRITEBYTECODE": "1"}
 
 
