@@ -166,14 +166,13 @@ class GraphService:
             assert funding is not None
             self.change(ChannelAdded(raw, funding.amount_sat))  # bolt7.channel_announcement.keep
             self._outputs.watch_public(fields)  # bolt7.pruning.watch
-        elif verdict in _TOO_EARLY and is_ahead(raw, height):
-            return self._wait_for_block(raw)
+        elif verdict is GossipVerdict.UNCONFIRMED or (
+            verdict is GossipVerdict.NOT_ON_CHAIN and is_ahead(raw, height)
+        ):
+            verdict = GossipVerdict.UNCONFIRMED if self._early.keep(raw) else GossipVerdict.BUSY
+            if self._outputs.height != height:  # its block may have come during the lookup
+                self.retry_early_announcements()
         return verdict
-
-    def _wait_for_block(self, raw: bytes) -> GossipVerdict:
-        kept = self._early.keep(raw)
-        self.retry_early_announcements()  # the block may have come while its chain was asked
-        return GossipVerdict.UNCONFIRMED if kept else GossipVerdict.BUSY
 
     def retry_early_announcements(self) -> None:
         """Retry the announcements that were ahead of our chain tip."""
@@ -181,7 +180,8 @@ class GraphService:
             self._runtime.spawn(self._admit_early(raw), "announcement")
 
     async def _admit_early(self, raw: bytes) -> None:
-        await self.admit_channel(raw)
+        if await self.admit_channel(raw) is GossipVerdict.BUSY:  # nobody will offer it again
+            self._early.keep(raw)
 
     def _answer(self, link: FrontendLink, number: int, verdict: GossipVerdict) -> None:
         self.verdicts[verdict] = self.verdicts.get(verdict, 0) + 1
@@ -315,7 +315,6 @@ class GraphService:
             behind -= len(batch)
 
 
-_TOO_EARLY = (GossipVerdict.NOT_ON_CHAIN, GossipVerdict.UNCONFIRMED)
 _CHANNEL, _UPDATE, _NODE = 0, 1, 2
 
 

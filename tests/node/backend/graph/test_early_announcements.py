@@ -2,6 +2,7 @@
 
 from backend_bench import Bench
 from strangers import Strangers, offer
+from wallets import rpc
 
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.gossip.graph import FORGET_SPENT_AFTER_BLOCKS
@@ -20,6 +21,45 @@ async def test_a_channel_announced_early_is_there_with_its_sixth_block(chain, tm
     chain.mine(1)
     await bench.until(lambda: bench.backend.graph.channels)
     assert await offer(bench, ahead) is GossipVerdict.DUPLICATE
+    await bench.drop()
+
+
+async def test_a_channel_that_loses_its_sixth_block_during_the_lookup_is_kept(chain, tmp_path, monkeypatch):
+    bench, strangers = await Bench(tmp_path / "node", chain).start(), Strangers()
+    await strangers.fund(chain)
+    chain.mine(6)
+    raw, txout = await strangers.announcement(chain, chain.chain.height - 5), bench.backend.client.txout
+    await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
+
+    async def after_a_reorg(*outpoint, **options):
+        monkeypatch.setattr(bench.backend.client, "txout", txout)
+        rpc(chain, "invalidateblock", rpc(chain, "getbestblockhash"))
+        await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
+        return await txout(*outpoint, **options)
+
+    monkeypatch.setattr(bench.backend.client, "txout", after_a_reorg)
+    assert await offer(bench, raw) is GossipVerdict.UNCONFIRMED
+    chain.mine(2)
+    await bench.until(lambda: bench.backend.graph.channels)
+    await bench.drop()
+
+
+async def test_an_early_channel_is_kept_if_its_second_lookup_fails(chain, tmp_path, monkeypatch):
+    bench, strangers, asked = await Bench(tmp_path / "node", chain).start(), Strangers(), []
+    await strangers.fund(chain)
+    ahead = await strangers.announcement(chain, chain.chain.height + 1)
+    assert await offer(bench, ahead) is GossipVerdict.UNCONFIRMED
+
+    async def away(*outpoint, **_):
+        asked.append(outpoint)
+        raise ChainUnavailable("nobody answers")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(bench.backend.client, "txout", away)
+        chain.mine(6)
+        await bench.until(lambda: asked)
+    chain.mine(1)
+    await bench.until(lambda: bench.backend.graph.channels)
     await bench.drop()
 
 
