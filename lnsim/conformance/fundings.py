@@ -4,7 +4,7 @@ Messages cross, and the checker does not know what has arrived. So a rule relies
 sent itself, and on the fact that nobody has received a message that the checker has not seen.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import assert_never
 
 from msgspec import Struct
@@ -66,6 +66,7 @@ class Attempt(Struct, eq=False):
     parent: Funding  # what it spends; for an open, a funding of nothing
     funding: Funding | None = None  # from the first commitment_signed on
     is_connected: bool = True  # the connection on which it began still lasts
+    is_overtaken: bool = False  # a transaction that it replaces has confirmed
     may_commit: set[int] = set()
     committed: set[int] = set()
     signed: set[int] = set()
@@ -371,6 +372,11 @@ class FundingChecker:
             self._latest.is_connected = False
             self._latest.may_commit.clear()
 
+    def note_confirmations(self, is_confirmed: Callable[[bytes], bool]) -> None:
+        """BOLT 2: an RBF attempt of an open is abandoned once a transaction that it replaces has confirmed."""
+        if (attempt := self._latest) is not None and not attempt.is_splice:
+            attempt.is_overtaken |= any(is_confirmed(each.tx.txid) for each in attempt.replaces)
+
     def check_reestablish(self, by: int, message: bolt2.ChannelReestablish) -> None:
         """BOLT 2, message retransmission: next_funding and my_current_funding_locked."""
         wanted, locked = message.next_funding, message.my_current_funding_locked
@@ -403,7 +409,11 @@ class FundingChecker:
         attempt = self._latest
         if attempt is None or attempt not in self._attempts or (not attempt.is_splice and self._ready):
             return False
-        return by in attempt.committed and 1 - by not in attempt.signed and not attempt.aborted
+        return (
+            by in attempt.committed
+            and 1 - by not in attempt.signed
+            and not (attempt.aborted or attempt.is_overtaken)
+        )
 
     def resume(self, said: Mapping[int, bolt2.ChannelReestablish]) -> bool:
         """Note what each side must retransmit. Returns whether either channel_reestablish names a splice."""

@@ -135,6 +135,7 @@ class ConformanceChecker:
         self._spoken_in: dict[bytes, SessionName] = {}  # by channel
         self._epoch = 0
         self.node_id = b""  # of the node: it decides who signs first if both add the same amount
+        self.is_confirmed: Callable[[bytes], bool] = lambda _: False  # by txid
         self.checked = 0  # commitments
         # hears each update_fail_htlc: channel, HTLC id, reason, and whether the node sent it
         self.on_failure: Callable[[bytes, int, bytes, bool], None] = lambda *_: None
@@ -242,6 +243,8 @@ class ConformanceChecker:
                         return  # of a connection that is over
                     self._spoken_in[message.channel_id] = name
                     dialogue.reconnect()
+                if isinstance(message, bolt2.ChannelReestablish):
+                    dialogue.fundings.note_confirmations(self.is_confirmed)
                 self.checked += isinstance(message, bolt2.CommitmentSigned)
                 assert isinstance(message, Update | Turn | FundingMessage), "the others were dealt with"
                 dialogue.hear(by, message)

@@ -97,6 +97,12 @@ class WorldCluster:
         )
         self.neighbour = ConformanceChecker(world.complain, forwards)
 
+        def is_confirmed(txid: bytes) -> bool:
+            found = ground.chain.node.chain.transaction(txid)
+            return found is not None and found[1] is not None
+
+        self.neighbour.is_confirmed = is_confirmed
+
     async def start(self) -> None:
         """Raises CallFailed."""
         for service in self.services.values():
