@@ -32,6 +32,7 @@ MAX_BLOCKS = 12  # that it mines for one funding: full blocks may not take it
 BLOCK_S = 0.25
 POLL_S = 0.1
 ARRIVAL_S = 0.1  # by which a message has been received and stored
+ABORT_S = 1.0  # by which a tx_abort has been answered
 SECOND_FAULT_SHARE = 0.3  # of interruptions: the retransmission is interrupted too
 MAX_SKIPPED = {"batch": 12, "channel_reestablish": 5, "tx_add_input": 2, "tx_add_output": 2, "tx_complete": 4}
 # Beside these, a node has no reason to refuse a command.
@@ -51,6 +52,7 @@ class FundingChange(Struct, eq=False):
     feerate_per_kw: int = 0  # of the latest attempt, if its call has answered
     candidates: dict[str, str] = {}  # the signed transactions in hex, by txid, oldest first
     capacities_sat: dict[str, int] = {}  # by txid, as the calls have reported them
+    is_aborting: bool = False  # its last command has failed, and a tx_abort may be on its way
 
     def other(self, name: str) -> str:
         return self.peer.name if name == HUB else HUB
@@ -188,15 +190,22 @@ class FundingRunner(RepeatingRunner[F]):
         """Run a command. Its refusal is a violation if nothing disturbed it, and it has no excuse."""
         context = self._context
         interruptions, was_calm = context.interruptions, not context.interrupting
+        was_aborting, change.is_aborting = change.is_aborting, False
         try:
             await command()
         except CallFailed as error:
+            change.is_aborting = True
             self._count("refused")
             self._recorder.fail(f"{self._spec.__struct_config__.tag}: {error}")
             is_calm = was_calm and all(isinstance(each, HARMLESS) for each in self._stage.scenario.workloads)
             with suppress(CallFailed):  # a node that does not answer was killed
                 if is_calm and not await is_excused() and interruptions == context.interruptions:
-                    self._violations.append(f"with {change.peer.name}: {error}")
+                    if was_aborting:
+                        await asyncio.sleep(ABORT_S)
+                        change.is_aborting = False
+                        await self._ask(change, command, is_excused)
+                    else:
+                        self._violations.append(f"with {change.peer.name}: {error}")
 
     async def _signed(self, change: FundingChange, txid: str) -> None:
         with suppress(CallFailed):  # a mempool takes a replacement only if it pays enough more
