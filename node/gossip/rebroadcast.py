@@ -6,6 +6,7 @@ through; our own go to everyone (BOLT 7: they ignore filters).
 """
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from node.gossip import raw as gossip
 from node.wire.bolt7 import GossipTimestampFilter
@@ -50,6 +51,8 @@ class RebroadcastLog:
         self._base = 0  # sequence number of the first record in the log
         self._newest: dict[bytes, int] = {}  # replacement key -> sequence number of its record
         self._waiting: dict[bytes, _LogEntry] = {}  # channel_announcements without an update so far
+        # by their nodes: a node_announcement that went ahead, which peers drop if it is of no known channel
+        self._ahead: dict[bytes, _LogEntry | None] = {}
         self._peers: dict[int, _PeerCursor] = {}
         self._trim_at_s = 0.0
 
@@ -85,9 +88,13 @@ class RebroadcastLog:
                 if announcement is not None:
                     announcement.timestamp = timestamp
                     self._append(announcement)  # bolt7.filter.order
-                self._append(_LogEntry(about, raw, timestamp, own, origins))
+                for each in (_LogEntry(about, raw, timestamp, own, origins), *self._pop_ahead(announcement)):
+                    self._append(each)
             case _:
-                self._append(_LogEntry(about, raw, gossip.node_timestamp(raw), own, origins))
+                record = _LogEntry(about, raw, gossip.node_timestamp(raw), own, origins)
+                if (node_id := gossip.node_id(raw)) in self._ahead:
+                    self._ahead[node_id] = replace(record)
+                self._append(record)
 
     def add_origin(self, raw: bytes, peer: int) -> None:
         """Note that this peer has the message too, so that it is not sent there."""
@@ -101,7 +108,7 @@ class RebroadcastLog:
     def forget(self, short_channel_id: int) -> None:
         """The channel is being closed (BOLT 7: no more of its messages are relayed)."""
         about = short_channel_id.to_bytes(8, "big")
-        self._waiting.pop(about, None)  # bolt7.channel_announcement.spent_silence
+        self._pop_ahead(self._waiting.pop(about, None))  # bolt7.channel_announcement.spent_silence
         for key in (about, about + b"\0", about + b"\1"):
             if (place := self._newest.pop(key, None)) is not None:
                 self._log[place - self._base].raw = None
@@ -151,8 +158,13 @@ class RebroadcastLog:
 
     def _wait(self, record: _LogEntry) -> None:
         if len(self._waiting) >= MAX_WAITING_ANNOUNCEMENTS:
-            del self._waiting[next(iter(self._waiting))]
+            self._pop_ahead(self._waiting.pop(next(iter(self._waiting))))
         self._waiting[record.about] = record
+        for node_id in _nodes(record):
+            self._ahead.setdefault(node_id, None)
+
+    def _pop_ahead(self, announcement: _LogEntry | None) -> list[_LogEntry]:
+        return [found for node_id in _nodes(announcement) if (found := self._ahead.pop(node_id, None))]
 
     def _append(self, record: _LogEntry) -> None:
         older = self._newest.get(record.about)
@@ -174,3 +186,10 @@ class RebroadcastLog:
                 del self._newest[record.about]
         del self._log[: max(count, 0)]
         self._base += max(count, 0)
+
+
+def _nodes(announcement: _LogEntry | None) -> tuple[bytes, ...]:
+    if announcement is None or announcement.raw is None:
+        return ()
+    fields = gossip.channel_fields(announcement.raw)
+    return fields.node_id_1, fields.node_id_2

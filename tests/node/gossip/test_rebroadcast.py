@@ -38,6 +38,16 @@ def test_an_announcement_waits_for_its_first_update(pen):  # bolt7.filter.no_upd
     assert sent(log, 1) == [pen.update(SCID, "b", 1)]
 
 
+def test_a_node_announcement_that_overtook_its_channel_follows_it(pen):
+    log = listening(1, 2)
+    channel, node, update = pen.channel(SCID, "a", "b"), pen.announce("b"), pen.update(SCID, "a", 0)
+    log.add(channel)
+    log.add(node)
+    assert sent(log, 1) == [node], "the peer may know another channel of that node"
+    log.add(update)
+    assert sent(log, 1) == sent(log, 2) == [channel, update, node]
+
+
 def test_gossip_is_not_relayed_to_its_sender(pen):
     log = listening(1, 2, 3)
     node = pen.announce("a")
