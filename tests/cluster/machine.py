@@ -21,7 +21,7 @@ IMPORTED = (
         "node.standalone",
         "node.runtime.http.admin",
         "node.backend.store.leadership",
-        "node.backend.api.server",
+        "node.backend.api.api",  # its path in 0.3.0, whose wheel is installed too
     ),
     *(
         "node.operations.launch.init",
