@@ -4,7 +4,10 @@ from backend_bench import Bench
 from strangers import Strangers, offer
 from wallets import rpc
 
+from lnsim.chain.rpc import answer
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
+from node.backend.chain.bitcoind.client import BitcoindClient
+from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.gossip.graph import FORGET_SPENT_AFTER_BLOCKS
 from node.gossip.validation import GossipVerdict
 
@@ -24,40 +27,57 @@ async def test_a_channel_announced_early_is_there_with_its_sixth_block(chain, tm
     await bench.drop()
 
 
-async def test_a_channel_that_loses_its_sixth_block_during_the_lookup_is_kept(chain, tmp_path, monkeypatch):
-    bench, strangers = await Bench(tmp_path / "node", chain).start(), Strangers()
+class HookedChain:
+    """The chain as the node sees it. `before_txout` is awaited once, before its next gettxout."""
+
+    def __init__(self, bitcoind):
+        self.bitcoind, self.before_txout = bitcoind, None
+
+    def __getattr__(self, name):
+        return getattr(self.bitcoind, name)
+
+    def client(self, wallet):
+        return BitcoindClient(BitcoindRpc(self, lambda: ("", ""), wallet=wallet))
+
+    async def post(self, path, body, headers, timeout_s):
+        if self.before_txout and b'"gettxout"' in body:
+            hook, self.before_txout = self.before_txout, None
+            await hook()
+        return answer(body, self.bitcoind.session(""))
+
+
+async def test_a_channel_that_loses_its_sixth_block_during_the_lookup_is_kept(chain, tmp_path):
+    bench, strangers = await Bench(tmp_path / "node", HookedChain(chain)).start(), Strangers()
     await strangers.fund(chain)
     chain.mine(6)
-    raw, txout = await strangers.announcement(chain, chain.chain.height - 5), bench.backend.client.txout
+    raw = await strangers.announcement(chain, chain.chain.height - 5)
     await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
 
-    async def after_a_reorg(*outpoint, **options):
-        monkeypatch.setattr(bench.backend.client, "txout", txout)
+    async def reorg():
         rpc(chain, "invalidateblock", rpc(chain, "getbestblockhash"))
         await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
-        return await txout(*outpoint, **options)
 
-    monkeypatch.setattr(bench.backend.client, "txout", after_a_reorg)
+    bench.chain.before_txout = reorg
     assert await offer(bench, raw) is GossipVerdict.UNCONFIRMED
     chain.mine(2)
     await bench.until(lambda: bench.backend.graph.channels)
     await bench.drop()
 
 
-async def test_an_early_channel_is_kept_if_its_second_lookup_fails(chain, tmp_path, monkeypatch):
-    bench, strangers, asked = await Bench(tmp_path / "node", chain).start(), Strangers(), []
+async def test_an_early_channel_is_kept_if_its_second_lookup_fails(chain, tmp_path):
+    bench, strangers = await Bench(tmp_path / "node", HookedChain(chain)).start(), Strangers()
     await strangers.fund(chain)
     ahead = await strangers.announcement(chain, chain.chain.height + 1)
     assert await offer(bench, ahead) is GossipVerdict.UNCONFIRMED
 
-    async def away(*outpoint, **_):
-        asked.append(outpoint)
+    async def away():
         raise ChainUnavailable("nobody answers")
 
-    with monkeypatch.context() as patch:
-        patch.setattr(bench.backend.client, "txout", away)
-        chain.mine(6)
-        await bench.until(lambda: asked)
+    bench.chain.before_txout = away
+    chain.mine(6)
+    await bench.until(lambda: bench.chain.before_txout is None)
+    await bench.settle()
+    assert not bench.backend.graph.channels
     chain.mine(1)
     await bench.until(lambda: bench.backend.graph.channels)
     await bench.drop()
