@@ -78,7 +78,7 @@ def is_urgent(deadline_height: int | None, height: int) -> bool:
 
 
 def is_worth_bumping(known_per_kw: int, wanted_per_kw: int) -> bool:
-    return wanted_per_kw >= max(int(known_per_kw * BUMP), known_per_kw + INCREMENT_PER_KW)
+    return wanted_per_kw >= int(known_per_kw * BUMP) and wanted_per_kw >= known_per_kw + INCREMENT_PER_KW
 
 
 def no_deadline_feerate_per_kw(estimates: Mapping[int, int]) -> int:
@@ -125,8 +125,8 @@ def cpfp_feerate_per_kw(
 
 
 def _target(blocks: int) -> int:
-    """The largest confirmation target within this many blocks."""
-    return TARGETS[max(0, bisect_right(TARGETS, blocks) - 1)]
+    """The largest confirmation target within this many blocks, or else the smallest."""
+    return TARGETS[bisect_right(TARGETS, blocks, 1) - 1]
 
 
 def affords(claim: ClaimableOutput, weight: int, feerate: int) -> bool:
@@ -135,7 +135,7 @@ def affords(claim: ClaimableOutput, weight: int, feerate: int) -> bool:
 
 
 def fee_sat(feerate: int, weight: int) -> int:
-    return -(-feerate * weight // 1_000)
+    return (feerate * weight + 999) // 1_000
 
 
 def input_weight(claim: ClaimableOutput) -> int:

@@ -61,7 +61,7 @@ class FeeRequirement(Struct, frozen=True, kw_only=True, gc=False):
     is_package: bool = False  # it replaces together with its commitment, whose relay RBF then charges too
     max_weight: int = MAX_STANDARD_WEIGHT  # without the commitment
     needs_change: bool = False  # it has no other output
-    max_per_kw: int | None = None  # the cap, which leaving out the change output must not break
+    max_per_kw: int | None = None  # leaving out the change output may raise the feerate up to this
     change_outputs: int = 1  # more split a large UTXO, so that the next transactions have one each
     min_part_sat: int = MIN_SPLIT_SAT  # the smallest such change output
     unconfirmed: tuple[
@@ -113,20 +113,20 @@ def select(
     Confirmed UTXOs come first: the smallest that suffices, which saves the large ones. Among unconfirmed
     UTXOs, the one whose ancestors cost least comes first.
     """
-    start = _with(need, tuple(kept)) if kept else None
+    start = spending(need, tuple(kept)) if kept else None
     if not free or (start and suffices(need, start)):
         return start
     confirmed = [each for each in free if not each.ancestor_weight]
     confirmed.sort(key=_SAT)
     for utxo in confirmed:
-        if suffices(need, found := _with(need, (*kept, utxo))):
+        if suffices(need, found := spending(need, (*kept, utxo))):
             return found
     best, rate = _gather(need, start, tuple(kept), confirmed[::-1][:MAX_INPUTS]), need.feerate_per_kw
     if len(confirmed) == len(free) or (best and best.feerate_per_kw >= rate and suffices(need, best)):
         return best
     unconfirmed = [each for each in free if each.ancestor_weight]
     for utxo in sorted(unconfirmed, key=lambda each: (ancestor_deficit_sat(each, rate), -each.sat)):
-        if suffices(need, found := _with(need, (*kept, utxo))):
+        if suffices(need, found := spending(need, (*kept, utxo))):
             return better(need, best, found)
     unconfirmed.sort(key=lambda each: -net_sat(each, rate))
     return _gather(need, best, best.inputs if best else tuple(kept), unconfirmed)
@@ -141,7 +141,7 @@ def _gather(
     for utxo in more:
         if len(inputs) >= MAX_INPUTS or suffices(need, best):
             break
-        found = _with(need, (*inputs, utxo))
+        found = spending(need, (*inputs, utxo))
         if found is not None and better(need, best, found) is found:
             best, inputs = found, found.inputs
     return best
@@ -181,7 +181,7 @@ def replacement_sat(need: FeeRequirement, weight: int) -> int:
     return max(by_fee_sat, fee_sat(need.replaced_per_kw + 1, weight + 4)) - need.own_sat
 
 
-def _with(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInputSelection | None:
+def spending(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInputSelection | None:
     """The best selection with exactly these inputs; None if they are too heavy or cannot cover the change."""
     total_sat, bare_weight, is_confirmed = 0, need.weight, not need.unconfirmed
     for each in inputs:
@@ -189,11 +189,11 @@ def _with(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInputSe
         bare_weight += each.weight
         is_confirmed = is_confirmed and not each.ancestor_weight
     ancestor_weight, ancestor_fee_sat = (0, 0) if is_confirmed else _slow_ancestors(need, inputs)
-    outputs = min(need.change_outputs, (need.max_weight + need.parent_weight - bare_weight) // CHANGE_WEIGHT)
-    if outputs < 1:
+    outputs, room = need.change_outputs, (need.max_weight + need.parent_weight - bare_weight) // CHANGE_WEIGHT
+    if room < 1:
         return None
     if outputs > 1:
-        outputs = min(outputs, MAX_CHANGE_OUTPUTS, total_sat // need.min_part_sat) or 1
+        outputs = min(outputs, room, MAX_CHANGE_OUTPUTS, total_sat // need.min_part_sat) or 1
     while True:
         weight = bare_weight + outputs * CHANGE_WEIGHT
         wanted_sat = fee_sat(need.feerate_per_kw, weight + ancestor_weight) - ancestor_fee_sat - need.paid_sat
@@ -205,8 +205,7 @@ def _with(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInputSe
             break
         outputs -= 1
     if left_sat >= DUST_P2WPKH_SAT:
-        part_sat = left_sat // outputs
-        change = (part_sat,) * (outputs - 1) + (left_sat - part_sat * (outputs - 1),)
+        change = (left_sat,) if outputs == 1 else _split(left_sat, outputs)
     elif need.needs_change or _is_too_much(need, total_sat, bare_weight, ancestor_weight, ancestor_fee_sat):
         change, left_sat = (DUST_P2WPKH_SAT,), DUST_P2WPKH_SAT
     else:
@@ -220,6 +219,11 @@ def _with(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInputSe
     return FeeInputSelection(inputs, change, weight, rate, total_sat - left_sat, ancestor_weight)
 
 
+def _split(sat: int, parts: int) -> tuple[int, ...]:
+    part_sat, rest_sat = divmod(sat, parts)
+    return (part_sat,) * (parts - 1) + (part_sat + rest_sat,)
+
+
 def _is_too_much(
     need: FeeRequirement, total_sat: int, bare_weight: int, ancestor_weight: int, ancestor_fee_sat: int
 ) -> bool:
@@ -228,7 +232,8 @@ def _is_too_much(
         return True
     if need.max_per_kw is None:
         return False
-    most_sat = fee_sat(need.max_per_kw, bare_weight + ancestor_weight) - ancestor_fee_sat - need.paid_sat
+    most_per_kw = max(need.max_per_kw, need.feerate_per_kw)
+    most_sat = fee_sat(most_per_kw, bare_weight + ancestor_weight) - ancestor_fee_sat - need.paid_sat
     return total_sat - DUST_P2WPKH_SAT > max(most_sat, replacement_sat(need, bare_weight + CHANGE_WEIGHT))
 
 

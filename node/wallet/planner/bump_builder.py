@@ -13,7 +13,6 @@ from node.channel.onchain.claim_fees import (
     INCREMENT_PER_KW,
     TARGETS,
     fee_sat,
-    is_urgent,
     is_worth_bumping,
 )
 from node.channel.onchain.fee_inputs import (
@@ -27,6 +26,7 @@ from node.channel.onchain.fee_inputs import (
     net_sat,
     replacement_sat,
     select,
+    spending,
     suffices,
 )
 from node.channel.parameters import MIN_FEERATE_PER_KW
@@ -35,7 +35,6 @@ from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, of_htlcs, wanted_per_
 from node.wallet.planner.model import (
     WALLET_WEIGHT,
     BumpObstacle,
-    CommitmentFeeRequest,
     FeePlan,
     PlannedBump,
     PlannerInput,
@@ -62,19 +61,22 @@ class BumpBuilder:
 
     def __init__(self, situation: PlannerInput, jobs: Sequence[BumpJob], plan: FeePlan) -> None:
         self._situation, self._height, self._plan = situation, situation.height, plan
+        self._highest_per_kw = max(situation.estimates.values())
         self.bids = [(job, job.bid) for job in jobs if job.bid]
-        self.pool = UtxoPool(situation.coins, (bid for _, bid in self.bids), situation.estimates[TARGETS[0]])
+        chained = [(job, bid, names) for job, bid in self.bids if (names := ancestry(bid.inputs))]
+        self.pool = UtxoPool(situation.coins, (bid for _, bid, _ in chained), situation.estimates[TARGETS[0]])
         self.waiting = 0  # transactions that will want a UTXO, for which change is split
         self.split_sat = 0  # what the job may spend on that
         self.shortage = BumpObstacle.NO_FUNDS  # why a job gets too little
         self._lifted_per_kw: dict[bytes, int] = {}  # by txid: the best package among its descendants
-        for _, bid in self.bids:
-            for name in ancestry(bid.inputs):
+        self._needed_txids = set[bytes]()  # ancestors of fee bumps with a deadline
+        for job, bid, names in chained:
+            if job.deadline_height is not None:
+                self._needed_txids |= names
+            for name in names:
                 self._lifted_per_kw[name] = max(self._lifted_per_kw.get(name, 0), bid.feerate_per_kw)
-        timed = [bid for job, bid in self.bids if job.deadline_height is not None]
         self._calm_fees_sat = sum(bid.fee_sat for job, bid in self.bids if job.deadline_height is None)
-        self._timed_txids = {bid.txid for bid in timed}
-        self._needed_txids = ancestry(coin for bid in timed for coin in bid.inputs)
+        self._timed_txids = {bid.txid for job, bid in self.bids if job.deadline_height is not None}
         self._settled_txids = set[bytes]()  # higher-ranked fee bumps that will confirm, and their ancestors
         self._extended_txids = set[bytes]()  # have planned descendants
         self._lesser = deque(reversed(self.bids))
@@ -103,18 +105,18 @@ class BumpBuilder:
     ) -> FeeInputSelection | None:
         request, bid = job.request, job.bid
         assert request is not None, "the others are only saved for"
-        if request.is_truc and isinstance(request, CommitmentFeeRequest) and request.funding:
+        if request.is_truc and job.commitment and job.commitment.funding:
             self._plan.obstacles[request.outpoint] = (
                 BumpObstacle.FUNDING
             )  # version 3 has one unconfirmed parent
             return None
         if request.is_blocked or (bid and job.deadline_height is None and bid.txid in self._needed_txids):
             return None
-        if bid is not None and (self._is_evicted(bid) or bid.txid in self._extended_txids):
+        if bid is not None and self._is_evicted(bid):
             self._plan.is_partial = True
             return None
         if request.pending is not None and request.pending.txid in self._extended_txids:
-            self._plan.is_partial = True  # a planned bump spends the rival's change, and so pays for it
+            self._plan.is_partial = True  # a planned bump spends its change, and so pays for it
             return None
         known = self._known_per_kw(job)
         if bid is None and self._is_hopeless(job, most_sat) and not job.reaches(known):
@@ -156,12 +158,12 @@ class BumpBuilder:
 
     def _known_per_kw(self, job: BumpJob) -> int:
         """The current feerate, without a new bump."""
-        alone = job.request.feerate_per_kw if isinstance(job.request, CommitmentFeeRequest) else 0
+        alone = job.commitment.feerate_per_kw if job.commitment else 0
         if (bid := job.bid) is None:
             if job.rival_child is None:
                 return alone
             # the commitment's own fee is of no use while a conflict keeps it out of the mempool
-            is_kept_out = isinstance(job.request, CommitmentFeeRequest) and not job.request.is_in_mempool
+            is_kept_out = job.commitment and not job.commitment.is_in_mempool
             return max(0 if is_kept_out else alone, job.rival_child.feerate_per_kw)
         return max(alone, bid.feerate_per_kw, self._lifted_per_kw.get(bid.txid, 0))
 
@@ -206,9 +208,7 @@ class BumpBuilder:
         own = () if pending is None else (pending,)
         is_doubted = pending is not None and pending.is_doubted
         # a fallback bitcoind's figures for our own transaction are trusted only when time is short
-        is_believed = (
-            not (is_doubted and job.bid) or job.wished_per_kw or is_urgent(job.deadline_height, self._height)
-        )
+        is_believed = not (is_doubted and job.bid) or job.wished_per_kw or job.is_urgent
         chosen = self._select(job, wanted, budget_sat, own) if is_believed else None
         if chosen is None and pending is not None and is_doubted:  # the other bitcoinds may take it
             own = (replace(pending, fee_sat=0, weight=0, descendant_fee_sat=0),)
@@ -231,12 +231,7 @@ class BumpBuilder:
             if found := self._with_other_utxos(job, wanted, most_sat, own):
                 return found
             low_sat = 2 * fee_sat(job.goal_per_kw, job.weight)
-            if (
-                chosen
-                and chosen.ancestor_weight
-                and chosen.fee_sat > low_sat
-                and not job.is_last(self._height)
-            ):
+            if chosen and chosen.ancestor_weight and chosen.fee_sat > low_sat and not job.is_last:
                 # it misses the estimate anyway, and a replacement on a better UTXO would have to pay as much
                 chosen = self._select(job, job.goal_per_kw, low_sat, own)
             if chosen and not all(map(self.pool.has, chosen.inputs)) and not own:  # a release has taken it
@@ -247,7 +242,7 @@ class BumpBuilder:
         self, job: BumpJob, wanted: int, most_sat: int, own: tuple[ReplaceableTx, ...]
     ) -> Found | None:
         """Where the free UTXOs fall short: wait for some to confirm, or take those of another transaction."""
-        has_time = not (job.htlcs and job.is_last(self._height))
+        has_time = not (job.htlcs and job.is_last)
         if has_time and self._await_utxo(job, wanted, most_sat):
             return None
         # lifting the change of a fee bump would pay for that bump too, and take a block
@@ -400,7 +395,7 @@ class BumpBuilder:
         Version 3 rules out sharing a UTXO in a chain, so there a job that has time also yields to one that has none.
         """
         is_lesser = 2 * other.value_sat <= job.value_sat or not other.reaches(bid.feerate_per_kw)
-        has_time = job.is_last(self._height) and not is_urgent(other.deadline_height, self._height)
+        has_time = job.is_last and not other.is_urgent
         return other.deadline_height is None or is_lesser or (has_time and (job.is_truc or other.is_truc))
 
     def _is_free(self, bid: ReplaceableTx) -> bool:
@@ -417,16 +412,11 @@ class BumpBuilder:
     def _need(
         self, job: BumpJob, feerate_per_kw: int, max_fee_sat: int, replaced: Sequence[ReplaceableTx]
     ) -> FeeRequirement:
-        request, estimates = job.request, self._situation.estimates
-        parent = request if job.parent_weight and isinstance(request, CommitmentFeeRequest) else None
+        parent = None if job.is_release else job.commitment
         funding = parent.funding if parent else None
         truc_weight = MAX_TRUC_CHILD_WEIGHT if parent else MAX_TRUC_WEIGHT  # bolt5.general.truc_size
         replaced_sat = replaced_per_kw = 0
-        change_outputs = max(1, 2 + self.waiting - (self.pool.count or 1))
-        if change_outputs > 1:  # each costs an output now, and perhaps one more input later
-            change_outputs = min(
-                change_outputs, 1 + self.split_sat // (1 + fee_sat(feerate_per_kw, WALLET_WEIGHT))
-            )
+        change_outputs = 1
         if replaced:  # RBF makes each output expensive, but evicted descendants need change to rebuild on
             is_parent = job.bid is not None and job.bid.descendant_fee_sat > job.bid.fee_sat
             change_outputs = MAX_CHANGE_OUTPUTS // 2 if is_parent else 1
@@ -434,6 +424,9 @@ class BumpBuilder:
                 replaced_per_kw = max(replaced_per_kw, each.weight and each.fee_sat * 1_000 // each.weight)
                 if len(replaced) == 1 or ancestry(each.inputs).isdisjoint(other.txid for other in replaced):
                     replaced_sat += each.descendant_fee_sat
+        elif (lacking := 1 + self.waiting - (self.pool.count or 1)) > 0:
+            # each costs an output now, and perhaps one more input later
+            change_outputs += min(lacking, self.split_sat // (1 + fee_sat(feerate_per_kw, WALLET_WEIGHT)))
         return FeeRequirement(
             weight=job.weight - WALLET_WEIGHT,
             feerate_per_kw=feerate_per_kw,  # bolt5.failing.anchor
@@ -448,7 +441,7 @@ class BumpBuilder:
             and bool(job.is_truc or job.rival_child),
             max_weight=truc_weight if job.is_truc else MAX_STANDARD_WEIGHT,
             needs_change=job.is_release or not job.htlcs,
-            max_per_kw=max(feerate_per_kw, ceiling_per_kw(job.htlcs, estimates)) if job.htlcs else None,
+            max_per_kw=ceiling_per_kw(job.htlcs, self._highest_per_kw) if job.htlcs else None,
             change_outputs=change_outputs,
             min_part_sat=max(MIN_SPLIT_SAT, job.need_sat),
             unconfirmed=(funding,) if funding else (),
@@ -458,12 +451,14 @@ class BumpBuilder:
         self, job: BumpJob, wanted: int, budget_sat: int, replaced: Sequence[ReplaceableTx]
     ) -> FeeInputSelection | None:
         """Select the inputs and fee; None if nothing within the budget would be relayed."""
-        if job.htlcs or wanted > job.wished_per_kw:  # else the operator's feerate is the cap
-            budget_sat = min(budget_sat, job.most_sat)
+        is_capped = job.htlcs or wanted > job.wished_per_kw  # else the operator's feerate is the cap
+        if is_capped and budget_sat > job.most_sat:
+            budget_sat = job.most_sat
         if budget_sat <= 0 or budget_sat + job.paid_sat < fee_sat(MIN_FEERATE_PER_KW, job.weight) - 1:
             return None
         need = self._need(job, wanted, budget_sat, replaced)
-        if replaced and replacement_sat(need, job.weight) > budget_sat:
+        least_sat = replacement_sat(need, job.weight) if replaced else 0
+        if least_sat > budget_sat:
             return None
         chosen = self._inputs(job, need, replaced)
         if chosen is not None and chosen.ancestor_weight and wanted > job.goal_per_kw:
@@ -478,18 +473,24 @@ class BumpBuilder:
             return chosen
         is_pressed = job.deadline_height is not None or job.wished_per_kw or job.bid is None
         is_dear = not is_pressed and chosen.feerate_per_kw > wanted + INCREMENT_PER_KW
-        return None if is_dear or chosen.fee_sat < replacement_sat(need, chosen.weight) else chosen
+        if chosen.weight != job.weight:
+            least_sat = replacement_sat(need, chosen.weight)
+        return None if is_dear or chosen.fee_sat < least_sat else chosen
 
     def _inputs(
         self, job: BumpJob, need: FeeRequirement, replaced: Sequence[ReplaceableTx]
     ) -> FeeInputSelection | None:
         own, pool = job.bid, self.pool
         if own and len(replaced) == len(own.inputs) == 1 and not own.inputs[0].ancestors:
-            chosen = select(need, (own.inputs[0].utxo,), ())
+            chosen = spending(need, (own.inputs[0].utxo,))
             if chosen and chosen.change_sat and chosen.change_sat[0] > DUST_P2WPKH_SAT:  # more would not help
                 return chosen
         wanted_sat = max(fee_sat(need.feerate_per_kw, job.weight) - job.paid_sat, need.replaced_fee_sat)
         free = pool.confirmed(min(wanted_sat + wanted_sat // 8, need.max_fee_sat) + DUST_P2WPKH_SAT)
+        if len(free) == 1 and not replaced:  # the usual case
+            chosen = spending(need, (free[0],))
+            if chosen and chosen.feerate_per_kw >= need.feerate_per_kw and not chosen.ancestor_weight:
+                return chosen
         chosen = self._inputs_from(job, need, replaced, free)
         if len(free) == 1 and (not suffices(need, chosen) or (chosen and chosen.ancestor_weight)):
             # that one was chosen by a guess, which leaves out RBF's feerate rule and an unconfirmed funding
@@ -532,7 +533,7 @@ class BumpBuilder:
     def _max_chain(self, job: BumpJob) -> int:
         if job.deadline_height is None:
             return MAX_NO_DEADLINE_CHAIN
-        return MAX_URGENT_CHAIN if is_urgent(job.deadline_height, self._height) else MAX_CHAIN
+        return MAX_URGENT_CHAIN if job.is_urgent else MAX_CHAIN
 
     def _unconfirmed(self, job: BumpJob) -> list[CandidateUtxo]:
         assert job.request is not None, "the others are only saved for"
@@ -559,14 +560,14 @@ class BumpBuilder:
             self._plan.is_partial = True
         bump = PlannedBump(
             name=self._next_name(),
-            commitment=job.request if isinstance(job.request, CommitmentFeeRequest) else None,
+            commitment=job.commitment,
             htlcs=job.htlcs,
             is_release=job.is_release,
             selection=chosen,
             replaces=replaced,
         )
         names = ancestry(coins)
-        self._extended_txids.update(names)
+        self._extended_txids |= names
         if job.deadline_height is not None:
             self._timed_txids.add(bump.name)
         pool.add(bump, coins, names)
@@ -574,13 +575,22 @@ class BumpBuilder:
 
 
 def _release_for(job: BumpJob) -> BumpJob:
-    return replace(job, weight=BARE_WEIGHT + WALLET_WEIGHT, paid_sat=0, parent_weight=0, is_release=True)
+    return replace(
+        job,
+        weight=BARE_WEIGHT + WALLET_WEIGHT,
+        paid_sat=0,
+        parent_weight=0,
+        is_release=True,
+        is_truc=False,
+        rival_child=None,
+        needs_confirmed=False,
+    )
 
 
 def _may_replace(job: BumpJob, victims: Sequence[ReplaceableTx]) -> bool:
     """Whether a first child can replace them itself: the mempool lacks them, or package RBF may take it."""
-    request = job.request
-    assert isinstance(request, CommitmentFeeRequest), "it is a child"
+    request = job.commitment
+    assert request is not None, "it is a child"
     is_package = request.is_truc and not request.is_in_mempool
     return all(not each.weight or (is_package and each.txid not in request.avoided) for each in victims)
 

@@ -54,12 +54,10 @@ def _percent(deadline_height: int | None, height: int, *, is_wished: bool) -> in
     return LAST_BUDGET_PERCENT if is_last or is_wished else BUDGET_PERCENT
 
 
-def ceiling_per_kw(requests: Iterable[FeeRequest], estimates: Mapping[int, int]) -> int:
-    """The highest package feerate. It starts near the estimate, and grows with each missed block."""
-    last = max(requests, key=lambda each: each.last_per_kw)
-    return paced(
-        MAX_FEERATE_PER_KW, max(estimates.values()), last.last_per_kw, is_next_block=last.is_passed_over
-    )
+def ceiling_per_kw(requests: Sequence[FeeRequest], estimate_per_kw: int) -> int:
+    """The highest package feerate. It starts near the highest estimate, and grows with each missed block."""
+    last = requests[0] if len(requests) == 1 else max(requests, key=lambda each: each.last_per_kw)
+    return paced(MAX_FEERATE_PER_KW, estimate_per_kw, last.last_per_kw, is_next_block=last.is_passed_over)
 
 
 def check(
@@ -85,7 +83,7 @@ def check(
         rbf_sat = max(evicted_sat, fee_sat(max(rates, default=0) + 1, weight + 4)) + fee_sat(
             INCREMENT_PER_KW, weight
         )
-    rate = max(wished, ceiling_per_kw(bump.requests, estimates))
+    rate = max(wished, ceiling_per_kw(bump.requests, max(estimates.values())))
     cap_sat = max(fee_sat(rate, package_weight), rbf_sat) + DUST_P2WPKH_SAT
     if commitment is None:
         cap_sat = min(cap_sat, htlcs_cap_sat(bump.htlcs, height))

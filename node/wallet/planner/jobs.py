@@ -47,6 +47,7 @@ class BumpJob(Struct, kw_only=True, gc=False):
     """One transaction. Without a `request` it cannot be broadcast yet, and the wallet saves for it."""
 
     request: FeeRequest | None = None  # the commitment, or the largest HTLC
+    commitment: CommitmentFeeRequest | None = None
     htlcs: tuple[HtlcFeeRequest, ...] = ()  # the largest first
     bid: ReplaceableTx | None = None  # our pending transaction in the mempool
     value_sat: int
@@ -66,33 +67,11 @@ class BumpJob(Struct, kw_only=True, gc=False):
     after: "BumpJob | None" = None  # useless unless that is paid for
     granted_sat: int = 0
     is_release: bool = False  # the payment to ourselves that comes before it
-
-    @property
-    def is_truc(self) -> bool:
-        return self.request is not None and self.request.is_truc and not self.is_release
-
-    @property
-    def rival_child(self) -> ReplaceableTx | None:
-        """Another's transaction that gets the commitment confirmed as well as ours would."""
-        pending = self.request.pending if self.request and self.parent_weight else None
-        return pending if pending and pending.is_rival and not pending.is_doubted else None
-
-    @property
-    def needs_confirmed(self) -> bool:
-        """Whether it takes no unconfirmed UTXO: by version 3, or to replace a splice by package RBF."""
-        request = self.request
-        if request is None or self.is_release:
-            return False
-        return request.is_truc or (request.pending is not None and self.rival_child is not None)
-
-    def is_last(self, height: int) -> bool:
-        """Whether it is in its last blocks. A commitment has to leave time for what spends it."""
-        blocks = LAST_BLOCKS if self.htlcs else CONFIRMATION_BLOCKS
-        return (
-            self.request is not None
-            and self.deadline_height is not None
-            and self.deadline_height - height <= blocks
-        )
+    is_urgent: bool
+    is_last: bool = False  # it can be broadcast, and is in its last blocks
+    is_truc: bool = False
+    rival_child: ReplaceableTx | None = None  # another's, which confirms the commitment as well as ours would
+    needs_confirmed: bool = False  # inputs: by version 3, or to replace a splice by package RBF
 
     def reaches(self, feerate_per_kw: int) -> bool:
         return feerate_per_kw * 100 >= self.goal_per_kw * REACHED_PERCENT
@@ -110,8 +89,8 @@ def jobs_of(situation: PlannerInput, plan: FeePlan) -> tuple[list[BumpJob], list
         else:
             (near if job.deadline_height - situation.height <= NEAR_BLOCKS else far).append(job)
     # jobs that have time for a deposit or a lower feerate yield to a job in its last blocks
-    end = max((n + 1 for n, job in enumerate(near) if job.is_last(situation.height)), default=0)
-    near[:end] = sorted(near[:end], key=lambda job: not is_urgent(job.deadline_height, situation.height))
+    end = max((n + 1 for n, job in enumerate(near) if job.is_last), default=0)
+    near[:end] = sorted(near[:end], key=attrgetter("is_urgent"), reverse=True)
     return near + far, calm
 
 
@@ -120,15 +99,18 @@ def wanted_per_kw(job: BumpJob, situation: PlannerInput, ancestor_weight: int = 
     request, height, estimates = job.request, situation.height, situation.estimates
     assert request is not None, "only what can be broadcast has a feerate"
     deadline, weight = job.deadline_height, job.weight + ancestor_weight
-    if isinstance(request, CommitmentFeeRequest):
+    if job.commitment:
         rate = cpfp_feerate_per_kw(job.value_sat, deadline, weight, height, estimates)
     else:
+        is_evicted = request.pending is None and request.last_per_kw
+        if not (job.is_urgent or is_evicted):
+            return job.goal_per_kw
         most = min(job.cap_sat * 1_000 // weight, MAX_FEERATE_PER_KW)
         rate = job.goal_per_kw if deadline is None else curve_per_kw(job.goal_per_kw, most, deadline - height)
-        if request.pending is None:  # an eviction must not reset the feerate
+        if is_evicted:  # that must not reset the feerate
             rate = max(rate, min(most, request.last_per_kw))
     if rate > FIRST_FEERATE_FACTOR * estimates[TARGETS[0]]:
-        rate = min(rate, caps.ceiling_per_kw(job.htlcs or (request,), estimates))
+        rate = min(rate, caps.ceiling_per_kw(job.htlcs or (request,), max(estimates.values())))
     return max(rate, job.goal_per_kw)
 
 
@@ -140,7 +122,9 @@ def of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) -> 
     wished, cap_sat = commitment.wished_per_kw, caps.commitment_cap_sat(commitment)
     goal = max(wished, min(market, (cap_sat + paid_sat) * 1_000 // weight))
     child_sat = 0 if commitment.feerate_per_kw >= goal else max(0, fee_sat(goal, weight) - paid_sat)
-    bid = None if commitment.pending is None or commitment.pending.is_rival else commitment.pending
+    pending = commitment.pending
+    bid = None if pending is None or pending.is_rival else pending
+    rival_child = pending if pending and pending.is_rival and not pending.is_doubted else None
     child_sat = max(child_sat, bid.fee_sat - commitment.anchor_sat if bid else 0)
     value_sat, each_sat = sum(each.sat for each in commitment.stakes), fee_sat(market, HTLC_WEIGHT)
     least_value_sat = each_sat * 100 // LAST_BUDGET_PERCENT
@@ -156,6 +140,7 @@ def of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) -> 
     )
     child = BumpJob(
         request=commitment,
+        commitment=commitment,
         bid=bid,
         parent_weight=commitment.weight,
         value_sat=value_sat,
@@ -171,6 +156,12 @@ def of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) -> 
         later_sat=fee_sat(goal, later_weight),
         most_sat=max(cap_sat, fee_sat(wished, weight)),
         value_per_fee=value_per_fee,
+        is_urgent=is_urgent(deadline, situation.height),
+        # it has to leave time for what spends it
+        is_last=deadline is not None and deadline - situation.height <= CONFIRMATION_BLOCKS,
+        is_truc=commitment.is_truc,
+        rival_child=rival_child,
+        needs_confirmed=commitment.is_truc or rival_child is not None,
     )
     yield child
     if others:
@@ -183,6 +174,7 @@ def of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) -> 
             need_sat=len(others) * each_sat,
             value_per_fee=min(value_per_fee, sum(others) / (len(others) * each_sat)),
             after=child,
+            is_urgent=child.is_urgent,
         )
 
 
@@ -192,19 +184,18 @@ def of_htlcs(htlcs: Sequence[HtlcFeeRequest], situation: PlannerInput) -> BumpJo
     for each in htlcs:
         value_sat += each.sat
         weight += each.weight
-        wished = max(wished, each.wished_per_kw)
+        if each.wished_per_kw:
+            wished = max(wished, each.wished_per_kw)
         if each.deadline_height is not None and (deadline is None or each.deadline_height < deadline):
             deadline = each.deadline_height
     cap_sat = caps.htlcs_cap_sat(htlcs, height)
-    goal = min(
-        max(wished, htlc_estimate_per_kw(deadline, height, situation.estimates)), cap_sat * 1_000 // weight
-    )
+    market = htlc_estimate_per_kw(deadline, height, situation.estimates)
+    goal = min(max(wished, market) if wished else market, cap_sat * 1_000 // weight)
     need_sat = fee_sat(goal, weight)
     bid = None if first.pending is None or first.pending.is_rival else first.pending
-    if bid is not None:
-        need_sat = max(need_sat, min(cap_sat, bid.fee_sat))
-    return BumpJob(
-        request=first if first.locktime <= height else None,
+    if bid is not None and bid.fee_sat > need_sat:
+        need_sat = min(cap_sat, bid.fee_sat)
+    job = BumpJob(
         htlcs=tuple(htlcs),
         bid=bid,
         most_sat=cap_sat,
@@ -217,25 +208,31 @@ def of_htlcs(htlcs: Sequence[HtlcFeeRequest], situation: PlannerInput) -> BumpJo
         need_sat=need_sat,
         least_sat=fee_sat(goal, BARE_WEIGHT + first.weight + WALLET_WEIGHT),
         value_per_fee=value_sat / (1 + need_sat),
+        is_urgent=is_urgent(deadline, height),
     )
+    if first.locktime <= height:
+        job.request = first
+        job.is_last = deadline is not None and deadline - height <= LAST_BLOCKS
+        job.is_truc = job.needs_confirmed = first.is_truc
+    return job
 
 
 def _batches(situation: PlannerInput, plan: FeePlan) -> list[list[HtlcFeeRequest]]:
     """Batch HTLC transactions with the same locktime. The peer signed only one input and output of each."""
     batches, last = list[list[HtlcFeeRequest]](), dict[Hashable, list[HtlcFeeRequest]]()
     key: Hashable
-    markets: dict[int | None, int] = {}
+    height, deadlines = situation.height, {each.deadline_height for each in situation.htlcs}
+    markets = {each: htlc_estimate_per_kw(each, height, situation.estimates) for each in deadlines}
+    horizons = {each: _horizon(each, height) for each in deadlines}
     for htlc in sorted(situation.htlcs, key=attrgetter("sat"), reverse=True):
         pending, deadline = htlc.pending, htlc.deadline_height
         if pending is not None and not pending.is_rival:
             batch = last.get(key := pending.txid)
         else:
-            if deadline not in markets:
-                markets[deadline] = htlc_estimate_per_kw(deadline, situation.height, situation.estimates)
-            if not _is_worth_claiming(htlc, markets[deadline], situation.height):
+            if not _is_worth_claiming(htlc, markets[deadline], height):
                 plan.obstacles[htlc.outpoint] = BumpObstacle.TOO_EXPENSIVE
                 continue
-            batch = last.get(key := _kind(htlc, situation.height))
+            batch = last.get(key := _kind(htlc, horizons[deadline]))
             if batch and (len(batch) >= MAX_BATCH_SIZE or htlc.sat * MAX_VALUE_RATIO < batch[0].sat):
                 batch = None
         if batch is None:
@@ -254,13 +251,15 @@ def _is_worth_claiming(htlc: HtlcFeeRequest, market_per_kw: int, height: int) ->
     return is_pressing and fee_sat(MIN_FEERATE_PER_KW, weight) <= caps.htlcs_cap_sat((htlc,), height)
 
 
-def _kind(htlc: HtlcFeeRequest, height: int) -> Hashable:
+def _horizon(deadline: int | None, height: int) -> int | None:
+    """The order of magnitude of the time left. A batch has only one, since its first deadline sets the feerate."""
+    return None if deadline is None else (max(0, deadline - height) // URGENT_BLOCKS).bit_length()
+
+
+def _kind(htlc: HtlcFeeRequest, horizon: int | None) -> Hashable:
     """The batching key. A peer can evict a batch by spending one input, so contested HTLCs stay apart."""
     if htlc.pending is not None:
         return htlc.outpoint
-    # the first deadline sets the feerate of all, so only those of one order of magnitude go together
-    deadline = htlc.deadline_height
-    horizon = None if deadline is None else (max(0, deadline - height) // URGENT_BLOCKS).bit_length()
     is_contested = htlc.locktime or horizon == 0
     # the peer's signature covers the version too
     return htlc.locktime, horizon, htlc.outpoint[0] if is_contested else b"", htlc.is_blocked, htlc.is_truc

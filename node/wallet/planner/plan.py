@@ -126,12 +126,11 @@ class _FeeAllocator:
             inputs_sat = 0
             if job.request is not None:
                 # open channels may close next, but a certain loss comes first
-                is_last = job.is_last(self._height)
-                shared_sat = spare_sat if is_last else max(spare_sat - exposed_sat, spare_sat // 2)
+                shared_sat = spare_sat if job.is_last else max(spare_sat - exposed_sat, spare_sat // 2)
                 share_sat = shared_sat * job.value_sat // value_sat
                 value_sat -= job.value_sat
-                own_sat = max(0, job.granted_sat - job.later_sat)
-                paid_sat, inputs_sat = self._serve_timed(job, own_sat, share_sat, spare_sat, is_last=is_last)
+                own_sat = max(0, job.granted_sat - job.later_sat) if job.later_sat else job.granted_sat
+                paid_sat, inputs_sat = self._serve_timed(job, own_sat, share_sat, spare_sat)
                 spare_sat = max(0, spare_sat + own_sat - paid_sat)
             elif job.granted_sat < job.need_sat and job.deadline_height - self._height <= NEAR_BLOCKS:
                 self._plan.lacking_sat += job.need_sat
@@ -175,14 +174,12 @@ class _FeeAllocator:
                 left_sat -= job.granted_sat
         return left_sat
 
-    def _serve_timed(
-        self, job: BumpJob, own_sat: int, share_sat: int, spare_sat: int, *, is_last: bool
-    ) -> tuple[int, int]:
-        if not job.granted_sat and is_last:
+    def _serve_timed(self, job: BumpJob, own_sat: int, share_sat: int, spare_sat: int) -> tuple[int, int]:
+        if not job.granted_sat and job.is_last:
             share_sat = spare_sat
         self._bidding.split_sat = spare_sat // 4
         budget_sat = own_sat + share_sat * job.weight // (job.weight + job.later_weight)
-        if job.granted_sat >= job.need_sat or is_last or (job.htlcs and job.htlcs[0].is_rejected):
+        if job.granted_sat >= job.need_sat or job.is_last or (job.htlcs and job.htlcs[0].is_rejected):
             most_sat = own_sat + spare_sat if job.granted_sat >= job.least_sat else budget_sat
             return self._bidding.serve(job, budget_sat, most_sat, job.goal_per_kw)
         # fees may fall in time, so all its HTLCs share what there is
