@@ -112,7 +112,11 @@ class EvenGossipLoad:
         deadline_s, messages = self._runtime.monotonic() + DRAIN_TIMEOUT_S, self._collect()
         while self._downloads or self._crowd.warnings < wanted:
             if self._runtime.monotonic() > deadline_s:
-                raise Refused(f"the node has not processed the gossip {DRAIN_TIMEOUT_S:g} s after its end")
+                raise Refused(
+                    f"the node has not processed the gossip {DRAIN_TIMEOUT_S:g} s after its end: "
+                    f"{len(self._downloads)} downloads are incomplete, {wanted - self._crowd.warnings} senders have no answer, "
+                    f"and {self._crowd.late_pongs} peers have left over a late pong"
+                )
             await asyncio.sleep(TICK_S)
             messages += self._collect()
         return messages

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from lnsim.commands.bench.forwards import CAPACITY_SAT, SEED, perform
-from lnsim.commands.bench.hosts.load import GOSSIPS, MAX_STRANGERS, Load, LoadedCluster, scenario_of
+from lnsim.commands.bench.hosts.load import MAX_STRANGERS, Load, LoadedCluster, scenario_of
 from lnsim.commands.bench.plan import Figures
 from lnsim.commands.bench.rivals import OPTION, RivalConfig
 from lnsim.commands.run.show import QuietDisplay
@@ -41,8 +41,6 @@ JAVA_OPTIONS = "-XX:+UseSerialGC -Xms1g -Xmx1g -XX:-UseDynamicNumberOfCompilerTh
 COMPILER_THREADS = ("C1 Compiler", "C2 Compiler")
 # A whole download takes it longer than a step may overrun, so that no step would hold at any rate.
 DOWNLOAD_CHANNELS = 100
-# A pong waits behind the peer's gossip, and a peer that gave up on it would come back at another frontend.
-GOSSIPS_PING_INTERVAL_S = 86_400.0
 WARM_UP_PEERS = 50
 WARM_UP_STEP_S = 2.0
 WARM_UP_LOAD = Load(
@@ -67,7 +65,7 @@ async def on_eclair(
 
     async def stage_of(recorder: MetricsRecorder) -> Stage:
         assert eclair is not None, "it has started"
-        return EclairStage(_scenario(cluster, graph_channels), recorder, eclair)
+        return EclairStage(scenario_of(cluster, 1, graph_channels, CAPACITY_SAT), recorder, eclair)
 
     async def timeline(context: RunContext) -> Figures:
         # the JVMs compile on the same cores, and the backend has the most code
@@ -91,13 +89,6 @@ async def on_eclair(
         if eclair is not None:
             await eclair.leave()
         remove_run_directory(hub.directory)
-
-
-def _scenario(cluster: ClusterSpec, graph_channels: int) -> Scenario:
-    scenario = scenario_of(cluster, 1, graph_channels, CAPACITY_SAT)
-    peers = dict(scenario.topology.peers)
-    peers[GOSSIPS] = replace(peers[GOSSIPS], ping_interval_s=GOSSIPS_PING_INTERVAL_S)
-    return replace(scenario, topology=replace(scenario.topology, peers=peers))
 
 
 class EclairStage(TargetStage):

@@ -43,6 +43,8 @@ GOSSIPS_PER_FRONTEND = 24  # the kernel spreads them by chance, and each fronten
 MAX_STRANGERS = 5_000
 CONNECT_PER_S = 1_000.0
 PING_INTERVAL_S = 30.0
+# A pong waits behind the peer's gossip, and a peer that gave up on it would come back at another frontend.
+GOSSIPS_PING_INTERVAL_S = 86_400.0
 SETTLE_TIMEOUT_S = 60.0
 POLL_S = 0.1
 PAYMENTS = Payments(
@@ -292,7 +294,7 @@ def scenario_of(cluster: ClusterSpec, pairs: int, graph_channels: int, capacity_
         PAYERS: PeersSpec(count=pairs, channels=channel),
         PAYEES: PeersSpec(count=pairs, channels=replace(channel, balance=0.5)),
         GOSSIPS: PeersSpec(
-            count=GOSSIPS_PER_FRONTEND * max(1, cluster.frontends), ping_interval_s=PING_INTERVAL_S
+            count=GOSSIPS_PER_FRONTEND * max(1, cluster.frontends), ping_interval_s=GOSSIPS_PING_INTERVAL_S
         ),
         CROWD: PeersSpec(count=1, ping_interval_s=PING_INTERVAL_S),
     }
