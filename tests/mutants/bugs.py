@@ -89,6 +89,7 @@ BUGS = (
         "channel/reestablish.py",
         "if ch.is_opener and UpdateState.ADD_SIGNED in ch.feerates:",
         "if ch.is_opener and UpdateState.ADD_SENT in ch.feerates:",
+        needs="payments,fee_spike,reconnect_storm:payers",
     ),
     Bug(
         "what was decided while the peer was away is not told when it is back",
@@ -190,7 +191,7 @@ BUGS = (
         "payment/receive.py",
         "deadline_s=payment.deadline_s or event.now_s + MPP_TIMEOUT_S,",
         "deadline_s=payment.deadline_s,",
-        needs="payments,database_away,reconnect_storm",
+        needs="multipart,reconnect_storm:payers",
     ),
     Bug(
         "a held payment is not stored",
@@ -229,13 +230,14 @@ BUGS = (
         "frontend/uplink.py",
         "        for number, raw in connection.send_window.unacknowledged():\n",
         "        for number, raw in ():\n",
+        needs="adoptions",
     ),
     Bug(
         "a message that a frontend says again is dealt with again",
         "backend/link/links.py",
         "        if session.receive_window.receive(sequence):\n            self._acks",
         "        session.receive_window.receive(sequence)\n        if sequence:\n            self._acks",
-        needs="payments,link:cut",
+        needs="adoptions,link:cut",
     ),
     Bug(
         "a session goes on although the peer was sent more than the channels know",
@@ -261,6 +263,7 @@ BUGS = (
         "backend/peers/switchboard.py",
         "        self._down(peer, session)\n        self.left(session.node_id)\n",
         "        self._down(peer, session)\n",
+        needs="rude",
     ),
     # gossip
     Bug(
@@ -268,6 +271,7 @@ BUGS = (
         "frontend/gossip.py",
         "same = self._epoch == welcome.epoch and self.graph.channels",
         "same = self.graph.channels",
+        needs="adoptions",
     ),
     Bug(
         "channel_updates are not stored",
@@ -286,6 +290,7 @@ BUGS = (
         "frontend/gossip.py",
         "                self._relay_changes(before)\n",
         "                pass\n",
+        needs="adoptions",
     ),
     Bug(
         "nodes without channels stay in the graph",
@@ -354,12 +359,14 @@ BUGS = (
         "channel/signing.py",
         "return after, (StoreChannel(), SendMessage(revocation(after, keys)), *effects)",
         "return after, (SendMessage(revocation(after, keys)), *effects)",
+        needs="payments",
     ),
     Bug(
         "an invoice is handed out before it is durable",
         "backend/payments/receiving.py",
         "        self._write(row)\n        await self._journal.stored()\n",
         "        self._write(row)\n",
+        needs="payments,kill:backend,slow_disk",
     ),
     Bug(
         "a tie that is loaded is not found by its received HTLC",
@@ -372,6 +379,7 @@ BUGS = (
         "channel/reestablish.py",
         "ch.ready.sent and is_first and not",
         "ch.ready.sent and message.next_commitment_number == 1 and not ch.ready.received and not",
+        needs="channel_churn,reconnect_storm:payers",
     ),
     Bug(
         "the fee that a forward has to pay is rounded to the nearest",
@@ -415,18 +423,21 @@ BUGS = (
         "backend/link/session.py",
         "        self.decided = decided\n",
         "",
+        needs="adoptions",
     ),
     Bug(
         "a frontend that comes back within the same term is turned away",
         "backend/link/greeting.py",
         "if hello.highest_epoch > identity.epoch:",
         "if hello.highest_epoch >= identity.epoch:",
+        needs="link:cut",
     ),
     Bug(
         "the graph is still fed to frontends that are gone",
         "backend/graph/graph_service.py",
         "        self._feeds.pop(link, None)\n",
         "",
+        needs="kill:f1",
     ),
     Bug(
         "a handshake that is broken off still counts as under way",
@@ -439,6 +450,7 @@ BUGS = (
         "payment/send.py",
         "if payment.phase is not OutgoingPhase.RUNNING or payment.parts:",
         "if payment.phase is not OutgoingPhase.RUNNING:",
+        needs="multipart,hodl",
     ),
     Bug(
         "the negotiation of a close does not begin anew after a reconnection",
@@ -464,6 +476,7 @@ BUGS = (
         "channel/updates.py",
         "learned = htlc.resolution if isinstance(htlc.resolution, FulfillResolution) else None",
         "learned = None",
+        needs="payments,reconnect_storm:payers",
     ),
     Bug(
         "shutdown is repeated only once the peer's has come",
@@ -502,24 +515,28 @@ BUGS = (
         "        connection.send_window.acked(sequence)\n"
         "        if not connection.send_window.unacked_bytes:\n"
         "            self._handler.queue.on_acknowledged(connection)\n",
+        needs="link:delay",
     ),
     Bug(
         "channels of the graph that are loaded are not watched on the chain",
         "backend/graph/graph_service.py",
         "                self._outputs.watch_public(gossip.channel_fields(raw))\n",
         "",
+        needs="force_close,payments,restart:backend",
     ),
     Bug(
         "a held session is still waited for after its peer has come back with a new one",
         "backend/peers/switchboard.py",
         "        self._held_until_s.pop(session.node_id, None)\n",
         "",
+        needs="kill:f1,reconnect_storm",
     ),
     Bug(
         "a backend that starts again goes on in the term that it found",
         "backend/store/sqlite_store.py",
         "self.epoch = self.found.epoch + 1",
         "self.epoch = self.found.epoch or 1",
+        needs="adoptions",
     ),
     Bug(
         "sessions that are over are still known to those who take turns",

@@ -10,7 +10,7 @@ import time
 
 import msgspec
 
-from lnsim.commands.explore.generate import scenario_of, with_faults
+from lnsim.commands.explore.generate import has_adoptions, scenario_of, with_faults
 from lnsim.commands.explore.search import try_seed
 from lnsim.commands.explore.world import find_violations
 from lnsim.scenario import workloads as wl
@@ -60,6 +60,8 @@ def likely_first(seeds, about):
             return is_forced is (about == "other"), is_slow
         types = {each.channels.type for each in scenario.topology.peers.values() if each.channels}
         types |= {"standby"} if scenario.topology.cluster.standby else set()
+        types |= {"adoptions"} if has_adoptions(seed) and "idle" in scenario.topology.peers else set()
+        types |= {"multipart" for each in workloads if isinstance(each, wl.Payments) and each.multipart}
         return len(
             set(about.split(",")) - types - {word for each in workloads for word in _words(each)}
         ), is_slow

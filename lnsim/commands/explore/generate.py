@@ -73,7 +73,8 @@ EMERGENCY_SHARE = 0.4  # of seeds that are drawn by `lnsim.commands.explore.emer
 CALM_DIGIT, FAULTY_DIGIT, MARKET_DIGIT = 0, 7, 8
 FUNDING_DIGITS = {2: fundings.resizing, 5: fundings.closing}
 ZERO_FEE_EVERY, ZERO_FEE_TEN = 5, 2  # one such ten in five has zero-fee channels: 20 to 29, 70 to 79, ...
-MARKET_SHARE = 0.25  # of the other seeds: they are drawn by `lnsim.commands.explore.markets` too
+MARKET_SHARE = 0.14  # of the other seeds: they are drawn by `lnsim.commands.explore.markets` too
+ADOPTION_SHARE = 0.11  # of the same: an everyday network whose sessions are held and adopted again and again
 DEPOSIT_SHARE = 0.5  # of seeds that restore an older database
 MARKET_ALONE_SHARE = 0.5  # of these: no process fails, so that each command comes about
 INVALID_SHARE = 0.35  # of everyday networks whose peers also offer invalid HTLCs
@@ -104,6 +105,8 @@ def scenario_of(seed: int) -> Scenario:
         topology, workloads = towers.breach_while_down(seed)
     elif of_market.random() < MARKET_SHARE or seed % 10 == MARKET_DIGIT:
         (topology, workloads), duration_s = markets.market(of_market), markets.DURATION_S
+    elif has_adoptions(seed):
+        topology, workloads = _everyday(seed)
     else:
         topology, workloads = emergency(draw) if draw.random() < EMERGENCY_SHARE else _everyday(seed)
     if not is_calm and random.Random(f"wallet kind {seed}").random() < BITCOIND_WALLET_SHARE:
@@ -121,6 +124,11 @@ def scenario_of(seed: int) -> Scenario:
         topology=_asymmetric(seed, _with_zero_fee(topology) if is_zero_fee(seed) else topology),
         workloads=(*workloads, *_forgotten_deposit(seed, workloads)),
     )
+
+
+def has_adoptions(seed: int) -> bool:
+    """Whether an everyday network gets only faults that its peers' sessions can outlast."""
+    return 0 <= random.Random(f"{seed} fee markets").random() - MARKET_SHARE < ADOPTION_SHARE
 
 
 def is_zero_fee(seed: int) -> bool:
@@ -307,7 +315,7 @@ def _payments(draw: Draw, channels: ChannelsSpec, groups: tuple[str, ...]) -> wl
 
 def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Scenario:
     """The scenario with faults of this seed beside its own workloads; `wallet` replaces the kind that it names."""
-    is_bounded = is_emergency(scenario.workloads)
+    is_bounded, is_adopting = is_emergency(scenario.workloads), False
     if wallet is not None:
         scenario = with_wallet(scenario, wallet)
     end_s = max(FIRST_FAULT_S, scenario.duration_s - CALM_S)
@@ -318,10 +326,12 @@ def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Sce
         faults = list(_beside_fundings(seed, end_s))
     elif is_bounded:
         faults = [each for each in _bounded(scenario, seed, end_s) if each.start_s < scenario.duration_s]
+    elif is_adopting := has_adoptions(seed) and scenario.topology.cluster.frontends > 0:
+        faults = list(_adoptions(scenario, seed, end_s))
     else:
         faults = list(_expiries(scenario, seed)) or list(_faults(scenario, seed, end_s))
         faults += [] if any(_expiries(scenario, seed)) else list(habits(scenario, faults, seed))
-    if not any(_expiries(scenario, seed)):
+    if not is_adopting and not any(_expiries(scenario, seed)):
         faults += fundings.beside(scenario, faults, _simulated_groups(scenario), seed)
     chain = scenario.topology.chain
     if any(isinstance(fault, wl.Contest) for fault in faults):  # which may leave things for no block to take
@@ -440,6 +450,25 @@ def _alone(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]
     yield from _fee_changes(seed, end_s)
     yield from _gossip(scenario, seed)
     yield from _onion_flood(scenario, seed, end_s)
+
+
+def _adoptions(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
+    """Frontends lose the backend briefly. No fault cuts a peer off, since reconnecting repairs a bad adoption."""
+    draw = random.Random(f"adoptions {seed}")
+    start_s, every_s = (
+        round(draw.uniform(FIRST_FAULT_S, max(FIRST_FAULT_S, end_s / 4)), 2),
+        _seconds(draw, 2.0, 5.0),
+    )
+    if kind := draw.choice((wl.Kill, wl.Restart, None)):
+        yield kind(what=wl.BACKEND, start_s=start_s, every_s=every_s)
+    else:
+        for name in frontends(scenario):
+            for_s = _seconds(draw, 0.05, 0.5)
+            yield wl.LinkFault(what=name, how="cut", start_s=start_s, for_s=for_s, every_s=every_s / 2)
+    if draw.random() < SLOW_SHARE:  # so that acks lag behind the messages
+        yield wl.SlowDisk(delay_s=_seconds(draw, 0.003, 0.1), for_s=scenario.duration_s)
+    yield from _fee_changes(seed, end_s)
+    yield from _gossip(scenario, seed)
 
 
 def _mixed(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
