@@ -128,6 +128,7 @@ class Backend(Node):
         parts = lifecycle.parts(self, is_restored=self._restored)
         self._load(parts)
         identity.remember(self.store, self.node_id, self.settings.statements())
+        await self.chain.fetch_first_estimates()
         await self.chain.reorg_events()
         self._resume(parts)
         self._watermark.note(self.node_id, self.store.position)

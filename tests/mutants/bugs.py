@@ -263,7 +263,7 @@ BUGS = (
         "backend/peers/switchboard.py",
         "        self._down(peer, session)\n        self.left(session.node_id)\n",
         "        self._down(peer, session)\n",
-        needs="rude",
+        needs="connection_churn",
     ),
     # gossip
     Bug(
@@ -522,7 +522,7 @@ BUGS = (
         "backend/graph/graph_service.py",
         "                self._outputs.watch_public(gossip.channel_fields(raw))\n",
         "",
-        needs="force_close,payments,restart:backend",
+        needs="data_loss,force_close",
     ),
     Bug(
         "a held session is still waited for after its peer has come back with a new one",

@@ -285,6 +285,8 @@ class ChainService:
             before = self.health.is_blocks_only
             self.health.is_blocks_only = await check_blocks_only(self._client, before=before)
             await self._check_zero_fee()
+            if not self._commitment_fees.has_estimates:
+                await self._fees()
         finally:
             self._looking = False
 
@@ -392,6 +394,13 @@ class ChainService:
             self._channels.apply_all(there, ev.NewBlock(height))
 
     # fees
+
+    async def fetch_first_estimates(self) -> None:
+        """Before peers and commands, which would else meet default feerates. If it fails, `look` retries."""
+        try:
+            await self._commitment_fees.fetch()
+        except Refused as error:
+            log.warning("no_fee_estimate", error=str(error))
 
     async def _fees(self, blocks: int = 1) -> None:
         try:

@@ -25,9 +25,10 @@ class CommitmentFeeUpdater:
         self._default_per_kw = default_per_kw
         self._recent_per_kw = deque([default_per_kw], maxlen=RECENT_FEERATES)
         self.market = feerates.FeeEstimates(default_per_kw)
+        self.has_estimates = False  # until then, the feerates and their bounds are defaults
 
-    async def follow(self, blocks: int = 1) -> None:
-        """Fetch estimates after this many blocks, and update the channels. Raises Refused."""
+    async def fetch(self, blocks: int = 1) -> None:
+        """Fetch estimates after this many blocks. Raises Refused."""
         estimate = await self._client.fee_estimate(FEE_TARGET_BLOCKS)
         slow_per_kw = await self._client.fee_estimate(SLOW_TARGET_BLOCKS)
         floor_per_kw = await self._client.mempool_floor()
@@ -36,6 +37,11 @@ class CommitmentFeeUpdater:
         )
         self._recent_per_kw.extend([self.market.normal_per_kw] * blocks)
         self._channels.policy = feerates.with_recent_feerates(self._channels.policy, self._recent_per_kw)
+        self.has_estimates = True
+
+    async def follow(self, blocks: int = 1) -> None:
+        """Fetch estimates, and update the channels. Raises Refused."""
+        await self.fetch(blocks)
         async for part in in_batches(self._channels.by_id.values(), CHANNELS_PER_YIELD):
             for record in part:
                 self._update(record)

@@ -11,7 +11,8 @@ pytestmark = pytest.mark.exploration
 # 14 loses the disk and 43 the wallet; 12 splices, and 5 closes amid splices and dual-funded opens;
 # 7 has edge cases under faults. In 18 and 161 a withdrawal holds the wallet during a fee spike. In 33 the tower punishes a breach.
 # 21 has zero-fee channels in a fee market. In 131 a deposed leader sees a splice of its successor.
-SEEDS = (*range(3, 8), 9, 12, 14, 18, 21, 33, 43, 131, 161)
+# In 29 peers keep their sessions while the backend restarts.
+SEEDS = (*range(3, 8), 9, 12, 14, 18, 21, 29, 33, 43, 131, 161)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from backend_bench import Bench
+from core_double import CoreDouble
 
 from node.channel import events as ev
 from node.channel.model import ChannelLifecycle
@@ -117,4 +118,32 @@ async def test_blocks_that_come_together_are_followed_by_one_look_at_the_fees(ch
     await bench.until(lambda: bench.backend.chain.feerate_per_kw == 7_000)
     await bench.settle()
     assert floors == [chain.chain.height]
+    await bench.drop()
+
+
+async def test_the_estimates_are_known_before_the_first_peer_or_command(chain, tmp_path, monkeypatch):
+    monkeypatch.setitem(chain.chain.fee_estimates, 6, 4 * 120_000)
+    bench = await Bench(tmp_path / "node", chain).start()
+    assert bench.backend.chain.commitment_feerate(anchors=False) == 120_000
+    assert bench.backend.channels.policy.max_feerate_per_kw == 1_200_000
+    await bench.drop()
+
+
+async def test_failed_estimates_are_fetched_again_without_a_block(chain, tmp_path, monkeypatch):
+    monkeypatch.setitem(chain.chain.fee_estimates, 6, 4 * 120_000)
+    core = CoreDouble(chain)
+    core.errors["getmempoolinfo"] = (-1, "busy")
+    bench = await Bench(tmp_path / "node", core).start()
+    await bench.settle()
+    assert bench.backend.chain.feerate_per_kw == 2_500
+
+    core.errors.clear()
+    await bench.backend.chain.look()
+    await bench.until(lambda: bench.backend.chain.feerate_per_kw == 120_000)
+    await bench.settle()
+
+    core.asked.clear()
+    await bench.backend.chain.look()
+    await bench.settle()
+    assert "estimatesmartfee" not in core.asked
     await bench.drop()
