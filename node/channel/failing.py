@@ -113,7 +113,8 @@ def mark_force_closed(ch: Channel, phase: ChannelLifecycle, reason: str) -> tupl
     if ch.is_broadcast_unsafe:
         # keep offered HTLCs: they may have been signed after the database copy was made, and their preimages
         # may appear on chain
-        after, dropped = replace(after, offered=ch.offered | after.offered), ()
+        after = replace(after, offered=ch.offered | after.offered, next_offered_id=ch.next_offered_id)
+        dropped = ()
     return replace(after, phase=phase, failure=reason), dropped
 
 

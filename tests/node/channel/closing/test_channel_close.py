@@ -14,6 +14,7 @@ from node.channel.closing.model import ClosingFeerates
 from node.channel.commitments import published
 from node.channel.events import (
     Add,
+    DatabaseRestored,
     ForceClose,
     FundingSpent,
     MessageReceived,
@@ -706,6 +707,17 @@ def test_an_unsigned_htlc_is_dropped_by_a_forced_close():
     pair.add(pair.alice)
     pair.alice.do(ForceClose(7, "now"))
     assert pair.alice.told(fx.HtlcDropped) == [fx.HtlcDropped(0)]
+
+
+def test_an_unsigned_htlc_of_a_restored_channel_keeps_its_id_through_the_close():
+    pair = Pair().ready()
+    pair.add(pair.alice)
+    theirs = published(pair.bob.channel, pair.bob.keys)
+    for event in (DatabaseRestored(), ForceClose(7, "now"), FundingSpent(theirs, HEIGHT + 10)):
+        pair.alice.do(event)
+        assert (list(pair.alice.channel.offered), pair.alice.channel.next_offered_id) == ([0], 1)
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
+    assert not pair.alice.told(fx.HtlcDropped)
 
 
 @BOTH
