@@ -237,7 +237,6 @@ BUGS = (
         "backend/link/links.py",
         "        if session.receive_window.receive(sequence):\n            self._acks",
         "        session.receive_window.receive(sequence)\n        if sequence:\n            self._acks",
-        needs="adoptions,link:cut",
     ),
     Bug(
         "a session goes on although the peer was sent more than the channels know",
