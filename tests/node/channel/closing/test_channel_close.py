@@ -716,7 +716,7 @@ def test_an_unsigned_htlc_of_a_restored_channel_keeps_its_id_through_the_close()
     for event in (DatabaseRestored(), ForceClose(7, "now"), FundingSpent(theirs, HEIGHT + 10)):
         pair.alice.do(event)
         assert (list(pair.alice.channel.offered), pair.alice.channel.next_offered_id) == ([0], 1)
-    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
+    assert pair.alice.channel.spent.kind == "remote"
     assert not pair.alice.told(fx.HtlcDropped)
 
 
