@@ -70,6 +70,19 @@ class SweepSummary(Struct, frozen=True, kw_only=True):
     deadline_height: int | None = None  # the earliest: from then on the peer may take it
 
 
+class _RoundInput(Struct, frozen=True):
+    """What a round has read of the channels, which go on changing while it waits for bitcoind.
+
+    All fields come from one value of each channel. Otherwise the HTLCs of a channel that closes or learns a
+    preimage meanwhile would count neither as claims nor as exposure, and idle closes could take their funds.
+    """
+
+    channels: dict[ChannelRecord, Channel]
+    due: list[tuple[ChannelRecord, ClaimableOutput]] = []  # most urgent first
+    later: list[ClaimableOutput] = []  # HTLC transactions that are still timelocked
+    stuck: list[UnconfirmedCommitment] = []
+
+
 class Sweeper:
     def __init__(
         self,
@@ -222,7 +235,8 @@ class Sweeper:
         await self._apply_height()
         await self._look_up_revoked()
         height = self._height  # a block that comes meanwhile has a round of its own
-        due, later, stuck = await self._wanted(height)
+        read = await self._read_channels(height)
+        due, stuck = read.due, read.stuck
         outpoints = frozenset(claim.outpoint for _, claim in due)
         anchors = frozenset(each.anchor.outpoint for each in stuck if each.anchor)
         self._bids.keep(outpoints | anchors)
@@ -235,7 +249,7 @@ class Sweeper:
         )
         if due or stuck:
             try:
-                await self._sweep_all(due, later, stuck, height)
+                await self._sweep_all(read, height)
             except ChainUnavailable as error:
                 log.warning("no_claims_now", error=str(error))
                 self._is_incomplete = True
@@ -283,13 +297,7 @@ class Sweeper:
                 self._channels.apply_all([record], ev.NewBlock(self._height))
                 await asyncio.sleep(0)
 
-    async def _sweep_all(
-        self,
-        wanted: Sequence[tuple[ChannelRecord, ClaimableOutput]],
-        later: Sequence[ClaimableOutput],
-        stuck: Sequence[UnconfirmedCommitment],
-        height: int,
-    ) -> None:
+    async def _sweep_all(self, read: _RoundInput, height: int) -> None:
         """Run one round of sweeps. Raises ChainUnavailable.
 
         Contested outputs that pay their own fee, such as penalties, go first, so that the wallet cannot delay
@@ -300,7 +308,7 @@ class Sweeper:
         with suppress(Refused):
             self._bids.tip_height = max(height, (await self._client.best_block()).height)
         alone, with_wallet = list[SweepableOutput](), list[SweepableOutput]()
-        for due in await self._bids.refresh([each for each in wanted if not _is_uncontested(each[1])]):
+        for due in await self._bids.refresh([each for each in read.due if not _is_uncontested(each[1])]):
             (with_wallet if needs_wallet(due.record, due.claim) else alone).append(due)
         for at in range(0, len(alone), AT_ONCE):
             part = alone[at : at + AT_ONCE]
@@ -310,9 +318,9 @@ class Sweeper:
             errors = await asyncio.gather(*tries)
             if all(isinstance(error, ChainUnavailable) for error in errors) and len(part) == AT_ONCE:
                 raise ChainUnavailable(str(errors[0]))
-        if with_wallet or any(each.anchor for each in stuck):
+        if with_wallet or any(each.anchor for each in read.stuck):
             try:
-                await self._bumps.run(self._demand(with_wallet, later, stuck, height, estimates))
+                await self._bumps.run(self._demand(with_wallet, read, height, estimates))
             except ChainUnavailable:
                 raise
             except Exception:  # the sweeps that need no wallet do not wait for it
@@ -327,7 +335,9 @@ class Sweeper:
             if is_needed
             else no_deadline_feerate_per_kw(estimates)
         )
-        for batch in batches(await self._bids.refresh([each for each in wanted if _is_uncontested(each[1])])):
+        for batch in batches(
+            await self._bids.refresh([each for each in read.due if _is_uncontested(each[1])])
+        ):
             error = await self._tried(batch[0].claim, self._fee_bumper.sweep_together(batch, height, feerate))
             if isinstance(error, ChainUnavailable):
                 raise error
@@ -338,12 +348,11 @@ class Sweeper:
     def _demand(
         self,
         dues: Sequence[SweepableOutput],
-        later: Sequence[ClaimableOutput],
-        stuck: Sequence[UnconfirmedCommitment],
+        read: _RoundInput,
         height: int,
         estimates: Mapping[int, int],
     ) -> WalletFeeDemand:
-        channels = [record.channel for record in self._channels.by_id.values()]
+        channels = read.channels.values()
         exposures = (exposure_of(each, height, partial(self._is_forward, each)) for each in channels)
         still_open = (
             each
@@ -353,9 +362,9 @@ class Sweeper:
         return WalletFeeDemand(
             height=height,
             estimates=estimates,
-            stuck=[each for each in stuck if each.anchor],
+            stuck=[each for each in read.stuck if each.anchor],
             dues=dues,
-            later=later,
+            later=read.later,
             exposures=list(filter(None, exposures)),
             reserve_sat=reserve_for_channels(sum(each.form.needs_fee_input for each in still_open)),
         )
@@ -365,34 +374,25 @@ class Sweeper:
         self._put_off = (self._put_off or self._height) if self._is_asked else 0
         return self._put_off == self._height
 
-    async def _wanted(
-        self, height: int
-    ) -> tuple[
-        list[tuple[ChannelRecord, ClaimableOutput]], list[ClaimableOutput], list[UnconfirmedCommitment]
-    ]:
-        """The claims that are due, most urgent first; later HTLC transactions; unconfirmed commitments.
-
-        Yields to the event loop between channels.
-        """
-        due, later, stuck = (
-            list[tuple[ChannelRecord, ClaimableOutput]](),
-            list[ClaimableOutput](),
-            list[UnconfirmedCommitment](),
-        )
+    async def _read_channels(self, height: int) -> _RoundInput:
+        """Yields to the event loop between closing channels. Without any, it reads none."""
+        records = self._channels.by_id.values() if self._channels.closing else ()
+        read = _RoundInput({record: record.channel for record in records})
         for record in list(self._channels.closing.values()):
             await asyncio.sleep(0)
-            channel = record.channel
+            channel = read.channels[record] = record.channel
             try:
                 if has_unconfirmed_commitment(channel):
-                    stuck.append(unconfirmed_commitment(record, partial(self._is_forward, channel)))
+                    read.stuck.append(unconfirmed_commitment(record, partial(self._is_forward, channel)))
                 for claim in self._claims(record):
                     if claim.from_height <= height + 1:
-                        due.append((record, claim))
+                        read.due.append((record, claim))
                     elif needs_wallet(record, claim):
-                        later.append(claim)
+                        read.later.append(claim)
             except Exception:  # the others do not wait for it
                 log.exception("internal_error", channel=channel.channel_id.hex())
-        return sorted(due, key=lambda each: each[1].deadline_height or math.inf), later, stuck
+        read.due.sort(key=lambda each: each[1].deadline_height or math.inf)
+        return read
 
     async def _estimate(self) -> dict[int, int]:
         """Fee estimates by confirmation target.

@@ -12,7 +12,8 @@ pytestmark = pytest.mark.exploration
 # 7 has edge cases under faults. In 18 and 161 a withdrawal holds the wallet during a fee spike. In 33 the tower punishes a breach.
 # 21 has zero-fee channels in a fee market. In 131 a deposed leader sees a splice of its successor.
 # In 29 peers keep their sessions while the backend restarts.
-SEEDS = (*range(3, 8), 9, 12, 14, 18, 21, 29, 33, 43, 131, 161)
+# In 268 channels close while the sweeper plans for idle closes.
+SEEDS = (*range(3, 8), 9, 12, 14, 18, 21, 29, 33, 43, 131, 161, 268)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

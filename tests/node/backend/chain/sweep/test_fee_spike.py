@@ -44,6 +44,28 @@ async def test_idle_closes_leave_the_wallet_to_an_htlc_in_flight(rig):
     assert await claimed_in_time(rig, expiry)
 
 
+async def test_idle_closes_leave_the_wallet_to_a_channel_that_closes_during_the_round(rig):
+    await two_channels(rig, 30_000, 30_000)
+    close = await idle_closes(rig, 5)
+    expiry = await owed_soon(rig)
+    rig.ledger.sat_per_vbyte = 40
+    await close()
+    backend = rig.bench.backend
+    estimate = backend.client.fee_estimate
+
+    async def close_meanwhile(target):
+        backend.client.fee_estimate = estimate
+        for peer in (rig.alice, rig.bob):
+            await backend.commands.forceclose(channel_id=rig.id_of(peer))
+        return await estimate(target)
+
+    backend.client.fee_estimate = close_meanwhile
+    backend.chain.sweeper.look()
+    await rig.seen()
+    assert backend.client.fee_estimate == estimate
+    assert await claimed_in_time(rig, expiry)
+
+
 @EMBEDDED
 async def test_a_balance_is_swept_at_the_estimate_when_an_htlc_needs_it_for_fees(rig):
     """The replacement of a child that pays too little may spend it only once it has confirmed."""
