@@ -57,11 +57,16 @@ class DualOpenRunner(FundingRunner[wl.DualOpen]):
                 await calls(change.peer).connect(node_id=hub_id, address=self._stage.hub_address)
                 ours = [each for each in await hub.channels() if each["node_id"] == change.peer.node_id]
                 theirs = [each for each in await calls(change.peer).channels() if each["node_id"] == hub_id]
+                live = [each for each in (*ours, *theirs) if each["channel_id"] not in self._ledger.closed]
+                # the peer may not know yet that its frontend was killed
+                if not live and not any(
+                    each["connected"] for each in await hub.peers() if each["node_id"] == change.peer.node_id
+                ):
+                    return False
             except CallFailed:
                 return False
             found.clear()
             found.update({each["channel_id"] for each in ours} & {each["channel_id"] for each in theirs})
-            live = [each for each in (*ours, *theirs) if each["channel_id"] not in self._ledger.closed]
             return all(
                 each["phase"] in (PHASE_SIGNED, PHASE_OPEN) and each["link"] == "online" for each in live
             )
