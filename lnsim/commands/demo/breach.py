@@ -63,7 +63,9 @@ class BreachDemo:
         raise Refused("no peer has a revoked state worth more than its current one; wait for some payments")
 
     def _began(self, thief: PeerNode, loot: Mapping[str, Any]) -> BreachState:
-        self._ledger.cheated(thief.name, loot["channel_id"], loot["stake_msat"], loot["txid"])
+        self._ledger.cheated(
+            thief.name, loot["channel_id"], loot["stake_msat"], loot["txid"], loot["unsettled"]
+        )
         self.theft = BreachState(
             thief=thief.name,
             began_s=self._now_s(),

@@ -135,6 +135,7 @@ def _described(channel: Channel, kept: SavedCommitment) -> dict[str, Any]:
         "stake_msat": channel.local_msat,
         "claimed_msat": kept.local_msat,
         "txid": txid(kept.tx)[::-1].hex(),
+        "unsettled": [each.payment_hash.hex() for each in channel.received.values()],
     }
 
 

@@ -39,7 +39,9 @@ class BreachWhileDownRunner(WorkloadRunner[wl.BreachWhileDown]):
             except CallFailed:
                 self._recorder.count("closes.nothing_to_steal")
                 return
-            self._ledger.cheated(cheater.name, theft["channel_id"], theft["stake_msat"], theft["txid"])
+            self._ledger.cheated(
+                cheater.name, theft["channel_id"], theft["stake_msat"], theft["txid"], theft["unsettled"]
+            )
             self._mark(f"{cheater.name} publishes a revoked commitment")
             self._recorder.count("closes.cheated")
             before_sat = host.wallet_sat()

@@ -121,7 +121,9 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
                     theft = await node.call("cheat")
                 except CallFailed:
                     continue
-                self._ledger.cheated(node.name, theft["channel_id"], theft["stake_msat"], theft["txid"])
+                self._ledger.cheated(
+                    node.name, theft["channel_id"], theft["stake_msat"], theft["txid"], theft["unsettled"]
+                )
                 self._mark(f"{node.name} publishes a revoked commitment")
                 return True
             return False

@@ -168,7 +168,9 @@ class SpliceRunner(FundingRunner[wl.Splice]):
         except CallFailed:  # no payment has revoked one, or another funding has confirmed
             self._recorder.count("closes.nothing_to_steal")
             return
-        self._ledger.cheated(peer.name, channel_id, revoked["stake_msat"], revoked["txid"])
+        self._ledger.cheated(
+            peer.name, channel_id, revoked["stake_msat"], revoked["txid"], revoked["unsettled"]
+        )
         self._mark(f"{peer.name} publishes a revoked commitment")
         self._recorder.count("closes.cheated")
         # until then, another workload's reorg could undo the breach unseen, and leave the channel open

@@ -155,6 +155,19 @@ async def test_a_payment_settled_only_downstream_is_learned_from_the_payee():
     assert ledger.moved_msat == {"hub": -7_000, "b": 7_000}
 
 
+@pytest.mark.parametrize(
+    ("unsettled", "mined", "unclaimed"),
+    [([HASH], {"theft"}, []), ([], {"theft"}, [("a", 7_000)]), ([HASH], set(), [("a", 7_000)])],
+)
+async def test_only_an_htlc_that_a_penalty_took_is_unpaid_despite_its_invoice(unsettled, mined, unclaimed):
+    ledger = ExpectedBalances({"b": Payee(paid=True, received_msat=7_000)}, {})
+    ledger.failed("a", "b", HASH)
+    ledger.cheated("b", "aa", 500_000, "theft", unsettled)
+    ledger.drop_unconfirmed_breaches(mined)
+    await ledger.learn_unclaimed()
+    assert ledger.unclaimed == unclaimed
+
+
 def taken(*, with_preimage, channel_id="aa", sat=7):
     return [SpentHtlcOutput(channel_id, ripemd160(bytes.fromhex(HASH)), sat, with_preimage)]
 
