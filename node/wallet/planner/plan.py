@@ -21,12 +21,14 @@ from node.channel.onchain.claim_fees import (
     fee_sat,
 )
 from node.channel.onchain.fee_inputs import net_sat
+from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.wallet.planner.bump_builder import BumpBuilder
 from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, jobs_of, of_commitment, wanted_per_kw
 from node.wallet.planner.model import (
     CHILD_WEIGHT,
     HTLC_TX_WEIGHT,
     BumpObstacle,
+    ChannelExposure,
     CommitmentFeeRequest,
     FeePlan,
     PlannerInput,
@@ -192,7 +194,7 @@ class _FeeAllocator:
 
     def _plan_untimed(self) -> None:
         bidding, pool = self._bidding, self._bidding.pool
-        for each in self._situation.exposures:
+        for each in (*self._situation.exposures, *self._postponed()):
             self._kept_sat += min(
                 each.sat * BUDGET_PERCENT // 100, fee_sat(self._headroom_per_kw, each.weight)
             )
@@ -215,6 +217,16 @@ class _FeeAllocator:
         self._serve_untimed(
             [job for job in jobs if not job.wished_per_kw], None if kept is None else free_sat
         )
+
+    def _postponed(self) -> list[ChannelExposure]:
+        """The HTLCs that have no job until fees fall or their deadline nears."""
+        least_sat = fee_sat(MIN_FEERATE_PER_KW, HTLC_TX_WEIGHT) * 100 // BUDGET_PERCENT
+        planned = {each.outpoint for job in self._timed for each in job.htlcs}
+        return [
+            ChannelExposure(each.sat, HTLC_TX_WEIGHT)
+            for each in self._situation.htlcs
+            if each.deadline_height is not None and each.outpoint not in planned and each.sat >= least_sat
+        ]
 
     def _serve_untimed(self, jobs: Sequence[BumpJob], free_sat: int | None) -> None:
         """Serve jobs without a deadline. `free_sat` is None if the HTLCs may need the whole wallet."""

@@ -537,3 +537,11 @@ def test_slow_change_is_confirmed_first_since_package_rbf_takes_no_unconfirmed_u
     planned = plan(situation)
     assert [each.is_release for each in planned.bumps] == [True]
     assert not plan(broadcast(situation, planned)).bumps
+
+
+@pytest.mark.parametrize(("sat", "is_kept"), [(50_000, True), (400, False)])
+def test_idle_closes_leave_the_wallet_to_an_htlc_that_is_too_expensive_for_the_round(sat, is_kept):
+    waiting = htlc(sat, left=60)
+    planned = plan(at(100, coin(30_000), commitments=[commitment()], htlcs=[waiting]))
+    assert planned.obstacles[waiting.outpoint] is BumpObstacle.TOO_EXPENSIVE
+    assert (not planned.bumps) is is_kept

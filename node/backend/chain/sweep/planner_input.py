@@ -31,6 +31,7 @@ from node.wallet.planner.model import (
     PlannerUtxo,
     ReplaceableTx,
 )
+from node.wallet.planner.plan import CLOSE_WEIGHT
 
 R = TypeVar("R", bound=FeeRequest)
 
@@ -43,6 +44,7 @@ class WalletFeeDemand(Struct, frozen=True, kw_only=True):
     stuck: Sequence[UnconfirmedCommitment]  # each with an anchor
     dues: Sequence[SweepableOutput]
     later: Sequence[ClaimableOutput]  # HTLC transactions that are still timelocked
+    timed: Sequence[ClaimableOutput]  # all due ones with a deadline, also those that bitcoind calls spent
     exposures: Sequence[ChannelExposure]
     reserve_sat: int
 
@@ -179,6 +181,11 @@ class PlannerInputBuilder:
         commitments = [await self._commitment(each) for each in demand.stuck]
         pendings: dict[bytes, ReplaceableTx] = {}
         htlcs = [htlc for due in demand.dues if (htlc := await self._htlc(due, pendings))]
+        # an output that looks spent may have been reorged, and the peer's spend may leave the mempool
+        requested = {each.outpoint for each in htlcs}
+        dropped = (
+            ChannelExposure(each.sat, CLOSE_WEIGHT) for each in demand.timed if each.outpoint not in requested
+        )
         return PlannerInput(
             height=demand.height,
             estimates=demand.estimates,
@@ -188,7 +195,7 @@ class PlannerInputBuilder:
                 *(each if each.deadline_height else replace(each, avoided=sweeps) for each in htlcs),
                 *(replace(htlc_of(each), locktime=each.from_height - 1) for each in demand.later),
             ],
-            exposures=demand.exposures,
+            exposures=[*demand.exposures, *dropped],
             reserve_sat=demand.reserve_sat,
             withdrawals=[
                 ReplaceableTx(txid=name, inputs=tuple(map(mempool.coin, inputs)))

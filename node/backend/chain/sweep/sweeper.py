@@ -35,7 +35,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import REVOCATION_LOG_OF_NUMBER, REVOKED_OF_NUMBER
 from node.channel import events as ev
-from node.channel.model import Channel
+from node.channel.model import SAT, Channel
 from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW, TARGETS, is_urgent, no_deadline_feerate_per_kw
 from node.channel.onchain.claims import ClaimableOutput, ClaimKey, claims, with_upstream_deadline
 from node.channel.onchain.spends import breach_awaiting_log
@@ -46,6 +46,8 @@ from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.schema.channels import PendingSweep
 from node.schema.closing import SweepInfo
+from node.wallet.planner.model import ChannelExposure
+from node.wallet.planner.plan import CLOSE_WEIGHT
 from node.wire.ids import ChannelId
 
 AT_ONCE = 8  # sweeps that share one commit of the database
@@ -81,6 +83,12 @@ class _RoundInput(Struct, frozen=True):
     due: list[tuple[ChannelRecord, ClaimableOutput]] = []  # most urgent first
     later: list[ClaimableOutput] = []  # HTLC transactions that are still timelocked
     stuck: list[UnconfirmedCommitment] = []
+    unread: list[ChannelExposure] = []  # of channels whose claims a bug has hidden
+
+    @property
+    def timed(self) -> list[ClaimableOutput]:
+        """The due HTLC transactions that have a deadline and need the wallet."""
+        return [claim for record, claim in self.due if claim.deadline_height and needs_wallet(record, claim)]
 
 
 class Sweeper:
@@ -120,13 +128,25 @@ class Sweeper:
         self._is_incomplete = False  # the last round met a failure that may pass before the next block
         self._has_failed = False  # ... or a bug of ours
         self.open = SweepSummary()
-        self.needs_wallet_soon = False  # for a commitment or an HTLC transaction with a deadline
         self.cheated = 0  # revoked commitments seen since the start
         self._is_running = self._is_asked = False
         self._put_off = 0  # height at which uncontested sweeps began to wait for a batch
 
     def start(self, height: int) -> None:
         self._height = height
+
+    @property
+    def needs_wallet_soon(self) -> bool:
+        """Whether a commitment or an HTLC transaction has a deadline, even if no round has seen it yet."""
+        return any(map(self._has_wallet_deadline, self._channels.closing.values()))
+
+    def _has_wallet_deadline(self, record: ChannelRecord) -> bool:
+        channel = record.channel
+        if not (channel.form.needs_fee_input and (channel.offered or channel.received)):
+            return False
+        if has_unconfirmed_commitment(channel):
+            return bool(unconfirmed_commitment(record, partial(self._is_forward, channel)).stakes)
+        return any(each.deadline_height and needs_wallet(record, each) for each in self._claims(record))
 
     def bump(self, record: ChannelRecord, feerate_per_kw: int) -> None:
         """Set a minimum feerate for the channel's sweeps, and for its commitment if unconfirmed."""
@@ -244,9 +264,6 @@ class Sweeper:
         self._publisher.set_claimable(outpoints)
         self._bumps.begin(anchors, is_idle=not due and not stuck)
         self._report(due, stuck, self.open.lacking_sat, has_failed=self.open.has_failed)
-        self.needs_wallet_soon = any(each.anchor and each.stakes for each in stuck) or any(
-            needs_wallet(record, claim) and claim.deadline_height for record, claim in due
-        )
         if due or stuck:
             try:
                 await self._sweep_all(read, height)
@@ -329,7 +346,9 @@ class Sweeper:
         if self._may_wait():
             return
         # the swept funds may be the only way to pay an HTLC transaction's fee
-        is_needed = self.needs_wallet_soon and self._bumps.lacking_sat > 0
+        is_needed = self._bumps.lacking_sat > 0 and (
+            read.timed or any(each.anchor and each.stakes for each in read.stuck)
+        )
         feerate = (
             min(estimates[TARGETS[0]], MAX_FEERATE_PER_KW)
             if is_needed
@@ -352,7 +371,11 @@ class Sweeper:
         height: int,
         estimates: Mapping[int, int],
     ) -> WalletFeeDemand:
-        channels = read.channels.values()
+        # those that are still open may have new HTLCs
+        channels = [
+            channel if channel.channel_id in self._channels.closing else record.channel
+            for record, channel in read.channels.items()
+        ]
         exposures = (exposure_of(each, height, partial(self._is_forward, each)) for each in channels)
         still_open = (
             each
@@ -365,7 +388,8 @@ class Sweeper:
             stuck=[each for each in read.stuck if each.anchor],
             dues=dues,
             later=read.later,
-            exposures=list(filter(None, exposures)),
+            timed=read.timed,
+            exposures=[*filter(None, exposures), *read.unread],
             reserve_sat=reserve_for_channels(sum(each.form.needs_fee_input for each in still_open)),
         )
 
@@ -391,6 +415,9 @@ class Sweeper:
                         read.later.append(claim)
             except Exception:  # the others do not wait for it
                 log.exception("internal_error", channel=channel.channel_id.hex())
+                self._is_incomplete = self._has_failed = True
+                htlcs = (*channel.offered.values(), *channel.received.values())
+                read.unread.extend(ChannelExposure(each.amount_msat // SAT, CLOSE_WEIGHT) for each in htlcs)
         read.due.sort(key=lambda each: each[1].deadline_height or math.inf)
         return read
 

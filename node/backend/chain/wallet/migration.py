@@ -231,17 +231,21 @@ class WalletMigrator:
 
     async def _send(self, new: BuiltinWallet, part: WalletTransfer) -> None:
         """Send one transfer to the built-in wallet. Raises Refused."""
-        if self._chain.sweeper.needs_wallet_soon:
-            raise Refused("a force close with HTLCs may need its UTXOs; the move goes on afterwards")
+        self._check_no_deadline()
         output = TxOut(part.sat, await new.new_script())
         await self._journal.stored()
         made = await self._old.draft_payment(
             output, self._feerate_per_kw, part.coins, less_fee=True, locktime=self._chain.height
         )
+        self._check_no_deadline()  # a channel may have closed meanwhile
         new.published(made.tx, is_funding=False)
         await self._old.send(made.tx)
         self.on_way.append(txid(made.tx))
         log.info("wallet_migration_sent", txid=txid(made.tx)[::-1].hex(), sat=part.sat, fee_sat=made.fee_sat)
+
+    def _check_no_deadline(self) -> None:
+        if self._chain.sweeper.needs_wallet_soon:
+            raise Refused("a force close with HTLCs may need its UTXOs; the move goes on afterwards")
 
     async def _look(self, new: BuiltinWallet) -> None:
         """Update `on_way`, `left_sat` and `needed_by`."""

@@ -1,5 +1,8 @@
 """Fee spikes in which several sweeps compete for the wallet. On both chains."""
 
+import asyncio
+from contextlib import asynccontextmanager
+
 import pytest
 from fee_bump_steps import EMBEDDED, mempool, texts_of_alarms, two_channels
 from force_closes import seen, spending
@@ -8,6 +11,7 @@ from ledgers import sat
 from structlog.testing import capture_logs
 from wallets import ON_BOTH_WALLETS, ON_BUILTIN, ONLY_BITCOIND
 
+from node.bitcoin import transaction
 from node.channel import events as ev
 from node.channel.commitments import published
 from node.channel.onchain.claim_fees import STEP_FACTOR
@@ -64,6 +68,98 @@ async def test_idle_closes_leave_the_wallet_to_a_channel_that_closes_during_the_
     await rig.seen()
     assert backend.client.fee_estimate == estimate
     assert await claimed_in_time(rig, expiry)
+
+
+@asynccontextmanager
+async def paused_round(rig):
+    """A round of the sweeper that has read the channels, and waits for bitcoind until the block ends."""
+    backend, is_waiting, may_go_on = rig.bench.backend, asyncio.Event(), asyncio.Event()
+    estimate = backend.client.fee_estimate
+
+    async def slow(target):
+        backend.client.fee_estimate = estimate
+        is_waiting.set()
+        await may_go_on.wait()
+        return await estimate(target)
+
+    backend.client.fee_estimate = slow
+    backend.chain.sweeper.look()
+    await is_waiting.wait()
+    try:
+        yield
+    finally:
+        may_go_on.set()
+    await rig.bench.settle()
+
+
+def idle_children(rig):
+    """The mempool's children of commitments without HTLCs."""
+    channels = (each.channel for each in rig.bench.backend.channels.closing.values())
+    idle = {transaction.txid(ch.spent.tx) for ch in channels if ch.spent and not ch.received}
+    txs = (
+        bytes.fromhex(rig.ledger.rpc("getrawtransaction", name)) for name in rig.ledger.rpc("getrawmempool")
+    )
+    return [tx for tx in txs if any(each.txid in idle for each in transaction.parse(tx).inputs)]
+
+
+@EMBEDDED
+async def test_idle_closes_leave_the_wallet_to_an_htlc_that_arrives_during_the_round(rig):
+    await two_channels(rig, 200_000)
+    await (await idle_closes(rig, 3))()
+    async with paused_round(rig):
+        await rig.owed_by_alice(1, HTLC_SAT)
+        rig.ledger.sat_per_vbyte = 40
+    assert not idle_children(rig)
+
+
+@EMBEDDED
+@pytest.mark.parametrize("trouble", ["reorg", "bug"])
+async def test_idle_closes_leave_the_wallet_to_an_htlc_that_drops_out_of_the_round(rig, trouble):
+    await two_channels(rig, 30_000, 30_000)
+    close = await idle_closes(rig, 3)
+    await owed_soon(rig)
+    await close()
+    backend = rig.bench.backend
+    client, sweeper = backend.client, backend.chain.sweeper
+    unspent, claims = client.unspent, sweeper._claims
+    async with paused_round(rig):
+        commitments = []
+        for peer in (rig.alice, rig.bob):
+            record = rig.bench.record(peer)
+            commitments.append(published(record.channel, record.keys))
+            await rig.ask("forceclose", channel_id=rig.id_of(peer))
+        rig.ledger.mine_only(*commitments)
+        await rig.bench.until(lambda: backend.chain.height == rig.height)
+        await rig.bench.settle()
+        rig.ledger.sat_per_vbyte = 40
+
+        async def reorged(outpoints):
+            """bitcoind's answer after a reorg that the node has not heard of yet."""
+            return [False] * len(outpoints)
+
+        if trouble == "reorg":
+            client.unspent = reorged
+        else:
+            sweeper._claims = lambda record: 1 / 0 if record.channel.received else claims(record)
+    assert not idle_children(rig)
+    assert ("an internal error" in await texts_of_alarms(rig)) is (trouble == "bug")
+    client.unspent, sweeper._claims = unspent, claims
+
+
+@EMBEDDED
+async def test_a_timelocked_htlc_needs_the_wallet_before_the_round_has_seen_it(rig):
+    await two_channels(rig, 200_000)
+    await (await idle_closes(rig, 1))()
+    await rig.forward(sha256(b"unanswered"), 300_000_000, ahead=20)
+    sweeper = rig.bench.backend.chain.sweeper
+    assert not sweeper.needs_wallet_soon
+    async with paused_round(rig):
+        await rig.ask("forceclose", channel_id=rig.id_of(rig.bob))
+        assert sweeper.needs_wallet_soon
+    await rig.mine(1)
+    await rig.seen()
+    assert rig.bench.record(rig.bob).channel.is_force_close_confirmed
+    assert sweeper.needs_wallet_soon
 
 
 @EMBEDDED
