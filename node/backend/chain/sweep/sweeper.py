@@ -138,7 +138,11 @@ class Sweeper:
     @property
     def needs_wallet_soon(self) -> bool:
         """Whether a commitment or an HTLC transaction has a deadline, even if no round has seen it yet."""
-        return any(map(self._has_wallet_deadline, self._channels.closing.values()))
+        try:
+            return any(map(self._has_wallet_deadline, self._channels.closing.values()))
+        except Exception:  # as in a round, a bug in one channel must not stop the backend
+            log.exception("internal_error", what="deadlines")
+            return True
 
     def _has_wallet_deadline(self, record: ChannelRecord) -> bool:
         channel = record.channel

@@ -89,7 +89,7 @@ async def paused_round(rig):
         yield
     finally:
         may_go_on.set()
-    await rig.bench.settle()
+    await rig.bench.until(lambda: not backend.chain.sweeper._is_running)
 
 
 def idle_children(rig):
