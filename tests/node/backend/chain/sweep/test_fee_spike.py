@@ -135,7 +135,8 @@ async def test_idle_closes_leave_the_wallet_to_an_htlc_that_drops_out_of_the_rou
 
         async def reorged(outpoints):
             """bitcoind's answer after a reorg that the node has not heard of yet."""
-            return [False] * len(outpoints)
+            found = zip(outpoints, await unspent(outpoints), strict=True)
+            return [is_there and name != transaction.txid(commitments[0]) for (name, _), is_there in found]
 
         if trouble == "reorg":
             client.unspent = reorged
