@@ -414,18 +414,18 @@ async def test_a_block_in_the_middle_of_a_round_makes_no_bid_for_a_timeout_that_
     await rig.mine(timeout_height - rig.height)
     await rig.seen()
     sweeper = rig.bench.backend.chain.sweeper
-    wanted = sweeper._wanted
+    wanted = sweeper._read_channels
 
     async def then_a_block(height):
-        found, sweeper._wanted = await wanted(height), wanted
+        found, sweeper._read_channels = await wanted(height), wanted
         rig.ledger.mine_only()
         await rig.bench.until(lambda: sweeper._height > height)
         return found
 
-    sweeper._wanted = then_a_block
+    sweeper._read_channels = then_a_block
     with capture_logs() as lines:
         sweeper.look()
-        await rig.bench.until(lambda: sweeper._wanted is wanted and not sweeper._is_running)
+        await rig.bench.until(lambda: sweeper._read_channels is wanted and not sweeper._is_running)
     assert "internal_error" not in [each["event"] for each in lines]
     assert sum(each["txid"] is not None for each in await rig.claims("htlc_timeout")) == 2
 
