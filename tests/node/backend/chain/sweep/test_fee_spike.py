@@ -54,19 +54,9 @@ async def test_idle_closes_leave_the_wallet_to_a_channel_that_closes_during_the_
     expiry = await owed_soon(rig)
     rig.ledger.sat_per_vbyte = 40
     await close()
-    backend = rig.bench.backend
-    estimate = backend.client.fee_estimate
-
-    async def close_meanwhile(target):
-        backend.client.fee_estimate = estimate
+    async with paused_round(rig):
         for peer in (rig.alice, rig.bob):
-            await backend.commands.forceclose(channel_id=rig.id_of(peer))
-        return await estimate(target)
-
-    backend.client.fee_estimate = close_meanwhile
-    backend.chain.sweeper.look()
-    await rig.seen()
-    assert backend.client.fee_estimate == estimate
+            await rig.ask("forceclose", channel_id=rig.id_of(peer))
     assert await claimed_in_time(rig, expiry)
 
 
@@ -102,7 +92,6 @@ def idle_children(rig):
     return [tx for tx in txs if any(each.txid in idle for each in transaction.parse(tx).inputs)]
 
 
-@EMBEDDED
 async def test_idle_closes_leave_the_wallet_to_an_htlc_that_arrives_during_the_round(rig):
     await two_channels(rig, 200_000)
     await (await idle_closes(rig, 3))()
@@ -112,7 +101,6 @@ async def test_idle_closes_leave_the_wallet_to_an_htlc_that_arrives_during_the_r
     assert not idle_children(rig)
 
 
-@EMBEDDED
 @pytest.mark.parametrize("trouble", ["reorg", "bug"])
 async def test_idle_closes_leave_the_wallet_to_an_htlc_that_drops_out_of_the_round(rig, trouble):
     await two_channels(rig, 30_000, 30_000)
@@ -147,7 +135,6 @@ async def test_idle_closes_leave_the_wallet_to_an_htlc_that_drops_out_of_the_rou
     client.unspent, sweeper._claims = unspent, claims
 
 
-@EMBEDDED
 async def test_a_timelocked_htlc_needs_the_wallet_before_the_round_has_seen_it(rig):
     await two_channels(rig, 200_000)
     await (await idle_closes(rig, 1))()
