@@ -258,6 +258,8 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
             "feerate_per_kw INTEGER NOT NULL, hint BLOB NOT NULL, sealed BLOB NOT NULL)"
         ),
     ),
+    7: (  # release 0.4.0
+    ),
 }
 
 
