@@ -4,6 +4,8 @@
 #   kubectl create secret generic lnnode-postgres-ca --from-file=ca.crt
 #   kubectl create secret generic lnnode-backend --from-env-file=backend.env
 # backend.env sets LNNODE_DATABASE, LNNODE_BITCOIND__USER, LNNODE_BITCOIND__PASSWORD and LNNODE_ANNOUNCE_ADDRESSES.
+# For a new seed, and only then, also note its birthday. Otherwise the wallet first scans the chain from far back:
+#   openssl rand -hex 32 > seed && echo "LNNODE_WALLET__BIRTHDAY_S=$(date +%s)" >> backend.env
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: lnnode-backend}

@@ -124,6 +124,8 @@ class Backend(Node):
         self.chain.start(
             found, ChainListener(self.books.events, self.htlcs, self.graph_service, self.migration.wake)
         )
+        if self.store.meta("node_id") is None:
+            await self.wallets.find_birthday(tip)
         self.wallets.create(self.store, tip, self.node_id)
         parts = lifecycle.parts(self, is_restored=self._restored)
         self._load(parts)

@@ -313,8 +313,10 @@ def _earlier_birthday(config: Path) -> int | None:
     settings = load_backend(config)
     if (earliest := seed.earlier_birthday(settings)) is not None:
         configured = settings.wallet.birthday_height
+        field, remedy = "birthday_height", f"if {configured} is right for these words, give --birthday {configured}"
+        if configured is None:
+            field, remedy = "birthday_s", "give --birthday HEIGHT to start later"
         typer.echo(
-            f"wallet.birthday_height in {config} may be another seed's, so the rescan starts at block {earliest}; "
-            f"if {configured} is right for these words, give --birthday {configured}"
+            f"wallet.{field} in {config} may be another seed's, so the rescan starts at block {earliest}; {remedy}"
         )
     return earliest

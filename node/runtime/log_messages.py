@@ -45,6 +45,7 @@ MESSAGES = {
     "contribution_not_signed": "The wallet did not sign its inputs of a shared transaction, which is aborted.",
     "contribution_reclaimed": "A peer held back a shared transaction, so we spent our inputs back to the wallet.",
     "database_behind": "The database lacks a commit that this backend has seen; it will not lead on it.",
+    "database_pooled": "PostgreSQL is reached through a connection pooler, which breaks the leader's lease.",
     "drain": "The frontend's drain state changed.",
     "failed": "A forwarded HTLC failed downstream.",
     "fee_bump_abandoned": "A CPFP child or HTLC transaction that cannot confirm was abandoned, which releases its UTXOs.",

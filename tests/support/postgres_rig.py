@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import socket
 import tempfile
 import threading
@@ -76,6 +77,7 @@ class Relay:
 
     def __init__(self, server, url, *, tells_client):
         self.loses = b""
+        self.hides_process_id = False  # as a pooler does, which answers the login itself
         self._tells_client = tells_client
         self._target, self._sockets = str(server.directory / SOCKET), []
         self._directory = tempfile.TemporaryDirectory(prefix="relay-")
@@ -101,6 +103,8 @@ class Relay:
                     if self._tells_client:
                         source.shutdown(socket.SHUT_RDWR)
                     return
+                if self.hides_process_id and not is_from_client:
+                    data = re.sub(rb"(?s)(K\0\0\0\x0c).{4}", rb"\1pool", data)  # BackendKeyData
                 target.sendall(data)
             target.shutdown(socket.SHUT_RDWR)
 

@@ -16,6 +16,7 @@ from node.backend.chain.bitcoind.chain_client import (
 from node.backend.chain.bitcoind.rpc import NO_SUCH_WALLET
 from node.backend.chain.chain_health import MAX_BEHIND, MAX_BLOCK_GAP_S, download_matters
 from node.backend.chain.wallet.health import WHICH_WALLET
+from node.runtime.start_obstacle import StartObstacle
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.wait_table import WaitKind
 from node.errors import Misconfigured, Refused
@@ -87,13 +88,69 @@ async def check_blocks_only(client: ChainClient, *, before: bool) -> bool:
 async def zero_fee_obstacle(client: ChainClient, *, before: str = "") -> str:
     """Why bitcoind cannot broadcast zero-fee commitments; empty if it can, and `before` if the call fails."""
     try:
-        version = await client.version()
+        return _too_old_for_zero_fee(await client.version())
     except Refused as error:
         log.debug("not_seen", error=str(error))
         return before
+
+
+def _too_old_for_zero_fee(version: int) -> str:
     if version >= MIN_ZERO_FEE_VERSION:
         return ""
     return f"bitcoind is Bitcoin Core {version}, which does not relay zero-fee commitments"
+
+
+async def bitcoind_obstacles(
+    client: ChainClient, config: BackendConfig, *, has_channels: bool
+) -> list[StartObstacle]:
+    """What keeps a backend from starting on this bitcoind now. It changes nothing, and does not wait.
+
+    Raises Refused if bitcoind does not answer.
+    """
+    (genesis,) = await client.block_hashes([0])
+    if genesis != CHAIN_HASHES[config.network]:
+        actual = next((name for name, known in CHAIN_HASHES.items() if known == genesis), "another chain")
+        text = f"network: is {config.network}, and bitcoind at {config.bitcoind.url} is on {actual}"
+        return [StartObstacle(text, "correct network, or bitcoind.url")]
+    state = await client.state()
+    obstacles = [_sync_obstacle(state, config), _pruning_obstacle(state, config)]
+    # With channels it is an alarm instead, since they must be defended.
+    if config.features.zero_fee_commitments and not has_channels:
+        obstacles.append(await _version_obstacle(client))
+    return [obstacle for obstacle in obstacles if obstacle is not None]
+
+
+def _sync_obstacle(state: ChainState, config: BackendConfig) -> StartObstacle | None:
+    if state.headers - state.tip.height > MAX_BEHIND:
+        return StartObstacle(f"block {state.tip.height} of {state.headers}", "", is_passing=True)
+    if state.headers == 0 and config.network != "regtest":
+        return StartObstacle("it has no headers yet", "if that lasts, check its peers", is_passing=True)
+    if state.downloading and download_matters(max_gap_s(config)):
+        return StartObstacle(
+            f"the last block that it knows, {state.tip.height}, is more than a day old",
+            "where that is usual, set bitcoind.max_block_gap_s",
+            is_passing=True,
+        )
+    return None
+
+
+def _pruning_obstacle(state: ChainState, config: BackendConfig) -> StartObstacle | None:
+    if state.pruned_below is None or config.assume_channels_valid:
+        return None
+    return StartObstacle(
+        f"bitcoind.url: this bitcoind is pruned, its blocks below {state.pruned_below} are gone, and public "
+        "channels can't be looked up",
+        "set prune=0 in bitcoin.conf and start it with -reindex, or set assume_channels_valid: true",
+    )
+
+
+async def _version_obstacle(client: ChainClient) -> StartObstacle | None:
+    try:
+        why = _too_old_for_zero_fee(await client.version())
+    except (BitcoindRpcError, CredentialsRefused):  # an rpcwhitelist; an outage is the caller's to retry
+        why = UNKNOWN_VERSION
+    remedy = f"{UPGRADE_BITCOIND}, or set it to false"
+    return StartObstacle(f"features.zero_fee_commitments: {why}", remedy) if why else None
 
 
 class BitcoindStartupCheck:
@@ -140,54 +197,25 @@ class BitcoindStartupCheck:
 
     async def _ask(self) -> BitcoindStartupInfo | str:
         """The result of the checks, or a description of bitcoind's sync progress."""
-        config = self._config
-        (genesis,) = await self._client.block_hashes([0])
-        if genesis != CHAIN_HASHES[config.network]:
-            actual = next((name for name, known in CHAIN_HASHES.items() if known == genesis), "another chain")
-            raise Misconfigured(
-                f"network: is {config.network}, and bitcoind at {config.bitcoind.url} is on {actual}; "
-                "correct network, or bitcoind.url"
-            )
-        state = await self._client.state()
-        behind = state.headers - state.tip.height
-        if behind > MAX_BEHIND:
-            return f"block {state.tip.height} of {state.headers}"
-        if state.downloading and download_matters(max_gap_s(config)):
-            return (
-                f"the last block that it knows, {state.tip.height}, is more than a day old; "
-                "where that is usual, set bitcoind.max_block_gap_s"
-            )
-        self._check_pruning(state)
-        blocks_only = await check_blocks_only(self._client, before=False)
+        client, config = self._client, self._config
+        obstacles = await bitcoind_obstacles(client, config, has_channels=self._has_channels())
+        for obstacle in obstacles:
+            if not obstacle.is_passing:
+                raise Misconfigured(str(obstacle))
+        if obstacles:
+            return str(obstacles[0])
+        state = await client.state()
+        if state.pruned_below is not None:
+            log.warning("bitcoind_is_pruned", below=state.pruned_below)
+        blocks_only = await check_blocks_only(client, before=False)
+        needs_zero_fee = config.features.zero_fee_commitments
         return BitcoindStartupInfo(
             state,
             await self._wallet_script(),
             await self._sees_mempool(),
             blocks_only,
-            await self._check_zero_fee(),
+            await zero_fee_obstacle(client, before=UNKNOWN_VERSION) if needs_zero_fee else "",
         )
-
-    async def _check_zero_fee(self) -> str:
-        """With channels it is an alarm and not a startup error, since they must be defended."""
-        if not self._config.features.zero_fee_commitments:
-            return ""
-        obstacle = await zero_fee_obstacle(self._client, before=UNKNOWN_VERSION)
-        if obstacle and not self._has_channels():
-            raise Misconfigured(
-                f"features.zero_fee_commitments: {obstacle}; {UPGRADE_BITCOIND}, or set it to false"
-            )
-        return obstacle
-
-    def _check_pruning(self, state: ChainState) -> None:
-        if state.pruned_below is None:
-            return
-        if not self._config.assume_channels_valid:
-            raise Misconfigured(
-                f"bitcoind.url: this bitcoind is pruned, its blocks below {state.pruned_below} are gone, and public "
-                "channels can't be looked up; set prune=0 in bitcoin.conf and start it with -reindex, or set "
-                "assume_channels_valid: true"
-            )
-        log.warning("bitcoind_is_pruned", below=state.pruned_below)
 
     async def _sees_mempool(self) -> bool:
         """Whether ZMQ publishes transactions. Regtest does not need it."""

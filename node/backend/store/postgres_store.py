@@ -11,7 +11,7 @@ from node.backend.store.bulk import combined
 from node.backend.store.damage import damaged
 from node.backend.store.lease import LeaderLease, turn_of
 from node.backend.store.postgres_pipeline import PostgresPipeline
-from node.backend.store.postgres_session import FsyncOff, session_on
+from node.backend.store.postgres_session import POOLED, FsyncOff, is_pooled, session_on
 from node.backend.store.store import (
     SCHEMA,
     SCHEMA_VERSION,
@@ -23,6 +23,7 @@ from node.backend.store.store import (
 from node.backend.store.tables import META, Parameters
 from node.backend.store.term import taken_over
 from node.errors import FatalError, Refused
+from node.runtime import logs
 from node.runtime.postgres import PostgresConnection, PostgresHosts, text_of
 
 TYPES = ((" BLOB", " BYTEA"), (" INTEGER", " BIGINT"), (" WITHOUT ROWID", ""))
@@ -35,6 +36,8 @@ CORRUPTED = ("XX001", "XX002")  # data, an index
 DISK_FULL = "53100"
 MAX_MIGRATION_SILENCE_S = 600.0  # one step may index a large table
 TURN = f"SELECT {turn_of(SCHEMA_VERSION)}(%s, %s)".encode()
+
+log = logs.get("store")
 
 
 def prepare(url: str, servers: PostgresHosts | None = None) -> bytes | None:
@@ -54,6 +57,10 @@ def prepare(url: str, servers: PostgresHosts | None = None) -> bytes | None:
 
 
 def _prepare(db: PostgresConnection) -> bytes | None:
+    if is_pooled(db):
+        if db.execute("SELECT to_regclass('lease')").fetchone() == (None,):
+            raise Refused(str(POOLED))
+        log.error("database_pooled", remedy=POOLED.remedy)  # a node that does not start defends no channel
     with db.transaction():
         db.execute("SELECT pg_advisory_xact_lock(%s)", (CREATE_LOCK,))
         (ours, theirs) = db.execute("SELECT to_regclass('lease'), to_regclass('channels')").fetchone() or ()

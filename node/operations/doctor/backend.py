@@ -12,15 +12,15 @@ from node.runtime.release import release
 if TYPE_CHECKING:
     from node.backend.chain.bitcoind.chain_client import ChainClient
 
-MAX_CLOCK_AHEAD_S = 600  # of the tip's timestamp over our clock; miners' clocks usually differ less
+# The tip's timestamp over our clock. Consensus allows two hours; miners' clocks usually differ far less.
+MAX_TIP_AHEAD_S, USUAL_TIP_AHEAD_S = 7_200 + 600, 600
+DATED_AHEAD = ("testnet", "testnet4")  # miners date blocks ahead, to mine them at the lowest difficulty
 MAX_TIP_AGE_S = 3 * 3_600  # without a block on a public chain: either it is not synced or our clock is ahead
 CHAIN_TIMEOUT_S = 5.0  # the client itself waits for as long as a bitcoind takes to load
-TIME_AT, TIME_SIZE = 68, 4  # of a block's header
 
 
 async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
-    from node.backend.store.identity import CHAIN_HASHES  # noqa: PLC0415 - a frontend never needs it
-    from node.operations.doctor import wallet  # noqa: PLC0415 - as above
+    from node.operations.doctor import wallet  # noqa: PLC0415 - a frontend never needs it
     from node.operations.doctor.fallbacks import fallbacks  # noqa: PLC0415 - as above
     from node.standalone import chain_client  # noqa: PLC0415 - as above
 
@@ -29,20 +29,11 @@ async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
     client, http = chain_client(config.bitcoind)
     try:
         async with asyncio.timeout(CHAIN_TIMEOUT_S):
-            tip = await client.best_block()
-        (genesis,) = await client.block_hashes([0])
-        block = await client.block(tip.hash)
-        if genesis == CHAIN_HASHES[config.network]:
-            yield good(f"chain: bitcoind is on {config.network}, block {tip.height}")
-        else:
-            yield bad(f"chain: bitcoind is not on {config.network}", "set network, or bitcoind.url")
-        if block is not None:
-            yield _clock(
-                int.from_bytes(block[TIME_AT : TIME_AT + TIME_SIZE], "little") - now_s, config.network
-            )
+            state = await client.state()
+        for finding in await _start_findings(client, config, state.tip.height):
+            yield finding
+        yield _clock(state.time_s - now_s, config.network)
         yield await _mempool(client, config.bitcoind.zmq)
-        if config.features.zero_fee_commitments:
-            yield await _zero_fee(client)
         async for finding in wallet.examine(config, client):
             yield finding
     except (Refused, TimeoutError) as error:
@@ -56,12 +47,32 @@ async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
         yield each
 
 
-async def _zero_fee(client: "ChainClient") -> Finding:
-    from node.backend.chain import chain_start  # noqa: PLC0415 - only here
+async def _start_findings(client: "ChainClient", config: BackendConfig, height: int) -> list[Finding]:
+    """The checks that the backend makes at its start."""
+    from node.backend.chain.chain_start import bitcoind_obstacles  # noqa: PLC0415 - only here
 
-    if obstacle := await chain_start.zero_fee_obstacle(client, before=chain_start.UNKNOWN_VERSION):
-        return bad(f"chain: {obstacle}", chain_start.UPGRADE_BITCOIND)
-    return good("chain: bitcoind relays zero-fee commitments")
+    obstacles = await bitcoind_obstacles(client, config, has_channels=False)
+    if not all(obstacle.is_passing for obstacle in obstacles):  # a stored setting may allow what the file does not
+        config = await asyncio.to_thread(_with_leaders_settings, config)
+        obstacles = await bitcoind_obstacles(client, config, has_channels=False)
+    findings = [
+        warn(f"chain: the backend waits for bitcoind: {obstacle.text}", obstacle.remedy or "let it catch up")
+        if obstacle.is_passing
+        else bad(f"chain: {obstacle.text}", obstacle.remedy)
+        for obstacle in obstacles
+    ]
+    return findings or [good(f"chain: bitcoind is on {config.network}, block {height}")]
+
+
+def _with_leaders_settings(config: BackendConfig) -> BackendConfig:
+    """Unchanged if no backend answers."""
+    from node.runtime.config.scope import with_values  # noqa: PLC0415 - only here
+    from node.runtime.http.api_client import api_of, backend_at  # noqa: PLC0415 - as above
+
+    try:
+        return with_values(config, backend_at(api_of(config), CHAIN_TIMEOUT_S).getconfig()["values"], "doctor")
+    except Refused:
+        return config
 
 
 async def _mempool(client: "ChainClient", endpoint: str) -> Finding:
@@ -79,8 +90,9 @@ async def _mempool(client: "ChainClient", endpoint: str) -> Finding:
 
 
 def _clock(ahead_s: float, network: str) -> Finding:
-    if ahead_s > MAX_CLOCK_AHEAD_S:
-        return bad(
+    if ahead_s > (MAX_TIP_AHEAD_S if network in DATED_AHEAD else USUAL_TIP_AHEAD_S):
+        finding = bad if ahead_s > MAX_TIP_AHEAD_S else warn
+        return finding(
             f"clock: the last block is {ahead_s:.0f} s in our future", "set the clock: run an NTP client"
         )
     if network != "regtest" and -ahead_s > MAX_TIP_AGE_S:

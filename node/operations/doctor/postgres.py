@@ -9,6 +9,7 @@ import psycopg
 from node.backend.chain.wallet import choice
 from node.backend.store.engine import HANDOVER
 from node.backend.store.lease import READ, connect, refusal
+from node.backend.store.postgres_session import server_obstacles
 from node.backend.store.postgres_store import VERSION_KEY
 from node.backend.store.store import COPY, SCHEMA, CommitPosition
 from node.errors import Refused
@@ -24,7 +25,7 @@ NAME = "lnnode doctor"
 # reset_val: as configured, before the session's own settings.
 SETTINGS = (
     "SELECT name, reset_val FROM pg_settings "
-    "WHERE name IN ('fsync', 'full_page_writes', 'synchronous_commit', 'synchronous_standby_names')"
+    "WHERE name IN ('full_page_writes', 'synchronous_commit', 'synchronous_standby_names')"
 )
 UNLOGGED = "SELECT relname FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u' AND pg_table_is_visible(oid) ORDER BY 1"
 # state and sync_state are NULL for a role without pg_read_all_stats.
@@ -109,8 +110,8 @@ def contents(url: str) -> DatabaseSummary:
 
 
 def _durability(db: PostgresConnection, settings: dict[str, str]) -> Iterator[Finding]:
-    if settings["fsync"] != "on":
-        yield bad("database: fsync is off", "set fsync = on in postgresql.conf: money depends on it")
+    for obstacle in server_obstacles(db):
+        yield bad(obstacle.text, obstacle.remedy)
     if settings["full_page_writes"] != "on":
         yield warn(
             "database: full_page_writes is off, so a power failure can corrupt it",

@@ -42,6 +42,7 @@ class ReachableBitcoind(Struct, frozen=True):
     config: BitcoindConfig
     network: str
     height: int = 0  # of its best header: it may still be downloading blocks
+    is_syncing: bool = False  # on a public network: even its headers may be far from complete
 
 
 def choose(given: BitcoindConfig, local: Iterable[BitcoindCandidate], network: str) -> ReachableBitcoind:
@@ -121,7 +122,9 @@ def _probe(config: BitcoindConfig, wanted: str) -> ReachableBitcoind:
     network = CHAINS[name].network if name in CHAINS else name
     if wanted not in ("", network):
         raise Refused(f"is on {network}, and --network says {wanted}")
-    return ReachableBitcoind(replace(config, zmq=config.zmq or _zmq(config)), network, info["headers"])
+    is_syncing = network != "regtest" and info["initialblockdownload"]
+    config = replace(config, zmq=config.zmq or _zmq(config))
+    return ReachableBitcoind(config, network, info["headers"], is_syncing)
 
 
 def _zmq(config: BitcoindConfig) -> str:

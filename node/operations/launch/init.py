@@ -2,6 +2,7 @@
 
 import socket
 import sys
+import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from operator import attrgetter
@@ -76,7 +77,7 @@ def init(host: InstallHost, wishes: InitOptions, restore: RestoreSource | None =
         seed.keep(service, config, given)
         if rescan_from is not None:
             say(
-                "wallet.birthday_height may be another seed's; if this command does not get to start the rescan, "
+                "the configured birthday may be another seed's; if this command does not get to start the rescan, "
                 f"run `lnnode rescan --from {rescan_from}`"
             )
     else:
@@ -136,7 +137,10 @@ def _configure(
     service.prepare()
     if rpc.wallet:
         bitcoind.create_wallet(rpc)
-    if wanted is None:
+    if wanted is None and chain.is_syncing:
+        wanted, birthday_height = seed.create(0), None
+        settings["wallet"] = {"birthday_s": int(time.time())}
+    elif wanted is None:
         wanted, birthday_height = seed.create(0 if rpc.wallet else chain.height), chain.height
     if birthday_height is not None:  # with bitcoind's wallet too: a later move scans from it
         settings["wallet"] = {"birthday_height": birthday_height}

@@ -76,9 +76,8 @@ def keep(service: ServiceInstaller, config: BackendConfig, given: bytes | None) 
 def earlier_birthday(config: BackendConfig) -> int | None:
     """The rescan height for a restored seed, if the configured birthday is later and may be another seed's."""
     configured, earliest = config.wallet.birthday_height, EARLIEST_HEIGHTS[config.network]
-    if configured is None or configured <= earliest or kind_of(config, None) != "builtin":
-        return None
-    return earliest
+    is_later = config.wallet.birthday_s is not None if configured is None else configured > earliest
+    return earliest if is_later and kind_of(config, None) == "builtin" else None
 
 
 def place_backup(config: BackendConfig, sealed: bytes) -> None:

@@ -33,7 +33,7 @@ OF_HOST = (
     *ALIKE_ON_HOSTS,
     *("data_dir", "database", "lease_s", "link", "link_group_access", "api", "api_tls", "admin"),
     *("bitcoind", "cluster", "log", "tls", "web"),
-    *("tor.address_file", "wallet.kind", "wallet.birthday_height"),
+    *("tor.address_file", "wallet.kind", "wallet.birthday_height", "wallet.birthday_s"),
 )
 MAX_SHOWN = 80  # characters of a value in an error
 

@@ -2,6 +2,8 @@
 
 from typing import Annotated
 
+from msgspec import Meta
+
 from node.runtime.config.section import ConfigSection, about
 
 
@@ -20,5 +22,12 @@ class WalletConfig(ConfigSection, frozen=True):
         about(
             "Block height from which the built-in wallet scans for coins when the database is new. If null: the "
             "tip for a seed that the backend creates, else the earliest height at which the seed can have coins."
+        ),
+    ] = None
+    birthday_s: Annotated[
+        Annotated[int, Meta(ge=0, le=0xFFFF_FFFF)] | None,
+        about(
+            "Unix time at which the seed was created, for when its block height is not known. Without "
+            "`birthday_height`, the scan starts a day before it."
         ),
     ] = None

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from decimal import Decimal
+from typing import Any
 
 from node.backend.chain.bitcoind.bitcoind_wallet import NO_FEERATE_CAP, BitcoindWallet
 from node.backend.chain.bitcoind.chain_client import (
@@ -150,9 +151,24 @@ class BitcoindClient(BitcoindWallet):
         spenders = list[bytes | None]()
         for start in range(0, len(outpoints), MAX_SPENDERS_ASKED):
             asked = [json_outpoint(outpoint) for outpoint in outpoints[start : start + MAX_SPENDERS_ASKED]]
-            found = await self.rpc.call("gettxspendingprevout", asked)
-            spenders += [hash_of(each["spendingtxid"]) if "spendingtxid" in each else None for each in found]
+            spenders += [
+                hash_of(entry["spendingtxid"]) if "spendingtxid" in entry and "blockhash" not in entry else None
+                for entry in await self._spending_prevouts(asked)
+            ]
         return spenders
+
+    async def _spending_prevouts(self, outpoints: list[dict[str, Any]]) -> Any:
+        """Core 31 also asks its txospenderindex, and fails while that is being built.
+
+        Earlier releases reject the option that prevents this, and bitcoind may be replaced at any time.
+        """
+        try:
+            return await self.rpc.call("gettxspendingprevout", outpoints)
+        except BitcoindRpcError as error:
+            try:
+                return await self.rpc.call("gettxspendingprevout", outpoints, {"mempool_only": True})
+            except BitcoindRpcError:
+                raise error from None
 
     async def rejection(self, tx: bytes) -> str | None:
         (verdict,) = await self.rpc.call("testmempoolaccept", [tx.hex()])

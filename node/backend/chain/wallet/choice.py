@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from node.backend.chain.bitcoind.bitcoind_wallet import names_wallet, wallet_of
 from node.backend.chain.bitcoind.chain_client import BlockId, ChainClient
 from node.backend.chain.wallet import stored
+from node.backend.chain.wallet.birthday import height_before
 from node.backend.chain.wallet.builtin import BuiltinWallet
 from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.chain.wallet.stored import WalletScanState
@@ -102,6 +103,7 @@ class WalletSelector:
         if config.wallet.kind not in ("", self.kind):
             self._contradicted()
         self._is_new_seed = is_new_seed
+        self._birthday_height = config.wallet.birthday_height
         self._forgotten_height: int | None = None
 
     def _contradicted(self) -> None:
@@ -134,6 +136,11 @@ class WalletSelector:
         """The wallet's name, for display and in the record of UTXO locks."""
         return self._config.bitcoind.wallet if self.kind == "bitcoind" else "built-in"
 
+    async def find_birthday(self, tip: BlockId) -> None:
+        """Turn `wallet.birthday_s` into a height, before a wallet is created. Raises Refused."""
+        if self._birthday_height is None and (birthday_s := self._config.wallet.birthday_s) is not None:
+            self._birthday_height = await height_before(self._client, birthday_s, tip.height)
+
     def create(self, store: Store, tip: BlockId, node_id: bytes) -> None:
         """Store a new database's wallet type before its node id, which alone implies bitcoind's wallet."""
         if stored_kind(store) is not None:
@@ -145,7 +152,7 @@ class WalletSelector:
             if (
                 state.is_restoring
                 and not self._config.wallet.kind
-                and self._config.wallet.birthday_height is None
+                and self._birthday_height is None
             ):
                 log.warning("wallet_assumed", remedy=DEFAULT_WALLET_REMEDY)
         elif not self._is_new_seed:
@@ -157,7 +164,7 @@ class WalletSelector:
         if is_new_seed:
             return WalletScanState(birthday_height=tip.height, tip=tip)
         earliest = max(EARLIEST_HEIGHTS[self._config.network], min(self._forgotten_height or 0, tip.height))
-        height = self._config.wallet.birthday_height
+        height = self._birthday_height
         if height is None:
             height = earliest if earliest <= tip.height else 0
         elif not 0 <= height <= tip.height + 1:
@@ -214,8 +221,9 @@ class WalletSelector:
         """The built-in wallet, beside bitcoind's until the node moves to it. Raises Refused."""
         if self.builtin is None:
             tip = await self._client.best_block()
+            await self.find_birthday(tip)
             if self.builtin is None:
-                is_unused = self._config.wallet.birthday_height is None and self._forgotten_height is None
+                is_unused = self._birthday_height is None and self._forgotten_height is None
                 state = self._first_state(tip, is_new_seed=is_unused)
                 stored.write_state(self._journal, state)
                 opened = self._open(state, [])

@@ -21,6 +21,7 @@ from postgres_rig import (
 from postgres_server import Server
 
 from node.backend.store import lease as leases
+from node.backend.store.postgres_session import POOLED, database_obstacles
 from node.backend.store.postgres_store import prepare
 from node.backend.store.store import SCHEMA_VERSION, StoreUnavailable
 from node.errors import Refused
@@ -302,3 +303,16 @@ def test_the_doctor_flags_what_makes_a_commit_less_than_durable(server, url):
     assert complaints(url + "&options=-csynchronous_commit%3Dlocal") == [Severity.WARNING]
     server.execute("ALTER TABLE channels SET UNLOGGED", url)
     assert complaints(url) == [Severity.BAD]
+
+
+def test_a_pooler_fails_doctor_and_gets_no_new_node(server):
+    url = server.database()
+    with closing(Relay(server, url, tells_client=True)) as relay:
+        assert database_obstacles(relay.url) == [], "a plain proxy is fine"
+        relay.hides_process_id = True
+        assert database_obstacles(relay.url) == [POOLED]
+        assert complaints(relay.url) == [Severity.BAD]
+        with pytest.raises(Refused, match="connection pooler"):
+            prepare(relay.url)
+        prepare(url)
+        assert prepare(relay.url) is None, "an existing node starts, to defend its channels"
