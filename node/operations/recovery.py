@@ -313,7 +313,10 @@ def _earlier_birthday(config: Path) -> int | None:
     settings = load_backend(config)
     if (earliest := seed.earlier_birthday(settings)) is not None:
         configured = settings.wallet.birthday_height
-        field, remedy = "birthday_height", f"if {configured} is right for these words, give --birthday {configured}"
+        field, remedy = (
+            "birthday_height",
+            f"if {configured} is right for these words, give --birthday {configured}",
+        )
         if configured is None:
             field, remedy = "birthday_s", "give --birthday HEIGHT to start later"
         typer.echo(

@@ -16,12 +16,12 @@ from node.backend.chain.bitcoind.chain_client import (
 from node.backend.chain.bitcoind.rpc import NO_SUCH_WALLET
 from node.backend.chain.chain_health import MAX_BEHIND, MAX_BLOCK_GAP_S, download_matters
 from node.backend.chain.wallet.health import WHICH_WALLET
-from node.runtime.start_obstacle import StartObstacle
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.wait_table import WaitKind
 from node.errors import Misconfigured, Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
+from node.runtime.start_obstacle import StartObstacle
 
 RETRY_S = WaitKind.BITCOIND_START.deadline.s
 LOG_EVERY = 60  # tries between two log lines about the wait

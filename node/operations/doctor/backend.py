@@ -52,7 +52,9 @@ async def _start_findings(client: "ChainClient", config: BackendConfig, height: 
     from node.backend.chain.chain_start import bitcoind_obstacles  # noqa: PLC0415 - only here
 
     obstacles = await bitcoind_obstacles(client, config, has_channels=False)
-    if not all(obstacle.is_passing for obstacle in obstacles):  # a stored setting may allow what the file does not
+    if not all(
+        obstacle.is_passing for obstacle in obstacles
+    ):  # a stored setting may allow what the file does not
         config = await asyncio.to_thread(_with_leaders_settings, config)
         obstacles = await bitcoind_obstacles(client, config, has_channels=False)
     findings = [
@@ -70,7 +72,9 @@ def _with_leaders_settings(config: BackendConfig) -> BackendConfig:
     from node.runtime.http.api_client import api_of, backend_at  # noqa: PLC0415 - as above
 
     try:
-        return with_values(config, backend_at(api_of(config), CHAIN_TIMEOUT_S).getconfig()["values"], "doctor")
+        return with_values(
+            config, backend_at(api_of(config), CHAIN_TIMEOUT_S).getconfig()["values"], "doctor"
+        )
     except Refused:
         return config
 

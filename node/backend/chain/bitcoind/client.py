@@ -152,7 +152,9 @@ class BitcoindClient(BitcoindWallet):
         for start in range(0, len(outpoints), MAX_SPENDERS_ASKED):
             asked = [json_outpoint(outpoint) for outpoint in outpoints[start : start + MAX_SPENDERS_ASKED]]
             spenders += [
-                hash_of(entry["spendingtxid"]) if "spendingtxid" in entry and "blockhash" not in entry else None
+                hash_of(entry["spendingtxid"])
+                if "spendingtxid" in entry and "blockhash" not in entry
+                else None
                 for entry in await self._spending_prevouts(asked)
             ]
         return spenders

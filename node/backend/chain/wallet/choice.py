@@ -149,11 +149,7 @@ class WalletSelector:
         if self.kind == "builtin":
             state = self._first_state(tip, is_new_seed=store.meta(NEW_SEED_KEY) == node_id)
             rows.append((stored.KEY, msgpack.encode(state)))
-            if (
-                state.is_restoring
-                and not self._config.wallet.kind
-                and self._birthday_height is None
-            ):
+            if state.is_restoring and not self._config.wallet.kind and self._birthday_height is None:
                 log.warning("wallet_assumed", remedy=DEFAULT_WALLET_REMEDY)
         elif not self._is_new_seed:
             rows.append((FORGOTTEN_KEY, msgpack.encode(0)))

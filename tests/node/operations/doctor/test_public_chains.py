@@ -75,7 +75,15 @@ async def test_init_dates_a_new_seed_by_the_clock_while_bitcoind_syncs(core, tmp
     core.says(chain="main", blocks=0, headers=headers, initialblockdownload=True)
     began_s = int(time.time())
     async with served(core) as bitcoind:
-        flags = ["--dir", tmp_path / "node", "--bitcoin-dir", tmp_path, "--address", "127.0.0.1", "--no-start"]
+        flags = [
+            "--dir",
+            tmp_path / "node",
+            "--bitcoin-dir",
+            tmp_path,
+            "--address",
+            "127.0.0.1",
+            "--no-start",
+        ]
         flags += ["--bitcoind-url", bitcoind.url, "--bitcoind-user", "u", "--bitcoind-password", "p"]
         done = await asyncio.to_thread(CliRunner().invoke, app, ["init", *map(str, flags)])
     assert done.exit_code == 0, done.output
