@@ -283,6 +283,8 @@ class PeerConnection(asyncio.Protocol):
                 frontend.gossip.receive(self, raw)
             elif where is MessageDestination.IGNORE and self.is_stranger:
                 self._afford(raw)  # it is ignored, but reading it took time
+            elif self.is_stranger and session.padding_in_a_row > 1:
+                self._throttle(raw, now_s)
         self.send(session.messages_to_send())
 
     def _onion_message(self, raw: bytes, now_s: float) -> None:
@@ -293,10 +295,14 @@ class PeerConnection(asyncio.Protocol):
         )
         if not cause:
             uplink.onion_message(self, raw)
-        elif cause == "peer_rate" and self.is_stranger:  # reading a flood takes time too
-            frontend.strangers.charge(self.address, raw, now_s)
-            if not frontend.strangers.may_resume(self.address, now_s):
-                self.hold(PauseReason.STRANGER)
+        elif cause == "peer_rate" and self.is_stranger:
+            self._throttle(raw, now_s)
+
+    def _throttle(self, raw: bytes, now_s: float) -> None:
+        """Charge a stranger's address for a message that we ignore. A flood is read slowly, and keeps its session."""
+        self._frontend.strangers.charge(self.address, raw, now_s)
+        if not self._frontend.strangers.may_resume(self.address, now_s):
+            self.hold(PauseReason.STRANGER)
 
     def send_onion_message(self, raw: bytes) -> None:
         """Send it, unless the peer is behind with reading."""
@@ -338,6 +344,8 @@ class PeerConnection(asyncio.Protocol):
         """The peer has channels: from now on only flow control limits it."""
         self.is_stranger = False
         self._allowance = None
+        if self.session is not None:
+            self.session.mark_has_channels()
         for raw in self._frontend.queue.leave(self):
             self.hand_over(raw)
         self.release(PauseReason.STRANGER)

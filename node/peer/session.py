@@ -22,6 +22,9 @@ NO_PONG = 65_532
 # Honest peers ping every 10 to 60 s; some do so in a burst after a reconnection.
 MAX_PING_BURST = 10
 PING_SPACING_S = 2.0
+# A peer with channels may also send cover traffic, or measure its latency. The burst still bounds our pongs' memory.
+CHANNEL_PEER_PING_BURST = 100
+CHANNEL_PEER_PING_SPACING_S = 0.1
 # LDK also pings after every few dozen messages that it sends. Such a ping is free if it asks for little.
 MESSAGES_PER_FREE_PING = 16
 MAX_FREE_PONG_BYTES = 64
@@ -63,10 +66,12 @@ class PeerSession:
 
     `features` are the peer's, None until its init. `remote_addr` is our address as the peer sees it (a BOLT 7
     descriptor). `latency_s` is the last ping's round-trip time. A caller that has paused reading may move
-    `last_received_s` forward.
+    `last_received_s` forward. `padding_in_a_row` counts the pings that asked for no pong since the last
+    other message.
     """
 
     __slots__ = (
+        "_has_channels",
         "_messages_since_ping",
         "_outgoing",
         "_ping_interval_s",
@@ -76,6 +81,7 @@ class PeerSession:
         "features",
         "last_received_s",
         "latency_s",
+        "padding_in_a_row",
         "ping_sent_s",
         "remote_addr",
     )
@@ -94,6 +100,8 @@ class PeerSession:
         self._messages_since_ping = 0
         self._pong_size = 0
         self.features: Features | None = None
+        self._has_channels = False
+        self.padding_in_a_row = 0
         self.remote_addr: bytes | None = None
         self.last_received_s = now_s
         self.ping_sent_s: float | None = None
@@ -117,10 +125,14 @@ class PeerSession:
         Raises SessionFault or MalformedMessage: the session is over.
         """
         where = route(message)
+        padding, self.padding_in_a_row = self.padding_in_a_row, 0
         if self.features is None:
             self._receive_first(message)
         elif where is MessageDestination.SESSION:
-            self._receive(message, now_s)
+            if _is_padding(message):  # bolt1.ping.no_answer
+                self.padding_in_a_row = padding + 1
+            else:
+                self._receive(message, now_s)
         elif where is MessageDestination.FORBIDDEN:
             raise SessionFault("unknown_even", f"unknown even message type {message_type(message)}")
         else:
@@ -177,15 +189,21 @@ class PeerSession:
         if self._messages_since_ping < MESSAGES_PER_FREE_PING or ping.num_pong_bytes > MAX_FREE_PONG_BYTES:
             self._pay(now_s)
         self._messages_since_ping = 0
-        # BOLT 1, ping: the pong has the size asked for; from NO_PONG on the ping is ignored
-        if ping.num_pong_bytes < NO_PONG:  # bolt1.ping.no_answer
-            self._outgoing.append(encode(bolt1.Pong(bytes(ping.num_pong_bytes))))  # bolt1.ping.answer
+        self._outgoing.append(encode(bolt1.Pong(bytes(ping.num_pong_bytes))))  # bolt1.ping.answer
 
     def _pay(self, now_s: float) -> None:
-        """Rate-limit pings and unsolicited pongs: one per PING_SPACING_S, with a burst of MAX_PING_BURST."""
-        self._pings_paid_until_s = max(self._pings_paid_until_s, now_s) + PING_SPACING_S
-        if self._pings_paid_until_s > now_s + MAX_PING_BURST * PING_SPACING_S:
-            raise SessionFault("ping_flood", f"more than {MAX_PING_BURST} pings at once")
+        """Rate-limit pings and unsolicited pongs."""
+        burst, spacing_s = MAX_PING_BURST, PING_SPACING_S
+        if self._has_channels:
+            burst, spacing_s = CHANNEL_PEER_PING_BURST, CHANNEL_PEER_PING_SPACING_S
+        self._pings_paid_until_s = max(self._pings_paid_until_s, now_s) + spacing_s
+        if self._pings_paid_until_s > now_s + burst * spacing_s:
+            raise SessionFault("ping_flood", f"more than {burst} pings at once")
+
+    def mark_has_channels(self) -> None:
+        """Apply the higher ping limit, from a full burst."""
+        if not self._has_channels:
+            self._has_channels, self._pings_paid_until_s = True, self.last_received_s
 
     def _receive_pong(self, pong: bolt1.Pong, now_s: float) -> None:
         if self.ping_sent_s is None:
@@ -196,6 +214,12 @@ class PeerSession:
         else:
             self._outgoing.append(warning(f"pong of {len(pong.ignored)} bytes, not {self._pong_size}"))
         self.ping_sent_s = None
+
+
+def _is_padding(message: bytes) -> bool:
+    """Whether it is a ping that asks for no pong. Core Lightning fills up its writes with these."""
+    is_ping = message_type(message) == bolt1.Ping.number
+    return is_ping and decode_as(bolt1.Ping, message).num_pong_bytes >= NO_PONG
 
 
 def _init(rules: SessionParams, remote_addr: bytes | None) -> bolt1.Init:

@@ -42,6 +42,28 @@ async def test_what_means_nothing_to_us_is_no_free_talk_either(site: Site, kind:
     assert await site.backend.ended(ready.session) == "flood"
 
 
+PADDING = encode(bolt1.Ping(65_535, bytes(1_400)))
+
+
+@pytest.mark.parametrize("has_channels", [False, True])
+async def test_a_peer_that_pads_every_message_keeps_its_session(site: Site, has_channels: bool) -> None:
+    await site.open()
+    client, ready = await (site.friend if has_channels else site.peer)("ann")
+    client.send(*[SENSELESS, PADDING] * 100)
+    assert len(await site.backend.messages(ready.session, 100)) == 100
+    await client.pinged()
+
+
+async def test_a_strangers_flood_of_padding_is_read_slowly(site: Site, monkeypatch) -> None:
+    frontend = await site.open()
+    monkeypatch.setattr(frontend.strangers, "_is_exempt", lambda _: False)
+    client, ready = await site.peer("mallory")
+    connection = frontend.connections[ready.session]
+    client.send(*[encode(bolt1.Ping(65_535, b""))] * 400, SENSELESS)
+    await site.backend.messages(ready.session, 1)
+    assert (connection.unread, connection.ended) == (True, False)
+
+
 async def test_a_strangers_channel_open_gets_through(site: Site) -> None:
     await site.open()
     client, ready = await site.peer("ann")

@@ -8,6 +8,7 @@ from node.errors import MalformedMessage
 from node.peer.notice import MAX_NOTICE_CHARACTERS, notice, printable, warning
 from node.peer.routing import MessageDestination
 from node.peer.session import (
+    CHANNEL_PEER_PING_BURST,
     MAX_PING_BURST,
     NO_PONG,
     PING_SPACING_S,
@@ -192,7 +193,31 @@ def test_a_ping_flood_ends_the_session() -> None:
     session = ready()
     for _ in range(MAX_PING_BURST):
         session.receive(ping(0), START_S)
-    assert ends(session, ping(NO_PONG), START_S + 1) == "ping_flood"
+    assert ends(session, ping(0), START_S + 1) == "ping_flood"
+
+
+@pytest.mark.parametrize("size", [NO_PONG, 65_535])
+def test_padding_counts_against_no_limit(size: int) -> None:
+    session = ready()
+    for _ in range(MAX_PING_BURST):
+        for _ in range(50):
+            session.receive(ping(size), START_S)
+        assert session.padding_in_a_row == 50
+        session.receive(ping(1), START_S)
+    assert session.messages_to_send() == [pong(1)] * MAX_PING_BURST
+
+
+def test_a_peer_with_channels_may_ping_several_times_a_second() -> None:
+    session = ready()
+    for _ in range(MAX_PING_BURST):
+        session.receive(ping(1_000), START_S)
+    session.mark_has_channels()
+    for turn in range(300):
+        session.receive(ping(1_000), START_S + turn / 8)
+    for _ in range(CHANNEL_PEER_PING_BURST - 1):
+        session.receive(ping(0), START_S + 100)
+    with pytest.raises(SessionFault, match="pings at once"):
+        [session.receive(ping(0), START_S + 100) for _ in range(2)]
 
 
 def test_a_busy_peer_may_ping_between_its_messages_but_only_for_small_pongs() -> None:
