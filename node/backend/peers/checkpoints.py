@@ -49,7 +49,7 @@ class SessionCheckpoints:
         self._sessions: dict[NodeId, Session] = {}
         self._held: dict[NodeId, SessionCheckpoint] = {}
         self._stored: dict[NodeId, SessionCheckpoint] = {}
-        self._moved: dict[NodeId, None] = {}
+        self._moved: dict[NodeId, bool] = {}  # whether a message has changed its counts
         self._due = False
         self._features = self._former_features = Features(features.bits & NEED_INTERACTIVE_TX.bits)
         self._inherited = set[NodeId]()  # peers whose sessions an earlier backend began
@@ -87,18 +87,18 @@ class SessionCheckpoints:
         self._inherited.discard(session.node_id)
         self._sessions[session.node_id] = session
         session.ledger = self
-        self.moved(session)
+        self._moved.setdefault(session.node_id, False)
 
     def moved(self, session: Session) -> None:
         """Note that a message was received or queued."""
         if self._sessions.get(session.node_id) is session:
-            self._moved[session.node_id] = None
+            self._moved[session.node_id] = True
 
     def hold(self, session: Session) -> None:
         """The session's link is gone; from here on its counts stand still."""
         self._held[session.node_id] = _of(session)
         del self._sessions[session.node_id]
-        self._moved[session.node_id] = None
+        self._moved.setdefault(session.node_id, False)
 
     def of(self, node_id: NodeId) -> SessionCheckpoint | None:
         """From where a held session may go on."""
@@ -112,7 +112,7 @@ class SessionCheckpoints:
             self._journal.write(SESSIONS.delete, node_id)
 
     def sweep(self) -> None:
-        """Also write the checkpoints of sessions whose messages changed no channel."""
+        """Also write the checkpoints that are worth no commit of their own: of new sessions, and of strangers."""
         if self._moved:
             self._due = True
             self._journal.wake()
@@ -120,7 +120,7 @@ class SessionCheckpoints:
     def _write(self) -> None:
         """Store each idle peer's channels with its checkpoint, and delete checkpoints that are outdated."""
         due, self._due = self._due, False
-        if not due and self._journal.is_empty:
+        if not due and self._journal.is_empty and not self._has_channel_peer_moved():
             return
         for node_id in list(self._moved):
             records = self._channels.of_peer(node_id)
@@ -133,6 +133,12 @@ class SessionCheckpoints:
             elif node_id in self._stored and any(map(self._journal.is_stored, records)):
                 del self._stored[node_id]
                 self._journal.write(SESSIONS.delete, node_id)
+
+    def _has_channel_peer_moved(self) -> bool:
+        """Its messages are about to be sent or acknowledged, even if they change no channel, like peer_storage."""
+        return any(
+            has_moved and self._channels.of_peer(node_id) for node_id, has_moved in self._moved.items()
+        )
 
     def _put(self, node_id: NodeId) -> None:
         session = self._sessions.get(node_id)

@@ -54,9 +54,8 @@ async def test_a_peer_that_pads_every_message_keeps_its_session(site: Site, has_
     await client.pinged()
 
 
-async def test_a_strangers_flood_of_padding_is_read_slowly(site: Site, monkeypatch) -> None:
-    frontend = await site.open()
-    monkeypatch.setattr(frontend.strangers, "_is_exempt", lambda _: False)
+async def test_a_strangers_flood_of_padding_is_read_slowly(site: Site) -> None:
+    frontend = await site.open(limits_exempt=())
     client, ready = await site.peer("mallory")
     connection = frontend.connections[ready.session]
     client.send(*[encode(bolt1.Ping(65_535, b""))] * 400, SENSELESS)

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from node.backend.peers.checkpoints import SessionCheckpoint, refusal
 from node.channel.model import PeerConnectivity
 from node.link.messages import HeldSession
+from node.wire.bolt1 import PeerStorage
 
 pytestmark = pytest.mark.exploration
 
@@ -40,6 +41,19 @@ async def test_idle_sessions_go_on_after_a_kill_as_if_nothing_had_been(template,
         assert set(world[name].frontend.connections) == numbers
     assert world.refused == []
     assert (adopted(world), world.sessions) == (6, 2)
+    await finish(world, [], before)
+
+
+@pytest.mark.parametrize("victim", ["A", "B"], ids=["its sender", "its receiver"])
+async def test_a_message_that_changes_no_channel_does_not_cost_the_session(template, tmp_path, victim):
+    world, before = await begin(template, tmp_path)
+    sender = world["A"].backend
+    sender.switchboard.session_of(world["B"].backend.node_id).post(sender.journal, PeerStorage(b"a backup"))
+    for _ in range(MAX_TURNS):
+        await asyncio.sleep(0)
+    world[victim].kill()
+    assert await world.recover()
+    assert (world.refused, world.sessions) == ([], 2)
     await finish(world, [], before)
 
 

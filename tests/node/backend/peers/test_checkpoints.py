@@ -3,6 +3,7 @@
 The channels are numbers, even ones quiet; a transaction is closed whenever the story says so.
 """
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -164,6 +165,16 @@ def test_what_changes_no_channel_is_written_when_it_is_due() -> None:
     world.checkpoints.sweep()
     world.commit()
     assert world.journal.row == SessionCheckpoint("f1", 7, 0, 0)
+
+
+@pytest.mark.parametrize("has_channels", [True, False])
+def test_only_the_message_of_a_peer_with_channels_is_worth_a_commit(has_channels: bool) -> None:
+    world = World()
+    world.records *= has_channels
+    world.session.receive_window.sequence += 1
+    world.checkpoints.moved(world.session)
+    world.commit()
+    assert world.journal.row == (SessionCheckpoint("f1", 7, 1, 0) if has_channels else None)
 
 
 def test_a_session_that_is_over_leaves_no_row_and_an_older_one_moves_nothing() -> None:
