@@ -27,6 +27,7 @@ from node.runtime.config.default_files import config_of
 from node.runtime.config.loading import KINDS, load, load_backend
 from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
 from node.runtime.config.tower import TowerConfig
+from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.extras import install_line
 from node.runtime.files import cap_by_file_limit, raise_file_limit, share_with_group
 from node.runtime.release import release
@@ -132,7 +133,7 @@ def frontend(config: ConfigFile = None) -> None:
         remedy = "raise LimitNOFILE of its unit, or `ulimit -n`"
         logs.get("process").info("connections_limited", by="open files", to=room, remedy=remedy)
         settings = replace(settings, max_connections=room)
-    _run(lambda runtime, stop: _frontend(settings, name, runtime, stop))
+    _run(lambda runtime, stop: _frontend(settings, name, runtime, stop), is_steady=False)
 
 
 def _certified_name(settings: FrontendConfig) -> str:
@@ -166,7 +167,7 @@ def run_tower(config: ConfigFile = None) -> None:
     settings = load(TowerConfig, config)
     logs.configure(settings.log, process="tower")
     with _fields_of(config):
-        _run(partial(_tower, settings))
+        _run(partial(_tower, settings), is_steady=False)  # it stores nothing by the clock
 
 
 @_app.command("check-config", rich_help_panel="Setup")
@@ -247,7 +248,7 @@ def __getattr__(name: str) -> typer.Typer:
 Work = Callable[[SystemRuntime, asyncio.Event], Awaitable[None]]
 
 
-def _run(work: Work) -> None:
+def _run(work: Work, *, is_steady: bool = True) -> None:
     """Run until SIGTERM or SIGINT; a task that fails takes the process with it, so that a supervisor restarts it."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     raise_file_limit()
@@ -258,10 +259,10 @@ def _run(work: Work) -> None:
     except ImportError:
         runner = asyncio.Runner()
     with runner:
-        runner.run(_supervised(work))
+        runner.run(_supervised(work, is_steady=is_steady))
 
 
-async def _supervised(work: Work) -> None:
+async def _supervised(work: Work, *, is_steady: bool) -> None:
     stop = asyncio.Event()
     failures: list[BaseException] = []
 
@@ -274,7 +275,7 @@ async def _supervised(work: Work) -> None:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    runtime = SystemRuntime(failed)
+    runtime = SystemRuntime(failed, is_steady=is_steady)
     runtime.spawn(feed_watchdog(), "watchdog")
     await work(runtime, stop)
     if failures:
@@ -303,6 +304,7 @@ async def _backend(
 
     if standby:
         _announce(ready="standby", link=settings.link_address)
+    host = HostMonitor.of(runtime, settings)
     parts: list[Part] = []  # none yet: a standby is healthy and not ready
     servers = HttpServers(settings, runtime)
     watched = await _watched(
@@ -325,7 +327,14 @@ async def _backend(
     try:
         with loading("database" if settings.database else settings.directory):
             node = Backend(
-                runtime, settings, chain.client, database, release(), chain.hints, accept_older=accept_older
+                runtime,
+                settings,
+                chain.client,
+                database,
+                release(),
+                chain.hints,
+                accept_older=accept_older,
+                host=host,
             )
     except Refused:
         await watched.aclose()
@@ -371,7 +380,8 @@ async def _standalone(
     from node.backend.servers import HttpServers
     from node.standalone import StandaloneNode
 
-    node = StandaloneNode(settings, runtime, accept_older=accept_older)
+    host = HostMonitor.of(runtime, settings.backend)
+    node = StandaloneNode(settings, runtime, accept_older=accept_older, host=host)
     api = settings.backend.api_address
     servers = HttpServers(settings.backend, runtime)
     servers.take_over(node.backend)

@@ -19,6 +19,7 @@ from node.backend.store.store import Store
 from node.errors import Refused
 from node.frontend.frontend import Frontend
 from node.runtime.config.model import BackendConfig, BitcoindConfig, FrontendConfig, StandaloneConfig
+from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.extras import pip_install
 from node.runtime.http.client import HttpClient
 from node.runtime.release import release
@@ -103,6 +104,7 @@ class StandaloneNode:
         *,
         opened: Callable[[BackendConfig], Store] = open_store,
         accept_older: bool = False,
+        host: HostMonitor | None = None,
     ) -> None:
         """Without `client` it connects to the configured bitcoind, and without `hints` to its ZMQ endpoint too."""
         self._chain: BitcoindConnections | None = None
@@ -114,7 +116,14 @@ class StandaloneNode:
             store = on_failure.enter_context(closing(opened(config.backend)))
             with loading(config.backend.directory):
                 self.backend = Backend(
-                    runtime, config.backend, client, store, release(), hints, accept_older=accept_older
+                    runtime,
+                    config.backend,
+                    client,
+                    store,
+                    release(),
+                    hints,
+                    accept_older=accept_older,
+                    host=host,
                 )
             on_failure.pop_all()
         frontend = FrontendConfig(listen=config.listen, backend=config.backend.link_address, reconnect_s=0.1)

@@ -6,6 +6,7 @@ from contextlib import suppress
 from functools import partial
 
 from node.backend import lifecycle
+from node.backend.api.alarm_reporter import AlarmReporter
 from node.backend.api.commands import Commands
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient
@@ -30,6 +31,7 @@ from node.errors import FatalError, Refused
 from node.link.messages import SessionSettings
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
+from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.http.https_port import HttpsServer
 from node.runtime.runtime import BoundListener, Runtime
 from node.runtime.tls.mutual import MutualTls
@@ -39,6 +41,7 @@ SWEEP_INTERVAL_S = 0.5
 SILENT_HOLD_S = 6.0  # for frontends to try each backend once; one that does not answer takes them 3 s
 TAKEOVER_PERIODS = 2  # leases, until the standby leads
 WATERMARK_EVERY = 60  # sweeps: how far the database has come
+NEW_BLOCK_GAP_S = 60.0
 STOP_TIMEOUT_S = 5.0  # for an unreachable database; nothing that it did not confirm was sent
 
 log = logs.get("backend")
@@ -57,6 +60,7 @@ class Backend(Node):
         hints: ChainNotifications | None = None,
         *,
         accept_older: bool = False,
+        host: HostMonitor | None = None,
     ) -> None:
         """`accept_older`: start also on a database that is behind its watermark."""
         known = store.meta("node_id")
@@ -65,7 +69,9 @@ class Backend(Node):
         identity.check_owner(known, NodeId(public_key(node_secret(seed))))
         self._watermark = Watermark(config.directory, engine_of(config))
         self._check_database(config, store, is_empty=known is None, accept_older=accept_older)
-        super().__init__(runtime, config, client, store, version, hints, seed, is_new_seed=not had_seed)
+        super().__init__(
+            runtime, config, client, store, version, hints, seed, is_new_seed=not had_seed, host=host
+        )
         config = self.config
         self.bitcoinds = client if isinstance(client, Bitcoinds) else None
         self.limits = SessionSettings(
@@ -121,9 +127,11 @@ class Backend(Node):
             self.client, self.config, waits, self._has_channels, needs_wallet=needs_wallet
         ).run()
         tip = found.state.tip
-        self.chain.start(
-            found, ChainListener(self.books.events, self.htlcs, self.graph_service, self.migration.wake)
+        self.note_block_time(found.state.time_s, is_new=False)
+        listener = ChainListener(
+            self.books.events, self.htlcs, self.graph_service, self.migration.wake, self._on_block_time
         )
+        self.chain.start(found, listener)
         if self.store.meta("node_id") is None:
             await self.wallets.find_birthday(tip)
         self.wallets.create(self.store, tip, self.node_id)
@@ -149,6 +157,14 @@ class Backend(Node):
             await self.chain.stress.refresh_limit()
         await self._open_ports()
         log.info("started", node_id=self.node_id.hex(), height=tip.height, channels=len(self.channels.by_id))
+
+    def _on_block_time(self, time_s: int) -> None:
+        """Blocks that bitcoind catches up on come in quick succession, and are old."""
+        before, health = self.last_block, self.chain.health
+        is_following = before is not None and (
+            before.is_new or self.runtime.monotonic() - before.seen_s > NEW_BLOCK_GAP_S
+        )
+        self.note_block_time(time_s, is_new=is_following and not (health.missed_blocks or health.trouble))
 
     async def _start_bitcoinds(self) -> None:
         if self.bitcoinds is not None:
@@ -264,11 +280,13 @@ class Backend(Node):
 
     async def _sweep(self, parts: Sequence[LifecycleHooks]) -> None:
         """Run all periodic work from one timer."""
-        timers, turn = lifecycle.timers(parts), 0
+        timers, turn, reporter = lifecycle.timers(parts), 0, AlarmReporter(self)
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
             turn += 1
             self._check_lease()
+            if turn % lifecycle.BEAT == 0:
+                reporter.on_tick()
             for period, timer in timers:
                 if turn % period == 0 and (running := timer()) is not None:
                     await running

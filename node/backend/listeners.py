@@ -124,14 +124,22 @@ class ChainListener:
     """Implements `channels_on_chain.ChainHandler`."""
 
     def __init__(
-        self, events: EventBus, htlcs: HtlcSwitch, keeper: GraphService, wake_migration: Callable[[], None]
+        self,
+        events: EventBus,
+        htlcs: HtlcSwitch,
+        keeper: GraphService,
+        wake_migration: Callable[[], None],
+        on_block_time: Callable[[int], None],
     ) -> None:
+        self._on_block_time = on_block_time
         self._wake_migration = wake_migration
         self._events = events
         self._htlcs = htlcs
         self._keeper = keeper
 
     def tip(self, height: int, time_s: int | None) -> None:
+        if time_s is not None:
+            self._on_block_time(time_s)
         self._events.emit("block", height)
         self._htlcs.reach(height)
         self._keeper.retry_early_announcements()

@@ -2,6 +2,7 @@
 
 import asyncio
 from functools import partial
+from typing import NamedTuple
 
 from node.backend import features
 from node.backend.books.allowance import SpendingAllowance
@@ -62,9 +63,19 @@ from node.gossip.graph import NetworkGraph
 from node.pathfinding.topology import RoutingGraph
 from node.payment.usable_paths import with_usable_paths
 from node.runtime.config.model import BackendConfig
+from node.runtime.diagnosis.clock import BLOCK_TIME_ERROR_S
+from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
+
+
+class BlockTime(NamedTuple):
+    """The tip's timestamp, as a witness of the time."""
+
+    time_s: int
+    seen_s: float  # monotonic
+    is_new: bool  # it was mined while we followed the chain
 
 
 class Node:
@@ -84,9 +95,12 @@ class Node:
         seed: bytes,
         *,
         is_new_seed: bool,
+        host: HostMonitor | None = None,
     ) -> None:
         """Raises Refused."""
         self.runtime = runtime
+        self.host = host or HostMonitor()
+        self.last_block: BlockTime | None = None
         self.client = client
         self.store = store
         self.version = version
@@ -337,6 +351,10 @@ class Node:
             self.dialling = self.switchboard.dialling = wanted
             for link in self.switchboard.links.values():
                 link.dial_by(wanted)
+
+    def note_block_time(self, time_s: int, *, is_new: bool) -> None:
+        self.last_block = BlockTime(time_s, self.runtime.monotonic(), is_new)
+        self.host.witness(time_s, BLOCK_TIME_ERROR_S)
 
     @property
     def wallet(self) -> OnChainWallet:

@@ -28,6 +28,7 @@ from node.runtime.config.stored import (
     SettingsRecord,
     StandbyReport,
 )
+from node.runtime.diagnosis.alarm import Alarm, Subject
 from node.runtime.runtime import Runtime
 
 # What `Backend.reconfigure` puts into force at once. Every other key waits for the next start or takeover.
@@ -56,6 +57,27 @@ FORGET_AFTER_S = 86_400.0
 MAX_VALUE_CHARACTERS = 65_536
 
 log = logs.get("settings")
+
+
+class SettingsDiffer(Alarm, subject=Subject.SETTINGS):
+    """A backend's file differs from another's in a value that must be alike.
+
+    Make the files equal, or confirm the node's value with `lnnode config set`.
+    """
+
+
+class SettingsRefused(Alarm, subject=Subject.SETTINGS):
+    """The edits of a standby's file are not in force, because the leader could not start with them.
+
+    Correct the file, and restart that standby.
+    """
+
+
+class SettingsPending(Alarm, subject=Subject.SETTINGS):
+    """Changed settings wait for a restart.
+
+    Restart the leader. A takeover applies them too.
+    """
 
 
 class StandbyStatus(NamedTuple):
@@ -261,20 +283,21 @@ class NodeSettings:
         unlike = [key for key, value in own.items() if report.alike.get(key, value) != value]
         return [*self.record.differences(report.file), *unlike]
 
-    def troubles(self) -> Iterator[tuple[str, str, bool]]:
-        """Text, remedy, and whether it is urgent."""
+    def troubles(self) -> Iterator[Alarm]:
         for name in (self.name, *filter(self.is_up, self.standbys)):
             if keys := self.differences(name):
-                yield f"{name}: {differs(keys)}", remedy_for(keys), False
+                yield SettingsDiffer(f"{name}: {differs(keys)}", remedy_for(keys), urgent=False)
             if why := self._refused.get(name):
-                yield (
+                yield SettingsRefused(
                     f"{name}: the edits of its file are not in force: {why}",
                     "correct it, and restart",
-                    False,
+                    urgent=False,
                 )
         if pending := self.pending:
             text = f"changed settings are not in force yet: {', '.join(pending)}"
-            yield text, "restart the leading backend; a takeover applies them too", False
+            yield SettingsPending(
+                text, "restart the leading backend; a takeover applies them too", urgent=False
+            )
 
 
 def differs(keys: list[str]) -> str:

@@ -97,6 +97,7 @@ class Alarm(Struct, frozen=True):
     text: str
     remedy: str
     urgent: bool
+    code: str = ""  # empty from a node before 0.5.0
 
 
 class _LaterPeerFields(Struct, frozen=True, kw_only=True):

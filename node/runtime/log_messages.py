@@ -4,6 +4,8 @@ MESSAGES = {
     "accept_failed": "Accepting a link connection failed.",
     "address_gap": "More receive addresses in a row are unpaid than other wallets look ahead; a restore there needs a higher gap limit.",
     "admin": "The health and metrics endpoint is listening.",
+    "alarm_ended": "No alarm of this kind is raised any more.",
+    "alarm_raised": "An alarm of this kind was raised; the manual's incident page explains its code.",
     "api_error": "An API call failed with an internal error.",
     "authority_changed": "The cluster's CA was created, or its rotation took a step.",
     "balancer_failed": "HAProxy could not be updated; its last configuration stays in use.",

@@ -17,6 +17,8 @@ from typing import Any, Protocol, TypeVar
 from node.errors import Refused
 from node.runtime import socks
 from node.runtime.addresses import join_address, split_address
+from node.runtime.diagnosis.clock import SteadyClock
+from node.runtime.periodic_thread import since_boot_s
 from node.runtime.socket_files import binding
 from node.runtime.tls.listener import HANDSHAKE_TIMEOUT_S, TlsListener, bind
 from node.runtime.tls.mutual import CertificateCheckProtocol, MutualTls, explain
@@ -92,14 +94,16 @@ class Runtime(Protocol):
 class SystemRuntime:
     """The `Runtime` of real clocks and sockets, on the running asyncio loop."""
 
-    def __init__(self, on_failure: Callable[[str, BaseException], None]) -> None:
+    def __init__(self, on_failure: Callable[[str, BaseException], None], *, is_steady: bool = False) -> None:
+        """`is_steady`: `now` ignores jumps of the system clock, as `SteadyClock` does."""
+        self.clock = SteadyClock(time.time, since_boot_s) if is_steady else None
         self.random = random.Random(secrets.randbits(128))  # noqa: S311 - jitter and choices, never keys
         self._on_failure = on_failure
         self._tasks: set[asyncio.Task[None]] = set()
         self._lanes: dict[str, WorkerThread] = {}
 
     def now(self) -> float:
-        return time.time()
+        return time.time() if self.clock is None else self.clock.now()
 
     def monotonic(self) -> float:
         return time.monotonic()

@@ -103,6 +103,7 @@ class AlarmInfo(TypedDict):
     text: str
     remedy: str
     urgent: bool
+    code: str
 
 
 class WaitInfo(TypedDict):
@@ -170,7 +171,11 @@ class StatusCalls:
 
     @call(Permission.READ)
     def alarms(self) -> list[AlarmInfo]:
-        """List conditions that need the operator's attention, each with a remedy."""
+        """List conditions that need the operator's attention, the most urgent first, each with a remedy.
+
+        A cause hides its consequences, and the call needs no database. [Incidents](../operate/incidents.md) explains
+        each `code`.
+        """
 
     @call(Permission.READ)
     def waits(self, *, overdue: bool = False) -> list[WaitInfo]:

@@ -17,6 +17,7 @@ import cli_page
 import code_pages
 import every_call
 import field_pages
+import incidents_page
 import lnd_page
 import python_page
 import telemetry_pages
@@ -41,6 +42,7 @@ PAGES = {
     "waits.md": waits_page.waits,
 }
 BLOCKS = {
+    "alarms": incidents_page.alarms,
     "decisions": code_pages.decisions,
     "feature bits": code_pages.feature_bits,
     "layers": code_pages.layers,

@@ -8,12 +8,87 @@ from node.backend.members.tokens import command_for, id_of, members_of
 from node.backend.node import Node
 from node.backend.store.tables import MemberRow
 from node.inputs.text import printable
+from node.runtime.diagnosis.alarm import Alarm, Subject
+from node.runtime.diagnosis.clock import ClockWrong
+from node.runtime.diagnosis.database import CANNOT_COMMIT
+from node.runtime.diagnosis.disk import DISK_FAULTS
 from node.runtime.membership.files import firewall_failure
 from node.runtime.tls.mutual import DAY_S, EXPIRES_SOON_DAYS
 
 URGENT_DAYS = 7
 BACKUP_LATE_S = 60
 TOKEN_NOTICE_S = 7 * DAY_S
+
+
+class RevocationListUnusable(Alarm, subject=Subject.CLUSTER):
+    """The offline CA's revocation list cannot be read, so no frontend is admitted.
+
+    Copy `revoked.pem` from the CA's directory again.
+    """
+
+
+class CertificateNotInUse(Alarm, subject=Subject.CLUSTER, caused_by=(*DISK_FAULTS, ClockWrong)):
+    """The leader's new certificate cannot be written or loaded. The former one stays in use.
+
+    Fix the file that the alarm names before the next restart.
+    """
+
+
+class StandbyDown(Alarm, subject=Subject.CLUSTER, caused_by=CANNOT_COMMIT):
+    """A standby does not call the leader, or reports that it could not take over.
+
+    Start it and read its log, or run `lnnode remove NAME`.
+    """
+
+
+class BalancerDown(Alarm, subject=Subject.CLUSTER, caused_by=CANNOT_COMMIT):
+    """A balancer does not follow the membership, and keeps its last servers.
+
+    Start its follower and read the log, or run `lnnode remove NAME`.
+    """
+
+
+class TowerNotInUse(Alarm, subject=Subject.TOWERS, caused_by=CANNOT_COMMIT):
+    """A tower that has joined the cluster does not call the leader, or does not follow the chain.
+
+    Start it and read its log, or run `lnnode remove NAME`.
+    """
+
+
+class MemberWarning(Alarm, subject=Subject.CLUSTER, caused_by=CANNOT_COMMIT):
+    """A member cannot update its firewall or HAProxy, or cannot keep the static channel backup.
+
+    Fix that on its host. It retries by itself.
+    """
+
+
+class CaRotationWaits(Alarm, subject=Subject.CLUSTER, caused_by=CANNOT_COMMIT):
+    """The rotation of the CA waits for a member that is down.
+
+    Start the member, or run `lnnode remove NAME`.
+    """
+
+
+class NoOffHostBackup(Alarm, subject=Subject.BACKUPS, caused_by=CANNOT_COMMIT):
+    """No frontend on another host keeps the newest static channel backup.
+
+    Start or upgrade a frontend. `lnnode members` shows why one fails.
+    """
+
+
+class TokenExpires(Alarm, subject=Subject.CLUSTER, caused_by=(ClockWrong,)):
+    """The last reusable token of an autoscaling group expires soon, or has expired.
+
+    Give new frontends a new token, or revoke this one.
+    """
+
+
+class CertificateExpires(Alarm, subject=Subject.CLUSTER, caused_by=(ClockWrong,)):
+    """A member's certificate expires within 30 days, or has expired. It is urgent in the last 7.
+
+    Start the member: it renews by itself. After the expiry it needs `lnnode join` with a new token. With an offline
+    CA, issue a new certificate.
+    """
 
 
 def member_warning(membership: ClusterMembership, row: MemberRow) -> str:
@@ -23,18 +98,19 @@ def member_warning(membership: ClusterMembership, row: MemberRow) -> str:
     return report.warning if report else ""
 
 
-def member_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
-    """Text, remedy, and whether it is urgent."""
+def member_alarms(node: Node) -> Iterator[Alarm]:
     membership, tls = node.membership, node.membership.tls
     if tls is None:
         return
     if tls.list_trouble:
-        yield f"no frontend is admitted: {tls.list_trouble}", "copy revoked.pem from the CA's directory", True
+        yield RevocationListUnusable(
+            f"no frontend is admitted: {tls.list_trouble}", "copy revoked.pem from the CA's directory"
+        )
     if trouble := membership.failure or tls.files_trouble:
-        yield (
+        yield CertificateNotInUse(
             f"this backend's new certificate is not in use: {trouble}",
             "fix it before the next restart",
-            False,
+            urgent=False,
         )
     yield from _expiring(node, tls.expires_s)
     if not membership.is_managed or node.runtime.now() - membership.since_s < DOWN_AFTER_S:
@@ -44,41 +120,51 @@ def member_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
         if row.role == "backend" and membership.state(row) == "down":
             report = membership.reports.get(row.name)
             why = report.trouble if report and report.trouble else "it does not call the leader"
-            yield f'the standby "{row.name}" could not take over: {why}', _start_or_remove(row.name), False
+            yield StandbyDown(
+                f'the standby "{row.name}" could not take over: {why}',
+                _start_or_remove(row.name),
+                urgent=False,
+            )
         if row.role == "balancer" and membership.state(row) == "down":
-            yield (
+            yield BalancerDown(
                 f'the balancer "{row.name}" does not follow the membership',
                 _start_or_remove(row.name),
-                False,
+                urgent=False,
             )
         if row.role == "tower" and row.name not in towers and (why := membership.tower_trouble(row.name)):
-            yield f'the tower "{row.name}" is not in use: {printable(why)}', _start_or_remove(row.name), False
+            yield TowerNotInUse(
+                f'the tower "{row.name}" is not in use: {printable(why)}',
+                _start_or_remove(row.name),
+                urgent=False,
+            )
         if warning := member_warning(membership, row):
-            yield (
+            yield MemberWarning(
                 f'"{row.name}" reports: {printable(warning)}',
                 "fix that on its host; it retries by itself",
-                False,
+                urgent=False,
             )
     yield from _backup_missing(node)
     yield from _token_expiring(node)
     for name in membership.issuer.waiting_for:
         if membership.state(membership.registry.rows[name]) == "down":
-            yield f'the CA rotation waits for "{name}", which is down', _start_or_remove(name), False
+            yield CaRotationWaits(
+                f'the CA rotation waits for "{name}", which is down', _start_or_remove(name), urgent=False
+            )
 
 
-def _backup_missing(node: Node) -> Iterator[tuple[str, str, bool]]:
+def _backup_missing(node: Node) -> Iterator[Alarm]:
     membership = node.membership
     own = membership.registry.rows[membership.name].host
     kept = [membership.has_backup(row) for row in membership.registry.active if row.host != own]
     if False in kept and True not in kept and node.runtime.now() - membership.backup_since_s > BACKUP_LATE_S:
-        yield (
+        yield NoOffHostBackup(
             "no frontend on another host keeps the newest static channel backup",
             "start or upgrade a frontend; `lnnode members` shows why one fails",
-            False,
+            urgent=False,
         )
 
 
-def _token_expiring(node: Node) -> Iterator[tuple[str, str, bool]]:
+def _token_expiring(node: Node) -> Iterator[Alarm]:
     """Warn before a reusable token expires, or an autoscaling group finds out when it next adds a frontend."""
     membership = node.membership
     reusable = [row for row in membership.tokens.rows.values() if row.max_members]
@@ -87,14 +173,14 @@ def _token_expiring(node: Node) -> Iterator[tuple[str, str, bool]]:
         is_last = not any(each.subnet == row.subnet and each.expires_s > row.expires_s for each in reusable)
         left_s = row.expires_s - node.runtime.now()
         if left_s < notice_s and is_last and members_of(row, membership.registry.active):
-            yield (
+            yield TokenExpires(
                 f"the reusable token {id_of(row)} {'expires' if left_s > 0 else 'expired'} on {day(row.expires_s)}",
                 f"give new frontends one from `{command_for(row)}`, or run `lnnode revoke-token {id_of(row)}`",
-                False,
+                urgent=False,
             )
 
 
-def _expiring(node: Node, own_s: float) -> Iterator[tuple[str, str, bool]]:
+def _expiring(node: Node, own_s: float) -> Iterator[Alarm]:
     membership = node.membership
     expiries = {row.name: float(row.expires_s) for row in membership.registry.active} | {
         membership.name: own_s
@@ -107,7 +193,9 @@ def _expiring(node: Node, own_s: float) -> Iterator[tuple[str, str, bool]]:
         if membership.is_managed:
             remedy = f"it renews itself while it runs and reaches the join endpoint; {_start_or_remove(name)}"
         verb = "expired" if days < 0 else "expires"
-        yield f'the certificate of "{name}" {verb} on {day(expires_s)}', remedy, days < URGENT_DAYS
+        yield CertificateExpires(
+            f'the certificate of "{name}" {verb} on {day(expires_s)}', remedy, urgent=days < URGENT_DAYS
+        )
 
 
 def _start_or_remove(name: str) -> str:

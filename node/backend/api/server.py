@@ -16,9 +16,9 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
+from node.backend.api.cause_alarms import start_alarm
 from node.backend.api.chunked import encode_json
 from node.backend.api.commands import READS, Commands
-from node.backend.api.wait_alarms import start_alarm
 from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, Refused
 from node.inputs.amounts import parse_field, parse_signed_sat
 from node.runtime import logs
@@ -184,7 +184,7 @@ def _openapi() -> bytes:
 
 
 def _while_starting(name: str, why: str) -> Response:
-    alarm = start_alarm(why)
+    alarm = start_alarm(why).info
     if name == "alarms":
         return _answer(msgspec.json.encode([alarm]), 200)
     return error_response(f"{name}: {alarm['text']}; {alarm['remedy']}", ErrorCode.STARTING, 503)

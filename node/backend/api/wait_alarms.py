@@ -2,33 +2,44 @@
 
 from collections.abc import Iterator
 
+from node.backend.api.cause_alarms import NoFrontend
 from node.backend.node import Node
 from node.backend.wait_table import WaitKind, WaitLimit
 from node.backend.waits.monitor import TimedWait
-from node.schema.status import AlarmInfo
+from node.runtime.diagnosis.alarm import Alarm, Subject
+from node.runtime.diagnosis.database import CANNOT_COMMIT
 
 MAX_ALARMS = 5  # of one kind of wait; the others are counted
 
 
-def start_alarm(why: str) -> AlarmInfo:
-    """The only alarm of a backend that has not started."""
-    row = WaitKind.BITCOIND_START.row
-    return {"text": f"the backend has not started: {why}", "remedy": row.remedy, "urgent": row.is_urgent}
+class WaitOverdue(Alarm, subject=Subject.CHANNELS):
+    """A channel, payment, order or sync has [waited too long](../reference/waits.md) for a peer, the chain or another
+    program.
+
+    Follow the alarm's remedy. `lnnode waits --overdue` lists all of them.
+    """
 
 
-def wait_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
-    """Each as text, remedy and whether it is urgent."""
+class PeerOffline(Alarm, subject=Subject.CHANNELS, caused_by=(*CANNOT_COMMIT, NoFrontend)):
+    """A peer with channels has been disconnected for long.
+
+    `lnnode waits` shows why dialling fails, and `lnnode connect` gives a new address. Force-close if the peer is gone
+    for good.
+    """
+
+
+def wait_alarms(node: Node) -> Iterator[Alarm]:
     by_wait: dict[WaitKind, list[TimedWait]] = {}
     for timed in node.waits.overdue:
         by_wait.setdefault(timed.waiting.wait, []).append(timed)
     for kind, all_ in by_wait.items():
-        row = kind.row
+        row, alarm = kind.row, PeerOffline if kind is WaitKind.PEER_OFFLINE else WaitOverdue
         for timed in all_[:MAX_ALARMS]:
             waiting = timed.waiting
             name = f"{row.subject} {waiting.id.hex()}" if waiting.id else f"the {row.subject} sync"
             age = timed.waited(node.chain.height)
             since = f", for {age} now" if isinstance(row.deadline, WaitLimit) else ", past its deadline"
-            yield f"{name} is {waiting.status}{since}", waiting.remedy, row.is_urgent
+            yield alarm(f"{name} is {waiting.status}{since}", waiting.remedy, urgent=row.is_urgent)
         if len(all_) > MAX_ALARMS:
             text = f"{len(all_) - MAX_ALARMS:,} more are waiting for {row.awaited}"
-            yield text, "`lnnode waits --overdue` lists them", row.is_urgent
+            yield alarm(text, "`lnnode waits --overdue` lists them", urgent=row.is_urgent)

@@ -1,9 +1,11 @@
-"""Alarms about the built-in wallet and the migration to it, each as text, remedy and whether it is urgent."""
+"""Alarms about the built-in wallet and the migration to it."""
 
 from collections.abc import Iterator
 
+from node.backend.api.cause_alarms import ChainUnreachable
 from node.backend.node import Node
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
+from node.runtime.diagnosis.alarm import Alarm, Subject
 
 DEPOSIT = "send on-chain funds to `lnnode address`"
 
@@ -27,35 +29,70 @@ def reserve_remedy(node: Node) -> tuple[str, str]:
     return "", DEPOSIT
 
 
-def wallet_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
+class RescanStalled(Alarm, subject=Subject.WALLET, caused_by=(ChainUnreachable,)):
+    """The wallet's rescan cannot read a block.
+
+    Use a bitcoind that has the block, or skip it with `lnnode rescan --from HEIGHT`.
+    """
+
+
+class RescanIncomplete(Alarm, subject=Subject.WALLET):
+    """The wallet has skipped blocks, so its balance may be incomplete.
+
+    Run `lnnode rescan --from HEIGHT` with a bitcoind that is not pruned.
+    """
+
+
+class WalletShortOfFeeSpike(Alarm, subject=Subject.WALLET):
+    """Force closes in a fee spike would lose HTLCs for lack of fees.
+
+    Deposit what [`lnnode stress`](fee-spikes.md) asks for.
+    """
+
+
+class FundingDoubleSpent(Alarm, subject=Subject.WALLET):
+    """A block conflicts with a funding transaction of ours, so its channels never open.
+
+    Open them again. The other inputs are free.
+    """
+
+
+class WalletMigrationStalled(Alarm, subject=Subject.WALLET, caused_by=(ChainUnreachable,)):
+    """The migration from bitcoind's wallet is held up.
+
+    The node retries. If that wallet is empty and gone for good, run `lnnode migrate-wallet --finish`.
+    """
+
+
+def wallet_alarms(node: Node) -> Iterator[Alarm]:
     builtin, migration = node.wallets.builtin, node.migration
     if builtin is not None and (progress := builtin.progress).failure:
-        yield (
+        yield RescanStalled(
             f"the wallet's rescan is stalled at block {progress.rescan_next}: {progress.failure}",
             "use a bitcoind that has this block, or skip it with `lnnode rescan --from HEIGHT`; the node retries",
-            False,
+            urgent=False,
         )
     elif builtin is not None and progress.unread_height is not None:
-        yield (
+        yield RescanIncomplete(
             f"the wallet skipped blocks from {progress.unread_height} on, so its balance may be incomplete",
             f"run `lnnode rescan --from {progress.unread_height}` with a bitcoind that is not pruned",
-            False,
+            urgent=False,
         )
     if (stress := node.chain.stress.last) is not None and stress.deposit_sat:
-        yield (
+        yield WalletShortOfFeeSpike(
             f"force closes at {node.config.stress.sat_per_vbyte} sat/vB would lose {stress.unfunded_sat:,} sat of HTLCs for lack of fees",
             f"send {stress.deposit_sat:,} sat to `lnnode address`; `lnnode stress` has the details",
-            False,
+            urgent=False,
         )
     for name, height in node.chain.conflicts.heights.items():
-        yield (
+        yield FundingDoubleSpent(
             f"the funding transaction {name[::-1].hex()} was double-spent in block {height}, so its channels never open",
             f"its other inputs are free, so open them again; the node drops the old ones after {IRREVOCABLE_BLOCKS} blocks",
-            False,
+            urgent=False,
         )
     if migration.stage is not None and migration.failure:
-        yield (
+        yield WalletMigrationStalled(
             f"the migration from bitcoind's wallet is held up: {migration.failure}",
             "the node retries; if that wallet is empty and gone for good, run `lnnode migrate-wallet --finish`",
-            False,
+            urgent=False,
         )

@@ -72,6 +72,13 @@ class Journal:
         self._idle = asyncio.Event()
         self._idle.set()
         self.commit_s = FixedHistogram()  # what a transaction took, the sync of the disk included
+        self.failure = ""  # why the commit that is under way has to be retried
+        self._began_s: float | None = None
+
+    @property
+    def waiting_s(self) -> float:
+        """For how long the commit that is under way has been so; 0 without one."""
+        return 0.0 if self._began_s is None else asyncio.get_running_loop().time() - self._began_s
 
     @property
     def now_s(self) -> float:
@@ -148,11 +155,12 @@ class Journal:
         Meanwhile nothing is sent or acknowledged, so incoming messages stop when the sessions' windows fill.
         """
         clock, since_s = asyncio.get_running_loop().time, None
-        began_s = clock()
+        began_s = self._began_s = clock()
         while True:
             try:
                 await self._runtime.run_blocking("store", partial(self._store.commit, statements))
             except StoreUnavailable as error:
+                self.failure = str(error)
                 if since_s is None:
                     since_s = clock()
                     log.error("store_away", error=str(error))
@@ -160,6 +168,7 @@ class Journal:
                     raise FatalError(f"{error}; nothing is lost") from error
                 await asyncio.sleep(RETRY_S)
             else:
+                self.failure, self._began_s = "", None
                 self.commit_s.observe(clock() - began_s)
                 if since_s is not None:
                     log.info("store_back", after_s=round(clock() - since_s, 1))

@@ -189,8 +189,9 @@ class LeaderLease(LeaseTimer):
         except psycopg.errors.UndefinedTable:
             self.lose(WENT_BACK)
             return None
-        except psycopg.Error:
-            self.disconnect()  # the store says what is the matter
+        except psycopg.Error as error:
+            self.renewal_failed(text_of(error))
+            self.disconnect()
             return self.period_s * RETRY_SHARE
         self.extend(asked_s)
         return self.period_s * RENEW_SHARE

@@ -216,6 +216,10 @@ class PostgresStore(Store):
     def lease_left_s(self) -> float | None:
         return self._lease.left_s
 
+    @property
+    def failure(self) -> str:
+        return self._lease.failure
+
     def close(self) -> None:
         self._session.close()
         self._lease.release()

@@ -180,6 +180,11 @@ class Store(ABC):
         """How long we lead without another renewal; None where no other backend can lead."""
         return None
 
+    @property
+    def failure(self) -> str:
+        """Why the lease is overdue for renewal; empty if it is not. It shows an outage while nothing is committed."""
+        return ""
+
     @abstractmethod
     def close(self) -> None:
         """Close the database. Another backend may start at once."""

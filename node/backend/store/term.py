@@ -19,6 +19,7 @@ class LeaseTimer:
         self._clock = clock
         self._deadline_s = 0.0
         self._lost = ""
+        self._failure = ""
         self._looked_s: float | None = None
 
     def holds(self) -> bool:
@@ -32,9 +33,18 @@ class LeaseTimer:
     def left_s(self) -> float:
         return max(0.0, self._deadline_s - self._clock())
 
+    @property
+    def failure(self) -> str:
+        """Why the last renewal failed, once half of the period has passed without one."""
+        return self._failure if self.left_s < self.period_s / 2 else ""
+
+    def renewal_failed(self, why: str) -> None:
+        self._failure = why
+
     def extend(self, asked_s: float) -> None:
         """The database counts from a moment after `asked_s`, so this deadline is the earlier one."""
         self._deadline_s = asked_s + self.period_s * (1 - MARGIN_SHARE)
+        self._failure = ""
 
     def resign(self) -> None:
         """Stop leading, before the lease is released: from then on another backend may lead."""

@@ -110,6 +110,7 @@ class StatusHandlers(Handlers):
         return {"address": address, "announced": announced}
 
     async def alarms(self) -> list[AlarmInfo]:
+        await self._node.host.refresh()
         with suppress(TimeoutError):  # a wallet may have been locked since the last check
             async with asyncio.timeout(WALLET_CHECK_S):
                 await self._node.chain.check_wallet()

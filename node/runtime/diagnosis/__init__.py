@@ -1,0 +1,1 @@
+"""The one diagnosis behind the log, `/readyz`, `lnnode alarms` and `lnnode doctor`."""
