@@ -203,8 +203,8 @@ class TxPublisher:
         await self._journal.stored()  # with the preimage that it reveals
         self._keep(name, new)
         try:
-            with disputes_as_rejections():
-                await self._client.send_raw_transaction(tx)
+            with disputes_as_rejections():  # its own cap is checked; bitcoind's would let a rival outbid it
+                await self._client.send_raw_transaction(tx, is_child=True)
         except BitcoindRpcError:
             if is_new:  # sent again later, it could double-spend a UTXO that is used otherwise by then
                 self._drop([name])
@@ -217,7 +217,7 @@ class TxPublisher:
         """Rebroadcast a sweep, and return whether bitcoind accepted it. Raises ChainUnavailable."""
         try:
             with disputes_as_rejections():
-                await self._client.send_raw_transaction(self._waiting[name].tx)
+                await self._client.send_raw_transaction(self._waiting[name].tx, is_child=True)
         except BitcoindRpcError as error:
             log.info("claim_evicted", txid=name[::-1].hex(), error=str(error))
             return False

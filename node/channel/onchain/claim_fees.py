@@ -91,9 +91,13 @@ def most_per_kw(claim: ClaimableOutput, weight: int, height: int) -> int:
 
     It is capped because a peer that drives up our fee may be a miner.
     """
+    return min(budget_per_kw(claim, weight, height), MAX_FEERATE_PER_KW)
+
+
+def budget_per_kw(claim: ClaimableOutput, weight: int, height: int) -> int:
+    """The feerate that spends the output's whole budget. Only what RBF requires goes beyond `most_per_kw`."""
     is_last = claim.deadline_height is not None and claim.deadline_height - height <= LAST_BLOCKS
-    percent = LAST_BUDGET_PERCENT if is_last else BUDGET_PERCENT
-    return min(claim.sat * percent * 10 // weight, MAX_FEERATE_PER_KW)
+    return claim.sat * (LAST_BUDGET_PERCENT if is_last else BUDGET_PERCENT) * 10 // weight
 
 
 def hard_limit_per_kw(sat: int, weight: int) -> int:

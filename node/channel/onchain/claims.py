@@ -142,11 +142,13 @@ def _is_awaited(offered: Htlc, is_forward: Callable[[int], bool]) -> bool:
     return not isinstance(offered.resolution, FulfillResolution) and is_forward(offered.id)
 
 
-def htlcs_at_stake(ch: Channel, is_forward: Callable[[int], bool]) -> list[tuple[int, int]]:
-    """The amount in sat and the deadline of each HTLC that needs the commitment to confirm."""
+def htlcs_at_stake(ch: Channel, is_forward: Callable[[int], bool]) -> list[tuple[int, int, bool]]:
+    """Of each HTLC that needs the commitment to confirm: the amount in sat, the deadline, and whether we offered it."""
     offered = [(h, True) for h in ch.offered.values() if _is_awaited(h, is_forward)]
     received = [(h, False) for h in ch.received.values() if isinstance(h.resolution, FulfillResolution)]
-    return [(h.amount_msat // SAT, deadline_of(h, is_offered=side)) for h, side in (*offered, *received)]
+    return [
+        (h.amount_msat // SAT, deadline_of(h, is_offered=side), side) for h, side in (*offered, *received)
+    ]
 
 
 def _of_ours(ch: Channel, keys: ChannelKeys, spent: FundingSpend) -> Iterator[ClaimableOutput]:

@@ -1,7 +1,8 @@
 """Plans one fee bump within a budget: its inputs, its fee, and the transactions that it replaces."""
 
 from collections import deque
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -53,7 +54,11 @@ MIN_STEP_PERCENT = 105  # of the last feerate, while the goal is out of reach
 SLOW_CAP_PERCENT = 75  # of the cap, for raising a fee bump with heavy unconfirmed ancestors
 MAX_VICTIMS = 10  # transactions of others that one bump replaces
 
+T = TypeVar("T")
 Found = tuple[FeeInputSelection, tuple[ReplaceableTx, ...]]  # with what it replaces
+Victims = tuple[
+    Sequence[ReplaceableTx], int
+]  # transactions to replace, and the sats that this adds to the budget
 
 
 class BumpBuilder:
@@ -80,7 +85,7 @@ class BumpBuilder:
         self._settled_txids = set[bytes]()  # higher-ranked fee bumps that will confirm, and their ancestors
         self._extended_txids = set[bytes]()  # have planned descendants
         self._lesser = deque(reversed(self.bids))
-        self._may_await = any(job.needs_confirmed for job in jobs)
+        self._may_await = any(job.needs_confirmed or (job.request and job.request.avoided) for job in jobs)
         self._awaited_sat = 0  # of the unconfirmed UTXOs: what jobs wait for
         self._is_awaiting = False  # the job that is being served is one of those
 
@@ -213,6 +218,10 @@ class BumpBuilder:
         if chosen is None and pending is not None and is_doubted:  # the other bitcoinds may take it
             own = (replace(pending, fee_sat=0, weight=0, descendant_fee_sat=0),)
             chosen = self._select(job, wanted, budget_sat, own)
+        if chosen and chosen.ancestor_weight and job.deadline_height is not None and not job.reaches(known):
+            cheaper = self._replacing(job, most_sat, own, self._cheaper_than_ancestors(job, chosen))
+            if cheaper is not None:
+                return cheaper
         if (chosen and job.reaches(chosen.feerate_per_kw)) or job.reaches(known):
             return None if chosen is None else (chosen, own)
         if most_sat > budget_sat or wanted > job.goal_per_kw:
@@ -249,8 +258,32 @@ class BumpBuilder:
         may_lift = job.needs_confirmed and has_time and not self._lesser_than(job)
         if may_lift and self._confirm_utxo(job, wanted, most_sat):
             return None
-        for victims, freed_sat in self._replacement_candidates(job, most_sat):
-            if job.parent_weight and not own and not _may_replace(job, victims):
+        replacement = self._replacing(job, most_sat, own, self._replacement_candidates(job, most_sat))
+        if replacement is not None or self._is_awaiting:
+            return replacement
+        if not self._await_utxo(job, wanted, most_sat) and job.needs_confirmed and not may_lift:
+            self._confirm_utxo(job, wanted, most_sat)
+        return None
+
+    def _cheaper_than_ancestors(self, job: BumpJob, chosen: FeeInputSelection) -> list[Victims]:
+        """The fee bumps without a deadline whose replacement costs less than the selection pays for its ancestors."""
+        if job.is_truc:
+            return []
+        ancestors_sat = chosen.fee_sat + job.paid_sat - fee_sat(chosen.feerate_per_kw, chosen.weight)
+        release_sat = fee_sat(job.goal_per_kw, BARE_WEIGHT + WALLET_WEIGHT) if job.commitment else 0
+        idle = (bid for other, bid in self._lesser_than(job) if other.deadline_height is None)
+        return [
+            ([bid], bid.fee_sat)
+            for bid in sorted(idle, key=lambda bid: bid.descendant_fee_sat)
+            if bid.descendant_fee_sat + release_sat < ancestors_sat
+        ]
+
+    def _replacing(
+        self, job: BumpJob, most_sat: int, own: tuple[ReplaceableTx, ...], candidates: Iterable[Victims]
+    ) -> Found | None:
+        """Take the UTXOs of the first candidate that suffices."""
+        for victims, freed_sat in candidates:
+            if job.parent_weight and not job.bid and not _may_replace(job, victims):
                 found = self._after_release(job, min(most_sat + freed_sat, job.most_sat), victims)
                 if found or self._is_awaiting:
                     return None if found is None else (found, ())
@@ -258,14 +291,17 @@ class BumpBuilder:
             found = self._select(job, job.goal_per_kw, most_sat + freed_sat, (*own, *victims))
             if found is not None and job.reaches(found.feerate_per_kw):
                 return found, (*own, *victims)
-        if not self._await_utxo(job, wanted, most_sat) and job.needs_confirmed and not may_lift:
-            self._confirm_utxo(job, wanted, most_sat)
         return None
 
     def _await_utxo(self, job: BumpJob, wanted: int, most_sat: int) -> bool:
         """Whether to wait for UTXOs that the job may not spend now, and that will confirm soon."""
         if self._may_await and not self._is_awaiting and most_sat >= max(1, job.least_sat - job.later_sat):
-            coins = (each for each in self.pool.confirming() if job.needs_confirmed or each.is_truc)
+            refused = job.request.avoided if job.request and job.deadline_height else frozenset()
+            coins = (
+                coin
+                for coin in self.pool.confirming()
+                if job.needs_confirmed or coin.is_truc or not refused.isdisjoint(coin.ancestor_txids)
+            )
             utxos = (
                 each.utxo for each in coins if job.bid is None or job.bid.txid not in each.ancestor_txids
             )
@@ -282,12 +318,13 @@ class BumpBuilder:
         Once its child was rejected, and at once if it needs those, a payment to ourselves lifts their parents by CPFP.
         Returns whether it planned one.
         """
-        avoided = job.request.avoided if job.request else frozenset()
+        assert job.request is not None, "the others are only saved for"
+        avoided, pinned = job.request.avoided, job.request.pinned
         if job.needs_confirmed:
             utxos = self.pool.unconfirmed(self._max_chain(job), avoided)
             utxos = [each for each in utxos if is_worth_bumping(_ancestor_per_kw(each), wanted)]
         else:
-            utxos = self.pool.unconfirmed(self._max_chain(job), ()) if avoided else []
+            utxos = self.pool.unconfirmed(self._max_chain(job), pinned) if avoided else []
             utxos = [each for each in utxos if each.outpoint[0] in avoided]
         if not utxos:
             return False
@@ -321,15 +358,15 @@ class BumpBuilder:
     ) -> FeeInputSelection | None:
         """Plan a self-payment that replaces the victims, and a child that spends it, if both can be paid.
 
-        A first child cannot replace them itself: its anchor is a new unconfirmed input (BIP 125). A version 3
-        child follows only once the self-payment has confirmed.
+        A first child cannot replace them itself: its anchor is a new unconfirmed input (BIP 125). A child that
+        needs confirmed UTXOs follows only once the self-payment has confirmed.
         """
         release = _release_for(job)
-        rate = wanted_per_kw(job, self._situation) if job.is_truc else job.goal_per_kw
+        rate = wanted_per_kw(job, self._situation) if job.needs_confirmed else job.goal_per_kw
         first = self._select(release, rate, budget_sat, victims)
         if first is None or first.feerate_per_kw < job.goal_per_kw:
             return None
-        if job.is_truc:
+        if job.needs_confirmed:
             if self._is_worth_release(job, first):
                 self._add(release, first, tuple(victims))
                 self._is_awaiting = True
@@ -347,34 +384,34 @@ class BumpBuilder:
         self.pool.sort()
         return child
 
-    def _replacement_candidates(
-        self, job: BumpJob, most_sat: int
-    ) -> Iterator[tuple[Sequence[ReplaceableTx], int]]:
-        """Yield transactions to replace for their UTXOs, least harmful first, and the budget freed."""
+    def _replacement_candidates(self, job: BumpJob, most_sat: int) -> Iterator[Victims]:
+        """Yield transactions to replace for their UTXOs: fee bumps before withdrawals, and one before several."""
         assert job.deadline_height is not None, "what can wait replaces nothing but its own bid"
+        assert job.request is not None, "the others are only saved for"
         lesser = (
             self._lesser_than(job) if most_sat + self._calm_fees_sat >= job.least_sat - job.later_sat else []
         )
-        for count, last in enumerate(lesser, 1):
-            for some in ([last], lesser[:count])[:count]:
-                yield (
-                    [bid for _, bid in some],
-                    sum(b.fee_sat for other, b in some if other.deadline_height is None),
-                )
-        if not self._situation.withdrawals:
-            return
+        lesser.sort(
+            key=lambda pair: (True, 0) if pair[0].deadline_height else (False, pair[1].descendant_fee_sat)
+        )
+        for some in _one_then_several(lesser):
+            yield (
+                [bid for _, bid in some],
+                sum(b.fee_sat for other, b in some if other.deadline_height is None),
+            )
         is_late = job.deadline_height - self._height <= CONFIRMATION_BLOCKS
         withdrawals = [
-            each
-            for each in self._situation.withdrawals
-            if (is_late or each.is_obsolete or not each.weight) and self._is_free(each)
+            tx
+            for tx in self._situation.withdrawals
+            if (is_late or tx.is_obsolete or not tx.weight)
+            and self._is_free(tx)
+            and tx.txid not in job.request.irreplaceable
         ]
-        withdrawals.sort(
-            key=lambda each: (not each.is_obsolete, bool(each.weight), -sum(c.utxo.sat for c in each.inputs))
-        )
-        for count, each in enumerate(withdrawals[:MAX_VICTIMS], 1):
-            for victims in ([each], withdrawals[:count])[:count]:
-                yield victims, sum(coin.utxo.sat for one in victims for coin in one.inputs)
+        withdrawals.sort(key=lambda tx: (not tx.is_obsolete, bool(tx.weight), -_inputs_sat(tx)))
+        largest = withdrawals[:MAX_VICTIMS]
+        largest.sort(key=lambda tx: (not tx.is_obsolete, bool(tx.weight), tx.descendant_fee_sat))
+        for victims in _one_then_several(largest):
+            yield victims, sum(map(_inputs_sat, victims))
 
     def _lesser_than(self, job: BumpJob) -> list[tuple[BumpJob, ReplaceableTx]]:
         """The lowest-ranked bumps that this job may replace. Those that no job can are dropped for good."""
@@ -384,7 +421,8 @@ class BumpBuilder:
             if not self._is_free(bid):
                 del self._lesser[at]
                 continue
-            if other.request is not job.request and self._yields(other, bid, job):
+            is_refused = job.request is not None and bid.txid in job.request.irreplaceable
+            if other.request is not job.request and not is_refused and self._yields(other, bid, job):
                 found.append((other, bid))
             at += 1
         return found
@@ -392,11 +430,15 @@ class BumpBuilder:
     def _yields(self, other: BumpJob, bid: ReplaceableTx, job: BumpJob) -> bool:
         """Whether `other` gives up its UTXO. One that will confirm does so only for twice its value.
 
-        Version 3 rules out sharing a UTXO in a chain, so there a job that has time also yields to one that has none.
+        Where version 3 or a pin rules out sharing a UTXO in a chain, a job that has time also yields to one that has none.
         """
         is_lesser = 2 * other.value_sat <= job.value_sat or not other.reaches(bid.feerate_per_kw)
         has_time = job.is_last and not other.is_urgent
-        return other.deadline_height is None or is_lesser or (has_time and (job.is_truc or other.is_truc))
+        is_pinned = job.request is not None and not job.request.avoided.isdisjoint(
+            {bid.txid, *ancestry(bid.inputs)}
+        )
+        is_exclusive = job.is_truc or other.is_truc or is_pinned
+        return other.deadline_height is None or is_lesser or (has_time and is_exclusive)
 
     def _is_free(self, bid: ReplaceableTx) -> bool:
         """Whether replacing it frees a confirmed UTXO, and harms no job of a higher rank."""
@@ -521,7 +563,10 @@ class BumpBuilder:
             confirmed = sorted((c.utxo for c in each.inputs if not c.ancestors), key=lambda utxo: -utxo.sat)
             if own is not None and each.txid == own.txid:
                 kept += confirmed
-                unconfirmed = [coin.utxo for coin in each.inputs if coin.ancestors]
+                avoided = job.request.avoided if job.request and job.deadline_height else frozenset()
+                unconfirmed = [
+                    c.utxo for c in each.inputs if c.ancestors and c.utxo.outpoint[0] not in avoided
+                ]
             elif not each.is_rival:
                 kept, free, has_victims = [*kept, confirmed[0]], [*free, *confirmed[1:]], True
         # a replacement may add no unconfirmed input (BIP 125), but it may drop one for a better
@@ -574,6 +619,15 @@ class BumpBuilder:
         self._plan.bumps.append(bump)
 
 
+def _one_then_several(items: list[T]) -> Iterator[list[T]]:
+    yield from ([item] for item in items)
+    yield from (items[:count] for count in range(2, len(items) + 1))
+
+
+def _inputs_sat(tx: ReplaceableTx) -> int:
+    return sum(coin.utxo.sat for coin in tx.inputs)
+
+
 def _release_for(job: BumpJob) -> BumpJob:
     return replace(
         job,
@@ -591,7 +645,7 @@ def _may_replace(job: BumpJob, victims: Sequence[ReplaceableTx]) -> bool:
     """Whether a first child can replace them itself: the mempool lacks them, or package RBF may take it."""
     request = job.commitment
     assert request is not None, "it is a child"
-    is_package = request.is_truc and not request.is_in_mempool
+    is_package = request.pending is not None or (request.is_truc and not request.is_in_mempool)
     return all(not each.weight or (is_package and each.txid not in request.avoided) for each in victims)
 
 

@@ -30,7 +30,30 @@ def commitment_cap_sat(commitment: CommitmentFeeRequest) -> int:
     calm_sat = min(commitment.balance_sat * NO_DEADLINE_BUDGET_PERCENT // 100, MAX_NO_DEADLINE_FEE_SAT)
     if commitment.is_truc:
         calm_sat = max(calm_sat, _zero_fee_cap_sat(commitment))
-    return max(calm_sat, sum(each.sat for each in commitment.stakes) * BUDGET_PERCENT // 100)
+    budget_sat = sum(each.sat for each in commitment.stakes) * BUDGET_PERCENT // 100
+    return max(calm_sat, _break_even_sat(commitment, budget_sat))
+
+
+def _break_even_sat(commitment: CommitmentFeeRequest, budget_sat: int) -> int:
+    """The highest CPFP fee within the budget at whose feerate the HTLCs still pay for the child and their own claims.
+
+    A higher feerate leaves fewer HTLCs worth claiming, so each number of the most valuable ones is tried.
+    """
+    package_weight, paid_sat = (
+        commitment.weight + commitment.child_weight,
+        commitment.fee_sat + commitment.anchor_sat,
+    )
+    claims = [
+        (stake.sat * LAST_BUDGET_PERCENT / 100, commitment.claim_weight(stake)) for stake in commitment.stakes
+    ]
+    claims.sort(key=lambda claim: claim[0] / claim[1], reverse=True)
+    value_sat, weight, best_sat = float(paid_sat), package_weight + commitment.claims_base_weight, 0
+    for sat, claim_weight in claims:
+        value_sat, weight = value_sat + sat, weight + claim_weight
+        best_sat = max(best_sat, int(min(sat / claim_weight, value_sat / weight) * package_weight) - paid_sat)
+        if best_sat >= budget_sat:
+            return budget_sat
+    return best_sat
 
 
 def _zero_fee_cap_sat(commitment: CommitmentFeeRequest) -> int:

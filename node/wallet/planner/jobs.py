@@ -10,6 +10,7 @@ from node.channel.onchain.claim_fees import (
     BARE_WEIGHT,
     BUDGET_PERCENT,
     FIRST_FEERATE_FACTOR,
+    INCREMENT_PER_KW,
     LAST_BLOCKS,
     LAST_BUDGET_PERCENT,
     MAX_BATCH_SIZE,
@@ -126,6 +127,9 @@ def of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) -> 
     bid = None if pending is None or pending.is_rival else pending
     rival_child = pending if pending and pending.is_rival and not pending.is_doubted else None
     child_sat = max(child_sat, bid.fee_sat - commitment.anchor_sat if bid else 0)
+    if rival_child is not None and rival_child.feerate_per_kw < goal:
+        rbf_sat = rival_child.descendant_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
+        child_sat = max(child_sat, rbf_sat if rbf_sat <= cap_sat else 0)
     value_sat, each_sat = sum(each.sat for each in commitment.stakes), fee_sat(market, HTLC_WEIGHT)
     least_value_sat = each_sat * 100 // LAST_BUDGET_PERCENT
     worth = sorted(

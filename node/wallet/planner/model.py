@@ -20,8 +20,10 @@ WALLET_WEIGHT = P2WPKH_INPUT_WEIGHT + CHANGE_WEIGHT  # one fee input, and change
 CHILD_WEIGHT = BARE_WEIGHT + ANCHOR_INPUT_WEIGHT + WALLET_WEIGHT
 SHARED_ANCHOR_INPUT_WEIGHT = 165  # with an empty witness
 TRUC_CHILD_WEIGHT = BARE_WEIGHT + SHARED_ANCHOR_INPUT_WEIGHT + WALLET_WEIGHT
-HTLC_WEIGHT = 664  # that an HTLC-success adds to a transaction; an HTLC-timeout adds 40 less
+HTLC_WEIGHT = 664  # that an HTLC-success adds to a transaction; an HTLC-timeout adds less
 HTLC_TX_WEIGHT = BARE_WEIGHT + HTLC_WEIGHT + WALLET_WEIGHT
+TIMEOUT_SAVES_WEIGHT = 40
+DIRECT_SUCCESS_WEIGHT, DIRECT_TIMEOUT_WEIGHT = 581, 555  # a whole claim from the peer's commitment
 
 
 class PlannerUtxo(Struct, frozen=True, gc=False):
@@ -56,6 +58,8 @@ class FeeRequest(Struct, frozen=True, kw_only=True):
     last_per_kw: int = 0  # the last feerate that we tried, accepted or not
     is_passed_over: bool = False  # a block has been mined without it
     avoided: frozenset[bytes] = frozenset()  # txids: the mempool rejected it with an output of these
+    pinned: frozenset[bytes] = frozenset()  # of those: it rejected a payment to ourselves from them too
+    irreplaceable: frozenset[bytes] = frozenset()  # txids: it rejected the replacement of these
     is_blocked: bool = False  # nothing can be broadcast for it now, whatever the inputs
     is_truc: bool = (
         False  # of a zero-fee channel: version 3, so limited in size, and with confirmed UTXOs only
@@ -67,15 +71,17 @@ class HtlcAtStake(Struct, frozen=True):
 
     sat: int
     deadline_height: int
+    is_offered: bool = False  # claimed by a timeout
 
 
 class CommitmentFeeRequest(FeeRequest, frozen=True, kw_only=True):
     """An unconfirmed commitment with an anchor that we can spend.
 
     At a shared anchor, `pending` is the commitment's one child, or else what spends the funding in its place.
-    At a keyed one, it is our child, or else a splice of the funding.
+    At a keyed one, it is our child, or else what spends the funding in its place.
     """
 
+    channel_id: bytes = b""  # of several requests of one channel, only one is served
     weight: int
     fee_sat: int
     is_ours: bool  # then each HTLC needs a fee from the wallet too
@@ -83,13 +89,25 @@ class CommitmentFeeRequest(FeeRequest, frozen=True, kw_only=True):
     stakes: tuple[HtlcAtStake, ...] = ()
     funding: CandidateUtxo | None = None  # while the mempool has it: a miner has to take it too
     anchor_sat: int = ANCHOR_SAT
-    is_in_mempool: bool = False  # only looked up for a shared anchor
+    is_in_mempool: bool = False  # only looked up for a shared anchor, or where there is a conflict
     own_output: CandidateUtxo | None = None  # our balance in it, where the child may spend that
 
     @property
     def child_weight(self) -> int:
         """With one fee input and change."""
         return TRUC_CHILD_WEIGHT if self.is_truc else CHILD_WEIGHT
+
+    @property
+    def claims_base_weight(self) -> int:
+        """What the claims of its HTLCs weigh besides `claim_weight`: the rest of a batch of HTLC-successes."""
+        has_batch = self.is_ours and not all(stake.is_offered for stake in self.stakes)
+        return BARE_WEIGHT + WALLET_WEIGHT if has_batch else 0
+
+    def claim_weight(self, stake: HtlcAtStake) -> int:
+        """What this HTLC's claim adds. Timeouts share a transaction only if they have the same expiry."""
+        if self.is_ours:
+            return HTLC_TX_WEIGHT - TIMEOUT_SAVES_WEIGHT if stake.is_offered else HTLC_WEIGHT
+        return DIRECT_TIMEOUT_WEIGHT if stake.is_offered else DIRECT_SUCCESS_WEIGHT
 
     @property
     def feerate_per_kw(self) -> int:

@@ -23,6 +23,7 @@ from node.channel.onchain.claim_fees import (
 from node.channel.onchain.fee_inputs import net_sat
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.wallet.planner.bump_builder import BumpBuilder
+from node.wallet.planner.commitment_choice import ranked_by_channel
 from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, jobs_of, of_commitment, wanted_per_kw
 from node.wallet.planner.model import (
     CHILD_WEIGHT,
@@ -45,6 +46,30 @@ CLOSE_WEIGHT = 1_296 + CHILD_WEIGHT + HTLC_TX_WEIGHT  # a commitment with one HT
 
 
 def plan(situation: PlannerInput) -> FeePlan:
+    """Plan with each channel's cheapest commitment, and take another where only that one can be paid for."""
+    ranked = ranked_by_channel(situation)
+    chosen = [commitments[0] for commitments in ranked]
+    fee_plan = _plan_chosen(replace(situation, commitments=chosen))
+    stuck = {
+        n: others[0]
+        for n, (first, *others) in enumerate(ranked)
+        if others and first.outpoint in fee_plan.obstacles
+    }
+    if not stuck:
+        return fee_plan
+    trial = _plan_chosen(
+        replace(situation, commitments=[stuck.get(n, first) for n, first in enumerate(chosen)])
+    )
+    served = {bump.requests[0].outpoint for bump in trial.bumps} - trial.obstacles.keys()
+    better = {n: commitment for n, commitment in stuck.items() if commitment.outpoint in served}
+    if not better or better == stuck:
+        return trial if better else fee_plan
+    return _plan_chosen(
+        replace(situation, commitments=[better.get(n, first) for n, first in enumerate(chosen)])
+    )
+
+
+def _plan_chosen(situation: PlannerInput) -> FeePlan:
     self_funded = {each.outpoint: each for each in situation.commitments if _pays_for_itself(each, situation)}
     others = [each for each in situation.commitments if each.outpoint not in self_funded]
     found = _FeeAllocator(replace(situation, commitments=others)).run()

@@ -108,7 +108,6 @@ class PlannerInputBuilder:
             spenders = dict(zip(anchors, found, strict=True))
             shared = SharedAnchorLookup(self._client, self._sweeps, self._coins, self._mempool)
             self._shared = await shared.states(demand.stuck, spenders)
-            self._shared |= await shared.splices(demand.stuck)
             spenders |= {anchor: state.our_child for anchor, state in self._shared.items()}
         except Refused:
             spenders = {each: bid.txid if (bid := self._sweeps.get(each)) else None for each in anchors}
@@ -222,15 +221,23 @@ class PlannerInputBuilder:
             )
         if pending is not None and pending.txid in self._contributed:
             pending = replace(pending, inputs=tuple(map(self._mempool.coin, self._contributed[pending.txid])))
+        elif pending is not None and (child := self._child_of(pending.txid)) is not None:
+            confirmed = (utxo for utxo in self._inputs.get(child, ()) if not utxo.ancestor_weight)
+            pending = replace(pending, inputs=tuple(map(self._mempool.coin, confirmed)))  # evicted with it
         if (name := self._children.get(anchor)) is not None:
             pending = await self._ours(anchor, name)
             if pending.weight and not pending.is_doubted:
                 together = (found.fee_sat + pending.fee_sat) * 1_000 // (found.weight + pending.weight)
                 pending = replace(pending, feerate_per_kw=min(pending.feerate_per_kw, together))
                 self._sweeps.adopt(anchor, SweepTx(name, pending.feerate_per_kw))
-        elif found.feerate_per_kw > self._sweeps.last(anchor, 0)[0]:
-            self._sweeps.offered(anchor, found.feerate_per_kw)
+        else:  # what waits in its place has failed to confirm just as a child of ours would have
+            rival_per_kw = pending.feerate_per_kw if pending and not pending.is_doubted else 0
+            if (tried_per_kw := max(found.feerate_per_kw, rival_per_kw)) > self._sweeps.last(anchor, 0)[0]:
+                self._sweeps.offered(anchor, tried_per_kw)
         return self._with_history(replace(found, pending=pending), stuck.record)
+
+    def _child_of(self, commitment_txid: bytes) -> bytes | None:
+        return next((child for anchor, child in self._children.items() if anchor[0] == commitment_txid), None)
 
     async def _funding(self, record: ChannelRecord) -> CandidateUtxo | None:
         """The funding output while it is in the mempool."""

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.fees import commitment_weight
@@ -35,6 +36,8 @@ class UnconfirmedCommitment(Struct, frozen=True):
     anchor: ClaimableOutput | None  # ours, or the shared one
     stakes: tuple[HtlcAtStake, ...]
     balance: ClaimableOutput | None = None  # our output, where the child may spend it
+    is_ours: bool = True
+    is_replacement: bool = False  # ours, for which the mempool has another
 
     @property
     def is_truc(self) -> bool:
@@ -66,7 +69,29 @@ def unconfirmed_commitment(
     record: ChannelRecord, is_forward: IsForward = lambda _: False
 ) -> UnconfirmedCommitment:
     """The channel's unconfirmed commitment. For an open channel, as if we force closed it now."""
-    channel = record.channel
+    return _unconfirmed(record, record.channel, is_forward)
+
+
+def may_replace_close(channel: Channel) -> bool:
+    """Whether the mempool has another's close, and we may broadcast our own commitment in its place."""
+    if (
+        channel.spent is None
+        or channel.spent.kind == "local"
+        or channel.phase is not ChannelLifecycle.FORCE_CLOSED
+    ):
+        return False
+    is_unrevoked = not channel.is_broadcast_unsafe and not channel.is_stale
+    return is_unrevoked and channel.local_commit is not None and bool(channel.local_commit.txid)
+
+
+def replacement_commitment(record: ChannelRecord, is_forward: IsForward) -> UnconfirmedCommitment | None:
+    """Our commitment, to replace the peer's by package RBF. That may have no anchor of ours, or be pinned."""
+    if not record.channel.form.needs_fee_input or not may_replace_close(record.channel):
+        return None
+    return replace(_unconfirmed(record, replace(record.channel, spent=None), is_forward), is_replacement=True)
+
+
+def _unconfirmed(record: ChannelRecord, channel: Channel, is_forward: IsForward) -> UnconfirmedCommitment:
     tx = published(channel, record.keys) if channel.spent is None else channel.spent.tx
     stakes = (HtlcAtStake(*each) for each in htlcs_at_stake(channel, is_forward))
     least_sat = _dust_limit_sat(channel)
@@ -76,6 +101,7 @@ def unconfirmed_commitment(
         anchor(channel, tx),
         tuple(each for each in stakes if each.sat >= least_sat),
         spendable_balance(channel),
+        _is_ours(channel),
     )
 
 
@@ -89,7 +115,8 @@ def commitment_of(unconfirmed: UnconfirmedCommitment) -> CommitmentFeeRequest:
         outpoint=unconfirmed.anchor.outpoint,
         weight=weight(unconfirmed.tx),
         fee_sat=unconfirmed.fee_sat,
-        is_ours=_is_ours(channel),
+        channel_id=channel.channel_id,
+        is_ours=unconfirmed.is_ours,
         balance_sat=max(known_sat, own.sat if own else 0),  # after a data loss, only the output tells
         stakes=unconfirmed.stakes,
         is_truc=unconfirmed.is_truc,
@@ -132,7 +159,7 @@ def exposure_of(channel: Channel, height: int, is_forward: IsForward) -> Channel
 def _exposed_sat(channel: Channel, height: int, is_forward: IsForward) -> Iterator[int]:
     is_open = not channel.is_force_close_confirmed and not has_unconfirmed_commitment(channel)
     if is_open:
-        yield from (sat for sat, _ in htlcs_at_stake(channel, is_forward))
+        yield from (sat for sat, _, _ in htlcs_at_stake(channel, is_forward))
     for htlc in channel.received.values():
         if htlc.resolution is None and htlc.cltv_expiry > height:
             yield htlc.amount_msat // SAT

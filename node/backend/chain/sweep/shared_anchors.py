@@ -1,8 +1,9 @@
-"""Finds what the mempool has at the shared anchor of each unconfirmed zero-fee commitment.
+"""Finds what the mempool has in the way of each unconfirmed commitment and its CPFP child.
 
-Anyone can spend that anchor. A version 3 commitment has one child at most, which ours has to replace, whichever
-output it spends (sibling eviction). If the mempool has another spend of the funding, our commitment and its child
-replace that together (package RBF).
+If it has another spend of the funding, our commitment and its child replace that together (package RBF).
+
+Anyone can spend the shared anchor of a zero-fee commitment. A version 3 commitment has one child at most, which ours has
+to replace, whichever output it spends (sibling eviction).
 """
 
 from collections.abc import Mapping, Sequence
@@ -14,7 +15,7 @@ from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
 from node.backend.chain.sweep.requests import UnconfirmedCommitment
 from node.backend.chain.sweep.sweep_txs import SweepTxTracker
 from node.backend.chain.wallet.fee_coins import FeeUtxoSource, MempoolCache
-from node.bitcoin.transaction import TRUC_VERSION, parse
+from node.bitcoin.transaction import parse
 from node.wallet.planner.model import ReplaceableTx
 
 MAX_CHILDREN = 25  # of a conflicting transaction, that are looked up for its feerate
@@ -40,37 +41,34 @@ class SharedAnchorLookup:
     async def states(
         self, commitments: Sequence[UnconfirmedCommitment], spenders: Mapping[Outpoint, bytes | None]
     ) -> dict[Outpoint, SharedAnchorState]:
-        """The state of each shared anchor. `spenders` are those of the anchors. Raises Refused."""
-        shared = {each.anchor.outpoint: each for each in commitments if each.anchor and each.is_truc}
-        fundings = [parse(each.tx).inputs[0].outpoint for each in shared.values()]
-        closes = await self._client.mempool_spenders(fundings) if shared else []
-        found = {}
-        for (anchor, commitment), close in zip(shared.items(), closes, strict=True):
-            state = found[anchor] = await self._state(anchor, commitment, close, spenders[anchor])
+        """By anchor: the state of each that is shared or has a conflict. `spenders` are the anchors'. Raises Refused."""
+        childless = {
+            tx.anchor.outpoint: tx
+            for tx in commitments
+            if tx.anchor and (tx.is_truc or not spenders[tx.anchor.outpoint])
+        }
+        fundings = [parse(commitment.tx).inputs[0].outpoint for commitment in childless.values()]
+        closes = await self._client.mempool_spenders(fundings) if childless else []
+        states = {}
+        for (anchor, commitment), close in zip(childless.items(), closes, strict=True):
+            if (state := await self._state(anchor, commitment, close, spenders[anchor])) is None:
+                continue
+            states[anchor] = state
             if state.our_child is None:
                 self._sweeps.forget(anchor)
             if state.rival is not None:
                 self._sweeps.obstacles.setdefault(anchor, CARRIED)
-        return found
-
-    async def splices(
-        self, commitments: Sequence[UnconfirmedCommitment]
-    ) -> dict[Outpoint, SharedAnchorState]:
-        """By keyed anchor: the splice that keeps its commitment out of the mempool. Raises Refused."""
-        spliced = [each for each in commitments if not each.is_truc and each.record.channel.splicing.inactive]
-        fundings = [parse(each.tx).inputs[0].outpoint for each in spliced]
-        spenders = await self._client.mempool_spenders(fundings) if spliced else []
-        return {
-            each.anchor.outpoint: await self._conflict(name)
-            for each, name in zip(spliced, spenders, strict=True)
-            if each.anchor and name and any(name == txid for txid, _ in each.record.channel.funding_outpoints)
-        }
+        return states
 
     async def _state(
         self, anchor: Outpoint, commitment: UnconfirmedCommitment, close: bytes | None, child: bytes | None
-    ) -> SharedAnchorState:
-        if child is None and close != anchor[0]:
-            return await self._conflict(close) if close else SharedAnchorState(is_in_mempool=False)
+    ) -> SharedAnchorState | None:
+        if child is None and close is not None and close != anchor[0]:
+            return await self._conflict(close, commitment)
+        if not commitment.is_truc:
+            return None
+        if child is None and close is None:
+            return SharedAnchorState(is_in_mempool=False)
         child = child or next(iter(await self._children(anchor[0], commitment.tx)), None)
         if child is None or await self._is_ours(anchor, commitment, child):
             return SharedAnchorState(is_in_mempool=True, our_child=child)
@@ -94,16 +92,19 @@ class SharedAnchorLookup:
     async def _rival(self, name: bytes) -> ReplaceableTx:
         return replace(await self._mempool.pending(name, ()), is_rival=True)
 
-    async def _conflict(self, name: bytes) -> SharedAnchorState:
+    async def _conflict(self, name: bytes, commitment: UnconfirmedCommitment) -> SharedAnchorState | None:
         """Another commitment or a splice, at the feerate of its best child if that is higher than its own."""
-        found, tx = await self._rival(name), await self._client.raw_transaction(name)
+        channel = commitment.record.channel
+        is_known = any(name == txid for txid, _ in channel.funding_outpoints)
+        is_known |= commitment.is_replacement and channel.spent is not None and channel.spent.txid == name
+        if not (is_known or commitment.is_truc or self._client.is_trusted):  # a fallback may have made it up
+            return None
+        rival, tx = await self._rival(name), await self._client.raw_transaction(name)
         children = await self._children(name, tx) if tx else []
-        entries = [await self._mempool.entry(each) for each in children[:MAX_CHILDREN]]
-        rates = (each.package_per_kw for each in entries if each)
+        entries = [await self._mempool.entry(child) for child in children[:MAX_CHILDREN]]
+        rates = (entry.package_per_kw for entry in entries if entry)
         return SharedAnchorState(
             is_in_mempool=False,
-            rival=replace(found, feerate_per_kw=max(found.feerate_per_kw, *rates, 0)),
-            is_other_commitment=self._client.is_trusted
-            and tx is not None
-            and parse(tx).version == TRUC_VERSION,
+            rival=replace(rival, feerate_per_kw=max(rival.feerate_per_kw, *rates, 0)),
+            is_other_commitment=self._client.is_trusted and tx is not None and not is_known,
         )

@@ -15,6 +15,7 @@ from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.transaction import parse, txid
 from node.channel.onchain.claim_fees import (
     INCREMENT_PER_KW,
+    MAX_FEERATE_PER_KW,
     TARGETS,
     is_urgent,
     is_worth_bumping,
@@ -197,7 +198,9 @@ class SweepTxTracker:
         """The next sweep's feerate; None if the pending one will do, or RBF costs more than `most`."""
         claim, outpoint = due.claim, due.claim.outpoint
         if due.spender is None:  # an eviction must not reset the feerate
-            return SweepProposal(max(wanted, min(most, self._offered.get(outpoint, (0, 0))[0])))
+            return SweepProposal(
+                max(wanted, min(most, MAX_FEERATE_PER_KW, self._offered.get(outpoint, (0, 0))[0]))
+            )
         is_rival = not self.is_ours(outpoint, due.spender)
         if is_rival and self.is_left_to_peer(due):
             return self._if_untrusted(wanted)

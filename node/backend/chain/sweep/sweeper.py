@@ -22,6 +22,7 @@ from node.backend.chain.sweep.requests import (
     exposure_of,
     has_unconfirmed_commitment,
     needs_wallet,
+    replacement_commitment,
     unconfirmed_commitment,
 )
 from node.backend.chain.sweep.sweep_txs import SweepableOutput, SweepTxTracker
@@ -82,7 +83,8 @@ class _RoundInput(Struct, frozen=True):
     channels: dict[ChannelRecord, Channel]
     due: list[tuple[ChannelRecord, ClaimableOutput]] = []  # most urgent first
     later: list[ClaimableOutput] = []  # HTLC transactions that are still timelocked
-    stuck: list[UnconfirmedCommitment] = []
+    stuck: list[UnconfirmedCommitment] = []  # one for each channel
+    bumpable: list[UnconfirmedCommitment] = []  # of those and their replacements: all with an anchor
     unread: list[ChannelExposure] = []  # of channels whose claims a bug has hidden
 
     @property
@@ -262,7 +264,7 @@ class Sweeper:
         read = await self._read_channels(height)
         due, stuck = read.due, read.stuck
         outpoints = frozenset(claim.outpoint for _, claim in due)
-        anchors = frozenset(each.anchor.outpoint for each in stuck if each.anchor)
+        anchors = frozenset(each.anchor.outpoint for each in read.bumpable if each.anchor)
         self._bids.keep(outpoints | anchors)
         self._wallet.keep(outpoints | anchors)
         self._publisher.set_claimable(outpoints)
@@ -339,7 +341,7 @@ class Sweeper:
             errors = await asyncio.gather(*tries)
             if all(isinstance(error, ChainUnavailable) for error in errors) and len(part) == AT_ONCE:
                 raise ChainUnavailable(str(errors[0]))
-        if with_wallet or any(each.anchor for each in read.stuck):
+        if with_wallet or read.bumpable:
             try:
                 await self._bumps.run(self._demand(with_wallet, read, height, estimates))
             except ChainUnavailable:
@@ -350,9 +352,7 @@ class Sweeper:
         if self._may_wait():
             return
         # the swept funds may be the only way to pay an HTLC transaction's fee
-        is_needed = self._bumps.lacking_sat > 0 and (
-            read.timed or any(each.anchor and each.stakes for each in read.stuck)
-        )
+        is_needed = self._bumps.lacking_sat > 0 and (read.timed or any(each.stakes for each in read.bumpable))
         feerate = (
             min(estimates[TARGETS[0]], MAX_FEERATE_PER_KW)
             if is_needed
@@ -389,7 +389,7 @@ class Sweeper:
         return WalletFeeDemand(
             height=height,
             estimates=estimates,
-            stuck=[each for each in read.stuck if each.anchor],
+            stuck=read.bumpable,
             dues=dues,
             later=read.later,
             timed=read.timed,
@@ -411,7 +411,10 @@ class Sweeper:
             channel = read.channels[record] = record.channel
             try:
                 if has_unconfirmed_commitment(channel):
-                    read.stuck.append(unconfirmed_commitment(record, partial(self._is_forward, channel)))
+                    is_forward = partial(self._is_forward, channel)
+                    read.stuck.append(seen := unconfirmed_commitment(record, is_forward))
+                    commitments = seen, replacement_commitment(record, is_forward)
+                    read.bumpable.extend(tx for tx in commitments if tx and tx.anchor)
                 for claim in self._claims(record):
                     if claim.from_height <= height + 1:
                         read.due.append((record, claim))

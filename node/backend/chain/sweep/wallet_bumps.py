@@ -7,7 +7,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -21,7 +20,12 @@ from node.backend.chain.bitcoind.chain_client import (
 from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, SPLICE, TxPublisher
 from node.backend.chain.sweep.fee_bumper import VERSION, signed_by_us, unsigned
 from node.backend.chain.sweep.planner_input import PlannerInputBuilder, WalletFeeDemand
-from node.backend.chain.sweep.requests import UnconfirmedCommitment, commitment_of, has_unconfirmed_commitment
+from node.backend.chain.sweep.requests import (
+    UnconfirmedCommitment,
+    commitment_of,
+    has_unconfirmed_commitment,
+    may_replace_close,
+)
 from node.backend.chain.sweep.sweep_txs import SweepableOutput, SweepTx, SweepTxTracker
 from node.backend.chain.wallet.bump_inputs import BumpInput
 from node.backend.chain.wallet.choice import WalletSelector
@@ -46,58 +50,20 @@ from node.wallet.planner import caps
 from node.wallet.planner.model import (
     BumpObstacle,
     FeePlan,
-    FeeRequest,
     HtlcAtStake,
     PlannedBump,
     PlannerInput,
 )
 from node.wallet.planner.plan import CLOSE_WEIGHT, plan
+from node.wallet.planner.refusals import MempoolRefusals
 
-MAX_TRIES = 3  # of one transaction in a round; the last with confirmed UTXOs only
 MAX_SURVEYS = 12  # in a round, each after broadcasts that leave more to do
 
-R = TypeVar("R", bound=FeeRequest)
 Tried = Callable[
     [ClaimableOutput, Awaitable[None]], Awaitable[Exception | None]
 ]  # reports a failure, and returns it
 
 log = logs.get("push")
-
-
-class _FailedBumps:
-    """The bumps that failed in this round, so that the next plan gives their UTXOs to others."""
-
-    def __init__(self) -> None:
-        self._avoided: dict[Outpoint, frozenset[bytes]] = {}
-        self._tries: dict[Outpoint, int] = {}
-        self.blocked = set[Outpoint]()
-
-    def note(self, bump: PlannedBump, parents: Collection[bytes], situation: PlannerInput) -> None:
-        """Record a failed bump, and avoid its unconfirmed parents in the next plan.
-
-        An unconfirmed UTXO may be unspendable for many reasons: version 3, chain limits, BIP 125.
-        """
-        for each in (request.outpoint for request in bump.requests):
-            tries = self._tries[each] = self._tries.get(each, 0) + 1
-            if not parents or tries == MAX_TRIES:
-                self.blocked.add(each)
-            elif tries == MAX_TRIES - 1:
-                parents = {*parents, *(name for coin in situation.coins for name in coin.ancestor_txids)}
-            self._avoided[each] = self._avoided.get(each, frozenset()).union(parents)
-
-    def applied(self, situation: PlannerInput) -> PlannerInput:
-        commitments, htlcs = map(self._apply, situation.commitments), map(self._apply, situation.htlcs)
-        return replace(situation, commitments=list(commitments), htlcs=list(htlcs))
-
-    def _apply(self, request: R) -> R:
-        avoided = self._avoided.get(request.outpoint, frozenset())
-        if not avoided and request.outpoint not in self.blocked:
-            return request
-        return replace(
-            request,
-            avoided=request.avoided | avoided,
-            is_blocked=request.is_blocked or request.outpoint in self.blocked,
-        )
 
 
 class WalletFeeBumper:
@@ -186,12 +152,12 @@ class WalletFeeBumper:
         return False
 
     async def _plan_and_send(self, demand: WalletFeeDemand) -> None:
-        failures, self._short = _FailedBumps(), {}
+        refusals, self._short = MempoolRefusals(), {}
         async with self._fundings.exclusive() as reserved:
             try:
                 for _ in range(MAX_SURVEYS):
                     await self.abandon_dead()
-                    if not await self._serve(demand, reserved, failures):
+                    if not await self._serve(demand, reserved, refusals):
                         return
                     dues = await self._sweeps.refresh([(due.record, due.claim) for due in demand.dues])
                     demand = replace(demand, dues=dues)
@@ -221,7 +187,7 @@ class WalletFeeBumper:
         )
 
     async def _serve(
-        self, demand: WalletFeeDemand, reserved: frozenset[Outpoint], failures: _FailedBumps
+        self, demand: WalletFeeDemand, reserved: frozenset[Outpoint], refusals: MempoolRefusals
     ) -> bool:
         """Plan until something is broadcast or nothing is left to try. Returns whether to plan again."""
         survey = PlannerInputBuilder(self._client, self._publisher, self._sweeps, self.coins, demand)
@@ -231,16 +197,16 @@ class WalletFeeBumper:
         situation, has_looked = await survey.situation(), False
         while True:
             await asyncio.sleep(0)
-            planned = plan(failures.applied(situation))
+            planned = plan(refusals.applied(situation))
             if not has_looked and BumpObstacle.NO_FUNDS in planned.obstacles.values():
                 has_looked = True
                 unpaid = {each for each, why in planned.obstacles.items() if why is BumpObstacle.NO_FUNDS}
                 if await survey.look_for_withdrawals(unpaid):
                     situation = await survey.situation()
                     continue
-            self._report(planned, demand, failures)
+            self._report(planned, demand, refusals)
             excluded = self.coins.excluded
-            sent = await self._broadcast_all(planned, demand, situation, failures)
+            sent = await self._broadcast_all(planned, demand, situation, refusals)
             if self.coins.excluded > excluded:
                 return True
             if sent is None:
@@ -248,9 +214,9 @@ class WalletFeeBumper:
             if sent or not planned.bumps:
                 return bool(sent) and (planned.is_partial or sent < len(planned.bumps))
 
-    def _report(self, planned: FeePlan, demand: WalletFeeDemand, failures: _FailedBumps) -> None:
+    def _report(self, planned: FeePlan, demand: WalletFeeDemand, refusals: MempoolRefusals) -> None:
         """Record obstacles. A bump that the mempool rejected as too low still counts as lacking its fee."""
-        self.lacking_sat = max(planned.lacking_sat, self.lacking_sat if failures.blocked else 0)
+        self.lacking_sat = max(planned.lacking_sat, self.lacking_sat if refusals.blocked else 0)
         self.is_incomplete |= self.lacking_sat > 0 or self.coins.failure is not None
         stakes = {due.claim.outpoint: (due.claim.sat, due.claim.deadline_height) for due in demand.dues}
         stakes |= {
@@ -273,7 +239,7 @@ class WalletFeeBumper:
                 self._sweeps.note_obstacle(claim, obstacle, demand.estimates[min(demand.estimates)])
 
     async def _broadcast_all(
-        self, planned: FeePlan, demand: WalletFeeDemand, situation: PlannerInput, failures: _FailedBumps
+        self, planned: FeePlan, demand: WalletFeeDemand, situation: PlannerInput, refusals: MempoolRefusals
     ) -> int | None:
         """Broadcast the planned bumps, and return how many were sent.
 
@@ -317,30 +283,25 @@ class WalletFeeBumper:
             elif (
                 self.coins.excluded == excluded
             ):  # else its UTXOs were at fault, and are out of the next plan
-                await self._note_failure(real, error, situation, failures)
+                await self._note_failure(real, error, situation, refusals)
         known.set(relayed)
         return count
 
     async def _note_failure(
-        self, bump: PlannedBump, error: Exception | None, situation: PlannerInput, failures: _FailedBumps
+        self, bump: PlannedBump, error: Exception | None, situation: PlannerInput, refusals: MempoolRefusals
     ) -> None:
         """Record a rejection, so one spent input blocks neither the batch's other HTLCs nor other UTXOs."""
         if not isinstance(error, BitcoindRpcError):
-            failures.note(bump, (), situation)
+            refusals.block(request.outpoint for request in bump.requests)
             return
         old = {coin.utxo.outpoint for each in bump.replaces for coin in each.inputs}
         new = [each for each in bump.selection.inputs if each.outpoint not in old and not bump.is_self_funded]
         htlcs = [each.outpoint for each in bump.htlcs if each.pending is None and len(bump.htlcs) > 1]
         gone = await self.coins.missing([*(each.outpoint for each in new), *htlcs])
         self.coins.exclude(gone.difference(htlcs))
-        failures.blocked |= gone.intersection(htlcs)
+        refusals.block(gone.intersection(htlcs))
         if not gone:
-            avoided = {each.outpoint[0] for each in new if each.ancestor_weight}
-            if (
-                bump.is_truc and bump.commitment and not bump.commitment.pending
-            ):  # package RBF has its own limits
-                avoided |= {each.txid for each in bump.replaces}
-            failures.note(bump, avoided, situation)
+            refusals.note(bump, situation)
 
     def _sending(
         self,
@@ -476,7 +437,10 @@ class WalletFeeBumper:
     async def _may_broadcast(self, stuck: UnconfirmedCommitment) -> bool:
         """Wait until the force close is durable, or the commitment could be revoked after its broadcast."""
         await self._journal.stored()
-        return has_unconfirmed_commitment(stuck.record.channel)
+        channel = stuck.record.channel
+        return has_unconfirmed_commitment(channel) and (
+            not stuck.is_replacement or may_replace_close(channel)
+        )
 
     async def _is_unconfirmed(self, channel: Channel, height: int) -> bool:
         """Whether the commitment is still unconfirmed for bitcoind.
