@@ -7,17 +7,17 @@ keeps a late first sweep from jumping to the end of the curve.
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 
-from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.onchain.claims import ClaimableOutput
 from node.channel.parameters import MIN_FEERATE_PER_KW
 
 URGENT_BLOCKS = 36  # from here on the rate rises with every block
+PREMIUM_GROWTH = 1.3  # of the premium over the estimate, with each block
 NO_DEADLINE_FEERATE_PER_KW = 2_500  # 10 sat/vB: the cap for outputs that only we can spend
 MAX_FEERATE_PER_KW = 250_000  # 1,000 sat/vB: a higher estimate is taken to be wrong
 BUDGET_PERCENT = 50  # of the value, while there is time
 LAST_BUDGET_PERCENT = 95  # at the deadline, where the alternative is losing it all
 NO_DEADLINE_TARGET_BLOCKS = 144
-TARGETS = (2, 6, 24, NO_DEADLINE_TARGET_BLOCKS)  # confirmation targets of the estimates
+TARGETS = (2, 6, 12, 24, NO_DEADLINE_TARGET_BLOCKS)  # confirmation targets of the estimates
 PATIENT_TARGET_BLOCKS = 24  # for the timeout of an HTLC with no upstream HTLC
 BUMP = 1.25  # a replacement pays at least this multiple of our last feerate
 INCREMENT_PER_KW = 260  # ... and at least the incremental relay fee, with room for rounding to virtual bytes
@@ -47,15 +47,15 @@ def feerate_per_kw(
     return curve_per_kw(start, end, left)
 
 
-def curve_per_kw(start: int, end: int, left_blocks: int) -> int:
-    """Interpolate geometrically: each block raises the feerate by the same factor."""
-    if left_blocks >= URGENT_BLOCKS or not 0 < start < end:
-        return start
-    return int(start * (end / start) ** ((URGENT_BLOCKS - max(0, left_blocks)) / URGENT_BLOCKS))
+def curve_per_kw(start_per_kw: int, end_per_kw: int, left_blocks: int) -> int:
+    """The estimate, plus a share of the way to the cap that grows with each block, to all at the deadline."""
+    if left_blocks >= URGENT_BLOCKS or start_per_kw >= end_per_kw:
+        return start_per_kw
+    return start_per_kw + int((end_per_kw - start_per_kw) / PREMIUM_GROWTH ** max(0, left_blocks))
 
 
 def claim_estimate_per_kw(claim: ClaimableOutput, height: int, estimates: Mapping[int, int]) -> int:
-    """The estimate for half of the time to the deadline, or a slow one if there is no deadline."""
+    """The estimate for the time to the deadline, or a slow one if there is no deadline."""
     if claim.deadline_height is None and claim.htlc_id is None:
         return no_deadline_feerate_per_kw(estimates)
     return htlc_estimate_per_kw(claim.deadline_height, height, estimates)
@@ -63,7 +63,7 @@ def claim_estimate_per_kw(claim: ClaimableOutput, height: int, estimates: Mappin
 
 def htlc_estimate_per_kw(deadline: int | None, height: int, estimates: Mapping[int, int]) -> int:
     """The estimate for an output that the peer can spend too."""
-    target = PATIENT_TARGET_BLOCKS if deadline is None else _target((deadline - height) // 2)
+    target = PATIENT_TARGET_BLOCKS if deadline is None else _target(deadline - height)
     return min(estimates[target], MAX_FEERATE_PER_KW)
 
 
@@ -106,8 +106,8 @@ def hard_limit_per_kw(sat: int, weight: int) -> int:
 
 
 def cpfp_estimate_per_kw(deadline: int | None, height: int, estimates: Mapping[int, int]) -> int:
-    """The estimate for a commitment: half of the time is for it, the other half for what spends it."""
-    target = NO_DEADLINE_TARGET_BLOCKS if deadline is None else _target(max(0, (deadline - height) // 2))
+    """The estimate for a commitment: the last blocks are left for what spends it."""
+    target = NO_DEADLINE_TARGET_BLOCKS if deadline is None else _target(deadline - height - LAST_BLOCKS)
     return min(estimates[target], MAX_FEERATE_PER_KW)
 
 
@@ -121,11 +121,8 @@ def cpfp_feerate_per_kw(
     start = cpfp_estimate_per_kw(deadline, height, estimates)
     if deadline is None:
         return start
-    left = max(0, (deadline - height) // 2)
     end = min(at_stake_sat * BUDGET_PERCENT * 10 // weight, MAX_FEERATE_PER_KW)
-    if left >= CONFIRMATION_BLOCKS or end <= start:
-        return start
-    return int(start * (end / start) ** ((CONFIRMATION_BLOCKS - left) / CONFIRMATION_BLOCKS))
+    return curve_per_kw(start, end, deadline - height - LAST_BLOCKS)
 
 
 def _target(blocks: int) -> int:
