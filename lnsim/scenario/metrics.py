@@ -82,7 +82,7 @@ COUNTS = {
     "withdrawals": ("sent", "refused", "bumped"),
     "deposits": ("confirmed", "replaced"),
     "fundings": ("sent", "refused", "double_spent"),
-    "claims": ("at_stake_sat", "fees_sat", "lost_sat", "oracle_fees_sat", "oracle_lost_sat"),
+    "claims": ("at_stake_sat", "fees_sat", "lost_sat", "oracle_fees_sat", "oracle_lost_sat", "lnd_model_fees_sat", "lnd_model_lost_sat", "eclair_model_fees_sat", "eclair_model_lost_sat"),
     "bitcoind": ("failed_calls", "failovers"),
     "ping": ("answered", "late", "wrong"),
     "swarm": ("lost", "refused", "errors", "warnings", "churn_skipped"),

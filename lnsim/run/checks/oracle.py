@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from msgspec import Struct
 
 from lnsim.chain.model import Outpoint
+from lnsim.run.checks import sweeper_models
+from lnsim.run.checks.sweeper_models import ModelClose, ModelHtlc, ModelMarket
 from node.bitcoin.block import ChainTransaction
 
 ANCHOR_SAT = 330
@@ -50,6 +52,7 @@ class ChainHistory(Struct, frozen=True, kw_only=True):
     closed_heights: Mapping[Outpoint, int]  # when a commitment was first broadcast, by its funding
     htlcs: Sequence[HtlcAtRisk]
     owns: Callable[[bytes], bool]  # whether a script is of one of the hub's wallets
+    target_estimates_per_kw: Mapping[int, Mapping[int, int]] = {}  # before each block, by confirmation target
 
 
 class OracleVerdict(Struct, frozen=True):
@@ -60,6 +63,10 @@ class OracleVerdict(Struct, frozen=True):
     lost_sat: int = 0
     oracle_fees_sat: int = 0  # with every block's feerate known in advance
     oracle_lost_sat: int = 0
+    lnd_model_fees_sat: int = 0
+    lnd_model_lost_sat: int = 0
+    eclair_model_fees_sat: int = 0
+    eclair_model_lost_sat: int = 0
 
 
 class _ObservedClose(Struct, frozen=True):
@@ -116,8 +123,38 @@ def judge(history: ChainHistory) -> OracleVerdict:
             f"{sure_sat:,} sat at the peak of {peak_per_kw:,} sat/kw"
         )
     return OracleVerdict(
-        late, tuple(complaints), at_stake_sat, fees_sat, lost_sat, round(least_sat), at_stake_sat - best_sat
+        late,
+        tuple(complaints),
+        at_stake_sat,
+        fees_sat,
+        lost_sat,
+        round(least_sat),
+        at_stake_sat - best_sat,
+        **_modelled(closes, history),
     )
+
+
+def _modelled(closes: Sequence[_ObservedClose], history: ChainHistory) -> dict[str, int]:
+    """The verdict's figures for the models of other implementations."""
+    if not history.target_estimates_per_kw:
+        return {}
+    market = ModelMarket(history.taken_per_kw, history.target_estimates_per_kw)
+    modelled = [
+        ModelClose(
+            height=history.closed_heights.get(close.htlcs[0].funding, close.htlcs[0].from_height),
+            weight=close.commitment.weight,
+            fee_sat=close.htlcs[0].funding_sat - sum(output.sat for output in close.commitment.outputs),
+            htlcs=tuple(ModelHtlc(htlc.sat, htlc.from_height, htlc.deadline_height) for htlc in close.htlcs),
+        )
+        for close in closes
+    ]
+    lnd, eclair = sweeper_models.lnd(modelled, market), sweeper_models.eclair(modelled, market)
+    return {
+        "lnd_model_fees_sat": lnd.fees_sat,
+        "lnd_model_lost_sat": lnd.lost_sat,
+        "eclair_model_fees_sat": eclair.fees_sat,
+        "eclair_model_lost_sat": eclair.lost_sat,
+    }
 
 
 # Observed closes and fees

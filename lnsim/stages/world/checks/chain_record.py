@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Mapping
 
+from lnsim.chain.fee_market import TARGETS
 from lnsim.chain.model import BlockAdded, Event, Outpoint, TransactionAdded
 from lnsim.run.checks.oracle import ChainHistory, HtlcAtRisk
 from lnsim.scenario.workloads import HUB
@@ -24,6 +25,7 @@ class ChainRecorder:
         self._of_htlcs = of_htlcs
         self._taken_per_kw: dict[int, int] = {}
         self._estimates_per_kw: dict[int, int] = {}
+        self._target_estimates_per_kw: dict[int, dict[int, int]] = {}
         self._sent: dict[bytes, tuple[int, ChainTransaction]] = {}
         self._seen: dict[bytes, ChainTransaction] = {}  # by anybody
         self._first_spent: dict[Outpoint, int] = {}  # heights of the first attempts
@@ -60,6 +62,7 @@ class ChainRecorder:
             closed_heights=self._first_spent,
             htlcs=list(self._htlcs.values()),
             owns=owns,
+            target_estimates_per_kw=self._target_estimates_per_kw,
         )
 
     def _see(self, tx: ChainTransaction) -> None:
@@ -74,6 +77,7 @@ class ChainRecorder:
             height = event.block.height
             self._taken_per_kw[height] = self._chain.block_min_sat_per_kvb // 4
             self._estimates_per_kw[height] = self._chain.fee_estimate(1) // 4
+            self._target_estimates_per_kw[height] = {t: self._chain.fee_estimate(t) // 4 for t in TARGETS}
             self._spenders |= {i.outpoint: tx.txid for tx in event.transactions for i in tx.inputs}
             if self._of_htlcs and (hub := self._backends().get(HUB)) is not None:
                 self._htlcs = dict(htlcs_with_deadlines(hub, height)) | self._htlcs
