@@ -39,7 +39,7 @@ async def get_info(node: HandlerContext, _: ln.GetInfoRequest) -> ln.GetInfoResp
         synced_to_chain=is_synced,
         wallet_synced=is_synced,
         graph_cache_status=ln.GRAPH_CACHE_STATUS_LOADED,
-        synced_to_graph=True,
+        synced_to_graph=info["graph"].get("synced", True),  # an older backend does not tell
         testnet=info["network"] in ("testnet", "testnet4"),
         chains=(ln.Chain(chain="bitcoin", network=info["network"]),),
         uris=tuple(f"{info['node_id']}@{address}" for address in info["addresses"]),

@@ -59,7 +59,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(chain.load, resume=chain.resume, timers={LOOK: look, WALLET: check_wallet}),
         LifecycleHooks(timers={LOOK: chain.sweeper.retry}),
         # after the chain, which watches its public channels
-        LifecycleHooks(node.graph_service.load),
+        LifecycleHooks(node.graph_service.load, timers={SLOW: node.graph_service.retry_unverified}),
         LifecycleHooks(node.dialler.load, timers={TICK: node.dialler.sweep}),
         LifecycleHooks(
             announcer.load,

@@ -254,6 +254,13 @@ def _graph(node: Backend) -> Iterator[Metric]:
     yield gauge("lnnode_graph_nodes", "public nodes", len(graph.nodes))
     yield gauge("lnnode_graph_sequence", "sequence number of the last graph update", graph.sequence)
     yield gauge("lnnode_graph_lookups", "announcements awaiting a funding output lookup", keeper.lookups)
+    record = keeper.sync_record
+    yield gauge(
+        "lnnode_graph_synced", "1 if the graph is compared with a peer's and verified", record.is_synced
+    )
+    yield gauge(
+        "lnnode_graph_unverified_channels", "channels that bitcoind could not look up", record.unverified
+    )
     rows = [((verdict.name.lower(),), float(count)) for verdict, count in keeper.verdicts.items()]
     yield counters("lnnode_gossip", "frontends' announcements by verdict", ("verdict",), rows)
 

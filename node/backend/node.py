@@ -326,6 +326,7 @@ class Node:
         self.switchboard.set_handlers(
             PeerMessageHandlers(self.openings, self.gossip, self.recovery.peer_storage, self.messenger)
         )
+        self.switchboard.sync_request = self.gossip.sync_request
         self.htlcs.set_handlers(payee=self.receiving, payer=self.sending, provider=self.lsp)
         self.receiving.set_handlers(bolt12=self.offers)
 

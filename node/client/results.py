@@ -36,6 +36,9 @@ class GraphSize(Struct, frozen=True):
     channels: int
     nodes: int
     sequence: int
+    synced: bool | None = None  # None: an older node does not tell
+    synced_until_s: int | None = None
+    unverified_channels: int = 0
 
 
 class ForwardTotals(Struct, frozen=True):

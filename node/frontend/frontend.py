@@ -32,12 +32,14 @@ from node.link.messages import (
     ONIONS,
     PRESENTING,
     REDIALS,
+    SYNC_ROUNDS,
     DialPeer,
     DialPolicy,
     FrontendStatus,
     LimitShares,
     SessionSettings,
     SessionTraffic,
+    StartGossipSync,
     Welcome,
 )
 from node.peer.session import SessionParams
@@ -113,6 +115,7 @@ class Frontend:
             ONIONS,
             REDIALS,
             INTERACTIVE_TX,
+            SYNC_ROUNDS,
         )
         self.gossip = FrontendGossip(runtime, self.uplink, self.connections, self.answers)
         self.rules = SessionParams(features=Features(), chain_hash=bytes(32))
@@ -290,8 +293,8 @@ class Frontend:
                 offer, GossipVerdict(number) if number in _VERDICTS else GossipVerdict.UNSUITABLE
             )
 
-    def start_sync(self, connection: PeerConnection) -> None:
-        self.gossip.start_sync(connection)
+    def start_sync(self, connection: PeerConnection, request: StartGossipSync) -> None:
+        self.gossip.start_sync(connection, request=request)
 
     def status(self) -> FrontendStatus:
         now_s = self.runtime.monotonic()
@@ -313,6 +316,7 @@ class Frontend:
             ready=self.listening.is_set(),
             traffic=self._traffic(),
             onion_messages_per_s=self.onions.demand_per_s(now_s),
+            synced_round=self.gossip.synced_round,
         )
 
     def _traffic(self) -> tuple[SessionTraffic, ...]:

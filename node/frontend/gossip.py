@@ -9,7 +9,13 @@ from node.frontend.gossip_inbox import GossipInbox
 from node.frontend.query_replies import QueryReplyQueue
 from node.gossip import raw as gossip
 from node.gossip import revival, sync
-from node.gossip.dedupe import MAX_PROCESSING, GossipDeduplicator, GossipStash, SubmitResult
+from node.gossip.dedupe import (
+    MAX_PROCESSING,
+    VERDICT_TIMEOUT_S,
+    GossipDeduplicator,
+    GossipStash,
+    SubmitResult,
+)
 from node.gossip.graph import (
     ChannelAdded,
     ChannelRemoved,
@@ -23,8 +29,9 @@ from node.gossip.missed_gossip import MissedGossip
 from node.gossip.queries import ChannelRangeCache, answer_ids, matching
 from node.gossip.rate_limit import GossipRateLimiter, is_renewal
 from node.gossip.rebroadcast import RebroadcastLog
+from node.gossip.synced_sessions import SyncedSessions
 from node.gossip.validation import GossipVerdict, check
-from node.link.messages import Welcome
+from node.link.messages import StartGossipSync, Welcome
 from node.peer.notice import warning
 from node.runtime import logs
 from node.runtime.histogram import FixedHistogram
@@ -81,6 +88,9 @@ class FrontendGossip:
         self._offers: dict[int, tuple[bytes, float]] = {}  # awaiting a verdict, and since when
         self.verdict_s = FixedHistogram()
         self._syncs: dict[int, sync.GossipSync] = {}
+        self._synced = SyncedSessions()
+        self._answering: set[int] = set()  # peers that sent requested gossip since the last sweep
+        self._lookups_until_s = 0.0  # while channels get verdicts, those that wait for theirs are not lost
         self._mute: set[int] = set()  # peers that left a query open: they get no other
         self.unanswered: set[int] = set()  # of those, the ones that sent no reply at all
         self._repeats = revival.RevivedChannels()
@@ -96,6 +106,8 @@ class FrontendGossip:
         if self.graph.chain_hash != welcome.chain_hash:
             self.graph = NetworkGraph(welcome.chain_hash)
         same = self._epoch == welcome.epoch and self.graph.channels
+        if self._epoch != welcome.epoch:
+            self._synced.forget_rounds()
         self._epoch = welcome.epoch
         self._want(self.graph.sequence if same else -1)
         self._offer_again()
@@ -202,7 +214,10 @@ class FrontendGossip:
             self._miss(raw, origins)
         elif verdict in _REFUTED:
             self._blame(origins)
-        if accepted or int.from_bytes(raw[:2], "big") != gossip.CHANNEL_ANNOUNCEMENT:
+        if int.from_bytes(raw[:2], "big") != gossip.CHANNEL_ANNOUNCEMENT:
+            return
+        self._lookups_until_s = now_s + VERDICT_TIMEOUT_S / 2
+        if accepted:
             return
         if verdict is GossipVerdict.UNCONFIRMED:  # the backend keeps it until its block is deep enough
             self._pending.postpone(raw, self._runtime.now())
@@ -243,6 +258,21 @@ class FrontendGossip:
             "syncs": len(self._syncs),
         }
 
+    @property
+    def synced_round(self) -> int:
+        """The backend's round in which a peer's graph was compared, if nothing of that peer was lost since."""
+        return self._synced.latest_round(self._has_lost) if self.current else 0
+
+    def _has_lost(self, number: int) -> bool:
+        state = self._syncs.get(number)
+        is_repairing = state is not None and not state.wants_news and state.synced_until_s is not None
+        return is_repairing or self._repairs.is_pending(number)
+
+    def _is_verifying(self, number: int) -> bool:
+        """Whether gossip of this peer waits for us."""
+        connection = self._connections.get(number)
+        return connection is not None and (connection.unanswered > 0 or self._inbox.has_messages(connection))
+
     # the peers' side
 
     def join(self, connection: PeerConnection) -> None:
@@ -255,6 +285,7 @@ class FrontendGossip:
         self._repairs.leave(connection.number)
         self._inbox.leave(connection)
         self._syncs.pop(connection.number, None)
+        self._synced.leave(connection.number)
         self._mute.discard(connection.number)
         self.unanswered.discard(connection.number)
 
@@ -262,7 +293,11 @@ class FrontendGossip:
         """Handle a BOLT 7 message. Raises MalformedMessage or PeerFault, which the connection handles."""
         kind = int.from_bytes(raw[:2], "big")
         if kind <= gossip.CHANNEL_UPDATE or kind in REPLIES:
-            self._inbox.put(connection, raw)
+            state = self._syncs.get(connection.number)
+            is_requested = state is not None and state.phase is sync.SyncPhase.IDS
+            if is_requested and kind == gossip.CHANNEL_ANNOUNCEMENT:
+                self._answering.add(connection.number)
+            self._inbox.put(connection, raw, is_requested=is_requested)
         else:
             self._query(connection, raw)
 
@@ -276,12 +311,12 @@ class FrontendGossip:
         self._sync(connection, sync.ReplyReceived(message))
 
     def _overflow(self, connection: PeerConnection, raw: bytes) -> None:
-        """Handle a message that the inbox dropped. An announcement is queried again; a lost reply times the
-        sync out.
-        """
+        """Handle a message that the inbox dropped. An announcement is queried again, and a reply is taken at once."""
         if int.from_bytes(raw[:2], "big") <= gossip.CHANNEL_UPDATE:
             gossip.check_size(raw)
             self._miss(raw, (connection.number,))
+        else:
+            self._take(connection, raw)
 
     def _query(self, connection: PeerConnection, raw: bytes) -> None:
         message = decode(raw)
@@ -371,11 +406,15 @@ class FrontendGossip:
     # syncs
 
     def start_sync(
-        self, connection: PeerConnection, missed_from: int | None = None, channels: Sequence[int] = ()
+        self,
+        connection: PeerConnection,
+        missed_from: int | None = None,
+        channels: Sequence[int] = (),
+        request: StartGossipSync | None = None,
     ) -> None:
         """Start a gossip sync with this peer: of the whole graph, or of what was missed from a block on.
 
-        With `channels`, ask for these alone.
+        With `channels`, ask for these alone. `request`: the backend's, for the whole graph.
         """
         features = connection.session.features if connection.session else None
         if features is None or not features.supports(Feature.GOSSIP_QUERIES):  # bolt7.queries.offered
@@ -383,11 +422,16 @@ class FrontendGossip:
         if connection.number in self._syncs or connection.number in self._mute:  # bolt7.queries.one
             return
         extended = features.supports(Feature.GOSSIP_QUERIES_EX)
+        synced_until_s = None if missed_from is None else 0
+        if request is not None:
+            synced_until_s = request.synced_until_s
+            self._synced.begin(connection.number, request.sync_round)
         self._syncs[connection.number] = sync.GossipSync(
             chain_hash=self.graph.chain_hash,
             extended=extended,
             first_block=missed_from or 0,
             wants_news=missed_from is None and not channels,
+            synced_until_s=synced_until_s,
         )
         self._sync(connection, sync.StartQueries(tuple(channels)))
 
@@ -403,8 +447,12 @@ class FrontendGossip:
                     connection.send([encode(message)])
                 case sync.SyncFinished():
                     self._syncs.pop(connection.number, None)
+                    # A wallet that keeps no graph says nothing of what we lack.
+                    knows_graph = state.named >= (len(self.graph.channels) - len(self.graph.spent)) // 2
+                    self._synced.finish(connection.number, is_complete=knows_graph or not state.wants_news)
                 case sync.SyncAbandoned():
                     self._syncs.pop(connection.number, None)
+                    self._synced.finish(connection.number, is_complete=False)
                     self._mute.add(connection.number)
                     if state.wants_news and not state.replies:
                         self.unanswered.add(connection.number)
@@ -422,11 +470,7 @@ class FrontendGossip:
             flushed += self._flush(number, now_s)
             if flushed == MAX_FLUSHES_PER_SWEEP:
                 break
-        for raw, origins in self._aggregation.expire(now_s):
-            self._answer(origins)
-            self._miss(raw, origins)
-        for held in self._pending.expire(clock_s):
-            self._miss(held.raw, (held.origin,))
+        self._expire(now_s, clock_s)
         for held in self._renewals.due(now_s):
             if check(self.graph, held.raw, int(clock_s)) is GossipVerdict.ACCEPTED:
                 self._submit(held.origin, held.raw)
@@ -435,7 +479,19 @@ class FrontendGossip:
         self._repair(now_s)
         for number in list(self._syncs):
             if connection := self._connections.get(number):
-                self._sync(connection, sync.SyncTick())
+                is_progressing = number in self._answering or self._inbox.has_messages(connection)
+                self._sync(connection, sync.SyncTick(is_progressing))
+        self._answering.clear()
+        self._synced.note_verified(self._is_verifying)
+
+    def _expire(self, now_s: float, clock_s: float) -> None:
+        """Give up on overdue verdicts, and query their messages again."""
+        is_patient = now_s < self._lookups_until_s
+        for raw, origins in self._aggregation.expire(now_s, is_patient=is_patient):
+            self._answer(origins)
+            self._miss(raw, origins)
+        for held in () if is_patient else self._pending.expire(clock_s):
+            self._miss(held.raw, (held.origin,))
 
     def _repair(self, now_s: float) -> None:
         """Query again for missed gossip."""

@@ -3,7 +3,7 @@
 Verifying signatures takes longer than a payment should wait. So gossip is queued as it arrives, and a little
 is verified in each iteration of the event loop. A peer with channels is always read: gossip that does not fit
 is dropped, and queried again later. A peer without channels has nothing more urgent to send, so its socket is
-paused instead.
+paused instead, unless it answers our query: its pings would wait behind the answer.
 """
 
 import asyncio
@@ -19,6 +19,7 @@ MAX_UNANSWERED = 500  # announcements of one peer that await a verdict; further 
 MESSAGES_PER_TURN = 16  # some 5 ms of signatures
 MAX_PEER_BYTES = 4 << 20  # a peer's reply to one of our id queries is a third of this
 STRANGERS_BYTES = 64 << 10
+REQUESTED_BYTES = MAX_PEER_BYTES * 3 // 4
 MAX_BYTES = 64 << 20  # of all peers
 
 
@@ -45,7 +46,11 @@ class GossipInbox:
     def __len__(self) -> int:
         return sum(len(pile.messages) for piles in (self._turns, self._resting) for pile in piles.values())
 
-    def put(self, connection: PeerConnection, raw: bytes) -> None:
+    def has_messages(self, connection: PeerConnection) -> bool:
+        pile = self._turns.get(connection) or self._resting.get(connection)
+        return pile is not None and bool(pile.messages)
+
+    def put(self, connection: PeerConnection, raw: bytes, *, is_requested: bool = False) -> None:
         pile = self._turns.get(connection) or self._resting.get(connection)
         if pile is None:
             pile = self._turns[connection] = _PeerQueue()
@@ -56,7 +61,7 @@ class GossipInbox:
         pile.messages.append(raw)
         pile.size += len(raw)
         self._size += len(raw)
-        if connection.is_stranger and pile.size > STRANGERS_BYTES:
+        if connection.is_stranger and pile.size > (REQUESTED_BYTES if is_requested else STRANGERS_BYTES):
             connection.hold(PauseReason.GOSSIP)
 
     def answered(self, connection: PeerConnection) -> None:

@@ -100,11 +100,13 @@ class GossipDeduplicator:
             for entry in self._processing.values():
                 entry.waiting.discard(origin)
 
-    def expire(self, now_s: float) -> tuple[tuple[bytes, frozenset[int]], ...]:
-        """Give up on overdue verdicts: each message with the origins to answer."""
+    def expire(self, now_s: float, *, is_patient: bool = False) -> tuple[tuple[bytes, frozenset[int]], ...]:
+        """Give up on overdue verdicts, unless `is_patient`: each message with the origins to answer."""
         released = []
         # both tables are in order of their deadlines, since each has one delay
-        while self._processing and (entry := _oldest(self._processing)).deadline_s <= now_s:
+        while (
+            not is_patient and self._processing and (entry := _oldest(self._processing)).deadline_s <= now_s
+        ):
             del self._processing[next(iter(self._processing))]
             released.append((entry.raw, self._release(entry)))
         while self._accepted and _oldest(self._accepted).deadline_s <= now_s:

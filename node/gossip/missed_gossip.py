@@ -47,6 +47,10 @@ class MissedGossip:
         else:
             debt.first_block = block if debt.first_block is None else min(debt.first_block, block)
 
+    def is_pending(self, peer: int) -> bool:
+        """Whether gossip of this peer was missed, and is yet to be requested again."""
+        return peer in self._debts and self._debts[peer].first_block is not None
+
     def leave(self, peer: int) -> None:
         self._debts.pop(peer, None)
         self._unknown.pop(peer, None)

@@ -46,9 +46,12 @@ class GossipSync(Struct, frozen=True, kw_only=True):
     """The state of one sync. Wanted ids and flags are kept in their wire encoding."""
 
     chain_hash: bytes
-    extended: bool  # the peer has gossip_queries_ex: timestamps and query flags
+    extended: bool  # the peer has gossip_queries_ex: checksums and query flags
     first_block: int = 0
     wants_news: bool = True  # False: the filter is already set, and only this range is compared
+    synced_until_s: int | None = (
+        None  # later gossip may have been missed; 0: any. None: the backend did not say
+    )
     phase: SyncPhase = SyncPhase.NEW
     started_s: float = 0.0
     deadline_s: float = 0.0
@@ -72,6 +75,8 @@ class ReplyReceived(Struct, frozen=True):
 
 class SyncTick(Struct, frozen=True):
     """Event: time has passed."""
+
+    is_progressing: bool = False  # the peer's answers are arriving, or wait for our own lookups
 
 
 class SendQuery(Struct, frozen=True):
@@ -113,7 +118,9 @@ def step(
                 return _receive(sync, message, graph, now_s)
             except (MalformedMessage, PeerFault) as fault:
                 return _abandon(sync, str(fault))
-        case SyncTick():
+        case SyncTick(is_progressing):
+            if is_progressing:
+                return replace(sync, deadline_s=now_s + REPLY_TIMEOUT_S), ()
             if sync.phase in (SyncPhase.RANGE, SyncPhase.IDS) and now_s >= sync.deadline_s:
                 return _abandon(sync, "no reply in time")
             return sync, ()
@@ -142,7 +149,8 @@ def _receive(
 
 
 def _start(sync: GossipSync, now_s: float) -> tuple[GossipSync, tuple[Effect, ...]]:
-    option = queries.WANT_TIMESTAMPS | queries.WANT_CHECKSUMS if sync.extended else None
+    # LND lists timestamps without offering gossip_queries_ex, and others ignore the odd TLV.
+    option = queries.WANT_TIMESTAMPS | (queries.WANT_CHECKSUMS if sync.extended else 0)
     # bolt7.queries.range
     query = QueryChannelRange(sync.chain_hash, sync.first_block, ALL_BLOCKS - sync.first_block, option)
     started = replace(
@@ -159,7 +167,7 @@ def _receive_range(
 ) -> tuple[GossipSync, tuple[Effect, ...]]:
     ids = queries.decode_ids(reply.encoded_short_ids)
     _check_reply(sync, ids)
-    wanted_ids, wanted_flags = _wanted(reply, ids, graph, now_s)
+    wanted_ids, wanted_flags = _wanted(reply, ids, graph, now_s, has_gap=_has_gap(sync))
     sync = replace(
         sync,
         deadline_s=now_s + REPLY_TIMEOUT_S,
@@ -181,8 +189,12 @@ def _check_reply(sync: GossipSync, ids: tuple[int, ...]) -> None:
         raise PeerFault(f"reply_channel_range names more than {MAX_IDS} channels")
 
 
+def _has_gap(sync: GossipSync) -> bool:
+    return sync.synced_until_s is not None and sync.synced_until_s < sync.started_s - OVERLAP_S
+
+
 def _wanted(
-    reply: ReplyChannelRange, ids: tuple[int, ...], graph: NetworkGraph, now_s: float
+    reply: ReplyChannelRange, ids: tuple[int, ...], graph: NetworkGraph, now_s: float, *, has_gap: bool
 ) -> tuple[bytes, bytes]:
     """The short_channel_ids to query, and the query flags of each."""
     times = queries.decode_timestamps(reply.timestamps) if reply.timestamps is not None else None
@@ -198,9 +210,9 @@ def _wanted(
         if channel is None:
             flags = 0 if theirs is not None and _is_stale(theirs, oldest) else queries.WANT_ALL
         elif theirs is None:
-            # without timestamps we cannot compare; newer updates arrive through the filter, unless they were
-            # missed
-            flags = 0 if channel.update_1 or channel.update_2 else queries.WANT_ALL
+            # Without timestamps we cannot compare, so after a gap every channel is fetched again.
+            is_current = not has_gap and (channel.update_1 or channel.update_2)
+            flags = 0 if is_current else queries.WANT_ALL
         else:
             checksums = sums[2 * index : 2 * index + 2] if sums is not None else None
             flags = _newer(channel, theirs, checksums, oldest)
@@ -233,7 +245,8 @@ def _newer(
 def _ask_ids(sync: GossipSync, now_s: float) -> tuple[GossipSync, tuple[Effect, ...]]:
     """Query the next batch of ids. After the last, send the gossip_timestamp_filter for new gossip."""
     if not sync.wanted_ids:
-        since = max(0, int(sync.started_s) - OVERLAP_S)
+        # Back to the gap's start, since no query finds the node_announcements that were missed.
+        since = max(0, int(min(sync.started_s, sync.synced_until_s or sync.started_s)) - OVERLAP_S)
         news = GossipTimestampFilter(sync.chain_hash, since, ALL_BLOCKS - since)  # bolt7.filter.chain
         sends = (SendQuery(news),) if sync.wants_news else ()
         return replace(sync, phase=SyncPhase.DONE), (*sends, SyncFinished())

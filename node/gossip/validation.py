@@ -43,6 +43,7 @@ class GossipVerdict(IntEnum):
     UNCONFIRMED = 12  # too few confirmations yet
     SPENT = 13  # about a channel that is being closed
     BUSY = 14  # dropped without validation
+    UNVERIFIED = 15  # bitcoind cannot tell; the backend keeps it, and tries again
 
     @property
     def is_fault(self) -> bool:

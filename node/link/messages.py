@@ -21,6 +21,7 @@ ONIONS = "onion_messages"
 REDIALS = "dialling"  # capability: understands DialPolicyChanged
 # Capability: routes the messages of quiescence, splicing and dual funding to the backend.
 INTERACTIVE_TX = "interactive_tx"
+SYNC_ROUNDS = "sync_rounds"  # capability: reports `FrontendStatus.synced_round`
 OWN_PROXY = "own_proxy"  # capability: has its own SOCKS proxy configured
 
 MAX_FRONTEND_ID = 64  # characters; names a process in logs and metrics
@@ -152,6 +153,7 @@ class FrontendStatus(ControlMessage, frozen=True, tag="status"):
     ready: bool = True
     traffic: tuple[SessionTraffic, ...] = ()  # of some sessions, in rotation
     onion_messages_per_s: float = 0.0
+    synced_round: int = 0  # of a finished StartGossipSync, if all of that peer's gossip has arrived since
 
 
 class LimitShares(ControlMessage, frozen=True, tag="shares"):
@@ -304,9 +306,11 @@ class BackendStopping(ControlMessage, frozen=True, tag="leaving"):
 
 
 class StartGossipSync(ControlMessage, frozen=True, tag="sync"):
-    """Run a BOLT 7 gossip sync with this peer."""
+    """Run a BOLT 7 gossip sync with this peer. Gossip after the Unix time `synced_until_s` may have been missed."""
 
     session: int
+    sync_round: int = 0
+    synced_until_s: Annotated[int, Meta(ge=0)] | None = None
 
 
 class DialPolicyChanged(ControlMessage, frozen=True, tag="dialling"):

@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from datetime import UTC, datetime
 from typing import Annotated, TypedDict
 
 import typer
@@ -24,6 +25,7 @@ from node.schema.cluster import BitcoindInfo
 from node.schema.invoices import InvoiceInfo
 from node.schema.opening import ChannelRequest, OpenResult
 from node.schema.payments import PaymentOutcome
+from node.schema.status import GraphTotals
 
 PIPED_WIDTH = 160  # columns if the output is no terminal, so that nothing is truncated
 SAT = 1_000  # msat
@@ -107,6 +109,7 @@ def info(node: CommandClient, as_json: AsJson = False) -> None:
             "network": f"{seen['network']}, block {seen['block_height']}",
             **_bitcoinds(seen["bitcoinds"]),
             "addresses": ", ".join(seen["addresses"]) or "none announced",
+            "graph": _graph(seen["graph"]),
             **_holdings(node),
             "wallet": f"{wallet_sat:,} sat, of which {seen['wallet']['kept_for_closes_sat']:,} is the anchor reserve",
             "forwards": f"{seen['forwards']['settled']} settled, {format_sat(seen['forwards']['fee_msat'])} sat earned",
@@ -114,6 +117,19 @@ def info(node: CommandClient, as_json: AsJson = False) -> None:
     )
     if trouble := seen["chain_trouble"]:
         typer.secho(f"NO NEW CHANNELS: {trouble}", fg="red", err=True)
+
+
+def _graph(graph: GraphTotals) -> str:
+    size = f"{graph['channels']:,} channels, {graph['nodes']:,} nodes"
+    if "synced" not in graph:  # an older backend
+        return size
+    if graph["synced"]:
+        return f"{size}, synced"
+    if graph["unverified_channels"]:
+        return f"{size}, not synced: {graph['unverified_channels']:,} more channels are unverified"
+    if (until_s := graph["synced_until_s"]) is None:
+        return f"{size}, not synced yet"
+    return f"{size}, not synced since {datetime.fromtimestamp(until_s, UTC):%Y-%m-%d %H:%M} UTC"
 
 
 def _bitcoinds(found: list[BitcoindInfo]) -> dict[str, str]:

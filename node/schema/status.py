@@ -8,11 +8,18 @@ from node.schema.cluster import BitcoindInfo, FrontendInfo
 
 
 class GraphTotals(TypedDict):
-    """The size of the public graph."""
+    """The size of the public graph, and what it lacks.
+
+    `synced_until_s`: the Unix time up to which all gossip of a peer has arrived. `unverified_channels`: announced
+    channels that bitcoind could not look up yet. `synced`: nothing is missing now.
+    """
 
     channels: int
     nodes: int
     sequence: int
+    synced: bool
+    synced_until_s: int | None
+    unverified_channels: int
 
 
 class ForwardCounts(TypedDict):

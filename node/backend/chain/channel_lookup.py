@@ -35,11 +35,18 @@ class ScidLookup:
         self._resting = asyncio.Lock()
         self._room = asyncio.Semaphore(MAX_LOOKUPS)
 
-    async def lookup_channel(self, short_channel_id: int, *, or_spent: bool = True) -> ScidOutput | None:
-        """The output; None if there is none, or it is spent and not `or_spent`. Raises ChainUnavailable."""
+    async def lookup_channel(
+        self, short_channel_id: int, *, or_spent: bool = True, known_height: int = -1
+    ) -> ScidOutput | None:
+        """The output; None if there is none, or it is spent and not `or_spent`. Raises Refused.
+
+        The chain has blocks up to `known_height`, so a bitcoind that lacks one of them cannot tell.
+        """
         height, tx_index, vout = _place(short_channel_id)
         async with self._room:
             block_hash = (await self._client.block_hashes([height]))[0]
+            if block_hash is None and height <= known_height:  # as while it reindexes
+                raise ChainUnavailable(f"bitcoind has no block at height {height}")
             if block_hash is None:
                 return None
             txid = await self._txid(block_hash, tx_index)

@@ -5,7 +5,13 @@ from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
 from typing import Protocol
 
-from node.backend.chain.bitcoind.chain_client import AddressType, BlockId, ChainClient, FundedTransaction
+from node.backend.chain.bitcoind.chain_client import (
+    AddressType,
+    BlockId,
+    ChainClient,
+    ChainUnavailable,
+    FundedTransaction,
+)
 from node.backend.chain.chain_health import STALLED, ChainHealth
 from node.backend.chain.chain_start import (
     BitcoindStartupInfo,
@@ -50,6 +56,7 @@ from node.channel.feerates import for_opening
 from node.channel.model import ENDED, Channel
 from node.channel.opening import output_script
 from node.errors import Refused
+from node.gossip.raw import block_height
 from node.gossip.validation import AnnouncedOutput
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
@@ -497,7 +504,9 @@ class ChainService:
     # the graph
 
     async def funding_output(self, short_channel_id: int) -> AnnouncedOutput | None:
-        """Look up a public channel's funding output. Raises ChainUnavailable."""
+        """Look up a public channel's funding output. Raises ChainUnavailable or BitcoindRpcError."""
+        if self.height < block_height(short_channel_id) <= self.height + self.missed_blocks:
+            raise ChainUnavailable(f"the chain is followed only up to block {self.height}")
         return await self.public.funding_output(short_channel_id)
 
     def watch_public(self, short_channel_id: int) -> None:

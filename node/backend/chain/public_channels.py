@@ -59,12 +59,9 @@ class PublicFundingWatcher:
         self._stored = {}
 
     async def funding_output(self, short_channel_id: int) -> AnnouncedOutput | None:
-        """Look up the output. Raises ChainUnavailable if that cannot be known now."""
-        try:
-            found = await self._lookup.lookup_channel(short_channel_id, or_spent=False)
-        except BitcoindRpcError as error:  # a remote node chose the block, and bitcoind may have pruned it
-            log.debug("not_looked_up", error=str(error))
-            return None
+        """Look up the output. Raises ChainUnavailable or BitcoindRpcError if that cannot be known now."""
+        height = self._watcher.tip.height
+        found = await self._lookup.lookup_channel(short_channel_id, or_spent=False, known_height=height)
         if found is None:
             return None
         self._candidates[short_channel_id] = found.txid

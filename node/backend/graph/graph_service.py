@@ -5,8 +5,9 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Protocol, assert_never
 
-from node.backend.chain.bitcoind.chain_client import ChainUnavailable
+from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainUnavailable
 from node.backend.graph.offer_queue import OfferQueue
+from node.backend.graph.sync_record import UNVERIFIED, GraphSyncRecord
 from node.backend.link.links import FrontendLink
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -22,7 +23,7 @@ from node.gossip.graph import (
     NodeAnnounced,
 )
 from node.gossip.premature_announcements import PrematureAnnouncements, is_ahead
-from node.gossip.validation import AnnouncedOutput, GossipVerdict, admit
+from node.gossip.validation import AnnouncedOutput, GossipVerdict, admit, check
 from node.link import frames
 from node.link.graph_records import encode_delta
 from node.link.messages import GossipVerdicts, GraphSynced
@@ -31,6 +32,7 @@ from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 
 MAX_LOOKUPS = 1_000  # announcements whose funding output is being looked up
+MAX_RETRIED, MAX_RETRIES_FAILED = 1_000, 20  # unverified channels in one pass, and failures that end it
 MAX_LOGGED = 50_000  # changes kept for frontends that lag or come back; beyond, a snapshot is cheaper
 MAX_CLOCK_SKEW_S = 24 * 3600  # between our clock and a new block's: no gap between two blocks is as long
 CHUNK_BYTES = 256 * 1024  # of a snapshot, between two looks at everything else
@@ -89,6 +91,8 @@ class GraphService:
         self._offers: OfferQueue[FrontendLink] = OfferQueue(runtime.monotonic, self._validate)
         self._lookups = 0
         self._early = PrematureAnnouncements()
+        self.sync_record = GraphSyncRecord(runtime, journal)
+        self._is_retrying = False
         self.verdicts: dict[GossipVerdict, int] = {}
         self._flushing = False
         self.chunk_bytes = CHUNK_BYTES
@@ -110,10 +114,13 @@ class GraphService:
 
     def load(self, store: Store) -> None:
         """Load the stored graph: channels first, then their updates, then nodes."""
+        self.sync_record.load(store)
         for kind, _, number, raw in GOSSIP_IN_ORDER.read(store):
             if kind == _CHANNEL:
                 self.graph.apply(ChannelAdded(raw, number))
                 self._outputs.watch_public(gossip.channel_fields(raw))
+            elif kind == UNVERIFIED:
+                self.sync_record.load_unverified(raw)
             else:
                 self.graph.apply(ChannelUpdated(raw) if kind == _UPDATE else NodeAnnounced(raw))
         for follower in self._followers:
@@ -154,13 +161,13 @@ class GraphService:
     async def admit_channel(self, raw: bytes) -> GossipVerdict:
         """Check a channel_announcement against the chain, and take it in.
 
-        UNCONFIRMED means that it is kept and retried later. BUSY means that the sender may offer it again.
+        UNCONFIRMED and UNVERIFIED mean that it is kept and retried later. BUSY means that the sender may offer it again.
         """
         fields, height = gossip.channel_fields(raw), self._outputs.height
         try:
             funding = await self._outputs.funding_output(fields)
-        except ChainUnavailable:
-            return GossipVerdict.BUSY
+        except (ChainUnavailable, BitcoindRpcError) as error:
+            return self._keep_unverified(raw, error)
         verdict = admit(self.graph, raw, int(self._runtime.now()), funding)
         if verdict is GossipVerdict.ACCEPTED:
             assert funding is not None
@@ -172,7 +179,40 @@ class GraphService:
             verdict = GossipVerdict.UNCONFIRMED if self._early.keep(raw) else GossipVerdict.BUSY
             if self._outputs.height != height:  # its block may have come during the lookup
                 self.retry_early_announcements()
+        if verdict is not GossipVerdict.BUSY:
+            self.sync_record.remove_unverified(
+                raw, is_in_graph=fields.short_channel_id in self.graph.channels
+            )
         return verdict
+
+    def _keep_unverified(self, raw: bytes, error: ChainUnavailable | BitcoindRpcError) -> GossipVerdict:
+        """An outage ends soon, so the sender is asked again too. A block may be missing for days."""
+        verdict = check(self.graph, raw, int(self._runtime.now()))
+        if verdict is not GossipVerdict.ACCEPTED:
+            self.sync_record.remove_unverified(raw, is_in_graph=verdict is GossipVerdict.DUPLICATE)
+            return verdict
+        is_kept = self.sync_record.add_unverified(raw, str(error))
+        is_outage = isinstance(error, ChainUnavailable)
+        return GossipVerdict.UNVERIFIED if is_kept and not is_outage else GossipVerdict.BUSY
+
+    def retry_unverified(self) -> None:
+        if self.sync_record.unverified and not self._is_retrying:
+            self._is_retrying = True
+            self._runtime.spawn(self._retry_unverified(), "unverified channels")
+
+    async def _retry_unverified(self) -> None:
+        failed = 0
+        try:
+            for raw in self.sync_record.next_unverified(MAX_RETRIED):
+                verdict = await self.admit_channel(raw)
+                if verdict in (GossipVerdict.UNVERIFIED, GossipVerdict.BUSY):
+                    failed += 1
+                elif verdict is not GossipVerdict.NOT_ON_CHAIN:
+                    self.sync_record.begin_round()
+                if failed >= MAX_RETRIES_FAILED:
+                    break
+        finally:
+            self._is_retrying = False
 
     def retry_early_announcements(self) -> None:
         """Retry the announcements that were ahead of our chain tip."""
@@ -232,14 +272,14 @@ class GraphService:
         """Prune stale and closed channels. `block_s` is the new block's time, or None after a reorg.
 
         A clock that jumps two weeks would delete every channel, so the earlier of our clock and the block's
-        time counts.
+        time counts. Nor is a channel stale for want of updates that we may have missed.
         """
         if block_s is None:
             return
         now_s = int(self._runtime.now())
         if now_s - block_s > MAX_CLOCK_SKEW_S:
             log.warning("clock_doubted", ahead_of_the_chain_s=now_s - block_s)
-        stale = self.graph.stale(min(now_s, block_s), self._node_id)
+        stale = self.graph.stale(min(now_s, block_s, self.sync_record.synced_until_s or now_s), self._node_id)
         for short_channel_id in (*stale, *self.graph.buried(height)):
             self.change(ChannelRemoved(short_channel_id))
 

@@ -35,6 +35,16 @@ class GossipSyncPeers:
         (self._asked if is_wanted else self._here)[session] = has_channels
         return is_wanted
 
+    def add(self, session: Session, *, has_channels: bool) -> None:
+        """A candidate whose session has outlived a backend."""
+        if session.features.supports(Feature.GOSSIP_QUERIES):
+            self._here[session] = has_channels
+
+    @property
+    def asked(self) -> list[Session]:
+        _forget(self._asked)
+        return list(self._asked)
+
     def another(self) -> Session | None:
         """The next connected peer to sync from, if one is due."""
         _forget(self._asked)

@@ -32,6 +32,8 @@ class GossipHandler(Protocol):
         """Whether to ask this peer for its gossip."""
         ...
 
+    def peer_adopted(self, session: Session, *, has_channels: bool) -> None: ...
+
 
 class PeerStorageHandler(Protocol):
     """Handles peer_storage in both directions."""

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from node.backend.books.events import EventBus
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
@@ -20,7 +20,7 @@ from node.channel import events as ev
 from node.channel.model import PeerConnectivity
 from node.errors import MalformedMessage, Refused
 from node.link import frames
-from node.link.messages import INTERACTIVE_TX, DialPolicy, HeldSession, StartGossipSync
+from node.link.messages import INTERACTIVE_TX, SYNC_ROUNDS, DialPolicy, HeldSession, StartGossipSync
 from node.peer.handshake import HandshakeInitiator
 from node.peer.routing import ONION_MESSAGE
 from node.runtime import logs
@@ -75,6 +75,7 @@ class Switchboard:
         self.link_resets = self._dispatcher.link_resets
         self._strangers: dict[NodeId, None] = {}  # connected peers without channels, oldest first
         self.dialling = dialling
+        self.sync_request: Callable[[int], StartGossipSync] = StartGossipSync  # by session number
         # peers whose session a frontend may hold, and for how long we believe it
         self._held_until_s: dict[NodeId, float] = {}
         self._is_resting = False  # before a stop: the next leader waits for them
@@ -149,7 +150,7 @@ class Switchboard:
         if self._handlers.gossip.peer_ready(
             session, has_channels=self._channels.has_funded_channel(session.node_id)
         ):
-            session.link.write(frames.control(StartGossipSync(session.number)))
+            session.link.write(frames.control(self.sync_request(session.number)))
 
     def _can_serve(self, capabilities: tuple[str, ...], node_id: NodeId) -> bool:
         """Whether a frontend routes all the messages that the peer's channels may need."""
@@ -293,6 +294,10 @@ class Switchboard:
         session.resume(checkpoint.received, checkpoint.sent)
         records = self._up(self.peers.setdefault(node_id, TrackedPeer(node_id)), session)
         self._channels.apply_all(records, ev.SessionAdopted())
+        if SYNC_ROUNDS in session.link.capabilities:
+            self._handlers.gossip.peer_adopted(
+                session, has_channels=self._channels.has_funded_channel(node_id)
+            )
         return None
 
     def presented(self, link: FrontendLink) -> None:

@@ -56,6 +56,9 @@ class StatusHandlers(Handlers):
                 "channels": len(node.graph.channels),
                 "nodes": len(node.graph.nodes),
                 "sequence": node.graph.sequence,
+                "synced": node.graph_service.sync_record.is_synced,
+                "synced_until_s": node.graph_service.sync_record.synced_until_s or None,
+                "unverified_channels": node.graph_service.sync_record.unverified,
             },
             "forwards": {
                 "settled": since.forwarded,
