@@ -18,6 +18,7 @@ from node.backend.link.links import FrontendLink
 from node.backend.listeners import ChainListener
 from node.backend.members.endpoint import JoinEndpoint
 from node.backend.node import Node
+from node.backend.peers.seeds import is_public_chain
 from node.backend.store import identity
 from node.backend.store.damage import loading
 from node.backend.store.engine import check_engine, check_migration, engine_of
@@ -127,6 +128,9 @@ class Backend(Node):
             self.client, self.config, waits, self._has_channels, needs_wallet=needs_wallet
         ).run()
         tip = found.state.tip
+        self.bootstrap.is_public_chain = is_public_chain(
+            self.config.network, tip.height, found.state.signet_challenge
+        )
         self.note_block_time(found.state.time_s, is_new=False)
         listener = ChainListener(
             self.books.events, self.htlcs, self.graph_service, self.migration.wake, self._on_block_time

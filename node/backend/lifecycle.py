@@ -74,6 +74,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(restored=sending.restored, resume=sending.resume),
         LifecycleHooks(timers={BEAT: node.shared_limits.beat}),
         LifecycleHooks(timers={BEAT: node.gossip.sweep}),
+        LifecycleHooks(timers={LOOK: node.bootstrap.sweep}),
         LifecycleHooks(timers={BEAT: node.messenger.sweep}),
         LifecycleHooks(offers.load, offers.restored, timers={BEAT: offers.sweep}),
         LifecycleHooks(node.openings.external.load, timers={TICK: node.openings.sweep}),

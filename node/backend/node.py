@@ -37,6 +37,7 @@ from node.backend.payments.pathfinding import RouteFinder
 from node.backend.payments.receiving import PaymentReceiver
 from node.backend.payments.searches import RouteSearchQueue
 from node.backend.payments.sending import PaymentSender
+from node.backend.peers.bootstrap import PeerBootstrap
 from node.backend.peers.checkpoints import SessionCheckpoints
 from node.backend.peers.dialler import Dialler
 from node.backend.peers.handlers import PeerMessageHandlers
@@ -65,6 +66,7 @@ from node.payment.usable_paths import with_usable_paths
 from node.runtime.config.model import BackendConfig
 from node.runtime.diagnosis.clock import BLOCK_TIME_ERROR_S
 from node.runtime.diagnosis.host import HostMonitor
+from node.runtime.config.peers import parse_peers
 from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
@@ -191,11 +193,16 @@ class Node:
             self._features,
             max_strangers=config.channels.max_peers_without_channels,
             dialling=self.dialling,
+            node_id=self.node_id,
         )
         self.shared_limits = SharedLimits(config.limits, self.switchboard.links)
         self.gossip = IncomingGossip(runtime, self.graph_service, self.announcer, self.shared_limits)
         self.dialler = Dialler(
             runtime, journal, self.switchboard, channels, self.handshakes, self.graph, self._reconnects
+        )
+        self._configure_peers()
+        self.bootstrap = PeerBootstrap(
+            runtime, self.node_id, self.switchboard, channels, self.handshakes, lambda: self.config
         )
         self.callers = LinksAwaitingHello()
         self.searches = RouteSearchQueue(runtime)
@@ -334,6 +341,12 @@ class Node:
         await self.searches.result(self.pathfinding.refreshing())
         return self.pathfinding.topology()
 
+    def _configure_peers(self) -> None:
+        """Without this node, so that several nodes can share one list."""
+        peers = parse_peers(self.config.peers)
+        peers.pop(self.node_id, None)
+        self.dialler.configure(peers)
+
     def _reconnects(self) -> bool:
         return self.config.reconnect and not self.stop_requested.is_set()
 
@@ -343,6 +356,7 @@ class Node:
         self.allowance.configure(config.allowance.per_payment_sat, config.allowance.per_day_sat)
         self.openings.configure(config.channels)
         self.openings.dual.config = config.dual_funding
+        self._configure_peers()
         self.lsp.configure(config)
         self.towers.configure(config)
         self.chain.stress.configure(config.stress)

@@ -43,6 +43,7 @@ LIVE = (
         "channels.reserve_ppm",
         "channels.zero_conf_peers",
     ),
+    *("peers", "bootstrap"),
     "towers",
     "dual_funding",
     *("lsp.tokens", "lsp.min_fee_msat", "lsp.fee_ppm", "lsp.chain_fee_percent", "lsp.min_payment_msat"),

@@ -313,7 +313,9 @@ class WaitKind(Enum):
     PERSISTENT_PEER = _offline(
         "peer", "a connection", _LATER, f"{_NEW_ADDRESS}; `lnnode disconnect {{peer}}` ends the dialling"
     )
-    DIAL = _bounded("peer", "an answer to our dial", WaitLimit(20.0), "Give up this address.")
+    DIAL = _bounded(
+        "peer", "an answer to our dial", WaitLimit(20.0), "Give up this address. Through Tor, wait 120 s."
+    )
 
     # payments
     PAYMENT = WaitRule(

@@ -168,10 +168,15 @@ def peers(node: CommandClient, as_json: AsJson = False) -> None:
 def connect(
     node: CommandClient,
     peer: Annotated[str, typer.Argument(help="NODE_ID@HOST:PORT, or the id of a known node.")],
+    *,
+    persistent: Annotated[
+        bool,
+        typer.Option("--persistent", help="Keep reconnecting, also after a restart, until `disconnect`."),
+    ] = False,
 ) -> None:
     """Connect to a peer."""
     peer = peer_text(peer)
-    node.connect(node_id=peer)
+    node.connect(node_id=peer, persistent=persistent)
     typer.echo(f"connected to {peer.partition('@')[0]}")
 
 

@@ -87,13 +87,13 @@ class PeerCalls:
     def connect(self, node_id: str, address: str = "", *, persistent: bool = False) -> PeerConnectionInfo:
         """Connect to a peer. `node_id` may be ID@HOST:PORT; without an address, its known addresses are tried.
 
-        A `persistent` peer is redialled like one with channels, also if this attempt fails, until `disconnect` or a
-        restart of the backend.
+        A `persistent` peer is redialled like one with channels, also if this attempt fails, until `disconnect`.
+        That outlasts a restart.
         """
 
     @call(Permission.ADMIN)
     def disconnect(self, node_id: str) -> Empty:
-        """Disconnect a peer. A peer with channels is reconnected automatically."""
+        """Disconnect a peer. One with channels, or in the setting `peers`, is reconnected automatically."""
 
     @call(Permission.ADMIN)
     def sendmessage(self, *, node_id: str, message_type: int, data: str = "") -> Empty:

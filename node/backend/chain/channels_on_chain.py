@@ -422,6 +422,11 @@ class ChainService:
         """The estimate for confirmation within an hour."""
         return self._commitment_fees.market.normal_per_kw
 
+    @property
+    def lacks_fee_estimates(self) -> bool:
+        """Whether `feerate_per_kw` is the configured fallback."""
+        return self._commitment_fees.is_fallback
+
     def commitment_feerate(self, *, anchors: bool) -> int:
         """The first commitment's feerate for a channel that we open now."""
         return for_opening(self._commitment_fees.market, anchors=anchors)
@@ -440,6 +445,8 @@ class ChainService:
             self.contributions.run(record, ask_wallet(record.channel))
             return
         rate = funding_options.feerate_per_kw or self.feerate_per_kw  # bolt2.funding_created.our_fee
+        if self.lacks_fee_estimates and not funding_options.feerate_per_kw:
+            log.warning("fallback_feerate", feerate_per_kw=rate)
         self.fundings.fund(
             wants, rate, funding_options.coins, funding_options.min_confirmations, funding_options.max_fee_sat
         )

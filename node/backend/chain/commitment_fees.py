@@ -26,6 +26,7 @@ class CommitmentFeeUpdater:
         self._recent_per_kw = deque([default_per_kw], maxlen=RECENT_FEERATES)
         self.market = feerates.FeeEstimates(default_per_kw)
         self.has_estimates = False  # until then, the feerates and their bounds are defaults
+        self.is_fallback = True  # bitcoind has given no estimate
 
     async def fetch(self, blocks: int = 1) -> None:
         """Fetch estimates after this many blocks. Raises Refused."""
@@ -37,7 +38,7 @@ class CommitmentFeeUpdater:
         )
         self._recent_per_kw.extend([self.market.normal_per_kw] * blocks)
         self._channels.policy = feerates.with_recent_feerates(self._channels.policy, self._recent_per_kw)
-        self.has_estimates = True
+        self.has_estimates, self.is_fallback = True, estimate is None
 
     async def follow(self, blocks: int = 1) -> None:
         """Fetch estimates, and update the channels. Raises Refused."""

@@ -1,4 +1,4 @@
-"""Makes outbound connections: on request, and to reconnect to channel peers with backoff."""
+"""Makes outbound connections: on request, and to reconnect to channel peers and persistent ones with backoff."""
 
 from collections.abc import Callable, Mapping
 from itertools import islice
@@ -9,7 +9,7 @@ from node.backend.peers.placing import is_reached
 from node.backend.peers.switchboard import Switchboard
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import PEERS, PeerRow
+from node.backend.store.tables import META, PEERS, PeerRow
 from node.backend.wait_table import WaitKind
 from node.channel.static_backup import needs_peer
 from node.errors import ErrorCode, Refused
@@ -32,6 +32,7 @@ PREFERENCE: tuple[Kind | None, ...] = (None, "onion", "ipv4", "ipv6", "dns")
 # peers checked per tick, in a millisecond or two; more are checked round-robin
 MAX_LOOKED_AT = 1_000
 MAX_KEPT = 1_000
+KEPT_PREFIX = "persistent:"  # of keys in the table `meta`; each value is the node id
 MAX_AT_ONCE = 20  # dials of ours under way: a restart with a thousand peers is no storm
 
 log = logs.get("dial")
@@ -70,6 +71,7 @@ class Dialler:
         self._enabled = enabled
         self._addresses: dict[NodeId, str] = {}
         self._kept: dict[NodeId, None] = {}  # redialled without a channel, as the operator asked
+        self._configured: Mapping[NodeId, list[str]] = {}  # likewise, by the setting `peers`
         self._plans: dict[NodeId, _RetryState] = {}
         self._running = 0  # dials of ours
         self._rounds = BatchCursor[NodeId](MAX_LOOKED_AT)
@@ -80,6 +82,14 @@ class Dialler:
 
     def load(self, store: Store) -> None:
         self._addresses.update(PEERS.all.read(store))
+        self._kept = dict.fromkeys(sorted(map(NodeId, store.meta_values(KEPT_PREFIX))))
+
+    def configure(self, peers: Mapping[NodeId, list[str]]) -> None:
+        """A peer that is no longer listed keeps its session."""
+        for node_id in {*peers, *self._configured}:
+            if peers.get(node_id) != self._configured.get(node_id):
+                self._plans.pop(node_id, None)
+        self._configured = peers
 
     async def connect(self, node_id: NodeId, address: str) -> Session:
         """A session with this peer; its address is remembered. Raises Refused."""
@@ -94,13 +104,14 @@ class Dialler:
             self._journal.write(PEERS.put, *PeerRow(node_id, address))
 
     def keep(self, node_id: NodeId, address: str) -> None:
-        """Redial the peer until `let_go`, or a restart. Raises Refused."""
+        """Redial the peer until `let_go`, also after a restart. Raises Refused."""
         if node_id not in self._kept and len(self._kept) >= MAX_KEPT:
             raise Refused(
                 f"persistent: {MAX_KEPT} peers are persistent, which is the limit; disconnect some",
                 error_code=ErrorCode.LIMIT_REACHED,
             )
         self._kept[node_id] = None
+        self._journal.write(META.put, KEPT_PREFIX + node_id.hex(), node_id)
         if (
             address and node_id not in self._channels.by_peer
         ):  # an untried address replaces none that channels need
@@ -109,12 +120,14 @@ class Dialler:
     def let_go(self, node_id: NodeId) -> bool:
         """Stop redialling the peer. Returns whether it was persistent."""
         was_kept = node_id in self._kept
-        self._kept.pop(node_id, None)
+        if was_kept:
+            del self._kept[node_id]
+            self._journal.write(META.delete, KEPT_PREFIX + node_id.hex())
         return was_kept
 
     @property
     def persistent(self) -> list[NodeId]:
-        return list(self._kept)
+        return list(dict.fromkeys((*self._kept, *self._configured)))
 
     def failure(self, node_id: NodeId) -> str:
         """Why the peer's last dial failed, or why there is none; empty if it is connected or about to be dialled."""
@@ -134,7 +147,7 @@ class Dialler:
             return
         now_s, gone = self._runtime.monotonic(), self._channels.gone
         for node_id in dict.fromkeys(
-            (*islice(gone, MAX_LOOKED_AT), *self._rounds.next(self._channels.by_peer), *self._kept)
+            (*islice(gone, MAX_LOOKED_AT), *self._rounds.next(self._channels.by_peer), *self.persistent)
         ):
             if not self._is_missing(node_id) or self._dial(node_id, now_s):
                 gone.pop(node_id, None)
@@ -144,7 +157,8 @@ class Dialler:
             self._plans.pop(node_id, None)
             return False
         records = self._channels.by_peer.get(node_id, {})
-        is_wanted = node_id in self._kept or any(needs_peer(r.channel) for r in records.values())
+        is_persistent = node_id in self._kept or node_id in self._configured
+        is_wanted = is_persistent or any(needs_peer(r.channel) for r in records.values())
         return is_wanted and not self._switchboard.is_held(node_id)
 
     def _dial(self, node_id: NodeId, now_s: float) -> bool:
@@ -187,10 +201,10 @@ class Dialler:
         return known if known in addresses else next(iter(addresses), "")
 
     def addresses(self, node_id: NodeId) -> list[str]:
-        """Where to try, direct addresses before proxied ones; within each, where it was found before comes first."""
+        """Where to try, direct addresses before proxied ones; within each, the configured and the last one come first."""
         known = self._addresses.get(node_id)
         node = self._graph.nodes.get(node_id)
-        found = [] if known is None else [known]
+        found = [*self._configured.get(node_id, ()), *(() if known is None else (known,))]
         if node is not None and node.announcement is not None:
             announced = decode_addresses(node_addresses(node.announcement))
             found += sorted((join_address(*each) for each in announced), key=self._preference)

@@ -3,16 +3,23 @@
 import asyncio
 
 from node.backend.link.links import FrontendLink
-from node.backend.link.session import Session
+from node.backend.link.session import Session, SessionState
 from node.backend.wait_table import WaitKind
 from node.errors import Refused
 from node.link import frames
-from node.link.messages import DialPeer
+from node.link.messages import DialPeer, DialPolicy
 from node.peer.handshake import HandshakeInitiator
+from node.runtime.addresses import kind_of
 from node.wire.ids import NodeId
 
 MAX_DIALS = 256  # under way at once
 DIAL_TIMEOUT_S = WaitKind.DIAL.deadline.s
+PROXY_DIAL_TIMEOUT_S = 120.0  # as in LND: Tor may need several circuits to reach an onion service
+CROSSED_S = 5.0  # for the peer's own connection to exchange init, after it has closed ours
+
+
+def dial_timeout_s(address: str, dialling: DialPolicy) -> float:
+    return PROXY_DIAL_TIMEOUT_S if dialling.way(kind_of(address)) == "proxy" else DIAL_TIMEOUT_S
 
 
 class PendingDials:
@@ -21,6 +28,7 @@ class PendingDials:
     def __init__(self) -> None:
         self._under_way: dict[int, tuple[FrontendLink, asyncio.Future[Session]]] = {}
         self._waiting: dict[NodeId, list[asyncio.Future[Session]]] = {}
+        self._inbound: dict[NodeId, Session] = {}  # of peers that dial us while we dial them
         self._last = 0
         self.peers: dict[int, NodeId] = {}  # of the dials under way
 
@@ -28,7 +36,12 @@ class PendingDials:
         return len(self._under_way)
 
     async def dial(
-        self, link: FrontendLink, node_id: NodeId, address: str, initiator: HandshakeInitiator
+        self,
+        link: FrontendLink,
+        node_id: NodeId,
+        address: str,
+        initiator: HandshakeInitiator,
+        timeout_s: float = DIAL_TIMEOUT_S,
     ) -> Session:
         """Dial, and return the peer's next session, inbound or outbound. Raises Refused."""
         if len(self._under_way) >= MAX_DIALS:
@@ -39,9 +52,9 @@ class PendingDials:
         self._under_way[dial], self.peers[dial] = (link, future), node_id
         self._waiting.setdefault(node_id, []).append(future)
         link.dials[dial] = initiator
-        link.write(frames.control(DialPeer(dial, node_id, address, initiator.act_one(), DIAL_TIMEOUT_S)))
+        link.write(frames.control(DialPeer(dial, node_id, address, initiator.act_one(), timeout_s)))
         try:
-            async with asyncio.timeout(2 * DIAL_TIMEOUT_S):
+            async with asyncio.timeout(timeout_s + DIAL_TIMEOUT_S):  # the handshake and init follow
                 return await future
         except TimeoutError:
             raise Refused(f"{address} did not answer in time") from None
@@ -53,6 +66,12 @@ class PendingDials:
                 waiting.remove(future)
             if not waiting:
                 self._waiting.pop(node_id, None)
+                self._inbound.pop(node_id, None)
+
+    def crossed(self, session: Session) -> None:
+        """Note an inbound handshake. LND closes our dial in its favour."""
+        if session.node_id in self._waiting:
+            self._inbound[session.node_id] = session
 
     def arrived(self, session: Session) -> None:
         """Wake the callers that wait for this peer."""
@@ -63,10 +82,20 @@ class PendingDials:
     def failed(self, link: FrontendLink, dial: int, cause: str) -> None:
         """Fail a dial. A frontend can fail only its own."""
         owner, future = self._under_way.get(dial, (None, None))
-        if owner is link and future is not None and not future.done():
-            future.set_exception(Refused(f"connection failed: {cause}"))
+        if owner is not link or future is None:
+            return
+        inbound = self._inbound.get(self.peers[dial])
+        if inbound is not None and inbound.state is SessionState.INIT:
+            asyncio.get_running_loop().call_later(CROSSED_S, _fail, future, cause)
+        else:
+            _fail(future, cause)
 
     def lost(self, link: FrontendLink) -> None:
         """Fail all dials of a lost frontend."""
         for dial in list(self._under_way):
             self.failed(link, dial, "frontend lost")
+
+
+def _fail(future: asyncio.Future[Session], cause: str) -> None:
+    if not future.done():
+        future.set_exception(Refused(f"connection failed: {cause}"))

@@ -1,4 +1,4 @@
-"""Tracks which peers are connected, and through which frontend. A peer's newest session wins."""
+"""Tracks which peers are connected, and through which frontend. A peer's newest session wins, unless dials cross."""
 
 import asyncio
 from collections import Counter
@@ -10,7 +10,8 @@ from node.backend.link.greeting import MAX_FRONTENDS
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session
 from node.backend.peers.checkpoints import SessionCheckpoints, refusal
-from node.backend.peers.dials import PendingDials
+from node.backend.peers.crossed_dials import SpareSessions, Survivor, survivor
+from node.backend.peers.dials import PendingDials, dial_timeout_s
 from node.backend.peers.dispatch import PeerMessageDispatcher
 from node.backend.peers.handlers import PeerMessageHandlers
 from node.backend.peers.peer import TrackedPeer
@@ -56,6 +57,7 @@ class Switchboard:
         features: Features,
         max_strangers: int,
         dialling: DialPolicy,
+        node_id: bytes = b"",
     ) -> None:
         """Call `set_handlers` before use."""
         self._runtime = runtime
@@ -70,7 +72,9 @@ class Switchboard:
         self._dispatcher = PeerMessageDispatcher(runtime, journal, channels, checkpoints, self)
         self.custom_messages = self._dispatcher.custom_messages
         self._started_s = runtime.monotonic()
+        self._node_id = node_id
         self._dials = PendingDials()
+        self._spares = SpareSessions()
         self._open_limiter = self._dispatcher.offers
         self.link_resets = self._dispatcher.link_resets
         self._strangers: dict[NodeId, None] = {}  # connected peers without channels, oldest first
@@ -122,6 +126,8 @@ class Switchboard:
 
     def established(self, session: Session) -> None:
         """The peer proved who it is; the frontend goes on with init."""
+        if session.incoming:
+            self._dials.crossed(session)
 
     def ready(self, session: Session, init: bytes) -> None:
         try:
@@ -136,6 +142,18 @@ class Switchboard:
             session.link.end_session(session, NEEDS_NEWER_FRONTEND, encode(warning))
             return
         peer = self.peers.setdefault(session.node_id, TrackedPeer(session.node_id))
+        match Survivor.NEW if peer.session is None else survivor(self._node_id, peer.session, session):
+            case Survivor.NEW:
+                self._spares.close(session.node_id)
+                self._begin(peer, session)
+            case Survivor.CURRENT:
+                session.link.end_session(session, "replaced")
+            case Survivor.PEERS_CHOICE:
+                self._spares.keep(session, self._runtime.monotonic())
+                if self._channels.has_funded_channel(session.node_id):
+                    session.link.know(session)
+
+    def _begin(self, peer: TrackedPeer, session: Session) -> None:
         # bolt1.messages.connection
         if peer.session is not None:  # the newest wins
             self._down(peer, peer.session)
@@ -181,6 +199,10 @@ class Switchboard:
         peer.session = None
         log.info("peer_down", peer=session.node_id.hex(), session=session.name, cause=cause)
         self._down(peer, session)
+        if (spare := self._spares.take(session.node_id)) is not None:
+            self._begin(peer, spare.session)
+            for raw in spare.messages:
+                self.message(spare.session, raw)
         self.left(session.node_id)
 
     def left(self, node_id: NodeId) -> None:
@@ -224,6 +246,7 @@ class Switchboard:
         return int(peer.online_s(now_s) - before_s), int(now_s - since_s)
 
     def end_session(self, node_id: NodeId, reason: str, message: bytes = b"") -> None:
+        self._spares.close(node_id)
         session = self.session_of(node_id)
         if session is not None:
             session.link.end_session(session, reason, message)
@@ -254,6 +277,7 @@ class Switchboard:
         peer = self.peers.get(session.node_id)
         if peer is None or peer.session is not session:
             return
+        self._spares.close(session.node_id)
         if session in self._open_limiter or not (
             session.is_settled and self._channels.is_quiet(session.node_id)
         ):
@@ -334,6 +358,7 @@ class Switchboard:
         self._checkpoints.sweep()
         self._dispatcher.reset_links()
         now_s = self._runtime.monotonic()
+        self._spares.expire(now_s)
         for node_id, until_s in list(self._held_until_s.items()):
             if now_s >= until_s and not self._is_resting:
                 self._give_up(node_id)
@@ -343,6 +368,7 @@ class Switchboard:
     def message(self, session: Session, raw: bytes) -> None:
         peer = self.peers.get(session.node_id)
         if peer is None or peer.session is not session:
+            self._spares.message(session, raw)
             return
         self._checkpoints.moved(session)
         self._journal.wake()  # at least the acknowledgement goes out
@@ -409,7 +435,9 @@ class Switchboard:
         if self.links and not able:
             raise Refused("a splice or dual-funded open is pending, and no frontend supports it; upgrade one")
         link = choose_frontend(able, address, self.dialling)
-        return await self._dials.dial(link, node_id, address, initiator)
+        return await self._dials.dial(
+            link, node_id, address, initiator, dial_timeout_s(address, self.dialling)
+        )
 
     def dial_failed(self, link: FrontendLink, dial: int, cause: str) -> None:
         self._dials.failed(link, dial, cause)

@@ -15,7 +15,7 @@ from node.runtime.socks import SocksProxy
 from node.runtime.tower_stream import TowerStream
 from node.wire import wtwire
 
-TIMEOUT_S, PROXY_TIMEOUT_S = 15.0, 60.0  # to connect, and for each answer
+TIMEOUT_S, PROXY_TIMEOUT_S = 15.0, 120.0  # to connect, and for each answer
 
 
 class TowerDialler:

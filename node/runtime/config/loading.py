@@ -21,6 +21,7 @@ from node.runtime.config.bitcoind import check_bitcoind, fold_list
 from node.runtime.config.cluster import check_cluster
 from node.runtime.config.environment import override
 from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, managed_tls
+from node.runtime.config.peers import check_bootstrap, parse_peers
 from node.runtime.config.section import ConfigSection
 from node.runtime.config.tor import check_announced, check_socks, check_tor
 from node.runtime.config.tower import TowerConfig
@@ -88,6 +89,7 @@ def checked(kind: type[C], raw: dict[str, Any], source: str) -> C:
     _check_tower(config, source)
     _check_api(inner, source)
     _check_bitcoind(inner, source)
+    _check_peers(inner, source)
     _check_tor(inner, source, config.listen if isinstance(config, StandaloneConfig) else "")
     return config
 
@@ -169,6 +171,12 @@ def _check_bitcoind(config: ConfigSection, source: str) -> None:
         return
     check_web(config.web, config.network, source)
     check_bitcoind(config.bitcoind, source)
+
+
+def _check_peers(config: ConfigSection, source: str) -> None:
+    if isinstance(config, BackendConfig):
+        parse_peers(config.peers, f"{source}: peers")
+        check_bootstrap(config.bootstrap, source)
 
 
 def _check_tor(config: ConfigSection, source: str, listen: str) -> None:

@@ -16,6 +16,7 @@ from node.runtime.config.dual_funding import DualFundingConfig
 from node.runtime.config.features import FeaturesConfig
 from node.runtime.config.limits import LimitsConfig
 from node.runtime.config.lsp import LspConfig
+from node.runtime.config.peers import BootstrapConfig
 from node.runtime.config.section import ConfigSection, about
 from node.runtime.config.stress import StressConfig
 from node.runtime.config.tor import TorConfig
@@ -217,7 +218,9 @@ class BackendConfig(ConfigSection, frozen=True):
     keep_expired_invoices_s: Annotated[
         int, about("Delete unpaid invoices so long after they have expired. 0: keep them.", ge=0)
     ] = 0
-    reconnect: Annotated[bool, about("Reconnect automatically to peers with channels.")] = True
+    reconnect: Annotated[
+        bool, about("Reconnect automatically to peers with channels, and to persistent ones.")
+    ] = True
     assume_channels_valid: Annotated[
         bool,
         about(
@@ -240,6 +243,11 @@ class BackendConfig(ConfigSection, frozen=True):
     features: FeaturesConfig = FeaturesConfig()
     towers: TowersConfig = TowersConfig()
     dual_funding: DualFundingConfig = DualFundingConfig()
+    peers: Annotated[
+        tuple[str, ...],
+        about("Peers to stay connected to, with or without channels, each as NODE_ID@HOST:PORT."),
+    ] = ()
+    bootstrap: BootstrapConfig = BootstrapConfig()
 
     def __post_init__(self) -> None:
         _fill_tls(self)

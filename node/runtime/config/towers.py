@@ -22,5 +22,8 @@ class TowersConfig(ConfigSection, frozen=True):
         about("Revoked states that wait for a tower. Beyond this, that tower misses the oldest.", ge=1),
     ] = 1_000_000
     socks: Annotated[
-        str, about("HOST:PORT of the SOCKS proxy for towers, as backends see it. If empty, `tor.socks`.")
+        str,
+        about(
+            "HOST:PORT of the SOCKS proxy for towers and DNS seeds, as backends see it. If empty, `tor.socks`."
+        ),
     ] = ""

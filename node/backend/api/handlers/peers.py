@@ -40,6 +40,7 @@ class PeerHandlers(Handlers):
         dialler, peer = self._node.dialler, arguments.node_id(node_id)
         if persistent:
             dialler.keep(peer, arguments.address(address) if address else "")
+            await self._node.journal.stored()
         session = await (
             dialler.connect(peer, arguments.address(address)) if address else dialler.reach(peer)
         )
@@ -53,6 +54,8 @@ class PeerHandlers(Handlers):
                 error_code=ErrorCode.PEER_NOT_CONNECTED,
             )
         self._node.switchboard.end_session(arguments.node_id(node_id), "asked for")
+        if was_persistent:
+            await self._node.journal.stored()
         return {}
 
     async def peerdetails(self) -> list[PeerDetails]:

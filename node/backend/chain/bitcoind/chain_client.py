@@ -62,6 +62,7 @@ class ChainState(Struct, frozen=True):
     downloading: bool  # by its own estimate far from the tip
     pruned_below: int | None = None  # blocks below this height are gone; None: it keeps all
     work: int = 0  # the chainwork that it claims
+    signet_challenge: str = ""  # in hex; empty on other networks, and before Bitcoin Core 29
 
 
 class UnspentOutput(Struct, frozen=True):

@@ -60,6 +60,7 @@ class BitcoindClient(BitcoindWallet):
             downloading=info["initialblockdownload"],
             pruned_below=info.get("pruneheight", 0) if info["pruned"] else None,
             work=int(info.get("chainwork", "0"), 16),
+            signet_challenge=info.get("signet_challenge", ""),
         )
 
     async def block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:

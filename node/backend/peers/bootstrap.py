@@ -1,0 +1,140 @@
+"""Finds peers through DNS seeds (BOLT 10) while the node has too few, and notes since when it has none."""
+
+from collections.abc import Callable
+from contextlib import aclosing
+
+from node.backend.channels.channels import ChannelRegistry
+from node.backend.peers.placing import is_reached
+from node.backend.peers.seeds import SeedQuery, seed_queries
+from node.backend.peers.switchboard import Switchboard
+from node.errors import Refused
+from node.inputs.text import printable
+from node.runtime import logs
+from node.runtime.config.model import BackendConfig
+from node.runtime.handshakes import HandshakeWorker
+from node.runtime.runtime import Runtime
+from node.wire.addresses import public_descriptor
+from node.wire.features import Feature
+from node.wire.ids import NodeId
+
+FIRST_PAUSE_S, MAX_PAUSE_S = 60.0, 900.0  # BOLT 10: an answer is cached for a minute or more
+MAX_FAILURE_CHARACTERS = 300
+
+log = logs.get("bootstrap")
+
+
+class PeerBootstrap:
+    """Mutable; one per backend. The peers that it finds are not stored: it replaces those that leave."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        node_id: NodeId,
+        switchboard: Switchboard,
+        channels: ChannelRegistry,
+        handshakes: HandshakeWorker,
+        config: Callable[[], BackendConfig],
+    ) -> None:
+        self._runtime = runtime
+        self._node_id = node_id
+        self._switchboard = switchboard
+        self._channels = channels
+        self._handshakes = handshakes
+        self._config = config
+        self.is_public_chain = False
+        self.failure = ""  # why the seeds gave no peer, or are not asked
+        self._alone_since_s: float | None = None
+        self._queries: list[SeedQuery] = []
+        self._next_s, self._pause_s = 0.0, FIRST_PAUSE_S
+        self._is_running = False
+
+    @property
+    def alone_s(self) -> float:
+        """For how long there has been a frontend, and no peer."""
+        is_alone = self._alone_since_s is not None and self._is_alone()
+        return self._runtime.monotonic() - (self._alone_since_s or 0.0) if is_alone else 0.0
+
+    def _is_alone(self) -> bool:
+        board = self._switchboard
+        return bool(board.links) and not any(peer.session for peer in board.peers.values())
+
+    def sweep(self) -> None:
+        now_s = self._runtime.monotonic()
+        if not self._is_alone():
+            self._alone_since_s = None
+        elif self._alone_since_s is None:
+            self._alone_since_s = now_s
+        try:
+            queries = seed_queries(self._config(), is_public=self.is_public_chain)
+        except Refused as error:
+            self._queries, self.failure = [], str(error)
+            return
+        if queries != self._queries:  # the operator has corrected a setting
+            self._queries, self._next_s, self._pause_s, self.failure = queries, now_s, FIRST_PAUSE_S, ""
+        if now_s >= self._next_s and not self._is_running and self._lacks_peers():
+            self._is_running = True
+            self._runtime.spawn(self._find_peers(queries), "bootstrap")
+
+    def _lacks_peers(self) -> bool:
+        """security: inbound peers without channels do not count, since anybody can be all of them."""
+        sessions = (peer.session for peer in self._switchboard.peers.values() if peer.session)
+        count = sum(
+            session.features.supports(Feature.GOSSIP_QUERIES)
+            and (not session.incoming or self._channels.has_funded_channel(session.node_id))
+            for session in sessions
+        )
+        return bool(self._switchboard.links) and count < self._config().bootstrap.min_peers
+
+    async def _find_peers(self, queries: list[SeedQuery]) -> None:
+        failures = []
+        try:
+            for query in self._runtime.random.sample(queries, len(queries)):
+                try:
+                    if self._is_needed(query):
+                        await self._dial_nodes_of(query)
+                except Refused as error:
+                    why = printable(str(error)[:MAX_FAILURE_CHARACTERS])
+                    failures.append(f"DNS seed {query.domain}: {why}")
+                    log.warning("bootstrap_failed", seed=query.domain, error=why)
+        finally:
+            self._is_running = False
+        if queries != self._queries:
+            return
+        self.failure = "; ".join(failures)
+        if not self._lacks_peers():
+            self._pause_s = FIRST_PAUSE_S
+        self._next_s = self._runtime.monotonic() + self._pause_s
+        self._pause_s = min(2 * self._pause_s, MAX_PAUSE_S)
+
+    def _is_needed(self, query: SeedQuery) -> bool:
+        return query in self._queries and self._lacks_peers()
+
+    async def _dial_nodes_of(self, query: SeedQuery) -> None:
+        """Raises Refused if the seed gave no peer."""
+        from node.runtime.dns_seeds import SeedClient  # noqa: PLC0415 - most processes never ask a seed
+
+        board, has_peer, why = self._switchboard, False, "it lists no node that can be dialled"
+        async with aclosing(
+            SeedClient(query.server, query.proxy).nodes(query.domain, self._runtime.random)
+        ) as nodes:
+            async for node_id, address in nodes:
+                try:
+                    if board.session_of(node_id) is None and self._may_dial(node_id, address):
+                        await board.connect(node_id, address, self._handshakes.initiator(node_id))
+                except Refused as error:
+                    why = f"none of its nodes answers ({address}: {error})"
+                has_peer |= board.session_of(node_id) is not None
+                if not self._is_needed(query):
+                    return
+        if not has_peer:
+            raise Refused(why)
+
+    def _may_dial(self, node_id: NodeId, address: str) -> bool:
+        """security: only a seed that the operator has named may send us into a private network."""
+        board = self._switchboard
+        is_allowed = bool(self._config().bootstrap.seeds or public_descriptor(address))
+        return (
+            node_id != self._node_id
+            and is_allowed
+            and is_reached(board.links.values(), address, board.dialling)
+        )
