@@ -64,9 +64,9 @@ from node.gossip.graph import NetworkGraph
 from node.pathfinding.topology import RoutingGraph
 from node.payment.usable_paths import with_usable_paths
 from node.runtime.config.model import BackendConfig
+from node.runtime.config.peers import parse_peers
 from node.runtime.diagnosis.clock import BLOCK_TIME_ERROR_S
 from node.runtime.diagnosis.host import HostMonitor
-from node.runtime.config.peers import parse_peers
 from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId

@@ -296,6 +296,9 @@ class Frontend:
     def start_sync(self, connection: PeerConnection, request: StartGossipSync) -> None:
         self.gossip.start_sync(connection, request=request)
 
+    def synced_round(self) -> int:
+        return self.gossip.synced_round
+
     def status(self) -> FrontendStatus:
         now_s = self.runtime.monotonic()
         before_s, accepted, served = self._counted
@@ -316,7 +319,6 @@ class Frontend:
             ready=self.listening.is_set(),
             traffic=self._traffic(),
             onion_messages_per_s=self.onions.demand_per_s(now_s),
-            synced_round=self.gossip.synced_round,
         )
 
     def _traffic(self) -> tuple[SessionTraffic, ...]:

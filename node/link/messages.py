@@ -21,7 +21,7 @@ ONIONS = "onion_messages"
 REDIALS = "dialling"  # capability: understands DialPolicyChanged
 # Capability: routes the messages of quiescence, splicing and dual funding to the backend.
 INTERACTIVE_TX = "interactive_tx"
-SYNC_ROUNDS = "sync_rounds"  # capability: reports `FrontendStatus.synced_round`
+SYNC_ROUNDS = "sync_rounds"  # capability: reports `Heartbeat.synced_round`
 OWN_PROXY = "own_proxy"  # capability: has its own SOCKS proxy configured
 
 MAX_FRONTEND_ID = 64  # characters; names a process in logs and metrics
@@ -124,6 +124,9 @@ class Heartbeat(ControlMessage, frozen=True, tag="beat"):
 
     number: int
     echo: int = 0
+    synced_round: int = (
+        0  # a frontend's: of a finished StartGossipSync, if all of that peer's gossip has arrived since
+    )
 
 
 class SessionTraffic(msgspec.Struct, frozen=True, array_like=True):
@@ -153,7 +156,6 @@ class FrontendStatus(ControlMessage, frozen=True, tag="status"):
     ready: bool = True
     traffic: tuple[SessionTraffic, ...] = ()  # of some sessions, in rotation
     onion_messages_per_s: float = 0.0
-    synced_round: int = 0  # of a finished StartGossipSync, if all of that peer's gossip has arrived since
 
 
 class LimitShares(ControlMessage, frozen=True, tag="shares"):

@@ -119,7 +119,7 @@ def unfreeze(node: CommandClient, utxo: Utxo) -> None:
 def bump_tx(
     node: CommandClient,
     txid: Txid,
-    sat_per_vbyte: Annotated[float, typer.Argument(min=1, help="New feerate in sat/vB.")],
+    sat_per_vbyte: Annotated[float, typer.Argument(min=0, help="New feerate in sat/vB.")],
     cpfp: Annotated[bool, typer.Option("--cpfp", help="Add a child, also where RBF is possible.")] = False,
     max_fee: Annotated[
         str | None, typer.Option(metavar="AMOUNT", help="Fee limit. Default: half of the amount.")

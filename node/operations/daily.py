@@ -33,6 +33,7 @@ KW_PER_VBYTE = 250  # 1 sat/vB in sat/kw
 ANSWER_MARGIN_S = 10.0  # beyond the time that a payment may take
 LOOKUP_S = 5.0
 FETCH_S = 30.0  # for the invoice of an offer
+CONNECT_ANSWER_S = 450.0  # three addresses, each through Tor
 OPEN_ANSWER_S = 90.0  # the slowest peer has a minute
 CLOSED_PHASES = ("closing", "force_closed", "data_loss")  # phases in which nothing more is negotiated
 SHOWN = 20  # payments and invoices, unless more are asked for
@@ -44,7 +45,10 @@ Count = Annotated[
     int,
     typer.Option("--count", "-n", min=1, max=10_000, help="Number of entries; the newest is printed last."),
 ]
-SatPerVbyte = Annotated[float | None, typer.Option(min=1, help="Feerate. Default: bitcoind's estimate.")]
+SatPerVbyte = Annotated[
+    float | None,
+    typer.Option(min=0, help="Feerate; below 1 where bitcoind relays that. Default: bitcoind's estimate."),
+]
 Coins = Annotated[
     list[str] | None,
     typer.Option(metavar="TXID:OUTPUT", help="Spend only this UTXO. Repeatable."),
@@ -176,7 +180,7 @@ def connect(
 ) -> None:
     """Connect to a peer."""
     peer = peer_text(peer)
-    node.connect(node_id=peer, persistent=persistent)
+    node.within(CONNECT_ANSWER_S).connect(node_id=peer, persistent=persistent)
     typer.echo(f"connected to {peer.partition('@')[0]}")
 
 
@@ -259,7 +263,7 @@ def connected(
     here = {each["node_id"] for each in node.peers() if each["connected"]}
     for peer, _ in wanted:
         if peer.partition("@")[0] not in here:
-            node.connect(node_id=peer)
+            node.within(CONNECT_ANSWER_S).connect(node_id=peer)
     return [
         ChannelRequest(
             peer.partition("@")[0], sat, announce=not private, channel_type=channel_type, zero_conf=zero_conf
@@ -590,7 +594,8 @@ def per_kw(sat_per_vbyte: float) -> int:
     """1 sat/vB is 250 sat/kw, which weight rounding leaves just below the relay minimum."""
     if not math.isfinite(sat_per_vbyte * KW_PER_VBYTE):
         raise Refused(f"{sat_per_vbyte} is not a feerate; give a number of sat/vB")
-    return max(MIN_FEERATE_PER_KW, int(sat_per_vbyte * KW_PER_VBYTE))
+    feerate_per_kw = int(sat_per_vbyte * KW_PER_VBYTE)
+    return feerate_per_kw if sat_per_vbyte < 1 else max(MIN_FEERATE_PER_KW, feerate_per_kw)
 
 
 def given_per_kw(sat_per_vbyte: float | None) -> int | None:

@@ -6,6 +6,7 @@ from itertools import islice
 from node.backend.api.bitcoinds import bitcoind_alarms
 from node.backend.api.cause_alarms import ChainUnreachable, cause_alarms
 from node.backend.api.member_alarms import member_alarms
+from node.backend.api.network_alarms import network_alarms
 from node.backend.api.offer_alarms import offer_alarms
 from node.backend.api.tower_alarms import tower_alarms
 from node.backend.api.wait_alarms import wait_alarms
@@ -47,6 +48,7 @@ def raised_alarms(node: Node) -> Iterator[Alarm]:
     yield from _lsp(node)
     yield from offer_alarms(node)
     yield from _peers(node)
+    yield from network_alarms(node)
     yield from bitcoind_alarms(node)
     yield from member_alarms(node)
     yield from wallet_alarms(node)

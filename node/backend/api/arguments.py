@@ -16,6 +16,8 @@ from node.payment.request import parse_invoice
 from node.wire.features import ChannelType
 from node.wire.ids import NodeId
 
+ONE_SAT_PER_VBYTE = 250  # in sat/kw
+
 T = TypeVar("T")
 
 DEFAULT_FEE_PPM = 10_000  # of the amount, where a payment names no limit

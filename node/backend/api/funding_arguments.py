@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from node.backend.api import arguments
 from node.backend.channels.batch import FundingTxOptions
+from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Invalid
 from node.schema.opening import MAX_LABEL
 
@@ -11,11 +12,14 @@ MAX_CONFIRMATIONS = 9_999_999  # bitcoind's bound
 
 
 def funding_options(
-    feerate_per_kw: int | None, coins: Sequence[str] | None, min_confirmations: int
+    feerate_per_kw: int | None,
+    coins: Sequence[str] | None,
+    min_confirmations: int,
+    floor_per_kw: int = MIN_FEERATE_PER_KW,
 ) -> FundingTxOptions:
     if min_confirmations > MAX_CONFIRMATIONS:
         raise Invalid(f"min_confirmations: {min_confirmations} is out of range; use 0 to {MAX_CONFIRMATIONS}")
-    rate = None if feerate_per_kw is None else arguments.feerate(feerate_per_kw)
+    rate = None if feerate_per_kw is None else arguments.feerate(feerate_per_kw, floor_per_kw)
     return FundingTxOptions(arguments.coins(coins or ()), rate, min_confirmations)
 
 

@@ -13,7 +13,7 @@ from node.backend.chain.bitcoind.chain_client import (
     ChainUnavailable,
     CredentialsRefused,
 )
-from node.backend.chain.bitcoind.rpc import NO_SUCH_WALLET
+from node.backend.chain.bitcoind.rpc import NO_SUCH_METHOD, NO_SUCH_WALLET
 from node.backend.chain.chain_health import MAX_BEHIND, MAX_BLOCK_GAP_S, download_matters
 from node.backend.chain.wallet.health import WHICH_WALLET
 from node.backend.store.identity import CHAIN_HASHES
@@ -224,11 +224,11 @@ class BitcoindStartupCheck:
             return True
         try:
             sees = bool(endpoint) and "pubrawtx" in await self._client.notices(endpoint)
-        except BitcoindRpcError:  # a bitcoind that was built without ZMQ has no such call
-            sees = False
-        except ChainUnavailable as error:  # an rpcwhitelist that lacks it looks like wrong credentials
-            log.warning("notices_unknown", error=str(error))
-            return True
+        except Refused as error:  # an rpcwhitelist that lacks it looks like wrong credentials
+            if not (isinstance(error, BitcoindRpcError) and error.code == NO_SUCH_METHOD):
+                log.warning("notices_unknown", error=str(error))
+                return True
+            sees = False  # it was built without ZMQ
         if not sees:
             log.warning("mempool_unseen", why=NO_ZMQ_WARNING, remedy=ZMQ_REMEDY)
         return sees

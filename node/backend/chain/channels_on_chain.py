@@ -55,6 +55,7 @@ from node.channel.dual.attempts import ask_wallet
 from node.channel.feerates import for_opening
 from node.channel.model import ENDED, Channel
 from node.channel.opening import output_script
+from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.gossip.raw import block_height
 from node.gossip.validation import AnnouncedOutput
@@ -421,6 +422,12 @@ class ChainService:
     def feerate_per_kw(self) -> int:
         """The estimate for confirmation within an hour."""
         return self._commitment_fees.market.normal_per_kw
+
+    @property
+    def floor_per_kw(self) -> int:
+        """The lowest feerate that bitcoind's mempool took at the last block; 1 sat/vB until it has said."""
+        fees = self._commitment_fees
+        return fees.market.floor_per_kw if fees.has_estimates else MIN_FEERATE_PER_KW
 
     @property
     def lacks_fee_estimates(self) -> bool:

@@ -26,13 +26,21 @@ class CommitmentFeeUpdater:
         self._recent_per_kw = deque([default_per_kw], maxlen=RECENT_FEERATES)
         self.market = feerates.FeeEstimates(default_per_kw)
         self.has_estimates = False  # until then, the feerates and their bounds are defaults
-        self.is_fallback = True  # bitcoind has given no estimate
+        self.is_fallback = True  # bitcoind has given no estimate lately
+        self._last_estimate: int | None = None
+        self._blocks_without_estimate = 0
 
     async def fetch(self, blocks: int = 1) -> None:
         """Fetch estimates after this many blocks. Raises Refused."""
         estimate = await self._client.fee_estimate(FEE_TARGET_BLOCKS)
         slow_per_kw = await self._client.fee_estimate(SLOW_TARGET_BLOCKS)
         floor_per_kw = await self._client.mempool_floor()
+        self._blocks_without_estimate = 0 if estimate else self._blocks_without_estimate + blocks
+        if (
+            not estimate and self._blocks_without_estimate <= RECENT_FEERATES
+        ):  # one failed call changes no fee
+            estimate = self._last_estimate
+        self._last_estimate = estimate
         self.market = feerates.FeeEstimates(
             max(estimate or self._default_per_kw, floor_per_kw, MIN_FEERATE_PER_KW), slow_per_kw, floor_per_kw
         )

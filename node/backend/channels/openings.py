@@ -21,7 +21,7 @@ from node.channel.dual.model import FundingTerms
 from node.channel.failing import unknown_channel_error
 from node.channel.model import OPENING, Channel, ChannelLifecycle
 from node.channel.opening import open_incoming, open_outgoing
-from node.channel.parameters import LocalParams, OpenContext, OpenRequest
+from node.channel.parameters import MIN_FEERATE_PER_KW, LocalParams, OpenContext, OpenRequest
 from node.crypto.derivation import ChannelKeys
 from node.errors import Refused
 from node.payment.routing_policy import PolicyOverride
@@ -282,6 +282,10 @@ class ChannelOpener:
             min_confirmations=max(options.min_confirmations, bool(options.coins) and may_be_zero_conf),
         )
         feerate_per_kw = options.feerate_per_kw or self._chain.feerate_per_kw
+        if feerate_per_kw < MIN_FEERATE_PER_KW:
+            raise Refused(
+                f"feerate_per_kw: peers refuse a dual-funded open at {feerate_per_kw}; use at least {MIN_FEERATE_PER_KW}"
+            )
         return dual_opening.open_outgoing(request, context, terms, feerate_per_kw, keys, policy)
 
     async def _opened(

@@ -83,7 +83,7 @@ class IncomingGossip:
 
     def sweep(self) -> None:
         """Note a finished sync, and start another if one is due."""
-        if any(link.status and link.status.synced_round == self._record.round for link in self._links):
+        if any(link.synced_round == self._record.round for link in self._links):
             self._record.confirm()
         if session := self._sources.another() or self._retry():
             session.link.write(frames.control(self.sync_request(session.number)))

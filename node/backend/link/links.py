@@ -90,6 +90,7 @@ class FrontendLink(asyncio.Protocol):
         self.heard_s = runtime.monotonic()
         self.delay_s = 0.0
         self.status: FrontendStatus | None = None
+        self.synced_round = 0  # as in its last heartbeat
         self.writable = True
         self.silent = False  # how it ended: the frontend fell silent
         self.process = 0
@@ -294,8 +295,8 @@ class FrontendLink(asyncio.Protocol):
         if not self.frontend_id or isinstance(message, Hello):
             raise MalformedMessage("a frontend says hello first, and once")
         match message:
-            case Heartbeat(number, echo):
-                self._beat_heard(number, echo)
+            case Heartbeat():
+                self._beat_heard(message)
             case FrontendStatus():
                 self._status(message)
             case SessionAcks(acks):
@@ -354,11 +355,12 @@ class FrontendLink(asyncio.Protocol):
             self._transport.write(frames.control(LinkRejected(reason)))
         self.close()
 
-    def _beat_heard(self, number: int, echo: int) -> None:
-        if echo and echo == self._beat:
+    def _beat_heard(self, beat: Heartbeat) -> None:
+        if beat.echo and beat.echo == self._beat:
             self.delay_s = self._runtime.monotonic() - self._beat_sent_s
-        if number:
-            self.write(frames.control(Heartbeat(0, echo=number)))
+        if beat.number:
+            self.synced_round = beat.synced_round
+            self.write(frames.control(Heartbeat(0, echo=beat.number)))
 
     def _acked(self, acks: tuple[tuple[int, int], ...]) -> None:
         for number, sequence in acks:

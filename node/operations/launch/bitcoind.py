@@ -131,7 +131,7 @@ def _zmq(config: BitcoindConfig) -> str:
     """The endpoint that publishes transactions, else blocks; `doctor` says what is missing."""
     try:
         published = {each["type"]: each["address"] for each in _call(config, "getzmqnotifications")}
-    except Refused:  # built without ZMQ, or an rpcwhitelist
+    except (BitcoindRpcError, CredentialsRefused):  # built without ZMQ, or an rpcwhitelist
         return ""
     endpoint: str = published.get("pubrawtx") or published.get("pubhashblock", "")
     scheme, _, place = endpoint.partition("://")
@@ -142,9 +142,13 @@ def _zmq(config: BitcoindConfig) -> str:
 
 
 def has_wallet(config: BitcoindConfig, name: str) -> bool:
+    """Raises Refused if bitcoind does not answer: a restored node would else miss its wallet."""
     try:
         _call(config, "getwalletinfo", wallet=name, timeout_s=WALLET_TIMEOUT_S)
-    except Refused:  # also with -disablewallet, and with an rpcwhitelist that lacks the call
+    except (
+        BitcoindRpcError,
+        CredentialsRefused,
+    ):  # also with -disablewallet, and with an rpcwhitelist that lacks the call
         return False
     return True
 

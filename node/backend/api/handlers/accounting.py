@@ -1,6 +1,5 @@
 """API handlers: the on-chain ledger and the daily totals."""
 
-from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import cast
@@ -14,7 +13,7 @@ from node.backend.books.entries import LedgerEntryKind, OnChainEntry
 from node.backend.books.ledger import OnChainLedger
 from node.backend.books.splices import splices_of
 from node.backend.books.totals import DAY_S
-from node.backend.chain.bitcoind.chain_client import BitcoindRpcError
+from node.backend.chain.bitcoind.bitcoind_wallet import unless_wallet_is_gone
 from node.backend.store.tables import CLOSED_CHANNELS, DAYS, LABELS, ChannelRow, DailyTotalsRow, RowReader
 from node.bitcoin.addresses import address_of
 from node.bitcoin.wallet_transaction import WalletTransaction
@@ -70,7 +69,7 @@ class AccountingHandlers(Handlers):
         if wallets.kind == "bitcoind":
             other = [] if wallets.builtin is None else await wallets.builtin.wallet_transactions()
             return _merged(current, other)
-        with suppress(BitcoindRpcError):
+        with unless_wallet_is_gone():
             if wallets.was_moved:
                 return _merged(await wallets.bitcoind.wallet_transactions(), current)
         return current

@@ -58,7 +58,7 @@ class OpeningHandlers(Handlers):
         request = ChannelRequest(
             node_id, funding_sat or 0, push_msat, announce, channel_type, scid_alias, options, zero_conf
         )
-        tx_options = funding_options(feerate_per_kw, coins, min_confirmations)
+        tx_options = funding_options(feerate_per_kw, coins, min_confirmations, self._node.chain.floor_per_kw)
         work = partial(
             self._open, request, await self._overrides(request), tx_options, is_all=funding_sat is None
         )
@@ -131,7 +131,7 @@ class OpeningHandlers(Handlers):
         if not 0 < len(channels) <= MAX_BATCH:
             raise Invalid(f"channels: {len(channels)} entries given; use 1 to {MAX_BATCH}")
         overrides = [await self._overrides(each) for each in channels]
-        tx_options = funding_options(feerate_per_kw, coins, min_confirmations)
+        tx_options = funding_options(feerate_per_kw, coins, min_confirmations, self._node.chain.floor_per_kw)
         work = partial(self._open_many, channels, overrides, tx_options, checked_label(label))
         return await self._node.once.run(key, "openmany", tuple(_identity(each) for each in channels), work)
 

@@ -97,7 +97,8 @@ class TransactionHandlers(Handlers):
         except ChainUnavailable as error:
             raise Refused(str(error)) from error
         per_kw = estimate or self._node.chain.feerate_per_kw
-        return {"feerate_per_kw": max(per_kw, MIN_FEERATE_PER_KW), "least_per_kw": MIN_FEERATE_PER_KW}
+        least_per_kw = arguments.least_feerate(self._node.chain.floor_per_kw)
+        return {"feerate_per_kw": max(per_kw, MIN_FEERATE_PER_KW), "least_per_kw": least_per_kw}
 
     async def withdraw(
         self,
@@ -110,7 +111,8 @@ class TransactionHandlers(Handlers):
         min_confirmations: int,
         label: str,
     ) -> SentTransaction:
-        tx_options, label = funding_options(feerate_per_kw, coins, min_confirmations), checked_label(label)
+        tx_options = funding_options(feerate_per_kw, coins, min_confirmations, self._node.chain.floor_per_kw)
+        label = checked_label(label)
         return await self._node.once.run(
             key,
             "withdraw",
@@ -128,7 +130,8 @@ class TransactionHandlers(Handlers):
         min_confirmations: int,
         label: str,
     ) -> SentTransaction:
-        tx_options, label = funding_options(feerate_per_kw, coins, min_confirmations), checked_label(label)
+        tx_options = funding_options(feerate_per_kw, coins, min_confirmations, self._node.chain.floor_per_kw)
+        label = checked_label(label)
         first, *more = _checked(outputs).items()
         return await self._node.once.run(
             key,
@@ -145,7 +148,8 @@ class TransactionHandlers(Handlers):
         coins: Sequence[str] | None,
         min_confirmations: int,
     ) -> WithdrawalQuote:
-        tx_options, chain = funding_options(feerate_per_kw, coins, min_confirmations), self._node.chain
+        chain = self._node.chain
+        tx_options = funding_options(feerate_per_kw, coins, min_confirmations, chain.floor_per_kw)
         quote = await chain.quote(await self._outputs(_checked(outputs)), tx_options, less_fee=False)
         return {
             "fee_sat": quote.fee_sat,
@@ -209,7 +213,9 @@ class TransactionHandlers(Handlers):
         (outpoint,), chain = arguments.coins([coin]), self._node.chain
         async with chain.spending():
             txid, fee_sat = await _sent(
-                chain.manual.cpfp(outpoint, arguments.feerate(feerate_per_kw), max_fee_sat)
+                chain.manual.cpfp(
+                    outpoint, arguments.feerate(feerate_per_kw, chain.floor_per_kw), max_fee_sat
+                )
             )
         return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
 
@@ -220,7 +226,7 @@ class TransactionHandlers(Handlers):
         labels = await self._read(lambda store: LABEL_OF_TXID.read(store, name))
         async with chain.spending():
             replacing = chain.manual.rbf(
-                name, arguments.feerate(feerate_per_kw), max_fee_sat, less_fee=less_fee
+                name, arguments.feerate(feerate_per_kw, chain.floor_per_kw), max_fee_sat, less_fee=less_fee
             )
             sent, fee_sat = await _sent(replacing)
         return {**self._labelled(sent, labels[0].label if labels else ""), "fee_sat": fee_sat}
@@ -231,7 +237,11 @@ class TransactionHandlers(Handlers):
 
     async def splitreserve(self, *, feerate_per_kw: int | None) -> SentWithFee:
         chain = self._node.chain
-        rate = chain.feerate_per_kw if feerate_per_kw is None else arguments.feerate(feerate_per_kw)
+        rate = (
+            chain.feerate_per_kw
+            if feerate_per_kw is None
+            else arguments.feerate(feerate_per_kw, chain.floor_per_kw)
+        )
         async with chain.spending():
             txid, fee_sat = await _sent(chain.manual.split_reserve(rate))
         return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}

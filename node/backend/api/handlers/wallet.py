@@ -136,7 +136,9 @@ class WalletHandlers(Handlers):
 
     async def migratewallet(self, *, feerate_per_kw: int | None) -> MigrationInfo | Empty:
         await self._node.migration.begin(
-            None if feerate_per_kw is None else arguments.feerate(feerate_per_kw)
+            None
+            if feerate_per_kw is None
+            else arguments.feerate(feerate_per_kw, self._node.chain.floor_per_kw)
         )
         return self._migration() or Empty()
 

@@ -1,7 +1,8 @@
 """bitcoind's wallet, over its RPC."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from decimal import Decimal
 from typing import Any, cast
 
@@ -23,7 +24,7 @@ from node.backend.chain.bitcoind.chain_client import (
     WalletStatus,
     WalletTxSummary,
 )
-from node.backend.chain.bitcoind.rpc import BitcoindRpc, result_of
+from node.backend.chain.bitcoind.rpc import NO_SUCH_METHOD, NO_SUCH_WALLET, BitcoindRpc, result_of
 from node.backend.chain.bitcoind.values import (
     WEIGHT_PER_VBYTE,
     btc_of,
@@ -44,6 +45,7 @@ from node.runtime.batched_iteration import in_batches
 
 ALREADY_IN_CHAIN = -27
 NO_FEERATE_CAP = 0
+WALLET_ERROR = -4
 MAX_TRANSACTIONS_ASKED = 100
 UNSPENDABLE = ("immature", "orphan")  # coinbase outputs
 WALLET_ERROR = -4
@@ -398,6 +400,16 @@ def wallet_of(client: ChainClient) -> BitcoindWallet:
     """Its calls fail where bitcoind runs with -disablewallet. A client written before 0.3.0 is its own wallet."""
     found = getattr(client, "bitcoind_wallet", None)
     return found if isinstance(found, BitcoindWallet) else cast(BitcoindWallet, client)
+
+
+@contextmanager
+def unless_wallet_is_gone() -> Iterator[None]:
+    """Skip the rest if bitcoind says that it has no such wallet, or cannot load it. Other errors say nothing of that."""
+    try:
+        yield
+    except BitcoindRpcError as error:
+        if error.code not in (NO_SUCH_WALLET, NO_SUCH_METHOD, WALLET_ERROR):
+            raise
 
 
 def names_wallet(client: ChainClient) -> bool:

@@ -11,6 +11,7 @@ from node.backend.chain.bitcoind.chain_client import (
     BitcoindRpcError,
     BlockId,
     ChainState,
+    ChainUnavailable,
     CredentialsRefused,
     Outpoint,
     UnspentOutput,
@@ -31,6 +32,7 @@ from node.runtime.batched_iteration import in_batches
 
 MAX_SPENDERS_ASKED = 500  # outpoints in one request
 MAX_FILTERS_ASKED = 50  # some 40 kB each
+MAX_FALLEN_BLOCKS = 6  # a reorg passes through fewer
 VERIFY_REJECTED = -26
 TRANSACTION_FAILED = "transaction failed"
 MISSING_PARENT = "bad-txns-inputs-missingorspent"
@@ -43,6 +45,9 @@ FLOOR_MARGIN = Decimal("1.02")
 class BitcoindClient(BitcoindWallet):
     """A ChainClient over bitcoind's RPC (Bitcoin Core 28 or later); see the protocol for each contract."""
 
+    _highest_height = 0  # that bitcoind has reported
+    _has_fallen_back = False  # it is rebuilding its chain, as after -reindex
+
     @property
     def bitcoind_wallet(self) -> BitcoindWallet:
         return self
@@ -53,6 +58,9 @@ class BitcoindClient(BitcoindWallet):
 
     async def state(self) -> ChainState:
         info = await self.rpc.call("getblockchaininfo")
+        self._highest_height = max(self._highest_height, info["blocks"])
+        is_syncing = info["initialblockdownload"] or info["headers"] >= self._highest_height
+        self._has_fallen_back = is_syncing and info["blocks"] < self._highest_height - MAX_FALLEN_BLOCKS
         return ChainState(
             tip=BlockId(info["blocks"], hash_of(info["bestblockhash"])),
             headers=info["headers"],
@@ -102,6 +110,7 @@ class BitcoindClient(BitcoindWallet):
     async def txout(self, txid: bytes, vout: int, *, with_mempool: bool = True) -> UnspentOutput | None:
         found = await self.rpc.call("gettxout", hex_of(txid), vout, with_mempool)
         if found is None:
+            self._check_utxo_set()
             return None
         script = bytes.fromhex(found["scriptPubKey"]["hex"])
         return UnspentOutput(sat_of(found["value"]), script, found["confirmations"])
@@ -110,7 +119,15 @@ class BitcoindClient(BitcoindWallet):
         replies = await self.rpc.batch(
             [("gettxout", [hex_of(txid), vout, False]) for txid, vout in outpoints]
         )
-        return [result_of(reply) is not None for reply in replies]
+        is_unspent = [result_of(reply) is not None for reply in replies]
+        if not all(is_unspent):
+            self._check_utxo_set()
+        return is_unspent
+
+    def _check_utxo_set(self) -> None:
+        """Raises ChainUnavailable if an output that it lacks may not be spent, but in a block yet to come back."""
+        if self._has_fallen_back:
+            raise ChainUnavailable(f"bitcoind has fallen behind block {self._highest_height}")
 
     async def raw_transaction(self, txid: bytes, block_hash: bytes | None = None) -> bytes | None:
         place = [] if block_hash is None else [hex_of(block_hash)]

@@ -15,6 +15,7 @@ from node.runtime import logs
 
 WARMING_UP = -28
 NO_SUCH_WALLET, WALLET_IS_LOADED = -18, -35
+NO_SUCH_METHOD = -32601  # built without that part, or started with -disablewallet
 # matched by text, since its code is the generic wallet error
 WALLET_IS_LOADING = "Wallet already loading"
 TIMEOUT_S = 30.0

@@ -15,6 +15,7 @@ from typing import Literal
 
 from msgspec import Struct, msgpack
 
+from node.backend.chain.bitcoind.bitcoind_wallet import unless_wallet_is_gone
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient, Outpoint
 from node.backend.chain.channels_on_chain import ChainService
 from node.backend.chain.publisher import CLAIM, FUNDING, SPLICE
@@ -119,7 +120,7 @@ class WalletMigrator:
                 raise AlreadyDone("no migration is under way")
             if self.stage == "funding_reserve" or self.on_way:
                 raise Refused("the coins are still on their way; wait until they have confirmed")
-            with suppress(BitcoindRpcError):  # it is gone, and the operator says so
+            with unless_wallet_is_gone():  # it is gone, and the operator says so
                 await self._old.wallet_status()
                 if reasons := [*filter(None, [self.failure]), *self.needed_by]:
                     raise Refused(f"bitcoind's wallet is still needed: {'; '.join(reasons)}")

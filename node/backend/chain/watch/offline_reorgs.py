@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Iterable
 
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient
-from node.backend.chain.watch.trail import ProcessedBlocks
+from node.backend.chain.watch.trail import MAX_TRAIL, ProcessedBlocks
 from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.transaction import txid
 from node.channel import events as ev
@@ -62,12 +62,13 @@ class _BlockTxidCache:
         return name in txids if tx_index is None else txids[tx_index : tx_index + 1] == (name,)
 
     async def _txids(self, height: int) -> tuple[bytes, ...] | None:
-        """The block's txids; None if it is pruned, and so too deep for a reorg."""
+        """The block's txids; None if it cannot be read, but is too deep for a reorg."""
         (block_hash,) = await self._client.block_hashes([height])
         if block_hash is None:
             return ()
         try:
             return await self._client.block_txids(block_hash) or ()
-        except BitcoindRpcError as error:  # pruned
+        except BitcoindRpcError as error:
             log.debug("not_looked_up", height=height, error=str(error))
-            return None
+        # What a recent block may have lost is searched for again, by a rescan that retries and raises an alarm.
+        return None if (await self._client.best_block()).height - height >= MAX_TRAIL else ()

@@ -126,7 +126,7 @@ async def test_no_peers_raise_an_alarm_until_one_connects(chain, tmp_path):
     bench.backend.bootstrap.sweep()
     assert not list(network_alarms(bench.backend))
     bench.runtime.time_s += NO_PEERS_S
-    ((text, _),) = network_alarms(bench.backend)
+    ((text, *_),) = network_alarms(bench.backend)
     assert "no peers for 60 s" in text
     assert "bootstrap.seeds is empty" in text, "a private signet has no default seed"
     await bench.connect(bench.peer("ann"), frontend)
