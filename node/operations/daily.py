@@ -125,9 +125,9 @@ def info(node: CommandClient, as_json: AsJson = False) -> None:
 
 def _graph(graph: GraphTotals) -> str:
     size = f"{graph['channels']:,} channels, {graph['nodes']:,} nodes"
-    if "synced" not in graph:  # an older backend
+    if (is_synced := graph.get("synced")) is None:  # an older backend
         return size
-    if graph["synced"]:
+    if is_synced:
         return f"{size}, synced"
     if graph["unverified_channels"]:
         return f"{size}, not synced: {graph['unverified_channels']:,} more channels are unverified"
@@ -304,10 +304,18 @@ def close(
         typer.Option(metavar="ADDRESS", help="Pay our balance to this address instead of the wallet."),
     ] = None,
     yes: Yes = False,
+    sat_per_vbyte: Annotated[
+        float | None,
+        typer.Option(min=1, help="Feerate of a cooperative close. Default: bitcoind's estimate."),
+    ] = None,
 ) -> None:
     """Close a channel cooperatively, or force-close it."""
     if force and to is not None:
         raise Refused("--to cannot be used with --force: a force close always pays the wallet")
+    if force and sat_per_vbyte is not None:
+        raise Refused(
+            "--sat-per-vbyte cannot be used with --force; `lnnode bump` raises a force close's feerate"
+        )
     found = find_channel(node.channels(), channel)
     ours = f"{format_sat(found['local_msat'])} sat of local balance"
     how = "FORCE CLOSE" if force else "Close"
@@ -315,7 +323,7 @@ def close(
     if force:
         node.forceclose(found["channel_id"])
     else:
-        node.close(found["channel_id"], address=to)
+        node.close(found["channel_id"], address=to, feerate_per_kw=given_per_kw(sat_per_vbyte))
     typer.echo(_close_outcome(find_channel(node.channels(), found["channel_id"]), force=force))
 
 

@@ -31,13 +31,13 @@ class SeedClient(Struct, frozen=True):
     server: str = ""
     proxy: socks.SocksProxy | None = None
 
-    async def nodes(self, seed: str, random: Random) -> AsyncGenerator[tuple[NodeId, str], None]:
+    async def nodes(self, seed: str, rng: Random) -> AsyncGenerator[tuple[NodeId, str], None]:
         """Nodes in random order, once for each address, which is looked up when it is needed. Raises Refused."""
         reply = await self._query(f"_nodes._tcp.{seed}", SRV)
         if not any(records.rdtype == SRV for records in reply.answer):
             reply = await self._query(seed, SRV)
         targets = [record for records in reply.answer if records.rdtype == SRV for record in records]
-        random.shuffle(targets)
+        rng.shuffle(targets)
         for target in targets[:MAX_NODES]:
             if (node_id := _node_id(target.target)) is None or not target.port:
                 continue

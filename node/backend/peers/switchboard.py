@@ -199,11 +199,11 @@ class Switchboard:
         peer.session = None
         log.info("peer_down", peer=session.node_id.hex(), session=session.name, cause=cause)
         self._down(peer, session)
+        self.left(session.node_id)
         if (spare := self._spares.take(session.node_id)) is not None:
-            self._begin(peer, spare.session)
+            self._begin(self.peers.setdefault(session.node_id, peer), spare.session)
             for raw in spare.messages:
                 self.message(spare.session, raw)
-        self.left(session.node_id)
 
     def left(self, node_id: NodeId) -> None:
         """Forget a peer that has neither a session nor a channel."""

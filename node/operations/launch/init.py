@@ -2,9 +2,9 @@
 
 import socket
 import sys
-import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from datetime import UTC, datetime
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
@@ -139,7 +139,7 @@ def _configure(
         bitcoind.create_wallet(rpc)
     if wanted is None and chain.is_syncing:
         wanted, birthday_height = seed.create(0), None
-        settings["wallet"] = {"birthday_s": int(time.time())}
+        settings["wallet"] = {"birthday_s": int(datetime.now(UTC).timestamp())}
     elif wanted is None:
         wanted, birthday_height = seed.create(0 if rpc.wallet else chain.height), chain.height
     if birthday_height is not None:  # with bitcoind's wallet too: a later move scans from it

@@ -1,7 +1,5 @@
 """The graph after an outage, and with a bitcoind that is slow or lacks blocks. Virtual time."""
 
-import asyncio
-
 import pytest
 from gossip_pen import Pen
 from town import Town, elapse
@@ -163,7 +161,7 @@ def test_slow_lookups_neither_end_the_sync_nor_lose_gossip(monkeypatch, max_unan
     monkeypatch.setattr(gossip_inbox, "MAX_UNANSWERED", max_unanswered)
 
     async def story(network):
-        network.before_each_block_read(lambda: asyncio.sleep(20))
+        network.before_each_block_read(lambda: elapse(20))
         await network.connect(wait_s=90)
         assert await network.status() == (False, 12, 0)
         await elapse(15)

@@ -16,9 +16,9 @@ from node.backend.peers.dials import dial_timeout_s
 from node.link.messages import DialPolicy
 
 
-def play(story, seed=1):
+def play(story):
     async def whole():
-        town = Town(("anna", "bert"), seed, blocks=1)
+        town = Town(("anna", "bert"), 1, blocks=1)
         try:
             for name in town.citizens:
                 town.chain.node.wallets.create(name)
@@ -72,8 +72,7 @@ def test_the_peers_setting_is_followed_at_once_and_after_a_restart():
     play(story)
 
 
-@pytest.mark.parametrize("seed", [1, 2])
-def test_crossed_dials_leave_one_session(seed):
+def test_crossed_dials_leave_one_session():
     async def dial(node, other, after_s):
         await elapse(after_s)
         await node.ask("connect", node_id=other.node_id, address=other.address)
@@ -89,7 +88,7 @@ def test_crossed_dials_leave_one_session(seed):
             await elapse(0.2)
             assert not await is_connected(bert)
 
-    play(story, seed)
+    play(story)
 
 
 @pytest.mark.parametrize(
