@@ -45,13 +45,12 @@ async def test_a_withdrawal_and_a_funding_pay_as_little_as_bitcoind_relays(rig):
     assert (await rig.ask("feerate", blocks=6))["least_per_kw"] == 28
     with pytest.raises(Refused, match="25 to"):
         await rig.ask("withdraw", address=address, amount_sat=100_000, feerate_per_kw=per_kw(0.09))
-    sent = await rig.ask("withdraw", address=address, amount_sat=100_000, feerate_per_kw=per_kw(0.1))
-    assert 0.1 <= sat_per_vbyte(sent["txid"]) < 0.13
-    await rig.blocks()
     opened = await rig.ask(
         "open", node_id=rig.bob.node_id.hex(), funding_sat=1_000_000, feerate_per_kw=per_kw(0.5)
     )
     await rig.bench.until(lambda: opened["funding_txid"] in rig.ledger.rpc("getrawmempool"))
     assert 0.49 <= sat_per_vbyte(opened["funding_txid"]) < 0.6
+    sent = await rig.ask("withdraw", address=address, amount_sat=100_000, feerate_per_kw=per_kw(0.1))
+    assert 0.1 <= sat_per_vbyte(sent["txid"]) < 0.13
     with pytest.raises(Refused, match="253 to"):
         await rig.ask("close", channel_id=opened["channel_id"], feerate_per_kw=per_kw(0.5))
