@@ -57,6 +57,7 @@ class TowerCalls:
     def addtower(self, tower: str) -> TowerInfo:
         """Back up every state that is revoked from now on to the tower `KEY@HOST[:PORT]`. The port defaults to 9911.
 
+        It also gets the states that are still queued for another tower, or were for the last one that was removed.
         For a known tower it adds the address, activates it again, and clears the alarm for states that it missed.
         It does not wait for the tower to answer.
         """
@@ -67,7 +68,7 @@ class TowerCalls:
 
     @call(Permission.ADMIN)
     def deactivatetower(self, tower: str) -> TowerInfo:
-        """Send the tower `KEY` no more states, until it is added again. Its backlog is dropped."""
+        """Send the tower `KEY` no more states, until it is added again. If no other tower is active, its backlog waits for one."""
 
     @call(Permission.ADMIN)
     def endtowersession(self, session_id: str) -> TowersInfo:

@@ -23,13 +23,13 @@ class BackupQueue:
         self._journal = journal
         self._store = store
         self.newest = 0  # rows are numbered without gaps
-        self._deleted = 0
+        self.deleted = 0  # rows up to this number are gone
 
     def load(self, store: Store, position: int) -> None:
         """`position`: the furthest of any tower, since the rows up to it may be gone."""
         oldest, newest = only(TOWER_QUEUE_AFTER.read(store, 0, 1)), only(TOWER_QUEUE_NEWEST.read(store))
         self.newest = max(position, newest.number if newest else 0)
-        self._deleted = oldest.number - 1 if oldest else self.newest
+        self.deleted = oldest.number - 1 if oldest else self.newest
 
     def add(self, key_index: int, feerate_per_kw: int, hint: bytes, blob: bytes) -> None:
         """It is committed with the revocation."""
@@ -43,6 +43,6 @@ class BackupQueue:
 
     def delete(self, position: int) -> None:
         """Delete rows up to this position, a limited number at a time."""
-        if position > self._deleted:
-            self._deleted = min(position, self._deleted + MAX_DELETED)
-            self._journal.write(DELETE_TOWER_QUEUE, self._deleted)
+        if position > self.deleted:
+            self.deleted = min(position, self.deleted + MAX_DELETED)
+            self._journal.write(DELETE_TOWER_QUEUE, self.deleted)

@@ -123,11 +123,12 @@ class TowerClient:
                 f"address: the tower has {MAX_ADDRESSES} addresses; remove one",
                 error_code=ErrorCode.LIMIT_REACHED,
             )
-        position = record.position if record.is_active else self._queue.newest
+        position = record.position if record.is_active else max(record.position, self._trim_queue())
         return self._change(replace(record, is_active=True, position=position, missed_accepted=record.missed))
 
     def deactivate(self, key: bytes) -> TowerUploader:
         """It gets no more states, and keeps those that it has. Raises Refused."""
+        self._trim_queue()
         return self._change(replace(self.find(key).record, is_active=False))
 
     def remove(self, key: bytes, address: str = "") -> None:
@@ -173,6 +174,7 @@ class TowerClient:
         return tower
 
     def _forget(self, key: bytes) -> None:
+        self._trim_queue()
         tower = self.by_key.pop(key)
         tower.stop()
         self._journal.write(TOWERS.delete, key)
@@ -252,12 +254,20 @@ class TowerClient:
         self._has_closes = False
 
     def beat(self) -> None:
-        """Follow the membership, store the towers' progress, and then delete the rows that all have."""
         self._follow_members()
+        self._trim_queue()
+
+    def _trim_queue(self) -> int:
+        """Store the towers' progress, and delete the rows that all have. Returns the position for a new tower.
+
+        Without an active tower, the rows that the last one lacked wait for the next, while their channels may be open.
+        """
         for tower in self.by_key.values():
             tower.store()
         positions = (each.record.position for each in self.by_key.values() if each.record.is_active)
-        self._queue.delete(min(positions, default=self._queue.newest))
+        position = min(positions, default=self._queue.deleted if self._payouts else self._queue.newest)
+        self._queue.delete(position)
+        return position
 
     def _follow_members(self) -> None:
         members = self._members()
@@ -272,7 +282,7 @@ class TowerClient:
             key, address = found
             if (known := self.by_key.get(key)) is None:
                 self._change(
-                    TowerRecord(key=key, addresses=(address,), member=name, position=self._queue.newest)
+                    TowerRecord(key=key, addresses=(address,), member=name, position=self._trim_queue())
                 )
             # a member must not redirect another tower by claiming its key
             elif known.record.member == name and known.record.addresses != (address,):

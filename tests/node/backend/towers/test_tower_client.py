@@ -46,6 +46,38 @@ def test_the_queue_survives_a_kill_and_one_towers_absence_holds_up_neither_payme
     run(story())
 
 
+@pytest.mark.parametrize("first", [None, "removetower", "deactivatetower"])
+def test_a_replacement_gets_the_states_that_waited_for_a_dead_tower_and_punishes_one(first):
+    async def story():
+        async with guarded() as scene:
+            (dead,) = scene.towers
+            await scene.pay()
+            await scene.backed_up()
+            dead.kill()
+            await scene.pay()
+            revoked = scene.commitment()
+            await scene.pay()
+            if first:
+                await scene.alice.ask(first, tower=dead.tower.key.hex())
+                await elapse(3.0)
+                scene.alice.kill()
+                await scene.alice.start()
+            new = await scene.new_tower()
+            await scene.alice.ask("addtower", tower=new.uri)
+            if first != "removetower":
+                await scene.alice.ask("removetower", tower=dead.tower.key.hex())
+            await scene.backed_up()
+            await elapse(2.0)
+            assert (new.states, queued(scene), await scene.alarms()) == (4, 0, [])
+            scene.alice.kill()
+            scene.bob.kill()
+            scene.confirm(revoked)
+            await scene.mine(3)
+            assert scene.spenders(revoked)
+
+    run(story())
+
+
 def test_a_full_backlog_drops_the_oldest_and_says_so_until_the_operator_accepts_it():
     async def story():
         async with guarded(settings={"towers": {"max_backlog": 4}}) as scene:
