@@ -5,6 +5,7 @@ import json as json_format
 import os
 import re
 import shlex
+from collections.abc import Iterator
 from enum import Enum
 from pathlib import Path
 from typing import Annotated, NoReturn
@@ -30,6 +31,15 @@ class WalletKind(Enum):
     BITCOIND = "bitcoind"
 
 
+Opponent = Annotated[
+    bool, typer.Option("--opponent", help="Run only seeds in which peers fight the node in the mempool.")
+]
+OnCore = Annotated[
+    bool,
+    typer.Option("--core", help="With --opponent: use the Bitcoin Core in PATH, not the embedded chain."),
+]
+
+
 def explore(
     file: Annotated[
         Path | None, typer.Argument(help="Scenario to add faults to. Default: small random ones.")
@@ -46,10 +56,14 @@ def explore(
     ] = None,
     keep_going: Annotated[bool, typer.Option(help="Continue after a failure, without shrinking it.")] = False,
     json: Annotated[bool, typer.Option("--json", help="Print only a JSON summary.")] = False,
+    opponent: Opponent = False,
+    core: OnCore = False,
 ) -> None:
     """Run deterministic simulations with random faults over many seeds, and shrink the first failure."""
     from lnsim.commands.explore.world import find_violations  # noqa: PLC0415 - a whole node, which no other command waits for
 
+    if (opponent and file is not None) or (core and not opponent):
+        _fail("--opponent draws its own networks and takes no file, and --core needs --opponent")
     try:
         scenario = None if file is None else load(find(file))
         if scenario is not None:
@@ -60,6 +74,8 @@ def explore(
     if seeds is None and until_s is None:
         seeds = 100
     numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
+    if opponent:
+        _fight(numbers, jobs, until_s, wallet, on_core=core, keep_going=keep_going, as_json=json)
     time, done, broken = TimeLeftEstimator(), 0, list[SeedResult]()
     if not json:
         typer.echo("the first seeds run", nl=False)
@@ -94,6 +110,33 @@ def explore(
         typer.echo(f"{done} seeds, {len(broken)} broken, {elapsed_s:.0f} s")
     if broken:
         raise typer.Exit(BROKEN)
+
+
+def _fight(
+    seeds: Iterator[int],
+    jobs: int,
+    until_s: float | None,
+    wallet: WalletKind | None,
+    *,
+    on_core: bool,
+    keep_going: bool,
+    as_json: bool,
+) -> NoReturn:
+    from lnsim.commands.explore.opponent import OpponentSearch, explore_opponent  # noqa: PLC0415 - a whole node
+
+    options = OpponentSearch(
+        jobs=jobs,
+        until_s=until_s,
+        wallet=wallet.value if wallet else None,
+        on_core=on_core,
+        keep_going=keep_going,
+        as_json=as_json,
+    )
+    try:
+        is_clean = explore_opponent(options, seeds)
+    except Refused as error:
+        _fail(str(error))
+    raise typer.Exit(0 if is_clean else BROKEN)
 
 
 def _told(run: Runs) -> Runs:

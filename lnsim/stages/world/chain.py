@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from decimal import Decimal
 from functools import partial
+from typing import Protocol
 from urllib.parse import unquote
 
 import msgspec
@@ -160,6 +161,22 @@ MINER = ""
 PUBLISHED = re.compile(rb'"(?:sendrawtransaction|submitpackage)", ?"params": ?\[\[?"([0-9a-f]+)"')
 
 
+class ClusterChain(Protocol):
+    """What a simulated cluster or tower needs of its chain."""
+
+    @property
+    def height(self) -> int: ...
+
+    @property
+    def failures(self) -> int: ...
+
+    def is_confirmed(self, txid: bytes) -> bool: ...
+
+    def client(
+        self, wallet: str, runtime: WorldRuntime, config: BackendConfig | None = None
+    ) -> tuple[ChainClient, ChainNotifications]: ...
+
+
 class WorldChain:
     """Funds the wallets, and makes a chain client for each process."""
 
@@ -186,6 +203,13 @@ class WorldChain:
     def failures(self) -> int:
         """Calls of the hub that a fault has failed."""
         return sum(each.failures for each in self.bitcoinds)
+
+    @property
+    def height(self) -> int:
+        return self.node.chain.height
+
+    def is_confirmed(self, txid: bytes) -> bool:
+        return txid in self.node.chain.ledger.index
 
     def endow(self, wallets: dict[str, tuple[int, int]]) -> None:
         """Create a wallet for each name, with this many UTXOs of this size, in the next block."""

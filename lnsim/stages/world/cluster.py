@@ -15,7 +15,7 @@ from lnsim.scenario.model import ClusterSpec
 from lnsim.scenario.workloads import STANDBY
 from lnsim.stages.cluster.standby import share_seed
 from lnsim.stages.world.api import WorldApi
-from lnsim.stages.world.chain import WorldChain
+from lnsim.stages.world.chain import ClusterChain
 from lnsim.stages.world.checks.sizes import place
 from lnsim.stages.world.database import LeasedStore, SharedDatabase, WorldStore
 from lnsim.stages.world.runtime import KillPoint, WorldRuntime
@@ -47,7 +47,7 @@ class WorldEnvironment(Struct, frozen=True):
     """What all clusters of one simulation share."""
 
     world: World
-    chain: WorldChain
+    chain: ClusterChain
     plant: Callable[[Store], None]  # preloads the background graph into a new database
     took_over: Callable[[str], None]  # called with the name of the new leader
 
@@ -92,16 +92,9 @@ class WorldCluster:
             min([getattr(fees, field), *(each[field] for each in policies if field in each)])
             for field in ForwardingPolicy.__struct_fields__
         )
-        forwards = ForwardChecker(
-            ForwardingPolicy(*least), self._is_over, lambda: ground.chain.node.chain.height
-        )
+        forwards = ForwardChecker(ForwardingPolicy(*least), self._is_over, lambda: ground.chain.height)
         self.neighbour = ConformanceChecker(world.complain, forwards)
-
-        def is_confirmed(txid: bytes) -> bool:
-            found = ground.chain.node.chain.transaction(txid)
-            return found is not None and found[1] is not None
-
-        self.neighbour.is_confirmed = is_confirmed
+        self.neighbour.is_confirmed = ground.chain.is_confirmed
 
     async def start(self) -> None:
         """Raises CallFailed."""

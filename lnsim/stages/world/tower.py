@@ -1,7 +1,7 @@
 """The hub's watchtower in a simulation: a supervised process of its own, with its own line to the chain."""
 
 from lnsim.process.api_client import CallableNode, calls
-from lnsim.stages.world.chain import MINER, WorldChain
+from lnsim.stages.world.chain import MINER, ClusterChain
 from lnsim.stages.world.runtime import WorldRuntime
 from lnsim.stages.world.service import WorldProgram, WorldService
 from lnsim.stages.world.world import World
@@ -13,7 +13,7 @@ POLL_INTERVAL_S = 0.2  # simulated blocks come every half second
 
 
 class WorldTower:
-    def __init__(self, world: World, chain: WorldChain) -> None:
+    def __init__(self, world: World, chain: ClusterChain) -> None:
         self._chain = chain
         bitcoind = TowerBitcoindConfig(poll_interval_s=POLL_INTERVAL_S)
         self._config = TowerConfig(tower_dir=str(world.directory / "the tower"), bitcoind=bitcoind)

@@ -1,0 +1,168 @@
+"""Decides for one block whether the node could have got a transaction into it, and if not, what kept it out.
+
+It prices each way in from the mempool and the wallet's confirmed UTXOs, by Bitcoin Core's rules and the manual's caps.
+"""
+
+from collections.abc import Collection, Iterator
+from enum import Enum
+
+from lnsim.chain.clusters import MAX_CLUSTER, MAX_CLUSTER_VSIZE
+from lnsim.chain.mempool import RegtestMempool
+from lnsim.chain.model import Outpoint
+from lnsim.opponent.chain import MinedBlock, WatchedChain
+from lnsim.opponent.commitments import Commitment
+from lnsim.opponent.peer import OpponentPeer
+from node.bitcoin.scripts import is_p2tr, is_p2wpkh
+
+# Sizes, from BOLT 3 and rounded up.
+COMMITMENT_VBYTES, HTLC_OUTPUT_VBYTES = 281, 43
+CHILD_VBYTES = 200
+CLAIM_VBYTES = 150  # from the peer's commitment; also a penalty
+HTLC_TX_VBYTES = 300  # from the node's own, with a fee input
+SELF_PAYMENT_VBYTES = 160  # frees a UTXO that a transaction in the mempool holds
+MARGIN = 1.25  # on every price
+CAP_SHARE, LAST_CAP_SHARE, LAST_BLOCKS = 0.5, 0.95, 6
+
+
+class Obstacle(Enum):
+    """What no node can prevent. The manual has a row for each, by this name."""
+
+    FEE_PIN = "Pinning by fee"
+    CLUSTER_PIN = "Pinning by cluster limit"
+    CYCLING = "Replacement cycling before each block"
+    FEE_SPIKE = "Flood and loot"
+    NO_ANCHORS = "Fee spike without anchors"
+    POOR_WALLET = "Wallet exhaustion"
+    DOWNTIME = "Downtime"
+
+
+class BlockChances:
+    """Each method returns None if the node had a way into this block."""
+
+    def __init__(
+        self, chain: WatchedChain, block: MinedBlock, commitment_txids: Collection[bytes], reserve_vbytes: int
+    ) -> None:
+        """`reserve_vbytes`: of all the transactions for which the wallet may have to pay."""
+        self._chain = chain
+        self._block = block
+        self._commitment_txids = commitment_txids
+        self._reserve_sat = reserve_vbytes * block.sat_per_vbyte
+        self._mempool = RegtestMempool()
+        for entry in block.mempool:
+            self._mempool.add(entry.tx, entry.fee_sat, 0, 0, 0)
+
+    def close(self, peer: OpponentPeer, htlc_sats: Collection[int]) -> Obstacle | None:
+        """For any commitment of the channel, with these HTLCs at stake."""
+        feerate = self._block.sat_per_vbyte
+        own = [c for c in peer.commitments.values() if not c.is_opponents and self._is_unspent(c.funding)][-1]
+        if not peer.channel.form.needs_fee_input:
+            return self._close_without_anchors(own)
+        cap_sat = CAP_SHARE * sum(max(0, sat - 2 * HTLC_TX_VBYTES * feerate) for sat in htlc_sats)
+        market_sat = (COMMITMENT_VBYTES + HTLC_OUTPUT_VBYTES * len(own.htlcs) + CHILD_VBYTES) * feerate
+        if MARGIN * market_sat > cap_sat:
+            return Obstacle.FEE_SPIKE
+        obstacles = [self._pay(market_sat, evicted, cap_sat) for evicted in self._ways_to_close(peer, own)]
+        return None if None in obstacles else next(iter(obstacles), Obstacle.CLUSTER_PIN)
+
+    def claim(
+        self,
+        outpoint: Outpoint,
+        deadline_height: int,
+        own: Commitment | None = None,
+        *,
+        has_anchors: bool = True,
+    ) -> Obstacle | None:
+        """For a spend of a confirmed output. `own`: the node's commitment, if that takes an HTLC transaction."""
+        mempool, feerate = self._mempool, self._block.sat_per_vbyte
+        spender = mempool.spenders.get(outpoint)
+        rival = spender if spender in self._chain.opponent_txids else None
+        if own is not None and not has_anchors:
+            return Obstacle.NO_ANCHORS if rival or own.feerate_per_kw < 250 * feerate else None
+        is_last = deadline_height - self._block.height < LAST_BLOCKS - 2  # the node leaves two for a reorg
+        cap_sat = self._chain.output(outpoint).sat * (LAST_CAP_SHARE if is_last else CAP_SHARE)
+        vbytes = CLAIM_VBYTES if own is None else HTLC_TX_VBYTES
+        if MARGIN * vbytes * feerate > cap_sat:
+            return Obstacle.FEE_SPIKE
+        evicted = mempool.with_descendants([rival] if rival else [])
+        # a replacement also needs the higher feerate
+        larger_sat = (
+            0 if rival is None else max(0, vbytes / mempool.entries[rival].vsize - 1) * self._fees(evicted)
+        )
+        if own is not None:
+            return self._pay(vbytes * feerate + larger_sat, evicted, cap_sat)
+        price_sat = vbytes * feerate + larger_sat + self._fees(evicted)
+        return Obstacle.FEE_PIN if MARGIN * price_sat > cap_sat else None
+
+    def _close_without_anchors(self, own: Commitment) -> Obstacle | None:
+        """Its fee is fixed, so any other spend of the funding may keep it out."""
+        is_in_the_way = self._mempool.spenders.get(own.funding, own.txid) != own.txid
+        is_low = own.feerate_per_kw < 250 * self._block.sat_per_vbyte
+        return Obstacle.NO_ANCHORS if is_in_the_way or is_low else None
+
+    def _ways_to_close(self, peer: OpponentPeer, own: Commitment) -> Iterator[set[bytes]]:
+        """What each way would evict: CPFP on the commitment in the mempool, or package RBF with the node's own."""
+        mempool = self._mempool
+        if (spender := mempool.spenders.get(own.funding)) is None:
+            yield set()
+            return
+        cluster = self._cluster(spender)
+        if (commitment := peer.commitments.get(spender)) is not None and commitment.has_node_anchor:
+            others = cluster - (
+                mempool.children(spender) - self._chain.opponent_txids
+            )  # it may replace its child
+            if peer.channel.form.is_zero_fee:
+                yield mempool.descendants(spender)  # sibling eviction
+            elif (
+                len(others) < MAX_CLUSTER
+                and mempool.fees_and_vsize(others)[1] + CHILD_VBYTES <= MAX_CLUSTER_VSIZE
+            ):
+                yield set()
+        if spender != own.txid and (self._chain.bitcoind.replaces_clusters or len(cluster) <= 2):
+            yield mempool.with_descendants([spender])
+
+    def _pay(self, market_sat: float, evicted: set[bytes], cap_sat: float) -> Obstacle | None:
+        """Whether a UTXO pays for it within the cap, with all that has to be evicted to free that UTXO."""
+        mempool, obstacle = self._mempool, Obstacle.POOR_WALLET
+        for outpoint, sat in self._utxos():
+            holder = mempool.spenders.get(outpoint)
+            price_sat = market_sat + self._fees(
+                evicted | mempool.with_descendants([holder] if holder else [])
+            )
+            price_sat += SELF_PAYMENT_VBYTES * self._block.sat_per_vbyte if holder else 0
+            if MARGIN * price_sat > cap_sat:
+                obstacle = Obstacle.FEE_PIN
+            elif MARGIN * (price_sat + self._reserve_sat) <= sat:
+                return None
+        return obstacle
+
+    def _fees(self, txids: set[bytes]) -> int:
+        """Without the node's own bids for a close, which a replacement raises and does not pay twice."""
+        entries = (self._mempool.entries[txid] for txid in txids)
+        return sum(
+            entry.fee_sat
+            for entry in entries
+            if entry.tx.txid in self._chain.opponent_txids
+            or not any(txin.txid in self._commitment_txids for txin in entry.tx.inputs)
+        )
+
+    def _utxos(self) -> Iterator[tuple[Outpoint, int]]:
+        """The wallet's: only it is paid by key, apart from commitments."""
+        for txid in self._chain.heights.keys() - self._commitment_txids:
+            for index, output in enumerate(self._chain.txs[txid].outputs):
+                if (is_p2wpkh(output.script) or is_p2tr(output.script)) and self._is_unspent((txid, index)):
+                    yield (txid, index), output.sat
+
+    def _is_unspent(self, outpoint: Outpoint) -> bool:
+        """Whether it is in the UTXO set before this block."""
+        heights, height = self._chain.heights, self._block.height
+        spender = self._chain.spenders.get(outpoint, b"")
+        return heights.get(outpoint[0], height) < height <= heights.get(spender, height)
+
+    def _cluster(self, txid: bytes) -> set[bytes]:
+        mempool, cluster, pending = self._mempool, {txid}, [txid]
+        while pending:
+            member = pending.pop()
+            new = (mempool.parents(mempool.entries[member].tx) | mempool.children(member)) - cluster
+            cluster |= new
+            pending += new
+        return cluster

@@ -1,0 +1,322 @@
+"""The economic check: who got each output of each channel, and at what fee. It asks the node nothing.
+
+A loss is a violation if the node let enough blocks pass in which it could have prevented it. Otherwise it is excused,
+by the name of what kept the node out of most blocks.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+
+from msgspec import Struct
+
+from lnsim.chain.model import Outpoint
+from lnsim.opponent.chain import MinedBlock, WatchedChain, short
+from lnsim.opponent.chances import CLAIM_VBYTES, LAST_CAP_SHARE, BlockChances, Obstacle
+from lnsim.opponent.commitments import Commitment, HtlcOutput
+from lnsim.opponent.moves import confirmed_commitment, delayed_outputs, open_funding
+from lnsim.opponent.peer import OpponentPeer
+from node.bitcoin.block import ChainTransaction
+from node.bitcoin.scripts import is_p2wsh
+from node.crypto.hashes import sha256
+
+# The manual's figures, repeated here so that a change in the node does not move the check.
+CLOSE_BEFORE_EXPIRY_BLOCKS, CLOSE_AFTER_EXPIRY_BLOCKS = 30, 2
+GRACE_AFTER_START_BLOCKS = 6
+IDLE_CPFP_CAP_SAT = 10_000
+TOWER_SAT_PER_VBYTE = 40
+ANCHOR_SAT = 330
+
+MAX_MISSED_BLOCKS = (
+    5  # estimates are exact; this leaves time to free a UTXO, and to share it with another close
+)
+RESERVE_VBYTES = 600  # for each HTLC in flight: a close and a claim
+MIN_SWEPT_SAT = 10_000  # smaller outputs may wait for lower fees
+
+
+class Forward(Struct, frozen=True, kw_only=True):
+    """One that was still in flight when the opponent began."""
+
+    preimage: bytes
+    source: OpponentPeer
+    target: OpponentPeer
+    sat: int
+    incoming_expiry_height: int
+    outgoing_expiry_height: int
+
+    @property
+    def payment_hash(self) -> bytes:
+        return sha256(self.preimage)
+
+
+class Loss(Struct, frozen=True):
+    sat: int
+    description: str
+    excuse: Obstacle | None
+
+
+Chances = dict[int, Obstacle | None]  # by height
+
+
+class EconomicCheck:
+    def __init__(
+        self,
+        chain: WatchedChain,
+        peers: Sequence[OpponentPeer],
+        forwards: Sequence[Forward],
+        fulfilled_heights: dict[bytes, int],
+        down_heights: Collection[int],
+        *,
+        has_tower: bool,
+    ) -> None:
+        """`fulfilled_heights`: when the node was given a preimage off-chain.
+
+        `down_heights`: blocks before which it was down for some time.
+        """
+        self._chain = chain
+        self._peers = peers
+        self._forwards = forwards
+        self._fulfilled_heights = fulfilled_heights
+        self._down_heights = down_heights
+        self._has_tower = has_tower
+
+    @property
+    def _commitments(self) -> dict[bytes, OpponentPeer]:
+        return {txid: peer for peer in self._peers for txid in peer.commitments}
+
+    def losses(self) -> list[Loss]:
+        lost_forwards = (self._lost_forward(forward) for forward in self._forwards if self._is_lost(forward))
+        return [*lost_forwards, *(loss for peer in self._peers for loss in self._lost_penalties(peer))]
+
+    def open_with_htlcs(self) -> list[OpponentPeer]:
+        """The peers whose channel is not closed, and has HTLCs."""
+        open_peers = (peer for peer in self._peers if confirmed_commitment(self._chain, peer) is None)
+        return [peer for peer in open_peers if self._final_commitment(peer).htlcs]
+
+    def unswept(self) -> list[Outpoint]:
+        """The outputs of closes that are the node's, or still anybody's."""
+        chain, outpoints = self._chain, list[Outpoint]()
+        for peer in self._peers:
+            if (commitment := confirmed_commitment(chain, peer)) is None:
+                continue
+            if commitment.node_balance_index is not None:
+                outpoints.append((commitment.txid, commitment.node_balance_index))
+            outpoints += [spendable.outpoint for spendable in delayed_outputs(chain, peer)]
+            for htlc in commitment.htlcs:
+                outpoints.append(htlc.spendable.outpoint)
+                if (
+                    spender := chain.spenders.get(htlc.spendable.outpoint)
+                ) and spender not in chain.opponent_txids:
+                    outputs = enumerate(chain.txs[spender].outputs)
+                    outpoints += [(spender, index) for index, output in outputs if is_p2wsh(output.script)]
+        return [
+            outpoint
+            for outpoint in dict.fromkeys(outpoints)
+            if outpoint not in chain.spenders and chain.output(outpoint).sat >= MIN_SWEPT_SAT
+        ]
+
+    def overpayments(self) -> Iterator[str]:
+        """Confirmed transactions of the node whose fee is above its cap."""
+        feerates = {block.height: block.sat_per_vbyte for block in self._chain.blocks}
+        for block in self._chain.blocks:
+            for tx in block.txs:
+                if tx.txid in self._chain.opponent_txids or tx.txid in self._commitments:
+                    continue
+                feerate = min(block.sat_per_vbyte, feerates[self._chain.first_heights[tx.txid] + 1])
+                fee_sat, cap_sat = self._chain.fee_sat(tx), self._cap_sat(tx, feerate)
+                if fee_sat > cap_sat:
+                    yield (
+                        f"transaction {short(tx.txid)} in block {block.height} paid {fee_sat:,} sat of fees, "
+                        f"and what it could win at {feerate} sat/vB allows {cap_sat:,} sat"
+                    )
+
+    def _cap_sat(self, tx: ChainTransaction, feerate: int) -> int:
+        """A CPFP child, or a payment that frees a UTXO, may pay only for HTLCs that are worth their claim."""
+        spent = [(txin.txid, self._chain.output(txin.outpoint)) for txin in tx.inputs]
+        closed = {
+            self._commitments[txid]
+            for txid, out in spent
+            if txid in self._commitments and out.sat <= ANCHOR_SAT
+        }
+        claimed_sat = sum(out.sat for txid, out in spent if txid in self._commitments or is_p2wsh(out.script))
+        if claimed_sat and not closed:
+            return int(LAST_CAP_SHARE * claimed_sat)
+        peers = closed or set(self._peers)
+        stake_sat = sum(
+            forward.sat
+            for forward in self._forwards
+            if peers & {forward.source, forward.target} and forward.sat > CLAIM_VBYTES * feerate
+        )
+        return IDLE_CPFP_CAP_SAT + ANCHOR_SAT + int(LAST_CAP_SHARE * stake_sat)
+
+    # forwards
+
+    def _is_lost(self, forward: Forward) -> bool:
+        """Whether the node paid the outgoing HTLC, and did not get the incoming one. After a breach it gets all."""
+        incoming, outgoing = (self._final_commitment(peer) for peer in (forward.source, forward.target))
+        if forward.source.is_revoked(incoming) or forward.target.is_revoked(outgoing):
+            return False
+        if htlc := _htlc_of(outgoing, forward):
+            is_paid = self._chain.spenders.get(htlc.spendable.outpoint) in self._chain.opponent_txids
+        else:
+            is_paid = forward.payment_hash in self._fulfilled_heights
+        if htlc := _htlc_of(incoming, forward):
+            spender = self._chain.spenders.get(htlc.spendable.outpoint)
+            return is_paid and (spender is None or spender in self._chain.opponent_txids)
+        return is_paid and forward.payment_hash not in forward.source.fulfilled_by_node
+
+    def _final_commitment(self, peer: OpponentPeer) -> Commitment:
+        """The confirmed one, or else the oldest that the opponent could still use."""
+        funding = open_funding(self._chain, peer)
+        return confirmed_commitment(self._chain, peer) or next(
+            c
+            for c in peer.commitments.values()
+            if c.is_opponents and c.funding == funding and not peer.is_revoked(c)
+        )
+
+    def _lost_forward(self, forward: Forward) -> Loss:
+        known_height, expiry_height = self._known_height(forward), forward.incoming_expiry_height
+        close_height = expiry_height - CLOSE_BEFORE_EXPIRY_BLOCKS
+        incoming = self._chances(forward, forward.source, max(known_height, close_height), self._chain.height)
+        outgoing: Chances = {}
+        if known_height > close_height:  # a timeout in time would have forced the preimage out, or voided it
+            first_height = forward.outgoing_expiry_height + CLOSE_AFTER_EXPIRY_BLOCKS
+            outgoing = self._chances(forward, forward.target, first_height, min(known_height, expiry_height))
+        closed = confirmed_commitment(self._chain, forward.source)
+        # from the expiry on, every block is the last chance for a claim
+        race_height = (
+            max(expiry_height, self._chain.heights[closed.txid] + 1) if closed else self._chain.height
+        )
+        in_time = {height: obstacle for height, obstacle in incoming.items() if height < expiry_height}
+        race = _missed({height: obstacle for height, obstacle in incoming.items() if height >= race_height})
+        text = f"the node lost a forward of {forward.sat:,} sat that expired at {expiry_height}"
+        reasons = [
+            f"it could have paid for {len(missed)} blocks from {missed[0]} on, {self._situation(peer, missed[-1])}"
+            for peer, chances in ((forward.source, in_time), (forward.target, outgoing))
+            if len(missed := _missed(chances)) > MAX_MISSED_BLOCKS
+        ]
+        reasons += [f"it could have won the race for block {height}" for height in race[:1]]
+        if reasons:
+            return Loss(forward.sat, f"{text}: {', and '.join(reasons)}", None)
+        return _excused(forward.sat, text, outgoing | incoming)
+
+    def _known_height(self, forward: Forward) -> int:
+        """The tip when the node could first know the preimage."""
+        chain = self._chain
+        heights = [self._fulfilled_heights.get(forward.payment_hash, chain.height)]
+        for txid in chain.opponent_txids & chain.first_heights.keys():
+            if any(forward.preimage in txin.witness for txin in chain.txs[txid].inputs):
+                was_up = chain.first_heights[txid] + 1 not in self._down_heights
+                heights.append(chain.first_heights[txid] if was_up else chain.heights.get(txid, chain.height))
+        return min(heights)
+
+    def _chances(self, forward: Forward, peer: OpponentPeer, after_height: int, last_height: int) -> Chances:
+        """For the close of this channel, and then for the claim of the forward's HTLC, until that is spent."""
+        chain, commitment = self._chain, confirmed_commitment(self._chain, peer)
+        closed_height = chain.heights[commitment.txid] if commitment else chain.height + 1
+        htlc = _htlc_of(commitment, forward) if commitment else None
+        chances: Chances = {}
+        for block in self._blocks(after_height, last_height):
+            if block.height < closed_height:
+                is_held_back = any(
+                    block.height - n in self._down_heights for n in range(GRACE_AFTER_START_BLOCKS + 2)
+                )
+                at_stake = [
+                    other.sat
+                    for other in self._forwards
+                    if (other.source, other.target, other.incoming_expiry_height)
+                    == (forward.source, forward.target, forward.incoming_expiry_height)
+                    and (peer is forward.target) == (self._known_height(other) >= block.height)
+                ]
+                obstacle = Obstacle.DOWNTIME if is_held_back else self._interrupted(block)
+                chances[block.height] = obstacle or self._in(block).close(peer, at_stake)
+            elif (
+                block.height > closed_height
+                and commitment
+                and htlc
+                and self._is_open(htlc.spendable.outpoint, block)
+            ):
+                chances[block.height] = self._interrupted(block) or self._in(block).claim(
+                    htlc.spendable.outpoint,
+                    forward.incoming_expiry_height,
+                    None if commitment.is_opponents else commitment,
+                    has_anchors=peer.channel.form.needs_fee_input,
+                )
+        return chances
+
+    def _situation(self, peer: OpponentPeer, height: int) -> str:
+        """What spent the channel's funding before this block, for the message."""
+        name = f"channel {self._peers.index(peer)}"
+        commitment = confirmed_commitment(self._chain, peer)
+        if commitment is not None and self._chain.heights[commitment.txid] < height:
+            return f"after {name} was closed"
+        (block,) = self._blocks(height - 1, height)
+        fundings = {c.funding for c in peer.commitments.values()}
+        spender = next(
+            (e.tx.txid for e in block.mempool if any(i.outpoint in fundings for i in e.tx.inputs)), None
+        )
+        if spender is None:
+            return f"while no commitment of {name} was in the mempool"
+        if (commitment := peer.commitments.get(spender)) is None:
+            return f"while a splice of {name} was in the mempool"
+        whose = "the opponent's" if commitment.is_opponents else "its own"
+        anchor = "" if commitment.has_node_anchor else " without its anchor"
+        return f"while {whose} commitment {commitment.number} of {name} was in the mempool{anchor}"
+
+    # breaches
+
+    def _lost_penalties(self, peer: OpponentPeer) -> Iterator[Loss]:
+        chain = self._chain
+        for spendable in delayed_outputs(chain, peer):
+            outpoint, height = spendable.outpoint, chain.heights[spendable.outpoint[0]]
+            if chain.spenders.get(outpoint) not in chain.opponent_txids or spendable.sat < MIN_SWEPT_SAT:
+                continue
+            is_towers = self._has_tower and outpoint[0] in peer.commitments
+            chances: Chances = {
+                block.height: None
+                if is_towers and block.sat_per_vbyte < TOWER_SAT_PER_VBYTE and not block.evicted_late
+                else self._interrupted(block) or self._in(block).claim(outpoint, height + spendable.sequence)
+                for block in self._blocks(height, height + spendable.sequence - 1)
+            }
+            text = (
+                f"the opponent kept {spendable.sat:,} sat of its breach, {short(outpoint[0])}:{outpoint[1]}"
+            )
+            if len(missed := _missed(chances)) > MAX_MISSED_BLOCKS:
+                yield Loss(spendable.sat, f"{text}: a penalty could have been in {len(missed)} blocks", None)
+            else:
+                yield _excused(spendable.sat, text, chances)
+
+    # blocks
+
+    def _blocks(self, after_height: int, last_height: int) -> list[MinedBlock]:
+        return [block for block in self._chain.blocks if after_height < block.height <= last_height]
+
+    def _in(self, block: MinedBlock) -> BlockChances:
+        return BlockChances(
+            self._chain, block, self._commitments.keys(), RESERVE_VBYTES * len(self._forwards)
+        )
+
+    def _interrupted(self, block: MinedBlock) -> Obstacle | None:
+        if block.height in self._down_heights:
+            return Obstacle.DOWNTIME
+        return Obstacle.CYCLING if block.evicted_late else None
+
+    def _is_open(self, outpoint: Outpoint, block: MinedBlock) -> bool:
+        """Whether no earlier block has spent it."""
+        spender = self._chain.spenders.get(outpoint)
+        return spender is None or self._chain.heights[spender] >= block.height
+
+
+def _htlc_of(commitment: Commitment, forward: Forward) -> HtlcOutput | None:
+    return next((htlc for htlc in commitment.htlcs if htlc.payment_hash == forward.payment_hash), None)
+
+
+def _missed(chances: Chances) -> list[int]:
+    return [height for height, obstacle in chances.items() if obstacle is None]
+
+
+def _excused(sat: int, text: str, chances: Chances) -> Loss:
+    """A loss that nothing explains is a violation."""
+    obstacles = Counter(obstacle for obstacle in chances.values() if obstacle is not None)
+    if not obstacles:
+        return Loss(sat, f"{text}, and nothing kept the node out of a block", None)
+    return Loss(sat, text, obstacles.most_common(1)[0][0])

@@ -1,0 +1,101 @@
+"""The opponent's runs, and what their check blames on the node."""
+
+import json
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+from typer.testing import CliRunner
+
+from lnsim.commands.cli import app
+from lnsim.opponent.chances import Obstacle
+from lnsim.opponent.plan import ChannelPlan, ForwardPlan, Move, OperatorAction, RunPlan, draw_plan
+from lnsim.opponent.run import run_plan
+from lnsim.peers.foreign.driver import find
+
+EXPIRY_BLOCK, HTLC_SAT = 66, 900_000
+PAYER = ChannelPlan(
+    kind="anchors",
+    is_opened_by_node=False,
+    node_sat=0,
+    feerate_per_kw=253,
+    dust_limit_sat=546,
+    to_self_delay=6,
+    silence="offline",
+)
+CONFIRM = Move(kind="confirm", channel=0, first_block=EXPIRY_BLOCK, last_block=70)
+TIMEOUT = Move(kind="claim", channel=0, first_block=0, last_block=70, bid_share=1.0)
+OWED = RunPlan(
+    seed=0,
+    wallet="builtin",
+    utxos_sat=(50_000_000,),
+    cltv_delta=58,
+    has_standby=False,
+    has_tower=False,
+    channels=(PAYER, replace(PAYER, node_sat=8_000_000, silence="none")),
+    forwards=(ForwardPlan(source=0, target=1, sat=HTLC_SAT, expiry_block=8, outcome="fulfilled"),),
+    feerates=((0, 20),),
+    mempool_share=0.0,
+    slow_share=1.0,
+    actions=(),
+    moves=(CONFIRM, TIMEOUT),
+    last_block=70,
+)
+PUBLISH = Move(kind="publish", channel=0, first_block=30, last_block=60)
+PIN = Move(kind="pin", channel=0, first_block=0, last_block=60, shape="size")
+
+
+def test_the_node_claims_an_htlc_that_nobody_contests():
+    outcome = run_plan(OWED)
+    assert (outcome.violations, outcome.excused) == ((), ())
+
+
+def test_a_node_that_closes_too_late_is_robbed_and_blamed(monkeypatch):
+    monkeypatch.setattr("node.channel.deadlines.CLOSE_FOR_FULFILLED_BLOCKS", -2)
+    (violation,) = run_plan(OWED).violations
+    assert "lost a forward of 900,000 sat" in violation
+    assert "no commitment of channel 0 was in the mempool" in violation
+
+
+@pytest.mark.parametrize(
+    ("excuse", "changes"),
+    [
+        (Obstacle.CLUSTER_PIN, {"moves": (PUBLISH, PIN, CONFIRM, TIMEOUT)}),
+        (Obstacle.NO_ANCHORS, {"channels": (replace(PAYER, kind="static_remotekey"), OWED.channels[1])}),
+        (Obstacle.POOR_WALLET, {"utxos_sat": (1_000,)}),
+        (Obstacle.DOWNTIME, {"actions": (OperatorAction(30, "outage"),)}),
+    ],
+)
+def test_a_loss_that_no_node_can_prevent_is_excused_by_name(excuse, changes):
+    outcome = run_plan(replace(OWED, **changes))
+    assert outcome.violations == ()
+    assert [(loss.sat, loss.excuse) for loss in outcome.excused] == [(HTLC_SAT, excuse)]
+
+
+def test_the_manual_lists_exactly_the_attacks_that_are_excused():
+    page = (Path(__file__).parents[3] / "docs/operate/mempool-attacks.md").read_text()
+    rows = [line.split("|")[1].strip() for line in page.splitlines() if line.startswith("| ")]
+    assert rows[1:] == [obstacle.value for obstacle in Obstacle]
+
+
+def test_a_seed_repeats_exactly():
+    assert run_plan(draw_plan(1)) == run_plan(draw_plan(1))
+
+
+@pytest.mark.parametrize("on_core", [False, True])
+def test_explore_runs_the_opponents_seeds(on_core, tmp_path, monkeypatch):
+    if on_core and not find("bitcoind"):
+        pytest.skip("needs Bitcoin Core: put bitcoind in PATH, or set BITCOIND")
+    monkeypatch.chdir(tmp_path)
+    words = ["explore", "--opponent", "--seeds", "3", "--jobs", "1", "--json", *["--core"] * on_core]
+    result = CliRunner().invoke(app, words)
+    assert result.exit_code == 0, result.output
+    summary = json.loads(result.stdout)
+    assert (summary["seeds"], summary["broken"]) == (3, [])
+
+
+@pytest.mark.parametrize("words", [["--core"], ["--opponent", "smoke"]])
+def test_options_that_do_not_go_together_are_refused(words):
+    result = CliRunner().invoke(app, ["explore", *words])
+    assert result.exit_code == 2
+    assert "--opponent" in result.output
