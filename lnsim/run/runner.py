@@ -19,6 +19,7 @@ from lnsim.run.builder import NetworkBuilder, Say
 from lnsim.run.caveats import caveats
 from lnsim.run.checks import balances, on_chain
 from lnsim.run.checks.afterwards import leaks, pay_all, within_policies
+from lnsim.run.checks.channel_payments import dead_channels
 from lnsim.run.checks.claim_reorgs import ClaimReorger
 from lnsim.run.checks.close_resolution import (
     BURIED_BLOCKS,
@@ -29,7 +30,7 @@ from lnsim.run.checks.close_resolution import (
 )
 from lnsim.run.checks.invariants import AGREEMENT, NO_LEAK, Found, check, claim_cost_msat
 from lnsim.run.checks.ledger import ExpectedBalances
-from lnsim.run.checks.liveness import LIVENESS, PATIENCE_S, unfinished
+from lnsim.run.checks.liveness import LIVENESS, PATIENCE_S, simulated_peers, unfinished
 from lnsim.run.checks.offers import OFFERS, reconcile_offers
 from lnsim.run.checks.reports import attribute_fees, false_reports, false_totals, read_totals
 from lnsim.run.context import RunContext, WorkloadTasks
@@ -254,6 +255,9 @@ class ScenarioRun:
             usable = within_policies(after.channels, opened)
             stuck = await pay_all(ledger, usable, stage.random("afterwards"))
             left = await leaks(stage, ledger, usable)
+            peers = frozenset(simulated_peers(stage))
+            if dead := await dead_channels(ledger, opened, peers, stage.random("channel payments")):
+                ledger.violations.setdefault(LIVENESS, []).extend(dead)
             if stage.chain is not None and ledger.touched_the_chain:
                 await stage.chain.mine(1)  # for what was swept since: by LDK, or as fees have fallen
             after = await balances.read(ledger.nodes, stage.chain, ledger)

@@ -118,7 +118,7 @@ async def _public(
     stage: Stage, ledger: ExpectedBalances, channels: list[ChannelInfo]
 ) -> AsyncIterator[UnfinishedOperation]:
     """Payers can route over the node's public channels only if they have both directions in their graphs."""
-    ours = _simulated(stage)
+    ours = simulated_peers(stage)
     usable = [each for each in channels if each["usable"] and ledger.names[each["node_id"]] in ours]
     public = [each for each in usable if each["announce"] and each["depth"] >= ANNOUNCE_DEPTH]
     # with a background graph, a peer does not receive all gossip
@@ -146,7 +146,7 @@ async def _offers(stage: Stage, ledger: ExpectedBalances) -> AsyncIterator[Unfin
     if HUB not in ledger.offers.values():
         return
     channels = {name: await calls(node).channels() for name, node in ledger.nodes.items()}
-    payers = [name for name in _simulated(stage) if can_pay(name, HUB, channels)]
+    payers = [name for name in simulated_peers(stage) if can_pay(name, HUB, channels)]
     for payer in sorted(payers, key=lambda name: name not in ledger.first_path_payers)[:1]:
         for offer in await calls(ledger.nodes[HUB]).offers():
             if offer["state"] != "active" or offer["offer_id"] not in ledger.offers:
@@ -161,6 +161,6 @@ async def _offers(stage: Stage, ledger: ExpectedBalances) -> AsyncIterator[Unfin
                 )
 
 
-def _simulated(stage: Stage) -> list[str]:
+def simulated_peers(stage: Stage) -> list[str]:
     groups = (each for each in stage.groups.values() if each.spec.implementation == OURS)
     return [node.name for group in groups for node in group.nodes]
