@@ -13,6 +13,7 @@ from typing import Annotated, NoReturn
 import typer
 
 from lnsim.commands.explore.search import MAX_RUNS, Runs, SeedResult, ShrunkFailure, search, smallest
+from lnsim.commands.options import refusing
 from lnsim.report.time_left import TimeLeftEstimator, format_duration
 from lnsim.scenario.library import find
 from lnsim.scenario.load import dump, load
@@ -21,9 +22,25 @@ from lnsim.scenario.running import check_simulated
 from node.errors import Refused
 
 BROKEN = 1
-WRONG_FILE = 2
+SHRINK_RUNS = 30
 TIME = re.compile(r"(\d+(?:\.\d+)?)(s|m|h)")
 SECONDS = {"s": 1, "m": 60, "h": 3_600}
+
+
+Against = Annotated[
+    str,
+    typer.Option(
+        metavar="NAME[,NAME]",
+        help="Play stories between this node and lnd, cln, eclair, ldk-node or lnnode, or between two of those.",
+    ),
+]
+EmbeddedChain = Annotated[
+    bool, typer.Option("--embedded-chain", help="With --against: use `lnsim chain` instead of Bitcoin Core.")
+]
+ShrinkRuns = Annotated[
+    int | None,
+    typer.Option(min=0, help=f"With --against: the most replays for shrinking. Default: {SHRINK_RUNS}."),
+]
 
 
 class WalletKind(Enum):
@@ -58,24 +75,61 @@ def explore(
     json: Annotated[bool, typer.Option("--json", help="Print only a JSON summary.")] = False,
     opponent: Opponent = False,
     core: OnCore = False,
+    against: Against = "",
+    embedded_chain: EmbeddedChain = False,
+    shrink_runs: ShrinkRuns = None,
 ) -> None:
-    """Run deterministic simulations with random faults over many seeds, and shrink the first failure."""
+    """Run deterministic simulations with random faults over many seeds, and shrink the first failure.
+
+    With --against, play random stories between real nodes instead.
+    """
+    with refusing():
+        until_s = _seconds(time_) if time_ else None
+        if seeds is None and until_s is None:
+            seeds = 100
+        numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
+        if (opponent and (file is not None or against)) or (core and not opponent):
+            raise Refused("--opponent draws its own networks and takes no file or --against, and --core needs --opponent")
+        if not against:
+            if embedded_chain or shrink_runs is not None:
+                raise Refused("--embedded-chain, --shrink-runs: apply only to stories; add --against")
+            if opponent:
+                _fight(numbers, jobs, until_s, wallet, on_core=core, keep_going=keep_going, as_json=json)
+            _explore_worlds(file, numbers, seeds, until_s, jobs, wallet, keep_going=keep_going, json=json)
+            return
+        if file is not None or wallet is not None:
+            raise Refused("--against: takes no file and no --wallet; replay a story with `lnsim run FILE`")
+        from lnsim.commands.explore import against as stories  # noqa: PLC0415 - all drivers
+
+        options = stories.StorySearch(
+            against=against,
+            jobs=jobs,
+            until_s=until_s,
+            embedded_chain=embedded_chain,
+            keep_going=keep_going,
+            shrink_runs=SHRINK_RUNS if shrink_runs is None else shrink_runs,
+            as_json=json,
+        )
+        stories.explore_stories(options, numbers)
+
+
+def _explore_worlds(
+    file: Path | None,
+    numbers: Iterator[int],
+    seeds: int | None,
+    until_s: float | None,
+    jobs: int,
+    wallet: WalletKind | None,
+    *,
+    keep_going: bool,
+    json: bool,
+) -> None:
+    """Raises Refused."""
     from lnsim.commands.explore.world import find_violations  # noqa: PLC0415 - a whole node, which no other command waits for
 
-    if (opponent and file is not None) or (core and not opponent):
-        _fail("--opponent draws its own networks and takes no file, and --core needs --opponent")
-    try:
-        scenario = None if file is None else load(find(file))
-        if scenario is not None:
-            check_simulated(scenario, "explore")
-        until_s = _seconds(time_) if time_ else None
-    except Refused as error:
-        _fail(str(error))
-    if seeds is None and until_s is None:
-        seeds = 100
-    numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
-    if opponent:
-        _fight(numbers, jobs, until_s, wallet, on_core=core, keep_going=keep_going, as_json=json)
+    scenario = None if file is None else load(find(file))
+    if scenario is not None:
+        check_simulated(scenario, "explore")
     time, done, broken = TimeLeftEstimator(), 0, list[SeedResult]()
     if not json:
         typer.echo("the first seeds run", nl=False)
@@ -132,11 +186,7 @@ def _fight(
         keep_going=keep_going,
         as_json=as_json,
     )
-    try:
-        is_clean = explore_opponent(options, seeds)
-    except Refused as error:
-        _fail(str(error))
-    raise typer.Exit(0 if is_clean else BROKEN)
+    raise typer.Exit(0 if explore_opponent(options, seeds) else BROKEN)
 
 
 def _told(run: Runs) -> Runs:
@@ -179,8 +229,3 @@ def _seconds(text: str) -> float:
     if found is None:
         raise Refused(f"--time {text}: write it as 60s, 10m or 2h")
     return float(found[1]) * SECONDS[found[2]]
-
-
-def _fail(text: str) -> NoReturn:
-    typer.echo(f"lnsim: {text}", err=True)
-    raise typer.Exit(WRONG_FILE)

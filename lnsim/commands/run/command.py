@@ -10,6 +10,7 @@ import typer
 from msgspec.structs import replace
 from rich.console import Console
 
+from lnsim.commands.explore.against import replay
 from lnsim.commands.options import (
     FALLS_SHORT,
     Bitcoind,
@@ -35,6 +36,7 @@ from lnsim.run.payment_log import payment_log
 from lnsim.scenario.library import ScenarioFile
 from lnsim.scenario.metrics import closest, is_metric
 from lnsim.scenario.model import Scenario
+from lnsim.stories.model import is_story
 from node.errors import Refused
 
 ON_BITCOIND = ("topology.chain.bitcoind=true", "modes=[cluster]")
@@ -103,6 +105,10 @@ def run(
     overrides = [*(set_ or ()), *(["fail_fast=true"] if fail_fast else [])]
     overrides += ON_BITCOIND if bitcoind else ()
     source = ScenarioSource.read(file, tell=True)
+    if is_story(source.text):
+        given = (world, report, out, payments, samples, overrides, target, chain, chain_cookie, ray, web)
+        _replay(source, json=json, has_options=any((*given, listen, metric, prometheus, seed is not None)))
+        return
     scenario = source.load(overrides)
     _check_metrics(scenario, metric or ())
     outputs = [OutputFile.parse(each) for each in out or ()]
@@ -126,15 +132,21 @@ def run(
         reports.write(result, report)
     for output in outputs:
         output.write(result)
-    if json:
-        typer.echo(msgspec.json.encode(result).decode())
-    else:
-        _print(result, metric or (), report)
+    _print(result, metric or (), report, json=json)
     if not result.holds:
         raise typer.Exit(FALLS_SHORT)
 
 
-def _print(result: RunResult, asked: Sequence[str], report: Path | None) -> None:
+def _replay(source: ScenarioSource, *, json: bool, has_options: bool) -> None:
+    if has_options:
+        raise Refused(f"{source.path}: a story takes no option but --json; edit the file instead")
+    replay(source.text, source.path, as_json=json)
+
+
+def _print(result: RunResult, asked: Sequence[str], report: Path | None, *, json: bool) -> None:
+    if json:
+        typer.echo(msgspec.json.encode(result).decode())
+        return
     Console().print(verdict.render(result), crop=False)
     for name in (each for each in asked if each in result.metrics):
         typer.echo(f"{name}: {format_metric(name, result.metrics[name])}")

@@ -20,6 +20,7 @@ from lnsim.peers.foreign.driver import (
     SentPayment,
     SettledPayment,
     parse_scid,
+    read_invoice,
 )
 from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.ports import LOOPBACK
@@ -28,11 +29,16 @@ MAX_ANSWER_BYTES = 1 << 24  # a graph in one JSON text
 TYPES = {"static_remotekey": [12], "anchors": [12, 22]}  # as feature bits
 STATUS = {"complete": "settled", "failed": "failed"}
 OPEN = ("CHANNELD_NORMAL", "CHANNELD_AWAITING_SPLICE")
+REMOTE_FAILURE = "reply from remote"
+SPARE_BLOCKS = 10  # on top of an invoice's CLTV delta, for blocks that it has not seen yet
+SPLICE_FEE_SAT = 10_000  # selected beyond the amount of a splice-in
+SPLICE_WEIGHT = 900  # of a splice without the wallet's inputs and change
 
 
 class CoreLightningDriver(NodeDriver):
     program = "lightningd"
     start_s = 270.0  # it starts two processes for a block
+    chooses_channel = True
 
     def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess) -> None:
         super().__init__(path, name, directory, bitcoind)
@@ -138,6 +144,46 @@ class CoreLightningDriver(NodeDriver):
     async def pay(self, bolt11: str) -> SettledPayment:
         return await self._paid("pay", bolt11=bolt11, retry_for=PAYMENT_S, maxfee=MAX_FEE_MSAT)
 
+    async def pay_over(self, channel: PeerChannel, bolt11: str) -> SettledPayment:
+        invoice, scid = read_invoice(bolt11), channel.short_channel_id or 0
+        hop = {
+            "id": channel.node_id,
+            "channel": f"{scid >> 40}x{scid >> 16 & 0xFFFFFF}x{scid & 0xFFFF}",
+            "amount_msat": invoice.amount_msat,
+            "delay": invoice.min_final_cltv_expiry_delta + SPARE_BLOCKS,
+        }
+        payment_hash, secret = invoice.payment_hash.hex(), invoice.payment_secret.hex()
+        metadata = {"payment_metadata": invoice.payment_metadata.hex()} if invoice.payment_metadata else {}
+        await self._payment_call(
+            "sendpay", route=[hop], payment_hash=payment_hash, payment_secret=secret, **metadata
+        )
+        return await self._paid("waitsendpay", payment_hash=payment_hash)
+
+    async def splice(self, channel_id: str, amount_sat: int) -> None:
+        method = "splicein" if amount_sat > 0 else "spliceout"
+        await self.call(method, channel=channel_id, amount=str(abs(amount_sat)))
+
+    async def splice_by_psbt(self, channel_id: str, amount_sat: int, signing_s: float) -> None:
+        funds = await self.call(
+            "fundpsbt",
+            satoshi=f"{amount_sat + SPLICE_FEE_SAT}sat",
+            feerate="normal",
+            startweight=SPLICE_WEIGHT,
+            excess_as_change=True,
+        )
+        built = await self.call(
+            "splice_init",
+            channel_id=channel_id,
+            relative_amount=amount_sat,
+            initialpsbt=funds["psbt"],
+            force_feerate=True,
+        )
+        while not built.get("commitments_secured"):
+            built = await self.call("splice_update", channel_id=channel_id, psbt=built["psbt"])
+        await asyncio.sleep(signing_s)
+        signed = await self.call("signpsbt", psbt=built["psbt"])
+        await self.call("splice_signed", channel_id=channel_id, psbt=signed["signed_psbt"])
+
     async def offer(self, amount_msat: int, description: str, first_node_id: str = "") -> str:
         """Create an offer. `first_node_id`, if given, is the introduction node of its blinded paths."""
         hidden = {"fronting_nodes": [first_node_id]} if first_node_id else {}
@@ -151,13 +197,16 @@ class CoreLightningDriver(NodeDriver):
     async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
         return await self._paid("xkeysend", destination=node_id, amount_msat=amount_msat, retry_for=PAYMENT_S)
 
-    async def _paid(self, method: str, **params: object) -> SettledPayment:
+    async def _payment_call(self, method: str, **params: object) -> Json:
         try:
-            paid = await self.call(method, **params)
+            return await self.call(method, **params)
         except CallUnanswered:
             raise
         except CallFailed as failed:
-            raise PaymentFailed(str(failed), []) from failed
+            raise PaymentFailed(str(failed), [], is_remote=REMOTE_FAILURE in str(failed)) from failed
+
+    async def _paid(self, method: str, **params: object) -> SettledPayment:
+        paid = await self._payment_call(method, **params)
         preimage = paid["payment_preimage"]
         payment_hash = sha256(bytes.fromhex(preimage)).hexdigest()
         return SettledPayment(payment_hash, preimage, paid["amount_sent_msat"] - paid["amount_msat"])
@@ -176,6 +225,9 @@ class CoreLightningDriver(NodeDriver):
 
     async def set_fees(self, base_msat: int, ppm: int) -> None:
         await self.call("setchannel", id="all", feebase=base_msat, feeppm=ppm, enforcedelay=0)
+
+    async def graph_ppms(self) -> set[int]:
+        return {update["fee_per_millionth"] for update in (await self.call("listchannels"))["channels"]}
 
     async def announced_nodes(self) -> list[str]:
         """The ids of the nodes whose node_announcement it has."""
@@ -216,4 +268,5 @@ def _channel(found: Json) -> PeerChannel:
         offered=ways.count("out"),
         received=ways.count("in"),
         pending_msat=pending_msat,
+        reserve_sat=found.get("our_reserve_msat", 0) // 1_000,
     )

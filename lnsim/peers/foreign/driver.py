@@ -14,7 +14,8 @@ from lnsim.chain.model import COIN
 from lnsim.process.api_client import CallFailed, ChainRpcClient
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import ChildProcess
-from node.errors import Refused
+from node.errors import MalformedMessage, Refused
+from node.payment import invoice as bolt11s
 
 COINS = 10  # of a wallet, so that several channels can be funded from confirmed ones
 PAYMENT_S = 60
@@ -61,12 +62,22 @@ class PeerChannel(Struct, frozen=True, kw_only=True):
     received: int = 0
     pending_msat: int = 0  # and what is in them
     fees_kept_msat: int = 0  # that its owner does not spend, where that is much more than others keep
+    reserve_sat: int | None = None  # that its owner must keep; None, as below, where it does not tell
+    spendable_msat: int | None = None  # the largest HTLC that it can send now, if it tells that exactly
 
 
 def parse_scid(text: str | None) -> int | None:
     """Parse a short channel id of the form BLOCKxTXxOUTPUT."""
     block, tx, output = map(int, (text or "0x0x0").split("x"))
     return (block << 40 | tx << 16 | output) or None
+
+
+def read_invoice(bolt11: str) -> bolt11s.Bolt11Invoice:
+    """Raises CallFailed."""
+    try:
+        return bolt11s.decode(bolt11)
+    except MalformedMessage as error:
+        raise CallFailed(f"an invoice that we can't read: {error}") from error
 
 
 class GraphEdge(Struct, frozen=True):
@@ -96,9 +107,12 @@ class SentPayment(Struct, frozen=True):
 class PaymentFailed(Exception):  # noqa: N818 - how a payment ended
     """Why it failed, and each failed attempt: LDK's have the onion's failure code and the node it came from."""
 
-    def __init__(self, reason: str, attempts: Sequence[Mapping[str, Any]]) -> None:
+    def __init__(
+        self, reason: str, attempts: Sequence[Mapping[str, Any]], *, is_remote: bool = False
+    ) -> None:
+        """`is_remote`: another node is known to have failed an HTLC."""
         super().__init__(f"{reason}: {attempts}")
-        self.reason, self.attempts = reason, attempts
+        self.reason, self.attempts, self.is_remote = reason, attempts, is_remote
 
     @property
     def codes(self) -> list[int]:
@@ -115,6 +129,7 @@ class NodeDriver(ABC):
     confirmations: ClassVar[int] = 6  # after which it takes a channel as open
     start_s: ClassVar[float] = 90.0  # most that it takes to be ready
     within_msat: ClassVar[int] = 0  # how exactly it tells its balances
+    chooses_channel: ClassVar[bool] = False  # in `pay_over`
 
     def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess) -> None:
         """`path`: its program. `directory`: its data directory."""
@@ -222,6 +237,10 @@ class NodeDriver(ABC):
     async def pay(self, bolt11: str) -> SettledPayment:
         """Pay and wait for the end of it; raises PaymentFailed."""
 
+    async def pay_over(self, channel: PeerChannel, bolt11: str) -> SettledPayment:
+        """Pay the peer of this channel; as one HTLC over it if the driver `chooses_channel`. Raises PaymentFailed."""
+        return await self.pay(bolt11)
+
     @abstractmethod
     async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
         """Pay by keysend and wait for the result; raises PaymentFailed."""
@@ -251,6 +270,37 @@ class HoldInvoiceDriver(Protocol):
         ...
 
     async def cancel(self, payment_hash: str) -> None: ...
+
+
+@runtime_checkable
+class PolicyDriver(Protocol):
+    """A driver whose node can change its routing policy."""
+
+    async def set_fees(self, base_msat: int, ppm: int) -> None:
+        """Set the fees of all its channels."""
+        ...
+
+    async def graph_ppms(self) -> set[int]:
+        """The proportional fees of all channel_updates in its graph."""
+        ...
+
+
+@runtime_checkable
+class SplicingDriver(Protocol):
+    """A driver whose node can begin a splice."""
+
+    async def splice(self, channel_id: str, amount_sat: int) -> None:
+        """Move funds from its wallet into the channel, or back if the amount is negative."""
+        ...
+
+
+@runtime_checkable
+class PsbtSplicingDriver(Protocol):
+    """A driver whose node lets its user sign a splice."""
+
+    async def splice_by_psbt(self, channel_id: str, amount_sat: int, signing_s: float) -> None:
+        """Splice in, and take this long to sign once the commitments are exchanged."""
+        ...
 
 
 # For nodes without their own wallet: they use a bitcoind wallet of their name.

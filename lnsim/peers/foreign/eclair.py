@@ -206,6 +206,16 @@ class EclairDriver(BitcoindWalletDriver):
         terms = {"feeBaseMsat": base_msat, "feeProportionalMillionths": ppm}
         await self.call("updaterelayfee", nodeIds=",".join(peers), **terms)
 
+    async def graph_ppms(self) -> set[int]:
+        return {update["feeProportionalMillionths"] for update in await self.call("allupdates")}
+
+    async def splice(self, channel_id: str, amount_sat: int) -> None:
+        if amount_sat > 0:
+            await self.call("splicein", channelId=channel_id, amountIn=amount_sat)
+        else:
+            address = await self.new_address()
+            await self.call("spliceout", channelId=channel_id, amountOut=-amount_sat, address=address)
+
     async def announced_nodes(self) -> list[str]:
         """The ids of the nodes whose node_announcement it has."""
         return [node["nodeId"] for node in await self.call("nodes")]

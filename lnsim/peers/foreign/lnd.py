@@ -37,6 +37,7 @@ MAX_PENDING_CHANNELS = 20  # that one peer may open at once; by itself it takes 
 class Lnd(NodeDriver):
     program = "lnd"
     within_msat = SAT
+    chooses_channel = True
 
     def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess) -> None:
         super().__init__(path, name, directory, bitcoind)
@@ -157,6 +158,26 @@ class Lnd(NodeDriver):
     async def pay(self, bolt11: str, max_parts: int = 16) -> SettledPayment:
         return await self._send(payment_request=bolt11, max_parts=max_parts)
 
+    async def pay_over(self, channel: PeerChannel, bolt11: str) -> SettledPayment:
+        first_hop = [str(channel.short_channel_id)]
+        return await self._send(payment_request=bolt11, max_parts=1, outgoing_chan_ids=first_hop)
+
+    async def hold_invoice(self, amount_msat: int, description: str, payment_hash: str) -> str:
+        """Needs a build with the tag `invoicesrpc`, as its releases are."""
+        made = await self.post(
+            "/v2/invoices/hodl",
+            hash=_text(bytes.fromhex(payment_hash)),
+            value_msat=str(amount_msat),
+            memo=description,
+        )
+        return str(made["payment_request"])
+
+    async def settle(self, preimage: str) -> None:
+        await self.post("/v2/invoices/settle", preimage=_text(bytes.fromhex(preimage)))
+
+    async def cancel(self, payment_hash: str) -> None:
+        await self.post("/v2/invoices/cancel", payment_hash=_text(bytes.fromhex(payment_hash)))
+
     async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
         preimage = os.urandom(32)
         return await self._send(
@@ -186,7 +207,8 @@ class Lnd(NodeDriver):
             if not end:
                 raise
         if end["status"] != "SUCCEEDED":
-            raise PaymentFailed(end["failure_reason"], end["htlcs"])
+            is_remote = any((htlc.get("failure") or {}).get("failure_source_index") for htlc in end["htlcs"])
+            raise PaymentFailed(end["failure_reason"], end["htlcs"], is_remote=is_remote)
         parts = sum(htlc["status"] == "SUCCEEDED" for htlc in end["htlcs"])
         return SettledPayment(end["payment_hash"], end["payment_preimage"], int(end["fee_msat"]), parts)
 
@@ -199,6 +221,11 @@ class Lnd(NodeDriver):
         answer = await self.post("/v1/chanpolicy", **{"global": True}, **terms)
         if answer["failed_updates"]:
             raise CallFailed(f"{self.name}: fees: {answer['failed_updates']}")
+
+    async def graph_ppms(self) -> set[int]:
+        edges = (await self.get("/v1/graph")).get("edges", [])
+        policies = (edge[end] for edge in edges for end in ("node1_policy", "node2_policy"))
+        return {int(policy["fee_rate_milli_msat"]) for policy in policies if policy}
 
     async def announced_nodes(self) -> list[str]:
         """The ids of the nodes whose node_announcement it has."""
@@ -259,4 +286,5 @@ def _channel(found: Json) -> PeerChannel:
         offered=incoming.count(False),
         received=incoming.count(True),
         pending_msat=pending_sat * SAT,
+        reserve_sat=int(found["local_constraints"]["chan_reserve_sat"]),
     )

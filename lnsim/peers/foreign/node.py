@@ -13,11 +13,11 @@ from lnsim.peers.foreign.driver import (
     PeerChannel,
     SentPayment,
     SettledPayment,
+    read_invoice,
 )
 from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.waiting import wait_until
-from node.errors import ErrorCode, MalformedMessage
-from node.payment import invoice as bolt11s
+from node.errors import ErrorCode
 from node.runtime.addresses import join_address, split_address
 
 View = dict[str, Any]
@@ -132,7 +132,7 @@ class ExternalNodeAdapter:
             bolt11 = await self._holding.hold_invoice(amount_msat, description, payment_hash)
         else:
             bolt11 = await self._driver.invoice(amount_msat, description)
-        return {"bolt11": bolt11, "payment_hash": _read(bolt11).payment_hash.hex()}
+        return {"bolt11": bolt11, "payment_hash": read_invoice(bolt11).payment_hash.hex()}
 
     @property
     def _holding(self) -> HoldInvoiceDriver:
@@ -147,7 +147,7 @@ class ExternalNodeAdapter:
         await self._holding.cancel(payment_hash)
 
     async def pay(self, *, bolt11: str, timeout_s: float = 60.0) -> View:
-        invoice = _read(bolt11)
+        invoice = read_invoice(bolt11)
         order = {
             "payment_hash": invoice.payment_hash.hex(),
             "destination": invoice.node_id.hex(),
@@ -268,10 +268,3 @@ def _channel_id(funding: str) -> str:
     txid, _, index = funding.partition(":")
     as_hashed = int.from_bytes(bytes.fromhex(txid)[::-1])
     return f"{as_hashed ^ int(index):064x}"
-
-
-def _read(bolt11: str) -> bolt11s.Bolt11Invoice:
-    try:
-        return bolt11s.decode(bolt11)
-    except MalformedMessage as error:
-        raise CallFailed(f"an invoice that we can't read: {error}") from error

@@ -1,0 +1,1 @@
+"""Random stories between two real Lightning nodes: `lnsim explore --against`."""

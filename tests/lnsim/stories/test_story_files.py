@@ -1,0 +1,102 @@
+"""Drawing, saving, loading and shrinking stories. No process is started."""
+
+from itertools import product
+from typing import get_args
+
+import pytest
+from msgspec.structs import replace
+from typer.testing import CliRunner
+
+from lnsim.commands.cli import build
+from lnsim.stories import model as m
+from lnsim.stories.draw import draw_story
+from lnsim.stories.implementations import IMPLEMENTATIONS, OURS
+from lnsim.stories.shrink import shrink
+from node.errors import Invalid
+
+CAST = "a: {implementation: lnnode}\nb: {implementation: lnd}\n"
+
+
+@pytest.mark.parametrize(("first", "second"), [*product([OURS], IMPLEMENTATIONS), ("lnd", "cln")])
+def test_a_drawn_story_is_valid_and_is_read_back_as_it_was_saved(first, second):
+    for seed in range(5):
+        story = draw_story(first, second, seed)
+        assert story == draw_story(first, second, seed) != draw_story(first, second, seed + 1)
+        text = m.dump(story, "what failed:\n  a logged: x")
+        assert m.is_story(text)
+        assert m.load(text, "story.yaml") == story
+
+
+def test_fifty_seeds_draw_every_step_by_either_side_and_every_option():
+    stories = [draw_story(OURS, "cln", seed) for seed in range(50)]
+    steps = [step for story in stories for step in story.steps]
+    assert {type(step) for step in steps} == set(get_args(m.Step))
+    for kind in (m.Open, m.Pay, m.Splice, m.Close, m.Restart):
+        assert {step.by for step in steps if isinstance(step, kind)} == {"a", "b"}
+    assert {step.by for step in steps if isinstance(step, m.Splice) and step.signing_s > 60} == {"b"}
+    drawn = {option for story in stories for option in story.b.options}
+    assert drawn == {option for row in IMPLEMENTATIONS["cln"].options for option in row}
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (CAST + "steps: [{do: fly}]", r"steps\[0\].do: .*use one of open, pay"),
+        (CAST + "steps: [{do: pay, by: c, amount_msat: 1}]", r"steps\[0\].by: Invalid enum value 'c'"),
+        (CAST + "steps: [{do: mine, block: 1}]", "unknown field `block`"),
+        (CAST + "steps: [{do: reorg, depth: 3}]", r"steps\[0\].depth: .*<= 2"),
+        (CAST + "steps: [{do: splice, by: a, amount_sat: 5}]", r"steps\[0\]: lnd does not splice"),
+        (CAST + "steps: [{do: open, by: a, push_sat: 1000000}]", "push_sat: 1000000 is not less than sat"),
+        (
+            CAST.replace("lnd", "lmd") + "steps: [{do: cut}]",
+            "b.implementation: .*lmd.* use one of lnnode, lnd",
+        ),
+    ],
+)
+def test_a_wrong_file_is_refused_with_its_field(text, message):
+    with pytest.raises(Invalid, match=f"story.yaml: .*{message}"):
+        m.load(text, "story.yaml")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["explore", "--against", "lmd"], "use one of lnnode, lnd, cln, eclair, ldk-node"),
+        (["explore", "--against", "lnd,cln,eclair"], "name one, or two"),
+        (["explore", "--against", "lnd", "--wallet", "builtin"], "takes no file and no --wallet"),
+        (["explore", "--against", "lnd", "--jobs", "1"], "LND=/path/to/lnd"),
+        (["explore", "--shrink-runs", "3"], "add --against"),
+        (["run", "story.yaml", "--world"], "a story takes no option but --json"),
+    ],
+)
+def test_a_wrong_command_line_is_refused(arguments, message, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("LND", str(tmp_path / "missing"))
+    (tmp_path / "story.yaml").write_text(CAST + "steps: [{do: cut}]")
+    result = CliRunner().invoke(build(arguments[:1]), arguments)
+    assert (result.exit_code, message in result.output) == (2, True), result.output
+
+
+async def test_shrinking_keeps_only_what_the_failure_needs_and_stays_within_its_runs():
+    drawn, padding = draw_story(OURS, "cln", 1), "message-padding=true"
+    burst = m.Pay(by="b", amount_msat=7, count=12)
+    story = replace(
+        drawn,
+        b=m.StoryNode("cln", ("commit-time=0", padding)),
+        steps=(*drawn.steps[:5], burst, *drawn.steps[5:]),
+    )
+    played = []
+
+    async def failing_part(candidate):
+        played.append(candidate)
+        bursts = [s for s in candidate.steps if isinstance(s, m.Pay) and s.amount_msat == 7 and s.count >= 3]
+        is_open = candidate.steps[:2] == story.steps[:2]
+        return candidate if bursts and is_open and padding in candidate.b.options else None
+
+    smallest = await shrink(story, failing_part, 100)
+    assert smallest.steps == (*story.steps[:2], replace(burst, count=3))
+    assert (smallest.a.options, smallest.b.options) == ((), (padding,))
+    assert len(played) == len(set(played))
+    played.clear()
+    await shrink(story, failing_part, 3)
+    assert len(played) == 3
