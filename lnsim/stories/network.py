@@ -54,8 +54,9 @@ class StoryNetwork:
 
     async def start(self, stack: AsyncExitStack) -> None:
         """What has to be stopped goes onto the stack."""
-        hub, paths = self._hub, programs(self.story)
+        hub = self._hub
         stack.push_async_callback(hub.stop)
+        paths = programs(self.story)
         if "bitcoind" in paths:
             hub.chain_program = BitcoindProcess(paths["bitcoind"])
         await hub.start_chain({}, len(SIDES) * COINS * UTXO_SAT)
