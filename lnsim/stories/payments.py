@@ -57,7 +57,8 @@ class StoryPayments:
             return await self.pay(channel, payer, view.spendable_msat) if view.spendable_msat else unpaid
         for amount_sat in descending_sat(view):
             unpaid = await self.pay(channel, payer, SAT * amount_sat)
-            if unpaid is None or unpaid.is_remote:
+            # after a splice, Core Lightning keeps the reserve of the opening, and its peer may ask for more
+            if unpaid is None or (unpaid.is_remote and view.funding == channel.first_funding):
                 break
         return unpaid
 

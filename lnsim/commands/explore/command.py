@@ -89,7 +89,9 @@ def explore(
             seeds = 100
         numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
         if (opponent and (file is not None or against)) or (core and not opponent):
-            raise Refused("--opponent draws its own networks and takes no file or --against, and --core needs --opponent")
+            raise Refused(
+                "--opponent draws its own networks and takes no file or --against, and --core needs --opponent"
+            )
         if not against:
             if embedded_chain or shrink_runs is not None:
                 raise Refused("--embedded-chain, --shrink-runs: apply only to stories; add --against")
