@@ -36,7 +36,7 @@ class GraphSize(Struct, frozen=True):
     channels: int
     nodes: int
     sequence: int
-    synced: bool | None = None  # None: an older node does not tell
+    synced: bool = False  # also from an older node, which does not tell
     synced_until_s: int | None = None
     unverified_channels: int = 0
 

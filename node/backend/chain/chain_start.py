@@ -137,9 +137,9 @@ def _sync_obstacle(state: ChainState, config: BackendConfig) -> StartObstacle | 
 def _pruning_obstacle(state: ChainState, config: BackendConfig) -> StartObstacle | None:
     if state.pruned_below is None or config.assume_channels_valid:
         return None
+    gone = f"blocks below {state.pruned_below} are gone" if state.pruned_below else "older blocks will go"
     return StartObstacle(
-        f"bitcoind.url: this bitcoind is pruned, its blocks below {state.pruned_below} are gone, and public "
-        "channels can't be looked up",
+        f"bitcoind.url: this bitcoind is pruned, its {gone}, and public channels can't be looked up",
         "set prune=0 in bitcoin.conf and start it with -reindex, or set assume_channels_valid: true",
     )
 
