@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import Literal, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS, CLOSE_FOR_OFFERED_BLOCKS, MIN_DELTA_BLOCKS
 
@@ -22,6 +23,7 @@ ActionKind = Literal["withdraw", "force_close", "kill", "restart", "outage"]
 CAPACITY_SAT = 16_000_000
 PENALTY_DELAY_BLOCKS = 48  # the node's to_self_delay: a third of its default, which keeps runs short
 OUTAGE_BLOCKS = PENALTY_DELAY_BLOCKS + 6
+BEFORE_HTLCS = -1  # the block of a move that is made before any HTLC is sent
 PAYER, PAYEE = 0, 1  # the channels that every run has
 
 
@@ -131,7 +133,7 @@ def draw_plan(seed: int, wallet: str | None = None) -> RunPlan:
             draw.choice(counts) if index != PAYEE or _is_held(forwards) or draw.random() < 0.3 else 0
         )
     ]
-    return RunPlan(
+    plan = RunPlan(
         seed=seed,
         wallet=wallet or drawn_wallet,
         utxos_sat=draw.choice(((50_000_000,),) * 4 + ((30_000_000, 20_000_000), (400_000,) * 5, (150_000,))),
@@ -147,6 +149,35 @@ def draw_plan(seed: int, wallet: str | None = None) -> RunPlan:
         moves=(*moves, _move(draw, "pin", None, deadlines[PAYER], last_block)),
         last_block=last_block,
     )
+    return _with_wallet_pins(random.Random(f"opponent {seed} wallet"), plan, deadlines[PAYER])
+
+
+def _with_wallet_pins(draw: random.Random, plan: RunPlan, deadlines: _Deadlines) -> RunPlan:
+    """In some runs the node's UTXO is in a pinned transaction before a close needs it."""
+    shapes: tuple[PinShape, ...] = ("count", "size", "fee")
+    pin = replace(
+        _move(draw, "pin", None, deadlines, plan.last_block),
+        first_block=BEFORE_HTLCS,
+        last_block=plan.last_block,
+        shape=_pick(draw, shapes, (3, 2, 1)),
+    )
+    target = _weighted(draw, neither=4, withdrawal=1, idle_close=1)
+    if target != "neither" and draw.random() < 0.8:  # one UTXO: a funding of the node would split its change
+        channels = tuple(replace(channel, is_opened_by_node=False) for channel in plan.channels)
+        plan = replace(plan, channels=channels, utxos_sat=(50_000_000,), slow_share=0.1)
+    match target:
+        case "withdrawal":
+            withdrawal = OperatorAction(_block(draw, deadlines, (1, 3, 0, 0, 0)), "withdraw")
+            return replace(plan, actions=(*plan.actions, withdrawal), moves=(*plan.moves, pin))
+        case "idle_close":
+            idle = replace(
+                _channel(draw, PAYEE), is_opened_by_node=False, feerate_per_kw=253, splice_feerate_per_kw=0
+            )
+            pin = replace(pin, channel=len(plan.channels))
+            moves = replace(pin, kind="publish", commitment="latest"), pin
+            return replace(plan, channels=(*plan.channels, idle), moves=(*plan.moves, *moves))
+        case _:
+            return plan
 
 
 def _weighted(draw: random.Random, **weights: int) -> str:

@@ -16,6 +16,7 @@ from lnsim.opponent.check import EconomicCheck, Forward, Loss
 from lnsim.opponent.moves import Opponent
 from lnsim.opponent.peer import FEATURES_CONFIG, OpponentPeer
 from lnsim.opponent.plan import (
+    BEFORE_HTLCS,
     CAPACITY_SAT,
     OUTAGE_BLOCKS,
     PENALTY_DELAY_BLOCKS,
@@ -217,6 +218,10 @@ class _Run:
 
     async def _send_htlcs(self) -> None:
         await asyncio.sleep(NOTICE_S)
+        if moves := [move for move in self._plan.moves if move.first_block == BEFORE_HTLCS and move.channel]:
+            self._chain.set_market(self._plan.feerates[0][1], self._plan.mempool_share, self._plan.slow_share)
+            await self._mine()
+            await self._take_turns(moves)
         pending = []
         for planned in self._plan.forwards:
             forward = await self._forward(planned)
