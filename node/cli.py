@@ -300,7 +300,7 @@ async def _backend(
     from node.backend.backend import Backend
     from node.backend.servers import HttpServers
     from node.backend.store.damage import loading
-    from node.standalone import BitcoindConnections, lead, open_store
+    from node.standalone import BitcoindConnections, check_own_bitcoind, lead, open_store
 
     if standby:
         _announce(ready="standby", link=settings.link_address)
@@ -314,7 +314,8 @@ async def _backend(
         settings.cluster,
     )
     watched.push_async_callback(servers.stop)
-    leading = lead(settings, runtime, store or open_store, standby=standby, on_waiting=servers.stand_by)
+    lead_or_wait = partial(lead, on_waiting=servers.stand_by, start_check=check_own_bitcoind)
+    leading = lead_or_wait(settings, runtime, store or open_store, standby=standby)
     try:
         database = await _unless(leading, stop)
     except Refused:

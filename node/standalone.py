@@ -13,18 +13,21 @@ from node.backend.chain.bitcoind.credentials import credentials as credentials  
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import Server
 from node.backend.chain.watch.chain_watcher import ChainNotifications
+from node.backend.start_checks import start_check
 from node.backend.store.damage import loading
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Store
 from node.errors import Refused
 from node.frontend.frontend import Frontend
 from node.runtime.config.model import BackendConfig, BitcoindConfig, FrontendConfig, StandaloneConfig
+from node.runtime.config.on_host import StartCheck
 from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.extras import pip_install
 from node.runtime.http.client import HttpClient
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
 from node.runtime.standby import OnWaiting
+from node.runtime.start_obstacle import StartObstacle
 from node.runtime.zmq_client import ZmqSubscriber
 
 START_TIMEOUT_S = 30.0
@@ -35,6 +38,15 @@ def chain_client(config: BitcoindConfig) -> tuple[ChainClient, HttpClient]:
     http = HttpClient(config.url)
     rpc = BitcoindRpc(http, credentials(config), wallet=config.wallet or None)
     return BitcoindClient(rpc), http
+
+
+async def check_own_bitcoind(config: BackendConfig) -> list[StartObstacle]:
+    """A `StartCheck` for a process that follows no chain."""
+    client, http = chain_client(config.bitcoind)
+    try:
+        return await start_check(client)(config)
+    finally:
+        await http.close()
 
 
 class BitcoindConnections:
@@ -78,8 +90,12 @@ async def lead(
     *,
     standby: bool,
     on_waiting: OnWaiting | None = None,
+    start_check: StartCheck | None = None,
 ) -> Store:
-    """Open the configured database, waiting for the lease on PostgreSQL. `opened` opens a local one. Raises Refused."""
+    """Open the configured database, waiting for the lease on PostgreSQL. `opened` opens a local one. Raises Refused.
+
+    `start_check`: of this host's bitcoind, for the changes of settings that are proposed meanwhile.
+    """
     if not config.database:
         if standby:
             raise Refused("--standby: two backends share a PostgreSQL database; set `database`")
@@ -89,7 +105,9 @@ async def lead(
     except ImportError as error:
         raise Refused(f"database: {error}; run: {pip_install('postgres')}") from error
     config.directory.mkdir(parents=True, exist_ok=True)
-    return await leadership.lead(config, runtime, standby=standby, on_waiting=on_waiting)
+    return await leadership.lead(
+        config, runtime, standby=standby, on_waiting=on_waiting, start_check=start_check
+    )
 
 
 class StandaloneNode:

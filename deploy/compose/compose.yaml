@@ -1,6 +1,7 @@
-# From `lnnode render compose`. Set BITCOIND_USER and BITCOIND_PASSWORD in .env, and ANNOUNCE=HOST:9735 for a public node.
+# From `lnnode render compose`. Set BITCOIND_USER and BITCOIND_PASSWORD in .env.
 # The first start creates a seed in the volume `data`. Back it up: `docker compose down --volumes` deletes it.
 # Commands: docker compose exec backend lnnode info
+# For a public node: docker compose exec backend lnnode config set announce_addresses HOST:9735
 name: lnnode
 
 x-process: &process
@@ -32,7 +33,7 @@ services:
     extra_hosts: ["host.docker.internal:host-gateway"]
     environment:
       LNNODE_NETWORK: signet
-      LNNODE_ANNOUNCE_ADDRESSES: '[${ANNOUNCE:+"${ANNOUNCE}"}]'
+      LNNODE_FILE_ID: rendered
       LNNODE_LINK: unix:/run/lnnode/link.sock
       LNNODE_API: unix:/var/lib/lnnode/api.sock
       LNNODE_ADMIN: 0.0.0.0:9740

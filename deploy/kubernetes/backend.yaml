@@ -3,7 +3,8 @@
 #   kubectl create secret generic lnnode-tls --from-file=shared.pem --from-file=shared.key   # lnnode certs init --shared
 #   kubectl create secret generic lnnode-postgres-ca --from-file=ca.crt
 #   kubectl create secret generic lnnode-backend --from-env-file=backend.env
-# backend.env sets LNNODE_DATABASE, LNNODE_BITCOIND__USER, LNNODE_BITCOIND__PASSWORD and LNNODE_ANNOUNCE_ADDRESSES.
+# backend.env sets LNNODE_DATABASE, LNNODE_BITCOIND__USER and LNNODE_BITCOIND__PASSWORD.
+# For a public node: kubectl exec lnnode-backend-0 -- lnnode config set announce_addresses HOST:9735
 # For a new seed, and only then, also note its birthday. Otherwise the wallet first scans the chain from far back:
 #   openssl rand -hex 32 > seed && echo "LNNODE_WALLET__BIRTHDAY_S=$(date +%s)" >> backend.env
 apiVersion: v1
@@ -11,6 +12,7 @@ kind: ConfigMap
 metadata: {name: lnnode-backend}
 data:
   backend.yaml: |
+    file_id: rendered
     network: signet
     link: 0.0.0.0:9736
     admin: 0.0.0.0:9740

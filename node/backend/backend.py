@@ -10,7 +10,7 @@ from node.backend.api.alarm_reporter import AlarmReporter
 from node.backend.api.commands import Commands
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.chain_start import BitcoindStartupCheck
+from node.backend.chain.chain_start import BitcoindStartupCheck, BitcoindStartupInfo
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.backend.lifecycle import LifecycleHooks
@@ -28,7 +28,7 @@ from node.backend.store.tables import LIVE_CHANNELS
 from node.backend.store.watermark import WARNING, Watermark
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
-from node.errors import FatalError, Refused
+from node.errors import FatalError, Misconfigured, Refused
 from node.link.messages import SessionSettings
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
@@ -122,11 +122,8 @@ class Backend(Node):
     async def start(self) -> None:
         """Load the stored state, resume, and then accept frontends. Raises Refused."""
         await self._start_bitcoinds()
-        waits = partial(setattr, self, "waits_for")
-        needs_wallet = self.wallets.kind == "bitcoind"
-        found = await BitcoindStartupCheck(
-            self.client, self.config, waits, self._has_channels, needs_wallet=needs_wallet
-        ).run()
+        found = await self._check_bitcoind()
+        await self.settings.note_obstacles()
         tip = found.state.tip
         self.bootstrap.is_public_chain = is_public_chain(
             self.config.network, tip.height, found.state.signet_challenge
@@ -160,6 +157,9 @@ class Backend(Node):
         if self.chain.stress.limit is not None:  # else the first HTLCs would meet an empty wallet
             await self.chain.stress.refresh_limit()
         await self._open_ports()
+        await self.settings.take_own_file()
+        if self.store.has_reports:
+            self._tasks.append(spawn(self.settings.try_backup(self.settings.name), "settings"))
         log.info("started", node_id=self.node_id.hex(), height=tip.height, channels=len(self.channels.by_id))
 
     def _on_block_time(self, time_s: int) -> None:
@@ -169,6 +169,19 @@ class Backend(Node):
             before.is_new or self.runtime.monotonic() - before.seen_s > NEW_BLOCK_GAP_S
         )
         self.note_block_time(time_s, is_new=is_following and not (health.missed_blocks or health.trouble))
+
+    async def _check_bitcoind(self) -> BitcoindStartupInfo:
+        waits = partial(setattr, self, "waits_for")
+        needs_wallet = self.wallets.kind == "bitcoind"
+        try:
+            return await BitcoindStartupCheck(
+                self.client, self.config, waits, self._has_channels, needs_wallet=needs_wallet
+            ).run()
+        except Misconfigured as error:
+            if not self.settings.overrule():
+                raise Misconfigured(f"{error}{self.settings.start_hint}") from error
+        self.config, self.public_outputs.assumes_valid = self.settings.in_force, True
+        return await self._check_bitcoind()
 
     async def _start_bitcoinds(self) -> None:
         if self.bitcoinds is not None:
@@ -232,6 +245,7 @@ class Backend(Node):
         if self.bitcoinds is not None:
             self.bitcoinds.stop()
         self.recovery.backups.stop()
+        self.settings.stop()
         self.store.close()
         if self._tasks:
             with suppress(FatalError):  # it may be why we end; an older note does no harm

@@ -49,6 +49,7 @@ from node.backend.recovery.recovery import ChannelRecovery
 from node.backend.relay.circuits import CircuitMap
 from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.settings import NodeSettings
+from node.backend.start_checks import start_check
 from node.backend.store import identity
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -111,7 +112,16 @@ class Node:
         self._secret = node_secret(seed)
         self.node_id = NodeId(public_key(self._secret))
         self.journal = Journal(runtime, store)
-        self.settings = NodeSettings(runtime, self.journal, store, config, seed, self.reconfigure)
+        self.settings = NodeSettings(
+            runtime,
+            self.journal,
+            store,
+            config,
+            seed,
+            self.reconfigure,
+            start_check(client),
+            is_new_seed=is_new_seed,
+        )
         config = self.config = self.settings.in_force  # replaced when a setting changes
         self.chain_hash = identity.CHAIN_HASHES[config.network]
         self.invoice_network = identity.INVOICE_NETWORKS[config.network]
@@ -168,7 +178,7 @@ class Node:
         self.graph = NetworkGraph(self.chain_hash)
         self.graph_ages = GraphLagTracker()
         self.pathfinding = RouteFinder(self.graph, channels, self.node_id, runtime.now)
-        outputs = PublicFundingSource(
+        outputs = self.public_outputs = PublicFundingSource(
             self.graph, self.node_id, self.chain, assumes_valid=config.assume_channels_valid
         )
         self.graph_service = GraphService(
@@ -336,6 +346,7 @@ class Node:
         self.switchboard.sync_request = self.gossip.sync_request
         self.htlcs.set_handlers(payee=self.receiving, payer=self.sending, provider=self.lsp)
         self.receiving.set_handlers(bolt12=self.offers)
+        self.settings.set_handlers(backups=self.recovery.backups)
 
     async def _topology(self) -> RoutingGraph:
         await self.searches.result(self.pathfinding.refreshing())

@@ -11,6 +11,7 @@ from node.backend.api.web_page import WebPage
 from node.backend.backend import Backend
 from node.backend.wait_table import WaitKind
 from node.errors import Refused
+from node.inputs.addresses import check_address
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
 from node.runtime.config.on_host import own_api
@@ -56,6 +57,7 @@ class HttpServers:
             self._running.append(server)
             self.has_api = True
             await server.start()
+            await self._open_local_socket()
         except Refused as error:
             if str(error) != self._obstacle:
                 log.warning("standby_api_off", error=str(error))
@@ -94,6 +96,19 @@ class HttpServers:
                 self._closed_api = None
                 self._running.append(server)
                 await server.start()
+                await self._open_local_socket()
+
+    async def _open_local_socket(self) -> None:
+        """Beside an API on TCP, for the settings that cannot be changed there."""
+        address = self._config.local_api_address
+        if address == self._config.api_address:
+            return
+        try:
+            check_address(address, "data_dir")
+            self._running.append(server := HttpServer(self._standby, address))
+            await server.start()
+        except (Refused, OSError) as error:
+            log.warning("local_socket_off", error=str(error))
 
     async def start(self) -> None:
         """Once the node has started."""

@@ -46,16 +46,22 @@ def seed_of(text: str) -> bytes:
         ) from None
 
 
+def numbered_words(text: str) -> list[tuple[int, str]]:
+    """Each word with the number before it, or 0."""
+    pairs = _WORD.findall(_HEADING.sub(" ", unicodedata.normalize("NFKC", text).casefold()))
+    return [(int(number or 0), word) for number, word in pairs]
+
+
 def split_words(text: str) -> list[str]:
     """In the order of their numbers if all have one: a list in columns is pasted row by row."""
-    found = _WORD.findall(_HEADING.sub(" ", unicodedata.normalize("NFKC", text).casefold()))
+    words = numbered_words(text)
     # a whole list may come with what was printed around it
-    listed = [each for each in found if 0 < int(each[0] or 0) <= WORD_COUNT]
-    if sorted(int(number) for number, _ in listed) == list(range(1, WORD_COUNT + 1)):
-        found = listed
-    if sorted(int(number or 0) for number, _ in found) == list(range(1, len(found) + 1)):
-        found.sort(key=lambda each: int(each[0]))
-    return [word for _, word in found]
+    listed = [(number, word) for number, word in words if 0 < number <= WORD_COUNT]
+    if sorted(number for number, _ in listed) == list(range(1, WORD_COUNT + 1)):
+        words = listed
+    if sorted(number for number, _ in words) == list(range(1, len(words) + 1)):
+        words.sort()
+    return [word for _, word in words]
 
 
 def checked_words(typed: list[str], first: int = 1) -> list[str]:

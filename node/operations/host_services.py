@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from node.errors import Refused
-from node.operations import units
+from node.operations import self_check, units
 from node.operations.launch.host import run
 from node.operations.launch.service import SYSTEMD_RUNS, not_ready
 from node.operations.probe import is_alive
@@ -79,7 +79,10 @@ def _not_answering(config: BackendConfig) -> str:
     from node.runtime.http.api_client import BackendUnreachable, api_of, backend_at  # noqa: PLC0415 - a frontend never needs it
 
     try:
-        return "" if backend_at(api_of(config)).role()["leader"] else "it is taking over"
+        role = backend_at(api_of(config)).role()
+        if not role["leader"]:
+            return "it is taking over"
+        return self_check.obstacle(config.admin) if role["role"] == "standby" and config.admin else ""
     except BackendUnreachable:
         # A standby that was set up by hand opens its API only under a leader of 0.4.0 or later.
         may_lack_api = config.database and not config.cluster.is_managed

@@ -51,7 +51,10 @@ OPTIONS: dict[str, tuple[Any, Any]] = {
 
 
 class CommandClient(BlockingApi):
-    """The API client of one `lnnode` command."""
+    """The API client of one `lnnode` command. `config`: the file that gave its address, if one did."""
+
+    address = password = ""
+    config: Path | None = None
 
     @classmethod
     def at(
@@ -62,7 +65,13 @@ class CommandClient(BlockingApi):
 
         filed = ApiAccess("") if config is None else api_in(config)
         place = ApiAccess(api or filed.address, password or filed.password, authority or filed.authority)
-        return cls(partial(call, place, answer_s=ANSWER_S))
+        client = cls(partial(call, place, answer_s=ANSWER_S))
+        client.address, client.password, client.config = (
+            place.address,
+            place.password,
+            None if api else config,
+        )
+        return client
 
     def within(self, answer_s: float) -> "CommandClient":
         """The same node, with another timeout for its answers."""

@@ -260,13 +260,20 @@ def _follow(config: Path, *, backups: Sequence[Path], peers: Sequence[str], birt
     done, seen = sum(channel["state"] == "done" for channel in channels), node.wallet()
     name = "built in" if status["kind"] == "builtin" else repr(status["name"])
     sat = seen["confirmed_sat"] + seen["unconfirmed_sat"]
-    typer.echo(
-        f"{len(channels)} channels lost, {done} of them done; the wallet is {name}, and has {sat:,} sat"
+    # A channel leaves the list once its close is buried.
+    progress = (
+        f"{len(channels)} channels lost, {done} of them done" if channels else "no channel is left to recover"
     )
+    typer.echo(f"{progress}; the wallet is {name}, and has {sat:,} sat")
     if done < len(channels):
         typer.echo("Keep the node running, and repeat `lnnode recover` until every channel is done.")
     elif not channels and not node.channels():
-        typer.echo("If the node had channels, name their backup with --backup, or a former peer with --peer.")
+        closed = len(node.channeldetails(closed=True))
+        typer.echo(
+            f"The recovery is finished: all {closed} channels that the node knows of are closed and resolved."
+            if closed
+            else "If the node had channels, name their backup with --backup, or a former peer with --peer."
+        )
     if failures:
         raise Refused("; ".join(failures))
 

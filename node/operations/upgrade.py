@@ -1,6 +1,8 @@
 """`lnnode upgrade`: restart this host's services on the installed release, or say what is left to upgrade."""
 
 import re
+import time
+from collections.abc import Callable
 from typing import Annotated, NamedTuple
 
 import typer
@@ -10,12 +12,15 @@ from node.operations.daily import AsJson, print_json, print_table
 from node.operations.node_options import CommandClient, with_node_options
 from node.runtime.extras import pip_command
 from node.runtime.release import release
+from node.runtime.runtime import SystemRuntime
 from node.schema.cluster import MemberInfo
 
 FIRST_TO_REPORT = "0.4.0"
 OLDER = f"before {FIRST_TO_REPORT}"  # a member that runs and names no release
 UNKNOWN = "unknown"
 LAST_ROLES = ("standby", "leader")  # the leader migrates the database, which an older standby could not use
+REPORT_S = 5.0  # for a member that was just restarted to report its release
+POLL_S = 0.25
 
 
 class UpgradeStep(NamedTuple):
@@ -39,12 +44,18 @@ def upgrade(
         float, typer.Option("--wait", min=1, help="Seconds for each service to be ready.")
     ] = 300,
     as_json: AsJson = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Restart the backend although it is not its turn.")
+    ] = False,
 ) -> None:
-    """After `pip install --force-reinstall`: restart this host's services one by one, on the new code."""
+    """After `pip install --force-reinstall`: restart this host's services one by one, on the new code.
+
+    A backend is restarted only after the frontends, and the leader only once an upgraded standby can take over.
+    """
     if as_json and not check:
         raise Refused("--json needs --check")
     if not check:
-        _restart(wait_s)
+        _restart(node, wait_s, is_forced=force)
         return
     from node.operations import host_services  # noqa: PLC0415 - loads much
 
@@ -129,20 +140,85 @@ def _of_member(member: MemberInfo) -> tuple[str, str]:
         return role, UNKNOWN
 
 
-def _restart(wait_s: float) -> None:
+def await_turn(node: CommandClient, wait_s: float) -> bool:
+    """Returns once this host's backend may be restarted: whether a standby then takes over. Raises Refused."""
+    from node.runtime.http.api_client import if_known  # noqa: PLC0415 - a frontend never needs it
+
+    try:
+        role = if_known(node.role)
+        steps, unseen = _members(node)
+    except Refused as error:
+        role, steps, unseen = None, [], f"the other members: {error}"
+    if unseen:
+        typer.echo(f"warning: the order is not checked; not seen from here: {unseen}", err=True)
+        return False
+    is_leader = role is None or role["role"] == "leader"
+    later = ("leader",) if is_leader else LAST_ROLES
+
+    def older() -> str:
+        earlier = [step for step in _members(node)[0] if step.role not in later]
+        return ", ".join(f"{step.name} ({step.version})" for step in earlier if _is_older(step.version))
+
+    def absent() -> str:
+        return ", ".join(
+            step.name for step in _members(node)[0] if (step.role, step.version) == ("standby", UNKNOWN)
+        )
+
+    if is_leader and (names := absent()):
+        typer.echo(f"waiting for the standby {names}")
+        if names := _awaited(absent, wait_s):
+            raise Refused(
+                f"the standby {names} could not take over after {wait_s:g} s, so the leader was not restarted; start "
+                "it, `lnnode remove` it if it is gone, or add --force"
+            )
+    if names := _awaited(older, min(wait_s, REPORT_S)):
+        raise Refused(
+            f"this backend was not restarted, since others come first: {names}; run `lnnode upgrade` on their hosts "
+            "and then here again, or add --force"
+        )
+    return is_leader and any(step.role == "standby" for step in steps)
+
+
+def _is_older(version: str) -> bool:
+    return version == OLDER or (version[:1].isdigit() and _number(version) < _number(release()))
+
+
+def _awaited(obstacle: Callable[[], str], wait_s: float) -> str:
+    """The obstacle that is left after this time, if any."""
+    clock = SystemRuntime(lambda *_: None).monotonic
+    end_s = clock() + wait_s
+    while (why := obstacle()) and clock() < end_s:
+        time.sleep(POLL_S)
+    return why
+
+
+def _no_leader(node: CommandClient) -> str:
+    try:
+        node.getinfo()
+    except Refused as error:
+        return str(error)
+    return ""
+
+
+def _restart(node: CommandClient, wait_s: float, *, is_forced: bool) -> None:
     from node.operations import host_services  # noqa: PLC0415 - loads much
 
     if not host_services.has_systemd():
-        raise Refused("systemd does not run here; restart this host's processes yourself, the backend last")
+        raise Refused(
+            "systemd does not run here; restart this host's processes yourself, in the order of `lnnode upgrade --check`, the backend last"
+        )
     services = host_services.active()
     if not services:
         raise Refused("no service of the node runs on this host; start it with systemctl")
     for each in services:
         each.check()
     for number, each in enumerate(services):
+        hands_over = each.kind == "backend" and not is_forced and await_turn(node, wait_s)
         try:
             each.restart(wait_s)
         except Refused as error:
             rest = ", ".join(later.name for later in services[number + 1 :]) or "none"
             raise FatalError(f"{error}; see `journalctl -u {each.name}`. Not restarted: {rest}") from error
+        if hands_over and (why := _awaited(lambda: _no_leader(node), wait_s)):
+            raise FatalError(f"no backend has taken over after {wait_s:g} s: {why}; see the standby's log")
         typer.echo(f"{each.name} runs {release()}")

@@ -138,12 +138,14 @@ class OnionAddress(TypedDict):
 
 
 class SettingsChange(TypedDict):
-    """One change of the stored settings."""
+    """One change of the stored settings. `previous` has the values that it replaced."""
 
     version: int
     at_s: int
     source: str
     values: dict[str, Any]
+    previous: dict[str, Any]
+    author: str
 
 
 class StoredSettings(TypedDict):
@@ -154,6 +156,7 @@ class StoredSettings(TypedDict):
     pending: list[str]
     overridden: list[str]
     history: list[SettingsChange]
+    programs_need_local_socket: bool
 
 
 class ChangedSettings(TypedDict):
@@ -163,6 +166,7 @@ class ChangedSettings(TypedDict):
     values: dict[str, Any]
     pending: list[str]
     unchecked: list[str]
+    warnings: list[str]
 
 
 class StatusCalls:
@@ -207,11 +211,16 @@ class StatusCalls:
         values: dict[str, Any] | None = None,
         unset: Sequence[str] = (),
         if_version: int | None = None,
+        to_version: int | None = None,
+        author: str = "",
+        force: bool = False,
     ) -> ChangedSettings:
         """Change settings of the node, all or none: `values` by key, and `unset` keys back to their defaults.
 
-        A value may be given as text. Every running backend checks the change first, and `unchecked` names the
-        standbys that did not. With `if_version`, it is refused if the settings have changed since that version.
+        A value may be given as text. Every running backend first makes its startup checks and a trial backup, and
+        `unchecked` names those that did not. With `if_version`, it is refused if the settings have changed since that
+        version. `to_version` instead returns to an earlier version. `author` goes into the history. `force` overrides
+        the objection of a backend that is down, or whose bitcoind is. `warnings` names unusual values.
         """
 
     @call(Permission.ADMIN)

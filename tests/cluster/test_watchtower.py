@@ -32,7 +32,8 @@ async def start_cluster(machines, chain, database):
     )
     api = NodeApiClient(f"unix:{be1.socket('/var/lib/lnnode/api.sock')}")
     token = (await api.call("token", role="standby", confirm_seed=True))["token"]
-    guide = Guide("watchtowers.md", machines, RPC_PASSWORD=chain.password)
+    # The embedded chain has one user; tests/node/tower has the whitelist.
+    guide = Guide("watchtowers.md", machines, TOWER_PASSWORD=chain.password, lntower="lnnode")
     await asyncio.gather(
         asyncio.to_thread(be2.run, f"lnnode join {token}"),
         asyncio.to_thread(guide.follow, "Add a tower to the cluster"),

@@ -70,6 +70,13 @@ def test_a_setting_that_is_invalid_on_the_standby_alone_is_refused(pair: Pair):
     assert pair.on_standby("config", "get", "channel_backup.file") == "\n"
 
 
+def test_a_backup_command_that_works_on_the_leader_alone_is_refused(pair: Pair):
+    only_there = f"cat > /dev/null; test $PPID = {pair.processes[pair.leader].pid}"
+    with pytest.raises(Refused, match=r"on two: a trial backup failed: .* status 1"):
+        pair.on_standby("config", "set", "channel_backup.command", only_there)
+    assert pair.on_standby("config", "get", "channel_backup.command") == "\n"
+
+
 def test_config_edit_stores_what_changed_and_keeps_a_refused_edit(pair: Pair, monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     monkeypatch.setenv("VISUAL", "sed -i 's/  ppm: 200/  ppm: 300/'")
@@ -93,11 +100,13 @@ def test_a_failover_changes_no_setting_and_differing_files_are_reported(pair: Pa
     pair.rejoin()
     eventually(lambda: pair.on_standby("config", "get", "channel_backup.command") == "cat > /dev/null\n")
     alarms = [each["text"] for each in both.call("alarms")]
-    assert "two: its file differs from another backend's in channel_backup.command" in alarms
+    assert not [text for text in alarms if text.startswith("two:")], (
+        "its file has none of the node's settings"
+    )
     assert "one: its file differs from another backend's in api_read_password" in alarms
     eventually(lambda: "standby" in [each["state"] for each in both.call("members")["members"]])
     said = CliRunner().invoke(app, ["doctor", str(pair.standby.config), "--cluster"]).output
-    assert "WARN  two: its file differs" in said
+    assert "WARN  one: its file differs" in said
     assert "ok    one: could take over" in said, said
 
     pair.on_standby("config", "set", "channel_backup.command", "cat > /dev/null")

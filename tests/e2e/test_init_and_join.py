@@ -1,7 +1,9 @@
 """`lnnode init` and `lnnode join` without root and without systemd; tests/cluster has them with both."""
 
+import contextlib
 import re
 import shlex
+import shutil
 import subprocess
 
 import pytest
@@ -17,6 +19,9 @@ from node.cli import app
 from node.crypto.mnemonic import seed_of, words_of
 from node.errors import Refused
 from node.operations.launch.words import ASKED_WORDS
+from node.operations.launch.words import listed as in_columns
+from node.runtime.config.loading import load_backend
+from node.runtime.config.scope import named_in
 
 pytestmark = pytest.mark.e2e
 
@@ -87,7 +92,7 @@ def test_a_node_from_nothing_and_a_frontend_that_is_removed_and_joins_again(host
 
 def test_a_standby_gets_the_seed_and_the_settings(host, postgres):
     first, second, url = host(), host(), postgres.database()
-    printed = first.init("--database", url, "--frontends", 0, "--name", "one")
+    printed = first.init("--database", url, "--frontends", 0, "--name", "one", "--alias", "pair")
     with start(printed, "backend"):
         with pytest.raises(Refused, match=r"holds the node .* `lnnode join`"):
             second.init("--database", url)
@@ -98,6 +103,8 @@ def test_a_standby_gets_the_seed_and_the_settings(host, postgres):
     assert "--standby" in joined
     assert second.seed.read_bytes() == first.seed.read_bytes()
     assert yaml.safe_load(second.config.read_text())["database"] == url
+    assert [named_in(load_backend(place.config, {})) for place in (first, second)] == [{}, {}]
+    assert lnnode("config", "get", "alias", "--config", second.config) == "pair\n"
 
 
 def test_a_seed_is_never_overwritten_or_replaced(host, tmp_path):
@@ -254,6 +261,43 @@ def test_recover_at_a_terminal_asks_again_for_a_mistyped_word(host):
         assert 'word 3, "abondon"' in terminal.answer("Word 3: ", " ".join(words[2:]))
     assert terminal.status == 0, terminal.shown
     assert place.seed.read_text().strip() == "00" * 32
+
+
+def test_the_words_can_be_typed_in_the_columns_in_which_they_were_shown(tmp_path):
+    words, keys = words_of(bytes(range(32))), tmp_path / "keys.json"
+    first, *rows = in_columns(words).splitlines()
+    with Terminal("export-keys", keys, "--words", "--network", "regtest") as terminal:
+        for row in (first.replace(words[6], "qqqq"), *rows):
+            terminal.answer(r"Word \d+: ", row)
+        terminal.answer("Word 7: ", first)
+    assert (terminal.status, keys.exists()) == (0, True), terminal.shown
+
+
+def test_recovery_onto_the_surviving_database_keeps_the_settings_and_sets_up_a_frontend(
+    host, postgres, tmp_path
+):
+    place, words, database = host(), tmp_path / "words", ("--database", postgres.database())
+    place.init(*database, "--alias", "mynode", "--announce", place.address)
+    lnnode("words", place.config, "--out", words)
+    shutil.rmtree(place.directory)
+    printed = lnnode("recover", "--words-file", words, *place.init_flags, *database)
+    assert ("serves peers" in printed, "announces no address" in printed) == (True, False), printed
+    assert "0 channels lost" not in printed
+    assert lnnode("config", "get", "alias", "--config", place.config) == "mynode\n"
+
+
+def test_recovery_beside_a_frontend_that_was_started_by_hand_ends_and_asks_for_its_restart(host, tmp_path):
+    place, words = host(), tmp_path / "words"
+    printed = place.init()
+    lnnode("words", place.config, "--out", words)
+    with contextlib.ExitStack() as stack:
+        with start(printed, "backend"):
+            stack.enter_context(start(printed, "frontend"))
+        for path in place.directory.iterdir():
+            if not path.name.startswith("frontend"):
+                shutil.rmtree(path) if path.is_dir() else path.unlink()
+        printed = lnnode("recover", "--words-file", words, *place.init_flags, "--wait", 60)
+    assert "restart it with" in printed.splitlines()[-1]
 
 
 def test_a_balancer_follows_frontends_that_share_a_token_and_a_host_name(host):

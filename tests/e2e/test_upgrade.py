@@ -19,7 +19,17 @@ pytestmark = pytest.mark.e2e
 
 PREVIOUS = ("c5f06c70", "0.3.0")
 # They take no argument, and would change the node or this host, or wait.
-NOT_TRIED = {"stop", "upgrade", "config edit", "certs rotate-ca", "certs renew", "migrate-wallet", "rescan"}
+NOT_TRIED = {
+    "config rollback",
+    "config migrate",
+    "stop",
+    "upgrade",
+    "config edit",
+    "certs rotate-ca",
+    "certs renew",
+    "migrate-wallet",
+    "rescan",
+}
 
 
 @pytest.fixture(scope="module")

@@ -16,6 +16,7 @@ from lnsim.process.waiting import wait_until
 from lnsim.scenario.clusters import BACKENDS, TAKEOVERS
 from node.backend.store.identity import SEED_SIZE, load_seed
 from node.backend.store.term import TAKEN_OVER
+from node.runtime.config.installation import Installation, note_installation
 
 
 class BackendPair:
@@ -90,10 +91,14 @@ class _BackendProcess(ChildProcess):
 
 
 def share_seed(directory: Path, seed: bytes) -> None:
-    """Create a data_dir in `directory` for each backend, with the same seed."""
+    """Create a data_dir in `directory` for each backend, with the same seed.
+
+    They share one configuration file, so a change of it is an edit whichever backend reads it first.
+    """
     for name in BACKENDS:
         (directory / name).mkdir(parents=True)
         load_seed(directory / name, seed, first=True)
+        note_installation(directory / name, Installation("simulated"))
 
 
 def note_takeover(recorder: MetricsRecorder, process: str) -> None:

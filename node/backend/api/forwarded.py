@@ -108,7 +108,7 @@ class ForwardedCalls:
                 for at in range(0, len(data), MAX_FRAME_BYTES):
                     await frames.send(ForwardingFrameKind.BODY, data[at : at + MAX_FRAME_BYTES])
 
-        response = await self._api.answer(Rights(call.rights), call.name, body)
+        response = await self._api.answer(Rights(call.rights), call.name, body, call.origin)
         with suppress(*FAILURES):
             await frames.send(
                 ForwardingFrameKind.HEAD,

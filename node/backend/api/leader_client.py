@@ -12,6 +12,7 @@ import aiohttp
 from msgspec import msgpack
 from starlette.responses import Response, StreamingResponse
 
+from node.backend.api.caller import FORWARDED
 from node.backend.api.server import Rights, error_response
 from node.errors import ErrorCode, Refused
 from node.rpc import asynchronous
@@ -33,8 +34,7 @@ from node.runtime.http.forwarding import (
 from node.runtime.membership.files import read_roster
 from node.runtime.tls.mutual import explain
 
-FORWARDED = "x-passed-on"  # a header: a backend that no longer leads must not pass such a call on again
-NOT_LEADER = "x-not-leader"  # of its answer
+NOT_LEADER = "x-not-leader"  # a header of the answer to a call with FORWARDED
 OLDER_RELEASE = "its release takes no forwarded calls; ask it yourself, or upgrade it"
 
 

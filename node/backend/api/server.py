@@ -16,6 +16,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
+from node.backend.api.caller import ORIGIN, UNKNOWN, origin_of
 from node.backend.api.cause_alarms import start_alarm
 from node.backend.api.chunked import encode_json
 from node.backend.api.commands import READS, Commands
@@ -125,10 +126,20 @@ class ApiServer:
     async def _answer(self, request: Request) -> Response:
         if (rights := await self._passwords.rights(request)) is None:
             return error_response("unauthorized", ErrorCode.UNAUTHORIZED, 401)
-        return await self.answer(rights, request.path_params["name"], partial(read_body, request))
+        name = request.path_params["name"]
+        return await self.answer(rights, name, partial(read_body, request), origin_of(request))
 
-    async def answer(self, rights: Rights, name: str, body: Callable[[], Awaitable[bytes]]) -> Response:
+    async def answer(
+        self, rights: Rights, name: str, body: Callable[[], Awaitable[bytes]], origin: str = ""
+    ) -> Response:
         """To a caller whose password was checked, here or by a standby."""
+        token = ORIGIN.set(origin or UNKNOWN)
+        try:
+            return await self._dispatch(rights, name, body)
+        finally:
+            ORIGIN.reset(token)
+
+    async def _dispatch(self, rights: Rights, name: str, body: Callable[[], Awaitable[bytes]]) -> Response:
         if name == OPENAPI:
             return _answer(_openapi(), 200)
         access = self._access[rights]

@@ -9,6 +9,7 @@ from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
 from node.backend.api import leader_client
+from node.backend.api.caller import FORWARDED, origin_of
 from node.backend.api.server import ApiServer, Passwords, Rights, error_response
 from node.errors import ErrorCode, Refused
 from node.runtime.config.model import BackendConfig
@@ -75,14 +76,15 @@ class StandbyApi:
         name = request.scope["path"].removeprefix("/")
         if request.method not in ("GET", "POST"):
             return Response("Method Not Allowed", 405, {"Allow": "GET, POST"})
-        if leader_client.FORWARDED in request.headers:
+        if FORWARDED in request.headers:
             return Response(status_code=503, headers={leader_client.NOT_LEADER: "1"})
         if (rights := await self._passwords.rights(request)) is None:
             return error_response("unauthorized", ErrorCode.UNAUTHORIZED, 401)
         if name == "role" and rights is not Rights.ONION:
             holder = self._leader.holder if self._leader else ""
             return JSONResponse({"role": "standby", "version": release(), "leader": holder})
-        answer = await self._deliver(ForwardedRequest(rights, name, await read_body(request)), request, held)
+        call = ForwardedRequest(rights, name, await read_body(request), origin_of(request))
+        answer = await self._deliver(call, request, held)
         if isinstance(answer, str):
             return error_response(f"{answer}. Nothing was done", ErrorCode.NOT_LEADER, 503)
         return answer
@@ -100,7 +102,7 @@ class StandbyApi:
             not await request.is_disconnected()
         ):  # or a call would take effect long after its caller gave up
             if self._own is not None:
-                return await self._own.answer(Rights(call.rights), call.name, body)
+                return await self._own.answer(Rights(call.rights), call.name, body, call.origin)
             why = "this backend is taking over and has not started yet; see its log"
             if (leader := self._leader) is not None:
                 standing = f"this backend stands by, and {leader.holder} leads"

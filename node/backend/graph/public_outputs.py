@@ -18,7 +18,7 @@ class PublicFundingSource:
         self._chain = chain
         self._graph = graph
         self._node_id = node_id
-        self._assumes_valid = assumes_valid
+        self.assumes_valid = assumes_valid
 
     @property
     def height(self) -> int:
@@ -46,6 +46,6 @@ class PublicFundingSource:
         security: new channels are looked up too. Assumed channels are limited in number, so fake ones could
         otherwise crowd them out.
         """
-        if not self._assumes_valid or self._node_id in (channel.node_id_1, channel.node_id_2):
+        if not self.assumes_valid or self._node_id in (channel.node_id_1, channel.node_id_2):
             return False
         return not 0 <= self.height - block_height(channel.short_channel_id) < KEPT_BLOCKS

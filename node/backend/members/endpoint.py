@@ -6,7 +6,7 @@ from typing import TypeVar
 import msgspec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from node.backend.members import tokens
+from node.backend.members import target_ports, tokens
 from node.backend.members.membership import ClusterMembership, MemberReport
 from node.backend.members.registry import certified, with_ports
 from node.backend.members.standby_settings import standby_settings, standby_warnings
@@ -164,6 +164,8 @@ class JoinEndpoint:
         else:
             membership.tokens.check_room(token, self._registry.active, source, host)
             self._check_place(request.name)
+        if token.max_members:
+            target_ports.check_new(ports, host, self._registry.active)
         certificate = membership.issuer.sign(key, request.name, role)
         row = MemberRow(request.name, role.value, 1, int(self._runtime.now()), host, source)
         row = row._replace(remove_after_s=token.remove_after_s)
@@ -215,13 +217,16 @@ class JoinEndpoint:
 
     def _sync(self, row: MemberRow, request: MemberSyncRequest, source: str) -> Roster:
         if not request.probe:
-            if request.ports is not None:
-                row = with_ports(row, request.ports)
+            ports, warning = request.ports, ""
+            if ports is not None and row.token_id:
+                ports, warning = target_ports.as_joined(row, ports)
+            if ports is not None:
+                row = with_ports(row, ports)
             self._registry.keep(row._replace(source=source))
             self._membership.reports[row.name] = MemberReport(
                 self._runtime.now(),
                 request.trouble[:MAX_TROUBLE],
-                request.warning[:MAX_TROUBLE],
+                (warning or request.warning)[:MAX_TROUBLE],
                 request.backup_id,
                 request.version,
                 request.tower_key,

@@ -24,6 +24,14 @@ def normal_ip(text: str) -> str:
         return ""
 
 
+def is_same_ip(one: str, other: str) -> bool:
+    """False for a host name."""
+    if not (normal_ip(one) and normal_ip(other)):
+        return False
+    first, second = (getattr(ip, "ipv4_mapped", None) or ip for ip in map(ipaddress.ip_address, (one, other)))
+    return first == second
+
+
 def is_in(address: str, network: str) -> bool:
     """False for a host name."""
     if not normal_ip(address):

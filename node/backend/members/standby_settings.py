@@ -8,13 +8,14 @@ import msgspec
 
 from node.runtime.addresses import join_address, split_address
 from node.runtime.config.model import BackendConfig
+from node.runtime.config.scope import of_host
 
-OF_ONE_HOST = ("data_dir", "link", "admin", "cluster", "tls")
+OF_ONE_HOST = ("data_dir", "link", "admin", "cluster", "tls", "file_id")
 
 
 def standby_settings(config: BackendConfig, host: str) -> dict[str, Any]:
-    """All that differs from the defaults, with `host` in place of the leader's own."""
-    settings = _changed(msgspec.to_builtins(config), msgspec.to_builtins(BackendConfig()))
+    """The host's settings that differ from the defaults, with `host` in place of the leader's own."""
+    settings = of_host(_changed(msgspec.to_builtins(config), msgspec.to_builtins(BackendConfig())))
     for field in OF_ONE_HOST:
         settings.pop(field, None)
     for section, field in ((settings, "api"), (settings.get("web", {}), "listen")):

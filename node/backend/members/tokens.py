@@ -6,7 +6,7 @@ A token is valid once and for a short time, unless it is reusable: that kind adm
 import hmac
 from collections.abc import Iterable
 
-from node.backend.members.networks import checked_network, is_in
+from node.backend.members.networks import checked_network, is_in, is_same_ip
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import TOKENS, JoinTokenRow, MemberRow
@@ -193,6 +193,12 @@ def check_subnet(row: JoinTokenRow, source: str, host: str) -> None:
                 "or make a token with another --subnet",
                 error_code=ErrorCode.FORBIDDEN,
             )
+    if row.max_members and not is_same_ip(host, source):  # the balancer would send peers to another host
+        raise Refused(
+            f"token: is reusable, so it admits a host only at the address that it calls from, which is {source}, and "
+            f"--address is {host}; use that, or a single-use token",
+            error_code=ErrorCode.FORBIDDEN,
+        )
 
 
 def members_of(row: JoinTokenRow, members: Iterable[MemberRow]) -> list[str]:

@@ -6,9 +6,7 @@ blobs are read first. The command's copy cannot be read, so the command is pause
 suspect.
 """
 
-import os
-import signal
-import subprocess
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from itertools import count
@@ -33,6 +31,7 @@ from node.channel.static_backup import (
 from node.crypto.hashes import sha256
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
+from node.runtime.backup_command import BackupCommand
 from node.runtime.batched_iteration import BatchCursor
 from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.runtime import Runtime
@@ -112,7 +111,8 @@ class StaticBackupWriter:
         self._looked_s = 0.0
         self._peers: dict[NodeId, _PeerCopy] = {}
         self._rounds = BatchCursor[NodeId](MAX_LOOKED_AT)
-        self._process: subprocess.Popen[bytes] | None = None
+        self._runner = BackupCommand()
+        self._is_file_read = asyncio.Event()  # or has failed to be
         journal.before_commit(self._collect)
         journal.after_commit(self.look)
 
@@ -230,8 +230,7 @@ class StaticBackupWriter:
         if self._is_paused:
             self._is_paused = False
             self._journal.write(META.delete, PAUSED)
-            self._delivered, self._written = b"", 0
-            self._start()
+            self.deliver_again()
 
     def _start(self) -> None:
         if not self._is_writing:
@@ -242,6 +241,7 @@ class StaticBackupWriter:
         """Write until the newest backup is written. Changes during a slow command are batched."""
         try:
             await self._read_first()
+            self._is_file_read.set()
             while self._written != self._edition:
                 self._written = self._edition
                 seal = partial(self._seal, self._backup_height, self._channel_backups)
@@ -261,6 +261,7 @@ class StaticBackupWriter:
             log.error("static_backup_failed", error=self.failure)
         finally:
             self._is_writing = False
+            self._is_file_read.set()
         self._take_config(self._wanted)
 
     async def _read_first(self) -> None:
@@ -313,32 +314,26 @@ class StaticBackupWriter:
         digest = sha256(self._command.encode() + timeless)
         if digest == self._delivered:
             return b""  # a start from a machine snapshot would replace a newer copy with it
-        self._run(data)
+        self._runner.run(self._command, data, COMMAND_TIMEOUT_S)
         return digest
 
-    def _run(self, data: bytes) -> None:
-        self._process = process = subprocess.Popen(  # noqa: S602 - the operator's own words, pipes included
-            self._command,
-            shell=True,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.PIPE,
-            start_new_session=True,
-        )
-        try:
-            _, said = process.communicate(data, COMMAND_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            self.stop()
-            process.communicate()
-            raise Refused(f"channel_backup.command: took more than {COMMAND_TIMEOUT_S:.0f} s") from None
-        if process.returncode:
-            why = said.decode(errors="replace").strip()[-200:]
-            raise Refused(f"channel_backup.command: ended with status {process.returncode}: {why}")
+    async def for_trial(self, *, may_be_empty: bool) -> bytes:
+        """The newest backup, to try a command with; nothing while the copy that it replaces may know more."""
+        await self._is_file_read.wait()
+        await self._journal.stored()
+        is_stale = any(record.channel.restart.is_old_copy for record in self._channels.by_id.values())
+        if self._is_paused or self.taking_up or is_stale or not (self._channel_backups or may_be_empty):
+            return b""
+        seal = partial(pack, self._secret, self._backup_height, self._channel_backups)
+        return await self._runtime.run_blocking("settings", seal)
+
+    def deliver_again(self) -> None:
+        """After a trial, which may have left a partial or older copy where the command writes."""
+        self._delivered, self._written = b"", 0
+        self._start()
 
     def stop(self) -> None:
-        """Kill a running command, so that it cannot block our shutdown."""
-        if self._process is not None and self._process.returncode is None:
-            os.killpg(self._process.pid, signal.SIGKILL)
+        self._runner.stop()
 
     # peers
 

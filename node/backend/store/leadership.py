@@ -17,6 +17,7 @@ from node.crypto.keys import public_key
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
+from node.runtime.config.on_host import StartCheck
 from node.runtime.postgres import PostgresMisconfigured, text_of
 from node.runtime.runtime import Runtime
 from node.runtime.standby import CurrentLeader, OnWaiting, StandbyMonitor, has_other_backends
@@ -36,23 +37,35 @@ log = logs.get("leadership")
 
 
 async def lead(
-    config: BackendConfig, runtime: Runtime, *, standby: bool, on_waiting: OnWaiting | None = None
+    config: BackendConfig,
+    runtime: Runtime,
+    *,
+    standby: bool,
+    on_waiting: OnWaiting | None = None,
+    start_check: StartCheck | None = None,
 ) -> PostgresStore:
     """The node's database, once we lead. Raises Refused where it can't be, or another backend leads and goes on."""
     waiting = StandbyMonitor(config, runtime, on_waiting)
     # A unit that was written before the node had a standby lacks --standby, and would fail after every failover.
-    return await waiting.until(_lead(config, runtime, waiting, standby=standby or has_other_backends(config)))
+    standby = standby or has_other_backends(config)
+    return await waiting.until(_lead(config, runtime, waiting, start_check, standby=standby))
 
 
 async def _lead(
-    config: BackendConfig, runtime: Runtime, waiting: StandbyMonitor, *, standby: bool
+    config: BackendConfig,
+    runtime: Runtime,
+    waiting: StandbyMonitor,
+    start_check: StartCheck | None,
+    *,
+    standby: bool,
 ) -> PostgresStore:
     lease, trouble = LeaderLease(config.database, config.lease_s), waiting.database_trouble
     patience_s = None if standby else PATIENCE_PERIODS * config.lease_s
+    reporter = None
     try:
         known = await _prepared(config, runtime, lease, _DatabaseRetries(runtime, patience_s, trouble))
         seed = _checked_seed(config, known, standby=standby)
-        reporter = None if seed is None else StandbyReporter(config, runtime, seed)
+        reporter = None if seed is None else StandbyReporter(config, runtime, seed, start_check)
         await _taken(
             lease,
             runtime,
@@ -65,6 +78,9 @@ async def _lead(
         lease.give_up()
         await runtime.run_blocking(LANE, lease.release)  # after what is under way there
         raise
+    finally:
+        if reporter is not None:
+            reporter.stop()
     log.info("leading", epoch=lease.epoch)
     return store
 

@@ -97,6 +97,8 @@ def _version(db: PostgresConnection) -> int:
 class PostgresStore(Store):
     """The database of a node whose lease is ours."""
 
+    has_reports = True
+
     def __init__(self, url: str, lease: LeaderLease) -> None:
         """`lease` has been taken at `url`. Raises Refused for the database of a newer release, psycopg's errors."""
         self._lease = lease

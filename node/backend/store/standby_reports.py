@@ -3,6 +3,7 @@
 Through the database, since that is all that the backends of a cluster set up by hand have in common.
 """
 
+import asyncio
 from functools import partial
 
 from msgspec.structs import replace
@@ -10,9 +11,10 @@ from msgspec.structs import replace
 from node.backend.store import identity
 from node.backend.store.lease import LeaderLease
 from node.errors import Refused
+from node.runtime.config.installation import file_of
 from node.runtime.config.model import BackendConfig
-from node.runtime.config.on_host import backend_name, check_proposal
-from node.runtime.config.scope import ALIKE_ON_HOSTS, named_in, values_of, with_values
+from node.runtime.config.on_host import HostChecks, StartCheck, backend_name
+from node.runtime.config.scope import ALIKE_ON_HOSTS, values_of, with_values
 from node.runtime.config.stored import (
     PROPOSAL,
     RECORD,
@@ -26,51 +28,85 @@ from node.runtime.release import release
 from node.runtime.runtime import Runtime
 
 REPORT_INTERVAL_S = 2.0
+OBSTACLES_INTERVAL_S = 30.0
+QUICK_CHECK_S = 0.2  # a verdict that takes no longer goes into the same report
 
 
 class StandbyReporter:
-    def __init__(self, config: BackendConfig, runtime: Runtime, seed: bytes) -> None:
+    """Its checks run beside the wait for the lease, so that a slow one delays neither a takeover nor a report."""
+
+    def __init__(
+        self, config: BackendConfig, runtime: Runtime, seed: bytes, start_check: StartCheck | None = None
+    ) -> None:
         self._config = config
         self._runtime = runtime
         self._codec = SettingsCodec(seed)
-        self._backup_secret = identity.backup_secret(seed)
-        self._report = StandbyReport(
-            backend_name(config), release(), 0, 0.0, named_in(config), values_of(config, ALIKE_ON_HOSTS)
+        self._checks = HostChecks(runtime, config, identity.backup_secret(seed), start_check)
+        file, alike = file_of(config), values_of(config, ALIKE_ON_HOSTS)
+        self._report = self._sent = StandbyReport(
+            backend_name(config),
+            release(),
+            0,
+            0.0,
+            file.values,
+            alike,
+            file_id=file.id,
+            is_file_new=file.is_new,
         )
         self._due_s = 0.0
+        self._proposal_id = ""
+        self._checking: asyncio.Task[None] | None = None
+        self._watching: asyncio.Task[None] | None = None
         self.record: SettingsRecord | None = None  # none under a leader of 0.3.0
         self.trouble = ""  # why it could not lead with the node's settings
 
     async def report(self, lease: LeaderLease, lane: str) -> None:
         """While another backend holds the lease. Raises psycopg's errors."""
         runtime = self._runtime
+        self._watching = self._watching or runtime.spawn(self._watch_obstacles(), "settings")
         rows = await runtime.run_blocking(lane, partial(lease.read_meta, RECORD, PROPOSAL))
         self._take(self._codec.decode(rows.get(RECORD), SettingsRecord))
-        report = replace(self._report, epoch=lease.found_epoch)
         proposal = self._codec.decode(rows.get(PROPOSAL), SettingsProposal)
-        if proposal is not None and proposal.id != report.checked:
-            objection = await runtime.run_blocking("settings", partial(self._objection, proposal))
-            report = replace(report, checked=proposal.id, objection=objection)
-        if report == self._report and runtime.monotonic() < self._due_s:
+        if proposal and proposal.id != self._proposal_id and proposal.only in ("", self._report.name):
+            self._stop_checking()
+            self._proposal_id, self._checking = proposal.id, runtime.spawn(self._check(proposal), "settings")
+            await asyncio.wait([self._checking], timeout=QUICK_CHECK_S)
+        report = replace(self._report, epoch=lease.found_epoch)
+        if report == self._sent and runtime.monotonic() < self._due_s:
             return
-        report = replace(report, at_s=runtime.now())
-        put = partial(lease.put_meta, REPORT_PREFIX + report.name, self._codec.encode(report))
-        await runtime.run_blocking(lane, put)
-        self._report, self._due_s = report, runtime.monotonic() + REPORT_INTERVAL_S
+        sealed = self._codec.encode(replace(report, at_s=runtime.now()))
+        await runtime.run_blocking(lane, partial(lease.put_meta, REPORT_PREFIX + report.name, sealed))
+        self._sent, self._due_s = report, runtime.monotonic() + REPORT_INTERVAL_S
+
+    def stop(self) -> None:
+        self._stop_checking()
+        if self._watching is not None:
+            self._watching.cancel()
+
+    def _stop_checking(self) -> None:
+        self._checks.stop()
+        if self._checking is not None:
+            self._checking.cancel()
 
     def _take(self, record: SettingsRecord | None) -> None:
         if record is None or record == self.record:
             return
         self.record, self.trouble = record, ""
-        values = record.with_file(self._report.name, self._report.file, 0).values
         try:
-            with_values(self._config, values, "the node's settings do not fit its file")
+            with_values(self._config, record.values, "the node's settings do not fit its file")
         except Refused as error:
             self.trouble = str(error)
 
-    def _objection(self, proposal: SettingsProposal) -> str:
+    async def _check(self, proposal: SettingsProposal) -> None:
+        objection = ""
         try:
-            check_proposal(self._config, proposal, self._report.name, self._backup_secret)
+            await self._checks.check(proposal)
         except Refused as error:
-            return str(error)
-        return ""
+            objection = str(error)
+        self._report = replace(self._report, checked=proposal.id, objection=objection)
+
+    async def _watch_obstacles(self) -> None:
+        while True:
+            if (obstacles := await self._checks.obstacles()) is not None:
+                self._report = replace(self._report, obstacles=obstacles)
+            await asyncio.sleep(OBSTACLES_INTERVAL_S)

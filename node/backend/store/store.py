@@ -155,6 +155,7 @@ class Store(ABC):
     epoch: int
     found: CommitPosition  # what it held when it was opened
     commits = 0  # in this epoch
+    has_reports = False  # whether standbys write their settings reports into it
 
     @abstractmethod
     def commit(self, statements: Statements) -> None:

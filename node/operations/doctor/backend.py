@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from node.errors import Refused
 from node.operations.doctor.finding import Finding, Severity, bad, good, warn
 from node.runtime.config.model import BackendConfig
+from node.runtime.config.scope import named_in
 from node.runtime.release import release
 
 if TYPE_CHECKING:
@@ -50,12 +51,13 @@ async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
 async def _start_findings(client: "ChainClient", config: BackendConfig, height: int) -> list[Finding]:
     """The checks that the backend makes at its start."""
     from node.backend.chain.chain_start import bitcoind_obstacles  # noqa: PLC0415 - only here
+    from node.operations.offline_settings import in_force  # noqa: PLC0415 - as above
 
     obstacles = await bitcoind_obstacles(client, config, has_channels=False)
     if not all(
         obstacle.is_passing for obstacle in obstacles
     ):  # a stored setting may allow what the file does not
-        config = await asyncio.to_thread(_with_leaders_settings, config)
+        config = await asyncio.to_thread(in_force, config)
         obstacles = await bitcoind_obstacles(client, config, has_channels=False)
     findings = [
         warn(f"chain: the backend waits for bitcoind: {obstacle.text}", obstacle.remedy or "let it catch up")
@@ -64,19 +66,6 @@ async def _start_findings(client: "ChainClient", config: BackendConfig, height: 
         for obstacle in obstacles
     ]
     return findings or [good(f"chain: bitcoind is on {config.network}, block {height}")]
-
-
-def _with_leaders_settings(config: BackendConfig) -> BackendConfig:
-    """Unchanged if no backend answers."""
-    from node.runtime.config.scope import with_values  # noqa: PLC0415 - only here
-    from node.runtime.http.api_client import api_of, backend_at  # noqa: PLC0415 - as above
-
-    try:
-        return with_values(
-            config, backend_at(api_of(config), CHAIN_TIMEOUT_S).getconfig()["values"], "doctor"
-        )
-    except Refused:
-        return config
 
 
 async def _mempool(client: "ChainClient", endpoint: str) -> Finding:
@@ -160,6 +149,21 @@ def settings(config: BackendConfig) -> Iterator[Finding]:
             yield warn(f"{each['name']}: {differs(each['differs'])}", remedy_for(each["differs"]))
     if stored["pending"]:
         yield warn(f"settings: not in force yet: {', '.join(stored['pending'])}", "restart the leader")
+    is_on_tcp = config.api_address != config.local_api_address
+    if not stored.get("programs_need_local_socket", True):
+        text = (
+            "settings: whoever has api_password can set channel_backup.command over TCP, and so run programs"
+        )
+        remedy = "run `lnnode config set programs_need_local_socket true`"
+        yield (
+            warn(text, remedy)
+            if is_on_tcp
+            else good(f"{text}, once a backend's API is on TCP; to prevent it, {remedy}")
+        )
+    if keys := list(named_in(config)):
+        yield good(
+            f"settings: this host's file sets {', '.join(keys)}; `lnnode config migrate` moves them out"
+        )
     replaced = ", ".join(stored["overridden"])
     note = f"; `lnnode config set` has replaced the leader's file's {replaced}" if replaced else ""
     yield good(f"settings: version {stored['version']}{note}")

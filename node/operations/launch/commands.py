@@ -191,7 +191,7 @@ def join(
         ),
     ] = None,
 ) -> None:
-    """Set up and start a frontend, a standby, a balancer or a tower on this host. A standby gets the leader's settings, unless flags replace them."""
+    """Set up and start a frontend, a standby, a balancer or a tower on this host. A standby gets the leader's database, bitcoind and passwords, unless flags replace them."""
     from node.operations.launch import join as steps  # noqa: PLC0415 - loads much
     from node.operations.launch.host import InstallHost  # noqa: PLC0415 - as above
 

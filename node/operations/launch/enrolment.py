@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from node.errors import ErrorCode, Refused
 from node.operations.launch import seed
-from node.operations.launch.host import InstallHost
+from node.operations.launch.host import InstallHost, bindable
 from node.operations.launch.ports import PEER
 from node.operations.launch.service import ServiceInstaller, say
 from node.runtime.config.balancer import BalancerConfig
@@ -67,7 +67,9 @@ def enrol(
             shutil.rmtree(place, ignore_errors=True)
             place.mkdir(mode=0o700)
             (place / TOKEN_HASH).write_text(_hash_of(token))
-        joined = joining.join(token, place, name, wishes.address, ports)
+        # A reusable token admits only the address that the call comes from.
+        is_local = token.reusable and wishes.address and bindable(wishes.address) == wishes.address
+        joined = joining.join(token, place, name, wishes.address, ports, wishes.address if is_local else "")
     say(f"joined the node {joined.roster.node_id} as {name}")
     for warning in joined.warnings:
         say(f"warning: {warning}")

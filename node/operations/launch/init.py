@@ -16,16 +16,19 @@ from msgspec import Struct
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.errors import Refused
 from node.operations.doctor import database as doctor_database
-from node.operations.launch import bitcoin_conf, bitcoind, join, seed, words
+from node.operations.launch import bitcoin_conf, bitcoind, join, own_frontends, seed, words
 from node.operations.launch.host import InstallHost, any_address, bindable, is_public, own_addresses
 from node.operations.launch.ports import ADMIN, JOIN, LINK, PortAllocator
 from node.operations.launch.service import ServiceInstaller, examined, not_ready, say, tell_how_to_start
+from node.operations.node_options import CommandClient
+from node.operations.settings_access import SettingsAccess
 from node.runtime.addresses import join_address
 from node.runtime.config.bitcoind import normal_url
+from node.runtime.config.installation import note_new_seed
 from node.runtime.config.loading import checked, load
 from node.runtime.config.model import BackendConfig, BitcoindConfig
+from node.runtime.config.scope import Values
 from node.runtime.http.api_client import BackendUnreachable, api_of, backend_at
-from node.runtime.membership.join_protocol import parse_token
 
 
 class InitOptions(Struct, frozen=True, kw_only=True):
@@ -64,7 +67,10 @@ def init(host: InstallHost, wishes: InitOptions, restore: RestoreSource | None =
     rescan_from = None
     if service.config.exists():
         config = load(BackendConfig, service.config, {})
-        _check_unchanged(config, wishes, service.config)
+        is_restoring = restore is not None or not (config.directory / seed.FILE).exists()
+        _check_unchanged(
+            config, wishes, service.config, [] if is_restoring else _other_settings(service, wishes)
+        )
         say(f"keeping {service.config}")
         if not config.cluster.is_managed:
             raise Refused(
@@ -75,6 +81,8 @@ def init(host: InstallHost, wishes: InitOptions, restore: RestoreSource | None =
         if not (restore or (config.directory / seed.FILE).exists()):
             rescan_from = seed.earlier_birthday(config)
         seed.keep(service, config, given)
+        if is_restoring:
+            _store_settings(service, wishes, restore)
         if rescan_from is not None:
             say(
                 "the configured birthday may be another seed's; if this command does not get to start the rescan, "
@@ -82,6 +90,7 @@ def init(host: InstallHost, wishes: InitOptions, restore: RestoreSource | None =
             )
     else:
         config = _configure(service, wishes, given, restore.birthday_height if restore else None)
+        _store_settings(service, wishes, restore)
     if restore and restore.backup:
         with host.acting_as(service.user):
             seed.place_backup(config, restore.backup)
@@ -122,7 +131,7 @@ def _configure(
         "network": chain.network,
         "bitcoind": _section(rpc, *others),
     }
-    config = checked(BackendConfig, settings, "lnnode init")
+    config = checked(BackendConfig, settings | _node_values(wishes), "lnnode init")
     wanted = seed.plan(config, given)
     if birthday_height is not None and birthday_height > chain.height:
         raise Refused(
@@ -137,6 +146,7 @@ def _configure(
     service.prepare()
     if rpc.wallet:
         bitcoind.create_wallet(rpc)
+    is_new_node = wanted is None
     if wanted is None and chain.is_syncing:
         wanted, birthday_height = seed.create(0), None
         settings["wallet"] = {"birthday_s": int(datetime.now(UTC).timestamp())}
@@ -145,6 +155,9 @@ def _configure(
     if birthday_height is not None:  # with bitcoind's wallet too: a later move scans from it
         settings["wallet"] = {"birthday_height": birthday_height}
     seed.write(service, config.directory, wanted)
+    if is_new_node:
+        with service.host.acting_as(service.user):
+            note_new_seed(config.directory, wanted)
     usable = [bitcoind.usable_by(each, service.host, service.user) for each in (rpc, *others)]
     service.configure(settings | {"bitcoind": _section(*usable)})
     return load(BackendConfig, service.config, {})
@@ -171,10 +184,9 @@ def _settings(service: ServiceInstaller, wishes: InitOptions, address: str) -> d
     def listener(host: str, usual: int) -> str:
         return join_address(host, free.take(host, usual))
 
-    given = {"alias": wishes.alias, "announce_addresses": list(wishes.announce), "database": wishes.database}
     return {
         "data_dir": str(service.directory),
-        **{field: value for field, value in given.items() if value},
+        **({"database": wishes.database} if wishes.database else {}),
         "link": listener(bound, LINK),
         "cluster": {
             "directory": str(service.directory / join.CLUSTER),
@@ -185,6 +197,38 @@ def _settings(service: ServiceInstaller, wishes: InitOptions, address: str) -> d
         # It has no authentication.
         "admin": listener("127.0.0.1" if is_public(address) else bound, ADMIN),
     }
+
+
+def _node_values(wishes: InitOptions) -> Values:
+    """The flags that are settings of the node. They go into its database, and into no file."""
+    given = {"alias": wishes.alias, "announce_addresses": list(wishes.announce)}
+    return {key: value for key, value in given.items() if value}
+
+
+def _store_settings(service: ServiceInstaller, wishes: InitOptions, restore: RestoreSource | None) -> None:
+    if not (values := _node_values(wishes)):
+        return
+    access = SettingsAccess(
+        CommandClient.at("", config=service.config), "lnnode recover" if restore else "lnnode init"
+    )
+    if any(access.stored["values"][key] != value for key, value in values.items()):
+        access.change(values)
+        say(
+            f"stored {' and '.join(values)} in the database; `lnnode config` shows and changes the node's settings"
+        )
+
+
+def _other_settings(service: ServiceInstaller, wishes: InitOptions) -> list[str]:
+    """The keys for which a flag names a value that the node never had."""
+    if not (values := _node_values(wishes)):
+        return []
+    stored = SettingsAccess(CommandClient.at("", config=service.config)).stored
+    versions = [stored["values"], *(entry["values"] for entry in stored["history"])]
+    others = [key for key, value in values.items() if all(version.get(key) != value for version in versions)]
+    for key in values.keys() - others:
+        if stored["values"][key] != values[key]:
+            say(f"keeping the stored {key}, which was changed since")
+    return others
 
 
 def _section(config: BitcoindConfig, *fallbacks: BitcoindConfig) -> dict[str, Any]:
@@ -207,13 +251,11 @@ def _address() -> str:
     return answer
 
 
-def _check_unchanged(config: BackendConfig, wishes: InitOptions, path: Path) -> None:
-    """Values are not shown: some are passwords."""
+def _check_unchanged(config: BackendConfig, wishes: InitOptions, path: Path, of_node: list[str]) -> None:
+    """`of_node`: the stored settings that differ. Values are not shown: some are passwords."""
     wanted = {
         "cluster.name": wishes.name,
         "cluster.host": wishes.address,
-        "announce_addresses": wishes.announce,
-        "alias": wishes.alias,
         "network": wishes.network,
         "database": wishes.database,
         **{f"bitcoind.{field}": value for field, value in _section(wishes.bitcoind).items()},
@@ -229,7 +271,13 @@ def _check_unchanged(config: BackendConfig, wishes: InitOptions, path: Path) -> 
         normal_url(each.url) for each in config.bitcoind.fallbacks
     }:
         others.append("bitcoind.fallbacks")
+    if of_node and not others:
+        raise Refused(
+            f"the node exists with another {', '.join(of_node)}; change it with `lnnode config set`, or leave the "
+            "flag out"
+        )
     if others:
+        others = [*of_node, *others]
         move = "; `lnnode db migrate` moves a node to another database" if "database" in others else ""
         raise Refused(
             f"{path} exists with another {', '.join(others)}; edit it there, or leave the flag out{move}"
@@ -244,6 +292,7 @@ def _start(
     rescan_from: int | None,
 ) -> None:
     api = backend_at(api_of(config))
+    is_restored = restore is not None or wishes.seed_file is not None
     with ExitStack() as stack:
         stack.enter_context(service.running(config.admin))
         service.wait(lambda: _obstacle(config), wishes.wait_s)
@@ -254,23 +303,14 @@ def _start(
         if wishes.balancers:
             api.balancers(add=list(wishes.balancers))
         members = api.members()
-        present = join.frontends_of(service.host)
-        frontends = list(present)
-        usual = 0 if members["balancers"] or members["removed"] or len(members["members"]) > 1 else 1
-        for _ in range((usual if wishes.frontends is None else wishes.frontends) - len(frontends)):
-            token = parse_token(api.token(role="frontend")["token"])
-            is_private = is_public(config.cluster.host) and not members["balancers"]
-            asked = join.JoinOptions(
-                address=config.cluster.host, listen=wishes.listen, port=wishes.port, is_admin_local=is_private
-            )
-            frontends.append(join.enrol_frontend(service.host, token, asked))
-        known = {each["name"] for each in members["members"]}
-        for each in present if restore else ():
-            if each.name not in known:  # of the lost cluster, whose CA is gone
-                token = parse_token(api.token(role="frontend")["token"])
-                join.enrol_frontend(service.host, token, join.JoinOptions(name=each.name, port=wishes.port))
-        for each in frontends:
-            join.serve(each, stack, wishes.wait_s)
+        asked = join.JoinOptions(address=config.cluster.host, listen=wishes.listen, port=wishes.port)
+        frontends, stale = own_frontends.set_up(
+            service.host, api, asked, wishes.frontends, is_restored=is_restored
+        )
+        for frontend in frontends:
+            if frontend not in stale:
+                join.serve(frontend, stack, wishes.wait_s)
+        announced = api.getinfo()["addresses"]
         if rescan_from is not None:
             api.rescan(from_height=rescan_from)
             say(f"rescanning from block {rescan_from}; `lnnode wallet` shows the progress")
@@ -286,12 +326,16 @@ def _start(
     say(
         f"Back up the static channel backup{besides} before you send funds (docs/operate/backup-recovery.md)."
     )
-    if not config.announce_addresses:
+    if not announced:
         say(
             "It announces no address; for inbound peers, run `lnnode config set announce_addresses HOST:PORT`."
         )
     tell_how_to_start([service, *frontends])
     say(f"\nTo add a frontend, run this on its host within an hour:\n  {line}")
+    for frontend in stale:
+        say(
+            f"\n{frontend.name} still runs as a member of the lost cluster; stop it, and restart it with: {frontend.start_command}"
+        )
 
 
 def _obstacle(config: BackendConfig) -> str:

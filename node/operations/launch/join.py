@@ -28,6 +28,7 @@ from node.runtime.addresses import join_address
 from node.runtime.config.bitcoind import with_first
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.config.scope import of_host
 from node.runtime.extras import pip_install
 from node.runtime.membership import joining
 from node.runtime.membership.files import required_roster
@@ -175,7 +176,10 @@ def _enrol_standby(host: InstallHost, token: JoinToken, wishes: JoinOptions) -> 
     )
     joined = enrol(service, token, wishes.name or host_name(), wishes, ports)
     if not service.config.exists():
-        settings = {"data_dir": str(service.directory)} | joined.settings
+        has_stored_settings = joined.roster.openings is not None  # a leader of 0.3.0 has only its file
+        settings = {"data_dir": str(service.directory)} | (
+            of_host(joined.settings) if has_stored_settings else joined.settings
+        )
         settings["database"] = wishes.database or settings["database"]
         settings["bitcoind"] = with_first(settings.get("bitcoind", {}), wishes.bitcoind)
         service.configure(settings)

@@ -18,6 +18,7 @@ from node.operations import units
 from node.operations.launch.host import InstallHost, run
 from node.operations.probe import ProbeFailed, get, is_alive
 from node.operations.units import SystemdUnit
+from node.runtime.config.installation import new_id
 from node.runtime.runtime import SystemRuntime
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
@@ -26,6 +27,9 @@ POLL_S = 0.1
 STOP_S = 60.0
 LOG_LINES = 5
 HEADER = "# `lnnode check-config {kind} --defaults` lists every setting. Restart the {kind} after a change.\n"
+NODE_SETTINGS = (
+    "# This file has the host's settings. The node's are in its database: see `lnnode config get`.\n"
+)
 BALANCER_HEADER = "# Restart `lnnode balancer` after a change.\n"
 
 
@@ -76,12 +80,11 @@ class ServiceInstaller:
         self.host.make_directory(self.directory, self.user)
 
     def configure(self, settings: dict[str, Any]) -> None:
+        header = BALANCER_HEADER if self.kind == "balancer" else HEADER.format(kind=self.kind)
+        if self.kind == "backend":
+            header, settings = header + NODE_SETTINGS, settings | {"file_id": new_id()}
         text = yaml.safe_dump(settings, sort_keys=False, allow_unicode=True)
-        self.host.write(
-            self.config,
-            (BALANCER_HEADER if self.kind == "balancer" else HEADER.format(kind=self.kind)) + text,
-            self.user,
-        )
+        self.host.write(self.config, header + text, self.user)
         say(f"wrote {self.config}")
 
     def install(self) -> None:

@@ -8,7 +8,15 @@ from pathlib import Path
 
 import typer
 
-from node.crypto.mnemonic import HEADING, WORD_COUNT, checked_words, seed_of, split_words, words_of
+from node.crypto.mnemonic import (
+    HEADING,
+    WORD_COUNT,
+    checked_words,
+    numbered_words,
+    seed_of,
+    split_words,
+    words_of,
+)
 from node.errors import Invalid
 from node.inputs.files import MAX_TEXT_BYTES, decode_text, read_text
 
@@ -63,16 +71,34 @@ def read_seed(source: Path | None) -> bytes:
         return seed_of(read_text(source))
     if not sys.stdin.isatty():
         return seed_of(decode_text(sys.stdin.buffer.read(MAX_TEXT_BYTES), "standard input"))
-    typer.echo(f"Type the {WORD_COUNT} recovery words, one or several on a line. They are not shown.")
-    words: list[str] = []
-    while len(words) < WORD_COUNT:
-        for word in split_words(_ask(len(words) + 1)):
-            try:
-                words += checked_words([word], len(words) + 1)
-            except Invalid as error:
-                typer.echo(f"{error}. Go on from that word.")
-                break
-    return seed_of(" ".join(words))
+    typer.echo(
+        f"Type the {WORD_COUNT} recovery words, one or several on a line, with their numbers or in order. They are not shown."
+    )
+    words: dict[int, str] = {}
+    while missing := _missing(words):
+        _take_line(words, _ask(missing[0]))
+    return seed_of(" ".join(word for _, word in sorted(words.items())))
+
+
+def _missing(words: dict[int, str]) -> list[int]:
+    return [position for position in range(1, WORD_COUNT + 1) if position not in words]
+
+
+def _take_line(words: dict[int, str], line: str) -> None:
+    """Add typed words by position: a numbered one at its number, as in a row of columns, and another at the first gap."""
+    for number, word in numbered_words(line):
+        missing = _missing(words)
+        position = number if number in missing else next(iter(missing), WORD_COUNT + 1)
+        try:
+            (whole,) = checked_words([word], position)
+        except Invalid as error:
+            if position == number:
+                typer.echo(f"{error}. It is asked for again.")
+                continue
+            typer.echo(f"{error}. Go on from that word.")
+            return
+        if words.get(number) != whole:  # a row may be typed again, to correct one word
+            words[position] = whole
 
 
 def _ask(position: int) -> str:

@@ -248,6 +248,21 @@ class BackendConfig(ConfigSection, frozen=True):
         about("Peers to stay connected to, with or without channels, each as NODE_ID@HOST:PORT."),
     ] = ()
     bootstrap: BootstrapConfig = BootstrapConfig()
+    programs_need_local_socket: Annotated[
+        bool | None,
+        about(
+            "Refuse changes of `channel_backup.command`, and of this setting, that come over TCP. If null: true, "
+            "unless the node's database was created before 0.5.0."
+        ),
+    ] = None
+    file_id: Annotated[
+        str,
+        about(
+            "Written by `lnnode init`, `join`, `recover` and `render`. A file with another id than before is a new "
+            "file, not an edit: the lines that it lacks change no setting.",
+            max_length=64,
+        ),
+    ] = ""
 
     def __post_init__(self) -> None:
         _fill_tls(self)
@@ -263,6 +278,12 @@ class BackendConfig(ConfigSection, frozen=True):
     @property
     def api_address(self) -> str:
         return self.api or f"unix:{self.directory / 'api.sock'}"
+
+    @property
+    def local_api_address(self) -> str:
+        """A Unix socket, also where `api` is TCP."""
+        is_unix = self.api_address.startswith("unix:")
+        return self.api_address if is_unix else f"unix:{self.directory / 'local.sock'}"
 
 
 class FrontendConfig(ConfigSection, frozen=True):

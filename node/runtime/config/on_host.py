@@ -1,22 +1,37 @@
-"""A backend's name in the cluster, and the check that proposed settings would work on its host."""
+"""A backend's name in the cluster, and the checks that settings work on its host."""
 
+import asyncio
 import os
 import re
 import socket
 import subprocess
+import tempfile
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+from msgspec.structs import replace
 
 from node.channel.static_backup import unpack
 from node.errors import Invalid, MalformedMessage, Refused
 from node.inputs.addresses import expand_home
+from node.runtime.backup_command import BackupCommand
+from node.runtime.config.features import FeaturesConfig
 from node.runtime.config.model import BackendConfig
-from node.runtime.config.scope import DEFAULTS, with_values
-from node.runtime.config.stored import LeaderApiInfo, SettingsProposal
+from node.runtime.config.scope import DEFAULTS, LIVE, is_within, with_values
+from node.runtime.config.stored import NEEDS_HOST, SOLE, LeaderApiInfo, SettingsProposal
 from node.runtime.membership.files import read_member
+from node.runtime.runtime import Runtime
+from node.runtime.start_obstacle import StartObstacle
 
-SOLE = "this backend"  # on SQLite
 SHELL_TIMEOUT_S = 5.0
+START_CHECK_TIMEOUT_S = 5.0
+TRIAL_TIMEOUT_S = 20.0
 MAX_BACKUP_BYTES = 1 << 28
 _PROGRAM = re.compile(r"\s*([\w./-]+)(?:\s|$)")
+
+# The checks that a starting backend makes of its bitcoind. Raises Refused if that does not answer.
+StartCheck = Callable[[BackendConfig], Awaitable[list[StartObstacle]]]
 
 
 def backend_name(config: BackendConfig) -> str:
@@ -32,23 +47,117 @@ def own_api(config: BackendConfig) -> LeaderApiInfo:
     return LeaderApiInfo(socket.gethostname(), config.api_address, bool(config.api_password), config.api_tls)
 
 
-def check_proposal(
-    config: BackendConfig, proposal: SettingsProposal, backend: str, backup_secret: bytes
-) -> None:
-    """Check that proposed settings work on this host, whose file gave `config`. Blocks. Raises Invalid."""
-    try:
-        wanted = with_values(config, proposal.values, f"on {backend}").channel_backup
-    except Refused as error:
-        raise Invalid(str(error)) from error
-    if unknown := [key for key in proposal.keys if key not in DEFAULTS]:
-        raise Invalid(f"on {backend}: {unknown[0]}: its release lacks this setting; upgrade it first")
-    try:
-        if wanted.file and "channel_backup.file" in proposal.keys:
-            _check_file(wanted.file, backup_secret)
-        if wanted.command and "channel_backup.command" in proposal.keys:
-            _check_command(wanted.command)
-    except Invalid as error:
-        raise Invalid(f"on {backend}: {error}") from error
+class HostChecks:
+    """Every change of the node's settings passes these on each backend, wherever it comes from."""
+
+    def __init__(
+        self, runtime: Runtime, file: BackendConfig, backup_secret: bytes, start_check: StartCheck | None
+    ) -> None:
+        """`file`: this backend's own configuration. Without `start_check`, bitcoind is not asked."""
+        self._runtime = runtime
+        self._file = file
+        self._place = f"on {backend_name(file)}"
+        self._backup_secret = backup_secret
+        self._start_check = start_check
+        self._command = BackupCommand()
+
+    async def check(self, proposal: SettingsProposal) -> None:
+        """Raises Invalid. The trial backup comes last, since it has effects."""
+        config = await self._runtime.run_blocking("settings", partial(self._checked_config, proposal))
+        try:
+            if not all(is_within(key, *LIVE) for key in proposal.keys):
+                await self._check_start(config, proposal)
+            if (
+                proposal.backup
+                and config.channel_backup.command
+                and "channel_backup.command" in proposal.keys
+            ):
+                await self._try_command(config.channel_backup.command, proposal.backup)
+        except Refused as error:
+            raise Invalid(f"{self._place}: {error}") from error
+
+    def stop(self) -> None:
+        self._command.stop()
+
+    def _checked_config(self, proposal: SettingsProposal) -> BackendConfig:
+        try:
+            config = with_values(self._file, proposal.values, self._place)
+        except Refused as error:
+            raise Invalid(str(error)) from error
+        if unknown := [key for key in proposal.keys if key not in DEFAULTS]:
+            raise Invalid(f"{self._place}: {unknown[0]}: its release lacks this setting; upgrade it first")
+        backup = config.channel_backup
+        try:
+            if backup.file and "channel_backup.file" in proposal.keys:
+                _check_file(backup.file, self._backup_secret)
+            if backup.command and "channel_backup.command" in proposal.keys:
+                _check_command(backup.command)
+        except Invalid as error:
+            raise Invalid(f"{self._place}: {error}") from error
+        return config
+
+    async def _check_start(self, config: BackendConfig, proposal: SettingsProposal) -> None:
+        """An obstacle that is there without the change too is no objection: it must not block a repair."""
+        try:
+            obstacles = await self._start_obstacles(config)
+        except Refused as error:
+            needs_bitcoind = (key for key in proposal.keys if key in NEEDS_HOST and key != "tor.only")
+            for key in () if proposal.is_forced else needs_bitcoind:
+                if proposal.values.get(key, DEFAULTS[key]) == NEEDS_HOST[key]:
+                    raise Refused(
+                        f"{key}: cannot be checked: {error}; repeat this once bitcoind answers, or add --force"
+                    ) from error
+            return
+        present = []
+        if obstacles:
+            with suppress(Refused):
+                present = await self._start_obstacles(with_values(self._file, proposal.stored, self._place))
+        if new := [obstacle for obstacle in obstacles if obstacle not in present]:
+            raise Refused(f"it could not start with this change of {', '.join(proposal.keys)}: {new[0]}")
+
+    async def _start_obstacles(self, config: BackendConfig) -> list[StartObstacle]:
+        """Those that waiting does not end. Raises Refused."""
+        if self._start_check is None:
+            return []
+        try:
+            async with asyncio.timeout(START_CHECK_TIMEOUT_S):
+                return [obstacle for obstacle in await self._start_check(config) if not obstacle.is_passing]
+        except TimeoutError:
+            raise Refused(f"bitcoind did not answer within {START_CHECK_TIMEOUT_S:g} s") from None
+
+    async def _try_command(self, command: str, backup: bytes) -> None:
+        try:
+            await self._runtime.run_blocking(
+                "settings", partial(self._command.run, command, backup, TRIAL_TIMEOUT_S)
+            )
+        except Refused as error:
+            raise Refused(
+                f"a trial backup failed: {error}; make it work as the backend's user there"
+            ) from error
+
+    async def obstacles(self) -> dict[str, str] | None:
+        """By key of NEEDS_HOST, why this backend cannot start with that value. None if bitcoind cannot tell."""
+        if self._start_check is None:
+            return None
+        easy = replace(self._file, assume_channels_valid=True, features=FeaturesConfig())
+        probes = {
+            "assume_channels_valid": replace(easy, assume_channels_valid=False),
+            "features.zero_fee_commitments": replace(
+                easy, features=FeaturesConfig(zero_fee_commitments=True)
+            ),
+        }
+        try:
+            if await self._start_obstacles(easy):  # such as another network, which hides the rest
+                return None
+            by_key = {key: await self._start_obstacles(config) for key, config in probes.items()}
+        except Refused:
+            return None
+        reasons = {key: str(obstacles[0]) for key, obstacles in by_key.items() if obstacles}
+        try:
+            with_values(self._file, {"tor.only": True, "tor.socks": "127.0.0.1:9050"}, "its file")
+        except Refused as error:
+            reasons["tor.only"] = str(error)
+        return reasons
 
 
 def _check_file(name: str, backup_secret: bytes) -> None:
@@ -57,8 +166,14 @@ def _check_file(name: str, backup_secret: bytes) -> None:
     path = expand_home(name, "channel_backup.file")
     if "\0" in name or not path.is_absolute():
         raise Invalid(f"{field} is not an absolute path; begin it with /")
-    if not (os.path.isdir(path.parent) and os.access(path.parent, os.W_OK | os.X_OK)):  # noqa: PTH112 - never raises
-        raise Invalid(f"{field}: the backend cannot write to its directory; create it, or choose another")
+    try:
+        with tempfile.NamedTemporaryFile(dir=path.parent, buffering=0) as trial:
+            trial.write(b"trial backup")
+            os.fsync(trial.fileno())
+    except OSError as error:
+        raise Invalid(
+            f"{field}: the backend cannot write to its directory ({error.strerror}); create it, or choose another"
+        ) from error
     if not os.path.lexists(path):
         return
     try:

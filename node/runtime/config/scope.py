@@ -32,9 +32,30 @@ ALIKE_ON_HOSTS = (
 OF_HOST = (
     *ALIKE_ON_HOSTS,
     *("data_dir", "database", "lease_s", "link", "link_group_access", "api", "api_tls", "admin"),
-    *("bitcoind", "cluster", "log", "tls", "web"),
+    *("bitcoind", "cluster", "log", "tls", "web", "file_id"),
     *("tor.address_file", "wallet.kind", "wallet.birthday_height", "wallet.birthday_s"),
 )
+# What `Backend.reconfigure` puts into force at once. Every other key waits for the next start or takeover.
+LIVE = (
+    *("tor.socks", "tor.onion", "tor.ipv4", "tor.ipv6", "tor.dns", "tor.isolate"),
+    *("alias", "color", "announce_addresses", "reconnect", "allowance", "keep_expired_invoices_s", "stress"),
+    *("fees.base_msat", "fees.ppm", "fees.cltv_delta", "channel_backup.file", "channel_backup.command"),
+    *("channels.max_accepted_htlcs", "channels.max_htlc_value_in_flight_msat", "channels.htlc_minimum_msat"),
+    *(
+        "channels.to_self_delay",
+        "channels.dust_limit_sat",
+        "channels.reserve_ppm",
+        "channels.zero_conf_peers",
+    ),
+    *("peers", "bootstrap"),
+    "towers",
+    "programs_need_local_socket",
+    "dual_funding",
+    *("lsp.tokens", "lsp.min_fee_msat", "lsp.fee_ppm", "lsp.chain_fee_percent", "lsp.min_payment_msat"),
+    *("lsp.max_payment_msat", "lsp.min_channel_sat", "lsp.max_channel_sat", "lsp.lifetime_blocks"),
+    *("lsp.max_to_self_delay", "lsp.valid_s", "lsp.max_orders", "lsp.max_unpaid_channels"),
+)
+RUNS_PROGRAMS = ("channel_backup.command", "programs_need_local_socket")
 MAX_SHOWN = 80  # characters of a value in an error
 
 
@@ -103,6 +124,18 @@ def flattened(raw: Mapping[str, Any], prefix: str = "") -> Values:
             flattened(value, f"{prefix}{name}.") if isinstance(value, dict) else {f"{prefix}{name}": value}
         )
     return found
+
+
+def of_host(raw: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+    """The contents of a backend's file without the node's settings, and without sections that held only those."""
+    kept = {}
+    for name, value in raw.items():
+        key = f"{prefix}{name}"
+        if not any(is_within(node_key, key) for node_key in NODE_KEYS):
+            kept[name] = value
+        elif isinstance(value, dict) and (section := of_host(value, f"{key}.")):
+            kept[name] = section
+    return kept
 
 
 def check_key(key: str) -> None:

@@ -18,7 +18,16 @@ from node.runtime.config.model import BackendConfig
 from node.runtime.periodic_thread import since_boot_s
 from node.schema.api import BlockingApi
 
-__all__ = ["ApiAccess", "BackendUnreachable", "api_in", "api_of", "backend_at", "call", "if_known"]
+__all__ = [
+    "ApiAccess",
+    "BackendUnreachable",
+    "api_in",
+    "api_of",
+    "backend_at",
+    "call",
+    "config_in",
+    "if_known",
+]
 
 T = TypeVar("T")
 
@@ -33,7 +42,12 @@ def api_of(config: BackendConfig) -> ApiAccess:
 
 
 def api_in(path: Path, environment: Mapping[str, str] = os.environ) -> ApiAccess:
-    """The API of the node that this file configures. Raises Refused.
+    """The API of the node that this file configures. Raises Refused."""
+    return api_of(config_in(path, environment))
+
+
+def config_in(path: Path, environment: Mapping[str, str] = os.environ) -> BackendConfig:
+    """Raises Refused.
 
     The environment may be set for another node, so it gives only what the file leaves out, and never the address.
     """
@@ -45,7 +59,7 @@ def api_in(path: Path, environment: Mapping[str, str] = os.environ) -> ApiAccess
             value = value.get(key) if isinstance(value, dict) else None
         return value in (None, "") and variable != f"{ENVIRONMENT_PREFIX}API"
 
-    return api_of(load_backend(path, {name: text for name, text in environment.items() if is_left_out(name)}))
+    return load_backend(path, {name: text for name, text in environment.items() if is_left_out(name)})
 
 
 def call(api: ApiAccess, name: str, /, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:

@@ -39,6 +39,7 @@ class ForwardedRequest(Struct, frozen=True):
     rights: str
     name: str
     body: bytes
+    origin: str = ""  # from 0.5.0 on
 
 
 class ResponseHead(Struct, frozen=True):

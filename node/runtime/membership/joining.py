@@ -72,16 +72,24 @@ class _ErrorResponse(msgspec.Struct):
 
 
 def join(
-    token: JoinToken, directory: Path, name: str, host: str = "", ports: MemberPorts | None = None
+    token: JoinToken,
+    directory: Path,
+    name: str,
+    host: str = "",
+    ports: MemberPorts | None = None,
+    source: str = "",
 ) -> JoinResponse:
-    """Become a member, with its files in `directory`. A join that was cut short can be repeated. Raises Refused."""
+    """Become a member, with its files in `directory`. A join that was cut short can be repeated. Raises Refused.
+
+    `source`: the local address to call from.
+    """
     check_name(name)
     if host:
         check_host(host)
     ports = ports or DEFAULT_PORTS[token.role]
     key = _joining_key(token, directory)
     request = JoinRequest(token.secret, token.role, name, signing_request(key), host, ports)
-    joined, local_host = _first_answer(token.backends, partial(_join_at, token, request))
+    joined, local_host = _first_answer(token.backends, partial(_join_at, token, request, source))
     keep_roster(directory, joined.roster)
     keep_member(directory, key, joined.certificate.encode())
     own = _own_settings(token, joined.roster, directory, ports, host, local_host)
@@ -107,7 +115,7 @@ def _joining_key(token: JoinToken, directory: Path) -> Key:
     return key
 
 
-def _join_at(token: JoinToken, request: JoinRequest, address: str) -> tuple[JoinResponse, str]:
+def _join_at(token: JoinToken, request: JoinRequest, source: str, address: str) -> tuple[JoinResponse, str]:
     """The secret is sent only to a backend whose certificate is of a CA that the token pins."""
     unverified = _context()
     unverified.verify_mode = ssl.CERT_NONE
@@ -125,7 +133,7 @@ def _join_at(token: JoinToken, request: JoinRequest, address: str) -> tuple[Join
         )
     context = _context()
     context.load_verify_locations(cadata=b"".join(map(pem_of, pinned)).decode())
-    answer, local_host = _exchange(address, context, "/join", request)
+    answer, local_host = _exchange(address, context, "/join", request, source)
     return _decoded(answer, JoinResponse, address), local_host
 
 
@@ -231,11 +239,19 @@ def _call(directory: Path, path: str, request: object, kind: type[T], address: s
     return _decoded(_exchange(address, context, path, request)[0], kind, address)
 
 
-def _exchange(address: str, context: ssl.SSLContext, path: str, request: object) -> tuple[bytes, str]:
+def _exchange(
+    address: str, context: ssl.SSLContext, path: str, request: object, source: str = ""
+) -> tuple[bytes, str]:
     """Make one request. Returns the response body and our local IP address."""
     _, host, port = split_address(address)
     try:
-        connection = http.client.HTTPSConnection(host, port, timeout=CONNECT_TIMEOUT_S, context=context)
+        connection = http.client.HTTPSConnection(
+            host,
+            port,
+            timeout=CONNECT_TIMEOUT_S,
+            source_address=(source, 0) if source else None,
+            context=context,
+        )
         try:
             connection.connect()
             local_host = connection.sock.getsockname()[0]

@@ -6,16 +6,26 @@ from joined_cluster import until
 from msgspec.structs import replace
 from road import Road
 
-from node.backend.settings import LIVE
 from node.backend.store.tables import META
 from node.channel import events as ev
 from node.channel.static_backup import unpack
 from node.errors import ErrorCode, Invalid, Refused
 from node.link.messages import REDIALS, DialPolicyChanged
-from node.runtime.config import scope
+from node.runtime.config import changes, scope
+from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.config.bitcoind import BitcoindConfig
 from node.runtime.config.model import FeeConfig
-from node.runtime.config.stored import BY_COMMAND, MAX_HISTORY, RECORD, SettingsCodec, SettingsRecord
+from node.runtime.config.scope import LIVE
+from node.runtime.config.stored import (
+    BY_COMMAND,
+    MAX_HISTORY,
+    RECORD,
+    BackendFile,
+    SettingsCodec,
+    SettingsHistoryEntry,
+    SettingsRecord,
+)
+from node.runtime.config.unusual import USUAL, warnings_for
 from node.wire.addresses import encode_address
 from node.wire.bolt7 import ChannelUpdate, NodeAnnouncement
 
@@ -135,6 +145,13 @@ async def test_what_needs_a_restart_says_so_until_then(bench):
         ("channel_backup.command", "cat > 'x", "is not valid for /bin/sh"),
         ("channel_backup.command", "cat\0", "is not valid for /bin/sh"),
         ("channel_backup.command", "no-such-program x", "no-such-program is not found"),
+        (
+            "channel_backup.command",
+            "echo no space >&2; exit 3",
+            "a trial backup failed: .* status 3: no space",
+        ),
+        ("limits.connections", str(2**64), "is too large"),
+        ("flush_interval_s", ".inf", "flush_interval_s"),
         ("channel_backup.file", "/no/such/directory", "cannot write to its directory"),
         ("channel_backup.file", "relative", "is not an absolute path"),
         ("channel_backup.file", "DATA_DIR/seed", "is no channel backup of this node"),
@@ -164,6 +181,89 @@ async def test_the_database_alone_neither_shows_nor_sets_a_command(bench):
     store.commit([(META.put, [(RECORD, forged)])])
     with pytest.raises(Refused, match="were changed without the seed"):
         await restarted(bench)
+
+
+async def test_the_history_has_old_values_and_authors_and_a_rollback_is_a_change(bench):
+    first = (await set_values(bench, {"alias": "one", "fees.ppm": 7}, author="ann@be1"))["version"]
+    await set_values(bench, {"alias": "two", "color": "000000"})
+    answer = await bench.backend.commands.setconfig(to_version=first)
+    assert (answer["version"], answer["values"]) == (first + 2, {"alias": "one", "color": "3399ff"})
+    config = await restarted(bench)
+    assert (config.alias, config.color, config.fees.ppm) == ("one", "3399ff", 7)
+    *_, made, _, undone = (await bench.backend.commands.getconfig())["history"]
+    assert (made["previous"], made["author"]) == (
+        {"alias": "filed", "fees.ppm": 200},
+        "ann@be1 via the local socket",
+    )
+    assert (undone["source"], undone["previous"]) == ("config rollback", {"alias": "two", "color": "000000"})
+    with pytest.raises(Invalid, match=f"to_version: 99 .* use 0 to {first + 1}"):
+        await bench.backend.commands.setconfig(to_version=99)
+
+
+def test_a_history_of_the_previous_release_is_rolled_back_as_far_as_it_shows_the_old_values():
+    entries = [SettingsHistoryEntry(number, 0, BY_COMMAND, {"fees.ppm": number}) for number in (1, 2, 3)]
+    whole, cut = (SettingsRecord(3, {"fees.ppm": 3}, history=tuple(entries[first:])) for first in (0, 1))
+    assert changes.requested(whole, None, (), 0) == {"fees.ppm": 200}
+    assert changes.requested(cut, None, (), 2) == {"fees.ppm": 2}
+    with pytest.raises(Invalid, match="before version 2 was not recorded"):
+        changes.requested(cut, None, (), 1)
+
+
+async def test_a_trial_gets_the_real_backup_and_a_failed_one_is_made_up_for(bench, tmp_path):
+    road, copy = await Road(bench).build(), tmp_path / "copy"
+    await road.ask("setconfig", values={"channel_backup.command": f"cat > {copy}"})
+    with pytest.raises(Invalid, match="a trial backup failed"):
+        await set_values(bench, {"channel_backup.command": f": > {copy}; false"})
+    await until(lambda: copy.stat().st_size)
+    assert len(unpack(bench.backend.recovery.backups._secret, copy.read_bytes()).channels) == 2
+
+
+async def test_no_trial_replaces_the_copy_of_a_node_whose_database_was_lost(bench, tmp_path):
+    (copy := tmp_path / "copy").write_text("the only backup")
+    await bench.drop()
+    for path in bench.directory.iterdir():
+        if path.name != "seed":
+            path.unlink()
+    await bench.start()
+    answer = await set_values(bench, {"channel_backup.command": f"cat > {copy}"})
+    await bench.settle()
+    assert (copy.read_text(), "was not tried" in answer["warnings"][0]) == ("the only backup", True)
+
+
+async def test_a_backup_command_in_the_file_gets_the_same_trial(bench):
+    config = await restarted(bench, channel_backup=ChannelBackupConfig(command="cat > /dev/null"))
+    assert config.channel_backup.command == "cat > /dev/null"
+    await restarted(bench, channel_backup=ChannelBackupConfig(command="false"))
+    config = await restarted(bench)
+    assert config.channel_backup.command == "cat > /dev/null"
+    assert "the edits of its file are not in force: on this backend: a trial backup" in await alarms(bench)
+    await set_values(bench, {"channel_backup.command": "true"})
+    assert "not in force" not in await alarms(bench)
+
+
+async def test_a_file_that_a_command_wrote_anew_is_no_edit_but_its_later_edits_are(bench):
+    assert (await restarted(bench, alias="lnnode", file_id="new")).alias == "filed"
+    assert (await restarted(bench, alias="edited")).alias == "edited"
+
+
+def test_files_that_the_previous_release_has_seen_keep_their_meaning():
+    record = SettingsRecord(1, {"alias": "a"}, files={"one": {"alias": "a"}})
+    assert record.edits("one", BackendFile({}, "id")) == {"alias": "lnnode"}
+    assert record.edits("one", BackendFile({}, "id", is_new=True)) == {}
+    renamed = BackendFile({"alias": "b", "fees.ppm": 1}, "id")
+    assert record.edits("two", renamed, is_unnamed=True) == renamed.values
+    assert record.edits("two", renamed._replace(is_new=True), is_unnamed=True) == {"fees.ppm": 1}
+
+
+def test_a_container_with_a_new_host_name_still_edits_its_own_file():
+    record = SettingsRecord().with_file("abc:/data", BackendFile({"alias": "a"}, "id", is_new=True), 0)
+    edited = BackendFile({"alias": "b"}, "id", is_new=True)
+    assert record.edits("def:/data", edited, is_unnamed=True) == {"alias": "b"}
+
+
+def test_no_default_is_unusual():
+    assert USUAL.keys() <= scope.DEFAULTS.keys()
+    assert warnings_for(scope.DEFAULTS) == []
 
 
 def test_an_old_file_of_another_backend_changes_nothing_and_is_reported():

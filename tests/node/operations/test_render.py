@@ -18,6 +18,7 @@ from node.operations import units
 from node.operations.templating import TEMPLATES
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.config.scope import named_in
 
 
 def backend(name: str, host: str) -> dict:
@@ -266,11 +267,11 @@ def test_kubernetes_updates_reach_the_leader_and_frontends_find_it(render):
 
 def test_compose_configures_processes_that_can_start(render, tmp_path):
     text = render("compose", network="signet").stdout
-    text = re.sub(r"\$\{ANNOUNCE:\+.*\}\]", "]", text)
     model = yaml.safe_load(re.sub(r"\$\{\w+:[-?]([^}]*)\}", r"\1", text))
     services = model["services"]
     environment = {key: value or "" for key, value in services["backend"]["environment"].items()}
     leader = load(BackendConfig, None, environment)
+    assert (named_in(leader), leader.file_id) == ({}, "rendered")
     for name in ("frontend-1", "frontend-2", "frontend-3"):
         assert load(FrontendConfig, None, services[name]["environment"]).backends == (leader.link_address,)
         assert services[name]["volumes"] == ["link:/run/lnnode:ro"]  # not the seed's
@@ -279,13 +280,12 @@ def test_compose_configures_processes_that_can_start(render, tmp_path):
     check("haproxy", "-c", "-f", tmp_path / "haproxy.cfg")
 
 
-@pytest.mark.parametrize("announced", ["", "[2001:db8::7]:9735"])
-def test_docker_compose_accepts_the_file(render, tmp_path, announced):
+def test_docker_compose_accepts_the_file(render, tmp_path):
     render("compose", "--out", tmp_path, network="signet")
-    (tmp_path / ".env").write_text(f"BITCOIND_USER=rpc\nBITCOIND_PASSWORD=secret\nANNOUNCE={announced}\n")
+    (tmp_path / ".env").write_text("BITCOIND_USER=rpc\nBITCOIND_PASSWORD=secret\n")
     model = json.loads(check("docker-compose", "config", "--format", "json", cwd=tmp_path))
     config = load(BackendConfig, None, model["services"]["backend"]["environment"])
-    assert config.announce_addresses == ((announced,) if announced else ())
+    assert (config.bitcoind.user, named_in(config)) == ("rpc", {})
 
 
 def test_a_frontend_does_not_load_the_templates():

@@ -5,18 +5,19 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-import msgspec
-
 from node.backend.api import arguments
 from node.backend.api.alarms import alarms
 from node.backend.api.bitcoinds import bitcoinds
+from node.backend.api.caller import LOCAL, ORIGIN
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.cluster import frontend_info
 from node.backend.node import Node
 from node.backend.waits.monitor import TimedWait
-from node.errors import Invalid, Refused
+from node.errors import ErrorCode, Invalid, Refused
 from node.runtime.addresses import is_loopback
-from node.runtime.config import scope
+from node.runtime.config import changes, scope
+from node.runtime.config.stored import BY_COMMAND, BY_ROLLBACK
+from node.runtime.config.unusual import warnings_for
 from node.schema.call import Empty
 from node.schema.status import (
     AlarmInfo,
@@ -131,39 +132,56 @@ class StatusHandlers(Handlers):
 
     async def getconfig(self) -> StoredSettings:
         settings = self._node.settings
-        record = settings.record
-        file = record.files.get(settings.name, {})
-        view: StoredSettings = {
-            "version": record.version,
-            "values": settings.values,
-            "pending": settings.pending,
-            "overridden": [key for key in record.commanded if key in file and file[key] != record.value(key)],
-            "history": msgspec.to_builtins(list(record.history)),
-        }
+        view = changes.view_of(settings.record, settings.name, settings.pending)
         await self._node.journal.stored()
         return view
 
     async def setconfig(
-        self, *, values: dict[str, Any] | None, unset: Sequence[str], if_version: int | None
+        self,
+        *,
+        values: dict[str, Any] | None,
+        unset: Sequence[str],
+        if_version: int | None,
+        to_version: int | None,
+        author: str,
+        force: bool,
     ) -> ChangedSettings:
-        if not values and not unset:
-            raise Invalid('values: is empty; give keys and values, such as {"alias": "mynode"}, or `unset`')
-        wanted = {key: scope.parsed(key, value) for key, value in (values or {}).items()}
-        for key in unset:
-            scope.check_key(key)
-            if key in (values or ()):
-                raise Invalid(f"unset: {key} is in `values` too; name it once")
-            wanted[key] = scope.DEFAULTS[key]
-        if wanted.get("tor.only"):
-            self._check_frontends_are_hidden()
         settings = self._node.settings
-        unchecked = await settings.change(wanted, if_version)
+        changes.check_version(settings.record, if_version)
+        parsed = changes.requested(settings.record, values, unset, to_version)
+        if guarded := self._guarded_keys(parsed):
+            self._check_origin(guarded, parsed)
+        if parsed.get("tor.only"):
+            self._check_frontends_are_hidden()
+        # Both of these were decided on this version, and another change may come first.
+        version = settings.record.version if guarded or to_version is not None else if_version
+        result = await settings.change(
+            parsed,
+            version,
+            source=BY_COMMAND if to_version is None else BY_ROLLBACK,
+            author=changes.author_of(author, ORIGIN.get()),
+            is_forced=force,
+        )
         return {
             "version": settings.record.version,
-            "values": wanted,
+            "values": parsed,
             "pending": settings.pending,
-            "unchecked": unchecked,
+            "unchecked": result.unchecked,
+            "warnings": [*warnings_for(parsed), *result.warnings],
         }
+
+    def _guarded_keys(self, values: scope.Values) -> list[str]:
+        is_guarded = self._node.settings.record.programs_need_local_socket and ORIGIN.get() != LOCAL
+        return [key for key in scope.RUNS_PROGRAMS if is_guarded and key in values]
+
+    def _check_origin(self, keys: list[str], values: scope.Values) -> None:
+        for key in keys:
+            if values[key] != self._node.settings.record.value(key):
+                raise Refused(
+                    f"{key}: decides what runs on the backends' hosts, so it can be changed only over the local "
+                    f"socket, and this call came from {ORIGIN.get()}; run `lnnode config` on the leader's host, without --api",
+                    error_code=ErrorCode.FORBIDDEN,
+                )
 
     def _check_frontends_are_hidden(self) -> None:
         """A frontend that listens beyond loopback would exit when it receives `tor.only`."""

@@ -79,6 +79,25 @@ async def test_each_refusal_names_its_cause(cluster):
     assert (expired.error_code, "--max-members 2" in str(expired)) == (ErrorCode.TOKEN_EXPIRED, True)
 
 
+async def test_it_registers_neither_another_host_nor_another_services_port(cluster):
+    token, link_port = await cluster.token(**SCOPE), int(cluster.settings["link"].rpartition(":")[2])
+    for host, port, said in (
+        ("127.0.0.23", 9735, "only at the address that it calls from"),
+        ("", 22, "ports.listen: 22 is privileged"),
+        ("", 5432, "another service's"),
+        ("", link_port, "another service's"),
+    ):
+        ports = joining.MemberPorts(listen=port)
+        claiming = asyncio.to_thread(joining.join, token, cluster.directory / "f1", "f1", host, ports)
+        assert said in str(await refusal(claiming))
+    await cluster.join(token, "f1")
+    before = (await cluster.api.members())["members"][0]
+    moved = joining.MemberSyncRequest(ports=joining.MemberPorts(listen=link_port))
+    await asyncio.to_thread(joining.sync_and_renew, cluster.directory / "f1", moved, cluster.endpoint)
+    after = (await cluster.api.members())["members"][0]
+    assert (after["listen"], "its listen changed" in after["warning"]) == (before["listen"], True)
+
+
 async def test_only_the_same_key_repeats_a_join(cluster):
     token = await cluster.token(**SCOPE)
     for name in ("f1", "f2", "f1"):
