@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from node.channel.effects import AnnounceChannel, ChannelBecameReady, Effects, SendMessage, StoreChannel
-from node.channel.failing import warn
+from node.channel.failing import ignore, warn
 from node.channel.model import OPENING, Channel, ChannelLifecycle, PeerConnectivity
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.crypto import keys as secp
@@ -133,8 +133,8 @@ def receive_announcement_signatures(
     if is_unlocked or not _may_announce(ch, policy):
         return keep_announcement_signatures(ch, message)  # bolt7.announcement_signatures.early
     if message.short_channel_id != ch.short_channel_id:
-        # bolt7.announcement_signatures.wrong
-        return warn(ch, "announcement_signatures for another short_channel_id")
+        # bolt7.announcement_signatures.wrong: the peer may be on the other side of a reorg
+        return ignore(ch, "announcement_signatures for another short_channel_id")
     digest = _digest(_announcement(ch, (bytes(64),) * 2, (bytes(64),) * 2))
     if not secp.verify(ch.remote_node_id, digest, message.node_signature):
         return warn(ch, "invalid node_signature")

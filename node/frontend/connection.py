@@ -281,10 +281,11 @@ class PeerConnection(asyncio.Protocol):
                 self.forward(raw)
             elif where is MessageDestination.GOSSIP:
                 frontend.gossip.receive(self, raw)
-            elif where is MessageDestination.IGNORE and self.is_stranger:
-                self._afford(raw)  # it is ignored, but reading it took time
-            elif self.is_stranger and session.padding_in_a_row > 1:
-                self._throttle(raw, now_s)
+            elif self.is_stranger and session.padding_in_a_row > 1:  # it is ignored, but reading it took time
+                if where is MessageDestination.IGNORE:
+                    self._afford(raw)
+                else:
+                    self._throttle(raw, now_s)
         self.send(session.messages_to_send())
 
     def _onion_message(self, raw: bytes, now_s: float) -> None:

@@ -66,8 +66,8 @@ class PeerSession:
 
     `features` are the peer's, None until its init. `remote_addr` is our address as the peer sees it (a BOLT 7
     descriptor). `latency_s` is the last ping's round-trip time. A caller that has paused reading may move
-    `last_received_s` forward. `padding_in_a_row` counts the pings that asked for no pong since the last
-    other message.
+    `last_received_s` forward. `padding_in_a_row` counts the messages since the last one that meant something:
+    pings that ask for no pong, and unknown odd messages.
     """
 
     __slots__ = (
@@ -137,6 +137,8 @@ class PeerSession:
             raise SessionFault("unknown_even", f"unknown even message type {message_type(message)}")
         else:
             self._messages_since_ping += 1
+            if where is MessageDestination.IGNORE:
+                self.padding_in_a_row = padding + 1
         self.last_received_s = now_s
         return where
 

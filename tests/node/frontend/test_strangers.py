@@ -46,10 +46,13 @@ PADDING = encode(bolt1.Ping(65_535, bytes(1_400)))
 
 
 @pytest.mark.parametrize("has_channels", [False, True])
-async def test_a_peer_that_pads_every_message_keeps_its_session(site: Site, has_channels: bool) -> None:
+@pytest.mark.parametrize("padding", [PADDING, b"\x75\x31" + bytes(1_400)], ids=["ping", "unknown odd"])
+async def test_a_peer_that_pads_every_message_keeps_its_session(
+    site: Site, has_channels: bool, padding: bytes
+) -> None:
     await site.open()
     client, ready = await (site.friend if has_channels else site.peer)("ann")
-    client.send(*[SENSELESS, PADDING] * 100)
+    client.send(*[SENSELESS, padding] * 100)
     assert len(await site.backend.messages(ready.session, 100)) == 100
     await client.pinged()
 
