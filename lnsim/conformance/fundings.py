@@ -198,6 +198,10 @@ class FundingChecker:
 
     def _propose_rbf(self, by: int, message: bolt2.TxInitRbf) -> None:
         earlier = tuple(each for each in self._attempts if each.is_signed)
+        if (
+            not earlier and not self._is_opening
+        ):  # the peer may have kept a splice that only the sender has signed
+            earlier = tuple(each for each in self._attempts if by in each.signed)
         require(bool(earlier), "tx_init_rbf, and there is nothing to replace")
         if self._is_opening:
             require(by not in self._ready, "tx_init_rbf after channel_ready")

@@ -10,6 +10,8 @@ from msgspec import Struct
 
 from node.channel import deadlines
 from node.channel.parameters import ChannelAcceptanceLimits
+from node.channel.splicing import outcomes
+from node.channel.splicing.negotiation import REPLACE_AFTER_BLOCKS
 from node.gossip.sync import REPLY_TIMEOUT_S
 from node.payment.receive import MPP_TIMEOUT_S
 
@@ -228,7 +230,23 @@ class WaitKind(Enum):
         WaitLimit(MINUTE_S),  # BOLT 2, quiescence
         "Abort the splice, or reconnect. Meanwhile payments wait, or take another channel.",
     )
+    SLOW_SPLICE = _bounded(
+        "channel",
+        "the peer to finish its splice, which takes long",
+        WaitLimit(30 * MINUTE_S),
+        "Reconnect. It gets this long if no HTLC is pending. Meanwhile the channel takes no payments.",
+        WaitLimit(HOUR_S),
+    )
     SPLICE_SIGNATURES = _message("signatures for a splice")
+    DISOWNED_SPLICE = WaitRule(
+        subject="channel",
+        awaited="a splice that the peer aborted after we signed it to be replaced or double-spent",
+        deadline=WaitLimit(blocks=outcomes.FORCE_CLOSE_BLOCKS),
+        action=f"Force close. After {REPLACE_AFTER_BLOCKS} blocks, try to replace it by a splice that only pays its fee. "
+        "Meanwhile the channel takes no payments.",
+        alarm=_SOON,
+        remedy="`lnnode splice {id} --bump` replaces it now, as does any other splice; `lnnode close {id}` works too",
+    )
     SPLICE_CONFIRMATION = WaitRule(
         subject="channel",
         awaited="the splice transaction to confirm",

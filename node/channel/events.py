@@ -109,12 +109,23 @@ class StartSplice(Struct, frozen=True):
     feerate_per_kw: int
     contribution: Contribution = Contribution()
     is_rbf: bool = False
+    label: int = 0  # the caller's name for it, by which it finds the splice and its replacements again
 
 
 class AbandonSplice(Struct, frozen=True):
     """Give up a splice for which we have not sent tx_signatures. Does nothing if there is none."""
 
     reason: str
+
+
+class WithdrawSplice(Struct, frozen=True):
+    """As AbandonSplice. But if the peer may have signed it, keep the splice, and double-spend our inputs."""
+
+    reason: str
+
+
+class QuiescenceProlonged(Struct, frozen=True):
+    """The peer's splice is slow, and no HTLC is pending. It may go on, but payments no longer wait for it."""
 
 
 class QuiescenceTimedOut(Struct, frozen=True):
@@ -195,6 +206,13 @@ class FundingDoubleSpent(Struct, frozen=True):
     outpoint: Outpoint | None = None  # None: the channel's first funding
 
 
+class SpliceConflicted(Struct, frozen=True):
+    """A block spends an input of a splice otherwise. Repeated when a reorg changes that."""
+
+    outpoint: Outpoint  # the splice's funding output
+    height: int  # of the first such block; 0 if there is none any more
+
+
 class FundingSpent(Struct, frozen=True):
     """The funding output is spent. Repeated when that confirms, and with height 0 after a reorg."""
 
@@ -257,9 +275,16 @@ class NewBlock(Struct, frozen=True):
     height: int
 
 
-FundingEvent = FundingConfirmed | FundingUnconfirmed | FundingDoubleSpent | FundingSpent | FundingUnspent
+FundingEvent = (
+    FundingConfirmed
+    | FundingUnconfirmed
+    | FundingDoubleSpent
+    | SpliceConflicted
+    | FundingSpent
+    | FundingUnspent
+)
 ChainEvent = FundingEvent | NewBlock
-SpliceCommand = StartSplice | AbandonSplice | QuiescenceTimedOut
+SpliceCommand = StartSplice | AbandonSplice | WithdrawSplice | QuiescenceProlonged | QuiescenceTimedOut
 
 
 class SharedTxDoubleSpent(Struct, frozen=True):

@@ -19,6 +19,7 @@ from node.channel.model import (
     FundingSpend,
     LocalCommit,
     RemoteCommit,
+    SpliceTx,
 )
 
 Commit = TypeVar("Commit", LocalCommit, RemoteCommit)
@@ -56,6 +57,36 @@ def parent(ch: Channel, funding: Funding) -> Funding | None:
     """The funding that this one's splice spends; None for the first, and once the splice is irrevocable."""
     shared = funding.splice.shared.parameters.shared_input if funding.splice else None
     return None if shared is None else at(ch, (shared.txid, shared.vout))
+
+
+def lineage(ch: Channel) -> dict[Outpoint, Funding]:
+    """The current funding and those that lead to it, newest first."""
+    by_outpoint = {}
+    funding: Funding | None = current(ch)
+    while funding is not None:
+        by_outpoint[funding.outpoint] = funding
+        funding = parent(ch, funding)
+    return by_outpoint
+
+
+def undecided_splices(ch: Channel) -> list[Funding]:
+    """The splices, locked or not, that we count on and that are in no block."""
+    if ch.splicing.current is None and not ch.splicing.candidates:
+        return []
+    return [
+        funding
+        for funding in (*lineage(ch).values(), *ch.splicing.candidates)
+        if funding.splice is not None and not funding.splice.is_double_spent and not funding.info.height
+    ]
+
+
+def is_withdrawn(ch: Channel, txid: bytes) -> bool:
+    """Whether this is a splice that is not locked, and whose inputs our wallet is to double-spend."""
+    attempt = ch.splicing.attempt
+    if attempt is not None and attempt.funding is not None and attempt.funding.info.txid == txid:
+        return attempt.is_withdrawn
+    candidates = ch.splicing.candidates
+    return any(each.info.txid == txid and each.splice and each.splice.is_withdrawn for each in candidates)
 
 
 def spent_by(ch: Channel, tx: bytes) -> Funding | None:
@@ -130,9 +161,7 @@ def switched(ch: Channel, funding: Funding) -> Channel:
     """Make this the current funding, and all others inactive."""
     others = tuple(each for each in fundings(ch) if each.outpoint != funding.outpoint)
     after = on_funding(ch, funding)
-    splicing = replace(
-        after.splicing, candidates=(), inactive=others, lock_sent=b"", lock_received=b"", disowned_txid=b""
-    )
+    splicing = replace(after.splicing, candidates=(), inactive=others, lock_sent=b"", lock_received=b"")
     return replace(after, splicing=splicing)
 
 
@@ -145,6 +174,11 @@ def updated(ch: Channel, funding: Funding) -> Channel:
         for some in (ch.splicing.candidates, ch.splicing.inactive)
     )
     return replace(ch, splicing=replace(ch.splicing, candidates=candidates, inactive=inactive))
+
+
+def with_splice(ch: Channel, funding: Funding, splice: SpliceTx) -> Channel:
+    """The channel with a new value for this funding's splice."""
+    return updated(ch, replace(funding, splice=splice))
 
 
 def depth(ch: Channel, funding: Funding) -> int:

@@ -11,6 +11,7 @@ MAX_HTLCS = 483  # BOLT 2, open_channel: so that one commitment_signed fits into
 # A peer's HTLCs may raise the commitment fee to at most 1/N of the channel. An honest opener stays far below
 # that, even with a feerate from an hour ago or HTLCs that crossed ours.
 MAX_BURNT_SHARE = 2
+MAX_HTLCS_FROM_RESERVE = 5
 
 
 def free_slots(ch: Channel) -> int:
@@ -52,7 +53,29 @@ def _spendable_msat(ch: Channel, policy: ChannelAcceptanceLimits) -> int:
 
 def _remote_room_msat(ch: Channel, view: CommitmentTotals, *, local: bool) -> int:
     """The opener's balance above its reserve after it pays the fee for one more HTLC."""
-    return view.remote_msat - _least_reserve_msat(ch) - _cost_msat(ch, view, local=local, extra=1)
+    reserve_msat = opener_reserve_msat(ch, view, local=local, extra=1)
+    return view.remote_msat - reserve_msat - _cost_msat(ch, view, local=local, extra=1)
+
+
+def opener_reserve_msat(ch: Channel, view: CommitmentTotals, *, local: bool, extra: int = 0) -> int:
+    """What the peer, as the opener, must keep after the fee for our HTLCs: those in `view`, and `extra` more.
+
+    BOLT 2 lets it splice out down to its reserve. Then neither side could ever send again, so the fee of a few HTLCs
+    may come out of the reserve. Not so without a splice: LND fails a channel for it.
+    """
+    reserve_msat = _least_reserve_msat(ch)
+    if ch.splicing.opening_reserves_sat is None or view.offered_count + extra > MAX_HTLCS_FROM_RESERVE:
+        return reserve_msat
+    one_htlc_msat = views.cost_msat(ch, views.next_feerate(ch, local=local), 1)
+    return 0 if view.remote_msat - reserve_msat < one_htlc_msat else reserve_msat
+
+
+def rests_on_lost_trust(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
+    """Whether a peer that is no longer trusted could double-spend a splice that we locked while it was."""
+    if ch.splicing.current is None or ch.depth or policy.trusts(ch.remote_node_id):
+        return False
+    unconfirmed = (funding.splice for funding in fundings.lineage(ch).values() if not funding.info.height)
+    return any(splice is not None and splice.shared.remote_inputs for splice in unconfirmed)
 
 
 def _least_reserve_msat(ch: Channel) -> int:
@@ -130,7 +153,7 @@ def _check_own_balance(
     if view.local_msat - reserve_msat < _own_cost_msat(ch, view, policy, local=local, extra=1):
         raise Refused("not enough balance above reserve and fees")
     if not ch.is_opener:
-        their_reserve_msat = _least_reserve_msat(ch)
+        their_reserve_msat = opener_reserve_msat(ch, view, local=local)
         # BOLT 2, update_add_htlc: the opener must be able to pay for the HTLC's weight
         # bolt2.update_add_htlc.our_peers_fee
         if view.remote_msat - their_reserve_msat < _cost_msat(ch, view, local=local):

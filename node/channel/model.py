@@ -208,11 +208,29 @@ class SpliceTx(Struct, frozen=True):
 
     signing: Signing
     tx: bytes = b""  # signed by both; empty until the peer has signed
-    is_double_spent: bool = False
+    is_double_spent: bool = False  # so deeply that we no longer count on it
+    conflict_height: int = 0  # of the first block that spends one of its inputs otherwise
+    is_withdrawn: bool = False  # the wallet double-spends its own inputs
+    label: int = 0  # as in StartSplice
+    # while the peer's tx_signatures are missing: see `node.channel.splicing.outcomes`
+    is_acknowledged: bool = False  # it has signed a later commitment on it
+    is_aborted: bool = False  # it has given the splice up at some time, so we do not ask for them
+    stalled_height: int = 0  # since when it may have forgotten the splice; 0 if it has not
+    probes_left: int = 0  # see `negotiation.probe`
 
     @property
     def shared(self) -> SharedTransaction:
         return self.signing.tx
+
+    @property
+    def can_be_published(self) -> bool:
+        """Whether it is fully signed, and no block conflicts with it."""
+        return bool(self.tx) and not (self.is_double_spent or self.conflict_height)
+
+    @property
+    def is_disowned(self) -> bool:
+        """Whether the peer has given it up, although it can still publish it."""
+        return self.is_aborted and self.stalled_height > 0
 
 
 class Funding(Struct, frozen=True, kw_only=True):
@@ -236,6 +254,14 @@ class Funding(Struct, frozen=True, kw_only=True):
         return self.info.outpoint
 
     @property
+    def is_abandoned(self) -> bool:
+        """Whether it is a splice that nobody waits for, so that it holds up neither a close nor another splice."""
+        splice = self.splice
+        if splice is None or self.info.height:
+            return False
+        return splice.is_double_spent or (splice.is_aborted and not splice.tx)
+
+    @property
     def short_channel_id(self) -> int | None:
         info = self.info
         return info.height << 40 | info.tx_index << 16 | info.output_index if info.height else None
@@ -250,6 +276,7 @@ class Quiescence(Struct, frozen=True):
     is_aborting: bool = False  # our tx_abort is not echoed yet
     command_id: int | None = None  # of the StartSplice to answer
     splice_txid: bytes = b""  # once we have sent commitment_signed for it
+    is_prolonged: bool = False  # the peer's splice takes longer than a payment can wait
 
 
 class SpliceAttempt(Struct, frozen=True, kw_only=True):
@@ -264,6 +291,9 @@ class SpliceAttempt(Struct, frozen=True, kw_only=True):
     construction: Construction | None = None
     funding: Funding | None = None  # from splice_ack on; its txid and `splice` are set by tx_complete
     timeouts: int = 0
+    is_withdrawn: bool = False  # these two become those of its `SpliceTx`
+    label: int = 0
+    is_probe: bool = False  # aborted at tx_ack_rbf
 
     @property
     def signing(self) -> Signing | None:
@@ -273,6 +303,11 @@ class SpliceAttempt(Struct, frozen=True, kw_only=True):
     def is_committed(self) -> bool:
         """Whether we have sent commitment_signed, so that the attempt outlives the connection."""
         return self.funding is not None and bool(self.funding.remote_commits)
+
+    @property
+    def may_be_signed_by_peer(self) -> bool:
+        """Whether the peer signs first and has all that it needs for that. If we forgot it, the channel could stall."""
+        return self.is_committed and self.signing is not None and not self.signing.tx.signs_first
 
 
 class AbortedSplice(Struct, frozen=True):
@@ -306,9 +341,11 @@ class Splicing(Struct, frozen=True, kw_only=True):
     batch: SignatureBatch | None = None
     lock_sent: bytes = b""  # txids of the last splice_locked for a candidate
     lock_received: bytes = b""
-    disowned_txid: bytes = b""  # a candidate that the peer gave up although it has our tx_signatures
+    disowned_txid: bytes = b""  # how release 0.4.0 stored `SpliceTx.is_disowned`; converted at the start
     opening_reserves_sat: tuple[int, int] | None = None  # of `Channel.local` and `Channel.remote`
     former_short_channel_ids: tuple[int, ...] = ()
+    disowned_count: int = 0  # in the channel's life
+    peer_requires_confirmed: bool = False  # it has sent require_confirmed_inputs for a splice
 
 
 NEVER_SPLICED = Splicing()
@@ -481,6 +518,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
 
     dual: DualFunding | None = None  # until the funding is irrevocably confirmed
     contributed_sat: int | None = None  # by us to a dual-funded open; None for version 1
+    has_echoed_abort: bool = False  # a tx_abort outside any negotiation, on this connection
 
     @property
     def form(self) -> CommitmentFormat:
@@ -508,9 +546,24 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
         return bool(self.splicing.candidates) or (attempt is not None and attempt.is_committed)
 
     @property
+    def has_pending_splice(self) -> bool:
+        """Whether a splice is being signed, or is expected to lock."""
+        attempt = self.splicing.attempt
+        is_signing = attempt is not None and attempt.is_committed
+        return is_signing or not all(funding.is_abandoned for funding in self.splicing.candidates)
+
+    @property
     def is_paused(self) -> bool:
-        """Whether a splice holds up new HTLCs. It is brief with an honest peer, so the channel stays usable."""
-        return self.quiescence is not None or bool(self.splicing.disowned_txid)
+        """Whether a splice holds up updates. That is brief, and the channel stays usable, unless it `is_stalled`."""
+        return self.quiescence is not None or (bool(self.splicing.candidates) and self.is_stalled)
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether a splice holds up updates for longer than a payment can wait."""
+        if self.quiescence is not None and self.quiescence.is_prolonged:
+            return True
+        candidates = self.splicing.candidates
+        return bool(candidates) and any(each.splice and each.splice.stalled_height for each in candidates)
 
     @property
     def total_msat(self) -> int:
@@ -540,6 +593,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
             self.phase is ChannelLifecycle.NORMAL
             and self.link is PeerConnectivity.ONLINE
             and self.has_live_funding
+            and not self.is_stalled
         )
 
     @property
@@ -555,8 +609,13 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def unconfirmed_blocks(self) -> int:
-        """For how many blocks the funding has been unconfirmed."""
-        return 0 if self.funding is None or self.funding.height else self.height - self.funding.first_height
+        """For how many blocks the funding has been unconfirmed, or an earlier one that it depends on."""
+        if self.funding is None or self.funding.height:
+            return 0
+        earlier = [funding for funding in self.splicing.inactive if funding.index < self.splicing.index]
+        confirmed_index = max((funding.index for funding in earlier if funding.info.height), default=-1)
+        waiting = (self.funding, *(funding.info for funding in earlier if funding.index > confirmed_index))
+        return self.height - min(info.first_height for info in waiting)
 
     @property
     def is_funding_overdue(self) -> bool:
@@ -646,6 +705,13 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
         if not self.funding.tx_index and self.is_recovered:  # older backups don't have it
             return None
         return self.funding.height << 40 | self.funding.tx_index << 16 | self.funding.output_index
+
+    @property
+    def short_channel_ids(self) -> tuple[int, ...]:
+        """Every id by which we know it: our alias, those from before its splices, and the real one."""
+        return tuple(
+            filter(None, (self.alias, *self.splicing.former_short_channel_ids, self.short_channel_id))
+        )
 
     @property
     def depth(self) -> int:

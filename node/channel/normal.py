@@ -39,16 +39,16 @@ LARGE_SIZE, MAX_LARGE = 4_096, 16
 def is_updating(ch: Channel) -> bool:
     """Whether we may send update messages now."""
     # bolt2.stfu.our_silence
-    return ch.phase in UPDATING and ch.link is PeerConnectivity.ONLINE and ch.quiescence is None
+    return ch.phase in UPDATING and ch.link is PeerConnectivity.ONLINE and not ch.is_paused
 
 
 def add(ch: Channel, event: Add, policy: ChannelAcceptanceLimits) -> tuple[Channel, Effects]:
     """Offer an HTLC."""
+    if ch.is_paused:
+        raise Refused("the channel is paused for a splice")
     if not ch.is_usable:  # bolt2.shutdown.our_adds
         backed = "" if ch.has_live_funding else ", its funding output spent or not deep enough"
         raise Refused(f"the channel is {ch.phase.value}, {ch.link.value}{backed}")
-    if ch.is_paused:
-        raise Refused("the channel is paused for a splice")
     if ch.is_opener and ch.is_funding_overdue:
         raise Refused(f"the funding transaction is unconfirmed after {ch.unconfirmed_blocks} blocks")
     if len(event.onion) != ONION_SIZE or len(event.payment_hash) != len(ch.channel_id):
@@ -132,7 +132,7 @@ def receive_add(
     if (
         ch.closing is not None
         or dips_into_reserve
-        or (not ch.is_opener and ch.is_funding_overdue)
+        or (not ch.is_opener and (ch.is_funding_overdue or limits.rests_on_lost_trust(ch, policy)))
         or limits.is_feerate_too_low(ch, policy)
         or limits.exceeds_dust(ch, htlc, view, policy)
     ):

@@ -150,3 +150,8 @@ class ChannelAcceptanceLimits(Struct, frozen=True, kw_only=True):
     close_depth: int = 6  # confirmations after which a mutual close is final
     accepts_splices: bool = True
     splice_depth: int = 3  # the fewest confirmations before splice_locked
+    # who is trusted now not to double-spend a splice; None: whoever was when the channel opened
+    zero_conf_peers: frozenset[bytes] | None = None
+
+    def trusts(self, node_id: NodeId) -> bool:
+        return self.zero_conf_peers is None or node_id in self.zero_conf_peers

@@ -12,7 +12,7 @@ from node.channel.normal import add_message, removal_message, send_decisions
 from node.channel.parameters import ChannelAcceptanceLimits, NegotiatedFeatures
 from node.channel.ready import ready_message, resend_signatures
 from node.channel.signing import batch_of, revocation, signed
-from node.channel.splicing import locking, quiescence, reconnection
+from node.channel.splicing import locking, outcomes, quiescence, reconnection
 from node.channel.updates import forget_uncommitted
 from node.crypto.derivation import ChannelKeys, per_commitment_point, per_commitment_secret
 from node.crypto.shachain import FIRST_INDEX
@@ -32,7 +32,7 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
         after, dropped = disconnected(ch)
         return after, (StoreChannel(), *given_up, *dropped)
     announcement = replace(ch.announcement, sent=False, early_signatures=None)
-    silent = replace(ch, link=PeerConnectivity.OFFLINE, announcement=announcement)
+    silent = replace(ch, link=PeerConnectivity.OFFLINE, announcement=announcement, has_echoed_abort=False)
     if ch.is_broadcast_unsafe and _has_unsigned(ch):
         return silent, ()  # the HTLC may have been signed after the copy was made: only the peer knows
     after, dropped = forget_uncommitted(silent)
@@ -93,6 +93,11 @@ def started(ch: Channel, height: int) -> tuple[Channel, Effects]:
         ch = replace(ch, dual=replace(ch.dual, command_id=None))
     if ch.phase in ENDED or ch.phase in OPENING:
         return ch, ()
+    if (
+        ch.splicing.candidates
+        and (after := outcomes.restarted(replace(ch, height=height))).splicing != ch.splicing
+    ):
+        return started(after, height)[0], (StoreChannel(),)
     if height < ch.restart.grace_until_height:  # many restarts must not add up, or an HTLC is lost meanwhile
         return replace(ch, height=height), ()
     restart = replace(ch.restart, grace_until_height=height + deadlines.DOUBT_BLOCKS)

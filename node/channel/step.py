@@ -40,7 +40,7 @@ from node.channel.reestablish import (
 )
 from node.channel.signing import receive_commitment_signed, receive_revoke_and_ack, sign
 from node.channel.splicing import dispatch as splicing
-from node.channel.splicing import negotiation, on_chain, signatures
+from node.channel.splicing import negotiation, on_chain, quiescence, signatures
 from node.crypto.derivation import ChannelKeys
 from node.errors import PeerFault, Refused
 from node.wire import bolt1, bolt2, bolt7
@@ -211,6 +211,10 @@ def _splice(
             return negotiation.start(ch, event, policy)
         case events.AbandonSplice(reason):
             return negotiation.abandon(ch, reason)
+        case events.WithdrawSplice(reason):
+            return negotiation.withdraw(ch, reason)
+        case events.QuiescenceProlonged():
+            return quiescence.prolonged(ch)
         case events.QuiescenceTimedOut():
             return negotiation.timed_out(ch)
         case events.FundingRecovered():
@@ -227,10 +231,10 @@ def _chain(
     ch: Channel, event: events.ChainEvent, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     if not isinstance(event, events.NewBlock):
-        return on_chain.funding_event(ch, event, keys)
+        return on_chain.funding_event(ch, event, keys, policy)
     after, effects = chain.block(ch, event, keys, policy)
     if after.splicing is not NEVER_SPLICED:
-        after, more = on_chain.block(after)
+        after, more = on_chain.block(after, keys, policy)
         effects = more + effects  # a splice is broadcast before the commitment that spends it
     if ch.closing is not None and not ch.closing.local_script:
         return _followed((after, effects), keys, policy)  # a wallet may be back
@@ -277,6 +281,8 @@ def _received(
             return warn(ch, reason)
         if isinstance(message, bolt2.CommitmentSigned):
             return _followed(splicing.receive(ch, message, keys, policy), keys, policy)
+        if isinstance(message, bolt2.UpdateAddHtlc | bolt2.UpdateFee) and ch.is_stalled:
+            return splicing.receive_while_stalled(ch, message, policy)
     match message:
         case bolt2.UpdateAddHtlc():
             return normal.receive_add(ch, message, policy)

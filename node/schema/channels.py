@@ -11,7 +11,8 @@ from node.schema.graph import AnnouncedPolicy
 class PendingSplice(TypedDict):
     """A splice that is not locked yet. `amount_sat` is the change of our balance, and `fee_sat` is what we pay.
 
-    `state` is signing (a signature is missing), unconfirmed, confirmed, or conflicted (another spend has confirmed).
+    `state` is signing (a signature is missing), unconfirmed, confirmed, conflicted (another spend has confirmed), or
+    aborted (by the peer, which can still publish it).
     """
 
     txid: str

@@ -3,6 +3,7 @@
 from contextlib import contextmanager
 
 from in_process_cli import channels_sat, exported, total, wallet_sat
+from msgspec.structs import replace
 from town import Town, elapse
 from wallets import rpc
 
@@ -66,6 +67,14 @@ class SpliceTown(Town):
 
     async def splice(self, node, amount_sat, **more):
         return await node.ask("splice", channel_id=self.channel_id, amount_sat=amount_sat, **more)
+
+    def make_zero_conf(self):
+        """As if Bob had listed Alice, and she had opened their channel without confirmations."""
+        for node in (self.alice, self.bob):
+            record = node.backend.channels.by_id[bytes.fromhex(self.channel_id)]
+            record.channel = replace(record.channel, minimum_depth=0)
+        channels = self.bob.backend.channels
+        channels.policy = replace(channels.policy, zero_conf_peers=frozenset({self.alice.backend.node_id}))
 
     async def pay(self, payer, payee, amount_msat=5_000_000):
         invoice = await payee.ask("invoice", amount_msat=amount_msat)

@@ -26,6 +26,8 @@ def channel_status(ch: Channel) -> str:
 
 
 def _absence(ch: Channel) -> str:
+    if ch.link is PeerConnectivity.ONLINE and ch.is_stalled:
+        return "stalled by a splice"
     return "reestablishing" if ch.link is PeerConnectivity.SYNCING else "peer offline"
 
 
@@ -116,8 +118,10 @@ def _pending_splices(ch: Channel) -> Iterator[PendingSplice]:
             continue
         if each.info.height:
             yield _splice(each.splice.shared, "confirmed", max(1, ch.height - each.info.height + 1))
-        elif has_winner or each.splice.is_double_spent:
+        elif has_winner or each.splice.is_double_spent or each.splice.conflict_height:
             yield _splice(each.splice.shared, "conflicted")
+        elif each.is_abandoned:
+            yield _splice(each.splice.shared, "aborted")
         else:
             yield _splice(each.splice.shared, "unconfirmed" if each.splice.tx else "signing")
     if attempt is not None and attempt.signing is not None:

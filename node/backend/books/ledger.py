@@ -127,15 +127,23 @@ class OnChainLedger:
         entry = partial(OnChainEntry, txid=splice.txid, height=height, channels=(ch,))
         ours = set() if known is None else {known.tx.outputs[n].script for n in known.ours}
         elsewhere = [each for each in splice.paid if each.script not in ours]
+        channels_msat = (splice.local_sat + sum(each.sat for each in elsewhere)) * SAT
+        wallet_msat = 0 if known is None else self._wallet_msat(known)
+        # what the wallet gets beyond our own part, the peer has paid to it
+        deposit_msat = 0 if known is None else max(0, wallet_msat + channels_msat + splice.fee_sat * SAT)
         self.entries.append(
             entry(
                 LedgerEntryKind.SPLICE,
                 f"channel resized from {splice.previous_sat:,} to {splice.capacity_sat:,} sat",
-                wallet_msat=0 if known is None else self._wallet_msat(known),
-                channels_msat=(splice.local_sat + sum(each.sat for each in elsewhere)) * SAT,
+                wallet_msat=wallet_msat - deposit_msat,
+                channels_msat=channels_msat,
                 fee_msat=splice.fee_sat * SAT,
             )
         )
+        if deposit_msat:
+            script = min(ours - {each.script for each in splice.paid} or ours)
+            text = "on-chain deposit, paid by the peer's part of a splice"
+            self.entries.append(entry(LedgerEntryKind.DEPOSIT, text, wallet_msat=deposit_msat, script=script))
         text = "spliced out to an address outside the wallet"
         self.entries += (
             entry(LedgerEntryKind.WITHDRAWAL, text, channels_msat=-each.sat * SAT, script=each.script)

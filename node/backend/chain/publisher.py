@@ -60,7 +60,10 @@ def broadcast_action(name: bytes, spends: frozenset[Outpoint], ch: Channel | Non
         if not (height or made.index or ch.splicing.index) and made.outpoint != ch.funding.outpoint:
             # an RBF attempt of an open: the channel publishes it again if it has to
             return BroadcastAction.DROP
-        if not height and _is_replaced(made, known):
+        is_conflicted = made.splice is not None and (
+            made.splice.is_double_spent or made.splice.conflict_height
+        )
+        if not height and (is_conflicted or _is_replaced(made, known)):
             return BroadcastAction.KEEP
     else:
         height = ch.spent.height if ch.spent is not None else 0
@@ -76,7 +79,7 @@ def _is_replaced(made: Funding, known: Iterable[Funding]) -> bool:
 
     def feerate(funding: Funding) -> int:
         splice = funding.splice
-        can_confirm = splice is not None and splice.tx and not splice.is_double_spent
+        can_confirm = splice is not None and splice.can_be_published
         return splice.shared.parameters.feerate_per_kw if splice and can_confirm else 0
 
     return any(

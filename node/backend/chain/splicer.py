@@ -19,11 +19,13 @@ from node.channel.fundings import fundings
 from node.channel.interactive.fees import contribution_fee_sat, min_rbf_feerate
 from node.channel.interactive.model import Contribution, ContributionRequest, SharedTransaction
 from node.channel.model import Channel
-from node.channel.splicing.requests import check_start, check_state
+from node.channel.splicing.quiescence import may_last
+from node.channel.splicing.requests import check_start, check_state, pending_label, replaced
 from node.errors import ErrorCode, Invalid, Refused
 from node.runtime.runtime import Runtime
 
 QUIESCENCE_S = WaitKind.QUIESCENCE.deadline.s
+SLOW_SPLICE_S = WaitKind.SLOW_SPLICE.deadline.s
 ABORT_S = 5.0  # for the peer to answer the tx_abort that follows; then it is disconnected
 REPLY_S = QUIESCENCE_S + 2 * ABORT_S  # the end of the quiescence answers the command
 RELAY_STEP_PER_KW = 275  # BIP 125: 1 sat/vB more, and some for rounding. BOLT 2's least step would not relay.
@@ -35,6 +37,7 @@ class SpliceRequest(Struct, frozen=True):
 
     in_sat: int = 0
     outputs: tuple[TxOut, ...] = ()
+    label: int = 0  # as in `StartSplice`
 
     @property
     def amount_sat(self) -> int:
@@ -64,7 +67,11 @@ class Splicer:
         """BOLT 2: HTLCs cannot be resolved while a channel is quiescent, so that has a deadline."""
         now_s = self._runtime.monotonic()
         for record, since_s in list(self._channels.quiescent.items()):
-            if now_s >= since_s + QUIESCENCE_S:
+            if now_s < since_s + QUIESCENCE_S:
+                continue
+            if now_s < since_s + SLOW_SPLICE_S and may_last(record.channel):
+                self._channels.apply_all([record], ev.QuiescenceProlonged())
+            else:
                 self._channels.quiescent[record] = since_s + ABORT_S
                 self._channels.apply_all([record], ev.QuiescenceTimedOut())
 
@@ -80,13 +87,19 @@ class Splicer:
         `objection` returns a reason not to begin after all. The caller holds `chain.precedence`.
         """
         rate = options.feerate_per_kw or self._chain.feerate_per_kw
+        channel = record.channel
+        # a peer keeps an abandoned splice, since BOLT 2 cannot drop one, and accepts only an RBF of it
+        previous = () if channel.has_pending_splice or channel.is_zero_conf else replaced(channel)
+        if previous and not options.feerate_per_kw:
+            rate = max(rate, _rbf_feerate_for_fee(previous[-1]))
         async with self._funds(wanted.in_sat):
-            return await self._run(record, wanted, replace(options, feerate_per_kw=rate), (), objection)
+            return await self._run(record, wanted, replace(options, feerate_per_kw=rate), previous, objection)
 
     async def bump(self, record: ChannelRecord, options: FundingTxOptions) -> SharedTransaction:
         """Replace the pending splice, with the same amount and outputs of ours. Otherwise as `splice`."""
-        candidates = record.channel.splicing.candidates
-        previous = tuple(each.splice.shared for each in candidates if each.splice is not None)
+        previous = replaced(record.channel)
+        if not previous and record.channel.splicing.candidates:  # the peer has disowned them
+            return await self.splice(record, SpliceRequest(), options)
         if not previous:
             raise Refused("channel_id: the channel has no pending splice", error_code=ErrorCode.NOT_FOUND)
         before = previous[-1].parameters.feerate_per_kw
@@ -94,9 +107,8 @@ class Splicer:
         rate = options.feerate_per_kw or max(least, self._chain.feerate_per_kw)
         if rate < least:
             raise Invalid(f"feerate_per_kw: {rate} is too low to replace the splice; use at least {least}")
-        return await self._run(
-            record, request_of(previous[-1]), replace(options, feerate_per_kw=rate), previous, str
-        )
+        request = replace(request_of(previous[-1]), label=pending_label(record.channel))
+        return await self._run(record, request, replace(options, feerate_per_kw=rate), previous, str)
 
     @asynccontextmanager
     async def _funds(self, in_sat: int) -> AsyncIterator[None]:
@@ -131,7 +143,8 @@ class Splicer:
                     previous=previous,
                     coins=options.coins,
                     # It locks at once, so a replaced parent would leave us only revoked commitments.
-                    requires_confirmed=record.channel.is_zero_conf,
+                    requires_confirmed=record.channel.is_zero_conf
+                    or record.channel.splicing.peer_requires_confirmed,
                 )
                 command = replace(
                     command, contribution=await self._chain.contributions.select(record, request)
@@ -152,7 +165,9 @@ class Splicer:
                 feerate_per_kw, is_initiator=True, has_shared_input=True, outputs=wanted.outputs
             )
         contribution = Contribution(outputs=wanted.outputs)
-        return ev.StartSplice(self._commands.new_command(), amount_sat, feerate_per_kw, contribution, is_rbf)
+        return ev.StartSplice(
+            self._commands.new_command(), amount_sat, feerate_per_kw, contribution, is_rbf, wanted.label
+        )
 
     def _start(
         self,
@@ -190,6 +205,14 @@ class Splicer:
             "the peer has not signed the splice yet, and may still when it reconnects; `channels` lists it until then",
             error_code=ErrorCode.OUTCOME_UNKNOWN,
         )
+
+
+def _rbf_feerate_for_fee(previous: SharedTransaction) -> int:
+    """A feerate at which even the smallest splice pays as much as this one, as BOLT 2 asks of an RBF."""
+    smallest_weight = contribution_fee_sat(1_000, is_initiator=True, has_shared_input=True)
+    return max(
+        min_rbf_feerate(previous.parameters.feerate_per_kw), -(-1_000 * previous.fee_sat // smallest_weight)
+    )
 
 
 def _check_fee(command: ev.StartSplice, wanted: SpliceRequest, max_fee_sat: int | None, ch: Channel) -> None:

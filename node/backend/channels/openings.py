@@ -129,9 +129,10 @@ class ChannelOpener:
         self.configure(config)
 
     def configure(self, config: ChannelConfig) -> None:
-        """Set the configuration for channels that are opened from now on."""
+        """Set the configuration for channels that are opened, and splices that are locked, from now on."""
         self._config = config
-        self._zero_conf_peers = frozenset(map(bytes.fromhex, config.zero_conf_peers))
+        trusted = frozenset(map(bytes.fromhex, config.zero_conf_peers))
+        self._channels.policy = replace(self._channels.policy, zero_conf_peers=trusted)
 
     # incoming opens
 
@@ -385,7 +386,7 @@ class ChannelOpener:
             features=replace(features, zero_fee=False) if self._chain.health.zero_fee_obstacle else features,
             alias=self.new_alias(),
             height=self._chain.height,
-            allows_zero_conf=session.node_id in self._zero_conf_peers,
+            allows_zero_conf=self._channels.policy.trusts(session.node_id),
         )
 
 

@@ -127,8 +127,7 @@ class Announcer:
         self._updates.pop(channel.channel_id, None)
         self.own_terms.resized(channel.channel_id)
         self.index(record)
-        for known in (channel.alias, *channel.splicing.former_short_channel_ids):
-            self._named.pop(known, None)
+        self._forget_quotes(record)
         if session is not None:
             self._send_private_update(record, session)
 
@@ -175,6 +174,11 @@ class Announcer:
             private = self._sign_update(record, short_channel_id, private=True)
             self._named[short_channel_id] = encode(private)
         return self._named[short_channel_id]
+
+    def _forget_quotes(self, record: ChannelRecord) -> None:
+        """Failures quote a new channel_update from now on, under every id of the channel."""
+        for short_channel_id in record.channel.short_channel_ids:
+            self._named.pop(short_channel_id, None)
 
     def _outgoing(
         self, record: ChannelRecord, discounts: tuple[RoutingFees, ...], update: bytes = b""
@@ -332,8 +336,7 @@ class Announcer:
 
     def renewed(self, record: ChannelRecord, session: Session | None) -> None:
         """Send a channel_update for a channel whose policy has just changed."""
-        for short_channel_id in (record.channel.alias, record.channel.short_channel_id or 0):
-            self._named.pop(short_channel_id, None)
+        self._forget_quotes(record)
         if record.channel.channel_id in self._updates:
             self._update(record)
         if session is not None:
@@ -419,6 +422,7 @@ class Announcer:
             short_channel_id = int.from_bytes(gossip.update_channel(self._updates[record.channel.channel_id]))
         raw = encode(self._sign_update(record, short_channel_id, private=False))
         self._updates[record.channel.channel_id] = raw
+        self._forget_quotes(record)
         self._keeper.say(ChannelUpdated(raw))
 
     def _sign_update(self, record: ChannelRecord, short_channel_id: int, *, private: bool) -> ChannelUpdate:

@@ -19,7 +19,7 @@ from node.backend.wait_table import SALE_OPEN_S, WaitKind
 from node.channel import events as ev
 from node.channel.feerates import for_close
 from node.channel.fundings import current, fundings
-from node.channel.model import ENDED, Channel, ChannelLifecycle
+from node.channel.model import ENDED, Channel, ChannelLifecycle, Funding
 from node.errors import Refused
 from node.payment.lsps.order import ChannelOrder, ChannelOrderState
 from node.payment.lsps.prices import max_funding_fee_sat
@@ -169,14 +169,13 @@ class OrderChannelOpener:
             if self._chain.sweeper.open.lacking_sat:
                 return "force closes need the wallet's UTXOs for their fees"
             if not (why := objection()):
-                self._orders.put(
-                    replace(order, splice=(record.channel.channel_id, current(record.channel).index + 1))
-                )
+                place = record.channel.channel_id, current(record.channel).index + 1
+                self._orders.put(replace(order, splice=place, splice_label=order.alias))
             return why
 
         try:
             await self._splicer.splice(
-                record, SpliceRequest(sat), FundingTxOptions(max_fee_sat=limit_sat), begin
+                record, SpliceRequest(sat, label=order.alias), FundingTxOptions(max_fee_sat=limit_sat), begin
             )
         except Refused as error:
             log.warning("lsp_not_spliced", order=order.order_id, peer=order.node_id.hex(), error=str(error))
@@ -185,16 +184,20 @@ class OrderChannelOpener:
     def is_splicing(self, order: ChannelOrder) -> bool:
         """Whether the order's splice has begun, and its client may still complete it."""
         record = None if order.splice is None else self._channels.by_id.get(order.splice[0])
-        return (
-            record is not None
-            and record.channel.splicing.attempt is not None
-            and record.channel.phase not in ENDED
-        )
+        attempt = None if record is None or record.channel.phase in ENDED else record.channel.splicing.attempt
+        return attempt is not None and attempt.label == order.splice_label
+
+    def may_be_signed(self, order: ChannelOrder) -> bool:
+        """Whether the client may have signed the order's splice, so that only its return is missing."""
+        if order.splice is None or not self.is_splicing(order):
+            return False
+        attempt = self._channels.by_id[order.splice[0]].channel.splicing.attempt
+        return attempt is not None and attempt.may_be_signed_by_peer and not attempt.is_withdrawn
 
     def abort_splice(self, order: ChannelOrder) -> None:
         if order.splice is not None and self.is_splicing(order):
             self._channels.apply_all(
-                [self._channels.by_id[order.splice[0]]], ev.AbandonSplice("its order has expired")
+                [self._channels.by_id[order.splice[0]]], ev.WithdrawSplice("its order has expired")
             )
 
     async def _look(self, order: ChannelOrder) -> None:
@@ -203,7 +206,7 @@ class OrderChannelOpener:
             return
         self._look_s[order.alias] = math.inf
         # the client may have replaced it by RBF
-        versions = [each.info for each in fundings(found[0].channel) if each.index == found[1].index]
+        versions = [each.info for each in fundings(found[0].channel) if _is_version(each, found[1])]
         try:
             is_published = any(each.height for each in versions)
             for each in versions:
@@ -262,6 +265,12 @@ class OrderChannelOpener:
             self._cancel_heights[order.alias] = chain.height
             if before.get(order.alias) != chain.height and (record := self._orders.channel(order)):
                 self._runtime.spawn(chain.canceller.cancel(record, chain.feerate_per_kw), "cancel a funding")
+
+
+def _is_version(funding: Funding, of: Funding) -> bool:
+    return funding.index == of.index and (funding.splice and funding.splice.label) == (
+        of.splice and of.splice.label
+    )
 
 
 def _can_grow(channel: Channel, *, announce: bool) -> bool:

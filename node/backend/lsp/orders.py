@@ -128,6 +128,7 @@ class LspOrderBook:
             if each.index == order.splice[1]
             and each.splice
             and each.splice.tx
+            and each.splice.label == order.splice_label
             and each.splice.shared.parameters.local_sat == sat
         )
         funding = max(found, key=lambda each: (each.info.height, each.info.first_height), default=None)
@@ -141,7 +142,8 @@ class LspOrderBook:
     def current(self, order: ChannelOrder) -> ChannelOrder:
         """The order's current state. Whether it was opened is read from the channel, so none opens twice."""
         order = self._by_alias.get(order.alias, order)
-        if order.channel_id is not None or (found := self.funding(order)) is None:
+        is_withdrawn = order.splice is not None and order.state is ChannelOrderState.FAILED
+        if order.channel_id is not None or is_withdrawn or (found := self.funding(order)) is None:
             return order
         record, funding = found
         opened = replace(

@@ -46,11 +46,13 @@ class PrepaidChannels:
         self.config = config
         self._by_hash: dict[bytes, int] = {}
         self._busy: dict[int, None] = {}
+        self._splicing: list[int] = []  # orders whose splice may be under way
 
     def resume(self) -> None:
         self._by_hash = {
             o.terms.payment_hash: o.alias for o in self._orders if isinstance(o.terms, PrepaidOrderTerms)
         }
+        self._splicing = [order.alias for order in self._orders if order.splice is not None]
 
     async def create(self, order: ChannelOrder) -> ChannelOrder:
         """Add an order and create its hold invoice. Raises Refused.
@@ -90,11 +92,21 @@ class PrepaidChannels:
         opened = [
             alias for alias, order in self._orders.unpaid.items() if order.state is ChannelOrderState.OPENED
         ]
-        for alias in (*held, *opened):
+        # and those whose splice must be withdrawn if their payment is gone
+        self._splicing = [
+            alias for alias in dict.fromkeys((*self._splicing, *held)) if self._is_splicing(alias)
+        ]
+        for alias in (*held, *opened, *self._splicing):
             order = self._orders.get(alias)
             if order is not None and isinstance(order.terms, PrepaidOrderTerms) and alias not in self._busy:
                 self._busy[alias] = None
                 self._runtime.spawn(self._advance(order), "prepaid channel")
+
+    def _is_splicing(self, alias: int) -> bool:
+        order = self._orders.get(alias)
+        return (
+            order is not None and order.state is ChannelOrderState.WAITING and self._supply.is_splicing(order)
+        )
 
     async def _advance(self, order: ChannelOrder) -> None:
         try:
@@ -126,7 +138,12 @@ class PrepaidChannels:
         return True
 
     async def _open(self, order: ChannelOrder) -> None:
-        if self._runtime.now() >= order.expires_s:
+        is_too_late = self._runtime.now() >= order.expires_s
+        if self._supply.may_be_signed(
+            order
+        ):  # then it is filled when the client returns, while we can charge for it
+            is_too_late = self._is_payment_late(order)
+        if is_too_late:
             self._supply.abort_splice(order)
             self._orders.fail(order, "the client did not connect in time", self._htlcs.height)
             return
@@ -160,8 +177,11 @@ class PrepaidChannels:
         row = self._receiving.held().get(_terms(order).payment_hash)
         if row is None or row.is_in_doubt or row.state.stranded_msat:
             return "the payment is gone"
-        is_late = self._htlcs.late_height + CONFIRMATION_BLOCKS >= (row.state.release_height or 0)
-        return "the payment is about to expire" if is_late else ""
+        return "the payment is about to expire" if self._is_payment_late(order) else ""
+
+    def _is_payment_late(self, order: ChannelOrder) -> bool:
+        row = self._receiving.held().get(_terms(order).payment_hash)
+        return row is None or self._htlcs.late_height + CONFIRMATION_BLOCKS >= (row.state.release_height or 0)
 
     async def _settle(self, order: ChannelOrder) -> None:
         try:

@@ -314,6 +314,7 @@ class HtlcSwitch:
         records = (self._channels.by_id[channel.channel_id] for channel in self._lookup(scid, came_by))
         return any(
             record.channel.phase is ChannelLifecycle.NORMAL
+            and not record.channel.is_stalled
             and (
                 record.channel.is_paused
                 if record.channel.link is PeerConnectivity.ONLINE

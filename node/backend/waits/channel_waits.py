@@ -75,7 +75,9 @@ def _chain(ch: Channel) -> Iterator[PendingWait]:
     elif not funding.height:
         wait = WaitKind.OUR_FUNDING if ch.is_opener else WaitKind.THEIR_FUNDING
         wait = WaitKind.DUAL_FUNDED_TX if ch.contributed_sat else wait
-        yield PendingWait(wait, channel_id, peer, since_height=funding.first_height, txid=funding.txid)
+        yield PendingWait(
+            wait, channel_id, peer, since_height=ch.height - ch.unconfirmed_blocks, txid=funding.txid
+        )
     elif ch.depth < ch.minimum_depth:
         due_height, detail = funding.height + ch.minimum_depth - 1, f"{ch.depth} of {ch.minimum_depth}"
         yield PendingWait(WaitKind.FUNDING_DEPTH, channel_id, peer, due_height=due_height, detail=detail)
@@ -99,12 +101,19 @@ def _peer(ch: Channel, *, is_lsp: bool) -> Iterator[PendingWait]:
 
 def _splice(ch: Channel) -> Iterator[PendingWait]:
     waiting = partial(PendingWait, id=ch.channel_id, peer=ch.remote_node_id)
-    if ch.link is PeerConnectivity.ONLINE and ch.is_paused:
-        number = ch.funded.local_commit.number  # it differs between two splices
+    number = ch.funded.local_commit.number  # it differs between two splices
+    disowned = next(
+        (each for each in ch.splicing.candidates if each.splice and each.splice.is_disowned), None
+    )
+    if ch.quiescence is not None:
         yield waiting(
-            WaitKind.SPLICE_SIGNATURES if ch.quiescence is None else WaitKind.QUIESCENCE, number=number
+            WaitKind.SLOW_SPLICE if ch.quiescence.is_prolonged else WaitKind.QUIESCENCE, number=number
         )
-    if not (candidates := ch.splicing.candidates):
+    elif ch.link is PeerConnectivity.ONLINE and ch.is_stalled and disowned is None:
+        yield waiting(WaitKind.SPLICE_SIGNATURES, number=number)
+    if disowned is not None:
+        yield waiting(WaitKind.DISOWNED_SPLICE, txid=disowned.info.txid)
+    if not (candidates := [each for each in ch.splicing.candidates if not each.is_abandoned]):
         return
     if (mined := next((each.info for each in candidates if each.info.height), None)) is not None:
         detail = f"it has {max(1, ch.height - mined.height + 1)}"

@@ -49,7 +49,7 @@ def shutdown(ch: Channel, event: events.StartMutualClose, keys: ChannelKeys) -> 
 
 
 def _is_splicing(ch: Channel) -> bool:
-    return ch.quiescence is not None or ch.needs_splice_messages  # bolt2.shutdown.our_splice
+    return ch.quiescence is not None or ch.has_pending_splice  # bolt2.shutdown.our_splice
 
 
 def _check_own_script(ch: Channel, script: bytes) -> None:

@@ -327,6 +327,10 @@ def receive_abort(ch: Channel, message: bolt2.TxAbort) -> tuple[Channel, Effects
     assert dual is not None, "the channel is dual-funded"
     if dual.is_aborting:
         return replace(ch, dual=replace(dual, is_aborting=False)), ()
+    if dual.attempt is None and dual.awaited is None and ch.phase not in OPENING:
+        if ch.has_echoed_abort:  # the peer may echo our echo, so it gets only one
+            return ch, ()
+        ch = replace(ch, has_echoed_abort=True)
     # bolt2.tx_abort.text
     text = "".join(chr(each) if 32 <= each <= 126 else "?" for each in message.data[:256])
     reason = f"the peer sent tx_abort: {text}"

@@ -49,6 +49,7 @@ class Contribution(Struct, frozen=True):
 
     inputs: tuple[WalletInput, ...] = ()
     outputs: tuple[TxOut, ...] = ()
+    has_unconfirmed_input: bool = False  # when the wallet selected them
 
 
 class TxParameters(Struct, frozen=True):

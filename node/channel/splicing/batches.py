@@ -9,7 +9,7 @@ from node.channel.effects import Effects
 from node.channel.failing import ignore, warn
 from node.channel.model import Channel, SignatureBatch
 from node.channel.signing import COMMITMENT_SIGNED_TYPE, receive_commitment_signed
-from node.channel.splicing import locking
+from node.channel.splicing import locking, outcomes
 from node.channel.splicing.requests import MAX_SIGNATURE_BATCH
 from node.crypto.derivation import ChannelKeys
 from node.errors import PeerFault
@@ -46,7 +46,9 @@ def _receive_single(
         ch, _ = locking.receive_locked(ch, ch.splicing.lock_sent)
     if not ch.splicing.candidates:
         return receive_commitment_signed(ch, message, keys)
-    return _receive_all(ch, [replace(message, funding_txid=message.funding_txid or b"")], keys)
+    return _receive_all(
+        ch, [replace(message, funding_txid=message.funding_txid or ch.funded.funding.txid)], keys
+    )
 
 
 def _receive_all(
@@ -56,12 +58,13 @@ def _receive_all(
     by_txid = {message.funding_txid: message for message in messages}
     if None in by_txid:  # bolt2.commitment_signed.batch_txid
         raise PeerFault("a commitment_signed of a batch has no funding_txid")
+    unsigned = [each for each in ch.splicing.candidates if each.info.txid not in by_txid]
+    ch = outcomes.dropped(ch, [each for each in unsigned if each.splice and each.splice.is_double_spent])
     active = (fundings.current(ch), *ch.splicing.candidates)
     missing = [each for each in active if each.info.txid not in by_txid]
-    if any(each in ch.splicing.candidates and each.splice and not each.splice.tx for each in missing):
-        # a peer that never signed the splice must not make us pay for a force close
-        return warn(ch, "commitment_signed is missing for a splice that we have signed")
+    if forgotten := [each for each in missing if each in unsigned and each.splice and not each.splice.tx]:
+        return outcomes.left_out(ch, forgotten, keys)
     if missing:  # bolt2.commitment_signed.batch_missing
         raise PeerFault(f"commitment_signed is missing for funding {missing[0].info.txid[::-1].hex()}")
     first, *others = (by_txid[each.info.txid] for each in active)  # bolt2.commitment_signed.batch_obsolete
-    return receive_commitment_signed(ch, first, keys, others)
+    return receive_commitment_signed(outcomes.acknowledged(ch), first, keys, others)

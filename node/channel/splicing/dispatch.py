@@ -2,19 +2,25 @@
 
 from msgspec.structs import replace
 
-from node.channel import fundings
-from node.channel.effects import Effect, Effects, FundingChanged, StoreChannel, WatchFundings
+from node.channel import fundings, normal
+from node.channel.effects import Effect, Effects, FundingChanged, SendMessage, StoreChannel, WatchFundings
 from node.channel.failing import rebroadcast_commitment, warn
 from node.channel.interactive.model import NegotiationFailed
 from node.channel.model import ENDED, NEVER_SPLICED, OPENING, UPDATING, Channel, PeerConnectivity
 from node.channel.parameters import ChannelAcceptanceLimits
-from node.channel.splicing import batches, locking, negotiation, quiescence, signatures
+from node.channel.splicing import batches, locking, negotiation, outcomes, quiescence, signatures
 from node.crypto.derivation import ChannelKeys
+from node.errors import PeerFault
 from node.wire import bolt2
 from node.wire.codec import Message
 
-_ADDITIONS = (bolt2.UpdateAddHtlc, bolt2.UpdateFee)
-_UPDATES = (*_ADDITIONS, bolt2.UpdateFulfillHtlc, bolt2.UpdateFailHtlc, bolt2.UpdateFailMalformedHtlc)
+_UPDATES = (
+    bolt2.UpdateAddHtlc,
+    bolt2.UpdateFee,
+    bolt2.UpdateFulfillHtlc,
+    bolt2.UpdateFailHtlc,
+    bolt2.UpdateFailMalformedHtlc,
+)
 
 
 def objection(ch: Channel, message: Message) -> str:
@@ -22,8 +28,6 @@ def objection(ch: Channel, message: Message) -> str:
     name, state = type(message).__name__, ch.quiescence
     if ch.splicing.batch is not None and not isinstance(message, bolt2.CommitmentSigned):
         return f"{name} within a batch of commitment_signed"
-    if ch.splicing.disowned_txid and isinstance(message, _ADDITIONS):
-        return f"{name} after tx_abort for a splice that we have signed"
     if state is None:
         return ""
     # A peer that signs first may resume at once, but we answer its tx_signatures in the same step.
@@ -46,6 +50,18 @@ def receive(
         return quiescence.abort(ch, str(failure))
 
 
+def receive_while_stalled(
+    ch: Channel, message: bolt2.UpdateAddHtlc | bolt2.UpdateFee, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
+    """The commitment_signed that follows shows whether the peer has the splice. It may not know of its limits."""
+    try:
+        if isinstance(message, bolt2.UpdateFee):
+            return normal.receive_update_fee(ch, message, policy)
+        return normal.receive_add(ch, message, policy)
+    except PeerFault as fault:
+        return warn(ch, str(fault))
+
+
 def _receive(
     ch: Channel, message: Message, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
@@ -61,7 +77,7 @@ def _receive(
             return negotiation.receive_abort(ch, message)
         case bolt2.SpliceLocked():
             return locking.receive_locked(ch, message.splice_txid)
-        case bolt2.TxSignatures() if not is_aborting or signatures.awaited_candidate(ch):
+        case bolt2.TxSignatures() if not is_aborting or outcomes.awaited(ch):
             return signatures.receive_signatures(ch, message, keys)
         case _ if is_aborting:
             return ch, ()  # it crossed our tx_abort
@@ -117,6 +133,9 @@ def settle(before: Channel, after: Channel, effects: Effects, keys: ChannelKeys)
         after = replace(after, splicing=replace(after.splicing, aborted=()))  # revoked now
     if after.splicing is before.splicing:
         return after, effects
+    if before.is_stalled and not after.is_stalled:
+        after, decisions = normal.send_decisions(after)
+        effects = (StoreChannel(), *effects, *map(SendMessage, decisions))
     if after.splicing == NEVER_SPLICED:  # back on the fast path, as after an abort
         after = replace(after, splicing=NEVER_SPLICED)
     was, now = before.funding_outpoints, after.funding_outpoints

@@ -18,14 +18,24 @@ def required_depth(ch: Channel, funding: Funding, policy: ChannelAcceptanceLimit
     """Confirmations before we lock a candidate, and give up our commitment on the funding that it spends."""
     assert funding.splice is not None, "only a splice is locked"
     tx = funding.splice.shared
-    # The accepter of a zero-conf channel trusts the opener. The opener trusts nobody: the peer must have no part in
-    # the transaction by which it could double-spend, timelock or pin it.
+    # The accepter of a zero-conf channel may still trust the opener. Otherwise the peer must have no part in the
+    # transaction by which it could double-spend, timelock or pin it.
+    is_trusted = not ch.is_opener and policy.trusts(ch.remote_node_id)
     is_ours_alone = tx.parameters.is_initiator and not tx.remote_inputs and not tx.remote_outputs
     # A force close needs the splice in the mempool. After an eviction, only a child on its change gets it back there.
     has_change = bool(tx.local_inputs and tx.local_outputs)
-    if ch.is_zero_conf and ((is_ours_alone and has_change) or not ch.is_opener):
+    if ch.is_zero_conf and (is_trusted or (is_ours_alone and has_change)) and not _is_contested(ch, funding):
         return 0  # bolt2.splice_locked.our_zero_conf
     return scaled_minimum_depth(funding.sat, max(ch.minimum_depth, policy.splice_depth))
+
+
+def _is_contested(ch: Channel, funding: Funding) -> bool:
+    """Whether we know of a transaction that may confirm in its place."""
+    splice = funding.splice
+    if splice is not None and (splice.is_withdrawn or splice.conflict_height or splice.is_double_spent):
+        return True
+    rivals = (other.splice for other in ch.splicing.candidates if other.outpoint != funding.outpoint)
+    return any(rival is not None and not rival.is_double_spent for rival in rivals)
 
 
 def with_own_lock(ch: Channel, policy: ChannelAcceptanceLimits) -> Channel:

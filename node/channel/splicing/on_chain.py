@@ -7,13 +7,15 @@ from node.bitcoin.scripts import funding_script, is_p2wsh
 from node.channel import chain, events, fundings
 from node.channel.effects import Effects, PublishTx, StoreChannel
 from node.channel.failing import force_close
-from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, Funding, FundingTxInfo
+from node.channel.model import ENDED, OPENING, UPDATING, Channel, ChannelLifecycle, Funding, FundingTxInfo
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.reestablish import outdated
-from node.channel.splicing import negotiation, signatures
+from node.channel.splicing import negotiation, outcomes, signatures
 from node.crypto.derivation import ChannelKeys
 
 _OVER = OPENING | {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN}
+_CLOSE_SIGNED = frozenset({ChannelLifecycle.NEGOTIATING, ChannelLifecycle.CLOSING})
 
 
 def _about(ch: Channel, event: events.FundingEvent) -> Funding | None:
@@ -23,7 +25,9 @@ def _about(ch: Channel, event: events.FundingEvent) -> Funding | None:
     return fundings.current(ch) if event.outpoint is None else fundings.at(ch, event.outpoint)
 
 
-def funding_event(ch: Channel, event: events.FundingEvent, keys: ChannelKeys) -> tuple[Channel, Effects]:
+def funding_event(
+    ch: Channel, event: events.FundingEvent, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
     funding = _about(ch, event)
     if funding is None:
         return ch, ()
@@ -36,6 +40,8 @@ def funding_event(ch: Channel, event: events.FundingEvent, keys: ChannelKeys) ->
         case events.FundingDoubleSpent():
             is_splice = funding.index and event.outpoint is not None
             return _double_spent(ch, funding, keys) if is_splice else chain.funding_double_spent(ch)
+        case events.SpliceConflicted():
+            return _conflicted(ch, funding, event.height, keys, policy)
         case events.FundingConfirmed():
             return chain.funding_confirmed(ch, event) if is_current else _confirmed(ch, funding, event, keys)
         case events.FundingUnconfirmed() if is_current:
@@ -52,39 +58,43 @@ def _confirmed(
     if ch.phase in _OVER:
         return ch, ()
     info = replace(funding.info, height=event.height, tx_index=event.tx_index, tx=b"")
-    ch = fundings.updated(replace(ch, height=max(ch.height, event.height)), replace(funding, info=info))
-    is_replaced = funding.splice is not None and funding.outpoint not in _lineage(ch)
-    if ch.phase in ENDED or funding.index > ch.splicing.index or not is_replaced:
+    is_candidate = funding in ch.splicing.candidates
+    splice = funding.splice and replace(funding.splice, is_double_spent=False, conflict_height=0)
+    ch = replace(ch, height=max(ch.height, event.height))
+    ch = fundings.updated(ch, replace(funding, info=info, splice=splice))
+    if is_candidate and ch.phase in _CLOSE_SIGNED:
+        return _close_for(
+            ch, keys, "a splice that was given up has confirmed in place of the cooperative close"
+        )
+    if is_candidate or splice is None or funding.outpoint in fundings.lineage(ch):
         return ch, (StoreChannel(),)
     # one more update would revoke our last commitment on it
-    after, effects = force_close(ch, keys, "a reorg replaced the locked splice by another of its candidates")
-    return after, (StoreChannel(), *effects)
+    return _close_for(ch, keys, "a reorg replaced the locked splice by another of its candidates")
 
 
-def _lineage(ch: Channel) -> dict[tuple[bytes, int], Funding]:
-    """The current funding and those that lead to it, newest first."""
-    found = {}
-    funding: Funding | None = fundings.current(ch)
-    while funding is not None:
-        found[funding.outpoint] = funding
-        funding = fundings.parent(ch, funding)
-    return found
+def _conflicted(
+    ch: Channel, funding: Funding, height: int, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
+    """A block has spent another input of a splice, or a reorg has undone that."""
+    if ch.phase in _OVER or funding.splice is None or funding.splice.is_double_spent or funding.info.height:
+        return ch, ()
+    ch = fundings.with_splice(ch, funding, replace(funding.splice, conflict_height=height))
+    if height and funding.outpoint in fundings.lineage(ch):
+        return _close_for(ch, keys, "the locked splice was double-spent")
+    return outcomes.at_height(ch, policy), (StoreChannel(),)
 
 
 def _double_spent(ch: Channel, funding: Funding, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """Another input of a splice was spent. BOLT 2 has no message to drop a candidate, so it is still signed for."""
     if ch.phase in _OVER or funding.splice is None or funding.info.height:
         return ch, ()
-    ch = fundings.updated(ch, replace(funding, splice=replace(funding.splice, is_double_spent=True)))
-    splicing = ch.splicing
-    if funding.info.txid == splicing.disowned_txid:  # the peer has dropped it already
-        candidates = tuple(each for each in splicing.candidates if each.outpoint != funding.outpoint)
-        ch = replace(
-            ch, splicing=replace(splicing, candidates=candidates, disowned_txid=b"", lock_received=b"")
-        )
-    if ch.phase in ENDED or funding.outpoint not in _lineage(ch):
-        return ch, (StoreChannel(),)
-    after, effects = force_close(ch, keys, "the locked splice was double-spent")
+    ch = outcomes.double_spent(ch, funding)
+    if funding.outpoint in fundings.lineage(ch):
+        return _close_for(ch, keys, "the locked splice was double-spent")
+    return ch, (StoreChannel(),)
+
+
+def _close_for(ch: Channel, keys: ChannelKeys, reason: str) -> tuple[Channel, Effects]:
+    after, effects = (ch, ()) if ch.phase in ENDED else force_close(ch, keys, reason)
     return after, (StoreChannel(), *effects)
 
 
@@ -173,22 +183,30 @@ def _not_ours(ch: Channel, funding: Funding, keys: ChannelKeys) -> tuple[Channel
     return chain.funding_spent(ch, events.FundingSpent(funding.unknown_tx, funding.info.height), "unknown", 0)
 
 
-def block(ch: Channel) -> tuple[Channel, Effects]:
-    """At a new block: forget what no reorg can revive, and broadcast the splices that are still wanted."""
+def block(ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits) -> tuple[Channel, Effects]:
+    """At a new block: forget what no reorg can revive, act on deadlines, and broadcast the splices that are still wanted."""
     if ch.phase in _OVER:
         return ch, ()
-    after = _pruned(ch)
+    after = outcomes.at_height(_pruned(ch), policy)
     stored = () if after is ch else (StoreChannel(),)
     after, effects = negotiation.expire(after)
     published = [PublishTx(tx, "splice") for tx in unconfirmed_txs(after)]
-    return after, (*stored, *effects, *published)
+    if (
+        after.phase in UPDATING
+        and not after.is_broadcast_unsafe
+        and (reason := outcomes.force_close_reason(after))
+    ):
+        after, more = force_close(after, keys, reason)
+    else:
+        after, more = negotiation.replace_disowned(after, policy)
+    return after, (*stored, *effects, *published, *more)
 
 
 def _pruned(ch: Channel) -> Channel:
     splicing = ch.splicing
     if not splicing.inactive:
         return ch
-    lineage = _lineage(ch)
+    lineage = fundings.lineage(ch)
     buried = [each for each in lineage.values() if fundings.depth(ch, each) >= IRREVOCABLE_BLOCKS]
     if not buried or not buried[0].index:
         return ch
@@ -207,15 +225,12 @@ def unconfirmed_txs(ch: Channel) -> list[bytes]:
     """The splices that should be in the mempool, each after its parent."""
     if ch.spent is not None and ch.spent.height:
         return []
-    wanted = list(reversed(_lineage(ch).values()))
+    wanted = list(reversed(fundings.lineage(ch).values()))
     candidates = ch.splicing.candidates
     if not any(each.info.height for each in candidates):
-        live = [
-            each for each in candidates if each.splice and each.splice.tx and not each.splice.is_double_spent
-        ]
-        wanted += live[-1:]
+        wanted += [each for each in candidates if each.splice and each.splice.can_be_published][-1:]
     return [
         each.splice.tx
         for each in wanted
-        if each.splice and each.splice.tx and not each.splice.is_double_spent and not each.info.height
+        if each.splice and each.splice.can_be_published and not each.info.height
     ]

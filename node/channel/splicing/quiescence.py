@@ -41,6 +41,19 @@ def is_quiescent(ch: Channel) -> bool:
     return state is not None and state.sent and state.received and not has_updates(ch)
 
 
+def may_last(ch: Channel) -> bool:
+    """Whether the peer leads a negotiation that holds up no HTLC. Its user may be signing by hand."""
+    state = ch.quiescence
+    is_peers = state is not None and not state.is_initiator and not state.is_aborting
+    return is_peers and is_quiescent(ch) and not (ch.offered or ch.received)  # bolt2.stfu.timeout
+
+
+def prolonged(ch: Channel) -> tuple[Channel, Effects]:
+    if ch.quiescence is None or ch.quiescence.is_prolonged:
+        return ch, ()
+    return replace(ch, quiescence=replace(ch.quiescence, is_prolonged=True)), (StoreChannel(),)
+
+
 def send_stfu(ch: Channel) -> tuple[Channel, Effects]:
     """Send stfu if it is due and our updates are committed."""
     state = ch.quiescence

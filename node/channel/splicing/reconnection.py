@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from node.channel import fundings
 from node.channel.effects import Effects, StoreChannel
 from node.channel.model import Channel, Funding, Quiescence
-from node.channel.splicing import locking, quiescence, signatures
+from node.channel.splicing import locking, outcomes, quiescence, signatures
 from node.crypto.derivation import ChannelKeys
 from node.wire.bolt2 import ChannelReestablish, NextFunding
 
@@ -15,8 +15,8 @@ RETRANSMIT = 1  # of retransmit_flags: commitment_signed, or announcement_signat
 def next_funding(ch: Channel) -> NextFunding | None:
     """The splice for which we have sent commitment_signed, and lack the peer's tx_signatures."""
     attempt = ch.splicing.attempt
-    funding = signatures.awaited_candidate(ch) if attempt is None else attempt.funding
-    if funding is None:
+    funding = outcomes.awaited(ch) if attempt is None else attempt.funding
+    if funding is None or (funding.splice is not None and funding.splice.is_aborted):
         return None
     # bolt2.channel_reestablish.our_next_funding
     return NextFunding(funding.info.txid, RETRANSMIT * (funding.local_commit is None))
@@ -63,7 +63,10 @@ def resume(ch: Channel, message: ChannelReestablish, keys: ChannelKeys) -> tuple
     """Finish or abort the signing of a splice, and lock one. This comes before any update is retransmitted."""
     if not (ch.ready.sent and ch.ready.received):
         return ch, ()
-    ch, effects = _resume_signing(ch, message.next_funding, keys)
+    stalled = outcomes.after_reconnection(ch)
+    stored = () if stalled is ch else (StoreChannel(),)
+    ch, effects = _resume_signing(stalled, message.next_funding, keys)
+    effects = (*stored, *effects)
     locked = message.my_current_funding_locked
     if locked is not None and any(each.info.txid == locked.funding_txid for each in ch.splicing.candidates):
         ch, more = locking.receive_locked(ch, locked.funding_txid)  # bolt2.channel_reestablish.funding_locked

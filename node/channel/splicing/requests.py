@@ -57,6 +57,14 @@ def check_state(ch: Channel, *, is_rbf: bool) -> None:
         raise Refused(reason)
 
 
+def may_begin(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcceptanceLimits) -> bool:
+    try:
+        check_state(ch, is_rbf=attempt.is_rbf)
+    except Refused:
+        return False
+    return not own_objection(ch, attempt, policy)
+
+
 def attempt_of(event: StartSplice) -> SpliceAttempt:
     return SpliceAttempt(
         is_initiator=True,
@@ -64,6 +72,7 @@ def attempt_of(event: StartSplice) -> SpliceAttempt:
         feerate_per_kw=event.feerate_per_kw,
         amount_sat=event.amount_sat,
         contribution=event.contribution,
+        label=event.label,
     )
 
 
@@ -104,7 +113,7 @@ def check_proposal(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcceptanc
 def check_transaction(ch: Channel, tx: SharedTransaction) -> None:
     """Raise NegotiationFailed if the peer could count a part of this transaction twice, or hold it back."""
     name, local_sat = tx.txid, tx.parameters.local_sat
-    if any(each.txid == name for each in replaced(ch)):
+    if any(each.info.txid == name for each in fundings.fundings(ch)):
         raise NegotiationFailed("the replacement is the same transaction")
     # With our splice-out presented as its own, the peer would still hold a valid commitment that charges it to us.
     if any(each.txid == name and each.local_sat != local_sat for each in ch.splicing.aborted):
@@ -113,7 +122,8 @@ def check_transaction(ch: Channel, tx: SharedTransaction) -> None:
     if tx.local_outputs and any(is_p2wsh(each.spent.script) for each in tx.remote_inputs):
         raise NegotiationFailed("a splice with outputs of ours cannot have P2WSH inputs of the peer")
     # It could keep the splice out of the mempool, and publish it once an LSP has refunded its order or filled it again.
-    if tx.local_inputs and not ch.splicing.candidates and (tx.remote_inputs or tx.remote_outputs):
+    is_first = all(funding.is_abandoned for funding in ch.splicing.candidates)
+    if tx.local_inputs and is_first and (tx.remote_inputs or tx.remote_outputs):
         raise NegotiationFailed("our splice-in can have no inputs or outputs of the peer; add them by RBF")
 
 
@@ -129,8 +139,10 @@ def _state_objection(ch: Channel, *, is_rbf: bool) -> str:
         return _rbf_objection(ch)
     if ch.closing is not None:  # bolt2.splice_init.shutdown
         return "the channel is shutting down"
-    if splicing.candidates:  # bolt2.splice_init.unlocked
+    if not all(funding.is_abandoned for funding in splicing.candidates):  # bolt2.splice_init.unlocked
         return "the previous splice is not locked yet; wait for it, or bump its fee"
+    if len(splicing.candidates) >= MAX_CANDIDATES:
+        return f"{MAX_CANDIDATES} splices were given up after they were signed; close the channel"
     chain = [each for each in fundings.fundings(ch) if not each.info.height and each.index <= splicing.index]
     if not ch.depth and len(chain) >= MAX_UNCONFIRMED_FUNDINGS:
         return f"{len(chain)} of the channel's funding transactions are unconfirmed; wait for a block"
@@ -141,7 +153,7 @@ def _rbf_objection(ch: Channel) -> str:
     splicing = ch.splicing
     if ch.is_zero_conf:  # bolt2.splice_rbf.zero_conf
         return "a splice of a zero-conf channel cannot be replaced"
-    if not splicing.candidates:
+    if not replaced(ch):
         return "the channel has no pending splice to replace"
     # bolt2.splice_rbf.locked
     if splicing.lock_sent or splicing.lock_received or any(each.info.height for each in splicing.candidates):
@@ -196,7 +208,18 @@ def repeated_contribution(ch: Channel, feerate_per_kw: int) -> tuple[int, Contri
 
 def replaced(ch: Channel) -> tuple[SharedTransaction, ...]:
     """The transactions that an RBF replaces, oldest first."""
-    return tuple(each.splice.shared for each in ch.splicing.candidates if each.splice is not None)
+    return tuple(each.splice.shared for each in shared_candidates(ch) if each.splice is not None)
+
+
+def shared_candidates(ch: Channel) -> list[Funding]:
+    """The candidates that the peer has too."""
+    return [each for each in ch.splicing.candidates if each.splice and not each.splice.is_disowned]
+
+
+def pending_label(ch: Channel) -> int:
+    """The label that a fee bump of the pending splice inherits."""
+    splices = [each.splice for each in ch.splicing.candidates if each.splice and not each.is_abandoned]
+    return splices[-1].label if splices else 0
 
 
 def dust_limit_sat(ch: Channel) -> int:
@@ -243,7 +266,8 @@ def amount_objection(ch: Channel, local_sat: int, remote_sat: int, policy: Chann
                 f"and reserve and fees need {-(-kept_msat // SAT):,}"
             )
     if remote_sat < 0:
-        cost_msat = 0 if ch.is_opener else views.cost_msat(ch, feerate_per_kw, count)
+        # with the fee of one more HTLC, or we could not pay it: see `limits.opener_reserve_msat`
+        cost_msat = 0 if ch.is_opener else views.cost_msat(ch, feerate_per_kw, count + 1)
         kept_msat = max(after.local.channel_reserve_sat * SAT, cost_msat)
         if after.remote_msat < kept_msat:  # bolt2.splice.balance, bolt2.splice.reserve
             return f"the peer takes out {-remote_sat:,} sat, which is more than it has above its reserve"

@@ -115,7 +115,9 @@ def send_if_due(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     if not (attempt.is_committed and signing.may_send):  # bolt2.splice.our_order
         return ch, ()
     signing, message = exchange.send(signing, _shared_signature(ch, funding, keys))
-    funding = replace(funding, splice=SpliceTx(signing))
+    funding = replace(
+        funding, splice=SpliceTx(signing, is_withdrawn=attempt.is_withdrawn, label=attempt.label)
+    )
     ch = requests.with_opening_reserves(ch)
     candidates = (*ch.splicing.candidates, funding)
     splicing = replace(ch.splicing, attempt=None, candidates=candidates, contribution=attempt.contribution)
@@ -146,12 +148,6 @@ def _shared_input(ch: Channel, funding: Funding) -> tuple[bytes, bytes, bytes]:
 
 def _shared_signature(ch: Channel, funding: Funding, keys: ChannelKeys) -> bytes:
     return secp.sign(keys.funding_secret, _shared_input(ch, funding)[2])  # bolt2.splice.our_signature
-
-
-def awaited_candidate(ch: Channel) -> Funding | None:
-    """The newest candidate, if we have signed it and the peer has not."""
-    newest = ch.splicing.candidates[-1] if ch.splicing.candidates else None
-    return newest if newest is not None and newest.splice is not None and not newest.splice.tx else None
 
 
 def receive_signatures(
@@ -210,13 +206,11 @@ def _complete(
 
 def with_signed_tx(ch: Channel, funding: Funding, tx: bytes) -> Channel:
     assert funding.splice is not None, "it is a splice"
-    if ch.splicing.disowned_txid == funding.info.txid:
-        ch = replace(ch, splicing=replace(ch.splicing, disowned_txid=b""))
     # the peer's witnesses are in `tx`, and need not be stored twice
     signing = funding.splice.signing
     remote = signing.remote and replace(signing.remote, witnesses=())
-    splice = replace(funding.splice, tx=tx, signing=replace(signing, remote=remote))
-    return fundings.updated(ch, replace(funding, splice=splice))
+    splice = replace(funding.splice, tx=tx, signing=replace(signing, remote=remote), stalled_height=0)
+    return fundings.with_splice(ch, funding, splice)
 
 
 def _end_quiescence(ch: Channel, funding: Funding) -> tuple[Channel, Effects]:

@@ -52,6 +52,7 @@ class ChannelOrder(Struct, frozen=True, kw_only=True):
     opening_hash: bytes = b""  # LSPS2: of the payment for which its channel was opened
     # LSPS1: the channel that is grown in place of opening one, and the position of that splice among its fundings
     splice: tuple[ChannelId, int] | None = None
+    splice_label: int = 0  # tells that splice from an equal one of another order; 0 if release 0.4.0 began it
 
     @property
     def order_id(self) -> str:

@@ -5,6 +5,8 @@ from neighbour import installed
 from processes import until
 from scenes import GRAPH_S, OPEN_S, at_rest, closed, open_channel, pay_both_ways, reconnect, seen_by_both
 
+from node.backend.chain.splicer import QUIESCENCE_S
+
 pytestmark = [
     pytest.mark.neighbours,
     pytest.mark.timeout(1_500),
@@ -147,3 +149,54 @@ async def test_the_peer_splices_in_and_out(chain, cluster, friend):
     await chain.mine(1, splices.node, friend)
     (closing,) = await splices.node.channeldetails(channel_id=splices.channel_id)
     assert (closing["close"]["txid"], closing["close"]["depth"]) == (commitment, 1)
+
+
+async def unsigned_splice_in(splices):
+    """Core Lightning's user builds a splice-in by PSBT, and we sign it first. Returns the PSBT."""
+    friend, channel_id = splices.friend, splices.channel_id
+    if friend.name != "core-lightning":
+        pytest.skip("it signs at once")
+    funds = await friend.call(
+        "fundpsbt", satoshi="110000sat", feerate="2000perkw", startweight=900, excess_as_change=True
+    )
+    built = await friend.call(
+        "splice_init",
+        channel_id=channel_id,
+        relative_amount=100_000,
+        initialpsbt=funds["psbt"],
+        force_feerate=True,
+    )
+    while not built.get("commitments_secured"):
+        built = await friend.call("splice_update", channel_id=channel_id, psbt=built["psbt"])
+    return built["psbt"]
+
+
+async def test_the_peers_user_signs_after_more_than_a_minute(chain, cluster, friend):
+    splices = await opened(chain, cluster, friend, by_us=False)
+    psbt = await unsigned_splice_in(splices)
+
+    async def is_stalled():
+        return (await splices.channel())["state"] == "stalled by a splice"
+
+    await splices.until(is_stalled, "payments no longer wait for it", 2 * QUIESCENCE_S)
+    signed = await friend.call("signpsbt", psbt=psbt)
+    await friend.call("splice_signed", channel_id=splices.channel_id, psbt=signed["signed_psbt"])
+    assert await splices.lock() == (100_000, 0)
+
+
+async def test_the_peer_reconnects_before_its_user_has_signed(chain, cluster, friend):
+    """It sends tx_abort after our tx_signatures, but keeps the splice."""
+    splices = await opened(chain, cluster, friend, by_us=True)
+    node = splices.node
+    await unsigned_splice_in(splices)
+    await node.disconnect(node_id=friend.node_id)
+
+    async def is_usable_again():
+        channel = await splices.channel()
+        return channel["usable"] and [each["state"] for each in channel["splices"]] == ["aborted"]
+
+    await splices.until(is_usable_again, "it has shown that it still has the splice")
+    await pay_both_ways(node, friend)
+    await reconnect(node, friend)
+    await splices.ours(50_000)
+    assert await splices.lock(2) == (50_000, 50_000)

@@ -69,6 +69,7 @@ class ForwardHandlers(Handlers):
             raise Invalid(
                 "in_channels and out_channels: cannot be combined with failed or skip; leave those out"
             )
+        incoming, outgoing = self._with_other_ids(incoming), self._with_other_ids(outgoing)
         if skip:
             if failed or after is None:
                 raise Invalid("skip: requires after, and excludes failed; leave it out")
@@ -87,6 +88,12 @@ class ForwardHandlers(Handlers):
         return await self._read_span(
             read, arguments.page(after, before, count, MAX_FORWARDS), "number", "ended_s"
         )
+
+    def _with_other_ids(self, named: frozenset[int]) -> frozenset[int]:
+        """A forward is stored under the id that its channel had at the time."""
+        records = self._node.channels.by_id.values() if named else ()
+        known = (record.channel.short_channel_ids for record in records)
+        return named.union(*(ids for ids in known if not named.isdisjoint(ids)))
 
     async def fees(self) -> FeePolicies:
         own = self._node.announcer.own_terms

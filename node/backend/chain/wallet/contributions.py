@@ -140,13 +140,14 @@ class Contributions:
             reused = await self._reused(request, coins)
             plan, prevtxs = await self._plan(request, reused, coins)
             await self._check_cost(request, plan, reused)
+            is_confirmed = await self._client.unspent([each.outpoint for each in plan.inputs])
             change = [TxOut(sat, await wallet.new_script()) for sat in plan.change_sat]
             amounts = {each.outpoint: each.sat for each in plan.inputs}
             until_s = self._runtime.monotonic() + SELECTION_TIMEOUT_S
             self._selected[record] = _Selection(amounts, until_s, request.is_for_peer)
             self._update()
         inputs = tuple(WalletInput(prevtxs[name], vout) for name, vout in amounts)
-        return Contribution(inputs, (*request.outputs, *change))
+        return Contribution(inputs, (*request.outputs, *change), has_unconfirmed_input=not all(is_confirmed))
 
     async def _reused(
         self, request: ContributionRequest, free: Collection[WalletCoin]

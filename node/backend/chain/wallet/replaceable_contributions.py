@@ -24,6 +24,8 @@ def is_relied_on(tx: SharedTransaction, channels: ChannelRegistry) -> bool:
     if (record := channels.by_id.get(tx.parameters.channel_id)) is None:
         return False
     ch = record.channel
+    if fundings.is_withdrawn(ch, tx.txid):
+        return False
     if not ch.minimum_depth and (ch.phase not in ENDED or ch.is_stale):
         return True
     funding = fundings.at(ch, (tx.txid, tx.funding_index))

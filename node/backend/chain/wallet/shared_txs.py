@@ -21,6 +21,7 @@ from node.backend.store.store import Store
 from node.backend.store.tables import META, META_OF_KEY, RowReader
 from node.backend.wait_table import RECLAIM_BLOCKS, RECLAIM_FROM_PEER_BLOCKS
 from node.channel import events as ev
+from node.channel.fundings import is_withdrawn
 from node.channel.interactive.model import SharedTransaction
 from node.channel.model import ENDED
 from node.channel.onchain.fee_inputs import CandidateUtxo
@@ -180,6 +181,8 @@ class SharedTxTracker:
         record = self._channels.by_id.get(first.channel_id)
         if any(is_relied_on(row.tx, self._channels) for row in rows):
             return False
+        if record is not None and all(is_withdrawn(record.channel, row.tx.txid) for row in rows):
+            return True
         is_open = record is not None and record.channel.phase not in ENDED
         if (
             is_open

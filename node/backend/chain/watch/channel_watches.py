@@ -6,6 +6,7 @@ from typing import assert_never
 from node.backend.chain.bitcoind.chain_client import Outpoint
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainWatcher
+from node.backend.chain.watch.splice_inputs import SPLICE_INPUT, SpliceInputWatches
 from node.backend.chain.watch.watches import OutpointSpent, OutpointUnspent, TxConfirmed, TxReorged
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
@@ -40,6 +41,7 @@ class ChannelWatches:
         self.lost_sat = 0  # our funds that others took in closes since the start
         self._unwatched = frozenset[ChannelId]()  # channels that missed blocks while we were down
         self._watched: dict[ChannelId, tuple[Outpoint, ...]] = {}  # funding outputs
+        self._splice_inputs = SpliceInputWatches(channels, watcher)
 
     def is_spent_unseen(self, channel_id: ChannelId) -> bool:
         """Whether a rescan may yet find a close of the channel."""
@@ -70,6 +72,7 @@ class ChannelWatches:
                 )
                 self._watch_funding(record, each, each.info.earliest_height if is_new else since or 0)
             self._watch_outputs(record, since or 0)
+            self._splice_inputs.sync(record)
 
     def sync(self, record: ChannelRecord) -> None:
         """Watch each of the channel's fundings, and no other."""
@@ -86,6 +89,7 @@ class ChannelWatches:
         for outpoint, each in wanted.items():
             if outpoint not in watched:
                 self._watch_funding(record, each, each.info.earliest_height)
+        self._splice_inputs.sync(record)
 
     def search(self, record: ChannelRecord) -> None:
         """Rescan for the spend of a recovered channel's funding outputs. A restart repeats the rescan."""
@@ -152,6 +156,7 @@ class ChannelWatches:
             )
 
     def forget(self, record: ChannelRecord) -> None:
+        self._splice_inputs.forget(record.channel.channel_id)
         for outpoint in self._watched.get(record.channel.channel_id, ()):
             self._forget_funding(record.channel.channel_id, outpoint)
         if (spent := record.channel.spent) is not None:
@@ -168,6 +173,8 @@ class ChannelWatches:
                 self._funding_confirmed(channel_id, (name, index), height, tx_index, tx)
             case TxReorged((kind, channel_id, (bytes(name), int(index)))) if kind == FUNDING:
                 self._apply(channel_id, ev.FundingUnconfirmed((name, index)))
+                if (record := self._record(channel_id)) is not None:
+                    self._splice_inputs.sync(record)
             case OutpointSpent((kind, channel_id, (bytes(name), int(index))), tx, _, height) if (
                 kind == SPENDING
             ):
@@ -184,6 +191,8 @@ class ChannelWatches:
                 self._sweep()  # replacement cycling: the peer evicts our sweep and then its own spend
             case OutpointUnspent((kind, channel_id, (bytes(name), int(index)))) if kind == SPENDING:
                 self._apply(channel_id, ev.FundingUnspent((name, index)))
+            case OutpointSpent((kind, *_)) | OutpointUnspent((kind, *_)) if kind == SPLICE_INPUT:
+                self._splice_inputs.tell(news)
             case TxConfirmed() | TxReorged() | OutpointSpent() | OutpointUnspent():
                 pass  # of a channel that is gone
             case _:
@@ -200,6 +209,8 @@ class ChannelWatches:
         self._channels.apply(record, ev.FundingConfirmed(height, tx_index, script, sat, outpoint))
         channel = record.channel
         has_several = len(channel.funding_outpoints) > 1 and self._record(channel_id) is record
+        if has_several:
+            self._splice_inputs.sync(record)
         if has_several and channel.spent is None and (funding := at(channel, outpoint)) is not None:
             # the channel may have set aside a commitment on it while it was unconfirmed: have that reported again
             self._watch_spend(channel, funding, height)

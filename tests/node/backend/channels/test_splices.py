@@ -285,9 +285,7 @@ def test_a_zero_conf_channel_is_spliced_only_with_confirmed_utxos():
 
     async def story(town):
         alice = town.alice
-        for node in (alice, town.bob):
-            record = node.backend.channels.by_id[bytes.fromhex(town.channel_id)]
-            record.channel = replace(record.channel, minimum_depth=0)
+        town.make_zero_conf()
         address = (await alice.ask("newaddress"))["address"]
         deposit = town.rpc("sendtoaddress", address, 0.01)
         await elapse(30)

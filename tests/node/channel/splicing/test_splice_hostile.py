@@ -8,6 +8,7 @@ from splice_pair import ADDRESS, SPLICING, SplicePair
 from node.bitcoin.transaction import txid
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.channel.fundings import is_withdrawn
 from node.channel.model import NEVER_SPLICED, ChannelLifecycle
 from node.channel.opening import output_script
 from node.channel.splicing.negotiation import MAX_RESERVED_BLOCKS, MAX_TIMEOUTS
@@ -167,10 +168,12 @@ def test_a_peer_that_leaves_does_not_keep_our_utxos():
     withheld(pair)
     pair.disconnect()
     pair.mine(blocks=MAX_RESERVED_BLOCKS - 1)
-    assert pair.alice.channel.needs_splice_messages
+    assert not is_withdrawn(pair.alice.channel, pair.alice.reply.value)
     pair.mine(blocks=1)
-    assert pair.alice.told(fx.ReleaseContribution) == [fx.ReleaseContribution(pair.alice.reply.value)]
-    assert not pair.alice.channel.needs_splice_messages
+    assert is_withdrawn(pair.alice.channel, pair.alice.reply.value)
+    pair.bounce()  # he has signed it, so she finishes it
+    pair.pay(pair.bob)
+    pair.assert_healthy()
 
 
 @pytest.mark.parametrize("kind", [bolt2.Stfu, bolt2.TxAddInput])

@@ -52,9 +52,7 @@ async def is_claimed_by_a_force_close(town, node, channel_id):
 
 
 def make_zero_conf(town):
-    for node in (town.alice, town.bob):
-        record = node.backend.channels.by_id[bytes.fromhex(town.channel_id)]
-        record.channel = replace(record.channel, minimum_depth=0)
+    town.make_zero_conf()
     channels = town.alice.backend.channels
     channels.policy = replace(channels.policy, splice_depth=0)  # as an opener that trusts its peer
 
