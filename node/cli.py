@@ -133,7 +133,7 @@ def frontend(config: ConfigFile = None) -> None:
         remedy = "raise LimitNOFILE of its unit, or `ulimit -n`"
         logs.get("process").info("connections_limited", by="open files", to=room, remedy=remedy)
         settings = replace(settings, max_connections=room)
-    _run(lambda runtime, stop: _frontend(settings, name, runtime, stop), is_steady=False)
+    _run(lambda runtime, stop: _frontend(settings, name, runtime, stop))
 
 
 def _certified_name(settings: FrontendConfig) -> str:
@@ -312,9 +312,12 @@ async def _backend(
         parts,
         lambda: _self_check(None if parts else settings, runtime, has_api=servers.has_api),
         settings.cluster,
+        servers.standby_problems,
     )
     watched.push_async_callback(servers.stop)
-    lead_or_wait = partial(lead, on_waiting=servers.stand_by, start_check=check_own_bitcoind)
+    lead_or_wait = partial(
+        lead, on_waiting=servers.stand_by, start_check=check_own_bitcoind, on_trouble=servers.database_trouble
+    )
     leading = lead_or_wait(settings, runtime, store or open_store, standby=standby)
     try:
         database = await _unless(leading, stop)
@@ -360,13 +363,15 @@ async def _backend(
 
 async def _frontend(settings: FrontendConfig, name: str, runtime: SystemRuntime, stop: asyncio.Event) -> None:
     from node.frontend.frontend import Frontend
+    from node.frontend.health import log_alarms
 
-    node = Frontend(runtime, settings, name, release())
+    node = Frontend(runtime, settings, name, release(), host=HostMonitor.of(runtime, settings))
     parts = _of_frontend(node) if settings.admin else ()
     async with await _watched(
         settings.admin, parts, lambda: _self_check(settings, runtime, socks=node.socks)
     ):
         await node.start()
+        runtime.spawn(log_alarms(node), "alarms")
         await _either(stop, node.listening)
         if not stop.is_set():
             _announce(ready="frontend", id=name, listen=node.address)
@@ -441,7 +446,11 @@ async def _self_check(
 
 
 async def _watched(
-    address: str, parts: "Sequence[Part]", check: "Check | None" = None, cluster: ClusterConfig | None = None
+    address: str,
+    parts: "Sequence[Part]",
+    check: "Check | None" = None,
+    cluster: ClusterConfig | None = None,
+    waiting: "Complaints" = list,
 ) -> AsyncExitStack:
     """The admin listener, where one is wanted, until the stack is closed; `parts` may be added to."""
     stack = AsyncExitStack()
@@ -451,7 +460,11 @@ async def _watched(
         from node.runtime.metrics import registry
 
         def complaints() -> list[str]:
-            return [reason for ask, _ in parts for reason in ask()] if parts else ["standing by, or starting"]
+            return (
+                [reason for ask, _ in parts for reason in ask()]
+                if parts
+                else ["standing by, or starting", *waiting()]
+            )
 
         place = await stack.enter_async_context(
             admin(

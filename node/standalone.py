@@ -91,6 +91,7 @@ async def lead(
     standby: bool,
     on_waiting: OnWaiting | None = None,
     start_check: StartCheck | None = None,
+    on_trouble: Callable[[str], None] | None = None,
 ) -> Store:
     """Open the configured database, waiting for the lease on PostgreSQL. `opened` opens a local one. Raises Refused.
 
@@ -106,7 +107,12 @@ async def lead(
         raise Refused(f"database: {error}; run: {pip_install('postgres')}") from error
     config.directory.mkdir(parents=True, exist_ok=True)
     return await leadership.lead(
-        config, runtime, standby=standby, on_waiting=on_waiting, start_check=start_check
+        config,
+        runtime,
+        standby=standby,
+        on_waiting=on_waiting,
+        start_check=start_check,
+        on_trouble=on_trouble,
     )
 
 

@@ -301,7 +301,7 @@ class Node:
             self.chain,
         )
         self.membership = ClusterMembership(
-            runtime, journal, config, seed, self.node_id, self.switchboard.links
+            runtime, journal, config, seed, self.node_id, self.switchboard.links, self.host
         )
         self.recovery = ChannelRecovery(
             runtime,

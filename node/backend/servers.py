@@ -1,7 +1,9 @@
 """The HTTP servers of a backend process: the API, which a standby serves too, and the web page."""
 
 import asyncio
+from functools import partial
 
+from node.backend.api.cause_alarms import database_alarm
 from node.backend.api.commands import Commands
 from node.backend.api.forwarded import ForwardedCalls
 from node.backend.api.payer import AllowancePayer
@@ -15,6 +17,7 @@ from node.inputs.addresses import check_address
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
 from node.runtime.config.on_host import own_api
+from node.runtime.diagnosis.alarm import readiness
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import Runtime
 from node.runtime.socket_files import is_listened_on
@@ -63,6 +66,13 @@ class HttpServers:
                 log.warning("standby_api_off", error=str(error))
             self._obstacle = str(error)
 
+    def database_trouble(self, why: str) -> None:
+        """While this backend waits for the lease; empty once the database answers."""
+        self._standby.database_trouble(why)
+
+    def standby_problems(self) -> list[str]:
+        return readiness(self._standby.alarms())
+
     def take_over(self, node: Backend) -> None:
         """Take the addresses before the node starts. Raises Refused."""
         config, self._node = self._config, node
@@ -73,6 +83,7 @@ class HttpServers:
         passwords = (config.api_password, config.api_read_password, config.api_onion_password)
         self._api = ApiServer(node.commands, *passwords, limited=limited)
         self._api.starting = lambda: node.waits_for or "it is loading its state"
+        self._api.outage = partial(database_alarm, node)
         self._early = self._runtime.spawn(self._answer_early(), "early API")
         if not self.has_api:
             self._closed_api = HttpServer(self._api.application, config.api_address, self._tls)

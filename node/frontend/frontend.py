@@ -45,6 +45,7 @@ from node.link.messages import (
 from node.peer.session import SessionParams
 from node.runtime import logs, node_key
 from node.runtime.config.model import FrontendConfig
+from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.membership.files import ports_of
 from node.runtime.membership.join_protocol import Roster
 from node.runtime.membership.joining import links_of
@@ -79,6 +80,7 @@ class Frontend:
         version: str,
         *,
         share_port: bool = True,
+        host: HostMonitor | None = None,
     ) -> None:
         """`share_port`: share the listening port with the other frontends of this host."""
         self.runtime = runtime
@@ -88,6 +90,7 @@ class Frontend:
         self._config = config
         self.connections: dict[int, PeerConnection] = {}
         self.uplink = BackendLink(runtime, self, frontend_id, version)
+        self.host = self.uplink.host = host or HostMonitor()
         self.uplink.addresses = (config.listen,)
         self.sync = (
             MemberSync(runtime, config.cluster.path, ports_of(config)) if config.cluster.is_managed else None

@@ -49,6 +49,7 @@ from node.link.messages import (
     Welcome,
 )
 from node.runtime import logs
+from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.runtime import Runtime
 from node.runtime.tls.mutual import MutualTls
 from node.wire.features import Feature, Features
@@ -57,6 +58,7 @@ CONNECT_TIMEOUT_S = 3.0  # a host that is down sends no reset
 WELCOME_TIMEOUT_S = 3.0  # after connecting; a live backend answers in milliseconds
 # Acks only open the backend's windows, and each costs both processes a system call. So they wait for the next
 # heartbeat, unless all sessions together have received this share of one session's window.
+BACKEND_TIME_ERROR_S = 30.0
 ACK_AT_WINDOW_SHARE = 1 / 8
 
 log = logs.get("uplink")
@@ -101,6 +103,7 @@ class BackendLink(asyncio.Protocol):
         self._acks: dict[int, int] = {}
         self._unacked_bytes = 0
         self._offer = 0
+        self.host = HostMonitor()
         self.highest_epoch = 0
         self.welcomed: Welcome | None = None
         self._hold = False
@@ -221,7 +224,8 @@ class BackendLink(asyncio.Protocol):
         status = self._handler.status()
         self.gather()
         self._flush_acks()
-        self._control(Heartbeat(1, synced_round=self._handler.synced_round()))
+        time_s = 0 if self.host.clock is None else max(1, int(self.host.clock.system()))
+        self._control(Heartbeat(1, synced_round=self._handler.synced_round(), time_s=time_s))
         self._control(status)
         self.flush()
 
@@ -251,6 +255,12 @@ class BackendLink(asyncio.Protocol):
         else:
             raise MalformedMessage(f"a frame of kind {kind}")
 
+    def _on_heartbeat(self, message: Heartbeat) -> None:
+        if message.time_s:
+            self.host.witness(message.time_s, BACKEND_TIME_ERROR_S)
+        if message.number:
+            self._control(Heartbeat(0, echo=message.number))
+
     def _receive(self, message: ToFrontend) -> None:
         if self.welcomed is None:
             self._first(message)
@@ -259,9 +269,8 @@ class BackendLink(asyncio.Protocol):
         match message:
             case Welcome() | LinkRejected():
                 raise MalformedMessage("a welcome comes first, and once")
-            case Heartbeat(number, _):
-                if number:
-                    self._control(Heartbeat(0, echo=number))
+            case Heartbeat():
+                self._on_heartbeat(message)
             case SessionAcks(acks):
                 for number, sequence in acks:
                     if connection := connections.get(number):

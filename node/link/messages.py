@@ -127,6 +127,7 @@ class Heartbeat(ControlMessage, frozen=True, tag="beat"):
     synced_round: int = (
         0  # a frontend's: of a finished StartGossipSync, if all of that peer's gossip has arrived since
     )
+    time_s: Count = 0  # a frontend's system clock, or the backend's time once a frontend has sent that
 
 
 class SessionTraffic(msgspec.Struct, frozen=True, array_like=True):

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 from node.inputs.text import printable
 from node.operations.daily import (
     AsJson,
@@ -20,6 +20,7 @@ from node.operations.daily import (
 from node.operations.node_options import CommandClient, with_node_options
 from node.runtime.config.loading import load_backend
 from node.schema.closing import ForceCloseInfo
+from node.schema.status import AlarmInfo
 
 COPY_TIMEOUT_S = 3_600.0  # a large database on a slow disk
 
@@ -31,7 +32,7 @@ def register(app: typer.Typer) -> None:
 
 def alarms(node: CommandClient, as_json: AsJson = False) -> None:
     """List conditions that need attention. Exits with 1 if one is urgent."""
-    seen = node.alarms()
+    seen = _alarms_of(node)
     if as_json:
         print_json(seen)
     elif not seen:
@@ -39,9 +40,24 @@ def alarms(node: CommandClient, as_json: AsJson = False) -> None:
     else:
         for each in seen:
             typer.secho(printable(each["text"]), fg="red" if each["urgent"] else "yellow")
-            typer.echo(f"    {each['remedy']}")
+            code = f" [{each['code']}]" if "code" in each else ""
+            typer.echo(printable(f"    {each['remedy']}{code}"))
     if any(each["urgent"] for each in seen):
         raise typer.Exit(1)
+
+
+def _alarms_of(node: CommandClient) -> list[AlarmInfo]:
+    """A backend exits on a full disk and after a long outage of its database; then its host shows the cause."""
+    from node.operations.doctor.alarms import ANSWER_S, host_alarms  # noqa: PLC0415 - only here
+
+    try:
+        return node.within(ANSWER_S).alarms()
+    except Refused as error:
+        is_down = error.error_code is not ErrorCode.UNAUTHORIZED
+        causes = host_alarms(load_backend(node.config)) if node.config and is_down else []
+        if not any(alarm.urgent for alarm in causes):
+            raise
+    return [alarm.info for alarm in causes]
 
 
 def waits(

@@ -9,6 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from node.errors import Refused
+from node.operations.doctor import alarms as doctor_alarms
 from node.operations.doctor import backend as doctor_backend
 from node.operations.doctor import checks as doctor
 from node.operations.doctor import database as doctor_database
@@ -60,6 +61,7 @@ async def _of_standby(config: BackendConfig, now_s: float, has_api: bool) -> Sel
 
     def blocking() -> SelfCheckReport:
         found = [
+            *doctor_alarms.disks(config),
             *doctor.credentials(config, MemberRole.BACKEND, now_s),
             *doctor_database.database(config, now_s),
         ]

@@ -159,6 +159,27 @@ class PostgresHosts:
         raise kind("; ".join(map(text_of, errors)))
 
 
+def why_unreachable(url: str, name: str, timeout_s: float) -> str:
+    """Empty if one of the URL's hosts is a primary that answers in time, or turns us away. Raises Refused."""
+
+    def failure(host: Host) -> str:
+        end_s = since_boot_s() + timeout_s
+        try:
+            _connect_in_time(host, name, lambda: since_boot_s() > end_s).close()
+        except PostgresMisconfigured:
+            return ""
+        except PostgresStalled:
+            return f"{_named(host)}: no connection within {timeout_s:g} s"
+        except psycopg.Error as error:
+            return text_of(error)
+        return ""
+
+    hosts = hosts_of(url)
+    with futures.ThreadPoolExecutor(len(hosts)) as pool:
+        failures = list(pool.map(failure, hosts))
+    return "; ".join(failures) if all(failures) else ""
+
+
 def _connect_in_time(host: Host, name: str, is_abandoned: Callable[[], bool]) -> PostgresConnection:
     """Connect in a thread that can be abandoned, because name resolution cannot be interrupted."""
     made: futures.Future[PostgresConnection] = futures.Future()

@@ -40,6 +40,7 @@ class StandbyMonitor:
         self._config = config
         self._runtime = runtime
         self._on_waiting = on_waiting
+        self.on_trouble: Callable[[str], None] | None = None
         self._settings_trouble = ""
         self.trouble = "it has not reached the database yet"
         self.tls: tls.MutualTls | None = None
@@ -50,6 +51,8 @@ class StandbyMonitor:
     def database_trouble(self, text: str) -> None:
         """Record why the database is unusable; empty if it answers."""
         self.trouble = text
+        if self.on_trouble is not None:
+            self.on_trouble(text)
 
     async def saw(self, leader: CurrentLeader, settings_trouble: str) -> None:
         self._settings_trouble = settings_trouble
@@ -90,6 +93,7 @@ class StandbyMonitor:
 
     async def _follow_leader(self) -> None:
         sync = MemberSync(self._runtime, self._config.cluster.path, ports_of(self._config))
+        sync.directories = (self._config.directory,)
         while True:
             await asyncio.sleep(join_protocol.SYNC_INTERVAL_S)
             await sync.once(self.trouble or self._settings_trouble)

@@ -11,6 +11,7 @@ TITLES = {
     Subject.CHAIN: "bitcoind and the chain",
     Subject.CLOSES: "Force closes",
     Subject.TOWERS: "Watchtowers",
+    Subject.FRONTEND: "In a frontend's log and `/readyz`",
 }
 
 

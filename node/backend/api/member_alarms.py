@@ -9,13 +9,15 @@ from node.backend.node import Node
 from node.backend.store.tables import MemberRow
 from node.inputs.text import printable
 from node.runtime.diagnosis.alarm import Alarm, Subject
-from node.runtime.diagnosis.clock import ClockWrong
+from node.runtime.diagnosis.clock import SET_THE_CLOCK, ClockJumped, ClockWrong, duration
 from node.runtime.diagnosis.database import CANNOT_COMMIT
-from node.runtime.diagnosis.disk import DISK_FAULTS
+from node.runtime.diagnosis.disk import DISK_FAULTS, disk_alarms
 from node.runtime.membership.files import firewall_failure
 from node.runtime.tls.mutual import DAY_S, EXPIRES_SOON_DAYS
 
 URGENT_DAYS = 7
+MAX_SKEW_S = 120
+MAX_REPORTED = 300  # characters
 BACKUP_LATE_S = 60
 TOKEN_NOTICE_S = 7 * DAY_S
 
@@ -91,6 +93,22 @@ class CertificateExpires(Alarm, subject=Subject.CLUSTER, caused_by=(ClockWrong,)
     """
 
 
+class MemberDiskLow(Alarm, subject=Subject.DISK):
+    """The disk of a frontend, standby, tower or balancer is nearly full, full or read-only. It may fail to store its
+    next certificate or the static channel backup, and a standby could not take over.
+
+    Make room on that host, or repair its file system. `lnnode doctor` there has the details.
+    """
+
+
+class FrontendClockWrong(Alarm, subject=Subject.CLOCK, caused_by=(ClockJumped, ClockWrong)):
+    """A frontend's clock is more than two minutes from the leader's. It may drop valid gossip, and refuse
+    certificates.
+
+    Run an NTP client on both hosts.
+    """
+
+
 def member_warning(membership: ClusterMembership, row: MemberRow) -> str:
     if row.name == membership.name:
         return firewall_failure() if membership.is_managed else ""
@@ -100,6 +118,7 @@ def member_warning(membership: ClusterMembership, row: MemberRow) -> str:
 
 def member_alarms(node: Node) -> Iterator[Alarm]:
     membership, tls = node.membership, node.membership.tls
+    yield from _hosts(node)
     if tls is None:
         return
     if tls.list_trouble:
@@ -150,6 +169,26 @@ def member_alarms(node: Node) -> Iterator[Alarm]:
             yield CaRotationWaits(
                 f'the CA rotation waits for "{name}", which is down', _start_or_remove(name), urgent=False
             )
+
+
+def _hosts(node: Node) -> Iterator[Alarm]:
+    membership = node.membership
+    for name, link in node.switchboard.links.items():
+        if abs(skew_s := link.clock_skew_s or 0.0) > MAX_SKEW_S:
+            side = "ahead of" if skew_s > 0 else "behind"
+            text = f'the clock of the frontend "{name}" is {duration(skew_s)} {side} the leader\'s'
+            yield FrontendClockWrong(text, f"on both hosts, {SET_THE_CLOCK}", urgent=False)
+    own_sizes = {disk.total_bytes for disk in node.host.disks}
+    for name, report in membership.reports.items():
+        row = membership.registry.rows.get(name)
+        if row is None or node.runtime.now() - report.at_s > DOWN_AFTER_S:
+            continue
+        is_here = row.host == node.config.cluster.host  # a disk that it shares with us has its own alarm
+        for alarm in disk_alarms(
+            disk for disk in report.disks if not (is_here and disk.total_bytes in own_sizes)
+        ):
+            text = f'"{name}" reports: {printable(alarm.text)[:MAX_REPORTED]}'
+            yield MemberDiskLow(text, f"on its host, {alarm.remedy}", urgent=False)
 
 
 def _backup_missing(node: Node) -> Iterator[Alarm]:

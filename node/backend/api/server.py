@@ -20,6 +20,7 @@ from node.backend.api.caller import ORIGIN, UNKNOWN, origin_of
 from node.backend.api.cause_alarms import start_alarm
 from node.backend.api.chunked import encode_json
 from node.backend.api.commands import READS, Commands
+from node.backend.api.database_guard import Outage, database_deadline
 from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, Refused
 from node.inputs.amounts import parse_field, parse_signed_sat
 from node.runtime import logs
@@ -117,6 +118,7 @@ class ApiServer:
         if limited is not None:
             self._access[Rights.ALLOWANCE] = Access(ALLOWANCE_CALLS, limited.commands)
         self.starting: Callable[[], str] | None = None  # until the backend has started: what it waits for
+        self.outage: Outage = lambda: None
         self._large_result = asyncio.Lock()
 
     @property
@@ -154,7 +156,10 @@ class ApiServer:
             return _while_starting(name, self.starting())
         try:
             arguments = self._arguments(await body(), name)
-            async with self._large_result if CALLS[name].is_large else contextlib.nullcontext():
+            async with (
+                database_deadline(name, self.outage),
+                self._large_result if CALLS[name].is_large else contextlib.nullcontext(),
+            ):
                 found = await getattr(access.commands, name)(**arguments)
                 if isinstance(found, AsyncIterator):
                     return StreamingResponse(_lines(found), media_type="application/x-ndjson")

@@ -13,6 +13,8 @@ from node.backend.api.caller import FORWARDED, origin_of
 from node.backend.api.server import ApiServer, Passwords, Rights, error_response
 from node.errors import ErrorCode, Refused
 from node.runtime.config.model import BackendConfig
+from node.runtime.diagnosis.alarm import Alarm, AlarmLog, Subject, diagnose
+from node.runtime.diagnosis.database import CANNOT_COMMIT, database_unavailable
 from node.runtime.http.body import read_body
 from node.runtime.http.forwarding import ForwardedRequest
 from node.runtime.release import release
@@ -22,6 +24,15 @@ from node.runtime.standby import CurrentLeader
 WAIT_PERIODS = 2  # leases for which a call waits for a leader
 WAIT_MARGIN_S = 5.0
 RETRY_S = 0.25
+ALARMS_WAIT_S = 3.0  # for the leader's; then the standby answers with its own
+OUTAGE_PATIENCE_S = 3.0
+
+
+class LeaderUnreachable(Alarm, subject=Subject.CLUSTER, caused_by=CANNOT_COMMIT):
+    """The standby that was asked gets no answer from the leader, and has not taken over yet.
+
+    Ask again after a lease period. If it lasts, check the leader and the firewall between the backends.
+    """
 
 
 class StandbyApi:
@@ -40,6 +51,18 @@ class StandbyApi:
         self._leader: CurrentLeader | None = None  # none once this backend holds the lease
         self._under_way: set[asyncio.Timeout] = set()
         self._own: ApiServer | None = None
+        self._database_failure = ""
+        self._alarm_log = AlarmLog()
+
+    def database_trouble(self, why: str) -> None:
+        """Why the database cannot be used; empty once it can."""
+        if why != self._database_failure:
+            self._database_failure = why
+            self._alarm_log.update(self.alarms())
+
+    def alarms(self) -> list[Alarm]:
+        """What this backend knows without a leader."""
+        return [database_unavailable(self._database_failure)] if self._database_failure else []
 
     def follow(self, leader: CurrentLeader | None) -> None:
         """A former leader may be frozen or cut off, and would never answer the calls that it has."""
@@ -47,6 +70,7 @@ class StandbyApi:
             while self._under_way:
                 self._under_way.pop().reschedule(0)
         self._leader = leader
+        self.database_trouble("")  # it has just read the lease
 
     def lead(self, api: ApiServer) -> None:
         """From now on this backend answers by itself, also the calls that are waiting."""
@@ -84,10 +108,26 @@ class StandbyApi:
             holder = self._leader.holder if self._leader else ""
             return JSONResponse({"role": "standby", "version": release(), "leader": holder})
         call = ForwardedRequest(rights, name, await read_body(request), origin_of(request))
-        answer = await self._deliver(call, request, held)
+        deliver = self._alarms if name == "alarms" and rights is not Rights.ONION else self._deliver
+        answer = await deliver(call, request, held)
         if isinstance(answer, str):
             return error_response(f"{answer}. Nothing was done", ErrorCode.NOT_LEADER, 503)
         return answer
+
+    async def _alarms(self, call: ForwardedRequest, request: Request, held: AsyncExitStack) -> Response | str:
+        """The leader's if it answers in time, and else our own."""
+        answer: Response | str | None = None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ALARMS_WAIT_S):
+                answer = await self._deliver(call, request, held)
+        own = self.alarms()
+        if isinstance(answer, Response) or (answer and not own):
+            return answer
+        text = f"this backend stands by, and no leader has answered it within {ALARMS_WAIT_S:g} s"
+        own.append(
+            LeaderUnreachable(text, "ask again after a lease period; then check the leader and the firewall")
+        )
+        return JSONResponse([alarm.info for alarm in diagnose(own)])
 
     async def _deliver(
         self, call: ForwardedRequest, request: Request, held: AsyncExitStack
@@ -97,7 +137,8 @@ class StandbyApi:
         async def body() -> bytes:
             return call.body
 
-        end_s = self._runtime.monotonic() + WAIT_PERIODS * self._config.lease_s + WAIT_MARGIN_S
+        began_s = self._runtime.monotonic()
+        end_s = began_s + WAIT_PERIODS * self._config.lease_s + WAIT_MARGIN_S
         while (
             not await request.is_disconnected()
         ):  # or a call would take effect long after its caller gave up
@@ -113,6 +154,8 @@ class StandbyApi:
                 if isinstance(answer, Response):
                     return answer
                 why = f"{standing} but does not answer ({answer}); check it, the database and the firewall"
+            if (own := self.alarms()) and self._runtime.monotonic() > began_s + OUTAGE_PATIENCE_S:
+                return f"this backend stands by, and {own[0].text}; {own[0].remedy}"
             if self._runtime.monotonic() > end_s:
                 return why
             await asyncio.sleep(RETRY_S)

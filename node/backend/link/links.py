@@ -89,6 +89,7 @@ class FrontendLink(asyncio.Protocol):
         self.drained = False  # asked to
         self.heard_s = runtime.monotonic()
         self.delay_s = 0.0
+        self.clock_skew_s: float | None = None  # of its system clock over our time, if it reports that
         self.status: FrontendStatus | None = None
         self.synced_round = 0  # as in its last heartbeat
         self.writable = True
@@ -239,7 +240,8 @@ class FrontendLink(asyncio.Protocol):
             return
         self._beat += 1
         self._beat_sent_s = now_s
-        self.write(frames.control(Heartbeat(self._beat)))
+        time_s = 0 if self.clock_skew_s is None else max(1, int(self._runtime.now()))
+        self.write(frames.control(Heartbeat(self._beat, time_s=time_s)))
         patience_s = 2 * (limits.handshake_timeout_s + limits.init_timeout_s)
         for session in [s for s in self.sessions.values() if s.state is not SessionState.READY]:
             if now_s - session.since_s > patience_s:
@@ -356,6 +358,8 @@ class FrontendLink(asyncio.Protocol):
         self.close()
 
     def _beat_heard(self, beat: Heartbeat) -> None:
+        if beat.time_s:
+            self.clock_skew_s = beat.time_s - self._runtime.now()
         if beat.echo and beat.echo == self._beat:
             self.delay_s = self._runtime.monotonic() - self._beat_sent_s
         if beat.number:

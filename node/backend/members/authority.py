@@ -14,6 +14,8 @@ from node.errors import Refused
 from node.runtime.tls.certificates import IssuedCertificate, fingerprint, new_authority, read_certificate
 
 AUTHORITY_DAYS = 3_650
+# Of the CA and every certificate: a start date protects nothing here, and one from a wrong clock locks members out.
+VALID_FROM = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
 ROTATE_BEFORE_S = 365 * 86_400  # its expiry
 
 Rotation = Literal["", "distributing", "reissuing"]
@@ -64,7 +66,7 @@ class ClusterCa(Struct, frozen=True, dict=True):
 
 
 def new_signer(now_s: float) -> IssuedCertificate:
-    return new_authority(dt.datetime.fromtimestamp(now_s, dt.UTC), AUTHORITY_DAYS)
+    return new_authority(dt.datetime.fromtimestamp(now_s, dt.UTC), AUTHORITY_DAYS, valid_from=VALID_FROM)
 
 
 def sealed(authority: ClusterCa, seed: bytes) -> bytes:

@@ -161,6 +161,10 @@ class JoinEndpoint:
         _check_ports(role.value, ports)
         if self._is_repeated(token, request.name, key_hash):
             tokens.check_subnet(token, source, host)
+        elif self._may_replace(token, request.name, role):
+            others = (row for row in self._registry.active if row.name != request.name)
+            membership.tokens.check_room(token, others, source, host)
+            membership.reports.pop(request.name, None)
         else:
             membership.tokens.check_room(token, self._registry.active, source, host)
             self._check_place(request.name)
@@ -199,6 +203,13 @@ class JoinEndpoint:
             raise tokens.used(token)
         return bool(token.used_s)
 
+    def _may_replace(self, token: JoinTokenRow, name: str, role: MemberRole) -> bool:
+        """A member that cannot renew joins again under its name. A reusable token replaces only its own kind."""
+        row = self._registry.rows.get(name)
+        if row is None or row.removed_s or row.role != role.value or name == self._membership.name:
+            return False
+        return self._membership.issuer.is_locked_out(row) and bool(row.token_id or not token.max_members)
+
     def _check_place(self, name: str) -> None:
         row = self._registry.rows.get(name)
         if row is not None and not row.removed_s:
@@ -230,6 +241,7 @@ class JoinEndpoint:
                 request.backup_id,
                 request.version,
                 request.tower_key,
+                request.disks,
             )
             self._membership.departures.seen(row.name)
             self._membership.issuer.trusts(row.name, request.trusts)

@@ -24,6 +24,8 @@ from node.runtime import logs
 from node.runtime.addresses import join_address, split_address
 from node.runtime.config.cluster import check_host
 from node.runtime.config.model import BackendConfig
+from node.runtime.diagnosis.disk import DiskSpace
+from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.membership import files as member_files
 from node.runtime.membership.join_protocol import (
     DEFAULT_PORTS,
@@ -61,6 +63,7 @@ class MemberReport(NamedTuple):
     backup_id: str = ""
     version: str = ""
     tower_key: str = ""
+    disks: tuple[DiskSpace, ...] = ()
 
 
 class ClusterMembership:
@@ -72,6 +75,7 @@ class ClusterMembership:
         seed: bytes,
         node_id: bytes,
         links: Mapping[str, FrontendLink],
+        host: HostMonitor,
     ) -> None:
         """Raises Refused for files of an offline CA that cannot be used."""
         self._runtime = runtime
@@ -80,6 +84,7 @@ class ClusterMembership:
         self._seed = seed
         self._node_id = node_id
         self._links = links
+        self._host = host
         self._issuer: CertificateIssuer | None = None
         self.is_managed = config.cluster.is_managed
         self.tls = None if self.is_managed else load(config.tls, MemberRole.BACKEND, runtime.now)
@@ -113,7 +118,9 @@ class ClusterMembership:
         self.firewall = msgspec.json.decode(store.meta(FIREWALL) or b"{}", type=firewall.FirewallSpec)
         if self.is_managed:
             self.name = self._own_name()
-            self._issuer = CertificateIssuer(self._runtime, self._journal, store, self.registry, self._seed)
+            self._issuer = CertificateIssuer(
+                self._runtime, self._journal, store, self.registry, self._seed, lambda: self._host.jump_s
+            )
         elif self.tls is not None:
             self.name = self.tls.member.name
             self.registry.import_revocations(self.tls.revoked)

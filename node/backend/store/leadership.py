@@ -43,9 +43,11 @@ async def lead(
     standby: bool,
     on_waiting: OnWaiting | None = None,
     start_check: StartCheck | None = None,
+    on_trouble: Trouble | None = None,
 ) -> PostgresStore:
     """The node's database, once we lead. Raises Refused where it can't be, or another backend leads and goes on."""
     waiting = StandbyMonitor(config, runtime, on_waiting)
+    waiting.on_trouble = on_trouble
     # A unit that was written before the node had a standby lacks --standby, and would fail after every failover.
     standby = standby or has_other_backends(config)
     return await waiting.until(_lead(config, runtime, waiting, start_check, standby=standby))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from node.backend.store import migrations
 from node.backend.store.bulk import combined
-from node.backend.store.damage import GUIDE, damaged
+from node.backend.store.damage import damaged
 from node.backend.store.store import (
     COPY,
     SCHEMA,
@@ -20,10 +20,12 @@ from node.backend.store.store import (
 from node.backend.store.tables import META, Parameters
 from node.errors import FatalError, Refused
 from node.runtime import portable
+from node.runtime.diagnosis.disk import DISK_FAULTS, disk_alarms, read_disks
 
 DATABASE = "lnnode.sqlite"  # in the data_dir
 LOCK_TIMEOUT_S = 1.0  # a stopping backend releases it sooner; a running one never does
 WHERE_TO_WRITE = "The backend writes the copy: under its systemd unit, use /var/backups/lnnode or /tmp"
+CHECK_THE_DISK = "check the disk and its quota; this is no sign of damage, so keep the database"
 BACKUP_PAGES = 256  # a megabyte at a time: a commit waits for one such step, about a millisecond
 BACKUP_PAUSE_S = 0.005  # while a commit is under way
 EPOCH, COMMITS = "epoch", "commits"
@@ -116,10 +118,8 @@ class SqliteStore(Store):
         match _code(error):
             case sqlite3.SQLITE_FULL:
                 raise FatalError(_full(self._path)) from error
-            case sqlite3.SQLITE_IOERR:
-                raise FatalError(
-                    f"{self._path}: {error}; check the disk and its quota, and see {GUIDE}"
-                ) from error
+            case sqlite3.SQLITE_IOERR | sqlite3.SQLITE_READONLY | sqlite3.SQLITE_CANTOPEN:
+                raise FatalError(_disk_error(self._path, error, CHECK_THE_DISK)) from error
             case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_NOTADB:
                 raise damaged(self._path, error) from error
 
@@ -196,10 +196,18 @@ def _refusal(path: Path, error: sqlite3.DatabaseError) -> Refused:
     if code == sqlite3.SQLITE_FULL:
         return Refused(_full(path))
     if code in (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY):
-        return Refused(f"{path}: {error}; let the node's user write to the file and its directory")
+        return Refused(_disk_error(path, error, "let the node's user write to the file and its directory"))
     if code == sqlite3.SQLITE_NOTADB:
         return damaged(path, "or is it no database?")
-    return damaged(path, error)
+    if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_ERROR):  # the second: our tables are not in it
+        return damaged(path, error)
+    return Refused(_disk_error(path, error, CHECK_THE_DISK))
+
+
+def _disk_error(path: Path, error: sqlite3.DatabaseError, otherwise: str) -> str:
+    """SQLite reports a full or read-only disk in many ways, so ask the disk."""
+    faults = [alarm for alarm in disk_alarms(read_disks([path.parent])) if isinstance(alarm, DISK_FAULTS)]
+    return f"{path}: {error}; " + (f"{faults[0].text}: {faults[0].remedy}" if faults else otherwise)
 
 
 def _holder(path: Path) -> str:

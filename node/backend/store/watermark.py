@@ -92,8 +92,9 @@ class Watermark:
                     errno.ENFILE,
                 ):  # descriptors come back; the next note has them
                     return
+                remedy = "make room" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "make it writable"
                 raise FatalError(
-                    f"{self._path}: {error.strerror}; nothing is lost: make room, then start the backend again"
+                    f"{self._path}: {error.strerror}; nothing is lost: {remedy}, then start the backend again"
                 ) from error
             self._noted = mark
 

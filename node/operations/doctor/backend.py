@@ -4,20 +4,25 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING
 
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
+from node.operations.doctor import alarms as doctor_alarms
 from node.operations.doctor.finding import Finding, Severity, bad, good, warn
 from node.runtime.config.model import BackendConfig
 from node.runtime.config.scope import named_in
+from node.runtime.diagnosis.database import CANNOT_COMMIT
 from node.runtime.release import release
+from node.schema.status import AlarmInfo
 
 if TYPE_CHECKING:
     from node.backend.chain.bitcoind.chain_client import ChainClient
+    from node.schema.api import BlockingApi
 
 # The tip's timestamp over our clock. Consensus allows two hours; miners' clocks usually differ far less.
 MAX_TIP_AHEAD_S, USUAL_TIP_AHEAD_S = 7_200 + 600, 600
 DATED_AHEAD = ("testnet", "testnet4")  # miners date blocks ahead, to mine them at the lowest difficulty
 MAX_TIP_AGE_S = 3 * 3_600  # without a block on a public chain: either it is not synced or our clock is ahead
-CHAIN_TIMEOUT_S = 5.0  # the client itself waits for as long as a bitcoind takes to load
+STOPS_CALLS = tuple(kind.code for kind in CANNOT_COMMIT)
+CHAIN_TIMEOUT_S = 4.0  # the client itself waits for as long as a bitcoind takes to load
 
 
 async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
@@ -100,14 +105,20 @@ def running(config: BackendConfig) -> Iterator[Finding]:
     from node.runtime.http.api_client import BackendUnreachable, api_of, backend_at, if_known  # noqa: PLC0415 - only here
 
     try:
-        api = backend_at(api_of(config))
+        api = backend_at(api_of(config), doctor_alarms.ANSWER_S)
+        alarms = list(doctor_alarms.of_backend(_alarms_of(api)))
+        yield from alarms
+        if any(alarm.code in STOPS_CALLS for alarm in alarms):
+            return
         role = if_known(api.role)
         view = None if role and role["role"] == "standby" else api.cluster()
     except BackendUnreachable:
         yield good("no backend runs here now")
         return
     except Refused as error:
-        yield bad(f"API: {error}", "does it run with this configuration?")
+        yield Finding(
+            Severity.BAD, f"API: {error}", "does it hang, or run with another configuration?", "", STOPS_CALLS
+        )
         return
     backend = view["backend"] if view else role
     assert backend is not None
@@ -120,7 +131,7 @@ def running(config: BackendConfig) -> Iterator[Finding]:
         assert role is not None
         yield good(f"a standby runs here; {role['leader'] or 'it'} leads")
         return
-    if view["backend"]["chain_trouble"]:
+    if view["backend"]["chain_trouble"] and not any(alarm.level is Severity.BAD for alarm in alarms):
         yield bad(f"chain: {view['backend']['chain_trouble']}", "fix bitcoind: no channel is safe without it")
     for each in view["frontends"]:
         if each["version"] != theirs:
@@ -129,6 +140,16 @@ def running(config: BackendConfig) -> Iterator[Finding]:
             )
     yield good(f"a backend runs here, with {len(view['frontends'])} frontends")
     yield from settings(config)
+
+
+def _alarms_of(api: "BlockingApi") -> list[AlarmInfo]:
+    """Nothing from a standby that cannot pass calls on; the calls that follow say so."""
+    try:
+        return api.alarms()
+    except Refused as error:
+        if error.error_code is not ErrorCode.NOT_LEADER:
+            raise
+    return []
 
 
 def settings(config: BackendConfig) -> Iterator[Finding]:

@@ -6,17 +6,20 @@ import os
 import socket
 import stat
 from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 from typing import assert_never
 
 from msgspec import Struct
 
 from node.errors import Refused
+from node.operations.doctor import alarms as doctor_alarms
 from node.operations.doctor import backend as doctor_backend
 from node.operations.doctor import database as doctor_database
 from node.operations.doctor import link as doctor_link
 from node.operations.doctor import tor as doctor_tor
-from node.operations.doctor.finding import Finding, Severity, bad, good, warn
+from node.operations.doctor.finding import Finding, Severity, bad, good, warn, without_consequences
 from node.operations.probe import is_alive
 from node.runtime import seed_file
 from node.runtime.addresses import split_address
@@ -68,7 +71,7 @@ async def examine(who: ExaminedConfig, now_s: float) -> list[Finding]:
             found += [each async for each in _tower(config, now_s)]
         case _:
             assert_never(config)  # type: ignore[arg-type]  # no other section is in KINDS
-    return found
+    return without_consequences(found)
 
 
 def worst(found: list[Finding]) -> Severity:
@@ -76,21 +79,34 @@ def worst(found: list[Finding]) -> Severity:
 
 
 async def _backend(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
-    is_running = await asyncio.to_thread(is_alive, config.admin)
+    """The checks that wait for another program run side by side, so that their deadlines do not add up."""
+    for module in ("node.standalone", *(("node.runtime.postgres",) if config.database else ())):
+        with suppress(ImportError):  # threads that import one library at once may see it half loaded
+            import_module(module)
+    is_running, database, chain, running = await asyncio.gather(
+        asyncio.to_thread(is_alive, config.admin),
+        asyncio.to_thread(lambda: list(doctor_database.database(config, now_s))),
+        _collected(doctor_backend.chain(config, now_s)),
+        asyncio.to_thread(lambda: list(doctor_backend.running(config))),
+    )
     for name, address in (*leaders_ports(config), ("admin", config.admin)):
         for finding in port(name, address, is_running=is_running):
             yield finding
-    for finding in (
+    own = [
+        *doctor_alarms.disks(config),
         *credentials(config, MemberRole.BACKEND, now_s),
         *_secrets(config),
         *doctor_tor.address_file(config.tor),
-        *doctor_database.database(config, now_s),
-    ):
+        *database,
+        *chain,
+    ]
+    said = {finding.code for finding in own if finding.code}
+    for finding in (*own, *(finding for finding in running if finding.code not in said)):
         yield finding
-    async for finding in doctor_backend.chain(config, now_s):
-        yield finding
-    for finding in doctor_backend.running(config):
-        yield finding
+
+
+async def _collected(findings: AsyncIterator[Finding]) -> list[Finding]:
+    return [finding async for finding in findings]
 
 
 def leaders_ports(config: BackendConfig) -> list[tuple[str, str]]:
@@ -104,14 +120,15 @@ def leaders_ports(config: BackendConfig) -> list[tuple[str, str]]:
 
 
 async def _frontend(config: FrontendConfig, now_s: float) -> AsyncIterator[Finding]:
-    found = [*credentials(config, MemberRole.FRONTEND, now_s), *_certified_name(config)]
+    certified = list(credentials(config, MemberRole.FRONTEND, now_s))
+    found = [*doctor_alarms.disks(config), *certified, *_certified_name(config)]
     is_running = await asyncio.to_thread(is_alive, config.admin)
     found += port("listen", config.listen, is_running=is_running or config.cluster.is_managed)  # it is shared
     found += port("proxy_listen", config.proxy_listen, is_running=is_running)
     found += port("admin", config.admin, is_running=is_running)
     for finding in found:
         yield finding
-    async for finding in doctor_link.backends(config):
+    async for finding in doctor_link.backends(config, has_certificate=worst(certified) is not Severity.BAD):
         yield finding
 
 
@@ -126,6 +143,8 @@ async def _tower(config: TowerConfig, now_s: float) -> AsyncIterator[Finding]:
     ):
         for finding in port(name, address, is_running=is_running):
             yield finding
+    for finding in doctor_alarms.disks(config):
+        yield finding
     if config.cluster.is_managed:
         for finding in certificates(managed_tls(config.cluster), MemberRole.TOWER, now_s):
             yield finding

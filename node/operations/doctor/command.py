@@ -14,6 +14,7 @@ from node.runtime.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY, 
 from node.runtime.config.loading import KINDS
 from node.runtime.config.model import BackendConfig, StandaloneConfig
 from node.runtime.config.section import ConfigSection
+from node.runtime.diagnosis.database import DatabaseUnavailable
 from node.runtime.runtime import SystemRuntime
 
 SIGNS = {Severity.GOOD: "ok  ", Severity.WARNING: "WARN", Severity.BAD: "BAD "}
@@ -68,7 +69,7 @@ def doctor(
         )
     for path in balancers:
         found += _shown(str(path), _balancer(path), quiet=quiet)
-    if cluster and backend:
+    if cluster and backend and not any(finding.code == DatabaseUnavailable.code for finding in found):
         found += _shown("cluster", _cluster(backend, through or [], socks, now()), quiet=quiet)
     if worst(found) is Severity.BAD:
         raise typer.Exit(1)

@@ -20,13 +20,15 @@ VERDICT_S = 1.0  # in TLS 1.3 the client finishes before the server has checked 
 OPEN_IT = "check `backend`, the firewall, and that `lnnode backend` runs"
 
 
-async def backends(config: FrontendConfig) -> AsyncIterator[Finding]:
+async def backends(config: FrontendConfig, *, has_certificate: bool = True) -> AsyncIterator[Finding]:
+    """Without a usable certificate every handshake fails, which would only repeat that finding."""
     addresses = joining.frontend_backends(config)
     errors = await asyncio.gather(*map(unreachable, addresses))
     for address, error in zip(addresses, errors, strict=True):
         if error is None:
             yield good(f"a backend listens at {address}")
-            if config.tls.configured and not config.cluster.is_managed and not address.startswith("unix:"):
+            is_offline_ca = config.tls.configured and not config.cluster.is_managed
+            if has_certificate and is_offline_ca and not address.startswith("unix:"):
                 yield await _admission(config, address)
         elif isinstance(error, ConnectionRefusedError) and None in errors:
             yield good(f"the host of {address} is reachable; a standby listens only once it leads")
@@ -34,7 +36,9 @@ async def backends(config: FrontendConfig) -> AsyncIterator[Finding]:
             yield warn(f"no backend answers at {address}: {why(error)}", "start it, or open its port")
     if None not in errors:
         yield bad("no backend can be reached", OPEN_IT)
-    if config.cluster.is_managed:  # even without a link: the firewall blocks a removed frontend
+    if (
+        has_certificate and config.cluster.is_managed
+    ):  # even without a link: the firewall blocks a removed frontend
         yield await asyncio.to_thread(membership, config.cluster.path)
 
 
@@ -46,6 +50,13 @@ def membership(directory: Path) -> Finding:
             return bad(f"membership: {error}", "its certificate is revoked; join again with a new token")
         if is_about_dates(error.__cause__):
             return bad(f"membership: {error}", "set the clock that is wrong")
+        if error.error_code is ErrorCode.DATABASE_UNAVAILABLE:
+            return bad(f"membership: {error}", "run `lnnode alarms` on its host: its database may be away")
+        if not isinstance(error, joining.JoinEndpointUnreachable):
+            return bad(f"membership: {error}", "check this host's cluster.directory, and the leader's log")
+        if error.is_port_open:
+            remedy = "this certificate is not accepted, or is of another CA; check both clocks, or join with a new token"
+            return bad(f"membership: {error}", remedy)
         return bad(
             f"membership: {error}", "certificates renew through the leader's `cluster.listen`; open that port"
         )

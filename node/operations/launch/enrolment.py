@@ -4,6 +4,7 @@ import hashlib
 import re
 import shutil
 import socket
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.config.section import ConfigSection
 from node.runtime.config.tower import TowerConfig
 from node.runtime.membership import backups, joining
+from node.runtime.membership.files import read_member
 from node.runtime.membership.join_protocol import JoinToken, MemberPorts
 
 CLUSTER = "cluster"  # below a member's state directory
@@ -120,15 +122,19 @@ def has_used(service: ServiceInstaller, token: JoinToken, wishes: JoinOptions) -
     if not (service.config.exists() and is_for(service.directory / CLUSTER, token)):
         return False
     _check_no_overrides(service, wishes)
-    if token.reusable and _is_removed(service):
+    if token.reusable and _must_rejoin(service):
         return False
     say(f"this host has joined with this token; keeping {service.config}")
     return True
 
 
-def _is_removed(service: ServiceInstaller) -> bool:
+def _must_rejoin(service: ServiceInstaller) -> bool:
+    """Whether it was removed, or its certificate has expired."""
     try:
         with service.host.acting_as(service.user):
+            held = read_member(service.directory / CLUSTER)
+            if held is not None and held.expires_s < datetime.now(UTC).timestamp():
+                return True
             joining.sync(service.directory / CLUSTER)
     except Refused as error:
         return error.error_code is ErrorCode.MEMBER_REMOVED

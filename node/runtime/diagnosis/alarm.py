@@ -29,6 +29,7 @@ class Subject(IntEnum):
     BACKUPS = auto()
     TOWERS = auto()
     SETTINGS = auto()
+    FRONTEND = auto()  # a frontend's own, which only its log and `/readyz` show
 
 
 class _AlarmFields(NamedTuple):

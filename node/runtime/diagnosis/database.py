@@ -13,12 +13,21 @@ class DatabaseUnavailable(Alarm, subject=Subject.DATABASE, caused_by=DISK_FAULTS
     """
 
 
+class DatabaseDamaged(Alarm, subject=Subject.DATABASE, caused_by=DISK_FAULTS):
+    """SQLite has read the file and found it corrupt. The backend does not start on it. This is raised only on such
+    proof, never for an I/O error.
+
+    Keep a copy of the whole data directory, and check the disk. Then follow [backup and
+    recovery](backup-recovery.md): an old state can lose funds.
+    """
+
+
 CANNOT_COMMIT = (*DISK_FAULTS, DatabaseUnavailable)
 
 
 def database_unavailable(why: str, *, is_postgres: bool = True) -> Alarm:
     check = (
-        "start PostgreSQL, or check its disk, its synchronous replica and the network"
+        "start PostgreSQL, or check its disk, its synchronous replica, the network and `database`"
         if is_postgres
         else "check the disk of data_dir (`dmesg`, `iostat`)"
     )

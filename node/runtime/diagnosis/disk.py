@@ -15,7 +15,8 @@ FULL_BYTES = 64 << 10  # a commit takes several pages
 LOW_INODES = 1_000
 MAKE_ROOM = "make room on it, but delete none of the node's files; the database is not harmed"
 
-Count = Annotated[int, Meta(ge=0, lt=1 << 64)]
+MAX_COUNT = 1 << 62  # some file systems report all ones for "unlimited"
+Count = Annotated[int, Meta(ge=0, le=MAX_COUNT)]
 
 
 class DiskFull(Alarm, subject=Subject.DISK):
@@ -69,9 +70,9 @@ def read_disks(paths: Iterable[Path]) -> list[DiskSpace]:
                 break
             disk = DiskSpace(
                 str(path),
-                status.f_bavail * status.f_frsize,
-                status.f_blocks * status.f_frsize,
-                status.f_favail if status.f_files else None,
+                min(status.f_bavail * status.f_frsize, MAX_COUNT),
+                min(status.f_blocks * status.f_frsize, MAX_COUNT),
+                min(status.f_favail, MAX_COUNT) if status.f_files else None,
                 bool(status.f_flag & os.ST_RDONLY),
             )
             disks.setdefault((device, disk.is_read_only), disk)

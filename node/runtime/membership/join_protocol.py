@@ -10,10 +10,12 @@ import msgspec
 from msgspec import Meta, Struct
 
 from node.errors import Invalid
+from node.runtime.diagnosis.disk import DiskSpace
 
 TOKEN_PREFIX = "lnjoin1."  # noqa: S105 - names the format
 SYNC_INTERVAL_S = 2.0
 MAX_AUTHORITIES = 8
+MAX_DISKS = 4
 
 TokenRole = Literal["frontend", "standby", "tor", "balancer", "tower"]
 Port = Annotated[int, Meta(ge=0, le=65_535)]
@@ -142,6 +144,7 @@ class MemberSyncRequest(Struct, frozen=True):
     backup_id: Tag = ""  # the leader's static channel backup, if it has that
     version: Annotated[str, Meta(max_length=64)] = ""  # the release that it runs, from 0.4.0 on
     tower_key: Annotated[str, Meta(pattern=r"^(0[23][0-9a-f]{64})?\Z")] = ""  # of a tower's own port
+    disks: Annotated[tuple[DiskSpace, ...], Meta(max_length=MAX_DISKS)] = ()  # that of its files
 
 
 class RenewRequest(Struct, frozen=True):

@@ -13,7 +13,6 @@ import msgspec
 from msgspec.structs import replace
 
 from node.errors import ErrorCode, Refused
-from node.rpc.clocks import is_about_dates
 from node.runtime.addresses import join_address, split_address
 from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, check_host, check_name
 from node.runtime.config.model import FrontendConfig
@@ -64,6 +63,13 @@ T = TypeVar("T")
 
 class JoinEndpointUnreachable(Refused):
     """A backend does not lead, or cannot be reached or trusted; another one may answer."""
+
+    @property
+    def is_port_open(self) -> bool:
+        """Whether something answered, so that neither a stopped backend nor the firewall is the cause."""
+        cause = self.__cause__
+        is_refusal = isinstance(cause, ssl.SSLError | ConnectionResetError | BrokenPipeError)
+        return is_refusal or self.error_code is ErrorCode.DATABASE_UNAVAILABLE
 
 
 class _ErrorResponse(msgspec.Struct):
@@ -208,15 +214,15 @@ def links_of(config: FrontendConfig, roster: Roster) -> tuple[str, ...]:
 
 
 def _first_answer(addresses: Iterable[str], ask: Callable[[str], T]) -> T:
-    failures, dated = [], None
+    failures, answered = [], None
     for address in addresses:
         try:
             return ask(address)
         except JoinEndpointUnreachable as error:
             failures.append(str(error))
-            dated = error if is_about_dates(error.__cause__) else dated
-    if dated is not None:  # that backend answers, so neither it nor the firewall is the cause
-        raise dated
+            answered = error if error.is_port_open else answered
+    if answered is not None:
+        raise answered
     raise JoinEndpointUnreachable(
         f"no backend answers ({'; '.join(failures)}); check that one runs, and the firewall"
     )
@@ -268,7 +274,7 @@ def _exchange(
         return answer, local_host
     failure = _decoded(answer, _ErrorResponse, address)
     if response.status == http.HTTPStatus.SERVICE_UNAVAILABLE and context.verify_mode != ssl.CERT_NONE:
-        raise JoinEndpointUnreachable(f"{address}: {failure.error}")
+        raise JoinEndpointUnreachable(f"{address}: {failure.error}", error_code=ErrorCode.parse(failure.code))
     raise Refused(failure.error, error_code=ErrorCode.parse(failure.code))
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from node.errors import ErrorCode, Refused
 from node.runtime import logs
+from node.runtime.diagnosis.disk import read_disks
 from node.runtime.membership import join_protocol
 from node.runtime.membership.backups import has_backup
 from node.runtime.membership.files import firewall_failure, required_roster
@@ -29,6 +30,7 @@ class MemberSync:
         self._backup_failure = ""
         self.warning = ""  # for the leader's alarms
         self.tower_key = ""
+        self.directories: tuple[Path, ...] = ()  # where else it writes: the leader watches these disks too
         self.roster = required_roster(self._directory)
         self.removed = ""  # the leader's error, while it refuses this member
 
@@ -72,6 +74,7 @@ class MemberSync:
             ports=self._ports,
             trouble=trouble,
             tower_key=self.tower_key,
+            disks=tuple(read_disks((*self.directories, self._directory))),
             warning="; ".join(filter(None, (self.warning, self._backup_failure, firewall_failure()))),
             backup_id=known if known and has_backup(self._directory, known) else "",
         )

@@ -67,11 +67,11 @@ class IssuedCertificate(Struct, frozen=True):
     key: bytes
 
 
-def new_authority(now: dt.datetime, days: int) -> IssuedCertificate:
+def new_authority(now: dt.datetime, days: int, *, valid_from: dt.datetime | None = None) -> IssuedCertificate:
     key = new_key()
     # OpenSSL finds an issuer by its name, and during a rotation two CAs are trusted.
     name = _subject(f"authority {secrets.token_hex(8)}", "authority")
-    builder = _builder(name, name, key.public_key(), now, days).add_extension(
+    builder = _builder(name, name, key.public_key(), now, days, valid_from=valid_from).add_extension(
         x509.BasicConstraints(ca=True, path_length=0), critical=True
     )
     return _signed(builder.add_extension(_key_usage(authority=True), critical=True), key, key)
@@ -106,12 +106,13 @@ def certify(
     serial: int | None = None,
     *,
     calls_leader: bool = False,
+    valid_from: dt.datetime | None = None,
 ) -> bytes:
     """A certificate for a key that stays with its owner. `calls_leader`: a backend is a TLS client too."""
     issuer = read_certificate(authority.certificate, "the authority")
     signer = read_key(authority.key, "the authority's key")
     builder = _leaf(
-        _builder(_subject(name, role.value), issuer.subject, key, now, days, serial),
+        _builder(_subject(name, role.value), issuer.subject, key, now, days, serial, valid_from),
         role,
         is_client=calls_leader,
     )
@@ -256,6 +257,7 @@ def _builder(
     now: dt.datetime,
     days: int,
     serial: int | None = None,
+    valid_from: dt.datetime | None = None,
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
@@ -263,7 +265,7 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(serial or x509.random_serial_number())
-        .not_valid_before(now - CLOCK_SKEW)
+        .not_valid_before(min(now - CLOCK_SKEW, valid_from or now))
         .not_valid_after(now + dt.timedelta(days=days))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )

@@ -300,7 +300,7 @@ def _check_dates(certificate: x509.Certificate, now_s: float, what: str) -> None
     now = dt.datetime.fromtimestamp(now_s, dt.UTC)
     if now > certificate.not_valid_after_utc:
         raise Refused(
-            f"{what}: expired on {certificate.not_valid_after_utc:%Y-%m-%d}; issue a new one, unless this "
+            f"{what}: expired on {certificate.not_valid_after_utc:%Y-%m-%d}; issue a new one or join with a new token, unless this "
             f"host's clock is wrong: it shows {now:%Y-%m-%d}"
         )
     if now < certificate.not_valid_before_utc:
