@@ -40,6 +40,7 @@ if TYPE_CHECKING:  # each command imports what its process runs, and nothing els
     from node.frontend.frontend import Frontend
     from node.runtime.http.admin import Check, Complaints
     from node.runtime.metrics import Gather
+    from node.standalone import BitcoindConnections
 
     Part = tuple[Complaints, Gather]
 
@@ -297,14 +298,11 @@ async def _backend(
     runtime: SystemRuntime,
     stop: asyncio.Event,
 ) -> None:
-    from node.backend.backend import Backend
     from node.backend.servers import HttpServers
-    from node.backend.store.damage import loading
     from node.standalone import BitcoindConnections, check_own_bitcoind, lead, open_store
 
     if standby:
         _announce(ready="standby", link=settings.link_address)
-    host = HostMonitor.of(runtime, settings)
     parts: list[Part] = []  # none yet: a standby is healthy and not ready
     servers = HttpServers(settings, runtime)
     watched = await _watched(
@@ -329,17 +327,7 @@ async def _backend(
         return
     chain = BitcoindConnections(runtime, settings)
     try:
-        with loading("database" if settings.database else settings.directory):
-            node = Backend(
-                runtime,
-                settings,
-                chain.client,
-                database,
-                release(),
-                chain.hints,
-                accept_older=accept_older,
-                host=host,
-            )
+        node = _built_backend(settings, runtime, chain, database, accept_older)
     except Refused:
         await watched.aclose()
         database.close()
@@ -359,6 +347,30 @@ async def _backend(
         await watched.aclose()
         await node.stop()
         await chain.close()
+
+
+def _built_backend(
+    settings: BackendConfig,
+    runtime: SystemRuntime,
+    chain: "BitcoindConnections",
+    store: "Store",
+    accept_older: bool,
+) -> "Backend":
+    from node.backend.backend import Backend
+    from node.backend.store.damage import loading
+
+    host = HostMonitor.of(runtime, settings)
+    with loading("database" if settings.database else settings.directory):
+        return Backend(
+            runtime,
+            settings,
+            chain.client,
+            store,
+            release(),
+            chain.hints,
+            accept_older=accept_older,
+            host=host,
+        )
 
 
 async def _frontend(settings: FrontendConfig, name: str, runtime: SystemRuntime, stop: asyncio.Event) -> None:

@@ -40,6 +40,7 @@ class RunContext(Struct, eq=False):
     )  # a skip of time, a sample of growth, or staged blocks
     negotiating: set[str] = set()  # peers amid a splice or a dual-funded open
     each_message: asyncio.Lock = field(default_factory=asyncio.Lock)  # a workload that interrupts them all
+    host_faults: list[str] = []  # that last now, each by the code of its alarm
     interrupting: int = 0  # faults that are being injected into those
     interruptions: int = 0  # grows as each of them begins, and as it ends
 

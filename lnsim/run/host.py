@@ -8,6 +8,7 @@ from lnsim.process.api_client import CallFailed
 from lnsim.run.checks.oracle import OracleVerdict
 from lnsim.scenario.stage import Stage
 from node.schema.events import InvoiceLine, PaymentLine
+from node.schema.status import AlarmInfo
 
 
 class HubHost(Protocol):
@@ -28,6 +29,21 @@ class HubHost(Protocol):
     def has_sound_bitcoind(self) -> bool: ...
 
     def wallet_fault(self, how: str) -> AbstractContextManager[None]: ...
+
+    def database_frozen(self) -> AbstractContextManager[None]: ...
+
+    def disk_fault(self, how: str) -> AbstractContextManager[None]: ...
+
+    def clock_wrong(self, by_s: float) -> AbstractContextManager[None]: ...
+
+    @property
+    def has_seen_jump(self) -> bool:
+        """Whether the leader was started while the clock was right."""
+        ...
+
+    def alarms_without_backend(self) -> list[AlarmInfo]:
+        """What `lnnode alarms` finds on the host by itself."""
+        ...
 
     def backends_down(self) -> AbstractContextManager[None]:
         """Kill every backend at once."""

@@ -43,6 +43,7 @@ from lnsim.run.timing import ScenarioClock
 from lnsim.run.workloads.blocks import ChainEventRunner, FeeMarketRunner, mine_every
 from lnsim.run.workloads.breach_while_down import BreachWhileDownRunner
 from lnsim.run.workloads.channel_churn import ChannelChurnRunner
+from lnsim.run.workloads.diagnosed_faults import HostFaultRunner
 from lnsim.run.workloads.edge_cases.runner import EdgeCaseRunner
 from lnsim.run.workloads.faults import FaultRunner, PeerOfflineRunner, RollingRestartRunner, TorFaultRunner
 from lnsim.run.workloads.force_closes import ForceCloseRunner
@@ -445,7 +446,7 @@ def _runner(context: RunContext, workload: wl.Workload, number: int) -> Coroutin
             | wl.Rude()
         ):
             return LightPeerRunner(context, workload, number).run()
-        case wl.Kill() | wl.Restart() | wl.Pause() | wl.LinkFault() | wl.SlowDisk() | wl.DatabaseAway():
+        case wl.Kill() | wl.Restart() | wl.Pause() | wl.LinkFault() | wl.SlowDisk():
             return FaultRunner(context, workload, number).run()
         case wl.TorRestart() | wl.TorKill() | wl.TorControlCut() | wl.TorCircuits():
             return TorFaultRunner(context, workload, number).run()
@@ -455,6 +456,8 @@ def _runner(context: RunContext, workload: wl.Workload, number: int) -> Coroutin
             return ForceCloseRunner(context, workload, number).run()
         case wl.RpcErrors() | wl.BitcoindRestart() | wl.WalletFault():
             return BitcoindFaultRunner(context, workload, number).run()
+        case wl.DatabaseAway() | wl.DiskFault() | wl.ClockJump():
+            return HostFaultRunner(context, workload, number).run()
         case wl.DataLoss():
             return DataLossRunner(context, workload, number).run()
         case wl.PeerHabit():

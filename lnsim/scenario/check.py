@@ -46,6 +46,7 @@ from node.channel.feerates import ANCHOR_FEERATE_PER_KW
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.runtime.config.model import BackendConfig, ChannelConfig, FeeConfig
+from node.runtime.diagnosis.clock import MAX_STEP_S
 from tor.config import HealthCheckConfig, OnionServiceConfig
 
 # Of all channels. Wallets need up to ten times that, and regtest's subsidy halves every 150 blocks.
@@ -64,6 +65,7 @@ STUCK_CLOSERS = ("deadline", wl.HUB, "peer", "race")
 DIRECTIONS = ("incoming", "outgoing")
 FUNDS = ("wallet", "every_utxo", "psbt")
 WALLET_KINDS = ("builtin", "bitcoind")
+DISK_FAULTS = ("full", "read_only")
 WALLET_FAULTS = ("locked", "unloaded", "missing")
 RESTORES = ("static_backup", "database", "snapshot")
 MIN_FULL_PER_KW = 500  # of what blocks take where something else is to stay in the mempool
@@ -329,21 +331,21 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
                 yield "run", "there is no tor; topology.cluster.tor: {} makes an onion service"
         case wl.ForceClose() | wl.Cheat() | wl.Withhold() | wl.Contest() | wl.StuckHtlcs():
             yield from _by_force(workload, scenario)
-        case wl.RpcErrors() | wl.BitcoindRestart() | wl.WalletFault() | wl.DataLoss():
+        case (
+            wl.RpcErrors()
+            | wl.BitcoindRestart()
+            | wl.WalletFault()
+            | wl.DataLoss()
+            | wl.DatabaseAway()
+            | wl.DiskFault()
+            | wl.ClockJump()
+        ):
             yield from _host_fault(workload, scenario)
         case wl.InvalidHtlcs() | wl.PeerOffline() | wl.Withdraw():
             yield from _of_peers(workload, scenario)
         case wl.FeeMarket() | wl.Deposit() | wl.Open() | wl.MigrateWallet() | wl.Splice() | wl.DualOpen():
             yield from _on_chain(workload, scenario)
-        case (
-            wl.RollingRestart()
-            | wl.SlowDisk()
-            | wl.DatabaseAway()
-            | wl.Mine()
-            | wl.Reorg()
-            | wl.FeeSpike()
-            | wl.BlockStall()
-        ):
+        case wl.RollingRestart() | wl.SlowDisk() | wl.Mine() | wl.Reorg() | wl.FeeSpike() | wl.BlockStall():
             pass
         case _:
             assert_never(workload)
@@ -377,7 +379,26 @@ def _flood(workload: wl.GossipStorm | wl.OnionFlood, scenario: Scenario) -> Comp
         yield "invalid", "duplicate and invalid together are at most 1"
 
 
-def _host_fault(workload: wl.BitcoindFault | wl.DataLoss, scenario: Scenario) -> Complaints:
+def _disk_or_clock(workload: wl.HostFault, scenario: Scenario) -> Complaints:
+    if not isinstance(workload, wl.DatabaseAway):
+        yield from _world_only("run", str(workload.__struct_config__.tag), scenario)
+    elif workload.freezes:
+        yield from _world_only("freezes", "a database that freezes", scenario)
+        if workload.leader_alone:
+            yield "freezes", "a database freezes for every backend; leave out leader_alone"
+    if isinstance(workload, wl.DiskFault):
+        yield from _one_of("how", workload.how, DISK_FAULTS)
+    if isinstance(workload, wl.ClockJump) and abs(workload.by_s) <= MAX_STEP_S:
+        yield (
+            "by_s",
+            f"{workload.by_s:g} s is a correction, which the node follows; use more than {MAX_STEP_S:g} either way",
+        )
+
+
+def _host_fault(workload: wl.BitcoindFault | wl.DataLoss | wl.HostFault, scenario: Scenario) -> Complaints:
+    if isinstance(workload, wl.HostFault):
+        yield from _disk_or_clock(workload, scenario)
+        return
     yield from _world_only("run", str(workload.__struct_config__.tag), scenario)
     if isinstance(workload, wl.WalletFault):
         yield from _one_of("how", workload.how, WALLET_FAULTS)

@@ -76,6 +76,7 @@ COUNTS = {
     "dual_opens": ("signed", "bumped", "refused", "interrupted", "completed", "matched"),
     "soak": ("samples", "failed"),
     "skipped": ("days", "blocks"),
+    "alarms": ("named_fault",),
     "habits": ("shown", "not_shown"),
     "edge_cases": ("passed", "inconclusive"),
     "invalid_htlcs": ("rejected", "inconclusive"),

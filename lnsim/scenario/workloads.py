@@ -302,6 +302,21 @@ class DatabaseAway(Fault, frozen=True, kw_only=True, tag="database_away"):
 
     for_s: Rate = 3.0
     leader_alone: bool = False  # the standby reaches it, and takes over from a backend that is still there
+    freezes: bool = False  # instead of failing, calls wait until the end
+
+
+class DiskFault(Fault, frozen=True, kw_only=True, tag="disk_fault"):
+    """The disk of the hub's backends is full or read_only. They exit at their next write, and cannot start."""
+
+    how: str = "full"
+    for_s: Rate = 12.0
+
+
+class ClockJump(Fault, frozen=True, kw_only=True, tag="clock_jump"):
+    """The system clock of the hub's processes is wrong by `by_s`, ahead or (negative) behind, and then right again."""
+
+    by_s: Annotated[float, Meta(ge=-1e9, le=1e9)] = 31 * 86_400.0
+    for_s: Rate = 12.0
 
 
 class RpcErrors(Fault, frozen=True, kw_only=True, tag="rpc_errors"):
@@ -611,6 +626,8 @@ Workload = (
     | LinkFault
     | SlowDisk
     | DatabaseAway
+    | DiskFault
+    | ClockJump
     | RpcErrors
     | BitcoindRestart
     | WalletFault
@@ -643,5 +660,6 @@ Workload = (
 
 PINS = frozenset({"pin", "crowd"})  # ways of a Contest that no block is to end
 ByForce = ForceClose | Cheat | Withhold | Contest | StuckHtlcs
+HostFault = DatabaseAway | DiskFault | ClockJump
 BitcoindFault = RpcErrors | BitcoindRestart | WalletFault
 TorFault = TorRestart | TorKill | TorControlCut | TorCircuits

@@ -10,7 +10,8 @@ from node.backend.api.alarm_reporter import AlarmReporter
 from node.backend.api.commands import Commands
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.chain_start import BitcoindStartupCheck, BitcoindStartupInfo
+from node.backend.chain.chain_health import MAX_TIP_AGE_S, download_matters
+from node.backend.chain.chain_start import BitcoindStartupCheck, BitcoindStartupInfo, max_gap_s
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.backend.lifecycle import LifecycleHooks
@@ -32,6 +33,7 @@ from node.errors import FatalError, Misconfigured, Refused
 from node.link.messages import SessionSettings
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
+from node.runtime.diagnosis.clock import BLOCK_TIME_ERROR_S
 from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.http.https_port import HttpsServer
 from node.runtime.runtime import BoundListener, Runtime
@@ -133,6 +135,7 @@ class Backend(Node):
             self.books.events, self.htlcs, self.graph_service, self.migration.wake, self._on_block_time
         )
         self.chain.start(found, listener)
+        self._check_clock(found.state.time_s)  # afterwards: a tip that seems old must still stop payments
         if self.store.meta("node_id") is None:
             await self.wallets.find_birthday(tip)
         self.wallets.create(self.store, tip, self.node_id)
@@ -161,6 +164,13 @@ class Backend(Node):
         if self.store.has_reports:
             self._tasks.append(spawn(self.settings.try_backup(self.settings.name), "settings"))
         log.info("started", node_id=self.node_id.hex(), height=tip.height, channels=len(self.channels.by_id))
+
+    def _check_clock(self, block_s: int) -> None:
+        """Where blocks come regularly, the tip is neither in the future nor a day old."""
+        if (clock := self.host.clock) is None or not download_matters(max_gap_s(self.config)):
+            return
+        if not -BLOCK_TIME_ERROR_S < clock.now() - block_s < MAX_TIP_AGE_S:
+            clock.doubt(block_s, BLOCK_TIME_ERROR_S)
 
     def _on_block_time(self, time_s: int) -> None:
         """Blocks that bitcoind catches up on come in quick succession, and are old."""

@@ -17,6 +17,7 @@ from lnsim.commands.explore.emergencies import (
     rpc_errors,
 )
 from lnsim.commands.explore.habits import habits
+from lnsim.commands.explore.host_faults import host_faults
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import MIN_FULL_PER_KW, frontends, needs
 from lnsim.scenario.clusters import other_processes
@@ -333,6 +334,8 @@ def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Sce
         faults += [] if any(_expiries(scenario, seed)) else list(habits(scenario, faults, seed))
     if not is_adopting and not any(_expiries(scenario, seed)):
         faults += fundings.beside(scenario, faults, _simulated_groups(scenario), seed)
+    if not (is_bounded or needs(scenario, wl.Negotiated) or any(_expiries(scenario, seed))):
+        faults += list(host_faults(scenario, faults, seed))
     chain = scenario.topology.chain
     if any(isinstance(fault, wl.Contest) for fault in faults):  # which may leave things for no block to take
         chain = msgspec.structs.replace(chain, min_feerate_per_kw=MIN_FULL_PER_KW)

@@ -10,7 +10,7 @@ from lnsim.run.context import RepeatingRunner, WorkloadRunner
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.stage import LinkState, onion_of
 
-Simple = wl.Kill | wl.Restart | wl.Pause | wl.LinkFault | wl.SlowDisk | wl.DatabaseAway
+Simple = wl.Kill | wl.Restart | wl.Pause | wl.LinkFault | wl.SlowDisk
 LINK_STATES = {"cut": LinkState.CUT, "clog": LinkState.CLOGGED, "delay": LinkState.DELAYED}
 BACK_TIMEOUT_S = 60.0  # for a process to come back before the next one goes
 
@@ -42,11 +42,6 @@ class FaultRunner(RepeatingRunner[Simple]):
                 await self._stage.set_disk_delay(spec.delay_s)
                 await asyncio.sleep(spec.for_s)
                 await self._stage.set_disk_delay(0.0)
-            case wl.DatabaseAway():
-                self._mark("leader without database" if spec.leader_alone else "database away", spec.for_s)
-                await self._stage.set_database_away(is_away=True, leader_alone=spec.leader_alone)
-                await asyncio.sleep(spec.for_s)
-                await self._stage.set_database_away(is_away=False)
             case _:
                 assert_never(spec)
 

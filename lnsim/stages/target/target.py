@@ -39,7 +39,7 @@ FAULTS = (
     | wl.RollingRestart
     | wl.LinkFault
     | wl.SlowDisk
-    | wl.DatabaseAway
+    | wl.HostFault
     | wl.TorFault
     | wl.BitcoindFault
     | wl.DataLoss

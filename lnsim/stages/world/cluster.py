@@ -18,6 +18,7 @@ from lnsim.stages.world.api import WorldApi
 from lnsim.stages.world.chain import ClusterChain
 from lnsim.stages.world.checks.sizes import place
 from lnsim.stages.world.database import LeasedStore, SharedDatabase, WorldStore
+from lnsim.stages.world.machine import WorldMachine
 from lnsim.stages.world.runtime import KillPoint, WorldRuntime
 from lnsim.stages.world.service import START_TIMEOUT_S, WorldProgram, WorldService
 from lnsim.stages.world.world import World
@@ -32,6 +33,7 @@ from node.frontend.frontend import Frontend
 from node.link import frames
 from node.link.messages import LinkRejected, SessionSettings
 from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.release import release
 from node.wire.ids import ChannelId
 
@@ -70,6 +72,8 @@ class WorldCluster:
         self.node_id = ""
         self.directory = config.directory
         self.api = WorldApi(world.trace, world.random("api" if name == HUB else f"{name} api"))
+        self.machine = WorldMachine()
+        self._hosts: dict[str, HostMonitor | None] = {}  # of each backend's latest instance
         self.fronts: dict[str, Frontend] = {}  # the current or last instance of each
         self._leader, *self.frontends = process_names(name, spec.frontends)
         self.backends = BACKENDS if spec.standby else (self._leader,)
@@ -161,6 +165,8 @@ class WorldCluster:
 
     def _backend(self, runtime: WorldRuntime) -> WorldProgram:
         runtime.disk_delay_s = self._disk_delay_s
+        self._hosts[runtime.process.name] = runtime.run_on(self.machine)
+        self.machine.check_disk()
         if self._doomed_lives:
             self._doomed_lives -= 1
             passed = self._world.random(f"doom {runtime.process.life}").randrange(FIRST_COMMITS)
@@ -170,7 +176,7 @@ class WorldCluster:
         store = self._store = self._world.store(runtime.process, self._config.directory / DATABASE)
         if not self._terms:
             self._ground.plant(store)
-        store.is_away = self._is_database_away
+        store.is_away, store.check_disk = self._is_database_away, self.machine.check_disk
         self._world.network.taps[_link(runtime.process.name), 0] = self.neighbour.link
         return self._lead(runtime, store, self._config)
 
@@ -196,6 +202,8 @@ class WorldCluster:
         config = replace(config, fees=fees, link=f"unix:{_link(runtime.process.name)}")
         client, hints = self._ground.chain.client(config.bitcoind.wallet, runtime, config)
         backend = Backend(runtime, config, client, store, release(), hints, accept_older=self._accepts_older)
+        if host := self._hosts[runtime.process.name]:
+            backend.host = host
         self._excuse_failed_start(runtime, backend)
         window_bytes = self._world.random("credit").choice(WINDOWS_BYTES)
         backend.limits = replace(backend.limits, session_window_bytes=window_bytes)
@@ -225,7 +233,10 @@ class WorldCluster:
             max_connections=self._spec.max_connections,
             reconnect_s=RECONNECT_S,
         )
+        host = runtime.run_on(self.machine)
         frontend = self.fronts[name] = Frontend(runtime, config, name, release())
+        if host is not None:
+            frontend.host = frontend.uplink.host = host
         if self._world.random("stutter").random() < STUTTER_SHARE:
             runtime.spawn(_stutter(frontend), "stutter")
         return _FrontendProgram(frontend)

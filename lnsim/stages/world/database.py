@@ -6,6 +6,7 @@ on `node.backend.store.lease`. The node's own code decides for how long a backen
 """
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -43,9 +44,11 @@ class WorldStore(UnsyncedStore):
         self._trace = trace
         self._owner = owner
         self.is_away = False
+        self.check_disk: Callable[[], None] = lambda: None
         self._outage = DatabaseOutage()
 
     def commit(self, statements: Statements) -> None:
+        self.check_disk()
         with self._outage.around(is_away=self.is_away):
             super().commit(statements)
             traced = [(sql, [row for row in rows if not _names_hosts(row)]) for sql, rows in statements]

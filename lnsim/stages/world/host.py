@@ -12,7 +12,7 @@ from lnsim.chain.chain_control import FIRST_TIP, burn_address
 from lnsim.chain.rpc.protocol import call
 from lnsim.process.api_client import CallFailed
 from lnsim.run.checks.oracle import OracleVerdict, judge
-from lnsim.scenario.workloads import HUB
+from lnsim.scenario.workloads import BACKEND, HUB
 from lnsim.stages.world.broadcasts import BroadcastChecker
 from lnsim.stages.world.chain import WorldChain
 from lnsim.stages.world.checks.chain_record import ChainRecorder
@@ -31,6 +31,9 @@ from node.channel.commitments import published
 from node.crypto.failures import unwrap_failure
 from node.errors import MalformedMessage, Refused
 from node.payment.htlc import HtlcKey
+from node.runtime.diagnosis.alarm import diagnose
+from node.runtime.diagnosis.disk import disk_alarms
+from node.schema.status import AlarmInfo
 from node.wire.bolt4 import decode_failure
 from node.wire.codec import Unknown
 from node.wire.ids import ChannelId
@@ -102,6 +105,25 @@ class WorldHost:
         self.bypassed.add(peer)
         with suppress(Refused):  # the funding output is spent
             call(self._node.session(), "generateblock", [burn_address(FIRST_TIP), [tx.hex()]])
+
+    # the database, the disk and the clock
+
+    def database_frozen(self) -> AbstractContextManager[None]:
+        return self._hub.machine.frozen()
+
+    def disk_fault(self, how: str) -> AbstractContextManager[None]:
+        return self._hub.machine.disk_fault(how)
+
+    def clock_wrong(self, by_s: float) -> AbstractContextManager[None]:
+        return self._hub.machine.clock_wrong(by_s)
+
+    @property
+    def has_seen_jump(self) -> bool:
+        runtime = self._hub.service(BACKEND).runtime
+        return runtime is not None and not runtime.first_clock_error_s
+
+    def alarms_without_backend(self) -> list[AlarmInfo]:
+        return [alarm.info for alarm in diagnose(disk_alarms(self._hub.machine.disks))]
 
     # the tower
 

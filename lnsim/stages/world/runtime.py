@@ -7,9 +7,12 @@ from enum import Enum
 from typing import Any, TypeVar
 
 from lnsim.stages.world.loop import VirtualLoop
+from lnsim.stages.world.machine import WorldMachine
 from lnsim.stages.world.network import WorldListener, WorldNetwork
 from lnsim.stages.world.process import WorldProcess
 from lnsim.stages.world.trace import WorldTrace
+from node.runtime.diagnosis.clock import SteadyClock
+from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.runtime import ProtocolFactory
 from node.runtime.socks import SocksProxy
 from node.runtime.tls.mutual import MutualTls
@@ -19,6 +22,7 @@ T = TypeVar("T")
 EPOCH_S = 1_700_000_000.0  # Unix time when the world begins
 DISK = "store"  # the lane in which a node commits
 LANES_S = {DISK: (0.000_3, 0.006), "handshake": (0.000_3, 0.001)}  # how long work takes, least and most
+DATABASE_LANES = (DISK, "lease")
 OTHER_LANES_S = (0.000_1, 0.002)
 
 
@@ -39,6 +43,9 @@ class WorldRuntime:
     ) -> None:
         self.process = process
         self.disk_delay_s = 0.0
+        self.first_clock_error_s = 0.0
+        self._machine: WorldMachine | None = None
+        self._clock: SteadyClock | None = None
         self._loop = loop
         self._network = network
         self._trace = trace
@@ -50,8 +57,16 @@ class WorldRuntime:
         self._fate: KillPoint | None = None
         self._fate_after = 0  # kill points to skip first
 
+    def run_on(self, machine: WorldMachine) -> HostMonitor | None:
+        """From now on this process has the machine's faults. Returns what watches them, if anything does."""
+        self._machine, self.first_clock_error_s = machine, machine.clock_error_s
+        if not machine.is_watched:
+            return None
+        self._clock = SteadyClock(lambda: EPOCH_S + self.monotonic() + machine.clock_error_s, self.monotonic)
+        return HostMonitor(self._clock, machine.read_disks)
+
     def now(self) -> float:
-        return EPOCH_S + self.monotonic()
+        return EPOCH_S + self.monotonic() if self._clock is None else self._clock.now()
 
     def monotonic(self) -> float:
         return self._loop.time() + self._loop.skipped_s
@@ -64,6 +79,8 @@ class WorldRuntime:
 
     async def run_blocking(self, lane: str, work: Callable[[], T]) -> T:
         """The work runs at one moment and returns at a later one, so a kill can fall between the two."""
+        if lane in DATABASE_LANES and self._machine is not None:
+            await self._machine.thawed.wait()
         least_s, most_s = LANES_S.get(lane, OTHER_LANES_S)
         took_s = self._chance.uniform(least_s, most_s) + (self.disk_delay_s if lane == DISK else 0.0)
         begin_s = max(self._loop.time(), self._free_s.get(lane, 0.0))
@@ -80,6 +97,8 @@ class WorldRuntime:
             self.process.kill()
             return
         try:
+            if lane == "watermark" and self._machine is not None:
+                self._machine.check_disk()
             result = work()
         except Exception as error:  # noqa: BLE001 - it is raised where the work was asked for
             self._loop.call_at(end_s, _fail, done, error, context=self.process.context)

@@ -32,7 +32,16 @@ from lnsim.scenario.network import (
 )
 from lnsim.scenario.policies import ends
 from lnsim.scenario.stage import LinkState, Stage, StageChain, fill_blocks
-from lnsim.scenario.workloads import BACKEND, STANDBY, EdgeCases, FeeMarket, InvalidHtlcs, SkipTime
+from lnsim.scenario.workloads import (
+    BACKEND,
+    STANDBY,
+    ClockJump,
+    DiskFault,
+    EdgeCases,
+    FeeMarket,
+    InvalidHtlcs,
+    SkipTime,
+)
 from lnsim.stages.cluster.standby import note_takeover
 from lnsim.stages.world.chain import MINER, WorldChain
 from lnsim.stages.world.checks.audit import StateAudit
@@ -105,6 +114,7 @@ class WorldStage(Stage):
         self._deltas: tuple[Delta, ...] = ()  # of the graph around, made once
         self._clusters = self._make_clusters()
         self._hub = self._clusters[HUB]
+        self._hub.machine.is_watched = needs(scenario, DiskFault) or needs(scenario, ClockJump)
         self._cluster_of = {name: each for each in self._clusters.values() for name in each.services}
         self._cluster_of[STANDBY] = self._hub
         self.hub = self._hub.api

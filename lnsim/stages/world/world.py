@@ -14,6 +14,7 @@ import psutil
 from lnsim.scenario.stage import MAX_COMPLAINTS
 from lnsim.stages.world.database import WorldStore
 from lnsim.stages.world.loop import ScheduledCallback, VirtualLoop
+from lnsim.stages.world.machine import DiskError
 from lnsim.stages.world.network import WorldNetwork
 from lnsim.stages.world.process import WorldProcess
 from lnsim.stages.world.runtime import EPOCH_S, WorldRuntime
@@ -64,8 +65,9 @@ class World:
         def ended(process: WorldProcess) -> None:
             self.trace.note(process.name, process.name, "end")
             self._abandoned.append(process.tasks)
-            if process.failure is not None and not process.may_end_with(process.failure):
-                self.complain(f"{process.name}: {process.failure!r}")
+            failure = process.failure
+            if not (failure is None or isinstance(failure, DiskError) or process.may_end_with(failure)):
+                self.complain(f"{process.name}: {failure!r}")
             if on_end is not None:
                 on_end(process)
 

@@ -44,6 +44,7 @@ async def _before_change(name: str, outage: Outage) -> None:
 async def _while_available(name: str, outage: Outage) -> AsyncIterator[None]:
     loop = asyncio.get_running_loop()
     alarm: Alarm | None = None
+    timer: asyncio.TimerHandle
 
     def on_tick() -> None:
         nonlocal alarm, timer

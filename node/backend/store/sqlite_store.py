@@ -167,7 +167,7 @@ def _keep_private(path: Path) -> None:
     try:
         os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0o600))
     except FileExistsError:
-        with contextlib.suppress(PermissionError):  # another user's: it may be readable all the same
+        with contextlib.suppress(OSError):  # another user's, or on a read-only disk: opening it says more
             path.chmod(path.stat().st_mode & ~0o007)
     except OSError as error:
         raise Refused(f"{path}: {error.strerror}") from error

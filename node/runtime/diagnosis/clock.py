@@ -15,9 +15,9 @@ SET_THE_CLOCK = "check `timedatectl`, and run an NTP client"
 
 
 class ClockJumped(Alarm, subject=Subject.CLOCK):
-    """The system clock has jumped by more than a minute. The process keeps counting from its former time, so nothing
-    expires or is pruned. It adopts the new time once a block confirms it, or after 3 hours in which no block contradicts
-    it; a jump of less than 3 hours is adopted after 10 minutes.
+    """The system clock has jumped by more than a minute, or was far from the chain's time at the start. The process
+    keeps its former time, or the chain's, so nothing expires early or is pruned. It adopts the system's time once a block
+    confirms it, or after 3 hours in which no block contradicts it; a jump of less than 3 hours after 10 minutes.
 
     Set the clock, and run an NTP client. If the new time is right, wait, or restart the process.
     """
@@ -55,7 +55,13 @@ class SteadyClock:
         self._elapsed = elapsed
         self._offset_s = system() - elapsed()
         self._held_s: float | None = None  # since when nothing has contradicted the present jump
+        self._is_estimate = False  # the offset is a witness's, and not an earlier one of the system clock
         self._witness: tuple[float, float] | None = None  # another clock's offset, and its error
+
+    def doubt(self, time_s: float, error_s: float) -> None:
+        """The system clock was wrong from the start. Go by `time_s` and later witnesses until it agrees with them."""
+        self._offset_s, self._is_estimate = time_s - self._elapsed(), True
+        self._witness = self._offset_s, error_s
 
     def now(self) -> float:
         system_s, elapsed_s = self.system(), self._elapsed()
@@ -66,7 +72,7 @@ class SteadyClock:
                 self._held_s = elapsed_s
             if elapsed_s - self._held_s < (JUMP_HOLD_S if jump_s > BLOCK_TIME_ERROR_S else SMALL_JUMP_HOLD_S):
                 return self._offset_s + elapsed_s
-        self._offset_s, self._held_s = offset_s, None
+        self._offset_s, self._held_s, self._is_estimate = offset_s, None, False
         return system_s
 
     @property
@@ -79,6 +85,8 @@ class SteadyClock:
         """Another source says that it is `time_s` now, give or take `error_s`."""
         elapsed_s = self._elapsed()
         self._witness = (offset_s := time_s - elapsed_s), error_s
+        if self._is_estimate:
+            self._offset_s = offset_s
         if self.jump_s and abs(offset_s - self._offset_s) <= error_s < abs(self.system() - time_s):
             self._held_s = elapsed_s
 
@@ -87,11 +95,19 @@ class SteadyClock:
         if self._witness is None:
             return False
         theirs_s, error_s = self._witness
+        if self._is_estimate:
+            return abs(offset_s - theirs_s) <= error_s
         is_nearer = abs(offset_s - theirs_s) + error_s < abs(self._offset_s - theirs_s)
         return is_nearer and theirs_s - error_s <= offset_s
 
     def alarms(self) -> Iterator[Alarm]:
-        if jump_s := self.jump_s:
+        if (jump_s := self.jump_s) and self._is_estimate:
+            yield ClockJumped(
+                f"the system clock is {duration(jump_s)} {'ahead of' if jump_s > 0 else 'behind'} the last block's "
+                "time, which the node goes by",
+                f"{SET_THE_CLOCK}; if the clock is right, bitcoind is stuck",
+            )
+        elif jump_s:
             yield ClockJumped(
                 f"the system clock has jumped {duration(jump_s)} {'ahead' if jump_s > 0 else 'back'}; the node keeps "
                 "its former time",

@@ -192,6 +192,7 @@ BEHIND = (
     wl.WalletFault,
     wl.SlowDisk,
     wl.DatabaseAway,
+    wl.ClockJump,
     wl.Mine,
     wl.Reorg,
     wl.FeeSpike,

@@ -11,19 +11,28 @@ from node.errors import ErrorCode
 from node.operations.doctor.link import membership
 from node.runtime.diagnosis.disk import DiskSpace
 from node.runtime.membership.files import read_member
+from node.runtime.membership.join_protocol import MemberPorts
 from node.runtime.membership.joining import sync
+from node.runtime.membership.sync import MemberSync
 from node.runtime.tls.certificates import MemberRole, issue, new_authority
 
 DAY_S = 86_400
 
 
+async def joined(cluster, name: str) -> MemberSync:
+    await cluster.join(await cluster.token(), name)
+    return MemberSync(cluster.runtime, cluster.directory / name, MemberPorts(listen=9735))
+
+
 async def test_certificates_that_were_renewed_a_month_ahead_are_valid_afterwards(cluster):
-    await cluster.add_frontend("f1")
+    member = await joined(cluster, "f1")
     before = cluster.serials()
     cluster.runtime.shift_s = 31 * DAY_S
-    await until(lambda: not set(before.values()) & set(cluster.serials().values()))
+    await until(lambda: f"{cluster.leader.tls.member.serial:x}" != before["main"])
+    await member.once()
     cluster.runtime.shift_s = 0
     assert (await asyncio.to_thread(sync, cluster.directory / "f1")).name == "f1"
+    assert not set(before.values()) & set(cluster.serials().values())
 
 
 async def test_a_ca_that_was_made_years_ahead_is_valid_afterwards(cluster):
@@ -31,7 +40,7 @@ async def test_a_ca_that_was_made_years_ahead_is_valid_afterwards(cluster):
     before, cluster.runtime.shift_s = issuer.authority.subject, 3_400 * DAY_S
     await until(lambda: cluster.leader.tls.member.issuer != before)
     cluster.runtime.shift_s = 0
-    await cluster.add_frontend("f1")
+    await cluster.join(await cluster.token(), "f1")
 
 
 async def test_a_renewal_under_a_clock_that_is_behind_shortens_nothing(cluster):
@@ -72,9 +81,8 @@ async def test_doctor_blames_no_port_for_a_certificate_of_another_ca(cluster):
 
 @pytest.mark.parametrize("free_bytes", [10**6, 0])
 async def test_the_leader_warns_of_a_frontends_disk(cluster, free_bytes):
-    await cluster.add_frontend("f1")
+    await (await joined(cluster, "f1")).once()
     reports = cluster.leader.membership.reports
-    await until(lambda: "f1" in reports)
     (disk,) = reports["f1"].disks
     assert disk.path == str(cluster.directory / "f1")
     reports["f1"] = reports["f1"]._replace(disks=(DiskSpace(disk.path, free_bytes, 10**9),))
