@@ -4,6 +4,7 @@ from contextlib import suppress
 from hashlib import sha256
 
 import lsp_scene
+import splice_scene
 from scene import ALICE, CLOSE_STOPS_S, HALF_WAY_S, secret
 from town import elapse
 
@@ -49,6 +50,8 @@ class Return:
             (self.alice, "held by Alice, to be cancelled"),
         ):
             await payee.ask("cancel", payment_hash=sha256(secret(what)).hexdigest())
+        if "uma" in self.town.citizens:  # from release 0.4.0 on
+            await splice_scene.settle(self.town)
         await self.rest()
 
     async def rest(self):

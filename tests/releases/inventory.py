@@ -10,6 +10,7 @@ from node.backend.payments.receiving import InvoiceRecord
 from node.backend.store.identity import channel_seed
 from node.backend.store.store import Store
 from node.backend.store.tables import LIVE_CHANNELS
+from node.backend.towers.records import SessionRecord, TowerRecord
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import Channel, Htlc, decode
@@ -19,6 +20,7 @@ from node.crypto.derivation import channel_keys, node_secret
 from node.payment.forward import ForwardCircuit
 from node.payment.lsps.order import ChannelOrder
 from node.payment.send import OutgoingPayment
+from node.runtime.config.stored import RECORD, SettingsCodec, SettingsRecord
 from node.wire.bolt2 import ChannelReestablish
 from node.wire.codec import encode
 
@@ -46,6 +48,8 @@ def inventory(store: Store, names: dict[bytes, str]) -> dict[str, list]:
         "refunds": sorted(_refund(each) for each in blobs("refunds", OwnRefund)),
         "orders": sorted(_order(each, names) for each in blobs("lsp_orders", ChannelOrder)),
         "wallet": _wallet(store),
+        "splices": [line for channel in channels for line in _splices(channel)],
+        "towers": _towers(store, blobs("towers", TowerRecord), blobs("tower_sessions", SessionRecord)),
     }
 
 
@@ -75,6 +79,26 @@ def _channel(ch: Channel, names: dict[bytes, str]) -> dict[str, object]:
         "spent by": ch.spent and ch.spent.kind,
         "failure": ch.failure,
     }
+
+
+def _splices(ch: Channel) -> list[str]:
+    splicing = ch.splicing
+    return [
+        *(f"was {format_scid(former)}" for former in splicing.former_short_channel_ids),
+        *(
+            f"{kind} {funding.info.txid[::-1].hex()}: {funding.sat} sat, {funding.local_spliced_sat} spliced by us"
+            for kind, fundings in (("candidate", splicing.candidates), ("inactive", splicing.inactive))
+            for funding in fundings
+        ),
+    ]
+
+
+def _towers(store: Store, towers: list[TowerRecord], sessions: list[SessionRecord]) -> list[str]:
+    return [
+        *sorted(f"{tower.key.hex()}: {tower.backed_up} states backed up" for tower in towers),
+        *sorted(f"session of {s.applied} states at {s.feerate_per_kw} sat/kw" for s in sessions),
+        *(f"queued {hint.hex()}" for (hint,) in store.rows("SELECT hint FROM tower_queue ORDER BY number")),
+    ]
 
 
 def _commitment(commit) -> str:
@@ -142,3 +166,12 @@ def greetings(store: Store, seed: str) -> dict[str, str]:
             if isinstance(effect, fx.SendMessage) and isinstance(effect.message, ChannelReestablish):
                 found[row.channel_id.hex()] = encode(effect.message).hex()
     return found
+
+
+def settings(store: Store, seed: str) -> list[str]:
+    """The stored settings, and the changes that led to them."""
+    record = SettingsCodec(bytes.fromhex(seed.strip())).decode(store.meta(RECORD), SettingsRecord)
+    if record is None:
+        return []
+    changes = [f"version {change.version}: {sorted(change.values)}" for change in record.history]
+    return [*(f"{key} = {value}" for key, value in sorted(record.values.items())), *changes]

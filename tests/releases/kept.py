@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from packaging.version import Version
 from program import earlier
 from scene import ALICE
+from splice_scene import TOWER
 from town import Town, elapse
 
 HERE = Path(__file__).parent
@@ -70,6 +71,7 @@ class Kept:
         for name, citizen in town.citizens.items():
             self.put_files(name, citizen.directory)
             citizen.settings = self.manifest.get("settings", {}).get(name, {})
+        self.put_files(TOWER, town.world.directory / TOWER)
         return town
 
 

@@ -13,9 +13,10 @@ sys.path[:0] = [str(HERE.parents[1]), str(HERE.parent / "support")]  # the proje
 
 import lsp_scene  # noqa: E402 - from there
 import scene  # noqa: E402 - likewise
+import splice_scene  # noqa: E402 - likewise
 from databases import PostgresPlace  # noqa: E402 - likewise
 from forms import forms  # noqa: E402 - likewise
-from inventory import greetings, inventory  # noqa: E402 - likewise
+from inventory import greetings, inventory, settings  # noqa: E402 - likewise
 from kept import ARCHIVE, FORMS, MANIFEST, POSTGRES  # noqa: E402 - likewise
 from postgres_server import Server  # noqa: E402 - likewise
 from program import PARTS  # noqa: E402 - likewise
@@ -30,8 +31,8 @@ from node.runtime.config.model import LogConfig  # noqa: E402 - likewise
 from node.runtime.release import release  # noqa: E402 - likewise
 
 SEED = 1
-PEOPLE = (*scene.NAMES, *lsp_scene.NAMES)
-ON_POSTGRES = (scene.ALICE, "ruth")
+PEOPLE = (*scene.NAMES, *lsp_scene.NAMES, *splice_scene.NAMES)
+ON_POSTGRES = (scene.ALICE, "ruth", "uma")
 NOISE = ("SET ", "SELECT pg_catalog.set_config", "--", "\\", "COMMENT ")  # of pg_dump: for its own version
 
 
@@ -45,8 +46,8 @@ async def lived() -> tuple[dict[str, bytes], dict]:
         assert town.world.complaints == []
         found = {
             f"{name}/{path.name}": path.read_bytes()
-            for name, citizen in town.citizens.items()
-            for path in files(citizen.directory)
+            for name in (*PEOPLE, splice_scene.TOWER)
+            for path in files(town.world.directory / name)
         }
         chain = town.chain.node.chain
         blocks = [chain.ledger.at(height).raw.hex() for height in range(1, chain.height + 1)]
@@ -100,6 +101,7 @@ def described(found: dict[str, bytes], known: dict) -> dict:
             store = SqliteStore(path)
             nodes[name] = inventory(store, names)
             nodes[name]["greetings"] = greetings(store, found[f"{name}/seed"].decode())
+            nodes[name]["settings"] = settings(store, found[f"{name}/seed"].decode())
             store.close()
         for name in ON_POSTGRES:
             found[f"{name}/{POSTGRES}"] = on_postgres(Path(scratch) / name)

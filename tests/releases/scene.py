@@ -6,6 +6,7 @@ from hashlib import sha256
 from itertools import cycle
 
 import lsp_scene
+import splice_scene
 from town import DATABASE, Citizen, Town, elapse
 
 from node.backend import features
@@ -65,18 +66,21 @@ def without(feature: Feature) -> Iterator[None]:
 
 async def play(town: Town) -> None:
     """All of it, up to the instant at which the power goes."""
-    town.chain.endow(dict.fromkeys((*NAMES, *lsp_scene.NAMES), COINS))
+    town.chain.endow(dict.fromkeys((*NAMES, *lsp_scene.NAMES, *splice_scene.NAMES), COINS))
     for name in NAMES:
         with without(Feature.OPTION_SIMPLE_CLOSE) if name == LEGACY else nullcontext():
             await town[name].start()
     await lsp_scene.start(town)
+    await splice_scene.start(town)
     await _open_channels(town)
     await lsp_scene.trade(town)
+    await splice_scene.trade(town)
     await _lose_data(town)
     await _close_and_bury(town)
     await _trade(town)
     await _end_channels(town)
     await lsp_scene.leave_unconfirmed(town)
+    await splice_scene.leave_unconfirmed(town)
     await _stop_half_way(town)
     await _open_late(town)
     await _raise_fees(town)

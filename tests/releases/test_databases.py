@@ -2,7 +2,7 @@
 
 import pytest
 from databases import PostgresPlace
-from inventory import greetings, inventory
+from inventory import greetings, inventory, settings
 from kept import POSTGRES, RELEASES, kept
 from town import DATABASE
 
@@ -16,13 +16,14 @@ ON_POSTGRES = [(release, name) for release, name in NODES if f"{name}/{POSTGRES}
 
 
 def test_release_databases_exist():
-    assert {"0.1.0", "0.2.0", "0.3.0"} <= set(RELEASES)
+    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0"} <= set(RELEASES)
 
 
 def check(store, found, name):
     """Amounts, HTLCs and phases are those of the manifest, and peers hear what they would have heard."""
     told = inventory(store, found.names)
     told["greetings"] = greetings(store, found.files[f"{name}/seed"].decode())
+    told["settings"] = settings(store, found.files[f"{name}/seed"].decode())
     closed = [
         (row.channel_id, decode(row.data).remote_node_id) for row in CHANNELS.all.read(store) if row.closed
     ]

@@ -4,6 +4,7 @@ import os
 
 import lsp_scene
 import pytest
+import splice_scene
 from comeback import Return
 from databases import PostgresPlace
 from kept import RELEASES, kept
@@ -36,6 +37,8 @@ async def go_on(found, opened=None, peers=TODAY, moved_to=""):
         await back.check()
         if "ruth" in town.citizens:  # from release 0.3.0 on
             await lsp_scene.go_on(town)
+        if "uma" in town.citizens:  # from release 0.4.0 on
+            await splice_scene.go_on(town)
         assert town.world.complaints == []
     finally:
         town.close()
