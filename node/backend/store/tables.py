@@ -12,6 +12,7 @@ import msgspec
 from node.wire.ids import ChannelId, NodeId
 
 Parameters = tuple[object, ...]
+LAST = (1 << 63) - 1  # beyond every number
 
 
 class MetaRow(NamedTuple):
@@ -352,8 +353,10 @@ class RowQuery(Generic[Row]):
 
     def read(self, store: RowReader, *parameters: object) -> list[Row]:
         """Raises what `Store.rows` raises."""
-        found: list[Row] = msgspec.convert(store.rows(self.sql, parameters), self._list)
-        return found
+        # The engines' integers are signed, and the BOLTs' are not. No id reaches LAST, so a larger one finds the same.
+        bounded = tuple(min(value, LAST) if isinstance(value, int) else value for value in parameters)
+        rows: list[Row] = msgspec.convert(store.rows(self.sql, bounded), self._list)
+        return rows
 
 
 class SqlTable(Generic[Row]):
@@ -376,9 +379,6 @@ class SqlTable(Generic[Row]):
 
     def query(self, rest: str) -> RowQuery[Row]:
         return RowQuery(self._row, f"SELECT {', '.join(self.columns)} FROM {self.name} {rest}".strip())  # noqa: S608 - likewise
-
-
-LAST = (1 << 63) - 1  # beyond every number
 
 
 class PagedQuery(Generic[Row]):

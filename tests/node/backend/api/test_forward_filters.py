@@ -22,3 +22,13 @@ async def test_forwards_of_several_channels_come_in_order(chain, tmp_path, monke
     with pytest.raises(Invalid, match="cannot be combined"):
         await amounts(in_channels=["0x0x1"], failed=True)
     await bench.drop()
+
+
+@pytest.mark.parametrize("side", ["in_channels", "out_channels"])
+async def test_a_short_channel_id_above_63_bits_has_no_forwards(chain, place, tmp_path, side):
+    bench = await Bench(tmp_path / "node", chain).start(place.open())
+    bench.backend.books.forwarded(5, 5, 1_001, 1_000, bench.runtime.now())
+    first_alias_of_lnd, largest = "16000000x0x0", "16777215x16777215x65535"
+    assert await ask(bench, "forwards", **{side: [first_alias_of_lnd, largest]}) == []
+    assert len(await ask(bench, "forwards", **{side: [largest, "0x0x5"]})) == 1
+    await bench.drop()
