@@ -1,4 +1,4 @@
-# The commands: make demo, make test, make check, make clean. Each of the first three makes .venv, with what it needs.
+# The commands: make demo, check, test, test-all, test-long and clean. Each makes .venv with what it needs.
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -10,9 +10,14 @@ PYTHON ?= $(eval PYTHON := $(shell for python in python3 python3.13 python3.12 p
 	command -v uv >/dev/null && uv python install 3.13 >&2 && uv python find --no-project 3.13))$(PYTHON)
 # `make demo ARGS='--for 20s'`
 ARGS ?=
+# `make test-all AFTER_TEST=yes` leaves out what `make test` has just run.
+AFTER_TEST ?=
+REST := $(if $(AFTER_TEST),-- --without-fast)
+REPORTS := .tox/reports
+QUIET := export PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -qq"
 SIDE_BY_SIDE := $(BIN)/tox run-parallel --parallel 3 --parallel-no-spinner -e
 
-.PHONY: venv demo test check peers dist upgrade clean
+.PHONY: venv demo check test test-all test-long test-repeat peers dist upgrade clean
 
 # Everything the project's commands need, in .venv; again when the wanted packages change.
 venv: $(VENV)/.done
@@ -48,19 +53,33 @@ python3-venv:
 demo: $(VENV)/.demo
 	@$(BIN)/lnsim demo $(ARGS)
 
-# The real peers of the interop tests. One that is missing is named here; its tests are skipped, in CI they fail.
+# The real peers and servers of `make test-all`. One that is missing is named here; its tests are skipped, in CI they fail.
 peers: venv
 	-tests/interop/install.sh
 
-# What tox calls done, and one closing line for all of its test runs. Tests with real processes wait much of the time,
-# so other suites run beside them.
-test: venv peers
-	@rm -rf .tox/reports
-	@status=0; export PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -qq"; \
-		$(SIDE_BY_SIDE) lint,types || status=$$?; \
-		$(BIN)/tox run -e unit || status=$$?; \
-		$(SIDE_BY_SIDE) interop,cluster,explorations || status=$$?; \
-		$(BIN)/python .ci/closing_line.py .tox/reports/*.xml || status=1; exit $$status
+# Five minutes on two cores, with nothing but .venv: lint, types and the tests that tests/support/suites.py names.
+test: venv
+	@rm -rf $(REPORTS)
+	@status=0; $(QUIET); \
+		$(SIDE_BY_SIDE) lint,types,fast || status=$$?; \
+		$(BIN)/python .ci/summary.py $(REPORTS) || status=1; exit $$status
+
+# Everything that CI runs. Tests with real processes wait much of the time, so other suites run beside them.
+test-all: venv peers
+	@$(if $(AFTER_TEST),find $(REPORTS) -name '*.xml' ! -name fast.xml -delete,rm -rf $(REPORTS))
+	@status=0; $(QUIET); \
+		$(if $(AFTER_TEST),,$(SIDE_BY_SIDE) lint,types || status=$$?;) \
+		$(BIN)/tox run -e unit $(REST) || status=$$?; \
+		$(SIDE_BY_SIDE) interop,cluster,explorations $(REST) || status=$$?; \
+		$(BIN)/python .ci/summary.py $(REPORTS) || status=1; exit $$status
+
+# Hours, and not in CI: new seeds, new examples for the property tests, real Lightning nodes, all scenarios, the soaks.
+test-long: venv peers
+	@FIRST_SEED=$${FIRST_SEED:-$$(date +%s)} $(BIN)/tox run -e seeds,properties,neighbours,scenarios,soak
+
+# The unit tests beside a load on every core, until a run fails. `make test-repeat ARGS='--runs 10 tests/node/frontend'`
+test-repeat: venv
+	@$(BIN)/python .ci/repeat.py $(ARGS)
 
 # While you work: lint, types, and those unit tests that are quick.
 check: venv

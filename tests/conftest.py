@@ -1,22 +1,30 @@
 """For all tests."""
 
 import gc
+import os
 import signal
 from pathlib import Path
 
 import pytest
-from hypothesis import is_hypothesis_test, settings
+import suites
+from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 gc.disable()  # until the tests are collected, which makes little garbage
 
-pytest.register_assert_rewrite(*(path.stem for path in Path(__file__).with_name("support").glob("*.py")))
+pytest.register_assert_rewrite(
+    *(path.stem for path in Path(__file__).with_name("support").glob("*.py") if path.stem != "suites")
+)
 
 # What runs in the background (nohup, some CI runners) ignores SIGINT, and so does all that it starts: Ctrl-C tests need it.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # How long one example takes says more about the machine than about the code; pytest's own timeout ends what hangs.
-settings.register_profile("lnsim", settings(), deadline=None)
-settings.load_profile("lnsim")
+# Every run draws the same examples, but for the long searches, which set HYPOTHESIS_PROFILE=search.
+settings.register_profile(
+    "lnsim", deadline=None, derandomize=True, database=None, suppress_health_check=[HealthCheck.too_slow]
+)
+settings.register_profile("search", settings.get_profile("lnsim"), derandomize=False, print_blob=True)
+settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "lnsim"))
 
 # What takes a minute or more goes first: workers take whole files, and the last ones to be taken should be short.
 LONG = (
@@ -39,23 +47,34 @@ LONG = (
 
 def pytest_addoption(parser):
     parser.addoption(
-        "--quick", action="store_true", help="only the tests of `make check`; see support/quick.py"
+        "--quick", action="store_true", help="only the tests of `make check`; see support/suites.py"
     )
+    parser.addoption("--fast", action="store_true", help="only the tests of `make test`")
+    parser.addoption("--without-fast", action="store_true", help="all but the tests of `make test`")
 
 
 def pytest_ignore_collect(collection_path, config):
-    from quick import is_quick
-
-    if config.getoption("quick") and collection_path.match("test_*.py") and not is_quick(collection_path):
-        return True
+    if collection_path.match("test_*.py"):
+        if config.getoption("quick") and not suites.is_quick_file(collection_path):
+            return True
+        if config.getoption("fast") and not suites.is_fast_file(collection_path):
+            return True
     return None
 
 
+@pytest.hookimpl(tryfirst=True)  # so that `-m property` sees the marker
 def pytest_collection_modifyitems(config, items):
-    if config.getoption("quick"):
-        slow = [item for item in items if "postgres" in item.fixturenames or is_hypothesis_test(item.obj)]
-        config.hook.pytest_deselected(items=slow)
-        items[:] = [item for item in items if item not in slow]
+    for item in items:
+        if is_hypothesis_test(item.obj):
+            item.add_marker("property")
+    for option, keeps in (
+        ("quick", suites.is_quick),
+        ("fast", suites.is_fast),
+        ("without_fast", lambda item: not suites.is_fast(item)),
+    ):
+        if config.getoption(option):
+            config.hook.pytest_deselected(items=[item for item in items if not keeps(item)])
+            items[:] = filter(keeps, items)
     places = {name: place for place, name in enumerate(LONG)}
     items.sort(key=lambda item: places.get(item.nodeid.partition("::")[0], len(LONG)))
 

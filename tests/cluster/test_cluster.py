@@ -7,7 +7,7 @@ import ssl
 
 import pytest
 from deployed import DATABASE, LEASE_S, PEERS, talk_tls
-from hosts import netem_refused
+from hosts import give_up, lacking, netem_refused
 from processes import until
 
 from lnsim.process.api_client import CallFailed
@@ -305,6 +305,8 @@ async def test_payments_go_on_over_a_slow_and_lossy_line(site, traffic):
 
 async def test_tc_shapes_the_line():
     """Counted, so that nobody takes the substitute for the real thing."""
+    if why := lacking():
+        give_up(why)
     if (why := netem_refused()) is not None:
         pytest.skip(
             f"NO NETEM IN THIS KERNEL ({why}): tests/cluster/slow_cable.py delays and loses packets instead"

@@ -35,7 +35,7 @@ has() { command -v "$1" >/dev/null 2>&1; }
 
 # apt_get PACKAGE...: from Debian, when we may
 apt_get() {
-    is_root && has apt-get || return 1
+    is_root && has apt-get && [ -z "${is_declined:-}" ] || return 1
     refresh_lists
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >/dev/null
 }
@@ -140,8 +140,10 @@ install_tor() {
     apt_get tor || lacks "tor is missing (as root: apt-get install --no-install-recommends tor)" tor
 }
 
+has_postgresql() { has postgres || ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1; }
+
 install_postgresql() {
-    has postgres || ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 && return 0
+    has_postgresql && return 0
     apt_get postgresql || lacks "PostgreSQL's server is missing (as root: apt-get install postgresql)" postgresql
 }
 
@@ -177,6 +179,27 @@ own_virtualenv() {
     echo "$*" >"$directory/.done"
 }
 
+# What is missing of the system's packages, before anything is installed.
+announce() {
+    packages=""
+    for pair in npm:npm tor:tor tor-gencert:tor prometheus:prometheus haproxy:haproxy nft:nftables ip:iproute2 \
+        setpriv:util-linux curl:curl chromium:chromium systemd-analyze:systemd; do
+        has "${pair%%:*}" || case "$packages " in *" ${pair#*:} "*) ;; *) packages="$packages ${pair#*:}" ;; esac
+    done
+    has_postgresql || packages="$packages postgresql"
+    [ -n "$packages" ] || return 0
+    if ! is_root || ! has apt-get; then
+        echo "peers: the tests that need these system packages will be SKIPPED:$packages" >&2
+    elif [ -t 0 ] && [ "${CI:-}" != true ]; then
+        printf 'peers: the tests need these packages ON THIS SYSTEM:%s\nInstall them with apt-get? [y/N] ' "$packages" >&2
+        read -r answer || answer=""
+        case "$answer" in [yY]*) ;; *) is_declined=yes ;; esac
+    else
+        echo "peers: about to install ON THIS SYSTEM, with apt-get:$packages" >&2
+    fi
+}
+
+announce
 install_ldk
 install_electrum
 install_postgresql

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.exploration
 # 21 has zero-fee channels in a fee market. In 131 a deposed leader sees a splice of its successor.
 # In 29 peers keep their sessions while the backend restarts.
 # In 268 channels close while the sweeper plans for idle closes.
-SEEDS = (*range(3, 8), 9, 12, 14, 18, 21, 29, 33, 43, 131, 161, 268)
+SEEDS = (1, *range(3, 8), 9, 12, 14, 18, 21, 29, 33, 43, 131, 161, 268)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
