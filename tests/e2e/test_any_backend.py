@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 import yaml
-from backend_pair import PATIENCE_S, Pair, edit, eventually, started
+from backend_pair import PATIENCE_S, Pair, edit, started
 from typer.testing import CliRunner
+from waiting import block_until
 
 from node.cli import app
 from node.client import Client
@@ -98,13 +99,13 @@ def test_a_failover_changes_no_setting_and_differing_files_are_reported(pair: Pa
 
     edit(pair.leader, channel_backup={"command": "cat > /dev/null"}, api_read_password="another")
     pair.rejoin()
-    eventually(lambda: pair.on_standby("config", "get", "channel_backup.command") == "cat > /dev/null\n")
+    block_until(lambda: pair.on_standby("config", "get", "channel_backup.command") == "cat > /dev/null\n")
     alarms = [each["text"] for each in both.call("alarms")]
     assert not [text for text in alarms if text.startswith("two:")], (
         "its file has none of the node's settings"
     )
     assert "one: its file differs from another backend's in api_read_password" in alarms
-    eventually(lambda: "standby" in [each["state"] for each in both.call("members")["members"]])
+    block_until(lambda: "standby" in [each["state"] for each in both.call("members")["members"]])
     said = CliRunner().invoke(app, ["doctor", str(pair.standby.config), "--cluster"]).output
     assert "WARN  one: its file differs" in said
     assert "ok    one: could take over" in said, said
@@ -121,7 +122,7 @@ def test_a_call_under_way_at_a_leader_that_freezes_is_reported_as_unknown_and_no
         with psycopg.connect(url) as db:
             db.execute("LOCK TABLE invoices IN SHARE MODE")
             waiting = pool.submit(client.call, "invoice", amount_msat=1_000)
-            eventually(
+            block_until(
                 lambda: postgres.execute(
                     "SELECT 1 FROM pg_locks WHERE relation = 'invoices'::regclass AND NOT granted", url
                 )

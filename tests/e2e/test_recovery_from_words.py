@@ -4,14 +4,13 @@ import contextlib
 import json
 import shutil
 import subprocess
-import threading
-import time
 
 import pytest
 import yaml
 from installed_host import BIN, Place, lnnode, running, start
 from ledgers import CoreLedger, sat
 from ports import HOST, free_port
+from waiting import block_until
 
 from lnsim.peers.foreign.driver import find
 from node.runtime.http.api_client import api_in, call
@@ -24,11 +23,7 @@ PATIENCE_S = 120.0
 
 
 def until(condition, what):
-    end_s = time.monotonic() + PATIENCE_S
-    while not (found := condition()):
-        assert time.monotonic() < end_s, f"never: {what}"
-        threading.Event().wait(0.2)
-    return found
+    return block_until(condition, PATIENCE_S, what, poll_s=0.2)
 
 
 @pytest.fixture

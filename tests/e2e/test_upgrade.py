@@ -6,10 +6,11 @@ import subprocess
 
 import pytest
 import typer
-from backend_pair import Pair, eventually, started
+from backend_pair import Pair, started
 from installed_host import lnnode
 from program import PROJECT, lnnode_of
 from typer.testing import CliRunner
+from waiting import block_until
 
 from node.cli import app
 from node.errors import ErrorCode, Refused
@@ -89,7 +90,7 @@ def test_every_command_works_or_says_that_the_backend_is_older(pair: Pair, previ
 
 
 def test_the_check_names_what_is_left_until_the_standby_has_taken_over(pair: Pair):
-    eventually(lambda: checked(pair.leader)["left"] == ["one"])
+    block_until(lambda: checked(pair.leader)["left"] == ["one"])
     found = [(each["name"], each["role"], each["version"]) for each in checked(pair.leader)["members"]]
     assert found == [("two", "standby", release()), ("one", "leader", PREVIOUS[1])]
     assert "next: one" in lnnode("upgrade", "--check", "--config", pair.leader.config)
@@ -99,4 +100,4 @@ def test_the_check_names_what_is_left_until_the_standby_has_taken_over(pair: Pai
     assert pair.processes.pop(pair.leader).wait() == 0
     assert pair.client(pair.standby).call("getinfo")["alias"] == "first"
     pair.rejoin()
-    eventually(lambda: "nothing is left" in pair.on_standby("upgrade", "--check"))
+    block_until(lambda: "nothing is left" in pair.on_standby("upgrade", "--check"))

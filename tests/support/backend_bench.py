@@ -5,9 +5,10 @@ half of every channel. All on one loop, without threads or sockets, so that a cr
 import asyncio
 import math
 import random
-import time
 from collections import deque
 from collections.abc import Callable
+
+import waiting
 
 from lnsim.chain.embedded import EmbeddedBitcoind
 from node.backend.backend import Backend
@@ -32,10 +33,7 @@ from node.wire import bolt1, bolt2, codec
 from node.wire.bolt7 import AnnouncementSignatures
 from node.wire.features import ChannelType
 
-QUIET_TURNS = 10  # turns of the loop without anything new: everything has come to rest
 MAX_TURNS = 100_000
-# For what the backend only sees when it asks the chain, once a second: turns of a quick machine are over before.
-PATIENCE_S = 60.0
 START_S = 1_760_000_000.0  # the engine refuses blocks of the future
 CONFIG = ChannelConfig(minimum_depth=1, max_pending_per_peer=2, max_pending=4)
 NEGOTIATED = negotiated(FEATURES, FEATURES)
@@ -425,23 +423,23 @@ class Bench:
         return any([*frontends, *[peer.pump() for peer in self.peers]])
 
     async def settle(self) -> None:
-        """Let everyone say what they have to say."""
-        quiet = 0
+        """Let everyone say what they have to say. No timer is waited for."""
         for _ in range(MAX_TURNS):
-            await asyncio.sleep(0)
-            quiet = 0 if self.moved() or not self.backend.journal._idle.is_set() else quiet + 1
-            if quiet >= QUIET_TURNS or self.runtime.failures:
+            await waiting.idle()
+            is_busy = self.moved() or not self.backend.journal._idle.is_set()
+            if not is_busy or self.runtime.failures:
                 return
         raise AssertionError("they never come to rest")
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        end_s = time.monotonic() + PATIENCE_S
-        while time.monotonic() < end_s:
-            self.moved()
-            if condition():
-                return
-            await asyncio.sleep(0)
-        raise AssertionError("it never happened")
+        """Peers do their part meanwhile, and the backend's timers run."""
+
+        def holds() -> bool:
+            if self.moved():  # peers may have more to say, so time must not pass yet
+                asyncio.get_running_loop().call_soon(lambda: None)
+            return condition()
+
+        await waiting.until(holds, poll_s=0)
 
     async def open_from(self, peer: Peer, **changes) -> None:
         """A channel that the peer opens, ready for use."""

@@ -1,13 +1,12 @@
 """A leader and a joined standby as processes on PostgreSQL."""
 
 import subprocess
-import threading
 from contextlib import contextmanager
 
-import pytest
 import yaml
 from installed_host import BIN, Place, lnnode, running
 from ports import free_port
+from waiting import block_until
 
 from node.client import Client
 from node.rpc.errors import InvalidArgument, Unreachable
@@ -27,15 +26,6 @@ SETTINGS = {
 def edit(place: Place, **changes) -> None:
     before = yaml.safe_load(place.config.read_text()) if place.config.exists() else {}
     place.config.write_text(yaml.safe_dump(before | changes))
-
-
-def eventually(condition) -> None:
-    pause = threading.Event()
-    for _ in range(PATIENCE_S * 10):
-        if condition():
-            return
-        pause.wait(0.1)
-    pytest.fail("it never happened")
 
 
 class Pair:
@@ -60,7 +50,7 @@ class Pair:
             except InvalidArgument:  # a leader of 0.3.0
                 return True
 
-        eventually(has_role)
+        block_until(has_role)
 
     def kill(self, place: Place) -> None:
         process = self.processes.pop(place)

@@ -8,6 +8,7 @@ import asyncio
 from contextlib import aclosing, asynccontextmanager
 
 import msgspec
+import waiting
 
 from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.peers.worker.worker import typed
@@ -72,10 +73,7 @@ class Member:
 
 
 async def until(look):
-    async with asyncio.timeout(300):
-        while not (found := await look()):
-            await elapse(0.2)
-    return found
+    return await waiting.until(look, 300, poll_s=0.2)
 
 
 class Diamond:

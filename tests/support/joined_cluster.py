@@ -6,6 +6,7 @@ import time
 import pytest
 import yaml
 from ports import free_port
+from waiting import until
 
 from node.backend.backend import Backend
 from node.errors import Refused
@@ -17,14 +18,6 @@ from node.runtime.runtime import SystemRuntime
 from node.standalone import lead, open_store
 
 PATIENCE_S = 30.0
-
-
-async def until(condition) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():
-            turn = asyncio.Event()
-            asyncio.get_running_loop().call_later(0.02, turn.set)
-            await turn.wait()
 
 
 async def refusal(work) -> Refused:

@@ -1,11 +1,8 @@
 """Taking, renewing and losing the leader's lease on PostgreSQL."""
 
-import threading
-
 from node.backend.store.lease import LeaderLease
 from node.backend.store.postgres_store import PostgresStore
 from node.backend.store.tables import META
-from node.runtime.periodic_thread import since_boot_s
 
 LONG_S = 30.0
 
@@ -18,14 +15,6 @@ def led(url, lease_s=LONG_S):
 
 def put(store, value=b"x"):
     store.commit([(META.put, [("key", value)])])
-
-
-def wait_until(condition, seconds=10):
-    """Without sleeping: an event that nobody sets, waited for a moment at a time."""
-    deadline_s, never = since_boot_s() + seconds, threading.Event()
-    while not condition():
-        assert since_boot_s() < deadline_s, "it never happened"
-        never.wait(0.01)
 
 
 def expire(postgres, url):

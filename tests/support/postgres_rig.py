@@ -9,7 +9,8 @@ import threading
 from pathlib import Path
 
 import pytest
-from lease_steps import put, wait_until
+from lease_steps import put
+from waiting import block_until
 
 from node.backend.store import leadership
 from node.backend.store import lease as leases
@@ -33,7 +34,7 @@ def shorten_deadlines(monkeypatch):
 def configure(server, name, value):
     server.execute(f"ALTER SYSTEM SET {name} = '{value}'")
     server.execute("SELECT pg_reload_conf()")
-    wait_until(lambda: server.execute(f"SHOW {name}") == [(value,)])
+    block_until(lambda: server.execute(f"SHOW {name}") == [(value,)])
 
 
 @contextlib.contextmanager
@@ -55,7 +56,7 @@ def put_until_durable(store, value=b"x"):
             return True
         return False
 
-    wait_until(is_durable, PATIENCE_S)
+    block_until(is_durable, PATIENCE_S)
 
 
 def standing_by(directory, url, lease_s=1.0):

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import waiting
 from program import program
 
 from lnsim.chain.embedded import EmbeddedBitcoind
@@ -141,12 +142,7 @@ class Town:
 
     async def until(self, condition, what: str, wait_s: float = WAIT_S) -> None:
         """`condition`: a coroutine function that answers whether it has come true."""
-        try:
-            async with asyncio.timeout(wait_s):
-                while not await condition():
-                    await elapse(LOOK_S)
-        except TimeoutError:
-            raise AssertionError(f"never: {what}") from None
+        await waiting.until(condition, wait_s, what, poll_s=LOOK_S)
 
     def kill(self) -> None:
         """The power is cut, everywhere at the same instant."""

@@ -2,6 +2,7 @@
 
 import asyncio
 
+import waiting
 from msgspec.structs import replace
 
 from lnsim.chain.embedded import EmbeddedBitcoind
@@ -81,9 +82,7 @@ class Line:
         return self.graph(seen_by).nodes[self.id(name)].announcement
 
     async def until(self, condition, timeout_s=60):
-        async with asyncio.timeout(timeout_s):
-            while not condition():
-                await elapse(0.05)
+        await waiting.until(condition, timeout_s)
 
     async def pay(self, payer, payee):
         invoice = await self[payee].invoice(amount_msat=5_000_000, description="")

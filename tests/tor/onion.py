@@ -9,6 +9,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+import waiting
 from missing import missing
 
 from tor import admin
@@ -31,18 +32,10 @@ def require_tor() -> None:
 
 
 async def until(condition, timeout_s, what):
-    """The first true value of `condition`, asked again and again, and how long that took."""
+    """The first true value of `condition`, and how long that took."""
     loop = asyncio.get_running_loop()
-    began = loop.time()
-    while True:
-        value = condition()
-        if asyncio.iscoroutine(value):
-            value = await value
-        if value:
-            return value, loop.time() - began
-        if loop.time() - began > timeout_s:
-            raise TimeoutError(f"{what}: not within {timeout_s:g} s")
-        await asyncio.sleep(POLL_S)
+    began_s = loop.time()
+    return await waiting.until(condition, timeout_s, what), loop.time() - began_s
 
 
 async def published(lntor, uploads=0, timeout_s=60):

@@ -144,6 +144,16 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Queue these deferred callbacks again, behind those that are ready and ahead of all timers."""
         self._next.extend(turns)
 
+    @property
+    def has_ready_callbacks(self) -> bool:
+        """Timers fire, and time passes, only once there are none."""
+        return bool(self._next)
+
+    def next_timer_s(self) -> float:
+        while self._timers and self._timers[0][2].gone:
+            heapq.heappop(self._timers)
+        return self._timers[0][0] if self._timers else math.inf
+
     def end_by(self, until_s: float) -> None:
         """Set the virtual time after which the run raises SimulationStuck."""
         self._until_s = until_s

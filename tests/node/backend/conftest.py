@@ -1,5 +1,6 @@
 """One embedded chain serves all tests of a module: mining it takes longer than most of them."""
 
+import asyncio
 import gc
 import warnings
 
@@ -10,9 +11,32 @@ from chain_rig import Rig
 from core_node import CoreNode
 from databases import PostgresPlace, SqlitePlace
 from ledgers import CoreLedger, EmbeddedLedger
+from suites import imported_by
 
 from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.peers.foreign.driver import find
+from lnsim.stages.world.loop import VirtualLoop
+
+BENCH_FIXTURES = frozenset(("bench", "rig", "start_bench"))
+REAL_TIME_MODULES = frozenset(
+    (
+        "aiohttp",
+        "joined_cluster",
+        "lease_steps",
+        "node.runtime.http.server",
+        "node.runtime.runtime",
+        "postgres_rig",
+    )
+)
+
+
+def pytest_asyncio_loop_factories(item):
+    """Tests with a `Bench` run on virtual time, unless they need sockets, threads or the real clock."""
+    modules = imported_by(item.path)
+    has_bench = "backend_bench" in modules or not BENCH_FIXTURES.isdisjoint(item.fixturenames)
+    if has_bench and REAL_TIME_MODULES.isdisjoint(modules) and not item.get_closest_marker("real_time"):
+        return {"virtual": VirtualLoop}
+    return {"real": asyncio.new_event_loop}
 
 
 def pytest_generate_tests(metafunc):

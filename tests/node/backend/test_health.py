@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from backend_bench import Bench, FastStore
-from joined_cluster import until
+from waiting import until
 
 from lnsim.chain.embedded import EmbeddedBitcoind
 from node.backend.health import readiness_problems

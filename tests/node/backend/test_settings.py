@@ -2,9 +2,9 @@
 
 import pytest
 from backend_bench import Bench
-from joined_cluster import until
 from msgspec.structs import replace
 from road import Road
+from waiting import until
 
 from node.backend.store.tables import META
 from node.channel import events as ev

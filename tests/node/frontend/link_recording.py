@@ -7,10 +7,10 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any
 
+import waiting
 from msgspec import Struct, msgpack
 from noise_client import GraphTime, NoiseClient
 
-from lnsim.process.waiting import wait_until
 from lnsim.scenario.graph_generator import REGTEST, generate, message_of
 from node.backend.features import FEATURES
 from node.crypto.hashes import sha256
@@ -169,11 +169,8 @@ class Peers:
         await peer.of_type(bolt1.Init.number)
 
 
-async def until(found: Callable[[], object], what: str) -> None:
-    async def true() -> bool:
-        return bool(found())
-
-    await wait_until(true, PATIENCE_S, what, pause_s=0.002)
+async def until(condition: Callable[[], object], what: str) -> None:
+    await waiting.until(condition, PATIENCE_S, what, poll_s=0.002)
 
 
 POINTS = [

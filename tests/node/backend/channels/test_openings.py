@@ -50,10 +50,7 @@ async def test_a_channel_that_is_funded_is_not_said_to_have_failed(bench, monkey
 
     bench.backend.channels.apply = observed
     asked = opening(bench, alice)
-    async with asyncio.timeout(10):
-        while ev.AbandonOpening not in events:  # the time is up
-            bench.moved()
-            await asyncio.sleep(0)
+    await bench.until(lambda: ev.AbandonOpening in events)  # the time is up
     assert not asked.done()
     disk.set()
     await bench.until(asked.done)

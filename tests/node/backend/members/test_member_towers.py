@@ -4,8 +4,9 @@ import asyncio
 import shutil
 
 import pytest
-from joined_cluster import refusal, until
+from joined_cluster import refusal
 from ports import free_port
+from waiting import until
 
 from node.backend.api.tower_alarms import tower_alarms
 from node.runtime.config.tower import TowerConfig

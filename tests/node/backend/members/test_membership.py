@@ -9,9 +9,10 @@ from subprocess import PIPE
 
 import pytest
 import yaml
-from joined_cluster import JoinedCluster, refusal, until
+from joined_cluster import JoinedCluster, refusal
 from msgspec.structs import replace
 from structlog.testing import capture_logs
+from waiting import until
 
 from lndapi import backend as lndapi
 from node.backend import metrics

@@ -6,10 +6,11 @@ import ssl
 import time
 
 import pytest
-from joined_cluster import JoinedCluster, until
+from joined_cluster import JoinedCluster
 from starlette.applications import Starlette
 from structlog.testing import capture_logs
 from typer.testing import CliRunner
+from waiting import until
 
 from node import certs
 from node.errors import Refused

@@ -3,8 +3,9 @@
 import asyncio
 
 import pytest
-from joined_cluster import refusal, until
+from joined_cluster import refusal
 from msgspec.structs import replace
+from waiting import until
 
 from node.backend.api.member_alarms import member_alarms
 from node.backend.store.tables import MEMBERS

@@ -26,6 +26,7 @@ def config(tmp_path):
     return BackendConfig(data_dir=str(tmp_path / "node"), api_password="pass word")
 
 
+@pytest.mark.real_time
 async def test_a_running_backend_makes_the_copy_itself(chain, tmp_path, config):
     bench = await Bench(tmp_path / "node", chain).start()
     server = HttpServer(ApiServer(bench.backend.commands, "pass word").application, config.api_address)

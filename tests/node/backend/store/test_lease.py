@@ -6,8 +6,9 @@ import threading
 import psycopg
 import pytest
 from backend_bench import Bench, FastStore
-from lease_steps import LONG_S, expire, led, put, stop_renewing, wait_until
+from lease_steps import LONG_S, expire, led, put, stop_renewing
 from postgres_server import Server
+from waiting import block_until
 
 from node.backend.store import lease as leases
 from node.backend.store.lease import LeaderLease
@@ -64,7 +65,7 @@ def test_a_killed_leaders_lease_expires(url):
     stop_renewing(first)  # as SIGKILL would
     began_s = since_boot_s()
 
-    wait_until(lambda: second.attempt() is None, 4 * SHORT_S)
+    block_until(lambda: second.attempt() is None, 4 * SHORT_S)
 
     assert since_boot_s() - began_s < 4 * SHORT_S
     second.release()
@@ -75,7 +76,7 @@ def test_a_lease_is_renewed_while_we_live(url):
     store = led(url, SHORT_S)
     end_s = since_boot_s() + 3 * SHORT_S
 
-    wait_until(lambda: store.leads() and since_boot_s() > end_s)
+    block_until(lambda: store.leads() and since_boot_s() > end_s)
 
     put(store)
     store.close()
@@ -108,7 +109,7 @@ def test_by_its_own_clock_it_falls_silent_before_the_database_lets_another_lead(
     assert other.attempt() > 0  # is connected, so that only the clocks are compared
     stop_renewing(store)
 
-    wait_until(lambda: not store.leads())
+    block_until(lambda: not store.leads())
 
     assert other.attempt() > 0
     other.release()

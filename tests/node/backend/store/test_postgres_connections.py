@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 
 import psycopg
 import pytest
-from lease_steps import LONG_S, led, put, stop_renewing, wait_until
+from lease_steps import LONG_S, led, put, stop_renewing
 from postgres_doctor import complaints
 from postgres_rig import (
     PATIENCE_S,
@@ -19,6 +19,7 @@ from postgres_rig import (
     standing_by,
 )
 from postgres_server import Server
+from waiting import block_until
 
 from node.backend.store import lease as leases
 from node.backend.store.postgres_session import POOLED, database_obstacles
@@ -72,12 +73,12 @@ def without_replica(server):
         return False
 
     with configured(server, "synchronous_standby_names", "gone"):
-        wait_until(commits_wait)
+        block_until(commits_wait)
         yield
 
 
 def interrupt_wait(server, function, name):
-    wait_until(lambda: server.execute(f"SELECT {function}(pid) {WAITING} AND application_name = '{name}'"))
+    block_until(lambda: server.execute(f"SELECT {function}(pid) {WAITING} AND application_name = '{name}'"))
 
 
 @pytest.mark.parametrize("function", ["pg_cancel_backend", "pg_terminate_backend"])
@@ -169,7 +170,7 @@ def test_a_slow_server_is_given_more_time_until_the_commit_gets_through(url, mon
                 return False
             return True
 
-        wait_until(is_through, PATIENCE_S)
+        block_until(is_through, PATIENCE_S)
     assert failures
 
 
@@ -182,7 +183,7 @@ def test_close_ends_a_commit_under_way_and_waits_for_no_server(server, url, thre
     store = led(url)
     with trouble(server):
         commit = threads.submit(put, store)
-        wait_until(commit.running)
+        block_until(commit.running)
         threads.submit(store.close).result(PATIENCE_S)
         assert isinstance(commit.exception(PATIENCE_S), StoreUnavailable)
 
@@ -208,7 +209,7 @@ async def test_a_standby_can_be_stopped_while_the_server_hangs(server, url, tmp_
     with closing(led(url)) as store:
         put(store)
         standby = standing_by(tmp_path, url)
-        await asyncio.to_thread(wait_until, (tmp_path / "watermark").exists)
+        await asyncio.to_thread(block_until, (tmp_path / "watermark").exists)
         with server.frozen():
             await dismiss(standby)
 
@@ -248,7 +249,7 @@ async def test_so_does_one_that_is_turned_away_while_it_waits(server, url, tmp_p
     with closing(led(url)) as store:
         put(store)
         standby = standing_by(tmp_path, url.replace("lnnode@", "second@"))
-        await asyncio.to_thread(wait_until, (tmp_path / "watermark").exists)
+        await asyncio.to_thread(block_until, (tmp_path / "watermark").exists)
         server.execute("ALTER ROLE second NOLOGIN")
         server.execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'second'")
         with pytest.raises(Refused, match="not permitted to log in"):

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 from backend_bench import Bench
 from databases import PostgresPlace
-from lease_steps import expire, put, stop_renewing, wait_until
+from lease_steps import expire, put, stop_renewing
 from postgres_doctor import complaints
 from postgres_rig import (
     PATIENCE_S,
@@ -19,6 +19,7 @@ from postgres_rig import (
     standing_by,
 )
 from postgres_server import Server
+from waiting import block_until
 
 from node.backend.store.lease import connect
 from node.backend.store.postgres_store import prepare
@@ -44,7 +45,7 @@ def replica(primary):
     """Of a primary whose database `postgres` is empty."""
     primary.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
     made = Server(replica_of=primary)
-    wait_until(lambda: primary.execute("SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'"))
+    block_until(lambda: primary.execute("SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'"))
     yield made
     made.end()
     configure(primary, "synchronous_standby_names", "")
@@ -57,11 +58,11 @@ def url(primary, replica):
 
 def make_synchronous(primary):
     configure(primary, "synchronous_standby_names", "*")
-    wait_until(lambda: primary.execute("SELECT sync_state FROM pg_stat_replication") == [("sync",)])
+    block_until(lambda: primary.execute("SELECT sync_state FROM pg_stat_replication") == [("sync",)])
 
 
 def let_lag(primary, replica):
-    wait_until(lambda: replica.execute(COUNT) == primary.execute(COUNT))
+    block_until(lambda: replica.execute(COUNT) == primary.execute(COUNT))
     replica.stop()
 
 
@@ -82,7 +83,7 @@ def test_the_leader_leaves_an_old_primary_that_is_still_there(primary, replica, 
         monkeypatch.setattr(connections, "MAX_CONNECT_S", 1.0)
         with primary.frozen() if hangs else nullcontext():
             replica.promote()
-            wait_until(lambda: hangs or not primary.execute("SELECT 1 FROM pg_stat_replication"))
+            block_until(lambda: hangs or not primary.execute("SELECT 1 FROM pg_stat_replication"))
 
             put_until_durable(store, b"after")
 
@@ -95,7 +96,7 @@ async def test_a_standby_leaves_a_primary_that_hangs(primary, replica, url, tmp_
         put(old, b"before")
         shorten_deadlines(monkeypatch)
         standby = standing_by(tmp_path, url)
-        await asyncio.to_thread(wait_until, lambda: has_seen(tmp_path, old.position))
+        await asyncio.to_thread(block_until, lambda: has_seen(tmp_path, old.position))
         stop_renewing(old)
         with primary.frozen():
             replica.promote()
@@ -117,7 +118,7 @@ async def test_a_standby_remembers_across_a_restart_what_the_promoted_replica_la
         let_lag(primary, replica)
         put(bench.backend.store, b"a revocation")
         position = bench.backend.store.position
-        await asyncio.to_thread(wait_until, lambda: has_seen(tmp_path / "two", position))
+        await asyncio.to_thread(block_until, lambda: has_seen(tmp_path / "two", position))
         await dismiss(standby)
     finally:
         await bench.drop()
@@ -144,7 +145,7 @@ async def test_a_leader_notes_its_commits_while_it_runs(postgres, chain, tmp_pat
     bench = await Bench(tmp_path, chain, database=url).start(PostgresPlace(url).open())
     put(bench.backend.store)
     position = bench.backend.store.position
-    await asyncio.to_thread(wait_until, lambda: has_seen(tmp_path, position))
+    await asyncio.to_thread(block_until, lambda: has_seen(tmp_path, position))
     await bench.drop()
 
 
@@ -170,7 +171,7 @@ async def test_an_idle_leader_finds_a_loss_that_no_standby_saw_and_bars_the_data
         put_until_durable(store)
         postgres.execute(f"UPDATE lease SET {loss}", url)
         with pytest.raises(FatalError, match="went back"):
-            wait_until(lambda: store.leads() and False)
+            block_until(lambda: store.leads() and False)
 
     with closing(PostgresPlace(url).open()) as store:
         assert store.meta(COPY) is not None

@@ -56,6 +56,7 @@ async def force_close(rig, peer):
 @pytest.mark.parametrize(
     ("rig", "how"), [("embedded", "killed"), ("core", "killed"), ("core", "frozen")], indirect=["rig"]
 )
+@pytest.mark.real_time
 async def test_every_output_is_claimed_on_time_when_the_bitcoind_in_use_fails(rig, how, record_property):
     secrets = [sha256(bytes([n])) for n in range(5)]
     for secret in secrets:
