@@ -18,7 +18,9 @@ from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.store.journal import Journal
 from node.backend.towers.towers import TowerClient
 from node.channel import effects as fx
+from node.channel.availability import Availability
 from node.channel.model import ChannelLifecycle
+from node.wire.ids import NodeId
 
 
 class ChannelListener:
@@ -38,6 +40,7 @@ class ChannelListener:
         offers: Bolt12Service,
         backups: StaticBackupWriter,
         towers: TowerClient,
+        wake_payments: Callable[[NodeId], None] = lambda _: None,
     ) -> None:
         self._journal = journal
         self._channels = channels
@@ -51,6 +54,7 @@ class ChannelListener:
         self._offers = offers
         self._backups = backups
         self._towers = towers
+        self._wake_payments = wake_payments
         self.session_of = switchboard.session_of
         self.end_session = switchboard.end_session
 
@@ -97,6 +101,11 @@ class ChannelListener:
 
     def funding_moved(self, record: ChannelRecord) -> None:
         self._announcer.index(record)
+
+    def returned(self, record: ChannelRecord, before: Availability) -> None:
+        if before is Availability.GONE:
+            self._announcer.returned(record, self._switchboard.session_of(record.node_id))
+        self._wake_payments(record.node_id)
 
     def announced(self, record: ChannelRecord, effect: fx.AnnounceChannel) -> None:
         self._announcer.announced(record, effect)

@@ -150,7 +150,9 @@ class Node:
             max_dust_exposure_msat=self.config.channels.max_dust_exposure_msat,
             max_push_ppm=identity.MAX_PUSH_PPM[self.config.network],
         )
-        self.channels = ChannelRegistry(self.journal, identity.channel_seed(seed), self._secret, policy)
+        self.channels = ChannelRegistry(
+            self.journal, identity.channel_seed(seed), self._secret, policy, self.runtime.now
+        )
         self.circuits = CircuitMap(self.journal)
         self.past = RevocationLogPruner(self.journal)
 
@@ -265,6 +267,7 @@ class Node:
             announcer.channel_of,
             announcer.short_channel_id,
             lambda payment: with_usable_paths(payment, self._secret, self.messenger.ways),
+            self.pathfinding.awaited_peers,
         )
         self.learned = MissionControlStore(journal, self.pathfinding.liquidity, self.sending.history)
         self.intercepting = HtlcInterceptor(runtime, journal, self.htlcs, self.receiving)
@@ -336,6 +339,7 @@ class Node:
             self.offers,
             self.recovery.backups,
             self.towers,
+            lambda peer: self.sending.channel_returned(peer, self.node_id),
         )
         self.migration.set_handlers(tower_payouts=self.towers.payouts)
         self.channels.set_handlers(delivery, decider=self.htlcs)

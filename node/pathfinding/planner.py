@@ -4,10 +4,15 @@ A search runs backwards from the payee over all edges at once, at the amount to 
 then walked with exact amounts, since fees compound. An edge that turns out too small is taken out and the search
 repeated, which is rare. Where the best route for the whole amount is unlikely to succeed, searches for ever smaller
 shares of it collect more paths, and `splitting` divides the amount among them.
+
+A part that arrives keeps one of the payment's few places, however small it is. So once refusals leave no path for the
+whole amount, and places are scarce, the widest paths are tried with a little less than they refused: the first part
+that arrives then takes nearly all that its path has.
 """
 
+from bisect import bisect
 from collections.abc import Collection, Sequence
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from math import inf
 
 import numpy as np
@@ -35,6 +40,9 @@ MAX_SEARCHES = 96  # for one request, all parts together: some 0.3 s
 SPLITS = (2, 3, 5, 8)  # the amount is divided by each in turn, while more parts could still be cheaper
 SHRINK = 0.7  # factor for a part that finds no path
 LOCAL_RESERVE = 50  # 1/N of a local channel's balance is left for routing fees
+UNUSED_SHARE = 0.09  # of a path's liquidity that may be left when the places are used up: a tenth to spare
+SCARCE_PLACES = 3  # for each channel that has refused; with more, halving reaches nearly all its liquidity
+WIDTH_STEP = 0.75  # factor between the amounts at which wide paths are looked for
 
 Path = tuple[PathEdge, ...]  # the first is a channel of ours
 Plan = list[tuple[Path, int]]  # with the msat that each delivers
@@ -45,6 +53,7 @@ class RoutePlanner:
 
     def __init__(self, search: PathSearch, request: RouteRequest, channels: Sequence[LocalChannel]) -> None:
         self._search, self._request = search, request
+        self._first_hops = channels
         self._channels = {c.short_channel_id: c for c in channels}
         self._spendable = {c.short_channel_id: c.spendable_msat for c in channels}
         self._attempt_msat = attempt_msat(request.amount_msat, request.time_preference)
@@ -58,6 +67,8 @@ class RoutePlanner:
         best: Plan = [] if whole is None else [(whole, request.amount_msat)]
         if self._max_parts <= 1 or (best and request.by_fee_alone):
             return best
+        if whole is None and (descent := (yield from self._below_refusals())):
+            return descent
         least = inf if whole is None else self._attempts(whole)
         paths = [path for path, _ in best]
         for count in SPLITS:
@@ -75,6 +86,54 @@ class RoutePlanner:
             elif not best and self._fits(pieces):  # so tight that only exact amounts fit
                 best = pieces
         return best
+
+    def _below_refusals(self) -> Work[Plan]:
+        """The fewest parts that stay a step below the refused amounts. Empty unless places are scarce."""
+        refusals = len(self._request.limits_msat)
+        if not refusals or self._max_parts >= SCARCE_PLACES * refusals:
+            return []
+        step = UNUSED_SHARE ** min(1.0, refusals / self._max_parts)
+        for share in (1 - step, 1 - step / 2, 1 - step / 4):
+            planner = RoutePlanner(self._search.narrowed(share), self._request, self._first_hops)
+            plan = yield from planner._widest()
+            if plan and self._fits(plan):
+                return plan
+        return []
+
+    def _widest(self) -> Work[Plan]:
+        """Divide the amount among the fewest paths, in proportion to their room. It leaves them reserved."""
+        request, rooms = self._request, Plan()
+        amount_msat = missing_msat = size_msat = request.amount_msat
+        while missing_msat > 0:
+            places = self._max_parts - len(rooms)
+            if (
+                size_msat * places < missing_msat * WIDTH_STEP
+                or size_msat < MIN_PART_MSAT
+                or self._searches >= MAX_SEARCHES // 3
+            ):
+                return []
+            path = yield from self._find(size_msat, request.max_fee_msat * size_msat // amount_msat)
+            if path is None:
+                size_msat = int(size_msat * WIDTH_STEP)
+                continue
+            room_msat = self._most_msat(path, size_msat)
+            self._reserve(path, room_msat, 1)
+            rooms.append((path, room_msat))
+            missing_msat -= room_msat
+            yield STEP_US
+        totals_msat = list(accumulate((room_msat for _, room_msat in rooms), initial=0))
+        ends_msat = [amount_msat * total_msat // totals_msat[-1] for total_msat in totals_msat]
+        return [
+            (path, end - start) for (path, _), (start, end) in zip(rooms, pairwise(ends_msat), strict=True)
+        ]
+
+    def _most_msat(self, path: Path, fits_msat: int) -> int:
+        """The most of the amount that a path can deliver, given that it can deliver `fits_msat`."""
+        amounts_msat = range(fits_msat, self._request.amount_msat + 1)
+        count = bisect(
+            amounts_msat, False, key=lambda msat: self._unfit(path, route_of(path, msat, 0)) is not None
+        )
+        return amounts_msat[count - 1]
 
     def _attempts(self, path: Path) -> float:
         """The expected cost of sending everything this way, as `splitting` rates it."""

@@ -156,6 +156,16 @@ class PathSearch:
             self._note(channel)
             yield 5
 
+    def narrowed(self, share: float) -> "PathSearch":
+        """A search in which each channel with a limit has only this share of its room."""
+        search = copy(self)
+        search._reserved_msat, search._in_use = dict(self._reserved_msat), dict(self._in_use)  # noqa: SLF001 - a copy of this one
+        search._limits_msat = {  # noqa: SLF001 - likewise
+            channel: most_msat - int((1 - share) * max(0, most_msat - self._reserved_msat.get(channel, 0)))
+            for channel, most_msat in self._limits_msat.items()
+        }
+        return search
+
     def reserve(self, channel: Channel, amount_msat: int) -> None:
         """Reserve liquidity in a channel for one part. A negative amount releases it."""
         self._reserved_msat[channel] = self._reserved_msat.get(channel, 0) + amount_msat

@@ -10,7 +10,7 @@ from node.wire.bolt4 import FAILURES, InvalidOnionBlinding
 def analyze_return_packet(
     route: Route, source: bytes, shared_secrets: tuple[bytes, ...], packet: bytes
 ) -> FailureAnalysis:
-    """Analyze the failure. The path may only have lacked liquidity, so it is retried once with less."""
+    """Analyze the failure. The path may only have lacked liquidity or a slot, so it is retried with less, and later."""
     public = route[:-1]
     found = unwrap_failure(shared_secrets, packet)
     if found is None or found[0] < len(public) - 1:
@@ -32,4 +32,5 @@ def analyze_return_packet(
         observations=(*passed, LiquidityObservation(path, route[-1].amount_msat, succeeded=False)),
         onion_failure=OnionFailure(name, len(public)),
         message=found[1],
+        may_pass=True,
     )

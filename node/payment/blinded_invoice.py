@@ -84,6 +84,11 @@ def verify_path_id(key: bytes, path_id: bytes, payment_hash: bytes) -> Stateless
     return StatelessInvoice(nonce, amount_msat, created_at_s, expiry_s, path_id[_HEAD.size :])
 
 
+def is_encodable(hop: Bolt11RouteHintHop) -> bool:
+    """Whether a path that begins with this hop has room for its CLTV delta."""
+    return FINAL_CLTV_DELTA + hop.cltv_expiry_delta < 1 << 16
+
+
 def payment_path(
     session_key: bytes,
     node_id: bytes,

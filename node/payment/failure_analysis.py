@@ -34,6 +34,7 @@ from node.wire.bolt4 import (
     IncorrectCltvExpiry,
     IncorrectOrUnknownPaymentDetails,
     TemporaryChannelFailure,
+    TemporaryNodeFailure,
     UnknownNextPeer,
     decode_failure,
 )
@@ -63,6 +64,7 @@ class FailureAnalysis(Struct, frozen=True, kw_only=True):
     failure_code: ErrorCode = ErrorCode.ROUTE_FAILED
     onion_failure: OnionFailure | None = None
     message: bytes = b""  # the failure as its sender wrote it
+    may_pass: bool = False  # what is to be avoided may work again in a moment
 
 
 def channels_of(route: Route, source: bytes) -> tuple[ChannelDirection, ...]:
@@ -170,6 +172,7 @@ def _analyze_hop_failure(
         claimed_by=route[index].node_id,
         onion_failure=_onion_failure(code, index + 1),
         message=message,
+        may_pass=code in (TemporaryChannelFailure.number, TemporaryNodeFailure.number),
     )
 
 

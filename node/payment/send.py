@@ -15,7 +15,7 @@ from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import AlreadyDone, ErrorCode, Refused
 from node.pathfinding.observations import Lesson
-from node.payment import attribution_analysis, blinded, blinded_failures, failure_analysis, route
+from node.payment import attribution_analysis, blinded, blinded_failures, failure_analysis, retries, route
 from node.payment.attempts import (
     MAX_FAILURE_BYTES,
     UNREADABLE,
@@ -35,7 +35,13 @@ from node.payment.htlc import HtlcKey
 from node.payment.invoice import Bolt11RouteHintHop
 from node.payment.payment_path import BlindedPaymentPath
 from node.payment.route import FinalPayload, Route
-from node.wire.bolt4 import FAILURES, MppTimeout, TemporaryChannelFailure, UnknownNextPeer
+from node.wire.bolt4 import (
+    FAILURES,
+    InvalidOnionBlinding,
+    MppTimeout,
+    TemporaryChannelFailure,
+    UnknownNextPeer,
+)
 
 MAX_SHORTFALLS = 12  # liquidity failures of one channel, at falling amounts, before it is avoided
 MAX_SENT_PARTS = 60  # per payment in all: bounds retries whatever failures say
@@ -99,6 +105,10 @@ class NoRouteFound(Struct, frozen=True):
 
     reason: str
     failure_code: ErrorCode = ErrorCode.NO_ROUTE
+    may_pass: bool = False  # a later search may find one
+    awaited_peers: tuple[
+        bytes, ...
+    ] = ()  # there is a route once our channels with these are back, or have room
 
 
 class OutgoingPayment(Struct, frozen=True, kw_only=True):
@@ -155,7 +165,15 @@ class OutgoingPayment(Struct, frozen=True, kw_only=True):
     offer_id: bytes = b""  # of the BOLT 12 offer that it pays
     bolt12: str = ""  # that offer's invoice
     blinded_paths: tuple[BlindedPaymentPath, ...] = ()  # the only routes to the payee
-    stuck: NoRouteFound | None = None  # why the last search found nothing, while parts were pending
+    stuck: NoRouteFound | None = (
+        None  # why the last search found nothing, while parts were pending or it pauses
+    )
+    retry_s: float | None = None  # while it pauses: when it searches again
+    pauses: int = 0  # for lack of a route, that ran their full time
+    last_pause: NoRouteFound | None = None  # its cause
+    # of the excluded ones, those that are tried again after a pause
+    passing_channels: tuple[ChannelDirection, ...] = ()
+    passing_nodes: tuple[bytes, ...] = ()
 
     @property
     def ended_s(self) -> float | None:
@@ -170,6 +188,11 @@ class OutgoingPayment(Struct, frozen=True, kw_only=True):
     def missing_msat(self) -> int:
         """The amount that is neither settled nor in flight."""
         return self.amount_msat - self.settled_msat - sum(part.amount_msat for part in self.parts)
+
+    @property
+    def is_probe(self) -> bool:
+        """Whether it has nothing by which a payee would accept it. Its sender asks how the network is now."""
+        return self.payment_secret is None and self.keysend_preimage is None and not self.blinded_paths
 
     @property
     def is_running(self) -> bool:
@@ -247,6 +270,7 @@ class LocalRefusal(Struct, frozen=True):
     reason: str
     closed_htlc: HtlcKey | None = None  # or it was force-closed with this HTLC in it
     is_unknown_channel: bool = False
+    may_pass: bool = False  # the channel may take the same HTLC later
 
 
 class PartFailed(Struct, frozen=True):
@@ -263,8 +287,21 @@ class CheckDeadline(Struct, frozen=True):
     now_s: float
 
 
+class PauseSearch(Struct, frozen=True):
+    """The answer to FindRoutes when there is no route now, and `cause.may_pass`."""
+
+    cause: NoRouteFound
+    now_s: float
+
+
+class RetrySearch(Struct, frozen=True):
+    """End a pause: at `retry_s`, or earlier because the awaited channel has room."""
+
+    now_s: float
+
+
 class FindRoutes(Struct, frozen=True, kw_only=True):
-    """Answer with RoutesFound, whose amounts add up to `amount_msat` or less, or with NoRouteFound."""
+    """Answer with RoutesFound, whose amounts add up to `amount_msat` or less, or with NoRouteFound or PauseSearch."""
 
     destination: bytes
     amount_msat: int
@@ -280,6 +317,8 @@ class FindRoutes(Struct, frozen=True, kw_only=True):
     constraints: SendConstraints = SendConstraints()
     pending: tuple[Route, ...] = ()  # of the parts in flight
     htlc_ranges_msat: Mapping[int, tuple[int, int]] = {}  # of the channels that stand for blinded paths
+    can_retry: bool = False  # some of the failures so far may pass, and there is time to wait for that
+    pauses: int = 0
 
 
 class SendPart(Struct, frozen=True, kw_only=True):
@@ -327,6 +366,8 @@ SendEvent = (
     | AddPart
     | CancelPayment
     | NoRouteFound
+    | PauseSearch
+    | RetrySearch
     | PartFulfilled
     | ForceClosedPartFulfilled
     | PartFailed
@@ -348,12 +389,12 @@ def step(payment: OutgoingPayment, event: SendEvent) -> Step:
             return _continue(replace(payment, searching=False), now_s)
         case RoutesFound():
             return _send(replace(payment, searching=False, stuck=None), event)
-        case NoRouteFound() if (
-            payment.parts
-        ):  # a part that fails frees its slot, its fee budget and its liquidity
-            return replace(payment, searching=False, stuck=event), ()
-        case NoRouteFound(reason=reason, failure_code=code):
-            return _end(_give_up(replace(payment, searching=False), reason, code))
+        case NoRouteFound():
+            return _no_route(replace(payment, searching=False), event)
+        case PauseSearch(cause=cause, now_s=now_s):
+            return _pause(replace(payment, searching=False), cause, now_s)
+        case RetrySearch(now_s=now_s):
+            return _retry(payment, now_s)
         case CancelPayment():
             return _end(_give_up(payment, "cancelled", ErrorCode.CANCELLED))
         case PartFulfilled():
@@ -383,8 +424,49 @@ def erased(payment: OutgoingPayment) -> OutgoingPayment:
         excluded_nodes=(),
         suspects=(),
         shortfalls=(),
+        passing_channels=(),
+        passing_nodes=(),
         is_deleted=True,
     )
+
+
+def _no_route(payment: OutgoingPayment, cause: NoRouteFound) -> Step:
+    if payment.parts:  # a part that fails frees its slot, its fee budget and its liquidity
+        return replace(payment, stuck=cause), ()
+    return _end(_give_up(payment, cause.reason, cause.failure_code))
+
+
+def _pause(payment: OutgoingPayment, cause: NoRouteFound, now_s: float) -> Step:
+    if payment.giving_up or not retries.has_time(now_s, payment.deadline_s):
+        return _no_route(payment, cause)
+    is_blinded = payment.onion_failure is not None and payment.onion_failure.name == InvalidOnionBlinding.name
+    retry_s = retries.retry_at_s(
+        now_s, payment.deadline_s, payment.pauses, payment.payment_hash, is_blinded=is_blinded
+    )
+    paused = replace(payment, stuck=cause, last_pause=cause, retry_s=retry_s)
+    # the failure took a round trip, which is often all that a slot or a restarted relay needs
+    is_first = payment.last_pause is None and not (payment.parts or cause.awaited_peers or is_blinded)
+    return _retry(paused, now_s) if is_first else (paused, ())
+
+
+def _retry(payment: OutgoingPayment, now_s: float) -> Step:
+    """Search again. If there was no route, without the failures that may have passed meanwhile."""
+    if payment.retry_s is None:
+        return payment, ()
+    if payment.stuck is not None:
+        payment = replace(
+            payment,
+            pauses=payment.pauses + (now_s >= payment.retry_s),
+            shortfalls=(),
+            suspects=(),
+            excluded_channels=tuple(
+                c for c in payment.excluded_channels if c not in payment.passing_channels
+            ),
+            excluded_nodes=tuple(n for n in payment.excluded_nodes if n not in payment.passing_nodes),
+            passing_channels=(),
+            passing_nodes=(),
+        )
+    return _continue(replace(payment, retry_s=None), now_s)
 
 
 def _continue(payment: OutgoingPayment, now_s: float) -> Step:
@@ -397,18 +479,20 @@ def _continue(payment: OutgoingPayment, now_s: float) -> Step:
         return payment, ()
     free_parts = min(payment.max_parts - len(payment.parts), MAX_SENT_PARTS - payment.sent_parts)
     if free_parts <= 0:
-        payment = _give_up(payment, "too many parts")
+        cause = payment.last_pause or NoRouteFound("too many parts", ErrorCode.PAYMENT_ERROR)
+        payment = _give_up(payment, cause.reason, cause.failure_code)
     if payment.route and payment.sent_parts:
         payment = _give_up(payment, payment.last_reason, payment.failure_code or ErrorCode.ROUTE_FAILED)
     if payment.giving_up:
         return _end(payment)
-    return replace(payment, searching=True), (_find_routes(payment, free_parts),)
+    return replace(payment, searching=True, retry_s=None), (_find_routes(payment, free_parts, now_s),)
 
 
-def _find_routes(payment: OutgoingPayment, max_parts: int) -> FindRoutes:
+def _find_routes(payment: OutgoingPayment, max_parts: int, now_s: float) -> FindRoutes:
     """Request routes. With `max_part_msat`, for one part at a time, reserving slots for the later ones."""
     amount_msat = min(payment.missing_msat, payment.constraints.max_part_msat or payment.missing_msat)
     later_parts = (payment.missing_msat - 1) // amount_msat
+    may_pass = bool(payment.shortfalls or payment.passing_channels or payment.passing_nodes)
     return FindRoutes(
         destination=blinded.PAYEE if payment.blinded_paths else payment.destination,
         amount_msat=amount_msat,  # bolt4.parts.enough
@@ -427,6 +511,8 @@ def _find_routes(payment: OutgoingPayment, max_parts: int) -> FindRoutes:
             each.short_channel_id: (each.info.htlc_minimum_msat, each.info.htlc_maximum_msat)
             for each in payment.blinded_paths
         },
+        can_retry=may_pass and not payment.is_probe and retries.has_time(now_s, payment.deadline_s),
+        pauses=payment.pauses,
     )
 
 
@@ -444,6 +530,9 @@ def _send(payment: OutgoingPayment, event: RoutesFound) -> Step:
     unfit = _rejection_reason(payment, event.routes)
     if unfit is not None:
         return _end(_give_up(payment, unfit, ErrorCode.NO_ROUTE))
+    if len(event.routes) > 1 and event.now_s < (arrival_s := _arrival_s(payment)):
+        # Parts that arrive keep their places. If its siblings fail too, all are better divided anew together.
+        return replace(payment, retry_s=arrival_s), ()
     sent: list[SendPart] = []
     for found in event.routes:  # bolt4.parts.at_once
         try:
@@ -455,6 +544,15 @@ def _send(payment: OutgoingPayment, event: RoutesFound) -> Step:
         sent.append(part)
     after, effects = _continue(payment, event.now_s)
     return after, (*sent, *effects)
+
+
+def _arrival_s(payment: OutgoingPayment) -> float:
+    """After a lack of liquidity: until when the pending parts may still come back likewise. Else 0."""
+    if not (payment.parts and payment.shortfalls and payment.attempts):
+        return 0.0
+    failed = payment.attempts[-1]
+    arrival_s = retries.arrival_s(payment.parts[-1].begun_s, failed.ended_s - failed.begun_s)
+    return arrival_s if retries.has_time(arrival_s, payment.deadline_s) else 0.0
 
 
 def _rejection_reason(payment: OutgoingPayment, routes: tuple[Route, ...]) -> str | None:
@@ -601,7 +699,7 @@ def _settle(payment: OutgoingPayment, part: OutgoingPart | ForceClosedPart, prei
     if payment.preimage is not None:
         return settled, ()
     # The first preimage proves the payment; the other parts are the payee's to claim.
-    return replace(settled, phase=OutgoingPhase.SETTLED), (
+    return replace(settled, phase=OutgoingPhase.SETTLED, retry_s=None), (
         ReportResult(SettledResult(preimage, settled.fee_msat)),
     )
 
@@ -663,8 +761,9 @@ def _analyze(payment: OutgoingPayment, part: OutgoingPart, event: PartFailed) ->
             )
         case MalformedOnion(failure_code=code):
             return failure_analysis.analyze_malformed(part.route, payment.source, code)
-        case LocalRefusal(reason=reason):
-            return failure_analysis.analyze_local_failure(part.route, payment.source, reason)
+        case LocalRefusal(reason=reason, may_pass=may_pass):
+            analysis = failure_analysis.analyze_local_failure(part.route, payment.source, reason)
+            return replace(analysis, may_pass=may_pass)
         case _:
             assert_never(event.failure)
 
@@ -713,12 +812,19 @@ def _apply_analysis(payment: OutgoingPayment, analysis: FailureAnalysis) -> Outg
         excluded_channels=(*payment.excluded_channels, *channels),
         excluded_nodes=(*payment.excluded_nodes, *filter(None, (analysis.node, offline))),
     )
+    if analysis.may_pass:
+        heeded = replace(
+            heeded,
+            passing_channels=(*payment.passing_channels, *channels),
+            passing_nodes=(*payment.passing_nodes, *filter(None, (analysis.node,))),
+        )
     if analysis.is_final:
         return _give_up(heeded, analysis.reason, analysis.failure_code)
     if offline == payment.destination:
         return _give_up(heeded, "the payee seems to be offline", ErrorCode.NO_ROUTE)
     is_given_back = analysis.onion_failure is not None and analysis.onion_failure.name == MppTimeout.name
-    return _time_out(heeded) if is_given_back and payment.stuck is not None else heeded
+    is_hopeless = payment.stuck is not None and not payment.stuck.may_pass
+    return _time_out(heeded) if is_given_back and is_hopeless else heeded
 
 
 def _take(payment: OutgoingPayment, part_id: int) -> tuple[OutgoingPayment, OutgoingPart | None]:
@@ -728,8 +834,8 @@ def _take(payment: OutgoingPayment, part_id: int) -> tuple[OutgoingPayment, Outg
 
 
 def _time_out(payment: OutgoingPayment) -> OutgoingPayment:
-    if payment.stuck is not None:
-        return _give_up(payment, payment.stuck.reason, payment.stuck.failure_code)
+    if (cause := payment.stuck or payment.last_pause) is not None:
+        return _give_up(payment, cause.reason, cause.failure_code)
     return _give_up(payment, "timed out", ErrorCode.TIMEOUT)
 
 
@@ -739,7 +845,7 @@ def _give_up(
     if payment.giving_up:
         return payment
     last = f" (last: {payment.last_reason})" if payment.last_reason not in ("", reason) else ""
-    return replace(payment, giving_up=True, last_reason=reason + last, failure_code=code)
+    return replace(payment, giving_up=True, retry_s=None, last_reason=reason + last, failure_code=code)
 
 
 def _end(payment: OutgoingPayment) -> Step:

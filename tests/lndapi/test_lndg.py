@@ -117,7 +117,9 @@ async def test_it_records_a_forward_that_fails(ring, lndg):
     asked = await ring.alice.call("invoice", amount_msat=too_much_sat * 1_000)
     (leaving,) = await ring.bob.call("channels", node_id=ring.cluster.node_id)
     with contextlib.suppress(CallFailed):
-        await ring.bob.call("pay", bolt11=asked["bolt11"], out_channel=leaving["channel_id"], max_parts=1)
+        await ring.bob.call(
+            "pay", bolt11=asked["bolt11"], out_channel=leaving["channel_id"], max_parts=1, timeout_s=1
+        )
     await lndg.rows(
         "failedhtlcs", chan_id_in=source["chan_id"], amount=too_much_sat, failure_detail=NO_BALANCE
     )

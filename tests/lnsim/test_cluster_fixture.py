@@ -82,13 +82,13 @@ def test_a_failed_payment_says_why(line):
     alice, bob, carol = line.peers
     assert "fee limit of 1 msat" in line.node.pay(carol.invoice(100_000).bolt11, max_fee_msat=1).reason
     assert bob.keysend(carol.node_id, 400_000_000).settled
-    assert "liquidity" in line.node.pay(carol.invoice(200_000_000).bolt11).reason
+    assert "liquidity" in line.node.pay(carol.invoice(200_000_000).bolt11, timeout_s=3).reason
     invoices = [carol.invoice(1_000).bolt11 for _ in range(3)]
     carol.stop()
     with pytest.raises(Refused, match="carol is stopped"):
         carol.getinfo()
     assert "offline" in bob.pay(invoices[0]).reason
-    assert "offline" in alice.pay(invoices[1]).reason
+    assert "offline" in alice.pay(invoices[1], timeout_s=8).reason
     carol.start()
     assert bob.pay(invoices[2]).settled
     assert len(carol.invoices(state="settled")) >= 2

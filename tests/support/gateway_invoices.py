@@ -17,6 +17,7 @@ from node.payment.invoice_fields import Bolt11RouteHintHop
 GATEWAY = 7 << 40  # no channel, but what its users' invoices name
 AMOUNT_MSAT, FEE_MSAT = 5_000_000, 1_500
 ANSWER_S = 20.0
+ONE_TRY_S = 1.0  # with more time, Alice would retry a forward that the gateway has failed
 
 
 def sold(stage, preimage: bytes) -> str:
@@ -49,7 +50,7 @@ class Buyer:
     async def _pay(self, stage, text):
         """Again while nobody was asked: the gateway's subscription may be slower than the HTLC."""
         while True:
-            paid = await stage.alice.call("pay", bolt11=text, timeout_s=ANSWER_S)
+            paid = await stage.alice.call("pay", bolt11=text, timeout_s=ONE_TRY_S)
             if self.was_asked_about or paid["status"] == "settled":
                 return paid
             await stage.alice.call("resetpairs")

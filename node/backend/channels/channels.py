@@ -31,6 +31,7 @@ from node.backend.store.tables import (
 from node.bitcoin.transaction import txid
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.channel.availability import Availability, availability, is_away
 from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, PeerConnectivity, decode, encode
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.step import step, unprocessed_htlcs
@@ -66,7 +67,16 @@ log = logs.get("channel")
 class ChannelRecord:
     """A channel in the backend: its current state, its keys, and whether it is stored."""
 
-    __slots__ = ("_stored", "channel", "earned_msat", "key_index", "keys", "pacer", "temporary_id")
+    __slots__ = (
+        "_stored",
+        "away_since_s",
+        "channel",
+        "earned_msat",
+        "key_index",
+        "keys",
+        "pacer",
+        "temporary_id",
+    )
 
     def __init__(
         self, channel: Channel, keys: ChannelKeys, key_index: int, stored: Channel | None = None
@@ -78,6 +88,7 @@ class ChannelRecord:
         self.temporary_id = channel.channel_id  # the id in a peer's error about our funding_created
         self.earned_msat = 0  # fees from its peer's forwards, for the peer's reputation; not stored
         self.pacer = SigningPacer()
+        self.away_since_s: float | None = None  # while it is open and not usable; not stored
 
     def statement(self) -> Callable[[], tuple[str, ChannelRow]]:
         self._stored = self.channel
@@ -123,6 +134,10 @@ class ChannelEffectHandler(Protocol):
         """The funding of a usable channel has confirmed, or was reorged."""
         ...
 
+    def returned(self, record: ChannelRecord, before: Availability) -> None:
+        """An open channel is usable again."""
+        ...
+
     def announced(self, record: ChannelRecord, effect: fx.AnnounceChannel) -> None: ...
     def closed(self, record: ChannelRecord, reason: str) -> None: ...
     def data_lost(self) -> None:
@@ -163,10 +178,16 @@ class ChannelRegistry:
     contributor: WalletContributor
 
     def __init__(
-        self, journal: Journal, seed: bytes, node_secret: bytes, policy: ChannelAcceptanceLimits
+        self,
+        journal: Journal,
+        seed: bytes,
+        node_secret: bytes,
+        policy: ChannelAcceptanceLimits,
+        now: Callable[[], float] | None = None,
     ) -> None:
         """Call `set_handlers` before use: `delivery` and `decider` both depend on this registry."""
         self._journal = journal
+        self._now = now or (lambda: journal.now_s)
         self._seed = seed
         self._node_secret = node_secret
         self.policy = policy
@@ -178,6 +199,7 @@ class ChannelRegistry:
         # for the static channel backup: channels that were added, removed or changed on chain
         self.moved: dict[ChannelId, None] = {}
         self.quiescent: dict[ChannelRecord, float] = {}  # since when, by the journal's clock
+        self.has_been_usable = False  # any channel, since the start
         self._outpoints = OutpointIndex()
         # set while there are watchtowers; it gets the channel's value before the peer's revocation
         self.on_revoked: Callable[[ChannelRecord, Channel], None] | None = None
@@ -196,7 +218,9 @@ class ChannelRegistry:
         for row in LIVE_CHANNELS.read(store):
             channel = decode(row.data)
             keys = self.keys(row.key_index, channel.remote_node_id)
-            self._enter(ChannelRecord(channel, keys, row.key_index, stored=channel))
+            record = ChannelRecord(channel, keys, row.key_index, stored=channel)
+            record.away_since_s = self._now() if is_away(channel) else None
+            self._enter(record)
 
     def restored(self) -> Statements:
         """After loading an older database: mark each channel as possibly outdated.
@@ -264,6 +288,12 @@ class ChannelRegistry:
     def of_peer(self, node_id: NodeId) -> list[ChannelRecord]:
         return list(self.by_peer.get(node_id, {}).values())
 
+    def availability(self, record: ChannelRecord) -> Availability:
+        return availability(record.channel, self._away_s(record))
+
+    def _away_s(self, record: ChannelRecord) -> float:
+        return 0.0 if record.away_since_s is None else self._now() - record.away_since_s
+
     def has_funded_channel(self, node_id: NodeId) -> bool:
         """Whether the peer has a channel that is confirmed, zero-conf or opened by us."""
         channels = (record.channel for record in self.of_peer(node_id))
@@ -319,6 +349,8 @@ class ChannelRegistry:
             log.info("phase", channel=record.channel.channel_id.hex(), phase=record.channel.phase.value)
             self.tell(partial(self.delivery.phase_changed, record))
         self._interpret(record, effects)
+        if is_moved or after.link is not before.link or record.away_since_s is not None:
+            self._note_absence(record, before)
         if after.link is not before.link and after.is_usable:
             self.tell(partial(self.decider.usable, record))
         if after.link is not before.link and after.link is PeerConnectivity.OFFLINE:
@@ -329,6 +361,16 @@ class ChannelRegistry:
 
     def _is_taken(self, opened: Channel) -> bool:
         return opened.channel_id in self.by_id or any(map(self._outpoints.at, opened.funding_outpoints))
+
+    def _note_absence(self, record: ChannelRecord, before: Channel) -> None:
+        self.has_been_usable |= record.channel.is_usable
+        if is_away(record.channel):
+            if record.away_since_s is None:
+                record.away_since_s = self._now()
+        elif record.away_since_s is not None:
+            previous, record.away_since_s = availability(before, self._away_s(record)), None
+            if record.channel.is_usable:
+                self.tell(partial(self.delivery.returned, record, previous))
 
     def _note_pause(self, record: ChannelRecord, before: Channel) -> None:
         after = record.channel

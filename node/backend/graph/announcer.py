@@ -6,7 +6,9 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.graph import inbound_channels
 from node.backend.graph.graph_service import GraphService
+from node.backend.graph.inbound_channels import InboundChannel
 from node.backend.graph.onion_addresses import OnionAddresses
 from node.backend.graph.onion_file import onion_address
 from node.backend.graph.policy_store import RoutingPolicyStore, Scope, amounts_msat
@@ -15,6 +17,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import TERMS, PeerPolicyRow
 from node.channel import effects as fx
+from node.channel.availability import GONE_AFTER_S, Availability
 from node.channel.limits import receivable_msat, reserved_below_msat, spendable_msat
 from node.channel.model import ENDED, Channel, ChannelLifecycle
 from node.crypto.hashes import hash256
@@ -34,13 +37,13 @@ from node.wire.codec import decode_as, encode
 from node.wire.features import Features
 from node.wire.ids import ChannelId, NodeId
 
-DISABLE_AFTER_S = 600.0  # a shorter disconnection is not worth an update to the whole network
+DISABLE_AFTER_S = GONE_AFTER_S  # released under this name
 RENEW_AFTER_S = 7 * 24 * 3600  # half of what makes a channel stale
 # A node_announcement never goes stale. But a node that pruned our last channel dropped it, and so did one
 # that did not know our new channel yet.
 RENEW_NODE_AFTER_S = 24 * 3600.0
 REPEAT_NODE_AFTER_S = 60.0  # a channel of ours was announced: by then others have flushed it on
-MAX_HINTS = 3  # of an invoice
+MAX_HINTS = 3  # of an invoice, unless its amount needs more channels
 CHANNELS_PER_YIELD = (
     200  # that are looked at: when all peers went away at once, each needs a signature, 0.1 ms
 )
@@ -88,7 +91,6 @@ class Announcer:
         self._signed_s: dict[ChannelId, int] = {}  # of our newest channel_update, by channel id
         self._terms: dict[ChannelId, PeerRoutingPolicy] = {}  # the peer's, by channel id
         self._by_scid: dict[int, ChannelRecord] = {}
-        self._offline_since: dict[ChannelId, float] = {}
         self._onions = OnionAddresses(runtime, journal, config.tor)
         self._node = b""  # our latest node_announcement
         self._repeat_node_s = 0.0
@@ -137,7 +139,6 @@ class Announcer:
             self._named.pop(short_channel_id, None)
         self._updates.pop(record.channel.channel_id, None)
         self._signed_s.pop(record.channel.channel_id, None)
-        self._offline_since.pop(record.channel.channel_id, None)
         self.own_terms.forget(record.channel.channel_id)
         if self._terms.pop(record.channel.channel_id, None) is not None:
             self._journal.write(TERMS.delete, record.channel.channel_id)
@@ -184,7 +185,7 @@ class Announcer:
         self, record: ChannelRecord, discounts: tuple[RoutingFees, ...], update: bytes = b""
     ) -> OutgoingChannel:
         channel = record.channel
-        usable = channel.is_usable and not channel.is_paused
+        usable = self._channels.availability(record) is Availability.USABLE
         return replace(
             self.own_terms.offer(record),
             discounts=discounts,
@@ -194,14 +195,46 @@ class Announcer:
             channel_update=update,
         )
 
-    def route_hints(self) -> tuple[tuple[Bolt11RouteHintHop, ...], ...]:
-        """How to reach us while no channel is announced, which for a public one takes six blocks."""
-        records = [r for r in self._channels.by_id.values() if r.channel.is_usable]
-        if any(record.channel.announcement.remote_signatures is not None for record in records):
-            return ()
-        records.sort(key=lambda record: receivable_msat(record.channel), reverse=True)  # bolt11.fields.order
-        hints = [hint for record in records if (hint := self._hint(record)) is not None]
-        return tuple((hint,) for hint in hints[:MAX_HINTS])  # bolt11.fields.hints
+    def route_hints(self, amount_msat: int | None = None) -> tuple[tuple[Bolt11RouteHintHop, ...], ...]:
+        """How to reach us while no announced channel is usable. A public one is announced after six blocks."""
+        records = [r for r in self._channels.by_id.values() if not self._is_gone(r)]
+        if announced := [r for r in records if r.channel.announcement.remote_signatures is not None]:
+            if any(record.channel.is_usable for record in announced):
+                return ()
+            # payers find the announced ones, and a restart must not reveal all the others
+            records = [record for record in records if record.channel.is_usable]
+        channels = inbound_channels.without_dead_ends(self.inbound(records), amount_msat or 0)
+        named = inbound_channels.enough(channels, amount_msat or 0, MAX_HINTS)
+        return tuple((channel.hop,) for channel in named)  # bolt11.fields.hints
+
+    def inbound(self, records: Iterable[ChannelRecord]) -> list[InboundChannel]:
+        """Those of these channels that an invoice can name, the most promising first."""
+        return inbound_channels.ranked(
+            InboundChannel(
+                record,
+                hop,
+                availability,
+                receivable_msat(record.channel),
+                self._is_dead_end(record.node_id),
+                self._is_disabled_by_peer(record),
+            )
+            for record in records
+            if (availability := self._channels.availability(record)) is not Availability.GONE
+            and (hop := self.inbound_hop(record)) is not None
+        )
+
+    def _is_dead_end(self, peer: NodeId) -> bool:
+        graph = self._keeper.graph
+        if (node := graph.nodes.get(peer)) is None:
+            return True
+        shared = (record.channel.short_channel_id for record in self._channels.of_peer(peer))
+        return node.channels <= sum(short_channel_id in graph.channels for short_channel_id in shared)
+
+    def _is_disabled_by_peer(self, record: ChannelRecord) -> bool:
+        if (announced := self._announced_policy(record)) is not None:
+            return bool(announced.channel_flags & gossip.DISABLE)
+        policy = self.peer_policy(record)
+        return policy is not None and policy.disabled
 
     def _hint(self, record: ChannelRecord) -> Bolt11RouteHintHop | None:
         channel, terms = record.channel, self._terms.get(record.channel.channel_id)
@@ -300,12 +333,20 @@ class Announcer:
             r for r in self._channels.of_peer(session.node_id) if r.channel.phase is ChannelLifecycle.NORMAL
         ]
         for record in records:
-            self._send_private_update(record, session)
+            if not self._is_gone(record):  # else it would say "disabled": `returned` sends it
+                self._send_private_update(record, session)
             # perhaps signed while the peer was offline: one that does not sync with us would never relay it
             if (raw := self._updates.get(record.channel.channel_id)) is not None:
                 session.post(self._journal, decode_as(OwnChannelUpdate, raw))
         if records and self._node:
             session.post(self._journal, decode_as(NodeAnnouncement, self._node))
+
+    def returned(self, record: ChannelRecord, session: Session | None) -> None:
+        """Enable a channel that was gone."""
+        self._forget_quotes(record)
+        self._renew((record.channel.channel_id,), self._runtime.now())
+        if session is not None:
+            self._send_private_update(record, session)
 
     def _send_private_update(self, record: ChannelRecord, session: Session) -> None:
         channel = record.channel
@@ -345,7 +386,7 @@ class Announcer:
     def phase_changed(self, record: ChannelRecord) -> None:
         """Disable a closing channel before the chain shows its close."""
         raw = self._updates.get(record.channel.channel_id)
-        if raw is not None and self._away(record, self._runtime.now()) and not raw[111] & gossip.DISABLE:
+        if raw is not None and self._is_gone(record) and not raw[111] & gossip.DISABLE:
             self._update(record)
 
     async def sweep(self) -> None:
@@ -367,10 +408,7 @@ class Announcer:
             if record is None or raw is None:
                 continue
             disabled = bool(raw[111] & gossip.DISABLE)
-            if (
-                disabled != self._is_disabled(record, now_s)
-                or now_s - gossip.update_timestamp(raw) > RENEW_AFTER_S
-            ):
+            if disabled != self._is_disabled(record) or now_s - gossip.update_timestamp(raw) > RENEW_AFTER_S:
                 self._update(record)
 
     def resume(self, records: Iterable[ChannelRecord]) -> None:
@@ -397,24 +435,22 @@ class Announcer:
             return
         assert channel.short_channel_id is not None
         self._updates[channel.channel_id] = ours
-        if ours[111] & gossip.DISABLE:
-            self._offline_since[channel.channel_id] = 0.0  # no peer reconnected during our own downtime
+        if (
+            ours[111] & gossip.DISABLE
+            and record.away_since_s is not None
+            and not self.own_terms.of(record).disabled
+        ):
+            record.away_since_s = 0.0  # no peer reconnected during our own downtime
         now = self._unsigned(record, channel.short_channel_id, gossip.update_timestamp(ours))
         # bolt7.channel_update.redundant
         if encode(now)[gossip.SIGNATURE_END :] != ours[gossip.SIGNATURE_END :]:
             self._update(record)
 
-    def _is_disabled(self, record: ChannelRecord, now_s: float) -> bool:
-        away = self._away(record, now_s)  # it keeps the time, too
-        return away or self.own_terms.of(record).disabled
+    def _is_disabled(self, record: ChannelRecord) -> bool:
+        return self._is_gone(record) or self.own_terms.of(record).disabled
 
-    def _away(self, record: ChannelRecord, now_s: float) -> bool:
-        channel = record.channel
-        if channel.is_usable:
-            self._offline_since.pop(channel.channel_id, None)
-            return False
-        since_s = self._offline_since.setdefault(channel.channel_id, now_s)
-        return channel.phase is not ChannelLifecycle.NORMAL or now_s - since_s > DISABLE_AFTER_S
+    def _is_gone(self, record: ChannelRecord) -> bool:
+        return self._channels.availability(record) is Availability.GONE
 
     def _update(self, record: ChannelRecord, short_channel_id: int | None = None) -> None:
         """By default under the id of the last update: after a splice or a reorg, the channel's own may be unannounced or gone."""
@@ -443,7 +479,7 @@ class Announcer:
         direction = int(self._node_id > record.node_id)
         terms = self.own_terms.of(record)
         least_msat, most_msat = amounts_msat(record, terms)
-        disable = gossip.DISABLE if self._is_disabled(record, self._runtime.now()) else 0
+        disable = gossip.DISABLE if self._is_disabled(record) else 0
         return OwnChannelUpdate(
             signature=bytes(64),
             chain_hash=record.channel.chain_hash,

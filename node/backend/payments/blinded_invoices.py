@@ -1,10 +1,12 @@
 """Issues invoices with blinded payment paths, storing nothing, and recognises the HTLCs that pay them."""
 
-from collections.abc import Container, Iterator
-from contextlib import suppress
+from collections.abc import Container, Iterable
 from typing import Protocol
 
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.graph import inbound_channels
+from node.backend.graph.inbound_channels import InboundChannel
+from node.channel.availability import Availability
 from node.channel.limits import receivable_msat
 from node.crypto.hashes import hkdf, sha256
 from node.errors import ErrorCode, Invalid, Refused
@@ -18,18 +20,17 @@ from node.payment.blinded_invoice import (
     IntroductionHop,
     StatelessInvoice,
 )
-from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.runtime.runtime import Runtime
 from node.wire.blinding import BlindedPath, BlindedPayInfo
 from node.wire.ids import NodeId
 
-MAX_PATHS = 3
+MAX_PATHS = 3  # unless the amount needs more channels
 MAX_DUMMY_HOPS = 2  # of a path that begins at a peer
 BALANCE_BITS = 6  # leading bits of a balance that an invoice may depend on: steps of 2% to 3%
 
 
 class InboundPolicySource(Protocol):
-    def inbound_hop(self, record: ChannelRecord) -> Bolt11RouteHintHop | None: ...
+    def inbound(self, records: Iterable[ChannelRecord]) -> list[InboundChannel]: ...
     def amounts_in_msat(self, record: ChannelRecord) -> tuple[int, int]: ...
 
 
@@ -67,8 +68,10 @@ class BlindedInvoiceIssuer:
             raise Invalid(
                 f"origin: {len(origin)} bytes do not fit into a path; use at most {MAX_ORIGIN_BYTES}"
             )
-        usable = [record for record in self._channels.by_id.values() if record.channel.is_usable]
-        if not usable:
+        channels = self._channels
+        records = [r for r in channels.by_id.values() if channels.availability(r) is not Availability.GONE]
+        # absences before the start are not stored: without a sign of any peer, we may be cut off for good
+        if not records or not channels.has_been_usable:
             raise Refused(
                 "no channel is usable, so nobody could pay the invoice; open one, or wait for a peer to reconnect",
                 error_code=ErrorCode.NO_ROUTE,
@@ -77,8 +80,8 @@ class BlindedInvoiceIssuer:
             self._runtime.entropy(NONCE_SIZE), amount_msat, int(self._runtime.now()), expiry_s, origin
         )
         if named is not None or not hidden:
-            usable = self._nameable(usable, named)
-        paths, payinfos = zip(*self._paths(usable, ticket, height, hidden=hidden), strict=True)
+            records = self._nameable(records, named)
+        paths, payinfos = zip(*self._paths(records, ticket, height, hidden=hidden), strict=True)
         payment_hash = sha256(blinded_invoice.preimage(self.key, ticket.path_id))
         return BlindedInvoiceFields(payment_hash, ticket.created_at_s, expiry_s, paths, payinfos)
 
@@ -95,7 +98,7 @@ class BlindedInvoiceIssuer:
         )
 
     def _paths(
-        self, usable: list[ChannelRecord], ticket: StatelessInvoice, height: int, *, hidden: bool
+        self, records: list[ChannelRecord], ticket: StatelessInvoice, height: int, *, hidden: bool
     ) -> list[tuple[BlindedPath, BlindedPayInfo]]:
         """Build the blinded paths.
 
@@ -103,34 +106,41 @@ class BlindedInvoiceIssuer:
         node id.
         """
         entropy, node_id = self._runtime.entropy, self._node_id
-        public = [] if hidden else [r for r in usable if r.channel.announcement.remote_signatures is not None]
+        public = (
+            [] if hidden else [r for r in records if r.channel.announcement.remote_signatures is not None]
+        )
         paths = []
         if public:
             paths.append(blinded_invoice.payment_path(entropy(32), node_id, ticket, height, None))
-            if sum(_inbound_msat(record)[0] for record in public) >= ticket.amount_msat:
+            if (
+                sum(_inbound_msat(record)[0] for record in public if record.channel.is_usable)
+                >= ticket.amount_msat
+            ):
                 return paths
-            usable = [r for r in usable if r.channel.announcement.remote_signatures is None]
+            records = [r for r in records if r.channel.announcement.remote_signatures is None]
         dummy_hops = entropy(1)[0] % (MAX_DUMMY_HOPS + 1)
-        for entrance in self._entrances(usable, ticket.amount_msat):
-            with suppress(Refused):  # a peer whose fees cannot be encoded is left out
-                paths.append(
-                    blinded_invoice.payment_path(entropy(32), node_id, ticket, height, entrance, dummy_hops)
-                )
-            if len(paths) == MAX_PATHS:
-                break
+        paths += [
+            blinded_invoice.payment_path(entropy(32), node_id, ticket, height, entrance, dummy_hops)
+            for entrance in self._entrances(records, ticket.amount_msat, MAX_PATHS - len(paths))
+        ]
         return paths or [blinded_invoice.payment_path(entropy(32), node_id, ticket, height, None)]
 
-    def _entrances(self, records: list[ChannelRecord], amount_msat: int) -> Iterator[IntroductionHop]:
-        """Candidate introduction nodes: public peers first, then by inbound liquidity."""
-        able = [(r, _inbound_msat(r)) for r in records if r.channel.features.route_blinding]
-        able.sort(key=lambda each: (each[0].node_id in self._graph.nodes, each[1]), reverse=True)
-        for record, (lower_msat, upper_msat) in able:
-            hop = self._terms.inbound_hop(record)
-            least_msat, most_msat = self._terms.amounts_in_msat(record)
+    def _entrances(self, records: list[ChannelRecord], amount_msat: int, count: int) -> list[IntroductionHop]:
+        """`count` introduction nodes, the most promising first, and more if the amount needs them and they suffice."""
+        entrances: dict[ChannelRecord, IntroductionHop] = {}
+        candidates = []
+        for channel in self._terms.inbound(r for r in records if r.channel.features.route_blinding):
+            lower_msat, upper_msat = _inbound_msat(channel.record)
+            least_msat, most_msat = self._terms.amounts_in_msat(channel.record)
             if upper_msat < amount_msat:  # only then is the balance revealed: the payer has to split
                 most_msat = min(most_msat, lower_msat)
-            if hop is not None and least_msat <= min(most_msat, amount_msat):
-                yield IntroductionHop(hop, least_msat, most_msat)
+            if least_msat <= min(most_msat, amount_msat) and blinded_invoice.is_encodable(channel.hop):
+                entrances[channel.record] = IntroductionHop(channel.hop, least_msat, most_msat)
+                candidates.append(channel._replace(receivable_msat=lower_msat))
+        named = inbound_channels.enough(candidates, amount_msat, count)
+        if sum(channel.receivable_msat for channel in named) < amount_msat:
+            named = named[:count]
+        return [entrances[channel.record] for channel in named]
 
 
 def _inbound_msat(record: ChannelRecord) -> tuple[int, int]:

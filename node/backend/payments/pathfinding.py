@@ -7,8 +7,9 @@ from itertools import pairwise
 import numpy as np
 from msgspec.structs import replace
 
-from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel import model
+from node.channel.availability import Availability, is_away
 from node.channel.limits import free_slots, spendable_msat
 from node.errors import ErrorCode
 from node.gossip.graph import Delta, NetworkGraph
@@ -21,7 +22,7 @@ from node.pathfinding.pair_history import Pair, PairResult
 from node.pathfinding.search import Channel
 from node.pathfinding.topology import RoutingGraph
 from node.pathfinding.work import Work, batches, finish
-from node.payment import send
+from node.payment import retries, send
 from node.payment.failure_analysis import LiquidityObservation
 from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.payment.route import Route, direction, fee_msat
@@ -31,6 +32,9 @@ BATCH, CHANNEL_US = 50, 20  # channels of ours that are read between two pauses,
 # For the searches that say why there is no route.
 UNLIMITED_FEE_MSAT = 100_000_000
 SMALL_MSAT = 1_000
+
+PAYEE_OFFLINE = "no route: the payee is our peer, and is offline"
+REFUSED = "no route: a channel on the way lacks liquidity, or its peer is offline"  # a relay gives one failure for both
 
 
 class RouteFinder:
@@ -88,9 +92,56 @@ class RouteFinder:
         local = yield from _read(
             self._first_hops(request) if source is None else self._public_channels(source)
         )
+        wanted = self._route_request(request, local, source, by_fee_alone=by_fee_alone)
+        if local and wanted.max_parts > 1 and request.amount_msat <= retries.SMALL_PAYMENT_MSAT:
+            if whole := (yield from self._routes(replace(wanted, max_parts=1))):
+                return whole
+            if self._waits_unsplit(request):
+                return REFUSED
+        if local and (found := (yield from self._routes(wanted))):
+            return found
+        most_msat = sum(channel.spendable_msat for channel in local)
+        if source is None and request.amount_msat > most_msat and request.destination in self._offline():
+            return PAYEE_OFFLINE
         if not local:
             return f"no usable channel{self._offline_peers()}"
-        wanted = routes.RouteRequest(
+        if source is None and request.amount_msat > most_msat:
+            return f"our channels can send {most_msat} msat now, reserves kept back{self._offline_peers()}"
+        return (yield from self._why_no_route(wanted))
+
+    def _waits_unsplit(self, request: send.FindRoutes) -> bool:
+        """Whether a small payment that was refused whole had better pause. Parts of many could block all slots."""
+        refused = request.shortfalls
+        if not (request.can_retry and refused) or request.pending:
+            return False
+        if any(seen.amount_msat < request.amount_msat for seen in refused):
+            return False  # it is being split already
+        is_busy = any((s.channel.short_channel_id, s.channel.direction) in self._busy_msat for s in refused)
+        return request.pauses < (retries.UNSPLIT_PAUSES_IF_BUSY if is_busy else retries.UNSPLIT_PAUSES)
+
+    def awaited_peers(self, request: send.FindRoutes) -> Work[tuple[NodeId, ...]]:
+        """After `search` found nothing: the peers of a route that there is once our channels are back and idle.
+
+        There are none if the payee itself is offline: that is reported at once, and its application can retry.
+        """
+        if request.destination in self._offline():
+            return ()
+        now = yield from _read(self._first_hops(request))
+        later = yield from _read(self._first_hops(request, is_later=True))
+        if later == now:
+            return ()
+        found = yield from self._routes(self._route_request(request, later))
+        return tuple(dict.fromkeys(NodeId(route[0].node_id) for route in found))
+
+    def _route_request(
+        self,
+        request: send.FindRoutes,
+        local: Sequence[routes.LocalChannel],
+        source: bytes | None = None,
+        *,
+        by_fee_alone: bool = False,
+    ) -> routes.RouteRequest:
+        return routes.RouteRequest(
             source=source or self._node_id,
             destination=request.destination,
             amount_msat=request.amount_msat,
@@ -111,12 +162,6 @@ class RouteFinder:
             htlc_ranges_msat=request.htlc_ranges_msat,
             busy_msat=self._busy_msat,
         )
-        if found := (yield from self._routes(wanted)):
-            return found
-        most_msat = sum(channel.spendable_msat for channel in local)
-        if source is None and request.amount_msat > most_msat:
-            return f"our channels can send {most_msat} msat now, reserves kept back{self._offline_peers()}"
-        return (yield from self._why_no_route(wanted))
 
     def _routes(self, wanted: routes.RouteRequest) -> Work[tuple[Route, ...]]:
         return routes.finding_routes(self._topology, self._liquidity, wanted, self._now())
@@ -128,11 +173,11 @@ class RouteFinder:
             costs = f"one costs {sum(map(fee_msat, found))} msat"
             return f"no route within the fee limit of {wanted.max_fee_msat} msat; {costs}"
         if wanted.destination in self._offline():
-            return "no route: the payee is our peer, and is offline"
+            return PAYEE_OFFLINE
         if self._is_disabled(wanted.destination):
             return "no route: the payee's channels are disabled, so it is probably offline"
-        if wanted.limits_msat:  # a relay gives the same failure for both
-            return "no route: a channel on the way lacks liquidity, or its peer is offline"
+        if wanted.limits_msat:
+            return REFUSED
         small = replace(unlimited, amount_msat=min(wanted.amount_msat, SMALL_MSAT), pending=(), max_parts=1)
         if small.amount_msat < wanted.amount_msat and (yield from self._routes(small)):
             return "no route with enough liquidity"
@@ -162,12 +207,16 @@ class RouteFinder:
         """Why `search` found nothing."""
         local = yield from _read(self._local_channels(request.first_channels, set()))
         most_msat = sum(each.spendable_msat for each in local)
-        return ErrorCode.INSUFFICIENT_BALANCE if request.amount_msat > most_msat else ErrorCode.NO_ROUTE
+        if request.amount_msat <= most_msat or request.destination in self._offline():
+            return ErrorCode.NO_ROUTE
+        return ErrorCode.INSUFFICIENT_BALANCE
 
-    def _first_hops(self, request: send.FindRoutes) -> Iterable[routes.LocalChannel]:
+    def _first_hops(
+        self, request: send.FindRoutes, *, is_later: bool = False
+    ) -> Iterable[routes.LocalChannel]:
         is_only_way_back = request.destination == self._node_id and len(request.route_hints) == 1
         last = {request.route_hints[0][0].short_channel_id} if is_only_way_back else set[int]()
-        return self._local_channels(request.first_channels, last)
+        return (self._later_channels if is_later else self._local_channels)(request.first_channels, last)
 
     def _public_channels(self, source: bytes) -> Iterable[routes.LocalChannel]:
         topology = copy(self._topology)
@@ -203,20 +252,29 @@ class RouteFinder:
 
         The channels in `last`, by which a circular payment is to return, are left out.
         """
-        policy = self._channels.policy
+        return (self._local(r, r.channel) for r in self._own(wanted, last, Availability.USABLE))
+
+    def _later_channels(self, wanted: tuple[int, ...], last: set[int]) -> Iterable[routes.LocalChannel]:
+        """The same once those that are back soon have returned, and the HTLCs in flight have settled."""
+        records = self._own(wanted, last, Availability.BACK_SOON)
+        return (self._local(record, _without_value_in_flight(record.channel)) for record in records)
+
+    def _own(self, aliases: tuple[int, ...], last: set[int], least: Availability) -> Iterable[ChannelRecord]:
         return (
-            routes.LocalChannel(
-                record.node_id,
-                record.channel.alias,
-                spendable_msat(record.channel, policy),
-                record.channel.remote.htlc_minimum_msat,
-                (record.channel.short_channel_id, record.channel.ready.remote_alias),
-            )
+            record
             for record in list(self._channels.by_id.values())
-            if record.channel.is_usable
-            and not record.channel.is_paused
-            and (not wanted or record.channel.alias in wanted)
+            if self._channels.availability(record) >= least
+            and (not aliases or record.channel.alias in aliases)
             and last.isdisjoint((record.channel.short_channel_id, record.channel.ready.remote_alias))
+        )
+
+    def _local(self, record: ChannelRecord, channel: model.Channel) -> routes.LocalChannel:
+        return routes.LocalChannel(
+            record.node_id,
+            channel.alias,
+            spendable_msat(channel, self._channels.policy),
+            channel.remote.htlc_minimum_msat,
+            (channel.short_channel_id, channel.ready.remote_alias),
         )
 
     def learn(self, observations: tuple[Lesson, ...]) -> None:
@@ -286,9 +344,13 @@ def _free_slots(channel: model.Channel) -> int:
 
 
 def _waits_for_peer(channel: model.Channel) -> bool:
-    return (
-        channel.phase is model.ChannelLifecycle.NORMAL and channel.link is not model.PeerConnectivity.ONLINE
-    )
+    return is_away(channel) and channel.link is not model.PeerConnectivity.ONLINE
+
+
+def _without_value_in_flight(channel: model.Channel) -> model.Channel:
+    """The channel with the room below max_htlc_value_in_flight_msat that it has once our HTLCs are resolved."""
+    limit_msat = channel.remote.max_htlc_value_in_flight_msat + channel.remote_view.offered_msat
+    return replace(channel, remote=replace(channel.remote, max_htlc_value_in_flight_msat=limit_msat))
 
 
 def _read(channels: Iterable[routes.LocalChannel]) -> Work[list[routes.LocalChannel]]:

@@ -107,7 +107,7 @@ class Sale(msgspec.Struct, frozen=True):
 class RouteHintSource(Protocol):
     """Provides the route hints for our unannounced channels."""
 
-    def route_hints(self) -> tuple[tuple[Bolt11RouteHintHop, ...], ...]: ...
+    def route_hints(self, amount_msat: int | None = None) -> tuple[tuple[Bolt11RouteHintHop, ...], ...]: ...
 
 
 class Bolt12Handler(Protocol):
@@ -271,7 +271,7 @@ class PaymentReceiver:
             expiry_s=expiry_s,
             # bolt11.fields.expiry
             min_final_cltv_expiry_delta=final_blocks,
-            route_hints=self._hints.route_hints(),
+            route_hints=self._hints.route_hints(amount_msat),
             features=INVOICE_FEATURES,
         )
 

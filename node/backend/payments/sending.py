@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import islice, pairwise
 from typing import NamedTuple, Protocol, assert_never
 
 import msgspec
@@ -11,6 +12,7 @@ import msgspec
 from node.backend.books.books import Accounting
 from node.backend.books.htlc_events import Change, HtlcEvent
 from node.backend.channels.channels import ChannelRegistry
+from node.backend.payments.paused_payments import PausedPayments
 from node.backend.payments.payment_count import PaymentCountCache
 from node.backend.payments.searches import RouteSearchQueue
 from node.backend.relay.channel_htlcs import INTERNAL
@@ -33,6 +35,8 @@ from node.backend.store.tables import (
 )
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.channel.availability import Availability
+from node.channel.limits import spendable_msat
 from node.crypto.hashes import sha256
 from node.errors import AlreadyDone, ErrorCode, Refused
 from node.pathfinding.observations import Lesson
@@ -45,7 +49,7 @@ from node.payment.route import Route
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.wire.bolt4 import TemporaryChannelFailure
-from node.wire.ids import ChannelId
+from node.wire.ids import ChannelId, NodeId
 
 MAX_RUNNING = 10_000  # payments under way at once
 MAX_ENDED_KEPT = 1_000  # recent results cached, to avoid a database read
@@ -115,6 +119,11 @@ def _decode(row: PaymentRow) -> send.OutgoingPayment:
     return payment if payment.index else msgspec.structs.replace(payment, index=row.made)  # before schema 5
 
 
+def _awaits_nobody(_request: send.FindRoutes) -> Work[tuple[NodeId, ...]]:
+    yield 0
+    return ()
+
+
 class PaymentSender:
     """Implements `htlcs.OutgoingPaymentHandler`."""
 
@@ -130,10 +139,12 @@ class PaymentSender:
         channel_of: Callable[[int], ChannelId | None],
         short_channel_id: Callable[[int], int] = lambda alias: alias,
         with_usable_paths: Callable[[send.OutgoingPayment], send.OutgoingPayment] = lambda payment: payment,
+        awaited_peers: Callable[[send.FindRoutes], Work[tuple[NodeId, ...]]] = _awaits_nobody,
     ) -> None:
         """`channel_of` resolves a short channel id or alias.
 
-        `short_channel_id` maps an alias to the real id.
+        `short_channel_id` maps an alias to the real id. `awaited_peers` are those whose channels would give a
+        route if they were back, or had no HTLCs in flight.
         """
         self._runtime = runtime
         self._journal = journal
@@ -144,6 +155,8 @@ class PaymentSender:
         self._channel_of = channel_of
         self._short_channel_id = short_channel_id
         self._with_usable_paths = with_usable_paths
+        self._awaited_peers = awaited_peers
+        self._paused = PausedPayments()
         self._running: dict[bytes, PaymentRecord] = {}
         self._ended: dict[bytes, send.OutgoingPayment] = {}
         self._asked: dict[bytes, asyncio.Event] = {}  # hashes about to begin; set once that is decided
@@ -196,7 +209,8 @@ class PaymentSender:
             alive = {part_id for owner, part_id in self._parts.values() if owner is outgoing}
             for part in outgoing.payment.parts:
                 if part.part_id not in alive:
-                    lost = send.PartFailed(part.part_id, send.LocalRefusal("restart"), self._runtime.now())
+                    refusal = send.LocalRefusal("restart", may_pass=True)
+                    lost = send.PartFailed(part.part_id, refusal, self._runtime.now())
                     self._advance(outgoing, lost)
             self._advance(outgoing, send.StartPayment(self._runtime.now()))
 
@@ -401,11 +415,30 @@ class PaymentSender:
         return found
 
     def sweep(self) -> None:
-        """Check the payments' deadlines. Called once a second."""
+        """Check the payments' deadlines and pauses. Called twice a second."""
         timeout = send.CheckDeadline(self._runtime.now())
         for outgoing in list(self._running.values()):
             if outgoing.payment.deadline_s <= timeout.now_s and not outgoing.payment.giving_up:
                 self._advance(outgoing, timeout)
+            elif (retry_s := outgoing.payment.retry_s) is not None and retry_s <= timeout.now_s:
+                self._retry(outgoing)
+
+    def channel_returned(self, peer: NodeId, node_id: NodeId) -> None:
+        """Go on with the payments that wait for our channel with this peer. `node_id` is ours."""
+        for payment_hash in list(self._paused.waiting_for((node_id, peer))):
+            if (outgoing := self._running.get(payment_hash)) is not None:
+                self._retry(outgoing)
+
+    def _retry_one_along(self, source: bytes, route: Route) -> None:
+        """An HTLC has left this route, so its slots are free for the payment that has waited longest."""
+        for pair in pairwise((source, *(hop.node_id for hop in route))):
+            for payment_hash in list(islice(self._paused.waiting_for(pair), 1)):
+                self._channels.tell(partial(self._retry, self._running[payment_hash]))
+                return
+
+    def _retry(self, outgoing: PaymentRecord) -> None:
+        if outgoing.payment.retry_s is not None and not (self.resting or outgoing.payment.is_in_doubt):
+            self._advance(outgoing, send.RetrySearch(self._runtime.now()))
 
     # HTLCs
 
@@ -463,7 +496,7 @@ class PaymentSender:
             case fx.HtlcMalformed(_, _, code):
                 failure = send.MalformedOnion(code)
             case fx.HtlcDropped():
-                failure = send.LocalRefusal("the connection was lost")
+                failure = send.LocalRefusal("the connection was lost", may_pass=True)
             case _:
                 assert_never(effect)
         outgoing, part_id = found
@@ -507,8 +540,12 @@ class PaymentSender:
         if after.parts is not before.parts:
             self._track(before.parts, after.parts)
         is_resolved = after.attempts is not before.attempts
+        if after.retry_s != before.retry_s:
+            self._paused.update(after)
         if is_resolved:
             update_pair_history(self.history, after.source, after.attempts[-1])
+            if after.attempts[-1].failure is None:
+                self._retry_one_along(after.source, after.attempts[-1].route)
         if is_resolved or after.sent_parts != before.sent_parts or after.phase is not before.phase:
             self._books.events.emit("attempt", AttemptEvent(after))
 
@@ -602,16 +639,23 @@ class PaymentSender:
         found = (
             "" if _is_outdated(request, outgoing.payment) else (yield from self._pathfinder.search(request))
         )
-        code, is_full = ErrorCode.NO_ROUTE, False
+        code, is_full, peers = ErrorCode.NO_ROUTE, False, tuple[NodeId, ...]()
         if isinstance(found, str):
             code = yield from self._pathfinder.failure_code(request)
             is_full = yield from self._pathfinder.is_any_full()
+            if found and not (is_full or request.can_retry):
+                peers = yield from self._awaited_peers(request)
         if self.resting or not _wants_routes(outgoing.payment):
             return
         if _is_outdated(request, outgoing.payment):
             self._channels.tell(partial(self._advance, outgoing, send.StartPayment(self._runtime.now())))
         elif not isinstance(found, str):
             self._found(outgoing, found)
+        elif peers or (request.can_retry and not (is_full and code is ErrorCode.INSUFFICIENT_BALANCE)):
+            cause = send.NoRouteFound(found, code, may_pass=True, awaited_peers=peers)
+            self._channels.tell(
+                partial(self._advance, outgoing, send.PauseSearch(cause, self._runtime.now()))
+            )
         elif is_full:
             self._waiting.append((outgoing, request))
         elif was_full:
@@ -641,7 +685,11 @@ class PaymentSender:
         key = self._htlcs.offer(channel_id, add) if channel_id is not None else "no such channel"
         if isinstance(key, str):
             self._tell_htlc("refused", outgoing, part.part_id, channel_id)
-            refusal = send.LocalRefusal(key, is_unknown_channel=channel_id is None)
+            refusal = send.LocalRefusal(
+                key,
+                is_unknown_channel=channel_id is None,
+                may_pass=self._is_busy(channel_id, part.amount_msat),
+            )
             refused = send.PartFailed(part.part_id, refusal, self._runtime.now())
             self._channels.tell(partial(self._advance, outgoing, refused))
             return
@@ -649,6 +697,18 @@ class PaymentSender:
         self._tell_htlc("offered", outgoing, part.part_id, key.channel_id, key.htlc_id)
         row = PaymentPartRow(key.channel_id, key.htlc_id, part.payment_hash, part.part_id)
         self._journal.write(PARTS.put, *row)
+
+    def _is_busy(self, channel_id: ChannelId | None, amount_msat: int) -> bool:
+        """Whether a channel that has refused an HTLC may take it once it is back, or its other HTLCs are gone."""
+        record = None if channel_id is None else self._channels.by_id.get(channel_id)
+        if record is None:
+            return False
+        availability = self._channels.availability(record)
+        if availability is not Availability.USABLE:
+            return availability is Availability.BACK_SOON
+        channel = record.channel
+        is_full = spendable_msat(channel, self._channels.policy) < amount_msat
+        return bool(channel.offered) and (is_full or channel.remote_view.dust_msat > 0)
 
 
 def _wants_routes(payment: send.OutgoingPayment) -> bool:

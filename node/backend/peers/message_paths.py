@@ -135,13 +135,20 @@ class OnionMessagePaths:
         The way is one that any other neighbour of `peer` could take, so it may lead back through us.
         """
         if node_id == peer:
-            return ()
+            return await self._detour(peer, attempt)
         for source in (self._node_id, b""):  # rather not through us: LND sends nothing back to its sender
             if relays := await self._route(
                 node_id, (attempt + 1) // 2, is_reply=True, first=peer, source=source
             ):
                 return relays
         return (peer,)  # it may be connected to that node
+
+    async def _detour(self, peer: bytes, attempt: int) -> tuple[bytes, ...]:
+        """To a peer that is itself the introduction node, by way of another: a reply straight back would be ours.
+
+        None where the graph has no other way to it, so that any node behind us would reply through us too.
+        """
+        return await self._route(peer, (attempt + 1) // 2, is_reply=True)
 
     async def _route(
         self,

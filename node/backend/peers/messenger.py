@@ -87,9 +87,13 @@ class OnionMessenger:
     def paths_to_us(
         self, path_id: bytes, *, count: int = 2, lasting: bool = False, hidden: bool = False
     ) -> tuple[BlindedPath, ...]:
-        """At least one. They name nodes only, so they outlive sessions, frontends and this backend."""
+        """At least one. They name nodes only, so they outlive sessions, frontends and this backend.
+
+        A `hidden` one has a dummy hop, or its introduction node would know that the next node is the last.
+        """
+        node_id, dummy = self._node_id, [self._node_id] * hidden
         return tuple(
-            path_over(self._runtime.entropy(32), list(dict.fromkeys((first, self._node_id))), path_id)
+            path_over(self._runtime.entropy(32), [*dict.fromkeys((first, node_id)), *dummy], path_id)
             for first in self.ways.introduction_nodes(count, lasting=lasting, hidden=hidden)
         )
 

@@ -133,6 +133,10 @@ class SimulatedNetwork:
             htlc.held.append((able[0], out_msat))
         self.arrived[key] = htlc
 
+    @property
+    def next_failure_s(self) -> float:
+        return self._failures[0][0] if self._failures else float("inf")
+
     def failures(self) -> Iterator[HopFailure]:
         """As they come back, until no HTLC is left that will fail."""
         while self._failures:

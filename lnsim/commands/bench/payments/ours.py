@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Iterable
+from math import inf
 from typing import TypeVar, cast
 
 from lnsim.commands.bench.measure import cpu_s
@@ -22,6 +23,7 @@ from node.wire.ids import NodeId
 
 PAYER, PREIMAGE = NodeId(public_key(sha256(b"payer"))), bytes(32)
 FIRST_ALIAS = 1 << 63  # of the payer's channels, by the peer's number
+TICK_S = 0.5  # by which a backend may be late to end a pause
 
 T = TypeVar("T")
 
@@ -59,7 +61,12 @@ class NodeSender(RouteFinder):
             payment_secret=bytes(32),
         )
         self._tell(send.StartPayment(oracle.now_s))
-        for key, hop, is_offline in oracle.failures():
+        while (retry_s := self._payment.retry_s) is not None or oracle.next_failure_s < inf:
+            if retry_s is not None and retry_s + TICK_S < oracle.next_failure_s:
+                oracle.now_s = retry_s + TICK_S
+                self._tell(send.RetrySearch(oracle.now_s))
+                continue
+            key, hop, is_offline = next(oracle.failures())
             self._fail(
                 key, hop, bolt4.UnknownNextPeer() if is_offline else bolt4.TemporaryChannelFailure(b"")
             )
@@ -105,7 +112,8 @@ class NodeSender(RouteFinder):
     def _answer(self, request: send.FindRoutes) -> send.SendEvent:
         found = self._sliced(self.search(request))
         if isinstance(found, str):
-            return send.NoRouteFound(found)
+            cause = send.NoRouteFound(found, may_pass=request.can_retry)
+            return send.PauseSearch(cause, self._now_s) if cause.may_pass else cause
         return send.RoutesFound(routes=found, height=1, entropy=bytes(32), now_s=self._now_s)
 
     def _offer(self, part: send.OutgoingPart) -> None:

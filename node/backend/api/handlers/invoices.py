@@ -10,6 +10,7 @@ from node.backend.api.chunked import collect
 from node.backend.api.formats import format_records, format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.route_arguments import MAX_HINTS, RouteHints
+from node.backend.graph.inbound_channels import SPARE
 from node.backend.payments.receiving import OPEN_STATES, InvoiceRecord
 from node.backend.store.tables import (
     CANCELLED_INVOICES,
@@ -119,7 +120,7 @@ class InvoiceHandlers(Handlers):
 
     def _inbound_warning(self, hints: RouteHints, amount_msat: int) -> str:
         """Empty if the announced channels, and those of hinted peers, can receive the amount."""
-        hinted = {hint[-1].node_id for hint in hints or self._node.announcer.route_hints()}
+        hinted = {hint[-1].node_id for hint in hints or self._node.announcer.route_hints(amount_msat)}
         known_msat = hidden_msat = 0
         for record in self._node.channels.by_id.values():
             channel = record.channel
@@ -137,15 +138,12 @@ class InvoiceHandlers(Handlers):
     def _with_private_channels(self, hints: RouteHints, amount_msat: int | None) -> RouteHints:
         """Each hint reveals a channel, so there are only enough for twice the amount, and only to peers that payers find."""
         node, named, room_msat = self._node, {hint[-1].short_channel_id for hint in hints}, 0
-        for record, hop in self._inbound_hops():
-            if len(hints) >= MAX_HINTS or (amount_msat and room_msat >= 2 * amount_msat):
+        private = (record for record in node.channels.by_id.values() if not record.channel.announce)
+        for channel in node.announcer.inbound(private):
+            if len(hints) >= MAX_HINTS or (amount_msat and room_msat >= SPARE * amount_msat):
                 break
-            if (
-                not record.channel.announce
-                and record.node_id in node.graph.nodes
-                and hop.short_channel_id not in named
-            ):
-                hints, room_msat = (*hints, (hop,)), room_msat + receivable_msat(record.channel)
+            if not channel.is_dead_end and channel.hop.short_channel_id not in named:
+                hints, room_msat = (*hints, (channel.hop,)), room_msat + channel.certain_msat
         return hints
 
     async def preimages(self, *, payment_hashes: Sequence[str]) -> list[str | None]:

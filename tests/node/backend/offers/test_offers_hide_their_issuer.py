@@ -1,11 +1,13 @@
 """Carol's blinded offer begins at Bob. From outside she behaves like Alice, Bob's other neighbour."""
 
-from offer_shops import GOSSIP_S, TEA, inbox, named, offer_of, open_channels, request
+from bolt12_forms import a_request
+from offer_shops import GOSSIP_S, TEA, inbox, messenger, named, offer_of, open_channels, request
 from world_line import elapse, on_a_line
 
 from node.payment.blinded_path import make_path
 from node.payment.onion_messages import path_over
 from node.wire.blinding import EncryptedData
+from node.wire.bolt12 import INVOICE, INVOICE_ERROR, INVOICE_REQUEST
 
 KEY = b"E" * 32
 
@@ -87,5 +89,22 @@ def test_a_keysend_with_a_paid_invoices_preimage_is_taken_once_and_kept_apart():
             *[(False, amount_msat)] * 2,
         ]
         assert (await carol.offer(offer_id=offer.offer_id.hex()))["payments"] == 1
+
+    on_a_line(story)
+
+
+def test_a_requester_at_which_a_path_begins_gets_no_answer_straight_back():
+    async def story(line):
+        await open_channels(line, ("alice", "carol"), announce=True)
+        offer, heard = await offer_of(line, "carol", blinded=True), inbox(line, "alice")
+        (own,) = (path for path in offer.fields.offer_paths if path.first_node_id == line.id("alice"))
+        assert len(own.hops) == 3, "Carol might be a relay"
+
+        for amount_msat in (1, TEA["amount_msat"]):
+            content, back = a_request(offer, invreq_amount=amount_msat), path_over(KEY, [line.id("alice")])
+            await messenger(line, "alice").send(own, INVOICE_REQUEST, content, reply_path=back)
+            await elapse(1)
+        assert [reply.number for reply in heard] == [INVOICE_ERROR, INVOICE]
+        assert named(line, [reply.came_by for reply in heard]) == ["bob", "bob"]
 
     on_a_line(story)

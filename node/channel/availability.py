@@ -1,0 +1,28 @@
+"""Whether payments can count on a channel. Route hints, blinded paths, channel_updates and the payer all ask here."""
+
+from enum import IntEnum
+
+from node.channel.model import Channel, ChannelLifecycle
+
+GONE_AFTER_S = 600.0  # a shorter disconnection is not worth an update to the whole network
+
+
+class Availability(IntEnum):
+    """The higher, the better."""
+
+    GONE = 0  # not open yet, closing, or unusable for longer than GONE_AFTER_S
+    BACK_SOON = 1  # its peer has just disconnected, it is quiescent, or its funding was just reorged
+    USABLE = 2  # it takes an HTLC now
+
+
+def is_away(channel: Channel) -> bool:
+    """Whether it is open, and yet not usable."""
+    return channel.phase is ChannelLifecycle.NORMAL and not channel.is_usable
+
+
+def availability(channel: Channel, away_s: float) -> Availability:
+    """`away_s`: for how long it `is_away`."""
+    if channel.is_usable:
+        return Availability.BACK_SOON if channel.is_paused else Availability.USABLE
+    is_expected = is_away(channel) and channel.spent is None and away_s <= GONE_AFTER_S
+    return Availability.BACK_SOON if is_expected else Availability.GONE

@@ -1,0 +1,103 @@
+"""Full HTLC slots, a peer that is briefly away and a refused part do not end a payment."""
+
+import asyncio
+
+from default_nodes import SAT, private, public, with_channels
+from town import elapse
+
+from node.channel.availability import GONE_AFTER_S
+from node.payment.invoice import decode
+
+LINE = (public("payer", "relay"), public("relay", "shop"))
+FEW_SLOTS = {"channels": {"max_accepted_htlcs": 4, "minimum_depth": 3}}
+RELAYS = ("a", "b", "c", "d", "e")
+
+
+def now_s():
+    return asyncio.get_running_loop().time()
+
+
+@with_channels(*LINE)
+async def test_200_small_payments_at_once_through_one_relay_all_settle(network):
+    invoices = [await network.invoice("shop") for _ in range(200)]
+    assert await network.pay_at_once("payer", invoices) == {"settled": 200}
+
+
+@with_channels(
+    *(public("payer", relay) for relay in "ab"), *(private(relay, "shop") for relay in "ab"), shop=FEW_SLOTS
+)
+async def test_a_burst_over_two_relays_is_hardly_split_and_one_over_blinded_paths_settles(network):
+    payer, shop = network["payer"], network["shop"]
+    invoices = [await network.invoice("shop") for _ in range(16)]
+    assert await network.pay_at_once("payer", invoices) == {"settled": 16}
+    parts = [len(invoice["htlcs"]) for invoice in await shop.ask("invoices")]
+    assert parts.count(1) >= 14, "one may be split once the others have left the channels"
+
+    offer = (await shop.ask("createoffer", amount_msat=1_000 * SAT, description="tea"))["bolt12"]
+    invoices = [(await payer.ask("fetchinvoice", offer=offer))["bolt12"] for _ in range(10)]
+    assert await network.pay_at_once("payer", invoices) == {"settled": 10}
+
+
+@with_channels(*LINE, public("jammer", "relay"), shop=FEW_SLOTS)
+async def test_slots_that_others_hold_are_waited_for_until_the_timeout(network):
+    shop = network["shop"]
+    held = [await shop.ask("invoice", amount_msat=1_000 * SAT, hold=True) for _ in range(2)]
+    for invoice in held:
+        network["jammer"].begin("pay", bolt11=invoice["bolt11"])
+    await elapse(1)
+
+    began_s = now_s()
+    outcome = await network.pay("payer", await network.invoice("shop"), timeout_s=5)
+    assert outcome.startswith("no_route: no route: a channel on the way"), "the reserve stands"
+    assert 3.9 < now_s() - began_s < 6
+    assert await network.pay("payer", await network.invoice("shop", 300_000)) == "settled", (
+        "it is not for large HTLCs"
+    )
+
+    paying = asyncio.create_task(network.pay("payer", await network.invoice("shop")))
+    await elapse(8)
+    await shop.ask("settle", preimage=held[0]["preimage"])
+    assert await paying == "settled"
+
+
+@with_channels(*LINE, relay={"channels": {"max_htlc_value_in_flight_msat": 25_000_000, "minimum_depth": 3}})
+async def test_a_payment_waits_for_our_own_channel_unless_it_is_gone_or_the_payee_is_offline(network):
+    payer, relay = network["payer"], network["relay"]
+    invoices = [await network.invoice("shop", 10_000) for _ in range(5)]
+    assert await network.pay_at_once("payer", invoices) == {"settled": 5}, "two fit in flight"
+
+    to_relay = await network.invoice("relay")
+    await relay.stop()
+    await elapse(1)
+    began_s = now_s()
+    assert await network.pay("payer", to_relay) == "no_route: no route: the payee is our peer, and is offline"
+    assert now_s() - began_s < 1
+
+    paying = asyncio.create_task(network.pay("payer", await network.invoice("shop")))
+    await elapse(2)
+    await payer.stop()  # the pause is stored
+    paying.cancel()
+    await payer.start()
+    await relay.start()
+
+    async def has_settled():
+        return [payment["status"] for payment in await payer.ask("payments")].count("settled") == 6
+
+    await network.until(has_settled, "the paused payment settles")
+    await relay.stop()
+    await elapse(1)
+    network.let_time_pass_for("payer", GONE_AFTER_S)
+    began_s = now_s()
+    assert "1 of our peers is offline" in await network.pay("payer", await network.invoice("shop"))
+    assert now_s() - began_s < 1
+
+
+@with_channels(
+    *(public("payer", relay) for relay in RELAYS), *(private(relay, "shop", 200_000) for relay in RELAYS)
+)
+async def test_a_default_invoice_for_most_of_what_five_private_channels_can_receive_is_paid(network):
+    assert len(decode(await network.invoice("shop")).route_hints) == 3
+    offer = await network["shop"].ask("createoffer", amount_msat=800_000 * SAT, description="rent")
+    blinded = await network["payer"].ask("fetchinvoice", offer=offer["bolt12"])
+    assert len(blinded["introduction_nodes"]) == 5
+    assert await network.pay("payer", await network.invoice("shop", 800_000)) == "settled"
