@@ -56,6 +56,7 @@ from lnsim.run.workloads.invalid_htlcs import InvalidHtlcsRunner
 from lnsim.run.workloads.light import LightPeerRunner
 from lnsim.run.workloads.payments import PaymentsWorkloadRunner
 from lnsim.run.workloads.peer_habits import PeerHabitRunner
+from lnsim.run.workloads.possible_payments import PossiblePaymentsRunner
 from lnsim.run.workloads.skip_time import SkipTimeRunner
 from lnsim.run.workloads.wallet_users import ChannelOpenRunner, DepositRunner, WalletMigrationRunner
 from lnsim.run.workloads.wallets import MobileWalletsRunner
@@ -429,6 +430,8 @@ def _runner(context: RunContext, workload: wl.Workload, number: int) -> Coroutin
     match workload:
         case wl.Payments():
             return PaymentsWorkloadRunner(context, workload, number).run()
+        case wl.PossiblePayments():
+            return PossiblePaymentsRunner(context, workload, number).run()
         case wl.Script():
             return ScriptRunner(context, workload, number).run()
         case wl.Hodl():

@@ -295,8 +295,12 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
     if workload.start_s >= scenario.duration_s:
         yield "start_s", f"has to be before the end of the scenario at {scenario.duration_s:g} s"
     match workload:
-        case wl.Payments():
-            yield from _payments(workload, scenario)
+        case wl.Payments() | wl.PossiblePayments():
+            yield from (
+                _payments(workload, scenario)
+                if isinstance(workload, wl.Payments)
+                else _possible_payments(workload, scenario)
+            )
         case wl.Script():
             yield from _payers("payers", workload.payers, scenario)
             try:
@@ -700,11 +704,20 @@ def _offers(workload: wl.Payments, scenario: Scenario) -> Complaints:
     yield from _ours("offers", (*workload.payers, *workload.payees), scenario)
 
 
-def _ends(workload: wl.Payments | wl.Hodl, scenario: Scenario) -> Complaints:
+def _possible_payments(workload: wl.PossiblePayments, scenario: Scenario) -> Complaints:
+    yield from _ends(workload, scenario)
+    yield from _ours(
+        "run", tuple(name for name, spec in scenario.topology.peers.items() if spec.channels), scenario
+    )
+    if len(scenario.workloads) > 1:
+        yield "run", "possible_payments needs a quiet network; leave out the other workloads"
+
+
+def _ends(workload: wl.Payments | wl.Hodl | wl.PossiblePayments, scenario: Scenario) -> Complaints:
     """Who pays whom: two different nodes must be among them."""
     yield from _payers("payers", workload.payers, scenario)
     yield from _payers("payees", workload.payees, scenario)
-    if workload.amount_msat[0] > workload.amount_msat[1]:
+    if not isinstance(workload, wl.PossiblePayments) and workload.amount_msat[0] > workload.amount_msat[1]:
         yield "amount_msat", "the smaller amount first"
     known = {*workload.payers, *workload.payees} & {wl.HUB, *scenario.topology.peers}
     if sum(1 if name == wl.HUB else scenario.topology.peers[name].count for name in known) < 2:

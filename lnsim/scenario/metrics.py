@@ -79,6 +79,7 @@ COUNTS = {
     "alarms": ("named_fault",),
     "habits": ("shown", "not_shown"),
     "edge_cases": ("passed", "inconclusive"),
+    "possible_payments": ("settled", "failed", "skipped"),
     "invalid_htlcs": ("rejected", "inconclusive"),
     "withdrawals": ("sent", "refused", "bumped"),
     "deposits": ("confirmed", "replaced"),

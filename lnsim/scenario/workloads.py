@@ -251,6 +251,19 @@ class EdgeCases(Timed, frozen=True, kw_only=True, tag="edge_cases"):
     areas: tuple[str, ...] = AREAS
 
 
+class PossiblePayments(Timed, frozen=True, kw_only=True, tag="possible_payments"):
+    """One payer makes payments to one payee that a maximum flow can carry with a tenth to spare. All have to settle.
+
+    First a burst, then one to an invoice that was made during a disconnection, and then the largest that is possible.
+    It needs a quiet network, so it is the only workload. The run lasts until all have ended.
+    """
+
+    payers: tuple[str, ...]  # groups, or hub
+    payees: tuple[str, ...]
+    burst: Annotated[int, Meta(ge=0, le=1_000)] = 20  # payments of 1,000 sat at once
+    max_parts: Annotated[int, Meta(ge=1, le=16)] = 8
+
+
 class Fault(Timed, frozen=True, kw_only=True):
     every_s: Rate | None = None  # again and again, to the end of the scenario
 
@@ -619,6 +632,7 @@ Workload = (
     | InvalidHtlcs
     | Growth
     | EdgeCases
+    | PossiblePayments
     | Kill
     | Restart
     | Pause

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
-from lnsim.commands.explore import edge_cases, fundings, markets, towers
+from lnsim.commands.explore import edge_cases, fundings, markets, quiet_networks, towers
 from lnsim.commands.explore.emergencies import (
     BURST_S,
     FAULTS_END_S,
@@ -102,6 +102,8 @@ def scenario_of(seed: int) -> Scenario:
         duration_s = edge_cases.CALM_DURATION_S if is_calm else edge_cases.FAULTY_DURATION_S
     elif (kind := FUNDING_DIGITS.get(seed % 10)) is not None:
         (topology, workloads), duration_s = kind(random.Random(f"fundings {seed}")), fundings.DURATION_S
+    elif quiet_networks.is_drawn(seed):
+        (topology, workloads), duration_s = quiet_networks.quiet_network(seed), quiet_networks.DURATION_S
     elif towers.is_drawn(seed) and seed % 10 != MARKET_DIGIT:
         topology, workloads = towers.breach_while_down(seed)
     elif of_market.random() < MARKET_SHARE or seed % 10 == MARKET_DIGIT:
@@ -319,6 +321,8 @@ def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Sce
     is_bounded, is_adopting = is_emergency(scenario.workloads), False
     if wallet is not None:
         scenario = with_wallet(scenario, wallet)
+    if needs(scenario, wl.PossiblePayments):  # its invariant is about a quiet network
+        return msgspec.structs.replace(scenario, seed=seed, modes=("world",))
     end_s = max(FIRST_FAULT_S, scenario.duration_s - CALM_S)
     if needs(scenario, wl.EdgeCases):
         drawn = edge_cases.process_faults(random.Random(f"process faults {seed}"), scenario.duration_s)

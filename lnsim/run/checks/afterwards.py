@@ -3,9 +3,9 @@
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise, permutations
-from typing import Any
+from typing import Any, NamedTuple
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.checks.ledger import ExpectedBalances
@@ -44,6 +44,14 @@ HISTORY = frozenset(
         "PeerStorageServer._blobs",  # one of each peer with channels, which has it kept when it comes to that
     }
 )
+
+
+class Rooms(NamedTuple):
+    """The peers that each node has the liquidity to pay, by the kind of channel."""
+
+    public: dict[str, set[str]]
+    private: dict[str, set[str]]
+    announced: set[str]  # the nodes whose invoices have no route hints
 
 
 def within_policies(channels: Channels, opened: Mapping[tuple[str, str], ChannelEnd]) -> Channels:
@@ -131,30 +139,32 @@ def can_pay(payer: str, payee: str, channels: Channels) -> bool:
     return payee in _reached(payer, _rooms(channels))
 
 
-def _reached(payer: str, rooms: Mapping[str, Collection[str]]) -> set[str]:
-    """All nodes that the payer can pay."""
-    reached, todo = {payer}, [payer]
+def _reached(payer: str, rooms: Rooms) -> set[str]:
+    """All nodes that the payer can pay. A private channel is a route's first, or its last if an invoice names it."""
+    reached = {payer, *rooms.private[payer]}
+    todo = list(reached)
     while todo:
-        new = [name for name in rooms[todo.pop()] if name not in reached]
+        new = [name for name in rooms.public[todo.pop()] if name not in reached]
         reached.update(new)
         todo += new
-    return reached - {payer}
+    hinted = {name for last in reached for name in rooms.private[last]} - rooms.announced
+    return (reached | hinted) - {payer}
 
 
-def _rooms(channels: Channels) -> dict[str, set[str]]:
-    """The peers that each node has the liquidity to pay.
-
-    Both ends must agree, since each has its own reserves.
-    """
+def _rooms(channels: Channels) -> Rooms:
+    """Both ends must agree, since each has its own reserves."""
     ends: dict[str, list[tuple[str, ChannelInfo]]] = {}
     for name, own in channels.items():
         for channel in own:
             ends.setdefault(channel["channel_id"], []).append((name, channel))
-    rooms: dict[str, set[str]] = {name: set() for name in channels}
+    rooms = Rooms({name: set() for name in channels}, {name: set() for name in channels}, set())
     for both in ends.values():
         for (sender, here), (receiver, there) in permutations(both, 2):
+            is_public = here.get("announce", True)
+            if is_public and here.get("usable", True):
+                rooms.announced.add(sender)
             if min(here["spendable_msat"], there["receivable_msat"]) >= SPARE * AMOUNT_MSAT:
-                rooms[sender].add(receiver)
+                (rooms.public if is_public else rooms.private)[sender].add(receiver)
     return rooms
 
 

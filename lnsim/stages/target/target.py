@@ -47,6 +47,7 @@ FAULTS = (
     | wl.Growth
     | wl.SkipTime
     | wl.EdgeCases
+    | wl.PossiblePayments
 )
 ON_CHAIN = wl.ChannelChurn | wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
 
