@@ -445,8 +445,10 @@ def _pause(payment: OutgoingPayment, cause: NoRouteFound, now_s: float) -> Step:
     )
     paused = replace(payment, stuck=cause, last_pause=cause, retry_s=retry_s)
     # the failure took a round trip, which is often all that a slot or a restarted relay needs
-    is_first = payment.last_pause is None and not (payment.parts or cause.awaited_peers or is_blinded)
-    return _retry(paused, now_s) if is_first else (paused, ())
+    is_first = payment.last_pause is None or bool(payment.last_pause.awaited_peers)
+    if is_first and not (payment.parts or cause.awaited_peers or is_blinded):
+        return _retry(paused, now_s)
+    return paused, ()
 
 
 def _retry(payment: OutgoingPayment, now_s: float) -> Step:

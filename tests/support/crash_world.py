@@ -348,7 +348,17 @@ class World:
             return True
         self.join()
         await self.quiet()
+        await self.end_pauses()
         return bool(died)
+
+    async def end_pauses(self):
+        """The clock stands still, so a payment that was refused in passing is told to try again."""
+        for node in self.nodes.values():
+            payments = [] if node.is_dead else list(node.backend.sending.by_hash.values())
+            if paused := [record for record in payments if record.payment.retry_s is not None]:
+                for record in paused:
+                    node.backend.sending._retry(record)
+                await self.quiet()
 
     async def stop(self):
         for node in self.nodes.values():
