@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterable, Mapping
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
+from node.backend.channels import inbound_channels
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
-from node.backend.graph import inbound_channels
+from node.backend.channels.inbound_channels import InboundChannel
 from node.backend.graph.graph_service import GraphService
-from node.backend.graph.inbound_channels import InboundChannel
 from node.backend.graph.onion_addresses import OnionAddresses
 from node.backend.graph.onion_file import onion_address
 from node.backend.graph.policy_store import RoutingPolicyStore, Scope, amounts_msat

@@ -3,9 +3,9 @@
 from collections.abc import Container, Iterable
 from typing import Protocol
 
+from node.backend.channels import inbound_channels
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
-from node.backend.graph import inbound_channels
-from node.backend.graph.inbound_channels import InboundChannel
+from node.backend.channels.inbound_channels import InboundChannel
 from node.channel.availability import Availability
 from node.channel.limits import receivable_msat
 from node.crypto.hashes import hkdf, sha256

@@ -10,7 +10,7 @@ from node.backend.api.chunked import collect
 from node.backend.api.formats import format_records, format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.route_arguments import MAX_HINTS, RouteHints
-from node.backend.graph.inbound_channels import SPARE
+from node.backend.channels.inbound_channels import SPARE
 from node.backend.payments.receiving import OPEN_STATES, InvoiceRecord
 from node.backend.store.tables import (
     CANCELLED_INVOICES,
