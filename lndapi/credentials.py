@@ -16,7 +16,7 @@ from node.errors import Refused
 from node.runtime.private_files import write_private
 
 CERTIFICATE_DAYS = 3_650  # clients keep a copy, so a new one would lock them all out
-CLOCK_SKEW = dt.timedelta(hours=1)
+VALID_FROM = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)  # a date from a wrong clock would lock every client out
 
 
 class CredentialFiles:
@@ -70,7 +70,7 @@ def _certificate(key: ec.EllipticCurvePrivateKey, names: list[str], now: dt.date
         .issuer_name(name)
         .public_key(public)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - CLOCK_SKEW)
+        .not_valid_before(min(now, VALID_FROM))
         .not_valid_after(now + dt.timedelta(days=CERTIFICATE_DAYS))
         .add_extension(x509.SubjectAlternativeName([*map(_named, dict.fromkeys(names))]), critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)

@@ -30,6 +30,13 @@ groups:
         annotations:
           summary: "The backend's lease is about to expire"
           description: "PostgreSQL is slow or unreachable."
+      - alert: DiskOrClock
+        expr: lnnode_host_alarms > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A member's disk is filling, or its clock is wrong"
+          description: "Run lnnode alarms. A backend exits when its disk is full."
       - alert: ChainLost
         expr: 'lnnode_chain_trouble{cause="away"} == 1'
         for: 1m

@@ -6,14 +6,17 @@ from collections.abc import Iterator
 from prometheus_client.metrics_core import Metric
 
 from node.backend.api.bitcoinds import statuses
+from node.backend.api.cause_alarms import cause_alarms
 from node.backend.api.handlers.cluster import graph_sequence, sessions
 from node.backend.api.handlers.lsp import state_of
+from node.backend.api.member_alarms import member_host_alarms
 from node.backend.api.tower_alarms import tower_state
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.failover import STANDINGS
 from node.backend.chain.chain_health import CAUSES
 from node.backend.health import readiness_problems
 from node.backend.wait_table import WaitKind
+from node.runtime.diagnosis.alarm import Subject
 from node.runtime.metrics import certificate_expiry, counter, counters, gauge, gauges, histogram
 
 Rows = list[tuple[tuple[str, ...], float]]
@@ -42,6 +45,9 @@ def gather(node: Backend) -> Iterator[Metric]:
     yield from _closes(node)
     yield from _stress(node)
     yield from _graph(node)
+    hosts = (*cause_alarms(node), *member_host_alarms(node))
+    count = sum(alarm.subject in (Subject.DISK, Subject.CLOCK) for alarm in hosts)
+    yield gauge("lnnode_host_alarms", "alarms for the disk or the clock of any member", count)
     overdue = node.waits.overdue_counts
     rows: Rows = [((wait.label,), overdue[wait]) for wait in WaitKind]
     yield gauges("lnnode_waits_overdue", "waits that have an alarm, by kind", ("wait",), rows)

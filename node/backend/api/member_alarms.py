@@ -118,7 +118,7 @@ def member_warning(membership: ClusterMembership, row: MemberRow) -> str:
 
 def member_alarms(node: Node) -> Iterator[Alarm]:
     membership, tls = node.membership, node.membership.tls
-    yield from _hosts(node)
+    yield from member_host_alarms(node)
     if tls is None:
         return
     if tls.list_trouble:
@@ -171,7 +171,8 @@ def member_alarms(node: Node) -> Iterator[Alarm]:
             )
 
 
-def _hosts(node: Node) -> Iterator[Alarm]:
+def member_host_alarms(node: Node) -> Iterator[Alarm]:
+    """For the disks and clocks of the other members."""
     membership = node.membership
     for name, link in node.switchboard.links.items():
         if abs(skew_s := link.clock_skew_s or 0.0) > MAX_SKEW_S:

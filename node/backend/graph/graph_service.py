@@ -23,7 +23,7 @@ from node.gossip.graph import (
     NodeAnnounced,
 )
 from node.gossip.premature_announcements import PrematureAnnouncements, is_ahead
-from node.gossip.validation import AnnouncedOutput, GossipVerdict, admit, check
+from node.gossip.validation import MAX_FUTURE_S, AnnouncedOutput, GossipVerdict, admit, check
 from node.link import frames
 from node.link.graph_records import encode_delta
 from node.link.messages import GossipVerdicts, GraphSynced
@@ -115,16 +115,27 @@ class GraphService:
     def load(self, store: Store) -> None:
         """Load the stored graph: channels first, then their updates, then nodes."""
         self.sync_record.load(store)
+        latest_s = self._runtime.now() + MAX_FUTURE_S
         for kind, _, number, raw in GOSSIP_IN_ORDER.read(store):
             if kind == _CHANNEL:
                 self.graph.apply(ChannelAdded(raw, number))
                 self._outputs.watch_public(gossip.channel_fields(raw))
             elif kind == UNVERIFIED:
                 self.sync_record.load_unverified(raw)
-            else:
+            elif not self._is_ours_from_the_future(raw, latest_s, is_update=kind == _UPDATE):
                 self.graph.apply(ChannelUpdated(raw) if kind == _UPDATE else NodeAnnounced(raw))
         for follower in self._followers:
             follower.loaded()
+
+    def _is_ours_from_the_future(self, raw: bytes, latest_s: float, *, is_update: bool) -> bool:
+        """Signed under a wrong clock. Peers refuse it and every later one, so the announcer must begin again."""
+        if not is_update:
+            return gossip.node_timestamp(raw) > latest_s and gossip.node_id(raw) == self._node_id
+        if gossip.update_timestamp(raw) <= latest_s:
+            return False
+        channel = self.graph.channels.get(int.from_bytes(gossip.update_channel(raw)))
+        ends = () if channel is None else (channel.node_id_1, channel.node_id_2)
+        return bool(ends) and ends[gossip.update_direction(raw)] == self._node_id
 
     # verdicts
 

@@ -7,6 +7,7 @@ from backend_bench import Bench, FastStore
 from waiting import until
 
 from lnsim.chain.embedded import EmbeddedBitcoind
+from node.backend import metrics
 from node.backend.health import readiness_problems
 from node.backend.store.store import StoreUnavailable
 from node.runtime.diagnosis.disk import DiskSpace
@@ -69,6 +70,8 @@ async def test_a_commit_that_keeps_failing_has_an_alarm_until_it_succeeds(bench,
 async def test_a_full_disk_makes_it_unready_only_as_the_cause_of_an_outage(bench):
     bench.disks = [DiskSpace("/data", 0, 10**9)]
     assert (await codes(bench), readiness_problems(bench.backend)) == (["disk_full"], [])
+    (metric,) = (family for family in metrics.gather(bench.backend) if family.name == "lnnode_host_alarms")
+    assert metric.samples[0].value == 1
 
     bench.backend.store.lease_left_s = 0.0
     assert await codes(bench) == ["disk_full"]

@@ -9,7 +9,7 @@ from road import Road
 from node.channel import events as ev
 from node.crypto.hashes import hash256
 from node.crypto.keys import sign
-from node.gossip.raw import DISABLE, SIGNATURE_END
+from node.gossip.raw import DISABLE, SIGNATURE_END, node_timestamp, update_timestamp
 from node.gossip.validation import is_signed_by
 from node.wire.bolt7 import ChannelUpdate, InboundFees, NodeAnnouncement, OwnChannelUpdate
 from node.wire.codec import decode_as, encode
@@ -172,4 +172,30 @@ async def test_a_disabled_channel_says_so_and_forwards_nothing_more(chain, tmp_p
     await road.ask("setfees", channel_id=channel_id, disabled=False)
     assert not told().channel_flags & DISABLE
     assert not bench.runtime.failures
+    await bench.drop()
+
+
+async def test_gossip_that_was_signed_a_month_ahead_is_replaced_at_the_next_start(chain, tmp_path):
+    bench = await Bench(tmp_path / "node", chain).start()
+    peer, start_s = bench.peer("neighbour"), bench.runtime.time_s
+    bench.runtime.time_s += 31 * 86_400
+    await bench.connect(peer, bench.frontend())
+    await bench.open_from(peer, announce=True)
+    chain.mine(5)
+    await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
+    peer.do(peer.half, ev.NewBlock(chain.chain.height))
+
+    def timestamps() -> list[int]:
+        graph, node_id = bench.backend.graph, bench.backend.node_id
+        channel = graph.channels.get(bench.record(peer).channel.short_channel_id)
+        update = channel and channel.update(int(node_id > peer.node_id))
+        announcement = update and graph.nodes[node_id].announcement
+        return [update_timestamp(update), node_timestamp(announcement)] if announcement else []
+
+    await bench.until(timestamps)
+    assert min(timestamps()) > start_s + 30 * 86_400
+    await bench.drop()
+    await bench.start()
+    await bench.until(timestamps)
+    assert all(start_s <= timestamp <= start_s + 1 for timestamp in timestamps())
     await bench.drop()
