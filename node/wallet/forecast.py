@@ -1,25 +1,35 @@
 """Forecasts the fees and losses of force closes at one feerate, by simulating the fee planner.
 
-The planner runs block by block on a copy of the wallet. Each fee bump that reaches the feerate confirms, and
-the feerate stays constant. Blocks in which nothing can change are skipped, which leaves three stages: now,
-when the offered HTLCs have expired, and just before the deadlines. The generators yield to the event loop
-after each plan.
+The planner runs block by block on a copy of the wallet, and each channel closes at the height at which it really would.
+Each fee bump that reaches the feerate confirms, and the feerate stays constant. Blocks in which nothing can change are
+skipped. The generators yield to the event loop after each plan.
 """
 
-from collections.abc import Generator, Hashable, Iterable, Sequence
+from collections.abc import Generator, Hashable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from node.channel.deadlines import (
+    CLOSE_FOR_FULFILLED_BLOCKS,
+    CLOSE_FOR_OFFERED_BLOCKS,
+    CONFIRMATION_BLOCKS,
+    REORGANISATION_BLOCKS,
+)
 from node.channel.onchain import claim_fees
-from node.channel.onchain.claim_fees import LAST_BLOCKS, LAST_BUDGET_PERCENT, TARGETS, fee_sat
+from node.channel.onchain.claim_fees import LAST_BLOCKS, LAST_BUDGET_PERCENT, TARGETS, URGENT_BLOCKS, fee_sat
 from node.channel.onchain.fee_inputs import CandidateUtxo, ancestor_deficit_sat
 from node.wallet.planner.caps import commitment_cap_sat
 from node.wallet.planner.jobs import REACHED_PERCENT
 from node.wallet.planner.model import (
     ANCHOR_SAT,
+    CHILD_WEIGHT,
+    DIRECT_SUCCESS_WEIGHT,
+    DIRECT_TIMEOUT_WEIGHT,
+    HTLC_TX_WEIGHT,
     HTLC_WEIGHT,
+    TIMEOUT_SAVES_WEIGHT,
     WALLET_WEIGHT,
     BumpObstacle,
     ChannelExposure,
@@ -38,13 +48,12 @@ from node.wallet.planner.pool import CHANGE_SCRIPT, payable_sat
 T = TypeVar("T")
 Work = Generator[None, None, T]
 
-# BOLT 3, in a transaction with one P2WPKH output:
-SWEEP_WEIGHT, SUCCESS_WEIGHT, TIMEOUT_WEIGHT = 483, 581, 555
-TIMEOUT_SAVES_WEIGHT = 40  # of an HTLC-timeout, against an HTLC-success
-MAX_BLOCKS = 36  # of one stage; what needs more has run out of time
+SWEEP_WEIGHT = 483  # BOLT 3, in a transaction with one P2WPKH output
+MAX_GROUPS_TIMES_HTLCS, MIN_GROUPS = 400, 3  # up to 20 HTLCs keep their own heights
 AMPLE_SAT = 21_000_000 * 100_000_000
 DEPOSIT_STEP_SAT = 1_000
 MARGIN_PERCENT = 105  # of the first that is tried: a tight wallet needs more inputs and smaller batches
+USUAL_PERCENT = 125  # of the feerate: the most of a bump's fee that the first deposit allows for
 MAX_DEPOSITS = 8  # that are tried, each a quarter larger
 
 
@@ -59,6 +68,14 @@ class ForecastHtlc(Struct, frozen=True, kw_only=True):
     is_late: bool = False  # its preimage comes that way
     presigned_per_kw: int | None = None  # of its HTLC transaction, in our commitment without anchors
     presigned_fee_sat: int = 0
+    advanced_blocks: int = 0  # by which `_coarsened` has moved its heights
+
+    @property
+    def close_height(self) -> int:
+        """At which we force-close for it while the peer is offline."""
+        if self.locktime or self.deadline_height is None:
+            return self.locktime + CLOSE_FOR_OFFERED_BLOCKS
+        return self.deadline_height + REORGANISATION_BLOCKS - CLOSE_FOR_FULFILLED_BLOCKS
 
 
 class ForecastClose(Struct, frozen=True, kw_only=True):
@@ -67,6 +84,7 @@ class ForecastClose(Struct, frozen=True, kw_only=True):
     has_anchor: bool  # that we can spend
     is_zero_fee: bool = False  # its shared anchor counts in `fee_sat`
     is_confirmed: bool = False
+    is_open: bool = False  # until its first HTLC makes us close it; without HTLCs it closes at once
     weight: int = 0
     fee_sat: int = 0
     opener_sat: int = 0  # the fee and the anchors, if we pay them
@@ -80,7 +98,8 @@ class ForecastClose(Struct, frozen=True, kw_only=True):
 class ForecastWallet(Struct, frozen=True, kw_only=True):
     coins: Sequence[PlannerUtxo]
     exposures: Sequence[ChannelExposure] = ()  # of the channels that stay open
-    reserve_sat: int = 0
+    reserve_sat: int = 0  # likewise
+    full_reserve_sat: int = 0  # of all channels, while some have yet to close
 
 
 class CloseCost(Struct):
@@ -118,6 +137,8 @@ class ForceCloseForecast(Struct, frozen=True, kw_only=True):
 def forecast(
     closes: Sequence[ForecastClose], wallet: ForecastWallet, height: int, feerate_per_kw: int
 ) -> Work[ForceCloseForecast]:
+    closes = _coarsened(closes, height)
+
     def with_deposit(sat: int) -> _ForecastSimulation:
         coins = (
             [*wallet.coins, PlannerUtxo(CandidateUtxo((b"deposit", 0), sat, CHANGE_SCRIPT))]
@@ -149,6 +170,41 @@ def _lost_sat(costs: dict[bytes, CloseCost]) -> int:
     return sum(each.lost_sat for each in costs.values())
 
 
+def _coarsened(closes: Sequence[ForecastClose], height: int) -> Sequence[ForecastClose]:
+    """Bound the number of plans: many HTLCs come due in a few groups, each with its earliest.
+
+    An HTLC keeps its time between close and deadline. Closes that coincide cost no less than closes apart.
+    """
+    heights = sorted(
+        {htlc.close_height for close in closes for htlc in close.htlcs if htlc.close_height > height}
+    )
+    groups = max(MIN_GROUPS, MAX_GROUPS_TIMES_HTLCS // (sum(len(close.htlcs) for close in closes) or 1))
+    if len(heights) <= groups:
+        return closes
+    size = -(-len(heights) // groups)
+    advances = {due_height: due_height - heights[n - n % size] for n, due_height in enumerate(heights)}
+
+    def advanced(htlc: ForecastHtlc) -> ForecastHtlc:
+        blocks = advances.get(htlc.close_height, 0)
+        return replace(
+            htlc,
+            deadline_height=htlc.deadline_height and htlc.deadline_height - blocks,
+            locktime=htlc.locktime and htlc.locktime - blocks,
+            advanced_blocks=blocks,
+        )
+
+    return [replace(close, htlcs=tuple(map(advanced, close.htlcs))) for close in closes]
+
+
+def _close_height(close: ForecastClose) -> int:
+    return min((htlc.close_height for htlc in close.htlcs), default=0) if close.is_open else 0
+
+
+def _exposure(close: ForecastClose) -> ChannelExposure:
+    amounts_sat = [htlc.sat for htlc in close.htlcs if htlc.deadline_height]
+    return ChannelExposure(sum(amounts_sat), close.weight + CHILD_WEIGHT + len(amounts_sat) * HTLC_TX_WEIGHT)
+
+
 class _ForecastSimulation:
     def __init__(
         self, closes: Sequence[ForecastClose], wallet: ForecastWallet, height: int, feerate_per_kw: int
@@ -167,31 +223,58 @@ class _ForecastSimulation:
         self._htlcs: dict[Outpoint, HtlcFeeRequest] = {}  # unclaimed, by channel id and position
         self._lost_payments = set[Hashable]()
         self._plans = 0
-        self._is_expired = self._is_last = False
-        self.needed_sat = 0  # from the wallet, for what has a deadline, at no more than the feerate
+        self._open = sorted(closes, key=_close_height, reverse=True)  # the next to close is the last
+        self._exposures = {close.channel_id: _exposure(close) for close in closes if close.has_anchor}
+        self.needed_sat = 0  # from the wallet, for what has a deadline
 
     def run(self) -> Work[dict[bytes, CloseCost]]:
-        for close in self._closes.values():
-            self._request(close)
-        for close in self._closes.values():
-            if close.is_confirmed or self._needs_no_child(close):
-                self._confirm(close)
-        yield from self._stage()
-        if any(each.locktime > self._height for each in self._htlcs.values()):
-            self._is_expired = True
-            self._htlcs = {outpoint: self._staged(each) for outpoint, each in self._htlcs.items()}
-            yield from self._stage()
-        self._is_expired = self._is_last = True
-        self._htlcs = {key: self._staged(each) for key, each in self._htlcs.items() if each.deadline_height}
-        for name in list(self._commitments):
-            self._request(self._closes[name])
-        if self._htlcs or any(each.stakes for each in self._commitments.values()):
-            yield from self._stage()
+        while True:
+            self._close_what_is_due()
+            self._drop_expired()
+            if (yield from self._block()):
+                continue
+            later = (height for height in self._turning_points() if height > self._height)
+            if (height := min(later, default=None)) is None:
+                break
+            self._height = height
         for name, each in self._unconfirmed.items():
             self._stuck(self._closes[name], each)
         for name, position in self._htlcs:
             self._lose(self._closes[name], self._closes[name].htlcs[position])
         return self._costs
+
+    def _close_what_is_due(self) -> None:
+        due = []
+        while self._open and _close_height(self._open[-1]) <= self._height:
+            due.append(close := self._open.pop())
+            self._exposures.pop(close.channel_id, None)
+            self._request(close)
+        for close in due:
+            if close.is_confirmed or self._needs_no_child(close):
+                self._confirm(close)
+
+    def _has_expired(self, deadline_height: int | None) -> bool:
+        return deadline_height is not None and self._height >= deadline_height + REORGANISATION_BLOCKS
+
+    def _drop_expired(self) -> None:
+        for channel_id, position in [
+            key for key, h in self._htlcs.items() if self._has_expired(h.deadline_height)
+        ]:
+            del self._htlcs[channel_id, position]
+            self._lose(self._closes[channel_id], self._closes[channel_id].htlcs[position])
+        for channel_id, commitment in list(self._commitments.items()):
+            if commitment.stakes and all(self._has_expired(h.deadline_height) for h in commitment.stakes):
+                del self._commitments[channel_id]
+
+    def _turning_points(self) -> Iterator[int]:
+        """The heights at which the planner may confirm something that it cannot now."""
+        yield from map(_close_height, self._open[-1:])
+        for htlc in self._htlcs.values():
+            yield htlc.locktime
+            if htlc.deadline_height is not None:
+                yield from (htlc.deadline_height - URGENT_BLOCKS + 1, htlc.deadline_height - LAST_BLOCKS)
+        for commitment in self._commitments.values():
+            yield from (stake.deadline_height - CONFIRMATION_BLOCKS for stake in commitment.stakes)
 
     def _reaches(self, feerate_per_kw: int) -> bool:
         return feerate_per_kw * 100 >= self._feerate_per_kw * REACHED_PERCENT
@@ -210,7 +293,6 @@ class _ForecastSimulation:
 
     def _request(self, close: ForecastClose) -> None:
         """Rebuild the commitment's CPFP request, whenever its HTLCs or their deadlines change."""
-        last_height = self._height + LAST_BLOCKS if self._is_last else None
         dues = (due for _, due in self._known(close))
         has_own_output = close.is_zero_fee and not close.is_ours and close.balance_sat > 0
         own_output = CandidateUtxo((close.channel_id, -2), close.balance_sat, CHANGE_SCRIPT)
@@ -222,7 +304,7 @@ class _ForecastSimulation:
             is_ours=close.is_ours,
             balance_sat=close.balance_sat + close.offered_sat,
             stakes=tuple(
-                HtlcAtStake(h.sat, last_height or h.deadline_height) for h in dues if h.deadline_height
+                HtlcAtStake(h.sat, h.deadline_height, bool(h.locktime)) for h in dues if h.deadline_height
             ),
             is_truc=close.is_zero_fee,
             anchor_sat=0 if close.is_zero_fee else ANCHOR_SAT,
@@ -253,14 +335,16 @@ class _ForecastSimulation:
             elif late := self._late.pop(due.payment, None):
                 if late[0].channel_id in self._unconfirmed:
                     upstreams[late[0].channel_id] = late[0]
-                else:
+                elif all(late[0] is not other for other in self._open):
                     self._claim(*late)
         for upstream in upstreams.values():
             self._request(upstream)
 
     def _claim(self, close: ForecastClose, position: int) -> None:
         due = close.htlcs[position]
-        if due.presigned_per_kw is not None:
+        if self._has_expired(due.deadline_height):
+            self._lose(close, due)
+        elif due.presigned_per_kw is not None:
             self._claim_presigned(close, due, due.presigned_per_kw)
         elif not close.is_ours:
             self._claim_directly(close, due)
@@ -273,19 +357,15 @@ class _ForecastSimulation:
                 locktime=due.locktime,
                 is_truc=close.is_zero_fee,
             )
-            self._htlcs[htlc.outpoint] = self._staged(htlc)
+            self._htlcs[htlc.outpoint] = htlc
 
-    def _staged(self, htlc: HtlcFeeRequest) -> HtlcFeeRequest:
-        """The request with its heights shifted to this stage.
-
-        Locktimes stay distinct: they decide batches.
-        """
-        deadline = htlc.deadline_height
-        if self._is_expired and htlc.locktime > self._height:
-            deadline = deadline and self._height + deadline - htlc.locktime
-            htlc = replace(htlc, locktime=-htlc.locktime, deadline_height=deadline)
-        return (
-            replace(htlc, deadline_height=self._height + LAST_BLOCKS) if self._is_last and deadline else htlc
+    def _batched_apart(self, htlc: HtlcFeeRequest) -> HtlcFeeRequest:
+        """Timeouts that `_coarsened` has moved to one height still have locktimes of their own."""
+        if not 0 < htlc.locktime <= self._height:
+            return htlc
+        channel_id, position = htlc.outpoint
+        return replace(
+            htlc, locktime=-htlc.locktime - self._closes[channel_id].htlcs[position].advanced_blocks
         )
 
     def _claim_presigned(self, close: ForecastClose, due: ForecastHtlc, feerate_per_kw: int) -> None:
@@ -297,7 +377,7 @@ class _ForecastSimulation:
 
     def _claim_directly(self, close: ForecastClose, due: ForecastHtlc) -> None:
         """Claim an HTLC on the peer's commitment. The fee comes from the output, by the sweeper's curve."""
-        weight, rate = TIMEOUT_WEIGHT if due.locktime else SUCCESS_WEIGHT, self._feerate_per_kw
+        weight, rate = DIRECT_TIMEOUT_WEIGHT if due.locktime else DIRECT_SUCCESS_WEIGHT, self._feerate_per_kw
         if fee_sat(rate, weight) * 100 > due.sat * LAST_BUDGET_PERCENT:
             self._lose(close, due)
             return
@@ -319,29 +399,29 @@ class _ForecastSimulation:
             self._lost_payments.add(due.payment)
             self._costs[close.channel_id].lost_sat += due.sat
 
-    def _stage(self) -> Work[None]:
-        """Simulate blocks until one confirms nothing."""
-        for _ in range(MAX_BLOCKS):
-            if not self._commitments and all(each.locktime > self._height for each in self._htlcs.values()):
-                return
-            situation = PlannerInput(
+    def _block(self) -> Work[bool]:
+        """Plan, and mine what pays the feerate. Returns whether a block has changed anything."""
+        if not self._commitments and all(htlc.locktime > self._height for htlc in self._htlcs.values()):
+            return False
+        wallet = self._wallet
+        fee_plan = plan(
+            PlannerInput(
                 height=self._height,
                 estimates=dict.fromkeys(TARGETS, self._feerate_per_kw),
                 coins=list(self._coins.values()),
                 commitments=list(self._commitments.values()),
-                htlcs=list(self._htlcs.values()),
-                exposures=self._wallet.exposures,
-                reserve_sat=self._wallet.reserve_sat,
+                htlcs=list(map(self._batched_apart, self._htlcs.values())),
+                exposures=[*wallet.exposures, *self._exposures.values()],
+                reserve_sat=wallet.full_reserve_sat if self._open else wallet.reserve_sat,
             )
-            planned = plan(situation)
-            mined = self._mined(planned.bumps)
-            yield
-            if not mined and not (
-                BumpObstacle.UNCONFIRMED in planned.obstacles.values() and self._may_settle()
-            ):
-                return
-            self._height += not self._is_expired
-            self._connect(mined)
+        )
+        mined = self._mined(fee_plan.bumps)
+        yield
+        if not mined and not (BumpObstacle.UNCONFIRMED in fee_plan.obstacles.values() and self._may_settle()):
+            return False
+        self._height += 1
+        self._connect(mined)
+        return True
 
     def _may_settle(self) -> bool:
         """Whether the next block confirms a UTXO of the wallet."""
@@ -360,28 +440,24 @@ class _ForecastSimulation:
     def _connect(self, bumps: Iterable[PlannedBump]) -> None:
         for bump in bumps:
             chosen = bump.selection
-            above_per_kw = max(0, chosen.feerate_per_kw - self._feerate_per_kw)
-            relay_sat = fee_sat(claim_fees.INCREMENT_PER_KW, chosen.weight)
-            rbf_sat = sum(each.fee_sat + relay_sat for each in bump.replaces)  # due at any feerate
-            above_sat = min(max(0, chosen.fee_sat - rbf_sat), fee_sat(above_per_kw, chosen.weight))
-            # it would have confirmed on its way up, when it first reached the feerate
-            saved_sat = above_sat if self._is_last else 0
+            self._pay(bump, chosen.fee_sat)
             if bump.is_self_funded:  # its change is not counted on, since the peer may pay in our place
-                self._pay(bump, chosen.fee_sat - saved_sat)
                 continue
             for utxo in chosen.inputs:
                 del self._coins[utxo.outpoint]
-            for n, sat in enumerate(chosen.change_sat or [0] * bool(saved_sat)):
-                outpoint = bump.name, n
-                self._coins[outpoint] = PlannerUtxo(
-                    CandidateUtxo(outpoint, sat + (0 if n else saved_sat), CHANGE_SCRIPT)
-                )
+            for n, sat in enumerate(chosen.change_sat):
+                self._coins[bump.name, n] = PlannerUtxo(CandidateUtxo((bump.name, n), sat, CHANGE_SCRIPT))
             if bump.commitment.stakes if bump.commitment else bump.htlcs[0].deadline_height:
-                self.needed_sat += chosen.fee_sat - above_sat
-            self._pay(bump, chosen.fee_sat - saved_sat)
+                self.needed_sat += min(chosen.fee_sat, self._usual_fee_sat(bump))
         self._plans += 1
         coins = (self._settled(each) for each in self._coins.values())
         self._coins = {each.utxo.outpoint: each for each in coins}
+
+    def _usual_fee_sat(self, bump: PlannedBump) -> int:
+        """Without the premium of the last blocks, which a tight wallet does not pay."""
+        weight = bump.selection.weight + bump.selection.ancestor_weight
+        rbf_sat = sum(tx.fee_sat + fee_sat(claim_fees.INCREMENT_PER_KW, weight) for tx in bump.replaces)
+        return max(rbf_sat, fee_sat(self._feerate_per_kw * USUAL_PERCENT // 100, weight))
 
     def _settled(self, coin: PlannerUtxo) -> PlannerUtxo:
         """The UTXO after a block. A confirmed one is renamed, since every plan uses the same names."""

@@ -40,6 +40,7 @@ def close(rng, number, count):
     return ForecastClose(
         channel_id=b"%d" % number,
         is_ours=rng.random() < 0.7,
+        is_open=number % 2 == 1,
         has_anchor=True,
         weight=weight,
         fee_sat=weight * 5 // 2,

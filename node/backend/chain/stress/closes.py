@@ -104,6 +104,7 @@ class CloseModeler:
         return ForecastClose(
             channel_id=ch.channel_id,
             is_ours=is_ours,
+            is_open=is_ours and ch.spent is None and ch.phase is not ChannelLifecycle.FORCE_CLOSED,
             is_zero_fee=form.is_zero_fee,
             has_anchor=form.is_zero_fee or (form.has_keyed_anchors and (ours_sat >= least_sat or count > 0)),
             weight=commitment_weight(form, count) - absent * HTLC_OUTPUT_WEIGHT,

@@ -164,6 +164,7 @@ class StressTester:
                 coins=coins,
                 exposures=list(filter(None, exposures)),
                 reserve_sat=reserve_for_channels(sum(each.form.needs_fee_input for each in staying)),
+                full_reserve_sat=self._reserve.wanted_sat(),
             )
             ties = {key: self._paired_htlc(key) for each in closing for key in _keys(each.channel)}
             outcome = partial(_outcome, closing, ties.get, wallet, height, rate)
