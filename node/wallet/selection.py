@@ -1,6 +1,6 @@
 """Coin selection for withdrawals and funding transactions. Fee bumps of closes have their own: `wallet.planner`."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec import Struct
 
@@ -46,6 +46,20 @@ class CoinSelection(Struct, frozen=True):
 def reserve_utxos(reserve_sat: int) -> int:
     """In how many confirmed UTXOs the anchor reserve is kept, since concurrent fee bumps cannot share one."""
     return max(MIN_RESERVE_UTXOS, -(-reserve_sat // MIN_SPLIT_SAT)) if reserve_sat else 0
+
+
+def reserve_surcharge_sat(amounts_sat: Iterable[int], reserve_sat: int, feerate_per_kw: int) -> int:
+    """What the wallet has to keep besides the reserve, since a spend may leave its smallest UTXOs as that reserve.
+
+    Each small one counts only for what it is worth after its own input's fee.
+    """
+    input_sat, surcharge_sat = fee_sat(feerate_per_kw, P2WPKH_INPUT_WEIGHT), 0
+    for sat in sorted(sat for sat in amounts_sat if sat < MIN_RESERVE_UTXO_SAT):
+        if reserve_sat <= 0:
+            break
+        surcharge_sat += min(sat, input_sat)
+        reserve_sat -= max(0, sat - input_sat)
+    return surcharge_sat
 
 
 def is_economical(utxo: CandidateUtxo, feerate_per_kw: int) -> bool:

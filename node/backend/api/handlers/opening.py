@@ -96,6 +96,7 @@ class OpeningHandlers(Handlers):
         if not self._session(request).features.supports(Feature.OPTION_SUPPORT_LARGE_CHANNEL):
             most_sat = min(most_sat, LARGE_FUNDING_SAT - 1)
         kept_sat, rate = chain.reserve.wanted_sat(1), tx_options.feerate_per_kw or chain.feerate_per_kw
+        kept_sat += await chain.reserve.surcharge_sat(1, tx_options.coins)
         free_sat = await chain.reserve.balance_sat() - chain.reserve.promised_sat - kept_sat
         all_sat = min(
             free_sat,

@@ -173,7 +173,7 @@ class TransactionHandlers(Handlers):
     ) -> SentTransaction:
         chain = self._node.chain
         async with chain.spending():
-            free_sat = (await wallet_balance(self._node))["free_sat"]
+            free_sat = (await wallet_balance(self._node, tx_options.coins))["free_sat"]
             sent_sat = await self._all_sat(tx_options, free_sat) if amount_sat is None else amount_sat
             if not 0 < (total_sat := sent_sat + sum(more.values())) <= free_sat:
                 raise Refused(

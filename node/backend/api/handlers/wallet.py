@@ -1,10 +1,12 @@
 """API handlers: the on-chain wallet's balance, addresses, UTXOs, rescan and migration."""
 
+from collections.abc import Collection
+from contextlib import suppress
 from functools import partial
 
 from node.backend.api import arguments
 from node.backend.api.handlers.base import Handlers
-from node.backend.chain.bitcoind.chain_client import AddressType
+from node.backend.chain.bitcoind.chain_client import AddressType, Outpoint
 from node.backend.chain.wallet.fundings import outpoint_text
 from node.backend.chain.wallet.scanner import ScanProgress
 from node.backend.node import Node
@@ -186,15 +188,19 @@ def _rescan(progress: ScanProgress) -> RescanProgress | None:
     }
 
 
-async def wallet_balance(node: Node) -> WalletBalance:
+async def wallet_balance(node: Node, spent: Collection[Outpoint] = ()) -> WalletBalance:
+    """`spent` are UTXOs that the caller is about to spend."""
     wallet, reserve = node.wallet, node.chain.reserve
     kept_sat = reserve.wanted_sat()
     sat = await wallet.wallet_balance()
     dust_sat = sum((await wallet.dust_coins(MIN_FEERATE_PER_KW)).values())
+    surcharge_sat = 0
+    with suppress(Refused):  # a spend checks the reserve again
+        surcharge_sat = await reserve.surcharge_sat(spent=spent)
     return {
         "confirmed_sat": sat,
         "unconfirmed_sat": await wallet.unconfirmed_balance(),
         "kept_for_closes_sat": kept_sat,
-        "free_sat": max(0, sat - dust_sat - kept_sat - reserve.promised_sat),
+        "free_sat": max(0, sat - dust_sat - kept_sat - surcharge_sat - reserve.promised_sat),
         "immature_sat": await wallet.immature_balance(),
     }

@@ -365,7 +365,7 @@ class WalletFunder:
 
     async def check_reserve(self, amount_sat: int, fee_sat: int) -> None:
         """Raise Refused if this amount and its fee would cut into the anchor reserve."""
-        wanted_sat = self._reserve.wanted_sat()
+        wanted_sat = self._reserve.wanted_sat() + await self._reserve.surcharge_sat()
         free_sat = await self._reserve.balance_sat() - sum(self._unpublished.values()) - wanted_sat
         if amount_sat + fee_sat > free_sat:
             raise Refused(

@@ -1,7 +1,7 @@
 """The anchor reserve: wallet funds kept to fee-bump commitments and HTLC transactions."""
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import islice
 
@@ -15,7 +15,7 @@ from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.runtime import logs
 from node.wallet.planner.pool import payable_sat
-from node.wallet.selection import MIN_RESERVE_UTXO_SAT, reserve_utxos
+from node.wallet.selection import MIN_RESERVE_UTXO_SAT, reserve_surcharge_sat, reserve_utxos
 
 SAT_PER_CHANNEL = 10_000  # a child and a claim at 25 sat a virtual byte
 FEERATE_PER_KW = 6_250  # those 25 sat: the least at which the reserve has to be able to pay
@@ -72,6 +72,25 @@ class AnchorReserve:
             sat -= input_sat if await self._client.txout(*outpoint) else 0
         return max(0, sat)
 
+    async def surcharge_sat(self, more: int = 0, spent: Collection[Outpoint] = ()) -> int:
+        """What small UTXOs, except those about to be `spent`, add to the reserve with `more` channels. Raises Refused."""
+        if not (reserve_sat := self.wanted_sat(more)):
+            return 0
+        small = {
+            coin.outpoint: coin.output.sat
+            for coin in await self._wallet.wallet_coins()
+            if coin.is_trusted and coin.output.sat < MIN_RESERVE_UTXO_SAT and coin.outpoint not in spent
+        }
+        if not small:
+            return 0
+        dust = await self._wallet.dust_coins(MIN_FEERATE_PER_KW)  # is not in the balance
+        amounts_sat = (sat for outpoint, sat in small.items() if outpoint not in dust)
+        return reserve_surcharge_sat(amounts_sat, reserve_sat, await self._feerate_per_kw())
+
+    async def _feerate_per_kw(self) -> int:
+        """At which the reserve has to be able to pay."""
+        return max(FEERATE_PER_KW, await self._client.fee_estimate(TARGETS[0]) or 0)
+
     async def look(self) -> None:
         try:
             self.wallet_sat = await self.balance_sat()
@@ -85,7 +104,7 @@ class AnchorReserve:
     async def _unusable_sat(self, coins: Sequence[WalletCoin]) -> int:
         dust = await self._wallet.dust_coins(MIN_FEERATE_PER_KW)
         counted = [each for each in coins if each.is_trusted and each.outpoint not in dust]
-        rate = max(FEERATE_PER_KW, await self._client.fee_estimate(TARGETS[0]) or 0)
+        rate = await self._feerate_per_kw()
         utxos = await MempoolCache(self._client).listed(counted)
         return sum(each.output.sat for each in counted) - payable_sat(utxos, rate)
 
