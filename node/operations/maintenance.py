@@ -123,7 +123,7 @@ def bump(
     """Raise the feerate of a force close: CPFP the unconfirmed commitment and RBF its sweeps."""
     found = find_channel(node.channels(), channel)
     node.bump(channel_id=found["channel_id"], feerate_per_kw=per_kw(sat_per_vbyte))
-    typer.echo("feerate raised; `lnnode closes` shows the progress")
+    typer.echo("the close pays that feerate from now on, within its caps; `lnnode closes` shows the progress")
 
 
 def htlcs(

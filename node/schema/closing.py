@@ -126,13 +126,16 @@ class ClosingCalls:
 
     @call(Permission.ADMIN)
     def bump(self, *, channel_id: str, feerate_per_kw: int) -> CloseResult:
-        """Raise the feerate of a force close: CPFP the unconfirmed commitment and RBF its sweeps."""
+        """Raise the feerate of a force close: CPFP the unconfirmed commitment and RBF its sweeps.
+
+        Refused, with the reason, if it can raise no fee now. The feerate still holds for what the close broadcasts later.
+        """
 
     @call(Permission.READ)
     def stress(
         self, *, feerate_per_kw: int | None = None, node_id: str | None = None, cached: bool = False
     ) -> StressForecast:
-        """Forecast the fees and losses if all channels, or those with `node_id`, were force-closed now. Changes nothing.
+        """Forecast the fees and losses if all channels, or those with `node_id`, were force-closed. Changes nothing.
 
         `feerate_per_kw` is what blocks take from now on; the default is `stress.sat_per_vbyte`. In `peers_close` the
         peers broadcast their commitments, and in `we_close` the node has to. A deposit of `deposit_sat` prevents each

@@ -417,7 +417,7 @@ def _closes(node: Node) -> Iterator[Alarm]:
         yield CommitmentUnconfirmed(
             f"commitments with {found.unconfirmed_sat:,} sat in HTLCs are still unconfirmed; the first HTLC "
             f"may be lost in {max(0, deadline - node.chain.height)} blocks",
-            "`lnnode closes` shows them, and `lnnode bump` raises the feerate by CPFP",
+            "`lnnode closes` shows them; `lnnode bump` raises the feerate by CPFP, or says why it cannot",
         )
     if found.has_failed:
         yield FeeBumpingFailed(

@@ -176,7 +176,7 @@ class BumpBuilder:
         if job.bid is None and job.rival_child is None:
             return wanted > known
         is_near = job.deadline_height is not None and job.deadline_height - self._height <= NEAR_BLOCKS
-        is_behind = is_near and not job.reaches(known)
+        is_behind = (is_near or job.wished_per_kw > known) and not job.reaches(known)
         return is_behind or is_worth_bumping(known, wanted)  # bolt5.failing.raise_fee
 
     def _is_gain(self, job: BumpJob, known: int, reached: int) -> bool:

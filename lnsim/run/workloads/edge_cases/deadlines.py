@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -195,7 +196,8 @@ class ForceCloseCases(HeldHtlcCases):
 
     async def _confirm_and_reorg(self, channel_id: str) -> None:
         feerate_per_kw = 2 * (await self._hub.call("feerate"))["feerate_per_kw"]
-        await self._hub.call("bump", channel_id=channel_id, feerate_per_kw=feerate_per_kw)
+        with suppress(CallFailed):  # a commitment without anchors cannot be bumped
+            await self._hub.call("bump", channel_id=channel_id, feerate_per_kw=feerate_per_kw)
         await asyncio.sleep(ACT_S)
         await self._mine_to(await self._chain.height() + 1)
         await self._chain.reorg(1, empty=True)

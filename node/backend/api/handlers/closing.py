@@ -89,7 +89,7 @@ class ClosingHandlers(Handlers):
                 "repeat the call `close` with a higher feerate_per_kw"
             )
         await self._check_bump(record, arguments.feerate(feerate_per_kw))
-        self._node.chain.sweeper.bump(record, feerate_per_kw)
+        await self._node.chain.sweeper.bump(record, feerate_per_kw)
         return {"channel_id": channel_id}
 
     async def _check_bump(self, record: ChannelRecord, feerate_per_kw: int) -> None:

@@ -204,8 +204,11 @@ class SweepTxTracker:
         is_rival = not self.is_ours(outpoint, due.spender)
         if is_rival and self.is_left_to_peer(due):
             return self._if_untrusted(wanted)
-        if not is_rival and not is_worth_bumping(self._bids[outpoint].feerate_per_kw, wanted):
-            return None
+        if not is_rival:
+            paid_per_kw = self._bids[outpoint].feerate_per_kw
+            is_below_minimum = paid_per_kw + INCREMENT_PER_KW <= min(wanted, self.min_feerate(due.record))
+            if not is_below_minimum and not is_worth_bumping(paid_per_kw, wanted):
+                return None
         entry = await self.entry(due.spender)
         if entry is None:
             return SweepProposal(wanted)

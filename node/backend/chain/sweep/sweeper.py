@@ -16,6 +16,7 @@ from msgspec import Struct
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient, ChainUnavailable
 from node.backend.chain.publisher import TxPublisher
 from node.backend.chain.sweep.fee_bumper import FeeBumper, batches
+from node.backend.chain.sweep.manual_bump import ManualBump
 from node.backend.chain.sweep.planner_input import WalletFeeDemand
 from node.backend.chain.sweep.requests import (
     UnconfirmedCommitment,
@@ -52,6 +53,7 @@ from node.wallet.planner.plan import CLOSE_WEIGHT
 from node.wire.ids import ChannelId
 
 AT_ONCE = 8  # sweeps that share one commit of the database
+BUMP_ANSWER_S = 20.0  # that `bump` waits for its round
 MAX_RETRY_PAUSE = 12  # calls of `retry`: a round derives the claims of every closed channel
 # by mempool policy: the same transaction will fare no better before the next block
 REJECTED = (-25, -26, -27)
@@ -132,6 +134,7 @@ class Sweeper:
         self.open = SweepSummary()
         self.cheated = 0  # revoked commitments seen since the start
         self._is_running = self._is_asked = False
+        self._rounds: asyncio.Task[None] | None = None
         self._put_off = 0  # height at which uncontested sweeps began to wait for a batch
 
     def start(self, height: int) -> None:
@@ -154,10 +157,21 @@ class Sweeper:
             return bool(unconfirmed_commitment(record, partial(self._is_forward, channel)).stakes)
         return any(each.deadline_height and needs_wallet(record, each) for each in self._claims(record))
 
-    def bump(self, record: ChannelRecord, feerate_per_kw: int) -> None:
-        """Set a minimum feerate for the channel's sweeps, and for its commitment if unconfirmed."""
+    async def bump(self, record: ChannelRecord, feerate_per_kw: int) -> None:
+        """Set a minimum feerate for the channel's sweeps, and for its commitment if unconfirmed.
+
+        Raises Refused if a round can raise nothing. The minimum stays even then, for a deposit or a later sweep.
+        """
+        manual = ManualBump(self._bids, record, self._claims(record), self._height, feerate_per_kw)
         self._bids.set_min_feerate(record, feerate_per_kw)
         self.look()
+        assert self._rounds is not None, "it has just been started"
+        is_done, _ = await asyncio.wait({self._rounds}, timeout=BUMP_ANSWER_S)
+        if is_done and (reason := manual.failure()) is not None:
+            raise Refused(
+                f"feerate_per_kw: {feerate_per_kw} raises no fee of this close now: {reason}. "
+                "It stays the minimum for later fee bumps and sweeps"
+            )
 
     def overview(self, record: ChannelRecord) -> list[SweepInfo]:
         """Describe a closed channel's claimable outputs, with their deadlines and sweeps."""
@@ -236,7 +250,7 @@ class Sweeper:
         self._is_asked = True
         if not self._is_running:
             self._is_running = True
-            self._runtime.spawn(self._run(), "claims")
+            self._rounds = self._runtime.spawn(self._run(), "claims")
 
     def retry(self) -> None:
         """Retry an incomplete round, with backoff. Called every few seconds.

@@ -15,6 +15,8 @@ from mempool_attacks import (
 from wallets import ON_BOTH_WALLETS, ON_BUILTIN
 
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS
+from node.errors import Refused
+from node.wire.features import ChannelType
 
 pytestmark = ON_BUILTIN
 CORE = pytest.mark.parametrize("ledger", ["core"], indirect=True)
@@ -183,3 +185,34 @@ async def test_no_cpfp_is_paid_for_htlcs_that_are_not_worth_claiming(rig):
     rig.ledger.sat_per_vbyte = 125
     await full_blocks(rig, expiry - rig.height)
     assert not rig.channel(rig.alice).is_force_close_confirmed
+
+
+async def test_bump_replaces_a_commitment_without_our_anchor(rig):
+    await two_channels(rig, 1_000_000, push_msat=0, feerate_per_kw=2_500)
+    first = rig.commitment_of(rig.alice)
+    await rig.owed_by_alice(1, HTLC_SAT)
+    await broadcast_commitment(rig, rig.alice, first)
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    await rig.ask("bump", channel_id=rig.id_of(rig.alice), feerate_per_kw=10_000)
+    rig.ledger.sat_per_vbyte = 40
+    await full_blocks(rig)
+    assert (rig.channel(rig.alice).spent.kind, rig.channel(rig.alice).spent.height) == ("local", rig.height)
+
+
+@pytest.mark.parametrize(("has_anchors", "reason"), [(True, "wallet has no UTXO"), (False, "has no anchor")])
+async def test_a_bump_that_can_do_nothing_says_why(rig, has_anchors, reason):
+    await rig.bench.open_from(rig.alice, type=ChannelType(anchors=has_anchors))
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    with pytest.raises(Refused, match=reason):
+        await rig.ask("bump", channel_id=rig.id_of(rig.alice), feerate_per_kw=20_000)
+
+
+@ON_BOTH_WALLETS
+@pytest.mark.parametrize("withdrawal_per_kw", [253, 5_000])
+async def test_withdrawing_everything_leaves_a_reserve_that_can_pay(rig, withdrawal_per_kw):
+    await two_channels(rig, 1_000_000, *[1_100] * 19)
+    await rig.ask("withdraw", address=rig.ledger.rpc("getnewaddress"), feerate_per_kw=withdrawal_per_kw)
+    await rig.blocks()
+    expiry = await owed_near_the_close(rig)
+    rig.ledger.sat_per_vbyte = 20
+    assert await claimed_in_time(rig, expiry)

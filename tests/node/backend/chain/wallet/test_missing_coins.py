@@ -1,5 +1,7 @@
 """The built-in wallet where coins are not what they seem: evicted, rejected, made up, or in another wallet."""
 
+from contextlib import suppress
+
 import pytest
 from structlog.testing import capture_logs
 from wallets import ONLY_BUILTIN, answer
@@ -9,6 +11,7 @@ from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.transaction import TxIn, TxOut, parse
 from node.crypto.hashes import sha256
+from node.errors import Refused
 from node.runtime.config.wallet import WalletConfig
 from node.wallet.keys import KeyPath
 
@@ -71,7 +74,8 @@ async def force_close(rig):
     await rig.leave(rig.alice)
     await rig.ask("settle", preimage=PREIMAGE.hex())
     await rig.ask("forceclose", channel_id=channel_id)
-    await rig.ask("bump", channel_id=channel_id, feerate_per_kw=10_000)
+    with suppress(Refused):  # where the wallet has no UTXO for it
+        await rig.ask("bump", channel_id=channel_id, feerate_per_kw=10_000)
     await rig.seen()
 
 
