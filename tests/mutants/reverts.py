@@ -28,8 +28,8 @@ REVERTS = (
     Bug(
         "a wallet that cannot afford the target feerate bids nothing",
         "wallet/planner/bump_builder.py",
-        "        if found is not None and not self._is_gain(job, known, found[0].feerate_per_kw):",
-        "        if found is not None and found[0].feerate_per_kw < wanted:",
+        "if funded is not None and not draft.is_gain(job, current_per_kw, funded[0].feerate_per_kw):",
+        "if funded is not None and funded[0].feerate_per_kw < target_per_kw:",
         needs="stuck_htlcs:deadline,fee_spike",
     ),
     Bug(

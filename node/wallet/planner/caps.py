@@ -27,11 +27,11 @@ MIN_ZERO_FEE_CAP_PER_KW = (
 
 def commitment_cap_sat(commitment: CommitmentFeeRequest) -> int:
     """The cap on a commitment's CPFP fee. Zero after a data loss, since the stakes are unknown."""
-    calm_sat = min(commitment.balance_sat * NO_DEADLINE_BUDGET_PERCENT // 100, MAX_NO_DEADLINE_FEE_SAT)
+    idle_sat = min(commitment.balance_sat * NO_DEADLINE_BUDGET_PERCENT // 100, MAX_NO_DEADLINE_FEE_SAT)
     if commitment.is_truc:
-        calm_sat = max(calm_sat, _zero_fee_cap_sat(commitment))
+        idle_sat = max(idle_sat, _zero_fee_cap_sat(commitment))
     budget_sat = sum(each.sat for each in commitment.stakes) * BUDGET_PERCENT // 100
-    return max(calm_sat, _break_even_sat(commitment, budget_sat))
+    return max(idle_sat, _break_even_sat(commitment, budget_sat))
 
 
 def _break_even_sat(commitment: CommitmentFeeRequest, budget_sat: int) -> int:
@@ -95,7 +95,7 @@ def check(
     What it pays for its commitment and for unconfirmed ancestors counts towards its own caps.
     """
     paid_sat, weight = sum(each.sat for each in inputs) - change_sat, bump.selection.weight
-    commitment, wished = bump.commitment, max(each.wished_per_kw for each in bump.requests)
+    commitment, wished_per_kw = bump.commitment, max(each.wished_per_kw for each in bump.requests)
     unconfirmed = [*inputs, commitment.funding] if commitment and commitment.funding else inputs
     package_weight = weight + sum({each.outpoint[0]: each.ancestor_weight for each in unconfirmed}.values())
     rbf_sat = 0
@@ -106,12 +106,12 @@ def check(
         rbf_sat = max(evicted_sat, fee_sat(max(rates, default=0) + 1, weight + 4)) + fee_sat(
             INCREMENT_PER_KW, weight
         )
-    rate = max(wished, ceiling_per_kw(bump.requests, max(estimates.values())))
-    cap_sat = max(fee_sat(rate, package_weight), rbf_sat) + DUST_P2WPKH_SAT
+    feerate_per_kw = max(wished_per_kw, ceiling_per_kw(bump.requests, max(estimates.values())))
+    cap_sat = max(fee_sat(feerate_per_kw, package_weight), rbf_sat) + DUST_P2WPKH_SAT
     if commitment is None:
         cap_sat = min(cap_sat, htlcs_cap_sat(bump.htlcs, height))
     else:
-        wished_sat = wished and max(fee_sat(wished, package_weight), rbf_sat) + DUST_P2WPKH_SAT
+        wished_sat = wished_per_kw and max(fee_sat(wished_per_kw, package_weight), rbf_sat) + DUST_P2WPKH_SAT
         cap_sat = min(cap_sat, max(commitment_cap_sat(commitment), wished_sat))
     _check(paid_sat, cap_sat)
 

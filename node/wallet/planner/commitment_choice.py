@@ -3,7 +3,7 @@
 from collections.abc import Hashable
 
 from node.channel.onchain.claim_fees import INCREMENT_PER_KW, fee_sat
-from node.wallet.planner.jobs import of_commitment, wanted_per_kw
+from node.wallet.planner.jobs import of_commitment, target_feerate_per_kw
 from node.wallet.planner.model import CommitmentFeeRequest, PlannerInput
 
 
@@ -22,7 +22,7 @@ def _ranked(
     if len(possible) < 2:
         return possible or commitments[:1]
     jobs = (next(of_commitment(commitment, planner_input)) for commitment in possible)
-    feerate_per_kw = max(wanted_per_kw(job, planner_input) for job in jobs)
+    feerate_per_kw = max(target_feerate_per_kw(job, planner_input) for job in jobs)
     return sorted(possible, key=lambda commitment: _cost_sat(commitment, feerate_per_kw))
 
 

@@ -50,14 +50,14 @@ class BumpJob(Struct, kw_only=True, gc=False):
     request: FeeRequest | None = None  # the commitment, or the largest HTLC
     commitment: CommitmentFeeRequest | None = None
     htlcs: tuple[HtlcFeeRequest, ...] = ()  # the largest first
-    bid: ReplaceableTx | None = None  # our pending transaction in the mempool
+    pending_bump: ReplaceableTx | None = None  # our pending transaction in the mempool
     value_sat: int
     deadline_height: int | None
     weight: int  # with one UTXO and change, and a child's with its commitment
     parent_weight: int = 0  # the commitment's
     paid_sat: int = 0  # by the commitment and its anchor
     cap_sat: int
-    most_sat: int = 0  # for a commitment, the operator's feerate is paid whatever is at stake
+    max_fee_sat: int = 0  # for a commitment, the operator's feerate is paid whatever is at stake
     wished_per_kw: int = 0
     goal_per_kw: int  # the estimate, or the operator's feerate, as far as the cap allows
     need_sat: int  # from the wallet to reach that
@@ -78,91 +78,99 @@ class BumpJob(Struct, kw_only=True, gc=False):
         return feerate_per_kw * 100 >= self.goal_per_kw * REACHED_PERCENT
 
 
-def jobs_of(situation: PlannerInput, plan: FeePlan) -> tuple[list[BumpJob], list[BumpJob]]:
+def jobs_of(planner_input: PlannerInput, plan: FeePlan) -> tuple[list[BumpJob], list[BumpJob]]:
     """The jobs with a deadline and those without, each in the order in which they get wallet funds."""
-    found = [job for each in situation.commitments for job in of_commitment(each, situation)]
-    found += [of_htlcs(each, situation) for each in _batches(situation, plan)]
-    found.sort(key=attrgetter("value_per_fee"), reverse=True)
-    near, far, calm = list[BumpJob](), list[BumpJob](), list[BumpJob]()
-    for job in found:
+    jobs = [job for each in planner_input.commitments for job in of_commitment(each, planner_input)]
+    jobs += [of_htlcs(each, planner_input) for each in _batches(planner_input, plan)]
+    jobs.sort(key=attrgetter("value_per_fee"), reverse=True)
+    near, far, idle = list[BumpJob](), list[BumpJob](), list[BumpJob]()
+    for job in jobs:
         if job.deadline_height is None:
-            calm.append(job)
+            idle.append(job)
         else:
-            (near if job.deadline_height - situation.height <= NEAR_BLOCKS else far).append(job)
+            (near if job.deadline_height - planner_input.height <= NEAR_BLOCKS else far).append(job)
     # jobs that have time for a deposit or a lower feerate yield to a job in its last blocks
     end = max((n + 1 for n, job in enumerate(near) if job.is_last), default=0)
     near[:end] = sorted(near[:end], key=attrgetter("is_urgent"), reverse=True)
-    return near + far, calm
+    return near + far, idle
 
 
-def wanted_per_kw(job: BumpJob, situation: PlannerInput, ancestor_weight: int = 0) -> int:
+def target_feerate_per_kw(job: BumpJob, planner_input: PlannerInput, ancestor_weight: int = 0) -> int:
     """The goal, and more as the deadline nears. The rise spends the cap, so slow ancestors flatten it."""
-    request, height, estimates = job.request, situation.height, situation.estimates
+    request, height, estimates = job.request, planner_input.height, planner_input.estimates
     assert request is not None, "only what can be broadcast has a feerate"
     deadline, weight = job.deadline_height, job.weight + ancestor_weight
     if job.commitment:
-        rate = cpfp_feerate_per_kw(job.value_sat, deadline, weight, height, estimates)
+        feerate_per_kw = cpfp_feerate_per_kw(job.value_sat, deadline, weight, height, estimates)
     else:
         is_evicted = request.pending is None and request.last_per_kw
         if not (job.is_urgent or is_evicted):
             return job.goal_per_kw
-        most = min(job.cap_sat * 1_000 // weight, MAX_FEERATE_PER_KW)
-        rate = job.goal_per_kw if deadline is None else curve_per_kw(job.goal_per_kw, most, deadline - height)
+        max_per_kw = min(job.cap_sat * 1_000 // weight, MAX_FEERATE_PER_KW)
+        feerate_per_kw = (
+            job.goal_per_kw
+            if deadline is None
+            else curve_per_kw(job.goal_per_kw, max_per_kw, deadline - height)
+        )
         if is_evicted:  # that must not reset the feerate
-            rate = max(rate, min(most, request.last_per_kw))
-    if rate > FIRST_FEERATE_FACTOR * estimates[TARGETS[0]]:
-        rate = min(rate, caps.ceiling_per_kw(job.htlcs or (request,), max(estimates.values())))
-    return max(rate, job.goal_per_kw)
+            feerate_per_kw = max(feerate_per_kw, min(max_per_kw, request.last_per_kw))
+    if feerate_per_kw > FIRST_FEERATE_FACTOR * estimates[TARGETS[0]]:
+        feerate_per_kw = min(
+            feerate_per_kw, caps.ceiling_per_kw(job.htlcs or (request,), max(estimates.values()))
+        )
+    return max(feerate_per_kw, job.goal_per_kw)
 
 
-def of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) -> Iterator[BumpJob]:
+def of_commitment(commitment: CommitmentFeeRequest, planner_input: PlannerInput) -> Iterator[BumpJob]:
     """A commitment's jobs: its child with the largest HTLC's claim, then a provision for the rest."""
     deadline = min((each.deadline_height for each in commitment.stakes), default=None)
-    market = cpfp_estimate_per_kw(deadline, situation.height, situation.estimates)
+    estimate_per_kw = cpfp_estimate_per_kw(deadline, planner_input.height, planner_input.estimates)
     weight, paid_sat = commitment.weight + commitment.child_weight, commitment.fee_sat + commitment.anchor_sat
-    wished, cap_sat = commitment.wished_per_kw, caps.commitment_cap_sat(commitment)
-    goal = max(wished, min(market, (cap_sat + paid_sat) * 1_000 // weight))
-    child_sat = 0 if commitment.feerate_per_kw >= goal else max(0, fee_sat(goal, weight) - paid_sat)
+    wished_per_kw, cap_sat = commitment.wished_per_kw, caps.commitment_cap_sat(commitment)
+    goal_per_kw = max(wished_per_kw, min(estimate_per_kw, (cap_sat + paid_sat) * 1_000 // weight))
+    child_sat = (
+        0 if commitment.feerate_per_kw >= goal_per_kw else max(0, fee_sat(goal_per_kw, weight) - paid_sat)
+    )
     pending = commitment.pending
-    bid = None if pending is None or pending.is_rival else pending
+    pending_bump = None if pending is None or pending.is_rival else pending
     rival_child = pending if pending and pending.is_rival and not pending.is_doubted else None
-    child_sat = max(child_sat, bid.fee_sat - commitment.anchor_sat if bid else 0)
-    if rival_child is not None and rival_child.feerate_per_kw < goal:
+    child_sat = max(child_sat, pending_bump.fee_sat - commitment.anchor_sat if pending_bump else 0)
+    if rival_child is not None and rival_child.feerate_per_kw < goal_per_kw:
         rbf_sat = rival_child.descendant_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
         child_sat = max(child_sat, rbf_sat if rbf_sat <= cap_sat else 0)
-    value_sat, each_sat = sum(each.sat for each in commitment.stakes), fee_sat(market, HTLC_WEIGHT)
-    least_value_sat = each_sat * 100 // LAST_BUDGET_PERCENT
+    value_sat, claim_sat = sum(each.sat for each in commitment.stakes), fee_sat(estimate_per_kw, HTLC_WEIGHT)
+    least_value_sat = claim_sat * 100 // LAST_BUDGET_PERCENT
     worth = sorted(
         each.sat for each in commitment.stakes if each.sat > least_value_sat and commitment.is_ours
     )
     later_weight = HTLC_TX_WEIGHT if worth else 0
-    need_sat = child_sat + fee_sat(goal, later_weight)
+    need_sat = child_sat + fee_sat(goal_per_kw, later_weight)
     others = worth[:-1]
     value_per_fee = max(
-        (value_sat or commitment.balance_sat) / (1 + need_sat + len(others) * each_sat),
+        (value_sat or commitment.balance_sat) / (1 + need_sat + len(others) * claim_sat),
         max(worth, default=0) / (1 + need_sat),
     )
     child = BumpJob(
         request=commitment,
         commitment=commitment,
-        bid=bid,
+        pending_bump=pending_bump,
         parent_weight=commitment.weight,
         value_sat=value_sat,
         deadline_height=deadline,
         weight=weight,
         paid_sat=paid_sat,
         cap_sat=cap_sat,
-        wished_per_kw=wished,
-        goal_per_kw=goal,
+        wished_per_kw=wished_per_kw,
+        goal_per_kw=goal_per_kw,
         need_sat=need_sat,
         least_sat=need_sat,
         later_weight=later_weight,
-        later_sat=fee_sat(goal, later_weight),
-        most_sat=max(cap_sat, fee_sat(wished, weight)),
+        later_sat=fee_sat(goal_per_kw, later_weight),
+        max_fee_sat=max(cap_sat, fee_sat(wished_per_kw, weight)),
         value_per_fee=value_per_fee,
-        is_urgent=is_urgent(deadline, situation.height),
+        is_urgent=is_urgent(deadline, planner_input.height),
         # it has to leave time for what spends it
-        is_last=deadline is not None and deadline - situation.height <= CONFIRMATION_BLOCKS,
+        is_last=deadline is not None and deadline - planner_input.height <= CONFIRMATION_BLOCKS,
         is_truc=commitment.is_truc,
         rival_child=rival_child,
         needs_confirmed=commitment.is_truc or rival_child is not None,
@@ -174,43 +182,45 @@ def of_commitment(commitment: CommitmentFeeRequest, situation: PlannerInput) -> 
             deadline_height=deadline,
             weight=len(others) * HTLC_WEIGHT,
             cap_sat=sum(others) * BUDGET_PERCENT // 100,
-            goal_per_kw=market,
-            need_sat=len(others) * each_sat,
-            value_per_fee=min(value_per_fee, sum(others) / (len(others) * each_sat)),
+            goal_per_kw=estimate_per_kw,
+            need_sat=len(others) * claim_sat,
+            value_per_fee=min(value_per_fee, sum(others) / (len(others) * claim_sat)),
             after=child,
             is_urgent=child.is_urgent,
         )
 
 
-def of_htlcs(htlcs: Sequence[HtlcFeeRequest], situation: PlannerInput) -> BumpJob:
-    first, height = htlcs[0], situation.height
-    value_sat, weight, wished, deadline = 0, BARE_WEIGHT + WALLET_WEIGHT, 0, None
+def of_htlcs(htlcs: Sequence[HtlcFeeRequest], planner_input: PlannerInput) -> BumpJob:
+    first, height = htlcs[0], planner_input.height
+    value_sat, weight, wished_per_kw, deadline = 0, BARE_WEIGHT + WALLET_WEIGHT, 0, None
     for each in htlcs:
         value_sat += each.sat
         weight += each.weight
         if each.wished_per_kw:
-            wished = max(wished, each.wished_per_kw)
+            wished_per_kw = max(wished_per_kw, each.wished_per_kw)
         if each.deadline_height is not None and (deadline is None or each.deadline_height < deadline):
             deadline = each.deadline_height
     cap_sat = caps.htlcs_cap_sat(htlcs, height)
-    market = htlc_estimate_per_kw(deadline, height, situation.estimates)
-    goal = min(max(wished, market) if wished else market, cap_sat * 1_000 // weight)
-    need_sat = fee_sat(goal, weight)
-    bid = None if first.pending is None or first.pending.is_rival else first.pending
-    if bid is not None and bid.fee_sat > need_sat:
-        need_sat = min(cap_sat, bid.fee_sat)
+    estimate_per_kw = htlc_estimate_per_kw(deadline, height, planner_input.estimates)
+    goal_per_kw = min(
+        max(wished_per_kw, estimate_per_kw) if wished_per_kw else estimate_per_kw, cap_sat * 1_000 // weight
+    )
+    need_sat = fee_sat(goal_per_kw, weight)
+    pending_bump = None if first.pending is None or first.pending.is_rival else first.pending
+    if pending_bump is not None and pending_bump.fee_sat > need_sat:
+        need_sat = min(cap_sat, pending_bump.fee_sat)
     job = BumpJob(
         htlcs=tuple(htlcs),
-        bid=bid,
-        most_sat=cap_sat,
+        pending_bump=pending_bump,
+        max_fee_sat=cap_sat,
         value_sat=value_sat,
         deadline_height=deadline,
         weight=weight,
         cap_sat=cap_sat,
-        wished_per_kw=wished,
-        goal_per_kw=goal,
+        wished_per_kw=wished_per_kw,
+        goal_per_kw=goal_per_kw,
         need_sat=need_sat,
-        least_sat=fee_sat(goal, BARE_WEIGHT + first.weight + WALLET_WEIGHT),
+        least_sat=fee_sat(goal_per_kw, BARE_WEIGHT + first.weight + WALLET_WEIGHT),
         value_per_fee=value_sat / (1 + need_sat),
         is_urgent=is_urgent(deadline, height),
     )
@@ -221,14 +231,14 @@ def of_htlcs(htlcs: Sequence[HtlcFeeRequest], situation: PlannerInput) -> BumpJo
     return job
 
 
-def _batches(situation: PlannerInput, plan: FeePlan) -> list[list[HtlcFeeRequest]]:
+def _batches(planner_input: PlannerInput, plan: FeePlan) -> list[list[HtlcFeeRequest]]:
     """Batch HTLC transactions with the same locktime. The peer signed only one input and output of each."""
     batches, last = list[list[HtlcFeeRequest]](), dict[Hashable, list[HtlcFeeRequest]]()
     key: Hashable
-    height, deadlines = situation.height, {each.deadline_height for each in situation.htlcs}
-    markets = {each: htlc_estimate_per_kw(each, height, situation.estimates) for each in deadlines}
+    height, deadlines = planner_input.height, {each.deadline_height for each in planner_input.htlcs}
+    markets = {each: htlc_estimate_per_kw(each, height, planner_input.estimates) for each in deadlines}
     horizons = {each: _horizon(each, height) for each in deadlines}
-    for htlc in sorted(situation.htlcs, key=attrgetter("sat"), reverse=True):
+    for htlc in sorted(planner_input.htlcs, key=attrgetter("sat"), reverse=True):
         pending, deadline = htlc.pending, htlc.deadline_height
         if pending is not None and not pending.is_rival:
             batch = last.get(key := pending.txid)

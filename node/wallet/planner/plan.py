@@ -1,4 +1,4 @@
-"""Divides the wallet's UTXOs among all pending fee bumps.
+"""Divides the wallet's UTXOs among all pending fee bumps (docs/develop/fee-planner.md).
 
 1. What has a deadline is granted the estimate, by value per fee, as far as the wallet reaches.
 2. The rest of the wallet is shared among those by value: for the rise near a deadline, or for a bump below the estimate.
@@ -24,7 +24,8 @@ from node.channel.onchain.fee_inputs import net_sat
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.wallet.planner.bump_builder import BumpBuilder
 from node.wallet.planner.commitment_choice import ranked_by_channel
-from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, jobs_of, of_commitment, wanted_per_kw
+from node.wallet.planner.draft import PlanDraft
+from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, jobs_of, of_commitment, target_feerate_per_kw
 from node.wallet.planner.model import (
     CHILD_WEIGHT,
     HTLC_TX_WEIGHT,
@@ -45,11 +46,11 @@ MAX_KEPT_UTXOS = 4
 CLOSE_WEIGHT = 1_296 + CHILD_WEIGHT + HTLC_TX_WEIGHT  # a commitment with one HTLC, and what follows it
 
 
-def plan(situation: PlannerInput) -> FeePlan:
+def plan(planner_input: PlannerInput) -> FeePlan:
     """Plan with each channel's cheapest commitment, and take another where only that one can be paid for."""
-    ranked = ranked_by_channel(situation)
+    ranked = ranked_by_channel(planner_input)
     chosen = [commitments[0] for commitments in ranked]
-    fee_plan = _plan_chosen(replace(situation, commitments=chosen))
+    fee_plan = _plan_chosen(replace(planner_input, commitments=chosen))
     stuck = {
         n: others[0]
         for n, (first, *others) in enumerate(ranked)
@@ -58,64 +59,68 @@ def plan(situation: PlannerInput) -> FeePlan:
     if not stuck:
         return fee_plan
     trial = _plan_chosen(
-        replace(situation, commitments=[stuck.get(n, first) for n, first in enumerate(chosen)])
+        replace(planner_input, commitments=[stuck.get(n, first) for n, first in enumerate(chosen)])
     )
     served = {bump.requests[0].outpoint for bump in trial.bumps} - trial.obstacles.keys()
     better = {n: commitment for n, commitment in stuck.items() if commitment.outpoint in served}
     if not better or better == stuck:
         return trial if better else fee_plan
     return _plan_chosen(
-        replace(situation, commitments=[better.get(n, first) for n, first in enumerate(chosen)])
+        replace(planner_input, commitments=[better.get(n, first) for n, first in enumerate(chosen)])
     )
 
 
-def _plan_chosen(situation: PlannerInput) -> FeePlan:
-    self_funded = {each.outpoint: each for each in situation.commitments if _pays_for_itself(each, situation)}
-    others = [each for each in situation.commitments if each.outpoint not in self_funded]
-    found = _FeeAllocator(replace(situation, commitments=others)).run()
-    served = {each.commitment.outpoint for each in found.bumps if each.commitment}
+def _plan_chosen(planner_input: PlannerInput) -> FeePlan:
+    self_funded = {
+        each.outpoint: each for each in planner_input.commitments if _pays_for_itself(each, planner_input)
+    }
+    others = [each for each in planner_input.commitments if each.outpoint not in self_funded]
+    fee_plan = _FeeAllocator(replace(planner_input, commitments=others)).run()
+    served = {each.commitment.outpoint for each in fee_plan.bumps if each.commitment}
     for commitment in self_funded.values():
-        own = _add_self_funded(commitment, situation, found)
-        found.obstacles |= own.obstacles
-        found.lacking_sat += own.lacking_sat
+        own = _add_self_funded(commitment, planner_input, fee_plan)
+        fee_plan.obstacles |= own.obstacles
+        fee_plan.lacking_sat += own.lacking_sat
     # the wallet looked better for these, but others may have taken its UTXOs
     for commitment in others:
         if commitment.own_output and commitment.stakes and commitment.outpoint not in served:
-            own = _add_self_funded(commitment, situation, found)
+            own = _add_self_funded(commitment, planner_input, fee_plan)
             is_paid = own.bumps and not own.obstacles
-            if is_paid and found.obstacles.pop(commitment.outpoint, None) is BumpObstacle.NO_FUNDS:
-                found.lacking_sat -= own.needed_sat
-    return found
+            if is_paid and fee_plan.obstacles.pop(commitment.outpoint, None) is BumpObstacle.NO_FUNDS:
+                fee_plan.lacking_sat -= own.needed_sat
+    return fee_plan
 
 
-def _add_self_funded(commitment: CommitmentFeeRequest, situation: PlannerInput, found: FeePlan) -> FeePlan:
+def _add_self_funded(
+    commitment: CommitmentFeeRequest, planner_input: PlannerInput, fee_plan: FeePlan
+) -> FeePlan:
     """Plan a child that our output of the commitment pays for, and add it to `found`."""
-    own = _FeeAllocator(_without_wallet(commitment, situation)).run()
-    found.bumps += [replace(each, name=b"self-funded %d" % len(found.bumps)) for each in own.bumps]
-    found.is_partial |= bool(own.bumps and commitment.pending and commitment.pending.inputs)
+    own = _FeeAllocator(_without_wallet(commitment, planner_input)).run()
+    fee_plan.bumps += [replace(each, name=b"self-funded %d" % len(fee_plan.bumps)) for each in own.bumps]
+    fee_plan.is_partial |= bool(own.bumps and commitment.pending and commitment.pending.inputs)
     return own
 
 
-def _pays_for_itself(commitment: CommitmentFeeRequest, situation: PlannerInput) -> bool:
+def _pays_for_itself(commitment: CommitmentFeeRequest, planner_input: PlannerInput) -> bool:
     """Whether our output covers the child's fee, or at least more of it than the wallet could."""
     if commitment.own_output is None:
         return False
-    job, pending = next(of_commitment(commitment, situation)), commitment.pending
-    most_sat = fee_sat(wanted_per_kw(job, situation), job.weight) + (
+    job, pending = next(of_commitment(commitment, planner_input)), commitment.pending
+    max_fee_sat = fee_sat(target_feerate_per_kw(job, planner_input), job.weight) + (
         pending.descendant_fee_sat if pending else 0
     )
-    if commitment.own_output.sat - DUST_P2WPKH_SAT >= min(most_sat, job.most_sat):
+    if commitment.own_output.sat - DUST_P2WPKH_SAT >= min(max_fee_sat, job.max_fee_sat):
         return True
-    coins = (*situation.coins, *(pending.inputs if pending else ()))
+    coins = (*planner_input.coins, *(pending.inputs if pending else ()))
     return commitment.own_output.sat > sum(each.utxo.sat for each in coins if not each.is_truc)
 
 
-def _without_wallet(commitment: CommitmentFeeRequest, situation: PlannerInput) -> PlannerInput:
+def _without_wallet(commitment: CommitmentFeeRequest, planner_input: PlannerInput) -> PlannerInput:
     """The commitment alone, with our output of it in place of the wallet."""
     assert commitment.own_output is not None, "it pays for itself"
     return PlannerInput(
-        height=situation.height,
-        estimates=situation.estimates,
+        height=planner_input.height,
+        estimates=planner_input.estimates,
         coins=[PlannerUtxo(commitment.own_output)],
         commitments=[
             replace(commitment, pending=commitment.pending and replace(commitment.pending, inputs=()))
@@ -124,13 +129,15 @@ def _without_wallet(commitment: CommitmentFeeRequest, situation: PlannerInput) -
 
 
 class _FeeAllocator:
-    def __init__(self, situation: PlannerInput) -> None:
-        self._situation, self._height = situation, situation.height
-        self._next_block_per_kw = situation.estimates[TARGETS[0]]
+    def __init__(self, planner_input: PlannerInput) -> None:
+        self._planner_input, self._height = planner_input, planner_input.height
+        self._next_block_per_kw = planner_input.estimates[TARGETS[0]]
         self._headroom_per_kw = max(HEADROOM_PER_KW, FIRST_FEERATE_FACTOR * self._next_block_per_kw)
         self._plan = FeePlan()
-        self._timed, self._untimed = jobs_of(situation, self._plan)
-        self._bidding = BumpBuilder(situation, (*self._timed, *self._untimed), self._plan)
+        self._timed, self._untimed = jobs_of(planner_input, self._plan)
+        jobs = (*self._timed, *self._untimed)
+        self._draft = PlanDraft(planner_input, jobs, self._plan)
+        self._builder = BumpBuilder(self._draft, jobs)
         self._kept_sat = self._kept_utxos = 0  # withheld from jobs without a deadline
 
     def run(self) -> FeePlan:
@@ -142,14 +149,16 @@ class _FeeAllocator:
     # with a deadline
 
     def _plan_timed(self) -> None:
-        self._bidding.waiting = sum(job.bid is None for job in self._timed) + bool(
-            self._situation.reserve_sat
+        self._draft.waiting_jobs = sum(job.pending_bump is None for job in self._timed) + bool(
+            self._planner_input.reserve_sat
         )
         spare_sat = self._grant(self._wallet_sat())
-        exposed_sat = sum(fee_sat(self._next_block_per_kw, each.weight) for each in self._situation.exposures)
+        exposed_sat = sum(
+            fee_sat(self._next_block_per_kw, each.weight) for each in self._planner_input.exposures
+        )
         value_sat = sum(job.value_sat for job in self._timed if job.request is not None)
         for job in self._timed:
-            assert job.deadline_height is not None, "the others are calm"
+            assert job.deadline_height is not None, "the others have no deadline"
             inputs_sat = 0
             if job.request is not None:
                 # open channels may close next, but a certain loss comes first
@@ -166,26 +175,26 @@ class _FeeAllocator:
 
     def _keep_for(self, job: BumpJob, inputs_sat: int) -> None:
         """Reserve what its later bumps may need, besides the inputs that it has."""
-        most_sat = min(job.value_sat, fee_sat(self._headroom_per_kw, job.weight + job.later_weight))
-        if most_sat > inputs_sat:
-            self._kept_sat += most_sat - inputs_sat
+        max_fee_sat = min(job.value_sat, fee_sat(self._headroom_per_kw, job.weight + job.later_weight))
+        if max_fee_sat > inputs_sat:
+            self._kept_sat += max_fee_sat - inputs_sat
             self._kept_utxos += job.after is None
 
     def _wallet_sat(self) -> int:
         """The wallet's funds as if no bump with a deadline were pending, less uneconomical UTXOs."""
-        bids = [job.bid for job in self._timed if job.bid]
-        rivals = (each.pending for each in self._situation.commitments if each.stakes)
-        bids += [each for each in rivals if each and each.is_rival and each.inputs]  # our splices
-        names, coins = (
-            {bid.txid for bid in bids},
-            (*self._situation.coins, *(c for bid in bids for c in bid.inputs)),
+        pending_bumps = [job.pending_bump for job in self._timed if job.pending_bump]
+        rivals = (each.pending for each in self._planner_input.commitments if each.stakes)
+        pending_bumps += [each for each in rivals if each and each.is_rival and each.inputs]  # our splices
+        txids, coins = (
+            {pending_bump.txid for pending_bump in pending_bumps},
+            (*self._planner_input.coins, *(c for pending_bump in pending_bumps for c in pending_bump.inputs)),
         )
-        utxos = [each.utxo for each in coins if each.ancestor_txids.isdisjoint(names)]
-        rate = min((job.goal_per_kw for job in self._timed), default=0)
+        utxos = [each.utxo for each in coins if each.ancestor_txids.isdisjoint(txids)]
+        feerate_per_kw = min((job.goal_per_kw for job in self._timed), default=0)
         worth = (
             each.sat
             for each in utxos
-            if (each.sat > rate and not each.ancestor_weight) or net_sat(each, rate) > 0
+            if (each.sat > feerate_per_kw and not each.ancestor_weight) or net_sat(each, feerate_per_kw) > 0
         )
         return sum(worth) or sum(each.sat for each in utxos)
 
@@ -204,29 +213,31 @@ class _FeeAllocator:
     def _serve_timed(self, job: BumpJob, own_sat: int, share_sat: int, spare_sat: int) -> tuple[int, int]:
         if not job.granted_sat and job.is_last:
             share_sat = spare_sat
-        self._bidding.split_sat = spare_sat // 4
+        self._draft.split_sat = spare_sat // 4
         budget_sat = own_sat + share_sat * job.weight // (job.weight + job.later_weight)
         if job.granted_sat >= job.need_sat or job.is_last or (job.htlcs and job.htlcs[0].is_rejected):
-            most_sat = own_sat + spare_sat if job.granted_sat >= job.least_sat else budget_sat
-            return self._bidding.serve(job, budget_sat, most_sat, job.goal_per_kw)
+            max_fee_sat = own_sat + spare_sat if job.granted_sat >= job.least_sat else budget_sat
+            return self._builder.serve(job, budget_sat, max_fee_sat, job.goal_per_kw)
         # fees may fall in time, so all its HTLCs share what there is
         least_per_kw = min(job.goal_per_kw, max(INCREMENT_PER_KW, job.goal_per_kw // MAX_SHORTFALL))
         least_sat = min(own_sat + spare_sat, fee_sat(least_per_kw, job.weight) - job.paid_sat)
         budget_sat = max(budget_sat * SHARED_PERCENT // 100, least_sat)
-        return self._bidding.serve(job, budget_sat, budget_sat, least_per_kw)
+        return self._builder.serve(job, budget_sat, budget_sat, least_per_kw)
 
     # without a deadline
 
     def _plan_untimed(self) -> None:
-        bidding, pool = self._bidding, self._bidding.pool
-        for each in (*self._situation.exposures, *self._postponed()):
+        pool = self._draft.pool
+        for each in (*self._planner_input.exposures, *self._postponed()):
             self._kept_sat += min(
                 each.sat * BUDGET_PERCENT // 100, fee_sat(self._headroom_per_kw, each.weight)
             )
             self._kept_utxos += 1
-        bidding.waiting += sum(job.bid is None for job in self._untimed)
-        bidding.shortage = (
-            BumpObstacle.RESERVED if self._kept_sat or self._situation.reserve_sat else BumpObstacle.NO_FUNDS
+        self._draft.waiting_jobs += sum(job.pending_bump is None for job in self._untimed)
+        self._builder.shortage = (
+            BumpObstacle.RESERVED
+            if self._kept_sat or self._planner_input.reserve_sat
+            else BumpObstacle.NO_FUNDS
         )
         kept = pool.covering(self._kept_sat, min(self._kept_utxos, MAX_KEPT_UTXOS))
         for utxo in kept or ():
@@ -234,7 +245,7 @@ class _FeeAllocator:
         jobs = [job for job in self._untimed if job.request is not None]
         # the operator's feerate was checked against the anchor reserve when it was given
         self._serve_untimed([job for job in jobs if job.wished_per_kw], None if kept is None else pool.sat)
-        reserve_sat = max(0, self._situation.reserve_sat - sum(each.sat for each in kept or ()))
+        reserve_sat = max(0, self._planner_input.reserve_sat - sum(each.sat for each in kept or ()))
         free_sat, reserve = pool.sat - reserve_sat, pool.covering(reserve_sat, 0) or []
         if len(reserve) < pool.count:  # else its change is split, and the next HTLC may replace the fee bump
             for utxo in reserve:
@@ -249,22 +260,22 @@ class _FeeAllocator:
         planned = {each.outpoint for job in self._timed for each in job.htlcs}
         return [
             ChannelExposure(each.sat, HTLC_TX_WEIGHT)
-            for each in self._situation.htlcs
+            for each in self._planner_input.htlcs
             if each.deadline_height is not None and each.outpoint not in planned and each.sat >= least_sat
         ]
 
     def _serve_untimed(self, jobs: Sequence[BumpJob], free_sat: int | None) -> None:
         """Serve jobs without a deadline. `free_sat` is None if the HTLCs may need the whole wallet."""
-        reserve_sat = self._situation.reserve_sat
+        reserve_sat = self._planner_input.reserve_sat
         # CPFP of a keyed anchor only saves time, so it also leaves enough for an HTLC that is yet to come
         next_close_sat = reserve_sat and fee_sat(FIRST_FEERATE_FACTOR * self._next_block_per_kw, CLOSE_WEIGHT)
         for job in jobs:
-            before_sat = job.bid.fee_sat if job.bid else 0
+            before_sat = job.pending_bump.fee_sat if job.pending_bump else 0
             kept_sat = (
                 0 if job.htlcs or job.wished_per_kw or job.is_truc else max(0, next_close_sat - reserve_sat)
             )
             budget_sat = 0 if free_sat is None else max(0, free_sat - kept_sat) + before_sat
-            self._bidding.split_sat = budget_sat // 4
-            paid_sat, _ = self._bidding.serve(job, budget_sat, budget_sat, job.goal_per_kw // MAX_SHORTFALL)
+            self._draft.split_sat = budget_sat // 4
+            paid_sat, _ = self._builder.serve(job, budget_sat, budget_sat, job.goal_per_kw // MAX_SHORTFALL)
             if free_sat is not None:
                 free_sat -= paid_sat - before_sat
