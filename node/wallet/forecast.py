@@ -310,7 +310,9 @@ class _ForecastSimulation:
             anchor_sat=0 if close.is_zero_fee else ANCHOR_SAT,
             own_output=own_output if has_own_output else None,
         )
-        most_sat = commitment_cap_sat(commitment) + close.fee_sat + commitment.anchor_sat
+        most_sat = (
+            commitment_cap_sat(commitment, self._feerate_per_kw) + close.fee_sat + commitment.anchor_sat
+        )
         weight = close.weight + commitment.child_weight
         is_in_reach = commitment.stakes or self._reaches(most_sat * 1_000 // weight)
         if close.has_anchor and is_in_reach:
@@ -319,7 +321,11 @@ class _ForecastSimulation:
     def _stuck(self, close: ForecastClose, commitment: CommitmentFeeRequest) -> None:
         cost = self._costs[close.channel_id]
         cost.is_waiting = not commitment.stakes
-        cost.waiting_fee_sat = commitment_cap_sat(commitment) if cost.is_waiting and close.has_anchor else 0
+        cost.waiting_fee_sat = (
+            commitment_cap_sat(commitment, self._feerate_per_kw)
+            if cost.is_waiting and close.has_anchor
+            else 0
+        )
         self._sweep(close, close.balance_sat)
         for _, each in self._known(close):
             self._lose(close, each)

@@ -10,6 +10,7 @@ from node.channel.onchain.claim_fees import (
     LAST_BUDGET_PERCENT,
     MAX_FEERATE_PER_KW,
     NO_DEADLINE_FEERATE_PER_KW,
+    TARGETS,
     fee_sat,
     paced,
 )
@@ -25,19 +26,20 @@ MIN_ZERO_FEE_CAP_PER_KW = (
 )
 
 
-def commitment_cap_sat(commitment: CommitmentFeeRequest) -> int:
+def commitment_cap_sat(commitment: CommitmentFeeRequest, next_block_per_kw: int) -> int:
     """The cap on a commitment's CPFP fee. Zero after a data loss, since the stakes are unknown."""
     idle_sat = min(commitment.balance_sat * NO_DEADLINE_BUDGET_PERCENT // 100, MAX_NO_DEADLINE_FEE_SAT)
     if commitment.is_truc:
         idle_sat = max(idle_sat, _zero_fee_cap_sat(commitment))
     budget_sat = sum(each.sat for each in commitment.stakes) * BUDGET_PERCENT // 100
-    return max(idle_sat, _break_even_sat(commitment, budget_sat))
+    return max(idle_sat, _break_even_sat(commitment, budget_sat, next_block_per_kw))
 
 
-def _break_even_sat(commitment: CommitmentFeeRequest, budget_sat: int) -> int:
+def _break_even_sat(commitment: CommitmentFeeRequest, budget_sat: int, next_block_per_kw: int) -> int:
     """The highest CPFP fee within the budget at whose feerate the HTLCs still pay for the child and their own claims.
 
-    A higher feerate leaves fewer HTLCs worth claiming, so each number of the most valuable ones is tried.
+    A higher feerate leaves fewer HTLCs worth claiming, so each number of the most valuable ones is tried. Those that are
+    not worth claiming now never count: a child below the estimate is mined too if the peer pays for the commitment.
     """
     package_weight, paid_sat = (
         commitment.weight + commitment.child_weight,
@@ -49,6 +51,8 @@ def _break_even_sat(commitment: CommitmentFeeRequest, budget_sat: int) -> int:
     claims.sort(key=lambda claim: claim[0] / claim[1], reverse=True)
     value_sat, weight, best_sat = float(paid_sat), package_weight + commitment.claims_base_weight, 0
     for sat, claim_weight in claims:
+        if sat < fee_sat(next_block_per_kw, claim_weight):
+            break
         value_sat, weight = value_sat + sat, weight + claim_weight
         best_sat = max(best_sat, int(min(sat / claim_weight, value_sat / weight) * package_weight) - paid_sat)
         if best_sat >= budget_sat:
@@ -112,7 +116,7 @@ def check(
         cap_sat = min(cap_sat, htlcs_cap_sat(bump.htlcs, height))
     else:
         wished_sat = wished_per_kw and max(fee_sat(wished_per_kw, package_weight), rbf_sat) + DUST_P2WPKH_SAT
-        cap_sat = min(cap_sat, max(commitment_cap_sat(commitment), wished_sat))
+        cap_sat = min(cap_sat, max(commitment_cap_sat(commitment, estimates[TARGETS[0]]), wished_sat))
     _check(paid_sat, cap_sat)
 
 

@@ -126,7 +126,10 @@ def of_commitment(commitment: CommitmentFeeRequest, planner_input: PlannerInput)
     deadline = min((each.deadline_height for each in commitment.stakes), default=None)
     estimate_per_kw = cpfp_estimate_per_kw(deadline, planner_input.height, planner_input.estimates)
     weight, paid_sat = commitment.weight + commitment.child_weight, commitment.fee_sat + commitment.anchor_sat
-    wished_per_kw, cap_sat = commitment.wished_per_kw, caps.commitment_cap_sat(commitment)
+    wished_per_kw, cap_sat = (
+        commitment.wished_per_kw,
+        caps.commitment_cap_sat(commitment, planner_input.estimates[TARGETS[0]]),
+    )
     goal_per_kw = max(wished_per_kw, min(estimate_per_kw, (cap_sat + paid_sat) * 1_000 // weight))
     child_sat = (
         0 if commitment.feerate_per_kw >= goal_per_kw else max(0, fee_sat(goal_per_kw, weight) - paid_sat)

@@ -24,6 +24,7 @@ from node.wallet.planner.model import (
 )
 from node.wallet.planner.plan import plan
 from node.wallet.planner.pool import payable_sat
+from node.wallet.planner.refusals import MempoolRefusals
 
 HEIGHT, SCRIPT = 1_000, b"\x00\x14" + bytes(20)
 SEEDS = range(150)
@@ -231,6 +232,44 @@ def test_the_rise_on_slow_ancestors_leaves_room_to_replace_the_withdrawal():
     assert not plan(replace(after, height=HEIGHT - 12)).bumps
     (bump,) = plan(after).bumps
     assert sent.txid in [each.txid for each in bump.replaces]
+
+
+@pytest.mark.parametrize(
+    ("sat_per_vbyte", "least_sat", "most_sat"),
+    [(50, 40_000, 60_000), (100, 50_000, 70_000), (125, 0, 10_000)],
+)
+def test_a_child_pays_only_for_htlcs_that_are_worth_claiming(sat_per_vbyte, least_sat, most_sat):
+    (bump,) = plan(at(sat_per_vbyte, coin(10**7), commitments=[commitment(*[20_000] * 12)])).bumps
+    assert least_sat <= bump.selection.fee_sat <= most_sat
+
+
+def test_the_cheaper_commitment_is_confirmed_and_the_other_once_the_mempool_refuses():
+    theirs = commitment(900_000, is_ours=False, channel_id=b"c")
+    in_mempool = replace(rival(300), txid=theirs.outpoint[0], weight=theirs.weight, feerate_per_kw=253)
+    ours = commitment(900_000, channel_id=b"c", pending=in_mempool)
+    huge = replace(theirs, weight=40_000)
+    for seen, chosen in ((theirs, theirs), (huge, ours), (replace(theirs, is_blocked=True), ours)):
+        (bump,) = plan(at(40, coin(10**7), commitments=[seen, ours])).bumps
+        assert bump.commitment == chosen
+
+
+def test_no_refused_transaction_is_planned_again():
+    for seed in range(40):
+        *_, (situation, _) = spike(seed, truc_share=0.2)
+        situation, refusals, tried = replace(situation, height=situation.height + 3), MempoolRefusals(), set()
+        while bumps := plan(refusals.applied(situation)).bumps:
+            bump = bumps[0]
+            way = bump.requests[0].outpoint, bump.is_release, *spent(bump), *(tx.txid for tx in bump.replaces)
+            assert (way, bump.selection.fee_sat) not in tried, seed
+            tried.add((way, bump.selection.fee_sat))
+            refusals.note(bump, situation)
+
+
+def test_an_idle_child_is_replaced_where_its_change_would_cost_more():
+    before = at(1, only := coin(10**7), commitments=[replace(commitment(), weight=30_000)])
+    after = replace(broadcast(before, plan(before)), estimates=dict.fromkeys(TARGETS, 10_000))
+    bump = plan(replace(after, htlcs=[htlc(5_000_000)])).bumps[0]
+    assert (spent(bump), bump.selection.fee_sat < 20_000) == ([only.utxo.outpoint], True)
 
 
 def rival(fee_sat):
