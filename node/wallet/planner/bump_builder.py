@@ -149,7 +149,7 @@ class BumpBuilder:
         if is_first_keyed_child and self._releases.confirm_utxo(job, target_per_kw, goal_budget_sat):
             return None
         funded = self._with_other_utxos(job, target_per_kw, goal_budget_sat, own)
-        return funded or (selection and self._below_goal(job, selection, own))
+        return funded if funded or selection is None else self._below_goal(job, selection, own)
 
     def _below_goal(
         self, job: BumpJob, best: FeeInputSelection, own: tuple[ReplaceableTx, ...]
