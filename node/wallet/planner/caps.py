@@ -38,8 +38,8 @@ def commitment_cap_sat(commitment: CommitmentFeeRequest, next_block_per_kw: int)
 def _break_even_sat(commitment: CommitmentFeeRequest, budget_sat: int, next_block_per_kw: int) -> int:
     """The highest CPFP fee within the budget at whose feerate the HTLCs still pay for the child and their own claims.
 
-    A higher feerate leaves fewer HTLCs worth claiming, so each number of the most valuable ones is tried. Those that are
-    not worth claiming now never count: a child below the estimate is mined too if the peer pays for the commitment.
+    A higher feerate leaves fewer HTLCs worth claiming, so each number of the most valuable ones is tried. Their claims
+    cost at least the estimate: a child below it is mined too, if the peer pays for the commitment.
     """
     package_weight, paid_sat = (
         commitment.weight + commitment.child_weight,
@@ -49,15 +49,15 @@ def _break_even_sat(commitment: CommitmentFeeRequest, budget_sat: int, next_bloc
         (stake.sat * LAST_BUDGET_PERCENT / 100, commitment.claim_weight(stake)) for stake in commitment.stakes
     ]
     claims.sort(key=lambda claim: claim[0] / claim[1], reverse=True)
-    value_sat, weight, best_sat = float(paid_sat), package_weight + commitment.claims_base_weight, 0
+    value_sat, claims_weight, best_sat = 0.0, commitment.claims_base_weight, 0.0
     for sat, claim_weight in claims:
-        if sat < fee_sat(next_block_per_kw, claim_weight):
-            break
-        value_sat, weight = value_sat + sat, weight + claim_weight
-        best_sat = max(best_sat, int(min(sat / claim_weight, value_sat / weight) * package_weight) - paid_sat)
+        value_sat, claims_weight = value_sat + sat, claims_weight + claim_weight
+        sat_per_weight = min(sat / claim_weight, (value_sat + paid_sat) / (package_weight + claims_weight))
+        net_sat = value_sat - fee_sat(next_block_per_kw, claims_weight)
+        best_sat = max(best_sat, min(sat_per_weight * package_weight - paid_sat, net_sat))
         if best_sat >= budget_sat:
             return budget_sat
-    return best_sat
+    return int(best_sat)
 
 
 def _zero_fee_cap_sat(commitment: CommitmentFeeRequest) -> int:

@@ -236,7 +236,7 @@ def test_the_rise_on_slow_ancestors_leaves_room_to_replace_the_withdrawal():
 
 @pytest.mark.parametrize(
     ("sat_per_vbyte", "least_sat", "most_sat"),
-    [(50, 40_000, 60_000), (100, 50_000, 70_000), (125, 0, 10_000)],
+    [(50, 40_000, 60_000), (100, 10_000, 240_000 - 12 * 16_600), (125, 0, 10_000)],
 )
 def test_a_child_pays_only_for_htlcs_that_are_worth_claiming(sat_per_vbyte, least_sat, most_sat):
     (bump,) = plan(at(sat_per_vbyte, coin(10**7), commitments=[commitment(*[20_000] * 12)])).bumps
