@@ -30,8 +30,9 @@ from node.wire.ids import ChannelId
 
 MAX_A_LOOK = 24  # ends of channels: all of a small network, and of a large one some milliseconds' worth
 MAX_KEPT = 8  # old commitments per end: an attacker could choose from all, but a run has no time for that
-ESTIMATES_PER_KW = {2: 8_000, 6: 6_000, 24: 4_000, 144: 3_000}  # by confirmation target
+ESTIMATES_PER_KW = {2: 8_000, 6: 6_000, 12: 5_000, 24: 4_000, 144: 3_000}  # by confirmation target
 MIN_PER_KW, CALM_PER_KW, MAX_PER_KW, LAST_BLOCKS = 253, 2_500, 250_000, 6
+PREMIUM_GROWTH = 1.3
 PREIMAGE = b"\7" * 32
 WALLET = TxOut(1_000, b"\0\x14" + bytes(20))
 
@@ -216,9 +217,9 @@ def _mistimed(end: _ChannelCopy, ended: Channel) -> Iterator[str]:
 
 
 def _mispriced(claim: ClaimableOutput) -> Iterator[str]:
-    """Check the documented fee curve: the estimate at first, then rising each block up to a share of the value."""
-    weight, deadline, before = sweep_weight([claim]), claim.deadline_height, 0
-    for left in (60, 30, LAST_BLOCKS + 1, 0) if deadline else (60,):
+    """Check the documented fee curve: the estimate for the blocks left, and a premium that grows to the cap."""
+    weight, deadline = sweep_weight([claim]), claim.deadline_height
+    for left in (60, 30, 14, LAST_BLOCKS + 1, 0) if deadline else (60,):
         bid = feerate_per_kw(claim, weight, (deadline or 0) - left, ESTIMATES_PER_KW) or 0
         most = min(claim.sat * (950 if left <= LAST_BLOCKS else 500) // weight, MAX_PER_KW)
         if not deadline:
@@ -226,11 +227,11 @@ def _mispriced(claim: ClaimableOutput) -> Iterator[str]:
         elif left == 60:
             least = most = ESTIMATES_PER_KW[24] if most >= ESTIMATES_PER_KW[24] + 2 else min(bid, most + 2)
         else:
-            least = most if left == 0 else min(most, max(before + 1, ESTIMATES_PER_KW[6]))
+            start = min(most, ESTIMATES_PER_KW[max(t for t in ESTIMATES_PER_KW if t <= max(2, left))])
+            least = most = start + int((most - start) / PREMIUM_GROWTH**left)
         if most >= MIN_PER_KW and not least - 1 <= bid <= most + 1:
             when = f"{left} blocks before its deadline" if deadline else "without a deadline"
             yield f"bids {bid:,} sat/kw for its {claim.what} output {when}, instead of {least:,} to {most:,}"
-        before = bid
 
 
 def _too_late(end: _ChannelCopy) -> Iterator[str]:
