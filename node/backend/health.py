@@ -1,6 +1,7 @@
 """The backend's readiness check."""
 
-from node.backend.api.cause_alarms import BackendStarting, cause_alarms
+from node.backend.api.cause_alarms import cause_alarms
+from node.backend.api.wait_alarms import BackendStarting
 from node.backend.backend import Backend
 from node.runtime.diagnosis.alarm import readiness
 

@@ -3,21 +3,12 @@
 from collections.abc import Iterator
 
 from node.backend.node import Node
-from node.backend.wait_table import WaitKind
 from node.runtime.diagnosis.alarm import Alarm, Subject
 from node.runtime.diagnosis.clock import block_time_alarms
 from node.runtime.diagnosis.database import CANNOT_COMMIT, database_unavailable
 
 FAILING_S = 1.0  # a commit that is retried on a new connection raises no alarm
 STALLED_S = 4.0  # of one commit or read that neither ends nor fails
-
-
-class BackendStarting(Alarm, subject=Subject.CHAIN, caused_by=CANNOT_COMMIT, blocks_readiness=True):
-    """The backend has not started, usually because bitcoind is unreachable or still syncing. Other API calls fail
-    with `starting`.
-
-    Start bitcoind, or let it sync. Check `bitcoind.url` and the credentials.
-    """
 
 
 class ChainUnreachable(Alarm, subject=Subject.CHAIN, blocks_readiness=True):
@@ -33,11 +24,6 @@ class NoFrontend(Alarm, subject=Subject.CLUSTER, caused_by=CANNOT_COMMIT):
 
     Start a frontend. If one runs, its `/readyz` or `lnnode doctor` on its host says why it has no link.
     """
-
-
-def start_alarm(why: str) -> Alarm:
-    row = WaitKind.BITCOIND_START.row
-    return BackendStarting(f"the backend has not started: {why}", row.remedy, row.is_urgent)
 
 
 def cause_alarms(node: Node) -> Iterator[Alarm]:

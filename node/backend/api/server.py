@@ -17,10 +17,10 @@ from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
 from node.backend.api.caller import ORIGIN, UNKNOWN, origin_of
-from node.backend.api.cause_alarms import start_alarm
 from node.backend.api.chunked import encode_json
 from node.backend.api.commands import READS, Commands
 from node.backend.api.database_guard import Outage, database_deadline
+from node.backend.api.wait_alarms import start_alarm
 from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, Refused
 from node.inputs.amounts import parse_field, parse_signed_sat
 from node.runtime import logs

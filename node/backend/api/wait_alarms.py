@@ -12,6 +12,14 @@ from node.runtime.diagnosis.database import CANNOT_COMMIT
 MAX_ALARMS = 5  # of one kind of wait; the others are counted
 
 
+class BackendStarting(Alarm, subject=Subject.CHAIN, caused_by=CANNOT_COMMIT, blocks_readiness=True):
+    """The backend has not started, usually because bitcoind is unreachable or still syncing. Other API calls fail
+    with `starting`.
+
+    Start bitcoind, or let it sync. Check `bitcoind.url` and the credentials.
+    """
+
+
 class WaitOverdue(Alarm, subject=Subject.CHANNELS):
     """A channel, payment, order or sync has [waited too long](../reference/waits.md) for a peer, the chain or another
     program.
@@ -26,6 +34,11 @@ class PeerOffline(Alarm, subject=Subject.CHANNELS, caused_by=(*CANNOT_COMMIT, No
     `lnnode waits` shows why dialling fails, and `lnnode connect` gives a new address. Force-close if the peer is gone
     for good.
     """
+
+
+def start_alarm(why: str) -> Alarm:
+    row = WaitKind.BITCOIND_START.row
+    return BackendStarting(f"the backend has not started: {why}", row.remedy, row.is_urgent)
 
 
 def wait_alarms(node: Node) -> Iterator[Alarm]:

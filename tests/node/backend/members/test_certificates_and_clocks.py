@@ -4,7 +4,8 @@ import asyncio
 import datetime as dt
 
 import pytest
-from joined_cluster import refusal, until
+from joined_cluster import refusal
+from waiting import until
 
 from node.backend.api.member_alarms import member_alarms
 from node.errors import ErrorCode
