@@ -72,6 +72,8 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(resume=channels.resume_htlcs),
         # our own payments go on last, when the channels have reported on their HTLCs
         LifecycleHooks(restored=sending.restored, resume=sending.resume),
+        # after the stored HTLCs are decided: it refuses only new ones
+        LifecycleHooks(resume=node.maintenance.resume, timers={TICK: node.maintenance.on_tick}),
         LifecycleHooks(timers={BEAT: node.shared_limits.beat}),
         LifecycleHooks(timers={BEAT: node.gossip.sweep}),
         LifecycleHooks(timers={LOOK: node.bootstrap.sweep}),

@@ -28,6 +28,7 @@ from node.backend.link.greeting import LinksAwaitingHello
 from node.backend.link.shared_limits import SharedLimits
 from node.backend.listeners import ChannelListener
 from node.backend.lsp.lsp import Lsp
+from node.backend.maintenance import MaintenanceSwitch
 from node.backend.members.membership import ClusterMembership
 from node.backend.offers.offers import Bolt12Service
 from node.backend.payments.blinded_invoices import BlindedInvoiceIssuer
@@ -270,6 +271,9 @@ class Node:
             self.pathfinding.awaited_peers,
         )
         self.learned = MissionControlStore(journal, self.pathfinding.liquidity, self.sending.history)
+        self.maintenance = MaintenanceSwitch(
+            journal, channels, announcer, self.switchboard, self.htlcs, self.sending
+        )
         self.intercepting = HtlcInterceptor(runtime, journal, self.htlcs, self.receiving)
 
     def _build_services(self, seed: bytes) -> None:
@@ -349,6 +353,7 @@ class Node:
         )
         self.switchboard.sync_request = self.gossip.sync_request
         self.htlcs.set_handlers(payee=self.receiving, payer=self.sending, provider=self.lsp)
+        self.switchboard.turns_away = self.maintenance.turns_away
         self.receiving.set_handlers(bolt12=self.offers)
         self.settings.set_handlers(backups=self.recovery.backups)
 

@@ -1,12 +1,14 @@
-"""`lnnode fees` and `lnnode rebalance`: routing policies and circular rebalancing."""
+"""`lnnode fees`, `maintenance` and `rebalance`: routing policies, the switch above them, and circular rebalancing."""
 
+import time
 from collections.abc import Iterable, Iterator
+from contextlib import nullcontext
 from functools import partial
 from typing import Annotated, NamedTuple, NotRequired, TypedDict
 
 import typer
 
-from node.errors import Refused
+from node.errors import Invalid, Refused
 from node.inputs.amounts import parse_msat
 from node.inputs.text import printable
 from node.operations.daily import (
@@ -25,10 +27,19 @@ from node.operations.daily import (
     waiting,
 )
 from node.operations.node_options import CommandClient, with_node_options
-from node.schema.forwards import ChannelPolicy, DefaultPolicy, FeePolicies, PeerPolicy, ValueSources
+from node.schema.forwards import (
+    ChannelPolicy,
+    DefaultPolicy,
+    FeePolicies,
+    MaintenanceStatus,
+    PeerPolicy,
+    ValueSources,
+)
 
 DEFAULT = "default"
+POLL_S = 0.5
 NODE_ID_DIGITS = 66
+LEVELS = {"node": DEFAULT}  # as the command line names them
 SHORT = {
     "base_msat": "base",
     "cltv_delta": "delta",
@@ -55,7 +66,7 @@ class Policies(TypedDict):
 
 
 def register(app: typer.Typer) -> None:
-    for command in (fees, rebalance):
+    for command in (fees, maintenance, rebalance):
         app.command(rich_help_panel="Routing")(with_node_options(command))
 
 
@@ -120,6 +131,52 @@ def fees(
         _print(node, {"channels": changed})
     else:
         typer.echo("saved, but no channel's policy changes; `lnnode fees` shows the overrides")
+
+
+def maintenance(
+    node: CommandClient,
+    switch: Annotated[
+        str | None, typer.Argument(metavar="[on|off]", help="Without it, show the state.")
+    ] = None,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until it is safe to stop the node.")] = False,
+    timeout_s: Annotated[
+        int, typer.Option(min=0, help="With --wait: exit with 1 after this many seconds.")
+    ] = 600,
+    as_json: AsJson = False,
+) -> None:
+    """Stop all forwards and payments, whatever the fee settings say, so that the node can be stopped safely.
+
+    Each channel peer is disconnected once it has no HTLC pending. Maintenance lasts until it is switched off, also
+    across a restart.
+    """
+    if switch not in (None, "on", "off"):
+        raise Invalid(f'"{printable(switch or "")}" is neither on nor off')
+    if wait and switch == "off":
+        raise Invalid("--wait: waits for maintenance to take effect; leave it out with off")
+    status = node.maintenance() if switch is None else node.setmaintenance(enabled=switch == "on")
+    with waiting("waiting for pending HTLCs") if wait else nullcontext():
+        for _ in range(int(timeout_s / POLL_S) if wait else 0):
+            if status["safe"] or not status["enabled"]:
+                break
+            time.sleep(POLL_S)
+            status = node.maintenance()
+    if as_json:
+        print_json(status)
+    else:
+        typer.echo(_maintenance_text(status))
+    if wait and not status["safe"]:
+        raise typer.Exit(1)
+
+
+def _maintenance_text(status: MaintenanceStatus) -> str:
+    if not status["enabled"]:
+        return "maintenance is off; `lnnode maintenance on --wait` prepares the node for a stop"
+    if status["safe"]:
+        return "maintenance is on, and no HTLC is pending: it is safe to stop the node"
+    return (
+        f"maintenance is on, but it is not safe to stop yet (pending HTLCs: {status['pending_htlcs']}, "
+        f"connected channel peers: {status['connected_peers']}); see `lnnode htlcs` and `lnnode waits`"
+    )
 
 
 def rebalance(
@@ -203,7 +260,7 @@ def _print(node: CommandClient, seen: Policies) -> None:
         ("channel", "peer", "local", "base", "ppm", "delta", "min", "max", "discount", "set for"),
         _rows(seen, ours),
         "no such channel",
-        aside=("set for", "discount", "peer"),
+        aside=("discount", "peer"),
     )
 
 
@@ -223,7 +280,7 @@ def _terms(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: ValueSourc
     off_ppm: int = each.get("inbound_discount_ppm", 0)
     ppm: int | str = each.get("ppm", "-")
     delta: int | str = each.get("cltv_delta", "-")
-    is_disabled: bool = each.get("disabled", False)
+    is_disabled: bool | None = each.get("disabled")
     off = [f"{format_sat(off_msat)} sat" if off_msat else "", f"{off_ppm} ppm" if off_ppm else ""]
     return (
         _shown(each.get("base_msat")),
@@ -232,16 +289,26 @@ def _terms(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: ValueSourc
         _shown(each.get("htlc_minimum_msat")),
         _shown(each.get("htlc_maximum_msat")),
         " + ".join(filter(None, off)) or "-",
-        "; ".join(filter(None, ("disabled" if is_disabled else "", _nearer(sources)))),
+        "; ".join(filter(None, (_switched(sources, is_disabled=is_disabled), _nearer(sources)))),
     )
 
 
+def _switched(sources: ValueSources, *, is_disabled: bool | None) -> str:
+    """Who has disabled or enabled forwarding. A peer's row has no sources, only what was set for it."""
+    word = "disabled" if is_disabled else "enabled"
+    if source := sources.get("disabled"):
+        return f"{word} by {LEVELS.get(source, source)}"
+    return "" if sources or is_disabled is None else word
+
+
 def _nearer(sources: ValueSources) -> str:
-    """Which values are set for the channel or the peer. `disabled` is shown separately."""
+    """Which values are set at each level; the others are configured. `disabled` is shown separately."""
     named = {name: source for name, source in sources.items() if name != "disabled"}
     places = {
-        place: dict.fromkeys(SHORT.get(name, name) for name, source in named.items() if source == place)
-        for place in ("channel", "peer")
+        LEVELS.get(place, place): dict.fromkeys(
+            SHORT.get(name, name) for name, source in named.items() if source == place
+        )
+        for place in ("channel", "peer", "node")
     }
     return "; ".join(f"{place}: {', '.join(names)}" for place, names in places.items() if names)
 

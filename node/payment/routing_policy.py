@@ -1,7 +1,7 @@
 """Our routing policy for a channel (fees, CLTV delta, HTLC limits), and its recent earlier versions.
 
 Each field is resolved separately: the channel's override wins over the peer's, that over the node's default,
-and that over the configuration.
+and that over the configuration. The maintenance switch wins over all.
 """
 
 from collections.abc import Sequence
@@ -36,6 +36,7 @@ NO_FEES = RoutingFees(0, 0)
 class PolicyLevel(Enum):
     """The level at which a policy field is set, the most specific first."""
 
+    MAINTENANCE = "maintenance"
     CHANNEL = "channel"
     PEER = "peer"
     NODE = "node"
@@ -133,9 +134,9 @@ def resolve(settings: Sequence[PolicyOverride]) -> ChannelRoutingPolicy:
 
 
 def sources(settings: Sequence[PolicyOverride]) -> dict[str, PolicyLevel]:
-    """The level that decides each field. `settings` has one override for each PolicyLevel."""
+    """The level that decides each field. `settings` has one override for each of the last PolicyLevels."""
     found: dict[str, PolicyLevel] = {}
-    for source, setting in reversed(list(zip(PolicyLevel, settings, strict=True))):
+    for source, setting in reversed(list(zip(list(PolicyLevel)[-len(settings) :], settings, strict=True))):
         found |= dict.fromkeys(setting.given, source)
     return found
 

@@ -27,7 +27,7 @@ class PolicyValues(RoutingPolicy):
 
 
 class ValueSources(TypedDict, total=False):
-    """Where each value of a policy was set: channel, peer, node or configuration."""
+    """Where each value of a policy was set: maintenance, channel, peer, node or configuration."""
 
     base_msat: str
     ppm: str
@@ -85,6 +85,15 @@ class ChangedPolicies(TypedDict):
     changed: list[ChannelPolicy]
 
 
+class MaintenanceStatus(TypedDict):
+    """`safe`: no HTLC is pending and none can arrive, so the node may be stopped. `connected_peers` could still add one."""
+
+    enabled: bool
+    safe: bool
+    pending_htlcs: int
+    connected_peers: int
+
+
 class ForwardInfo(TypedDict):
     """A forward that has ended: `status` is settled or failed."""
 
@@ -128,7 +137,7 @@ class ForwardCalls:
 
     @call(Permission.READ)
     def fees(self) -> FeePolicies:
-        """Return each channel's routing policy, and where each value was set: channel, peer, node or configuration.
+        """Return each channel's routing policy, and where each value was set: maintenance, channel, peer, node or configuration.
 
         `former_until_s` is the time until which the previous policy is still accepted.
         """
@@ -153,7 +162,20 @@ class ForwardCalls:
 
         Omitted values stay as they are, unless `reset` clears them. The change is stored and announced at
         once, and the previous policy is still accepted for a grace period. A `disabled` channel forwards
-        nothing. Returns the channels whose policy changed.
+        nothing. Disabling a peer or the default also disables its channels that were enabled by hand before.
+        Returns the channels whose policy changed.
+        """
+
+    @call(Permission.READ)
+    def maintenance(self) -> MaintenanceStatus:
+        """Return whether the node is in maintenance, and whether it is safe to stop."""
+
+    @call(Permission.ADMIN)
+    def setmaintenance(self, *, enabled: bool) -> MaintenanceStatus:
+        """Begin or end maintenance, which lasts across restarts and failovers.
+
+        In maintenance every channel is disabled, new HTLCs are failed, and payments are refused or stop
+        retrying. Each channel peer is disconnected once it has no HTLC pending. Poll `maintenance` until it is `safe`.
         """
 
     @call(Permission.READ, is_large=True)

@@ -271,6 +271,7 @@ async def _signatures(road: Road, ask) -> None:
 
 async def _wallet_and_peers(road: Road, ask) -> object:
     """Returns an entry of `messages`."""
+    await ask("setmaintenance", enabled=False)
     address = (await ask("newaddress"))["address"]
     await ask("withdrawfee", outputs={address: 30_000})
     await ask("withdrawmany", outputs={address: 30_000})

@@ -48,6 +48,7 @@ def raised_alarms(node: Node) -> Iterator[Alarm]:
     yield from _lsp(node)
     yield from offer_alarms(node)
     yield from _peers(node)
+    yield from _maintenance(node)
     yield from network_alarms(node)
     yield from bitcoind_alarms(node)
     yield from member_alarms(node)
@@ -71,6 +72,22 @@ def _peers(node: Node) -> Iterator[Alarm]:
         yield PeerSendsErrors(
             f"peer {node_id.hex()} keeps sending errors for a channel that it has not closed",
             "`peer_error` in the backend's log has their text; contact its operator, or use `lnnode close --force`",
+            urgent=False,
+        )
+
+
+class InMaintenance(Alarm, subject=Subject.CHANNELS):
+    """The node is in maintenance: it forwards, sends and receives nothing, and keeps its channel peers disconnected.
+
+    End that with `lnnode maintenance off`.
+    """
+
+
+def _maintenance(node: Node) -> Iterator[Alarm]:
+    if node.maintenance.is_on:
+        yield InMaintenance(
+            "the node is in maintenance, and takes no HTLCs",
+            "end that with `lnnode maintenance off`",
             urgent=False,
         )
 

@@ -1,8 +1,9 @@
 """Stores our routing policies: the operator's overrides, and each channel's current and recent policy."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from node.backend.channels.channels import ChannelRecord
 from node.backend.store.journal import Journal
@@ -21,8 +22,9 @@ from node.payment.routing_policy import (
 from node.runtime.config.model import FeeConfig
 from node.wire.ids import ChannelId, NodeId
 
-# The scope of an override: one channel, all channels with a peer, or the node's default.
-Scope = ChannelId | NodeId | None
+# The scope of an override: one channel, all channels with a peer, the node's default, or MAINTENANCE.
+Scope = bytes | None
+MAINTENANCE = b"maintenance"
 NOTHING = PolicyOverride()
 NODE_ID_SIZE = 33
 
@@ -74,9 +76,15 @@ class RoutingPolicyStore:
             self._set[key] = setting
             self._journal.write(FEES.put, *PolicyOverrideRow(key, msgpack.encode(setting)))
 
+    def clear_enabled(self, scopes: Iterable[Scope]) -> None:
+        """Drop `disabled=False` from these overrides, so that it does not outrank a later, wider `disabled`."""
+        for scope in scopes:
+            if (setting := self.setting(scope)).disabled is False:
+                self.set(scope, replace(setting, disabled=None))
+
     def default(self) -> tuple[ChannelRoutingPolicy, dict[str, PolicyLevel]]:
         """The node's default policy, and the level that each field comes from."""
-        settings = (NOTHING, NOTHING, self.setting(None), self._configured)
+        settings = (self.setting(MAINTENANCE), NOTHING, NOTHING, self.setting(None), self._configured)
         return routing_policy.resolve(settings), routing_policy.sources(settings)
 
     def sources(self, record: ChannelRecord) -> dict[str, PolicyLevel]:
@@ -87,7 +95,7 @@ class RoutingPolicyStore:
         return {NodeId(key): setting for key, setting in self._set.items() if len(key) == NODE_ID_SIZE}
 
     def _settings(self, record: ChannelRecord) -> tuple[PolicyOverride, ...]:
-        places = (record.channel.channel_id, record.node_id, None)
+        places = (MAINTENANCE, record.channel.channel_id, record.node_id, None)
         return (*map(self.setting, places), self._configured)
 
     # effective policies

@@ -168,6 +168,7 @@ class PaymentSender:
         self._is_retrying = False
         self.history = PairHistory()
         self.searches = searches
+        self.refuses_new = False  # in maintenance
         self.resting = False  # the backend is stopping; running payments resume after the restart
         journal.after_commit(self._find_again)
 
@@ -237,6 +238,11 @@ class PaymentSender:
             del self._asked[payment_hash]
             decided.set()
         self._check_not_running(payment_hash)  # a late preimage may have settled it meanwhile
+        if self.refuses_new:
+            raise Refused(
+                "the node is in maintenance, and starts no payment; end that with `lnnode maintenance off`",
+                error_code=ErrorCode.CHANNEL_UNAVAILABLE,
+            )
         if len(self._running) >= MAX_RUNNING:
             raise Refused(
                 f"{MAX_RUNNING} payments are in flight, which is the limit; retry when some have ended",

@@ -38,6 +38,7 @@ REST_TIMEOUT_S = 2.0  # for exchanges of commitments to end before a stop: one t
 REST_INTERVAL_S = 0.01
 
 NEEDS_NEWER_FRONTEND = "a splice or dual-funded open is pending, and this frontend is too old for it"
+IN_MAINTENANCE = "the node is in maintenance"
 
 log = logs.get("switchboard")
 
@@ -79,6 +80,7 @@ class Switchboard:
         self.link_resets = self._dispatcher.link_resets
         self._strangers: dict[NodeId, None] = {}  # connected peers without channels, oldest first
         self.dialling = dialling
+        self.turns_away: Callable[[NodeId], bool] = lambda _: False  # in maintenance
         self.sync_request: Callable[[int], StartGossipSync] = StartGossipSync  # by session number
         # peers whose session a frontend may hold, and for how long we believe it
         self._held_until_s: dict[NodeId, float] = {}
@@ -140,6 +142,9 @@ class Switchboard:
             log.warning("frontend_too_old", peer=session.node_id.hex(), frontend=session.link.frontend_id)
             warning = bolt1.Warning(bolt1.ALL_CHANNELS, f"{NEEDS_NEWER_FRONTEND}; connect again".encode())
             session.link.end_session(session, NEEDS_NEWER_FRONTEND, encode(warning))
+            return
+        if self.turns_away(session.node_id):
+            session.link.end_session(session, IN_MAINTENANCE)
             return
         peer = self.peers.setdefault(session.node_id, TrackedPeer(session.node_id))
         match Survivor.NEW if peer.session is None else survivor(self._node_id, peer.session, session):

@@ -138,6 +138,7 @@ class HtlcSwitch:
         # received before the restart; they wait for the peer's channel_reestablish
         self._unconfirmed: dict[ChannelRecord, list[tuple[fx.HtlcLockedIn, relay.DecodedOnion | None]]] = {}
         self.intercept: Intercept | None = None
+        self.refuses_new = False  # in maintenance
         self._is_expected = is_expected
         self.height = 0
         self._chain = chain
@@ -246,6 +247,7 @@ class HtlcSwitch:
         if seen is None:
             opened = self._admit(htlc, opened)
         must_fail = effect.htlc.must_fail or not record.channel.has_live_funding
+        must_fail |= self.refuses_new and seen is None and not self.payee.holds(htlc)
         if isinstance(opened, relay.DecodedOnion) and (must_fail or self._is_unsafe(htlc, opened)):
             opened = relay.refuse(opened)
         if isinstance(opened, relay.FailDecision):

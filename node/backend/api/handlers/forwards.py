@@ -41,10 +41,12 @@ from node.schema.forwards import (
     ForwardInfo,
     InterceptedHtlc,
     InterceptLine,
+    MaintenanceStatus,
     PeerPolicy,
     PolicyValues,
     ValueSources,
 )
+from node.wire.ids import NodeId
 
 MAX_CHANNELS = 1_000  # of a filter
 ROWS_AT_ONCE = 100  # read from each channel of a filter
@@ -147,11 +149,31 @@ class ForwardHandlers(Handlers):
         before = NOTHING if reset else node.announcer.own_terms.setting(scope)
         setting = replace(before, **wanted.given)
         routing_policy.check(setting)
+        if disabled and channel_id is None:
+            own = node.announcer.own_terms
+            own.clear_enabled(
+                list(own.settings if scope is None else node.channels.by_peer.get(NodeId(scope), {}))
+            )
         changed = node.announcer.set_policy(scope, setting)
         for record in changed:
             node.announcer.renewed(record, node.switchboard.session_of(record.node_id))
         await node.journal.stored()
         return {"changed": [self._channel_policy(record) for record in changed]}
+
+    async def maintenance(self) -> MaintenanceStatus:
+        switch = self._node.maintenance
+        is_on, htlcs, peers = switch.is_on, switch.pending_htlcs, switch.connected_peers
+        await self._node.journal.stored()  # a stop must not bring back an HTLC
+        return {
+            "enabled": is_on,
+            "safe": is_on and not (htlcs or peers),
+            "pending_htlcs": htlcs,
+            "connected_peers": peers,
+        }
+
+    async def setmaintenance(self, *, enabled: bool) -> MaintenanceStatus:
+        self._node.maintenance.set(is_on=enabled)
+        return await self.maintenance()
 
     def _channel_policy(self, record: ChannelRecord) -> ChannelPolicy:
         own = self._node.announcer.own_terms

@@ -116,7 +116,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
     assert set(CALLS) - READS == {
         "backup", "drain", "undrain", "stop", "connect", "disconnect", "open", "close", "forceclose",
         "invoice", "settle", "cancel", "pay", "keysend", "onion_address", "bump", "recover",
-        "newaddress", "withdraw", "signmessage", "signwithaddress", "setfees", "rebalance", "sendtoroute", "note", "openmany",
+        "newaddress", "withdraw", "signmessage", "signwithaddress", "setfees", "setmaintenance", "rebalance", "sendtoroute", "note", "openmany",
         "intercept", "answerforward", "lsp_invoice",
         "createoffer", "disableoffer", "fetchinvoice", "payoffer", "createrefund", "refunds", "disablerefund", "claimrefund",
         "startpayment", "startpart", "cancelpayment", "deletepayments", "preimages", "importpairs", "resetpairs",
