@@ -33,7 +33,7 @@ IMPLEMENTATIONS: Mapping[str, Implementation] = {
         LnnodeDriver,
         ("features.splicing=true", "channels.minimum_depth=3"),
         (
-            _values("channels.max_accepted_htlcs", 2, 5, 483),
+            _values("channels.max_accepted_htlcs", 5, 483),  # LND asks for at least 5
             _values("channels.max_htlc_value_in_flight_msat", 250_000_000),
             _values("channels.htlc_minimum_msat", 1_000),
             _values("channels.dust_limit_sat", 546, 1_000),
@@ -74,7 +74,7 @@ IMPLEMENTATIONS: Mapping[str, Implementation] = {
         ),
         (
             ["message-padding=true"],  # the default of 26.04
-            _values("max-concurrent-htlcs", 2, 5, 483),
+            _values("max-concurrent-htlcs", 5, 483),
             _values("commit-time", 0, 500),
             _values("commit-fee", 50, 200),
             _values("htlc-minimum-msat", 1_000),

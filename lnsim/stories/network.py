@@ -137,6 +137,9 @@ class StoryNetwork:
         driver, own = self.drivers[side], IMPLEMENTATIONS[self.story.node(side).implementation].log
         return driver.directory / own if own else self._hub.directory / f"{driver.name}.log"
 
+    def read_log(self, side: Side) -> str:
+        return self._log(side).read_text(errors="replace")
+
     def copy_logs(self, directory: Path) -> None:
         directory.mkdir(exist_ok=True)
         for side, driver in self.drivers.items():

@@ -18,6 +18,7 @@ from lnsim.stories import model as m
 from lnsim.stories.channels import StoryChannel, StoryChannels
 from lnsim.stories.checks import ACCEPTED, ANSWERED, CheckFailed, StoryChecks
 from lnsim.stories.fundings import FundingFollower
+from lnsim.stories.known_faults import known_fault
 from lnsim.stories.model import Step, Story, other
 from lnsim.stories.network import POLL_S, StoryNetwork
 from lnsim.stories.payments import StoryPayments, Unpaid, descending_sat
@@ -52,6 +53,7 @@ class StoryResult(Struct, frozen=True, kw_only=True):
     checked_channels: int  # that carried the final payments
     failed_check: str = ""
     details: tuple[str, ...] = ()
+    known_fault: str = ""  # of another implementation, which explains the failure
 
     @property
     def played_part(self) -> Story:
@@ -83,7 +85,17 @@ async def play(
             checked_channels=player.checked_channels,
             failed_check=failure.check if failure else "",
             details=tuple(map(printable, failure.details)) if failure else (),
+            known_fault=_known_fault(network, failure) if failure else "",
         )
+
+
+def _known_fault(network: StoryNetwork, failure: CheckFailed) -> str:
+    names = {side: network.story.node(side).implementation for side in m.SIDES}
+    return max(known_fault(name, failure.check, network.read_log(side)) for side, name in names.items())
+
+
+def _interrupts(step: Step) -> bool:
+    return isinstance(step, m.Cut | m.Restart) or (isinstance(step, m.Close) and step.force)
 
 
 def _refusal(results: Sequence[Unpaid | None]) -> str:
@@ -130,9 +142,7 @@ class StoryPlayer:
         for step in steps:
             start_s += step.overlap_s or 0.0
             tasks.append(asyncio.create_task(self._attempt(step, start_s)))
-        faults = [
-            task for task, step in zip(tasks, steps, strict=True) if isinstance(step, m.Cut | m.Restart)
-        ]
+        faults = [task for task, step in zip(tasks, steps, strict=True) if _interrupts(step)]
         try:
             if faults:
                 await asyncio.wait(faults)

@@ -60,7 +60,8 @@ class StoryExplorer:
 
     @property
     def _broken(self) -> dict[int, StoryResult]:
-        return {seed: result for seed, result in sorted(self._results.items()) if result.failed_check}
+        results = sorted(self._results.items())
+        return {seed: result for seed, result in results if result.failed_check and not result.known_fault}
 
     def _say(self, text: str) -> None:
         typer.echo(text, err=self._search.as_json)
@@ -69,7 +70,7 @@ class StoryExplorer:
         return f"story-{'-'.join(self._pair)}-{seed}"
 
     async def explore(self, seeds: Iterator[int]) -> bool:
-        """Returns whether all stories are clean."""
+        """Returns whether all stories are clean or end at a known fault."""
         search, loop = self._search, asyncio.get_running_loop()
         began_s = loop.time()
         await all_of(*(self._play_seeds(seeds, began_s) for _ in range(search.jobs)))
@@ -81,14 +82,14 @@ class StoryExplorer:
         results = list(self._results.values())
         outcomes = Counter(step.outcome for result in results for step in result.played)
         channels = sum(result.checked_channels for result in results)
+        known = [seed for seed, result in sorted(self._results.items()) if result.known_fault]
         if search.as_json:
-            summary = {"seeds": len(results), "seconds": elapsed_s, "broken": list(commands)}
+            summary = {"seeds": len(results), "seconds": elapsed_s, "broken": list(commands), "known": known}
             more = {"reproduce": list(commands.values()), "steps": outcomes, "checked_channels": channels}
             typer.echo(json.dumps(summary | more | {"versions": results[0].versions}))
         else:
-            self._say(
-                f"{len(results)} stories, {len(commands)} broken, {elapsed_s:.0f} s; {_totals(results)}"
-            )
+            counts = f"{len(results)} stories, {len(commands)} broken, {len(known)} ended by a known fault"
+            self._say(f"{counts}, {elapsed_s:.0f} s; {_totals(results)}")
         return not commands
 
     async def _play_seeds(self, seeds: Iterator[int], began_s: float) -> None:
@@ -113,7 +114,7 @@ class StoryExplorer:
         async def failing_part(story: Story) -> Story | None:
             nonlocal smallest
             result = await play(story)
-            is_alike = result.failed_check == failure.failed_check
+            is_alike = result.failed_check == failure.failed_check and not result.known_fault
             told = f"run {next(runs)} of at most {self._search.shrink_runs}, {len(story.steps)} steps"
             self._say(f"shrinking: {told}: {'fails alike' if is_alike else 'does not fail alike'}")
             if not is_alike:
@@ -138,7 +139,11 @@ def replay(text: str, path: Path, *, as_json: bool) -> None:
     result = run(play(load(text, str(path)), logs, show))
     if as_json:
         steps = [played.outcome for played in result.played]
-        verdict = {"failed_check": result.failed_check, "details": result.details}
+        verdict = {
+            "failed_check": result.failed_check,
+            "details": result.details,
+            "known_fault": result.known_fault,
+        }
         typer.echo(json.dumps({"versions": result.versions, "steps": steps, **verdict}))
     else:
         typer.echo(
@@ -156,6 +161,7 @@ def _verdict(result: StoryResult) -> str:
     if not result.failed_check:
         return f"clean; {_totals([result])}"
     lines = [f"after {len(result.played)} steps, this is not true: {result.failed_check}"]
+    lines += [f"a known fault of {result.known_fault}"] if result.known_fault else []
     return "\n  ".join([*lines, *result.details[:MAX_DETAILS]])
 
 

@@ -9,8 +9,10 @@ from typer.testing import CliRunner
 
 from lnsim.commands.cli import build
 from lnsim.stories import model as m
+from lnsim.stories.checks import HANGUP, PAYMENTS
 from lnsim.stories.draw import draw_story
 from lnsim.stories.implementations import IMPLEMENTATIONS, OURS
+from lnsim.stories.known_faults import known_fault
 from lnsim.stories.shrink import shrink
 from node.errors import Invalid
 
@@ -100,3 +102,14 @@ async def test_shrinking_keeps_only_what_the_failure_needs_and_stays_within_its_
     played.clear()
     await shrink(story, failing_part, 3)
     assert len(played) == 3
+
+
+def test_a_known_fault_needs_its_implementation_its_check_and_its_log_lines():
+    slow = "channeld-chan#1: Adding HTLC 18446744073709551615 too slow: killing connection"
+    log = f"channeld-chan#1: STFU complete: we are quiescent\n{slow}\n"
+    assert known_fault("cln", HANGUP, log).startswith("cln: it never sends an HTLC")
+    assert known_fault("cln", PAYMENTS, log) == known_fault("lnd", HANGUP, log) == ""
+    assert known_fault("cln", HANGUP, slow) == ""
+    assert (
+        known_fault("cln", HANGUP, log.replace("18446744073709551615", "7")) == ""
+    )  # sent, and not answered

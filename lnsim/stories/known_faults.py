@@ -1,0 +1,50 @@
+"""Faults of other implementations that stories run into. docs/develop/interop.md has the smallest story of each."""
+
+import re
+from typing import NamedTuple
+
+from lnsim.stories.checks import COMPLAINT, CONFIRMED, CRASH, HANGUP
+
+
+class KnownFault(NamedTuple):
+    implementation: str
+    checks: tuple[str, ...]  # that it can fail
+    log_pattern: str  # in that node's own log
+    text: str
+
+
+KNOWN_FAULTS = (
+    KnownFault(
+        "cln",
+        (COMPLAINT,),
+        r"(?s)splice_locked clearing inflights.*Could not find resolution for output \d+: did \*we\* cheat",
+        "its force close after a splice broadcasts a revoked commitment",
+    ),
+    KnownFault(
+        "cln",
+        (HANGUP,),
+        r"(?s)STFU complete.*Adding HTLC 18446744073709551615 too slow",
+        "it never sends an HTLC that it was given during a splice, and hangs up after 30 s",
+    ),
+    KnownFault(
+        "cln",
+        (CONFIRMED,),
+        r"(?s)Resuming splice negotation.*Unexpected spend to \w+ by unexpected txid",
+        "it never locks a splice that it has resumed after a restart",
+    ),
+    KnownFault(
+        "cln",
+        (COMPLAINT, CRASH),
+        r"(?s)splice_update_get_result.*plugin-spenderp: Plugin marked as important",
+        "it crashes when a reconnection interrupts its `splicein` or `spliceout`",
+    ),
+)
+
+
+def known_fault(implementation: str, failed_check: str, log: str) -> str:
+    """The known fault that this node's log shows, if it explains the failed check; else an empty string."""
+    for fault in KNOWN_FAULTS:
+        is_alike = fault.implementation == implementation and failed_check in fault.checks
+        if is_alike and re.search(fault.log_pattern, log):
+            return f"{implementation}: {fault.text}"
+    return ""
