@@ -61,7 +61,7 @@ IMPLEMENTATIONS: Mapping[str, Implementation] = {
             ["protocol.no-timestamp-query-option"],
             ["protocol.no-onion-messages"],
         ),
-        r"received warning message from peer|failing link|\[CRT\]",
+        r"received warning message from peer|failing link(?!.*(peer|link) exiting)|\[CRT\]",
     ),
     "cln": Implementation(
         CoreLightningDriver,
