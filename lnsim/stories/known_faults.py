@@ -38,6 +38,12 @@ KNOWN_FAULTS = (
         r"(?s)splice_update_get_result.*plugin-spenderp: Plugin marked as important",
         "it crashes when a reconnection interrupts its `splicein` or `spliceout`",
     ),
+    KnownFault(
+        "cln",
+        (COMPLAINT,),
+        r"(?s)peer_out WIRE_TX_INIT_RBF.*peer_in WIRE_TX_ABORT.*sent I needed to abort a splice where I have",
+        "it force-closes when its replacement of a splice is refused",
+    ),
 )
 
 
