@@ -86,6 +86,7 @@ class Core:
                 *("-rpcuser=lnsim", f"-rpcpassword={password}", "-rpcservertimeout=3600"),
                 *("-acceptnonstdtxn=0", "-fallbackfee=0.0001", f"-mocktime={int(now())}", "-keypool=20"),
                 *("-checkmempool=0", "-checkblockindex=0", "-unsafesqlitesync", "-nodebuglogfile"),
+                *("-maxsigcachesize=1", "-dbcache=4", "-par=1", "-rpcthreads=1", "-printtoconsole=0"),
             ],
             stdout=subprocess.DEVNULL,
         )

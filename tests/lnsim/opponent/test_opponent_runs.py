@@ -78,6 +78,19 @@ def test_the_manual_lists_exactly_the_attacks_that_are_excused():
     assert rows[1:] == [obstacle.value for obstacle in Obstacle]
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(30, id="a commitment without our anchor"),
+        pytest.param(33, id="a pinned idle close holds the only UTXO"),
+        pytest.param(28, id="a timeout with a high fee"),
+        pytest.param(40, id="CPFP for HTLCs that are not worth claiming"),
+    ],
+)
+def test_a_seed_that_cost_release_0_4_0_money_is_clean(seed):
+    assert run_plan(draw_plan(seed)).violations == ()
+
+
 def test_a_seed_repeats_exactly():
     assert run_plan(draw_plan(1)) == run_plan(draw_plan(1))
 
