@@ -161,6 +161,7 @@ def test_fees_and_losses_stand_beside_the_oracles(plan, monkeypatch):
     figures = BENCHMARKS["fee_market"].run(replace(plan, market_seeds=1))["spike"]
     assert figures["at_stake_sat"] > figures["fees_sat"] > figures["oracle_fees_sat"] > 0
     assert figures["lost_sat"] == figures["oracle_lost_sat"] == 0
+    assert min(figures["lnd_model_fees_sat"], figures["eclair_model_fees_sat"]) > figures["oracle_fees_sat"]
 
 
 def test_the_idle_peers_benchmark(plan, monkeypatch):
