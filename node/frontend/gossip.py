@@ -261,7 +261,11 @@ class FrontendGossip:
     @property
     def synced_round(self) -> int:
         """The backend's round in which a peer's graph was compared, if nothing of that peer was lost since."""
-        return self._synced.latest_round(self._has_lost) if self.current else 0
+        return self._synced.latest_round(self._has_lost, self._unspent_channels) if self.current else 0
+
+    @property
+    def _unspent_channels(self) -> int:
+        return len(self.graph.channels) - len(self.graph.spent)
 
     def _has_lost(self, number: int) -> bool:
         state = self._syncs.get(number)
@@ -448,8 +452,8 @@ class FrontendGossip:
                 case sync.SyncFinished():
                     self._syncs.pop(connection.number, None)
                     # A wallet that keeps no graph says nothing of what we lack.
-                    knows_graph = state.named >= (len(self.graph.channels) - len(self.graph.spent)) // 2
-                    self._synced.finish(connection.number, is_complete=knows_graph or not state.wants_news)
+                    is_complete = state.named >= self._unspent_channels // 2 or not state.wants_news
+                    self._synced.finish(connection.number, is_complete=is_complete, named=state.named)
                 case sync.SyncAbandoned():
                     self._syncs.pop(connection.number, None)
                     self._synced.finish(connection.number, is_complete=False)

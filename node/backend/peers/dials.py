@@ -1,6 +1,7 @@
 """Tracks the outbound connections that frontends are making for us, and their waiting callers."""
 
 import asyncio
+from collections.abc import Iterable
 
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session, SessionState
@@ -28,7 +29,7 @@ class PendingDials:
     def __init__(self) -> None:
         self._under_way: dict[int, tuple[FrontendLink, asyncio.Future[Session]]] = {}
         self._waiting: dict[NodeId, list[asyncio.Future[Session]]] = {}
-        self._inbound: dict[NodeId, Session] = {}  # of peers that dial us while we dial them
+        self._answered: set[NodeId] = set()  # peers that have finished the handshake of a dial under way
         self._last = 0
         self.peers: dict[int, NodeId] = {}  # of the dials under way
 
@@ -66,12 +67,11 @@ class PendingDials:
                 waiting.remove(future)
             if not waiting:
                 self._waiting.pop(node_id, None)
-                self._inbound.pop(node_id, None)
+                self._answered.discard(node_id)
 
-    def crossed(self, session: Session) -> None:
-        """Note an inbound handshake. LND closes our dial in its favour."""
-        if session.node_id in self._waiting:
-            self._inbound[session.node_id] = session
+    def established(self, session: Session) -> None:
+        if not session.incoming and session.node_id in self._waiting:
+            self._answered.add(session.node_id)
 
     def arrived(self, session: Session) -> None:
         """Wake the callers that wait for this peer."""
@@ -79,13 +79,19 @@ class PendingDials:
             if not future.done():
                 future.set_result(session)
 
-    def failed(self, link: FrontendLink, dial: int, cause: str) -> None:
-        """Fail a dial. A frontend can fail only its own."""
+    def failed(self, link: FrontendLink, dial: int, cause: str, links: Iterable[FrontendLink] = ()) -> None:
+        """Fail a dial. A frontend can fail only its own.
+
+        LND closes ours after the handshake if its own came first, and that may still be under way on one of `links`.
+        """
         owner, future = self._under_way.get(dial, (None, None))
         if owner is not link or future is None:
             return
-        inbound = self._inbound.get(self.peers[dial])
-        if inbound is not None and inbound.state is SessionState.INIT:
+        sessions = (session for other in links for session in other.sessions.values())
+        may_have_crossed = self.peers[dial] in self._answered and any(
+            session.incoming and session.state is not SessionState.READY for session in sessions
+        )
+        if may_have_crossed:
             asyncio.get_running_loop().call_later(CROSSED_S, _fail, future, cause)
         else:
             _fail(future, cause)

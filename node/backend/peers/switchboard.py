@@ -128,8 +128,7 @@ class Switchboard:
 
     def established(self, session: Session) -> None:
         """The peer proved who it is; the frontend goes on with init."""
-        if session.incoming:
-            self._dials.crossed(session)
+        self._dials.established(session)
 
     def ready(self, session: Session, init: bytes) -> None:
         try:
@@ -445,7 +444,7 @@ class Switchboard:
         )
 
     def dial_failed(self, link: FrontendLink, dial: int, cause: str) -> None:
-        self._dials.failed(link, dial, cause)
+        self._dials.failed(link, dial, cause, self.links.values())
 
     def beat(self) -> None:
         """Exchange heartbeats with every frontend."""
