@@ -125,9 +125,9 @@ def info(node: CommandClient, as_json: AsJson = False) -> None:
 
 def _graph(graph: GraphTotals) -> str:
     size = f"{graph['channels']:,} channels, {graph['nodes']:,} nodes"
-    if (is_synced := graph.get("synced")) is None:  # an older backend
+    if "synced" not in dict(graph):  # an older backend
         return size
-    if is_synced:
+    if graph["synced"]:
         return f"{size}, synced"
     if graph["unverified_channels"]:
         return f"{size}, not synced: {graph['unverified_channels']:,} more channels are unverified"

@@ -8,7 +8,6 @@ import pytest
 from link_recording import CHANNELS, DOWN, UP, Peers, Recording, StillRuntime, Then
 from today import LINK, backend_of_today, backend_steps, frontend_of_today
 
-from lnsim.process.api_client import CallFailed
 from node.link import frames
 from node.link.messages import Hello, Welcome
 from node.wire import bolt2
@@ -97,6 +96,6 @@ async def test_a_recording_that_today_does_not_answer_is_noticed(recording, runt
     backend, chain = await backend_of_today(runtime)
     then = Then(msgspec.structs.replace(recording, events=events), UP)
     await runtime.connect(LINK, lambda: then.end)
-    with pytest.raises(CallFailed, match="not within"):
+    with pytest.raises(TimeoutError, match="not within"):
         await then.hold(backend_steps(backend))
     await _end(then, backend, chain)
