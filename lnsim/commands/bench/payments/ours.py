@@ -5,6 +5,8 @@ from collections.abc import Iterable
 from math import inf
 from typing import TypeVar, cast
 
+from msgspec.structs import replace
+
 from lnsim.commands.bench.measure import cpu_s
 from lnsim.commands.bench.payments.network import FIRST_ID, BenchmarkGraph
 from lnsim.commands.bench.payments.oracle import FINAL_EXPIRY_DELTA, MAX_PARTS, SimulatedNetwork
@@ -110,10 +112,11 @@ class NodeSender(RouteFinder):
                     self._offer(self._part(effect.part_id))
 
     def _answer(self, request: send.FindRoutes) -> send.SendEvent:
-        found = self._sliced(self.search(request))
+        found = self._sliced(
+            self.search(replace(request, can_retry=False))
+        )  # no balance moves during a pause
         if isinstance(found, str):
-            cause = send.NoRouteFound(found, may_pass=request.can_retry)
-            return send.PauseSearch(cause, self._now_s) if cause.may_pass else cause
+            return send.NoRouteFound(found)
         return send.RoutesFound(routes=found, height=1, entropy=bytes(32), now_s=self._now_s)
 
     def _offer(self, part: send.OutgoingPart) -> None:
