@@ -26,7 +26,7 @@ def metrics(*workloads, each=1, **backend):
 
 def test_wallets_miss_payments_while_away_and_all_are_back_in_the_end():
     impatient = replace(AWAY, timeout_s=1)  # else the payers retry until the wallet is back
-    found = metrics(impatient, wl.PeerOffline(group="wallets", every_s=1.5, for_s=1))
+    found = metrics(impatient, wl.PeerOffline(group="wallets", every_s=1.5, for_s=8))  # the hub waits 5 s
     assert found["wallets.left"] >= found["wallets.paid_away"] >= found["payments.failed"] > 0
 
 
