@@ -518,7 +518,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
 
     dual: DualFunding | None = None  # until the funding is irrevocably confirmed
     contributed_sat: int | None = None  # by us to a dual-funded open; None for version 1
-    has_echoed_abort: bool = False  # a tx_abort outside any negotiation, on this connection
+    echoed_aborts: int = 0  # since the last negotiation, on this connection
 
     @property
     def form(self) -> CommitmentFormat:

@@ -70,7 +70,7 @@ UNSEEN_FUNDINGS = (
     Bug(
         "the fulfills and failures that waited during quiescence are not sent when it ends",
         "channel/splicing/quiescence.py",
-        "after, messages = normal.send_decisions(replace(ch, quiescence=None))",
+        "after, messages = normal.send_decisions(replace(ch, quiescence=None, echoed_aborts=0))",
         "after, messages = normal.send_decisions(ch)\n    after = replace(after, quiescence=None)",
         needs="splice:both",
     ),

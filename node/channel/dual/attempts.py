@@ -27,6 +27,7 @@ from node.channel.interactive.model import (
     SharedTransaction,
     TxParameters,
     abort_message,
+    is_echo_due,
 )
 from node.channel.interactive.signatures import Signing
 from node.channel.model import (
@@ -328,9 +329,9 @@ def receive_abort(ch: Channel, message: bolt2.TxAbort) -> tuple[Channel, Effects
     if dual.is_aborting:
         return replace(ch, dual=replace(dual, is_aborting=False)), ()
     if dual.attempt is None and dual.awaited is None and ch.phase not in OPENING:
-        if ch.has_echoed_abort:  # the peer may echo our echo, so it gets only one
+        if not is_echo_due(message, ch.echoed_aborts):
             return ch, ()
-        ch = replace(ch, has_echoed_abort=True)
+        ch = replace(ch, echoed_aborts=ch.echoed_aborts + 1)
     # bolt2.tx_abort.text
     text = "".join(chr(each) if 32 <= each <= 126 else "?" for each in message.data[:256])
     reason = f"the peer sent tx_abort: {text}"

@@ -8,6 +8,7 @@ from node.wire.ids import ChannelId
 
 VERSION = 2
 MAX_ABORT_BYTES = 200
+MAX_STRAY_ECHOES = 10
 
 Outpoint = tuple[bytes, int]
 
@@ -18,6 +19,15 @@ class NegotiationFailed(Exception):  # noqa: N818 - the BOLT's "fail the negotia
 
 def abort_message(channel_id: ChannelId, reason: str) -> bolt2.TxAbort:
     return bolt2.TxAbort(channel_id, reason.encode("ascii", "replace")[:MAX_ABORT_BYTES])
+
+
+def is_echo_due(stray: bolt2.TxAbort, echoed_count: int) -> bool:
+    """Whether to echo a tx_abort outside any negotiation. The peer may echo our echo, so this must end.
+
+    Core Lightning sends one after each failed splice command, and waits for the echo. One without a reason is
+    most likely an echo itself.
+    """
+    return echoed_count < (MAX_STRAY_ECHOES if stray.data else 1)
 
 
 class SharedInput(Struct, frozen=True):

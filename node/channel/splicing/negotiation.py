@@ -8,7 +8,13 @@ from node.channel.effects import Effects, SendMessage, StoreChannel
 from node.channel.failing import warn
 from node.channel.interactive import construction
 from node.channel.interactive.fees import contribution_fee_sat, min_rbf_feerate
-from node.channel.interactive.model import NegotiationFailed, SharedInput, TxParameters, abort_message
+from node.channel.interactive.model import (
+    NegotiationFailed,
+    SharedInput,
+    TxParameters,
+    abort_message,
+    is_echo_due,
+)
 from node.channel.model import Channel, PeerConnectivity, Quiescence, SpliceAttempt
 from node.channel.opening import output_script
 from node.channel.parameters import ChannelAcceptanceLimits
@@ -200,7 +206,7 @@ def receive_abort(ch: Channel, message: bolt2.TxAbort) -> tuple[Channel, Effects
     state = ch.quiescence
     if state is not None and state.is_aborting:
         return quiescence.end(ch)
-    echo = SendMessage(abort_message(ch.channel_id, "tx_abort is acknowledged"))  # bolt2.tx_abort.echo
+    echo = SendMessage(abort_message(ch.channel_id, ""))  # bolt2.tx_abort.echo
     is_negotiating = state is not None and state.sent and state.received
     unsigned = outcomes.awaited(ch)
     if unsigned is not None and (not is_negotiating or (state and state.splice_txid == unsigned.info.txid)):
@@ -208,8 +214,9 @@ def receive_abort(ch: Channel, message: bolt2.TxAbort) -> tuple[Channel, Effects
         ch = outcomes.disowned(ch, unsigned, probes=0 if is_negotiating or not ch.is_stalled else MAX_PROBES)
     elif unsigned and unsigned.splice and ch.splicing.attempt and ch.splicing.attempt.is_probe:
         ch = fundings.with_splice(ch, unsigned, replace(unsigned.splice, probes_left=0))
-    if not is_negotiating:  # the peer may echo our echo, so it gets only one
-        return replace(ch, has_echoed_abort=True), (StoreChannel(), *(() if ch.has_echoed_abort else (echo,)))
+    if not is_negotiating:
+        echoes = (echo,) if is_echo_due(message, ch.echoed_aborts) else ()
+        return replace(ch, echoed_aborts=ch.echoed_aborts + len(echoes)), (StoreChannel(), *echoes)
     text = message.data[:MAX_REASON_SIZE].decode("ascii", "replace")
     reason = "the peer aborted the splice: " + "".join(c if c.isprintable() else "?" for c in text)
     ch, dropped = quiescence.drop_attempt(ch, reason)

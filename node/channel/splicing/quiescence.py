@@ -84,7 +84,7 @@ def receive_stfu(ch: Channel, message: bolt2.Stfu) -> tuple[Channel, Effects]:
 def end(ch: Channel) -> tuple[Channel, Effects]:
     """Resume updates, with the fulfills and failures that have waited."""
     ch, replies = answer(ch)
-    after, messages = normal.send_decisions(replace(ch, quiescence=None))
+    after, messages = normal.send_decisions(replace(ch, quiescence=None, echoed_aborts=0))
     return after, (StoreChannel(), *map(SendMessage, messages), *replies)
 
 

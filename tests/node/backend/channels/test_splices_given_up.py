@@ -47,12 +47,12 @@ async def assert_stalled(town, status):
     shown = await town.channel(town.bob)
     assert (shown["state"], shown["usable"]) == ("stalled by a splice", False)
     assert status in shown["status"]
-    failed = len(await town.bob.ask("forwards", failed=True))
     town.carol.begin(
         "pay", bolt11=(await town.alice.ask("invoice", amount_msat=5_000_000))["bolt11"], timeout_s=1
     )
     await elapse(3)
-    assert len(await town.bob.ask("forwards", failed=True)) > failed
+    assert (await town.bob.ask("htlcs"))["htlcs"] == []
+    assert await town.bob.ask("forwards", failed=True)
 
 
 def test_a_slow_signer_keeps_its_connection_and_an_aborted_splice_in_ends_with_its_double_spend():

@@ -282,7 +282,7 @@ class TestOnOneChain:
         await open_from(road, road.alice)
         await open_to_bob(road)
         await road.blocks(12, empty=True)
-        ours, theirs = (a["text"] for a in await road.ask("alarms") if "zero-conf" in a["text"])
+        theirs, ours = sorted(a["text"] for a in await road.ask("alarms") if "zero-conf" in a["text"])
         assert road.id_of(road.bob) in ours
         assert theirs.startswith("400,000 sat of ours")
 

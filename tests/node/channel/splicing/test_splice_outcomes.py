@@ -9,6 +9,8 @@ from node.bitcoin.transaction import txid
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel import fundings, limits
+from node.channel.availability import Availability, availability
+from node.channel.interactive.model import MAX_STRAY_ECHOES
 from node.channel.model import ZERO_CONF_BLOCKS, ChannelLifecycle
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.channel.splicing.negotiation import MAX_REPLACEMENTS, REPLACE_AFTER_BLOCKS
@@ -34,7 +36,7 @@ def disown(pair, amount_sat, feerate_per_kw=1_000, *, is_rbf=False):
     alice.do(ev.AbandonSplice("its user has cancelled it"))
     pair.settle()
     assert bob.channel.is_stalled
-    assert not bob.channel.is_usable
+    assert availability(bob.channel, 0.0) is Availability.GONE
     return alice.published("splice")[-1]
 
 
@@ -203,7 +205,7 @@ def test_a_peer_that_aborts_at_a_reconnection_is_asked_whether_it_has_the_splice
     pair.deliver(bob)
     if is_kept:  # tx_abort in place of her tx_signatures, and she takes the echo for one
         alice.outbox[-1] = encode(bolt2.TxAbort(before.channel_id, b""))
-        alice.channel = replace(alice.channel, has_echoed_abort=True)
+        alice.channel = replace(alice.channel, echoed_aborts=1)
     pair.settle()
     assert len(bob.sent(bolt2.TxInitRbf)) == 1
     assert (bob.channel.is_usable, bob.channel.quiescence) == (is_kept, None)
@@ -246,13 +248,20 @@ def test_the_peer_may_stop_signing_for_a_double_spent_splice():
     assert_works(pair)
 
 
-def test_a_stray_tx_abort_is_echoed_once_on_each_connection():  # bolt2.tx_abort.echo
+def test_an_echo_of_a_stray_tx_abort_does_not_go_back_and_forth():  # bolt2.tx_abort.echo
     pair = SplicePair()
     for count in (1, 2):
         pair.alice.get(bolt2.TxAbort(pair.alice.channel.channel_id, b""))
         pair.settle(until=lambda: len(pair.transcript) > 20)
         assert [len(end.sent(bolt2.TxAbort)) for end in pair.ends] == [count] * 2
         pair.bounce()
+
+
+def test_a_peer_that_aborts_several_times_gets_its_echoes_up_to_a_limit():
+    pair = SplicePair()
+    for _ in range(2 * MAX_STRAY_ECHOES):
+        pair.alice.get(bolt2.TxAbort(pair.alice.channel.channel_id, b"requested by user"))
+    assert len(pair.alice.sent(bolt2.TxAbort)) == MAX_STRAY_ECHOES
 
 
 @pytest.mark.parametrize("has_htlc", [False, True])
