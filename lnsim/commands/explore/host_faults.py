@@ -9,9 +9,9 @@ from lnsim.scenario.model import Scenario
 
 LAST_S = (0.5, 3.0)  # before the scenario's end: a fault that began earlier would hide the others
 LASTING_S = (10.0, 14.0)
-JUMP_DAYS = (1, 31, 400)
+JUMP_DAYS = (2, 31, 400)
 # With these too, an outage of some blocks costs nothing that another invariant relies on.
-BESIDE = (*COMPATIBLE, wl.Wallets, wl.Splice, wl.DualOpen)
+BESIDE = (*COMPATIBLE, wl.Splice, wl.DualOpen)
 
 
 def host_faults(scenario: Scenario, faults: Sequence[wl.Workload], seed: int) -> Iterator[wl.Workload]:
@@ -27,8 +27,7 @@ def host_faults(scenario: Scenario, faults: Sequence[wl.Workload], seed: int) ->
         wl.DatabaseAway(start_s=start_s, for_s=for_s, freezes=True),
         wl.DiskFault(start_s=start_s, for_s=for_s, how="full"),
         wl.DiskFault(start_s=start_s, for_s=for_s, how="read_only"),
-        wl.ClockJump(start_s=start_s, for_s=for_s, by_s=by_s),
-        wl.ClockJump(start_s=start_s, for_s=for_s, by_s=-by_s),
+        *[wl.ClockJump(start_s=start_s, for_s=for_s, by_s=-by_s if seed % 2 else by_s)] * 2,
     ]
     if scenario.topology.cluster.standby:  # with a lease, an outage has the most consequences
         kinds += kinds[:2] * 2

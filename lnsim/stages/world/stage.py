@@ -63,6 +63,7 @@ from lnsim.stages.world.tower import WorldTower
 from lnsim.stages.world.work import steps_during
 from lnsim.stages.world.world import World
 from node.backend.backend import Backend
+from node.backend.chain.chain_health import MAX_BLOCK_GAP_S
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store
@@ -341,12 +342,20 @@ class WorldStage(Stage):
 
     def _config(self, name: str) -> BackendConfig:
         settings = peer_settings(self.scenario, name, self.hub_id)
+        # so that a backend that starts under a wrong clock believes the chain, as on a public network
+        max_gap_s = MAX_BLOCK_GAP_S if name == HUB and needs(self.scenario, ClockJump) else None
         return BackendConfig(
             data_dir=str(self.world.directory / name),
             alias=name,
             link=f"unix:/{name}/link",
             flush_interval_s=FLUSH_INTERVAL_S,
-            bitcoind=BitcoindConfig(user=name, password=name, wallet=name, poll_interval_s=POLL_INTERVAL_S),
+            bitcoind=BitcoindConfig(
+                user=name,
+                password=name,
+                wallet=name,
+                poll_interval_s=POLL_INTERVAL_S,
+                max_block_gap_s=max_gap_s,
+            ),
             channels=msgspec.convert(settings["channels"], ChannelConfig),
             fees=msgspec.convert(settings["fees"], FeeConfig),
             features=msgspec.convert(settings["features"], FeaturesConfig),

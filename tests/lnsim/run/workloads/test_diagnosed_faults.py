@@ -65,7 +65,7 @@ def test_an_alarm_that_outlasts_its_fault_is_found():
 
 
 def test_explore_draws_every_kind():
-    workloads = (w for seed in range(300) for w in with_faults(scenario_of(seed), seed).workloads)
+    workloads = (w for seed in range(600) for w in with_faults(scenario_of(seed), seed).workloads)
     drawn = [w for w in workloads if isinstance(w, wl.HostFault) and w.for_s > LASTED_S]
     assert {w.freezes for w in drawn if isinstance(w, wl.DatabaseAway)} == {False, True}
     assert {w.how for w in drawn if isinstance(w, wl.DiskFault)} == {"full", "read_only"}
