@@ -60,6 +60,16 @@ def test_the_quickstart():
     assert "cooperative close started" in printed
 
 
+def test_the_examples_of_the_readme(tmp_path):
+    page = (ROOT / "README.md").read_text()
+    examples = page[page.index("## Load-test a node") : page.index("## Run a node")]
+    printed = follow(f"{examples}```sh\nPYTEST_ADDOPTS= pytest test_checkout.py\n```\n", tmp_path)
+    (summary,) = (fence.text for fence in fences(examples) if fence.language == "text")
+    for line in summary.splitlines():  # its figures move with every change of the node's timing
+        assert re.search(re.sub(r"\d+(\\\.\d+)?", "[0-9.]+", re.escape(line.strip())), printed), printed
+    assert "1 passed" in printed
+
+
 def test_the_scenario_tutorial(tmp_path):
     printed = follow((ROOT / "docs" / "simulate" / "tutorial.md").read_text(), tmp_path)
     before, after = (
