@@ -298,7 +298,8 @@ async def test_the_seed_goes_to_a_standby_confirmed_soon_and_on_record(on_postgr
     with capture_logs() as lines:
         joined = await cluster.join(await cluster.token("standby"), "second")
     assert joined.seed == (cluster.directory / "main" / "seed").read_text().strip()
-    assert (joined.settings["database"], joined.settings["alias"]) == (cluster.settings["database"], "joined")
+    assert joined.settings["database"] == cluster.settings["database"]
+    assert "alias" not in joined.settings, "the database owns it"
     assert [line["member"] for line in lines if line["event"] == "seed_released"] == ["second"]
     assert joined.seed not in repr(lines)
     (record,) = (await cluster.api.members())["tokens"]
