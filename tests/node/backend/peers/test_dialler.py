@@ -52,6 +52,9 @@ class World:
     def is_held(self, node_id: bytes) -> bool:
         return self.held
 
+    def turns_away(self, node_id: bytes) -> bool:
+        return False
+
     # runtime
 
     def monotonic(self) -> float:

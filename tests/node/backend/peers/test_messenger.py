@@ -164,7 +164,12 @@ def test_a_flood_is_cut_to_the_limit_and_payments_go_on(is_old):
         before = session.receive_window.sequence
 
         post(line, "alice", "bob", via(line, "bob", "carol"), 1_000)
-        counts = (node.frontend.onions.dropped, of(line, "bob").dropped)
+        # Carol's limit is Bob's, and what waited for one of his commits reaches her at once.
+        counts = (
+            node.frontend.onions.dropped,
+            of(line, "bob").dropped,
+            line.nodes["carol"].frontend.onions.dropped,
+        )
         await line.until(lambda: len(got) + sum(each.total() for each in counts) == 1_000)
 
         assert 20 <= len(got) <= 5 * LIMITS.onion_messages_per_s_per_peer
