@@ -33,7 +33,6 @@ from node.wire import bolt1, bolt2, codec
 from node.wire.bolt7 import AnnouncementSignatures
 from node.wire.features import ChannelType
 
-MAX_TURNS = 100_000
 START_S = 1_760_000_000.0  # the engine refuses blocks of the future
 CONFIG = ChannelConfig(minimum_depth=1, max_pending_per_peer=2, max_pending=4)
 NEGOTIATED = negotiated(FEATURES, FEATURES)
@@ -423,13 +422,11 @@ class Bench:
         return any([*frontends, *[peer.pump() for peer in self.peers]])
 
     async def settle(self) -> None:
-        """Let everyone say what they have to say. No timer is waited for."""
-        for _ in range(MAX_TURNS):
-            await waiting.idle()
-            is_busy = self.moved() or not self.backend.journal._idle.is_set()
-            if not is_busy or self.runtime.failures:
-                return
-        raise AssertionError("they never come to rest")
+        """Let everyone say what they have to say. No timer is waited for, and a crash ends it at once."""
+        await waiting.until_idle(
+            lambda: self.moved() or not self.backend.journal._idle.is_set(),
+            must_stop=lambda: self.runtime.failures,
+        )
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Peers do their part meanwhile, and the backend's timers run."""

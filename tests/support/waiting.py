@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import math
 import threading
 import time
 
@@ -9,6 +10,7 @@ from lnsim.stages.world.loop import VirtualLoop
 
 TIMEOUT_S = 60.0  # only a failing test waits for so long
 POLL_S = 0.05
+MAX_TURNS = 100_000
 IDLE_S = 0.001  # the node pauses for less between the slices of one job
 IDLE_TURNS = 10  # a real loop cannot tell that it is idle
 
@@ -42,13 +44,23 @@ def block_until(condition, timeout_s=TIMEOUT_S, what="the condition", *, poll_s=
     return value
 
 
-async def idle():
-    """Returns once only later timers are left to run. Virtual time passes only then, so there this is exact."""
-    if isinstance(asyncio.get_running_loop(), VirtualLoop):
-        await asyncio.sleep(IDLE_S)
-    else:
-        for _ in range(IDLE_TURNS):
-            await asyncio.sleep(0)
+async def until_idle(is_busy, must_stop):
+    """Calls both after every turn of the loop. Returns if it must stop, or if nothing is busy and only later timers are left."""
+    loop, idle_turns = asyncio.get_running_loop(), 0
+    for _ in range(MAX_TURNS):
+        await asyncio.sleep(0)
+        idle_turns = 0 if is_busy() else idle_turns + 1
+        if must_stop():
+            return
+        if not isinstance(loop, VirtualLoop):
+            if idle_turns >= IDLE_TURNS:
+                return
+        elif not loop.has_ready_callbacks:
+            if loop.next_timer_s() <= loop.time() + IDLE_S:
+                await _next_turn(loop, math.inf)
+            elif idle_turns:
+                return
+    raise AssertionError(f"not idle after {MAX_TURNS} turns")
 
 
 async def _next_turn(loop, deadline_s):
