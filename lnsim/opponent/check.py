@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from lnsim.chain.model import Outpoint
 from lnsim.opponent.chain import MinedBlock, WatchedChain, short
-from lnsim.opponent.chances import CLAIM_VBYTES, LAST_CAP_SHARE, BlockChances, Obstacle
+from lnsim.opponent.chances import CLAIM_VBYTES, LAST_CAP_SHARE, MARGIN, BlockChances, Obstacle
 from lnsim.opponent.commitments import Commitment, HtlcOutput
 from lnsim.opponent.moves import confirmed_commitment, delayed_outputs, open_funding
 from lnsim.opponent.peer import OpponentPeer
@@ -25,6 +25,7 @@ GRACE_AFTER_START_BLOCKS = 6
 IDLE_CPFP_CAP_SAT = 10_000
 TOWER_SAT_PER_VBYTE = 40
 ANCHOR_SAT = 330
+MAX_SAT_PER_VBYTE = 1_000
 
 MAX_MISSED_BLOCKS = (
     5  # estimates are exact; this leaves time to free a UTXO, and to share it with another close
@@ -138,6 +139,8 @@ class EconomicCheck:
             if txid in self._commitments and out.sat <= ANCHOR_SAT
         }
         claimed_sat = sum(out.sat for txid, out in spent if txid in self._commitments or is_p2wsh(out.script))
+        if self._is_htlc_penalty(tx):  # if it loses the race, the output of the HTLC transaction is as good
+            return min(int(LAST_CAP_SHARE * claimed_sat), int(MARGIN * MAX_SAT_PER_VBYTE * tx.vsize))
         if claimed_sat and not closed:
             return int(LAST_CAP_SHARE * claimed_sat)
         peers = closed or set(self._peers)
@@ -147,6 +150,14 @@ class EconomicCheck:
             if peers & {forward.source, forward.target} and forward.sat > CLAIM_VBYTES * feerate
         )
         return IDLE_CPFP_CAP_SAT + ANCHOR_SAT + int(LAST_CAP_SHARE * stake_sat)
+
+    def _is_htlc_penalty(self, tx: ChainTransaction) -> bool:
+        txin = tx.inputs[0]
+        if (peer := self._commitments.get(txin.txid)) is None:
+            return False
+        commitment = peer.commitments[txin.txid]
+        is_htlc = any(htlc.spendable.outpoint == txin.outpoint for htlc in commitment.htlcs)
+        return is_htlc and peer.is_revoked(commitment)
 
     # forwards
 

@@ -311,7 +311,9 @@ class _ForecastSimulation:
             own_output=own_output if has_own_output else None,
         )
         most_sat = (
-            commitment_cap_sat(commitment, self._feerate_per_kw) + close.fee_sat + commitment.anchor_sat
+            commitment_cap_sat(commitment, self._feerate_per_kw, self._height)
+            + close.fee_sat
+            + commitment.anchor_sat
         )
         weight = close.weight + commitment.child_weight
         is_in_reach = commitment.stakes or self._reaches(most_sat * 1_000 // weight)
@@ -322,7 +324,7 @@ class _ForecastSimulation:
         cost = self._costs[close.channel_id]
         cost.is_waiting = not commitment.stakes
         cost.waiting_fee_sat = (
-            commitment_cap_sat(commitment, self._feerate_per_kw)
+            commitment_cap_sat(commitment, self._feerate_per_kw, self._height)
             if cost.is_waiting and close.has_anchor
             else 0
         )

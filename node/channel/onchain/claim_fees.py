@@ -100,6 +100,11 @@ def budget_per_kw(claim: ClaimableOutput, weight: int, height: int) -> int:
     return claim.sat * (LAST_BUDGET_PERCENT if is_last else BUDGET_PERCENT) * 10 // weight
 
 
+def rbf_limit_per_kw(claim: ClaimableOutput, weight: int, height: int) -> int:
+    """The highest feerate of a replacement. Losing to a cheater's HTLC transaction only delays the penalty."""
+    return (most_per_kw if claim.has_second_penalty else budget_per_kw)(claim, weight, height)
+
+
 def hard_limit_per_kw(sat: int, weight: int) -> int:
     """The feerate that is never exceeded, even if the operator asks for more."""
     return sat * LAST_BUDGET_PERCENT * 10 // weight

@@ -60,6 +60,7 @@ class ClaimableOutput(Struct, frozen=True, kw_only=True):
     deadline_height: int | None = None  # from here on the peer can take it, or we lose it upstream
     pays: TxOut | None = None  # the output that the peer presigned; it must keep the input's index
     signature: bytes = b""  # the peer's
+    has_second_penalty: bool = False  # the peer can only spend it to an output that we can take as well
 
     @property
     def outpoint(self) -> tuple[bytes, int]:
@@ -253,6 +254,7 @@ def _of_revoked(ch: Channel, spent: FundingSpend) -> Iterator[ClaimableOutput]:
             items=(item,),
             from_height=spent.height + 1,
             deadline_height=spent.height + delay - REORGANISATION_BLOCKS,
+            has_second_penalty=item != PENALTY,
         )
 
 

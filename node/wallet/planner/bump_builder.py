@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from node.channel.onchain.claim_fees import INCREMENT_PER_KW, fee_sat
+from node.channel.onchain.claim_fees import INCREMENT_PER_KW, cpfp_estimate_per_kw, fee_sat
 from node.channel.onchain.fee_inputs import CandidateUtxo, FeeInputSelection, replacement_sat
 from node.wallet.planner.draft import PlanDraft, max_chain
 from node.wallet.planner.input_choice import InputChooser
@@ -44,6 +44,7 @@ class BumpBuilder:
         if selection := self._serve(job, budget_sat, goal_budget_sat, least_per_kw):
             return selection.fee_sat, selection.fee_sat + sum(selection.change_sat)
         if (pending_bump := job.pending_bump) is None or self._draft.is_evicted(pending_bump):
+            self._note_too_expensive(job)
             return 0, 0
         if job.reaches(pending_bump.feerate_per_kw):
             self._draft.settled_txids |= {pending_bump.txid, *ancestry(pending_bump.inputs)}
@@ -64,6 +65,8 @@ class BumpBuilder:
         target_per_kw = target_feerate_per_kw(job, draft.planner_input)
         if not draft.is_due(job, current_per_kw, target_per_kw):
             return None
+        if job.commitment:
+            draft.plan.due.add(job.commitment.outpoint)
         part, funded = job, self._first_way(job, current_per_kw, target_per_kw, budget_sat, goal_budget_sat)
         if funded is not None and funded[0].feerate_per_kw >= target_per_kw:
             draft.add(job, *funded)
@@ -208,6 +211,17 @@ class BumpBuilder:
             if funded is not None and job.reaches(funded.feerate_per_kw):
                 return funded, (*own, *victims)
         return None
+
+    def _note_too_expensive(self, job: BumpJob) -> None:
+        """A low cap lowers the goal too, so a commitment can reach that and have no child to confirm it."""
+        draft, commitment = self._draft, job.commitment
+        if commitment is None or commitment.is_blocked or job.deadline_height is None or job.pending_bump:
+            return
+        estimate_per_kw = cpfp_estimate_per_kw(
+            job.deadline_height, draft.height, draft.planner_input.estimates
+        )
+        if job.goal_per_kw < estimate_per_kw and draft.current_per_kw(job) < estimate_per_kw:
+            draft.plan.obstacles.setdefault(commitment.outpoint, BumpObstacle.TOO_EXPENSIVE)
 
     def _note_short(self, job: BumpJob, selection: FeeInputSelection | None) -> None:
         assert job.request is not None, "the others are only saved for"

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 
 from node.bitcoin.fees import DUST_P2WPKH_SAT
+from node.channel.deadlines import CLOSE_BLOCKS
 from node.channel.onchain.claim_fees import (
     BUDGET_PERCENT,
     INCREMENT_PER_KW,
@@ -26,20 +27,25 @@ MIN_ZERO_FEE_CAP_PER_KW = (
 )
 
 
-def commitment_cap_sat(commitment: CommitmentFeeRequest, next_block_per_kw: int) -> int:
+def commitment_cap_sat(commitment: CommitmentFeeRequest, next_block_per_kw: int, height: int) -> int:
     """The cap on a commitment's CPFP fee. Zero after a data loss, since the stakes are unknown."""
     idle_sat = min(commitment.balance_sat * NO_DEADLINE_BUDGET_PERCENT // 100, MAX_NO_DEADLINE_FEE_SAT)
     if commitment.is_truc:
         idle_sat = max(idle_sat, _zero_fee_cap_sat(commitment))
     budget_sat = sum(each.sat for each in commitment.stakes) * BUDGET_PERCENT // 100
-    return max(idle_sat, _break_even_sat(commitment, budget_sat, next_block_per_kw))
+    is_late = any(stake.deadline_height - height <= CLOSE_BLOCKS for stake in commitment.stakes)
+    claims_per_kw = min(next_block_per_kw, MAX_FEERATE_PER_KW)
+    return max(idle_sat, _break_even_sat(commitment, budget_sat, claims_per_kw, is_late=is_late))
 
 
-def _break_even_sat(commitment: CommitmentFeeRequest, budget_sat: int, next_block_per_kw: int) -> int:
+def _break_even_sat(
+    commitment: CommitmentFeeRequest, budget_sat: int, next_block_per_kw: int, *, is_late: bool
+) -> int:
     """The highest CPFP fee within the budget at whose feerate the HTLCs still pay for the child and their own claims.
 
     A higher feerate leaves fewer HTLCs worth claiming, so each number of the most valuable ones is tried. Their claims
-    cost at least the estimate: a child below it is mined too, if the peer pays for the commitment.
+    cost at least the estimate: a child below it is mined too, if the peer pays for the commitment. But the estimate may
+    be wrong, so when it is late they cost at most the child's own feerate: no block that needs more takes the child.
     """
     package_weight, paid_sat = (
         commitment.weight + commitment.child_weight,
@@ -54,6 +60,11 @@ def _break_even_sat(commitment: CommitmentFeeRequest, budget_sat: int, next_bloc
         value_sat, claims_weight = value_sat + sat, claims_weight + claim_weight
         sat_per_weight = min(sat / claim_weight, (value_sat + paid_sat) / (package_weight + claims_weight))
         net_sat = value_sat - fee_sat(next_block_per_kw, claims_weight)
+        if is_late:
+            own_sat_per_weight = min(
+                sat / claim_weight, value_sat / (commitment.child_weight + claims_weight)
+            )
+            net_sat = max(net_sat, own_sat_per_weight * commitment.child_weight - commitment.anchor_sat)
         best_sat = max(best_sat, min(sat_per_weight * package_weight - paid_sat, net_sat))
         if best_sat >= budget_sat:
             return budget_sat
@@ -116,7 +127,7 @@ def check(
         cap_sat = min(cap_sat, htlcs_cap_sat(bump.htlcs, height))
     else:
         wished_sat = wished_per_kw and max(fee_sat(wished_per_kw, package_weight), rbf_sat) + DUST_P2WPKH_SAT
-        cap_sat = min(cap_sat, max(commitment_cap_sat(commitment, estimates[TARGETS[0]]), wished_sat))
+        cap_sat = min(cap_sat, max(commitment_cap_sat(commitment, estimates[TARGETS[0]], height), wished_sat))
     _check(paid_sat, cap_sat)
 
 

@@ -8,7 +8,10 @@ from node.wallet.planner.model import CommitmentFeeRequest, PlannerInput
 
 
 def ranked_by_channel(planner_input: PlannerInput) -> list[list[CommitmentFeeRequest]]:
-    """Each channel's commitments, the cheapest first. Those that the mempool refuses are left out, if any remains."""
+    """Each channel's commitments: a revoked one first, else the cheapest.
+
+    Those that the mempool refuses are left out, if any remains.
+    """
     by_channel: dict[Hashable, list[CommitmentFeeRequest]] = {}
     for commitment in planner_input.commitments:
         by_channel.setdefault(commitment.channel_id or commitment.outpoint, []).append(commitment)
@@ -21,9 +24,15 @@ def _ranked(
     possible = [commitment for commitment in commitments if not commitment.is_blocked]
     if len(possible) < 2:
         return possible or commitments[:1]
-    jobs = (next(of_commitment(commitment, planner_input)) for commitment in possible)
+    jobs = [next(of_commitment(commitment, planner_input)) for commitment in possible]
     feerate_per_kw = max(target_feerate_per_kw(job, planner_input) for job in jobs)
-    return sorted(possible, key=lambda commitment: _cost_sat(commitment, feerate_per_kw))
+    ranked = sorted(possible, key=lambda commitment: _cost_sat(commitment, feerate_per_kw))
+    # The penalty is worth more than any saving. But a revoked commitment that is too heavy for its cap to reach the
+    # estimate would only keep ours out until the HTLCs expire.
+    goal_per_kw = max(job.goal_per_kw for job in jobs)
+    if any(job.commitment and job.commitment.is_revoked and job.goal_per_kw >= goal_per_kw for job in jobs):
+        ranked.sort(key=lambda commitment: not commitment.is_revoked)
+    return ranked
 
 
 def _cost_sat(commitment: CommitmentFeeRequest, feerate_per_kw: int) -> int:

@@ -128,7 +128,7 @@ def of_commitment(commitment: CommitmentFeeRequest, planner_input: PlannerInput)
     weight, paid_sat = commitment.weight + commitment.child_weight, commitment.fee_sat + commitment.anchor_sat
     wished_per_kw, cap_sat = (
         commitment.wished_per_kw,
-        caps.commitment_cap_sat(commitment, planner_input.estimates[TARGETS[0]]),
+        caps.commitment_cap_sat(commitment, planner_input.estimates[TARGETS[0]], planner_input.height),
     )
     goal_per_kw = max(wished_per_kw, min(estimate_per_kw, (cap_sat + paid_sat) * 1_000 // weight))
     child_sat = (

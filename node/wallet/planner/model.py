@@ -85,6 +85,7 @@ class CommitmentFeeRequest(FeeRequest, frozen=True, kw_only=True):
     weight: int
     fee_sat: int
     is_ours: bool  # then each HTLC needs a fee from the wallet too
+    is_revoked: bool = False  # the peer's: once it confirms, the penalty takes the whole channel
     balance_sat: int  # ours, with the HTLCs that we offered
     stakes: tuple[HtlcAtStake, ...] = ()
     funding: CandidateUtxo | None = None  # while the mempool has it: a miner has to take it too
@@ -185,6 +186,7 @@ class BumpObstacle(Enum):
 class FeePlan(Struct, kw_only=True):
     bumps: list[PlannedBump] = []  # parents first
     obstacles: dict[Outpoint, BumpObstacle] = {}
+    due: set[Outpoint] = set()  # the anchors of commitments whose target calls for a new bump
     needed_sat: int = 0  # for all that has a deadline, at the estimates, with one confirmed UTXO each
     lacking_sat: int = 0  # the fees of those that the wallet cannot pay in full
     is_partial: bool = False  # its replacements evict other bumps or free UTXOs: plan again afterwards

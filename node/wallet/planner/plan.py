@@ -52,9 +52,7 @@ def plan(planner_input: PlannerInput) -> FeePlan:
     chosen = [commitments[0] for commitments in ranked]
     fee_plan = _plan_chosen(replace(planner_input, commitments=chosen))
     stuck = {
-        n: others[0]
-        for n, (first, *others) in enumerate(ranked)
-        if others and first.outpoint in fee_plan.obstacles
+        n: others[0] for n, (first, *others) in enumerate(ranked) if others and _is_stuck(first, fee_plan)
     }
     if not stuck:
         return fee_plan
@@ -70,6 +68,15 @@ def plan(planner_input: PlannerInput) -> FeePlan:
     )
 
 
+def _is_stuck(commitment: CommitmentFeeRequest, fee_plan: FeePlan) -> bool:
+    """Whether it misses its goal, or gets none of the premium. A penalty is not given up for the premium."""
+    if commitment.outpoint in fee_plan.obstacles:
+        return True
+    if commitment.is_revoked or commitment.outpoint not in fee_plan.due:
+        return False
+    return all(bump.requests[0].outpoint != commitment.outpoint for bump in fee_plan.bumps)
+
+
 def _plan_chosen(planner_input: PlannerInput) -> FeePlan:
     self_funded = {
         each.outpoint: each for each in planner_input.commitments if _pays_for_itself(each, planner_input)
@@ -80,6 +87,7 @@ def _plan_chosen(planner_input: PlannerInput) -> FeePlan:
     for commitment in self_funded.values():
         own = _add_self_funded(commitment, planner_input, fee_plan)
         fee_plan.obstacles |= own.obstacles
+        fee_plan.due |= own.due
         fee_plan.lacking_sat += own.lacking_sat
     # the wallet looked better for these, but others may have taken its UTXOs
     for commitment in others:

@@ -72,6 +72,17 @@ def test_a_loss_that_no_node_can_prevent_is_excused_by_name(excuse, changes):
     assert [(loss.sat, loss.excuse) for loss in outcome.excused] == [(HTLC_SAT, excuse)]
 
 
+def test_a_cheaters_htlc_transaction_is_not_outbid_at_any_price():
+    """The penalty on its output takes the same amount."""
+    settled = replace(OWED.forwards[0], outcome="settled")
+    held = replace(settled, sat=20_000, expiry_block=100, outcome="held")  # keeps the run going
+    breach = replace(CONFIRM, first_block=69, commitment="any")  # draws the one with the settled HTLC
+    timeout = replace(TIMEOUT, bid_share=0.45, budget_share=0.46)
+    outcome = run_plan(replace(OWED, forwards=(settled, held), moves=(breach, timeout)))
+    assert (outcome.violations, outcome.excused) == ((), ())
+    assert any("what=htlc_penalty" in line for line in outcome.trace)
+
+
 def test_the_manual_lists_exactly_the_attacks_that_are_excused():
     page = (Path(__file__).parents[3] / "docs/operate/mempool-attacks.md").read_text()
     rows = [line.split("|")[1].strip() for line in page.splitlines() if line.startswith("| ")]

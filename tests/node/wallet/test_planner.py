@@ -13,6 +13,8 @@ from node.errors import Refused
 from node.wallet.planner import caps
 from node.wallet.planner.model import (
     ANCHOR_SAT,
+    CHILD_WEIGHT,
+    HTLC_TX_WEIGHT,
     BumpObstacle,
     ChannelExposure,
     CommitmentFeeRequest,
@@ -251,6 +253,63 @@ def test_the_cheaper_commitment_is_confirmed_and_the_other_once_the_mempool_refu
     for seen, chosen in ((theirs, theirs), (huge, ours), (replace(theirs, is_blocked=True), ours)):
         (bump,) = plan(at(40, coin(10**7), commitments=[seen, ours])).bumps
         assert bump.commitment == chosen
+
+
+def both_commitments(sat_per_vbyte, weight=2_328, left=28, **of_theirs):
+    """The peer's heavier one, which the mempool has at this feerate, and ours in its place."""
+    more = {"left": left, "channel_id": b"c", "last_per_kw": 250 * sat_per_vbyte, "is_passed_over": True}
+    fee_sat = weight * sat_per_vbyte // 4
+    theirs = replace(
+        commitment(2_000_000, is_ours=False, fee_sat=fee_sat, **more, **of_theirs), weight=weight
+    )
+    seen = replace(rival(fee_sat), txid=theirs.outpoint[0], weight=weight, feerate_per_kw=250 * sat_per_vbyte)
+    return theirs, commitment(2_000_000, pending=seen, **more)
+
+
+@pytest.mark.parametrize("left", [14, 10, 7, 3])
+def test_the_premium_goes_to_the_peers_commitment_if_no_utxo_can_pay_for_ours(left):
+    theirs, ours = both_commitments(10, left=left)
+    (bump,) = plan(at(10, coin(5_000_000), commitments=[theirs, ours])).bumps
+    assert bump.commitment == ours
+    (bump,) = plan(at(10, coin(5_000_000, 150), commitments=[theirs, ours])).bumps
+    assert bump.commitment == theirs
+    assert bump.selection.feerate_per_kw >= 10_000
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_replaced"),
+    [({}, False), ({"left": 3}, False), ({"is_blocked": True}, True), ({"weight": 84_000}, True)],
+)
+def test_a_revoked_commitment_is_replaced_only_if_cpfp_cannot_confirm_it(changes, is_replaced):
+    theirs, ours = both_commitments(2, is_revoked=True, **changes)
+    (bump,) = plan(at(60, coin(5_000_000), commitments=[ours, theirs])).bumps
+    assert bump.commitment == (ours if is_replaced else theirs)
+
+
+@pytest.mark.parametrize("left", [20, 7, 1])
+@pytest.mark.parametrize(("sat_per_vbyte", "sat"), [(100, 28_000), (300, 80_000), (5_000, 1_400_000)])
+def test_a_child_bids_below_an_estimate_that_may_be_wrong(sat_per_vbyte, sat, left):
+    situation = at(sat_per_vbyte, coin(5_000_000), commitments=[commitment(sat, left=left, balance_sat=0)])
+    (bump,) = plan(situation).bumps
+    chosen = bump.selection
+    caps.check(bump, chosen.inputs, sum(chosen.change_sat), HEIGHT, situation.estimates)
+    assert chosen.feerate_per_kw >= 5_000
+    # a block that takes the child has room for the claim at the child's own feerate
+    own_per_kw = min((chosen.fee_sat + ANCHOR_SAT) * 1_000 // CHILD_WEIGHT, 250_000)
+    assert chosen.fee_sat + own_per_kw * HTLC_TX_WEIGHT // 1_000 <= sat * 0.95
+
+
+def test_an_absurd_estimate_counts_as_the_highest_feerate():
+    situation = at(5_000, coin(5_000_000), commitments=[commitment(1_400_000, balance_sat=0)])
+    (bump,) = plan(situation).bumps
+    assert bump.selection.feerate_per_kw == 250_000
+
+
+@pytest.mark.parametrize(("sat", "left"), [(28_000, 28), (600, 1)])
+def test_a_commitment_with_htlcs_that_gets_no_child_has_an_obstacle(sat, left):
+    request = commitment(sat, left=left, balance_sat=0, fee_sat=800)
+    planned = plan(at(100, coin(5_000_000), commitments=[request]))
+    assert (planned.bumps, planned.obstacles) == ([], {request.outpoint: BumpObstacle.TOO_EXPENSIVE})
 
 
 def test_no_refused_transaction_is_planned_again():

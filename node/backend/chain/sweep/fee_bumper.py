@@ -14,10 +14,10 @@ from node.bitcoin.transaction import Transaction, TxIn, TxOut, weight
 from node.channel.onchain.claim_fees import (
     MAX_BATCH_SIZE,
     affords,
-    budget_per_kw,
     fee_sat,
     feerate_per_kw,
     hard_limit_per_kw,
+    rbf_limit_per_kw,
     sweep_weight,
 )
 from node.channel.onchain.claim_witness import signed
@@ -43,7 +43,7 @@ class FeeBumper:
         wanted = target(self._sweeps, due, size, height, estimates)
         if wanted is None:
             return
-        offer = await self._sweeps.offer(due, wanted, budget_per_kw(claim, size, height), size)
+        offer = await self._sweeps.offer(due, wanted, rbf_limit_per_kw(claim, size, height), size)
         if offer is not None:
             await self._sweep([due], offer.feerate_per_kw, height)
             self._sweeps.replaced(offer.replaces)

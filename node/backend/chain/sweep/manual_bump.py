@@ -41,7 +41,8 @@ class ManualBump:
         self._spent = record.channel.spent
         if has_unconfirmed_commitment(record.channel):
             seen = unconfirmed_commitment(record)
-            commitments = filter(None, (seen, replacement_commitment(record, lambda _: False)))
+            # any offered HTLC may be a forward, for which the sweeper replaces even a revoked commitment
+            commitments = filter(None, (seen, replacement_commitment(record, lambda _: True)))
             self._outpoints = [commitment_of(tx).outpoint for tx in commitments if tx.anchor]
             self._is_met = seen.fee_sat * 1_000 // weight(seen.tx) >= self._least_per_kw
             self._without_outputs = NO_ANCHOR

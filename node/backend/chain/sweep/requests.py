@@ -85,10 +85,14 @@ def may_replace_close(channel: Channel) -> bool:
 
 
 def replacement_commitment(record: ChannelRecord, is_forward: IsForward) -> UnconfirmedCommitment | None:
-    """Our commitment, to replace the peer's by package RBF. That may have no anchor of ours, or be pinned."""
+    """Our commitment, to replace the peer's by package RBF. That may have no anchor of ours, or be pinned.
+
+    Replacing a revoked one gives up the penalty, which only an HTLC's deadline justifies.
+    """
     if not record.channel.form.needs_fee_input or not may_replace_close(record.channel):
         return None
-    return replace(_unconfirmed(record, replace(record.channel, spent=None), is_forward), is_replacement=True)
+    ours = _unconfirmed(record, replace(record.channel, spent=None), is_forward)
+    return None if _is_breached(record.channel) and not ours.stakes else replace(ours, is_replacement=True)
 
 
 def _unconfirmed(record: ChannelRecord, channel: Channel, is_forward: IsForward) -> UnconfirmedCommitment:
@@ -117,6 +121,7 @@ def commitment_of(unconfirmed: UnconfirmedCommitment) -> CommitmentFeeRequest:
         fee_sat=unconfirmed.fee_sat,
         channel_id=channel.channel_id,
         is_ours=unconfirmed.is_ours,
+        is_revoked=not unconfirmed.is_ours and _is_breached(channel),
         balance_sat=max(known_sat, own.sat if own else 0),  # after a data loss, only the output tells
         stakes=unconfirmed.stakes,
         is_truc=unconfirmed.is_truc,
@@ -186,6 +191,10 @@ def bump_cost_sat(record: ChannelRecord, feerate_per_kw: int) -> int:
 
 def _is_ours(channel: Channel) -> bool:
     return channel.spent is None or channel.spent.kind == "local"
+
+
+def _is_breached(channel: Channel) -> bool:
+    return channel.spent is not None and channel.spent.kind == "revoked"
 
 
 def _dust_limit_sat(channel: Channel) -> int:

@@ -179,7 +179,7 @@ class WalletFeeBumper:
         request, wished = commitment_of(stuck), self._sweeps.min_feerate(stuck.record)
         market = cpfp_estimate_per_kw(stuck.deadline_height, demand.height, demand.estimates)
         cap_sat = max(
-            caps.commitment_cap_sat(request, demand.estimates[TARGETS[0]]),
+            caps.commitment_cap_sat(request, demand.estimates[TARGETS[0]], demand.height),
             fee_sat(wished, request.weight + request.child_weight),
         )
         script = partial(self._health.script_for, anchor.outpoint, can_wait=True)

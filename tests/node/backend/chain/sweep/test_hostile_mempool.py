@@ -14,6 +14,7 @@ from mempool_attacks import (
 )
 from wallets import ON_BOTH_WALLETS, ON_BUILTIN
 
+from node.channel import events as ev
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS
 from node.errors import Refused
 from node.wire.features import ChannelType
@@ -51,6 +52,12 @@ async def pinned_idle_close(rig):
     pin_by_count(rig, spend_own_anchor(rig, carol, commitment, coin))
 
 
+async def settle_forwards(rig, *secrets):
+    for htlc_id, secret in zip(list(rig.bob.channel.received), secrets, strict=True):
+        rig.bob.do(rig.bob.half, ev.Fulfill(htlc_id, secret))
+    await rig.bench.settle()
+
+
 async def is_outbid(rig, rival):
     rig.ledger.rpc("sendrawtransaction", rival.hex, 0)
     rig.bench.backend.chain.sweeper.look()
@@ -77,6 +84,36 @@ async def test_a_revoked_commitment_that_will_confirm_is_left_for_the_penalty(ri
     await broadcast_commitment(rig, rig.alice, first)
     await rig.blocks(3, empty=True)
     await full_blocks(rig)
+    assert await rig.claims("penalty")
+
+
+async def test_a_slow_revoked_commitment_gets_a_child_although_ours_is_cheaper(rig):
+    await two_channels(rig, 1_000_000, feerate_per_kw=253)
+    for secret in (secrets := [bytes([n]) * 32 for n in range(8)]):
+        await rig.forward(secret, 5_000_000, ahead=20)
+    revoked = rig.commitment_of(rig.alice)
+    await settle_forwards(rig, *secrets)
+    await rig.owed_by_alice(1, HTLC_SAT)
+    rig.ledger.sat_per_vbyte = 1
+    await broadcast_commitment(rig, rig.alice, revoked)
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    rig.ledger.sat_per_vbyte = 20
+    await rig.blocks(empty=True)
+    await full_blocks(rig)
+    assert await rig.claims("penalty")
+
+
+async def test_a_slow_revoked_commitment_is_not_replaced_without_a_deadline(rig):
+    await two_channels(rig, 1_000_000, push_msat=0, feerate_per_kw=253)
+    first = rig.commitment_of(rig.alice)
+    await rig.forward(secret := b"s" * 32, HTLC_SAT * 1_000, ahead=20)
+    await settle_forwards(rig, secret)
+    await rig.leave(rig.alice)
+    rig.ledger.sat_per_vbyte = 10
+    await broadcast_commitment(rig, rig.alice, first)
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    await rig.blocks(2, empty=True)
+    await rig.blocks()
     assert await rig.claims("penalty")
 
 
