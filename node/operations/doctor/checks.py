@@ -28,12 +28,15 @@ from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneC
 from node.runtime.config.section import ConfigSection
 from node.runtime.config.tower import TowerConfig
 from node.runtime.files import raise_file_limit
+from node.runtime.periodic_thread import since_boot_s
 from node.runtime.release import release
 from node.runtime.tls import mutual as tls
 from node.runtime.tls.certificates import MemberRole, member_of, read_certificate
 
 MIN_FILES = 4_096  # sockets are files
 MIN_DAYS = 30  # of remaining certificate validity, below which it warns
+BACKEND_MODULES = ("node.standalone", "node.operations.doctor.wallet", "node.operations.doctor.fallbacks")
+POSTGRES_MODULES = ("node.operations.doctor.postgres", "node.operations.doctor.state")
 
 
 class ExaminedConfig(Struct, frozen=True):
@@ -80,12 +83,14 @@ def worst(found: list[Finding]) -> Severity:
 
 async def _backend(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
     """The checks that wait for another program run side by side, so that their deadlines do not add up."""
-    for module in ("node.standalone", *(("node.runtime.postgres",) if config.database else ())):
-        with suppress(ImportError):  # threads that import one library at once may see it half loaded
+    began_s = since_boot_s()
+    # First, since an import would count against the deadlines, and two threads may see a library half loaded.
+    for module in (*BACKEND_MODULES, *(POSTGRES_MODULES if config.database else ())):
+        with suppress(ImportError):
             import_module(module)
     is_running, database, chain, running = await asyncio.gather(
         asyncio.to_thread(is_alive, config.admin),
-        asyncio.to_thread(lambda: list(doctor_database.database(config, now_s))),
+        asyncio.to_thread(lambda: list(doctor_database.database(config, now_s + since_boot_s() - began_s))),
         _collected(doctor_backend.chain(config, now_s)),
         asyncio.to_thread(lambda: list(doctor_backend.running(config))),
     )

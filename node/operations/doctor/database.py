@@ -13,6 +13,7 @@ from node.runtime.config.model import BackendConfig
 from node.runtime.diagnosis.alarm import Alarm
 from node.runtime.diagnosis.database import DatabaseDamaged, DatabaseUnavailable, database_unavailable
 from node.runtime.extras import pip_install
+from node.runtime.periodic_thread import since_boot_s
 
 if TYPE_CHECKING:
     from node.operations.doctor.state import DatabaseSummary
@@ -104,6 +105,7 @@ def _damaged(path: Path, proof: object) -> Alarm:
 
 
 def _postgres(config: BackendConfig, now_s: float) -> Iterator[Finding]:
+    began_s = since_boot_s()
     try:
         from node.operations.doctor import postgres as doctor_postgres  # noqa: PLC0415 - needs an extra
         from node.operations.doctor import state as doctor_state  # noqa: PLC0415 - likewise
@@ -113,7 +115,7 @@ def _postgres(config: BackendConfig, now_s: float) -> Iterator[Finding]:
     if alarms := list(database_alarms(config)):
         yield from map(of_alarm, alarms)
         return
-    found = list(doctor_postgres.examine(config.database, now_s))
+    found = list(doctor_postgres.examine(config.database, now_s + since_boot_s() - began_s))
     yield from found
     if all(each.level is not Severity.BAD for each in found):
         try:
