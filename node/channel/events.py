@@ -124,6 +124,12 @@ class WithdrawSplice(Struct, frozen=True):
     reason: str
 
 
+class SpliceAttemptDoubleSpent(Struct, frozen=True):
+    """A conflict of a splice with inputs of our wallet is buried. Does nothing once we have sent tx_signatures."""
+
+    txid: bytes
+
+
 class QuiescenceProlonged(Struct, frozen=True):
     """The peer's splice is slow, and no HTLC is pending. It may go on, but payments no longer wait for it."""
 
@@ -284,7 +290,14 @@ FundingEvent = (
     | FundingUnspent
 )
 ChainEvent = FundingEvent | NewBlock
-SpliceCommand = StartSplice | AbandonSplice | WithdrawSplice | QuiescenceProlonged | QuiescenceTimedOut
+SpliceCommand = (
+    StartSplice
+    | AbandonSplice
+    | WithdrawSplice
+    | SpliceAttemptDoubleSpent
+    | QuiescenceProlonged
+    | QuiescenceTimedOut
+)
 
 
 class SharedTxDoubleSpent(Struct, frozen=True):

@@ -294,6 +294,13 @@ class SpliceAttempt(Struct, frozen=True, kw_only=True):
     is_withdrawn: bool = False  # these two become those of its `SpliceTx`
     label: int = 0
     is_probe: bool = False  # aborted at tx_ack_rbf
+    stalled_height: int = 0  # since when we hold back tx_signatures that are due; see `awaits_double_spend`
+    is_double_spent: bool = False  # so deeply that it cannot confirm
+
+    @property
+    def awaits_double_spend(self) -> bool:
+        """Whether it is withdrawn and could still confirm, so that we must not sign it."""
+        return self.is_withdrawn and not self.is_double_spent
 
     @property
     def signing(self) -> Signing | None:

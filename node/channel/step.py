@@ -213,6 +213,8 @@ def _splice(
             return negotiation.abandon(ch, reason)
         case events.WithdrawSplice(reason):
             return negotiation.withdraw(ch, reason)
+        case events.SpliceAttemptDoubleSpent(txid):
+            return signatures.attempt_double_spent(ch, txid, keys)
         case events.QuiescenceProlonged():
             return quiescence.prolonged(ch)
         case events.QuiescenceTimedOut():

@@ -230,7 +230,9 @@ def timed_out(ch: Channel) -> tuple[Channel, Effects]:
         return ch, ()
     reason, attempt, effects = "the splice negotiation timed out", ch.splicing.attempt, Effects()
     if attempt is not None and attempt.is_committed and attempt.signing is not None:
-        if attempt.signing.tx.signs_first or attempt.timeouts + 1 >= MAX_TIMEOUTS:
+        if _is_waiting_for_chain(ch, attempt):
+            reason = "the splice is withdrawn, and is finished once its double spend has confirmed"
+        elif attempt.signing.tx.signs_first or attempt.timeouts + 1 >= MAX_TIMEOUTS:
             ch, effects = quiescence.abort(ch, reason)
         else:
             ch, effects = (
@@ -241,6 +243,12 @@ def timed_out(ch: Channel) -> tuple[Channel, Effects]:
         ch, effects = quiescence.drop_attempt(ch, reason)
     after, more = warn(ch, reason)  # bolt2.stfu.timeout
     return after, effects + more
+
+
+def _is_waiting_for_chain(ch: Channel, attempt: SpliceAttempt) -> bool:
+    """Whether the peer has signed a withdrawn splice. It may fail the channel for tx_abort, so that comes last."""
+    is_overdue = ch.height >= attempt.stalled_height + MAX_RESERVED_BLOCKS
+    return attempt.awaits_double_spend and attempt.stalled_height > 0 and not is_overdue
 
 
 def abandon(ch: Channel, reason: str) -> tuple[Channel, Effects]:
@@ -260,7 +268,7 @@ def abandon(ch: Channel, reason: str) -> tuple[Channel, Effects]:
 def withdraw(ch: Channel, reason: str) -> tuple[Channel, Effects]:
     """Take our UTXOs back from the attempt, without stalling a peer that has signed it.
 
-    Such an attempt is finished when the peer returns. By then the wallet has double-spent it, which both sides see.
+    Such an attempt is finished only once the wallet has double-spent it, which both sides see.
     """
     attempt = ch.splicing.attempt
     if attempt is None or not attempt.may_be_signed_by_peer:

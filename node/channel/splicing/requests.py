@@ -111,7 +111,7 @@ def check_proposal(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcceptanc
 
 
 def check_transaction(ch: Channel, tx: SharedTransaction) -> None:
-    """Raise NegotiationFailed if the peer could count a part of this transaction twice, or hold it back."""
+    """Raise NegotiationFailed if the peer could count a part of this transaction twice, hold it back, or spend ours on fees."""
     name, local_sat = tx.txid, tx.parameters.local_sat
     if any(each.info.txid == name for each in fundings.fundings(ch)):
         raise NegotiationFailed("the replacement is the same transaction")
@@ -122,9 +122,25 @@ def check_transaction(ch: Channel, tx: SharedTransaction) -> None:
     if tx.local_outputs and any(is_p2wsh(each.spent.script) for each in tx.remote_inputs):
         raise NegotiationFailed("a splice with outputs of ours cannot have P2WSH inputs of the peer")
     # It could keep the splice out of the mempool, and publish it once an LSP has refunded its order or filled it again.
-    is_first = all(funding.is_abandoned for funding in ch.splicing.candidates)
+    is_first = not any(
+        funding.splice and funding.splice.shared.local_inputs and not funding.is_abandoned
+        for funding in ch.splicing.candidates
+    )
     if tx.local_inputs and is_first and (tx.remote_inputs or tx.remote_outputs):
         raise NegotiationFailed("our splice-in can have no inputs or outputs of the peer; add them by RBF")
+    if not tx.parameters.is_initiator and tx.local_fee_sat > (agreed_sat := _agreed_fee_sat(ch, tx)):
+        raise NegotiationFailed(f"our fee would be {tx.local_fee_sat} sat, and we agreed to pay {agreed_sat}")
+
+
+def _agreed_fee_sat(ch: Channel, tx: SharedTransaction) -> int:
+    """Our fee in the newest candidate with the same inputs and outputs of ours; 0 if there is none."""
+
+    def our_part(shared: SharedTransaction) -> tuple[object, ...]:
+        outputs = sorted((output.sat, output.script) for output in shared.local_outputs)
+        return {added.outpoint for added in shared.local_inputs}, outputs
+
+    signed = (funding.splice.shared for funding in reversed(ch.splicing.candidates) if funding.splice)
+    return next((shared.local_fee_sat for shared in signed if our_part(shared) == our_part(tx)), 0)
 
 
 def _state_objection(ch: Channel, *, is_rbf: bool) -> str:
@@ -193,6 +209,10 @@ def repeated_contribution(ch: Channel, feerate_per_kw: int) -> tuple[int, Contri
     contribution = ch.splicing.contribution
     if not contribution.inputs and not contribution.outputs:
         return 0, contribution
+    if shared_candidates(ch)[-1:] != list(
+        ch.splicing.candidates[-1:]
+    ):  # the contribution is the newest one's
+        raise NegotiationFailed("our inputs and outputs belong to a splice that you aborted")
     amount_sat = replaced(ch)[-1].parameters.local_sat
     due_sat = contribution_fee_sat(
         feerate_per_kw,

@@ -19,7 +19,7 @@ from node.channel.effects import (
 )
 from node.channel.failing import warn
 from node.channel.interactive import signatures as exchange
-from node.channel.interactive.model import NegotiationFailed, SharedTransaction
+from node.channel.interactive.model import Contribution, NegotiationFailed, SharedTransaction
 from node.channel.model import Channel, Funding, SpliceAttempt, SpliceTx
 from node.channel.signing import signed, verified
 from node.channel.splicing import quiescence, requests
@@ -114,19 +114,37 @@ def send_if_due(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     attempt, funding, signing = _pending(ch)
     if not (attempt.is_committed and signing.may_send):  # bolt2.splice.our_order
         return ch, ()
+    if attempt.awaits_double_spend:  # an LSP has refunded its order, and the peer could publish it
+        stalled = replace(attempt, stalled_height=attempt.stalled_height or ch.height)
+        after, _ = quiescence.prolonged(_with_funding(ch, stalled, funding))
+        return after, (StoreChannel(),)
     signing, message = exchange.send(signing, _shared_signature(ch, funding, keys))
     funding = replace(
         funding, splice=SpliceTx(signing, is_withdrawn=attempt.is_withdrawn, label=attempt.label)
     )
     ch = requests.with_opening_reserves(ch)
     candidates = (*ch.splicing.candidates, funding)
-    splicing = replace(ch.splicing, attempt=None, candidates=candidates, contribution=attempt.contribution)
+    contribution = Contribution() if attempt.is_withdrawn else attempt.contribution
+    splicing = replace(ch.splicing, attempt=None, candidates=candidates, contribution=contribution)
     ch = replace(ch, splicing=splicing)
     effects: Effects = (StoreChannel(), SendMessage(message), SpliceSigned(funding))
     if signing.remote is None:
         return ch, effects
     after, more = _complete(ch, funding, signing, keys)
     return after, effects + more
+
+
+def attempt_double_spent(ch: Channel, txid: bytes, keys: ChannelKeys) -> tuple[Channel, Effects]:
+    """Our signature can do no harm now. A withdrawn splice gets it, so that both sides have the same fundings."""
+    attempt = ch.splicing.attempt
+    if attempt is None or attempt.funding is None or attempt.funding.info.txid != txid:
+        return ch, ()
+    if attempt.is_double_spent:
+        return ch, ()
+    ch = _with_funding(ch, replace(attempt, is_double_spent=True), attempt.funding)
+    is_signing = ch.quiescence is not None and ch.quiescence.splice_txid == txid
+    after, effects = send_if_due(ch, keys) if is_signing else (ch, ())
+    return after, (StoreChannel(), *effects)
 
 
 def signatures_again(ch: Channel, funding: Funding, keys: ChannelKeys) -> Effects:

@@ -151,6 +151,11 @@ class SharedTxTracker:
         after = replace(row, confirmed=known | present, decided_height=decided_height)
         if is_decided and height - after.decided_height + 1 >= BURIED_BLOCKS:
             self._fundings.forget_published(name)
+            owner = self._channels.by_id.get(row.channel_id)
+            if not is_mined and owner is not None and owner.channel.splicing.attempt is not None:
+                self._channels.apply_all([owner], ev.SpliceAttemptDoubleSpent(name))
+                if name not in self.signed:  # the channel has dropped the attempt
+                    return
         if is_decided and height - after.decided_height + 1 >= IRREVOCABLE_BLOCKS:
             self._put(name, None)
             if not is_mined and (record := self._channels.at(funding)) is not None:

@@ -9,6 +9,7 @@ from splice_town import CAPACITY_SAT, LOCK_BLOCKS, in_a_splice_town
 from town import elapse
 
 from node.backend.chain.splicer import QUIESCENCE_S
+from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.events import AbandonSplice
 from node.channel.splicing.negotiation import MAX_RESERVED_BLOCKS
 from node.channel.splicing.outcomes import MIN_CONFLICT_DEPTH
@@ -118,6 +119,35 @@ def test_a_client_that_has_signed_sleeps_through_its_order(blocks):
             await town.splice(bob, 200_000)
         await town.blocks(LOCK_BLOCKS)
         assert (await town.channel())["capacity_sat"] == (1_200_000 if blocks else 1_500_000)
+        await town.reconciled(bob)
+
+    in_a_splice_town(story, bob=LSP)
+
+
+def test_a_client_that_signs_right_after_its_refund_gets_no_splice():
+    async def story(town):
+        alice, bob = town.alice, town.bob
+        order = await ask_lsp(town, "lsps1.create_order", ORDER)
+        with town.deaf(bob, bolt2.TxSignatures) as lost:
+            town.carol.begin("pay", bolt11=order["payment"]["bolt11"]["invoice"])
+            await elapse(3)
+            assert lost
+            alice.kill()
+            await elapse(1)
+        (held,) = bob.backend.receiving.held().values()
+        await town.blocks(held.state.release_height - CONFIRMATION_BLOCKS - town.rpc("getblockcount"))
+        await alice.start()
+        await elapse(5 * QUIESCENCE_S)
+        order = await ask_lsp(town, "lsps1.get_order", {"order_id": order["order_id"]})
+        assert order["payment"]["bolt11"]["state"] == "REFUNDED"
+        (hers,) = alice.backend.channels.by_id[bytes.fromhex(town.channel_id)].channel.splicing.candidates
+        assert not hers.splice.tx, "she could have it mined in place of the double spend"
+        assert (await town.channel(bob))["state"] == "stalled by a splice"
+        for _ in range(MIN_CONFLICT_DEPTH + 2):
+            await town.blocks(1)
+        assert [(await town.channel(node))["capacity_sat"] for node in (alice, bob)] == [CAPACITY_SAT] * 2
+        await elapse(QUIESCENCE_S)
+        await town.pay(bob, alice)
         await town.reconciled(bob)
 
     in_a_splice_town(story, bob=LSP)

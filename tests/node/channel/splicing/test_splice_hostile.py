@@ -171,6 +171,7 @@ def test_a_peer_that_leaves_does_not_keep_our_utxos():
     assert not is_withdrawn(pair.alice.channel, pair.alice.reply.value)
     pair.mine(blocks=1)
     assert is_withdrawn(pair.alice.channel, pair.alice.reply.value)
+    pair.alice.do(ev.SpliceAttemptDoubleSpent(pair.alice.reply.value))
     pair.bounce()  # he has signed it, so she finishes it
     pair.pay(pair.bob)
     pair.assert_healthy()

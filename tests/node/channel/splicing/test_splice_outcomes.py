@@ -10,14 +10,21 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel import fundings, limits
 from node.channel.availability import Availability, availability
-from node.channel.interactive.model import MAX_STRAY_ECHOES
+from node.channel.interactive import construction
+from node.channel.interactive.model import MAX_STRAY_ECHOES, NegotiationFailed
 from node.channel.model import ZERO_CONF_BLOCKS, ChannelLifecycle
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
-from node.channel.splicing.negotiation import MAX_REPLACEMENTS, REPLACE_AFTER_BLOCKS
+from node.channel.splicing import requests, signatures
+from node.channel.splicing.negotiation import (
+    MAX_REPLACEMENTS,
+    MAX_RESERVED_BLOCKS,
+    MAX_TIMEOUTS,
+    REPLACE_AFTER_BLOCKS,
+)
 from node.channel.splicing.outcomes import FORCE_CLOSE_BLOCKS, MIN_CONFLICT_DEPTH
 from node.channel.splicing.quiescence import may_last
 from node.wire import bolt1, bolt2
-from node.wire.codec import encode
+from node.wire.codec import decode, encode
 
 IN_AND_OUT = pytest.mark.parametrize("amount_sat", [100_000, -100_000], ids=["in", "out"])
 
@@ -219,6 +226,7 @@ def test_no_update_follows_a_reconnection_until_the_peer_shows_that_it_has_the_s
     pair.until(pair.bob, bolt2.TxSignatures)
     pair.disconnect()
     pair.mine(blocks=2 * FORCE_CLOSE_BLOCKS)
+    pair.alice.do(ev.SpliceAttemptDoubleSpent(pair.bob.candidates[0].info.txid))  # she has withdrawn it
     pair.reconnect()
     pair.deliver(pair.alice)
     assert "paused" in pair.bob.do(ev.Add(1, 1_000_000, bytes(32), pair.height + 200, ONION))[0].error
@@ -275,6 +283,132 @@ def test_only_the_peers_splice_without_htlcs_may_take_long(has_htlc):  # bolt2.s
     assert [may_last(end.channel) for end in pair.ends] == [False, not has_htlc]
 
 
+def add_a_large_input(pair):
+    """Alice has accepted Bob's proposal. She adds so much that he signs first, and does not check the result."""
+    alice, bob = pair.ends
+    attempt = alice.channel.splicing.attempt
+    hers = alice.wallet.contribute(0, 2_000, is_initiator=False, sat=50_000_000)
+    state, _ = construction.start(attempt.construction.parameters, hers, bytes(32), ())
+    tx = None
+    while tx is None:
+        pair.flush(alice)
+        message = decode(bob.outbox.popleft())
+        if isinstance(message, bolt2.TxAbort):
+            alice.get(message)
+            return
+        state, reply, tx = construction.receive(state, message)
+        if reply is not None:
+            alice.outbox.append(encode(reply))
+    attempt = replace(attempt, construction=None, contribution=hers)
+    alice.channel, effects = signatures.begin(alice.channel, attempt, tx, alice.keys)
+    alice.take((fx.StoreChannel(), *effects))
+
+
+def abort_and_acknowledge(pair):
+    """Alice's tx_signatures are replaced by tx_abort, and she goes on signing commitments for the splice."""
+    pair.until(pair.alice, bolt2.TxSignatures)
+    pair.alice.outbox.clear()
+    pair.bob.get(bolt2.TxAbort(pair.bob.channel.channel_id, b""))
+    pair.bob.outbox.clear()
+    pair.pay(pair.alice)
+
+
+def test_the_peers_rbf_does_not_join_the_amount_of_one_splice_to_the_outputs_of_another():
+    pair = SplicePair()
+    alice, bob = pair.ends
+    pair.start(bob, -200_000)
+    pair.until(alice, bolt2.SpliceAck)
+    add_a_large_input(pair)
+    abort_and_acknowledge(pair)
+    pair.start(bob, -10_000, 2_000, is_rbf=True)
+    pair.until(alice, bolt2.TxAckRbf)
+    add_a_large_input(pair)
+    pair.until(bob, bolt2.TxSignatures)
+    bob.outbox.pop()
+    alice.do(ev.AbandonSplice("she disowns it"))
+    pair.settle()
+    assert bob.candidates[1].splice.is_disowned
+    pair.start(alice, 100_000, 4_000, is_rbf=True)
+    pair.settle()
+    assert [funding.splice.shared.local_fee_sat for funding in bob.candidates[2:]] == []
+    assert "that you aborted" in alice.reply.error
+
+
+def test_our_fee_in_the_peers_rbf_is_at_most_what_we_agreed_to():
+    pair = SplicePair()
+    pair.splice(pair.bob, -100_000)
+    signed = pair.bob.candidates[0].splice.shared
+    parameters = replace(signed.parameters, is_initiator=False, locktime=1)
+    requests.check_transaction(pair.bob.channel, replace(signed, parameters=parameters))
+    dearer = replace(parameters, local_sat=parameters.local_sat - 1)
+    with pytest.raises(NegotiationFailed, match="agreed to pay"):
+        requests.check_transaction(pair.bob.channel, replace(signed, parameters=dearer))
+
+
+def test_late_tx_signatures_do_not_let_the_peer_add_to_our_splice_in():
+    """It would make us sign first, disown the splice, and ask for our inputs again under its own splice's amount."""
+    pair = SplicePair()
+    alice, bob = pair.ends
+    pair.start(alice, -50_000)
+    abort_and_acknowledge(pair)
+    late = alice.sent(bolt2.TxSignatures)[-1]
+    pair.start(bob, 300_000, 2_000, is_rbf=True)
+    pair.until(bob, bolt2.TxAddInput)
+    bob.get(late)
+    add_a_large_input(pair)
+    pair.settle()
+    assert len(bob.sent(bolt2.TxSignatures)) == 1
+    assert "no inputs or outputs of the peer" in bob.reply.error
+    pair.assert_healthy()
+
+
+def withdraw_and_get_signatures(pair):
+    """Bob signs first, and only once Alice has withdrawn her splice-in."""
+    pair.start(pair.alice, 100_000)
+    pair.until(pair.bob, bolt2.TxSignatures)
+    pair.alice.do(ev.WithdrawSplice("its order has expired"))
+    pair.settle()
+    assert not pair.alice.sent(bolt2.TxSignatures)
+    assert pair.alice.channel.is_stalled
+    return pair.bob.candidates[0].info.txid
+
+
+def time_out(pair):
+    for _ in range(MAX_TIMEOUTS):
+        pair.alice.do(ev.QuiescenceTimedOut())
+        pair.bounce()
+
+
+@pytest.mark.parametrize("is_online", [False, True])
+def test_a_withdrawn_splice_is_signed_only_once_it_cannot_confirm(is_online):
+    pair = SplicePair()
+    alice = pair.alice
+    splice_txid = withdraw_and_get_signatures(pair)
+    pair.mine(blocks=MAX_RESERVED_BLOCKS - 1)
+    time_out(pair)
+    alice.do(ev.SpliceAttemptDoubleSpent(bytes(32)))
+    assert not alice.sent(bolt2.TxSignatures)
+    assert not alice.sent(bolt2.TxAbort), "a peer that has signed may fail the channel for it"
+    if not is_online:
+        pair.disconnect()
+    alice.do(ev.SpliceAttemptDoubleSpent(splice_txid))
+    if not is_online:
+        pair.reconnect()
+    pair.settle()
+    assert not alice.channel.splicing.contribution.inputs, "the peer's RBF does not get them"
+    assert_works(pair)
+
+
+def test_a_withdrawn_splice_that_is_never_double_spent_is_aborted():
+    pair = SplicePair()
+    withdraw_and_get_signatures(pair)
+    pair.mine(blocks=MAX_RESERVED_BLOCKS)
+    time_out(pair)
+    assert pair.alice.sent(bolt2.TxAbort)
+    assert not pair.alice.sent(bolt2.TxSignatures)
+    assert pair.alice.channel.splicing.attempt is None
+
+
 def zero_conf_pair(*, is_confirmed=True):
     pair = SplicePair()
     for end in pair.ends:
@@ -321,9 +455,7 @@ def test_a_locked_splice_that_is_double_spent_closes_the_channel_at_once():
 
 def test_a_withdrawn_splice_is_not_locked_at_once():
     pair = zero_conf_pair()
-    pair.start(pair.alice, 100_000)
-    pair.until(pair.bob, bolt2.TxSignatures)
-    pair.alice.do(ev.WithdrawSplice("its order has expired"))
+    pair.alice.do(ev.SpliceAttemptDoubleSpent(withdraw_and_get_signatures(pair)))
     pair.settle()
     assert not pair.alice.sent(bolt2.SpliceLocked)
     assert_works(pair)
