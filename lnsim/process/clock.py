@@ -7,8 +7,12 @@ import mmap
 import struct
 import sys
 import time
+from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
+
+from node.runtime import runtime
+from node.runtime.periodic_thread import since_boot_s
 
 OFFSET_S = struct.Struct("d")
 
@@ -35,12 +39,13 @@ def follow(path: Path) -> None:
     """Make `time.time` of this process the shared clock. Monotonic clocks, and so timeouts, are unaffected."""
     with path.open("rb") as file:
         mapped = mmap.mmap(file.fileno(), OFFSET_S.size, access=mmap.ACCESS_READ)
-    machines = time.time
 
-    def shifted() -> float:
-        return machines() + float(OFFSET_S.unpack_from(mapped)[0])
+    def shifted(clock: Callable[[], float]) -> Callable[[], float]:
+        return lambda: clock() + float(OFFSET_S.unpack_from(mapped)[0])
 
-    time.time = shifted
+    time.time = shifted(time.time)
+    # As after a suspend, the time has really passed. A jump of `time.time` alone would be ignored (decision 73).
+    vars(runtime)["since_boot_s"] = shifted(since_boot_s)
 
 
 if __name__ == "__main__":
