@@ -1117,6 +1117,119 @@ class PendingUpdate(_message.Message):
 Global___PendingUpdate: _TypeAlias = PendingUpdate  # noqa: Y015
 
 @_typing.final
+class ChannelAcceptRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_PUBKEY_FIELD_NUMBER: _builtins.int
+    CHAIN_HASH_FIELD_NUMBER: _builtins.int
+    PENDING_CHAN_ID_FIELD_NUMBER: _builtins.int
+    FUNDING_AMT_FIELD_NUMBER: _builtins.int
+    PUSH_AMT_FIELD_NUMBER: _builtins.int
+    DUST_LIMIT_FIELD_NUMBER: _builtins.int
+    MAX_VALUE_IN_FLIGHT_FIELD_NUMBER: _builtins.int
+    CHANNEL_RESERVE_FIELD_NUMBER: _builtins.int
+    MIN_HTLC_FIELD_NUMBER: _builtins.int
+    FEE_PER_KW_FIELD_NUMBER: _builtins.int
+    CSV_DELAY_FIELD_NUMBER: _builtins.int
+    MAX_ACCEPTED_HTLCS_FIELD_NUMBER: _builtins.int
+    CHANNEL_FLAGS_FIELD_NUMBER: _builtins.int
+    COMMITMENT_TYPE_FIELD_NUMBER: _builtins.int
+    WANTS_ZERO_CONF_FIELD_NUMBER: _builtins.int
+    WANTS_SCID_ALIAS_FIELD_NUMBER: _builtins.int
+    node_pubkey: _builtins.bytes
+    chain_hash: _builtins.bytes
+    pending_chan_id: _builtins.bytes
+    funding_amt: _builtins.int
+    push_amt: _builtins.int
+    dust_limit: _builtins.int
+    max_value_in_flight: _builtins.int
+    channel_reserve: _builtins.int
+    min_htlc: _builtins.int
+    fee_per_kw: _builtins.int
+    csv_delay: _builtins.int
+    max_accepted_htlcs: _builtins.int
+    channel_flags: _builtins.int
+    commitment_type: Global___CommitmentType.ValueType
+    wants_zero_conf: _builtins.bool
+    wants_scid_alias: _builtins.bool
+    def __init__(
+        self,
+        *,
+        node_pubkey: _builtins.bytes = ...,
+        chain_hash: _builtins.bytes = ...,
+        pending_chan_id: _builtins.bytes = ...,
+        funding_amt: _builtins.int = ...,
+        push_amt: _builtins.int = ...,
+        dust_limit: _builtins.int = ...,
+        max_value_in_flight: _builtins.int = ...,
+        channel_reserve: _builtins.int = ...,
+        min_htlc: _builtins.int = ...,
+        fee_per_kw: _builtins.int = ...,
+        csv_delay: _builtins.int = ...,
+        max_accepted_htlcs: _builtins.int = ...,
+        channel_flags: _builtins.int = ...,
+        commitment_type: Global___CommitmentType.ValueType = ...,
+        wants_zero_conf: _builtins.bool = ...,
+        wants_scid_alias: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chain_hash", b"chain_hash", "channel_flags", b"channel_flags", "channel_reserve", b"channel_reserve", "commitment_type", b"commitment_type", "csv_delay", b"csv_delay", "dust_limit", b"dust_limit", "fee_per_kw", b"fee_per_kw", "funding_amt", b"funding_amt", "max_accepted_htlcs", b"max_accepted_htlcs", "max_value_in_flight", b"max_value_in_flight", "min_htlc", b"min_htlc", "node_pubkey", b"node_pubkey", "pending_chan_id", b"pending_chan_id", "push_amt", b"push_amt", "wants_scid_alias", b"wants_scid_alias", "wants_zero_conf", b"wants_zero_conf"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChannelAcceptRequest: _TypeAlias = ChannelAcceptRequest  # noqa: Y015
+
+@_typing.final
+class ChannelAcceptResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACCEPT_FIELD_NUMBER: _builtins.int
+    PENDING_CHAN_ID_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    UPFRONT_SHUTDOWN_FIELD_NUMBER: _builtins.int
+    CSV_DELAY_FIELD_NUMBER: _builtins.int
+    RESERVE_SAT_FIELD_NUMBER: _builtins.int
+    IN_FLIGHT_MAX_MSAT_FIELD_NUMBER: _builtins.int
+    MAX_HTLC_COUNT_FIELD_NUMBER: _builtins.int
+    MIN_HTLC_IN_FIELD_NUMBER: _builtins.int
+    MIN_ACCEPT_DEPTH_FIELD_NUMBER: _builtins.int
+    ZERO_CONF_FIELD_NUMBER: _builtins.int
+    accept: _builtins.bool
+    pending_chan_id: _builtins.bytes
+    error: _builtins.str
+    upfront_shutdown: _builtins.str
+    csv_delay: _builtins.int
+    reserve_sat: _builtins.int
+    in_flight_max_msat: _builtins.int
+    max_htlc_count: _builtins.int
+    min_htlc_in: _builtins.int
+    min_accept_depth: _builtins.int
+    zero_conf: _builtins.bool
+    def __init__(
+        self,
+        *,
+        accept: _builtins.bool = ...,
+        pending_chan_id: _builtins.bytes = ...,
+        error: _builtins.str = ...,
+        upfront_shutdown: _builtins.str = ...,
+        csv_delay: _builtins.int = ...,
+        reserve_sat: _builtins.int = ...,
+        in_flight_max_msat: _builtins.int = ...,
+        max_htlc_count: _builtins.int = ...,
+        min_htlc_in: _builtins.int = ...,
+        min_accept_depth: _builtins.int = ...,
+        zero_conf: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept", b"accept", "csv_delay", b"csv_delay", "error", b"error", "in_flight_max_msat", b"in_flight_max_msat", "max_htlc_count", b"max_htlc_count", "min_accept_depth", b"min_accept_depth", "min_htlc_in", b"min_htlc_in", "pending_chan_id", b"pending_chan_id", "reserve_sat", b"reserve_sat", "upfront_shutdown", b"upfront_shutdown", "zero_conf", b"zero_conf"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChannelAcceptResponse: _TypeAlias = ChannelAcceptResponse  # noqa: Y015
+
+@_typing.final
 class ChannelBalanceRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

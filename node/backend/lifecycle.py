@@ -80,6 +80,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(timers={BEAT: node.messenger.sweep}),
         LifecycleHooks(offers.load, offers.restored, timers={BEAT: offers.sweep}),
         LifecycleHooks(node.openings.external.load, timers={TICK: node.openings.sweep}),
+        LifecycleHooks(node.acceptor.load, timers={TICK: node.acceptor.on_tick}),
         LifecycleHooks(timers={TICK: node.splicer.sweep}),
         LifecycleHooks(recovery.peer_storage.load, timers={TICK: recovery.peer_storage.sweep}),
         LifecycleHooks(

@@ -7,6 +7,7 @@ when the node stops.
 from functools import partial
 
 from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.openings import ChannelOpener
 from node.backend.graph.announcer import Announcer
 from node.backend.graph.policy_store import MAINTENANCE, NOTHING
 from node.backend.payments.sending import PaymentSender
@@ -29,6 +30,7 @@ class MaintenanceSwitch:
         switchboard: Switchboard,
         htlcs: HtlcSwitch,
         sending: PaymentSender,
+        opener: ChannelOpener,
     ) -> None:
         self._journal = journal
         self._channels = channels
@@ -36,6 +38,7 @@ class MaintenanceSwitch:
         self._switchboard = switchboard
         self._htlcs = htlcs
         self._sending = sending
+        self._opener = opener
         self._connected: dict[NodeId, None] = {}  # channel peers that are still to be disconnected
         journal.after_commit(self._disconnect_idle)
 
@@ -45,7 +48,7 @@ class MaintenanceSwitch:
 
     def resume(self) -> None:
         """Call it after the stored HTLCs are decided: only new ones are refused."""
-        self._htlcs.refuses_new = self._sending.refuses_new = self.is_on
+        self._htlcs.refuses_new = self._sending.refuses_new = self._opener.refuses_new = self.is_on
         self.on_tick()
 
     def set(self, *, is_on: bool) -> None:
@@ -66,22 +69,29 @@ class MaintenanceSwitch:
     def on_tick(self) -> None:
         peers = self._channels.by_peer if self.is_on else ()
         self._connected = dict.fromkeys(filter(self._switchboard.session_of, peers))
-        if self._connected and any(map(self.turns_away, self._connected)):
+        if self._connected and any(map(self._is_idle, self._connected)):
             self._journal.wake()
 
     def turns_away(self, peer: NodeId) -> bool:
+        """A channel peer may connect only to resolve its HTLCs, so that a node that is safe stays safe."""
+        channels = [record.channel for record in self._channels.of_peer(peer)] if self.is_on else []
+        return bool(channels) and not any(
+            channel.phase not in ENDED and (channel.offered or channel.received) for channel in channels
+        )
+
+    def _is_idle(self, peer: NodeId) -> bool:
         """Whether the peer has channels, and none of them needs a connection to finish something."""
         records = self._channels.of_peer(peer) if self.is_on else []
         return bool(records) and not any(_needs_peer(record.channel) for record in records)
 
     def _disconnect_idle(self) -> None:
         """After every commit, since a busy channel is idle only for an instant."""
-        for peer in list(filter(self.turns_away, self._connected)):
+        for peer in list(filter(self._is_idle, self._connected)):
             del self._connected[peer]
             self._journal.send(partial(self._disconnect, peer))  # behind the messages that are waiting
 
     def _disconnect(self, peer: NodeId) -> None:
-        if self.turns_away(peer):
+        if self._is_idle(peer):
             self._switchboard.end_session(peer, IN_MAINTENANCE)
         elif self.is_on:
             self._connected[peer] = None

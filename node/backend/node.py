@@ -38,6 +38,7 @@ from node.backend.payments.pathfinding import RouteFinder
 from node.backend.payments.receiving import PaymentReceiver
 from node.backend.payments.searches import RouteSearchQueue
 from node.backend.payments.sending import PaymentSender
+from node.backend.peers.acceptor import ChannelAcceptor
 from node.backend.peers.bootstrap import PeerBootstrap
 from node.backend.peers.checkpoints import SessionCheckpoints
 from node.backend.peers.dialler import Dialler
@@ -175,6 +176,7 @@ class Node:
         )
         self.splicer = Splicer(runtime, channels, self.openings, self.chain)
         self.openings.dual.config = config.dual_funding
+        self.openings.set_admission(config.admission.rules)
 
     def _build_graph(self) -> None:
         runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config
@@ -207,6 +209,14 @@ class Node:
             max_strangers=config.channels.max_peers_without_channels,
             dialling=self.dialling,
             node_id=self.node_id,
+        )
+        self.acceptor = ChannelAcceptor(
+            runtime,
+            journal,
+            self.openings,
+            self.checkpoints,
+            self.switchboard.session_of,
+            lambda: self.config.admission,
         )
         self.shared_limits = SharedLimits(config.limits, self.switchboard.links)
         self.gossip = IncomingGossip(runtime, self.graph_service, self.announcer, self.shared_limits)
@@ -272,7 +282,7 @@ class Node:
         )
         self.learned = MissionControlStore(journal, self.pathfinding.liquidity, self.sending.history)
         self.maintenance = MaintenanceSwitch(
-            journal, channels, announcer, self.switchboard, self.htlcs, self.sending
+            journal, channels, announcer, self.switchboard, self.htlcs, self.sending, self.openings
         )
         self.intercepting = HtlcInterceptor(runtime, journal, self.htlcs, self.receiving)
 
@@ -349,7 +359,7 @@ class Node:
         self.channels.set_handlers(delivery, decider=self.htlcs)
         self.channels.contributor = self.chain.contributions
         self.switchboard.set_handlers(
-            PeerMessageHandlers(self.openings, self.gossip, self.recovery.peer_storage, self.messenger)
+            PeerMessageHandlers(self.acceptor, self.gossip, self.recovery.peer_storage, self.messenger)
         )
         self.switchboard.sync_request = self.gossip.sync_request
         self.htlcs.set_handlers(payee=self.receiving, payer=self.sending, provider=self.lsp)
@@ -375,6 +385,7 @@ class Node:
         self.config = config
         self.allowance.configure(config.allowance.per_payment_sat, config.allowance.per_day_sat)
         self.openings.configure(config.channels)
+        self.openings.set_admission(config.admission.rules)
         self.openings.dual.config = config.dual_funding
         self._configure_peers()
         self.lsp.configure(config)

@@ -155,6 +155,8 @@ class NodeSettings:
             is_new = is_new_seed or is_created_here(file.directory, seed)
             record = replace(record, restricts_programs=True, is_seed_restored=not is_new)
         record = self._with_own_file(record.for_backend(self.name))
+        if not has_started and is_created_here(file.directory, seed):
+            record = record.for_new_node(runtime.now())
         self.record = replace(record, leader=self.name, leaders_api=own_api(file) if file.database else None)
         try:
             self.in_force = scope.with_values(file, self.record.values, "with the node's stored settings")

@@ -145,6 +145,12 @@ class WaitKind(Enum):
     FUNDING_PSBT = _bounded(
         "channel", "a signed PSBT", "`timeout_s` of `openpsbt`", "Abandon the open; nothing was broadcast."
     )
+    CHANNEL_ACCEPTOR = _bounded(
+        "channel",
+        "the channel acceptor's decision",
+        "`admission.acceptor_timeout_s`",
+        "Refuse the open. If no acceptor is connected, follow `admission.without_acceptor`.",
+    )
     # LND and our own `openpsbt` give a hardware wallet ten minutes
     FUNDING_CREATED = _bounded(
         "channel",

@@ -89,7 +89,7 @@ def check_request(
             "pay the rest by keysend once the channel is ready: nobody but the peer can take that"
         )
     if terms.params.commit_to_shutdown_script:
-        _check_close_script(terms)
+        check_close_script(terms)
     reserve = reserve_sat(terms, request.funding_sat)
     if not _is_affordable(
         request.funding_sat, request.push_msat, feerate_per_kw, channel_type, (reserve, reserve)
@@ -97,7 +97,8 @@ def check_request(
         raise Refused("the funding would not pay the first commitment's fee above the reserve")
 
 
-def _check_close_script(terms: OpenContext) -> None:
+def check_close_script(terms: OpenContext) -> None:
+    """Raise Refused if we cannot commit to our shutdown script."""
     features = terms.features
     if not features.upfront_shutdown_script:
         raise Refused("close_address: the peer does not support upfront shutdown scripts; leave it out")

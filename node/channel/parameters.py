@@ -3,6 +3,7 @@
 from msgspec import Struct
 
 from node.bitcoin.formats import ANCHORS, STATIC_REMOTEKEY, ZERO_FEE, CommitmentFormat
+from node.channel.admission import AdmissionRules
 from node.wire.features import ChannelType, Feature, Features
 from node.wire.ids import ChannelId, NodeId
 
@@ -152,6 +153,7 @@ class ChannelAcceptanceLimits(Struct, frozen=True, kw_only=True):
     splice_depth: int = 3  # the fewest confirmations before splice_locked
     # who is trusted now not to double-spend a splice; None: whoever was when the channel opened
     zero_conf_peers: frozenset[bytes] | None = None
+    admission: AdmissionRules = AdmissionRules()
 
     def trusts(self, node_id: NodeId) -> bool:
         return self.zero_conf_peers is None or node_id in self.zero_conf_peers

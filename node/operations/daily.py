@@ -23,7 +23,7 @@ from node.payment.request import peer_text
 from node.schema.channels import ChannelInfo
 from node.schema.cluster import BitcoindInfo
 from node.schema.invoices import InvoiceInfo
-from node.schema.opening import ChannelRequest, OpenResult
+from node.schema.opening import ChannelOptions, ChannelRequest, OpenResult
 from node.schema.payments import PaymentOutcome
 from node.schema.status import GraphTotals
 
@@ -65,6 +65,15 @@ ChannelPairs = Annotated[
     ),
 ]
 Private = Annotated[bool, typer.Option("--private", help="Do not announce the channel.")]
+Ppm = Annotated[int | None, typer.Option(min=0, help="Proportional fee in millionths.")]
+BaseFee = Annotated[str | None, typer.Option(metavar="AMOUNT", help="Base fee.")]
+CltvDelta = Annotated[int | None, typer.Option(min=1, help="cltv_expiry_delta in blocks.")]
+MinForward = Annotated[str | None, typer.Option(metavar="AMOUNT", help="Smallest HTLC to forward.")]
+MaxForward = Annotated[str | None, typer.Option(metavar="AMOUNT", help="Largest HTLC to forward.")]
+DiscountPpm = Annotated[
+    int | None, typer.Option(min=0, help="Negative inbound fee (bLIP 18), in millionths.")
+]
+DiscountBase = Annotated[str | None, typer.Option(metavar="AMOUNT", help="Negative inbound base fee.")]
 ChannelName = Annotated[
     str, typer.Argument(help="Its name in `lnnode channels`, or a unique prefix of the channel id.")
 ]
@@ -237,14 +246,36 @@ def open_channel(
             help="anchors, static_remotekey or zero_fee_commitments. Default: the best that both nodes have.",
         ),
     ] = None,
+    ppm: Ppm = None,
+    base_sat: BaseFee = None,
+    delta: CltvDelta = None,
+    min_sat: MinForward = None,
+    max_sat: MaxForward = None,
+    discount_ppm: DiscountPpm = None,
+    discount_base_sat: DiscountBase = None,
 ) -> None:
-    """Open one or more channels, connecting to the peers if needed."""
+    """Open one or more channels, connecting to the peers if needed.
+
+    The options of `lnnode fees` set their routing policy before they are announced.
+    """
     wanted = peers_and_amounts(channels)
+    policy = ChannelOptions(
+        ppm=ppm,
+        base_msat=optional_msat(base_sat, "--base-sat"),
+        cltv_delta=delta,
+        min_forward_msat=optional_msat(min_sat, "--min-sat"),
+        max_forward_msat=optional_msat(max_sat, "--max-sat"),
+        inbound_discount_ppm=discount_ppm,
+        inbound_discount_base_msat=optional_msat(discount_base_sat, "--discount-base-sat"),
+    )
+    options = None if policy == ChannelOptions() else policy
     many = "a channel" if len(wanted) == 1 else f"{len(wanted)} channels"
     names = " and ".join(f"{sat:,} sat with {peer.partition('@')[0]}" for peer, sat in wanted)
     confirm_spending(f"Open {many} of {names}?", yes=yes)
     made = node.within(OPEN_ANSWER_S).openmany(
-        channels=connected(node, wanted, private=private, zero_conf=zero_conf, channel_type=channel_type),
+        channels=connected(
+            node, wanted, private=private, zero_conf=zero_conf, channel_type=channel_type, options=options
+        ),
         feerate_per_kw=given_per_kw(sat_per_vbyte),
         coins=coin or None,
     )
@@ -258,6 +289,7 @@ def connected(
     private: bool,
     zero_conf: bool = False,
     channel_type: str | None = None,
+    options: ChannelOptions | None = None,
 ) -> list[ChannelRequest]:
     """Connects to the peers; returns the channels as the API takes them."""
     here = {each["node_id"] for each in node.peers() if each["connected"]}
@@ -266,7 +298,12 @@ def connected(
             node.within(CONNECT_ANSWER_S).connect(node_id=peer)
     return [
         ChannelRequest(
-            peer.partition("@")[0], sat, announce=not private, channel_type=channel_type, zero_conf=zero_conf
+            peer.partition("@")[0],
+            sat,
+            announce=not private,
+            channel_type=channel_type,
+            options=options,
+            zero_conf=zero_conf,
         )
         for peer, sat in wanted
     ]
@@ -578,6 +615,10 @@ def confirm_spending(question: str, *, yes: bool) -> None:
     if not sys.stdin.isatty():
         raise Refused(f"{question} Cannot ask without a terminal; pass --yes")
     typer.confirm(question, abort=True)
+
+
+def optional_msat(text: str | None, option: str) -> int | None:
+    return None if text is None else parse_msat(text, option)
 
 
 def format_sat(msat: int) -> str:

@@ -115,9 +115,11 @@ class OfflineSettings:
         if not has_started:
             is_restored = not is_created_here(config.directory, self._seed)
             record = replace(record, restricts_programs=True, is_seed_restored=is_restored)
+        now_s = SystemRuntime(lambda *_: None).now()
         if not record.files and scope.named_in(config):  # as the first start would
-            now_s = SystemRuntime(lambda *_: None).now()
             record = record.with_file(self._name, BackendFile(scope.named_in(config)), now_s)
+        if not has_started and not record.is_seed_restored:
+            record = record.for_new_node(now_s)
         reports = (
             self._codec.decode(row, StandbyReport)
             for key, row in rows.items()

@@ -15,13 +15,21 @@ from node.operations.daily import (
     AMOUNT_HELP,
     ANSWER_MARGIN_S,
     AsJson,
+    BaseFee,
+    CltvDelta,
+    DiscountBase,
+    DiscountPpm,
     MaxFee,
+    MaxForward,
+    MinForward,
+    Ppm,
     Yes,
     channel_name,
     confirm_spending,
     find_channel,
     format_sat,
     is_named,
+    optional_msat,
     print_json,
     print_table,
     waiting,
@@ -79,18 +87,13 @@ def fees(
             help="The channel or peer to show or set, or `default` for the node.",
         ),
     ] = None,
-    ppm: Annotated[int | None, typer.Option(min=0, help="Proportional fee in millionths.")] = None,
-    base_sat: Annotated[str | None, typer.Option(metavar="AMOUNT", help="Base fee.")] = None,
-    delta: Annotated[int | None, typer.Option(min=1, help="cltv_expiry_delta in blocks.")] = None,
-    min_sat: Annotated[str | None, typer.Option(metavar="AMOUNT", help="Smallest HTLC to forward.")] = None,
-    max_sat: Annotated[str | None, typer.Option(metavar="AMOUNT", help="Largest HTLC to forward.")] = None,
-    discount_ppm: Annotated[
-        int | None,
-        typer.Option(min=0, help="Negative inbound fee (bLIP 18), in millionths."),
-    ] = None,
-    discount_base_sat: Annotated[
-        str | None, typer.Option(metavar="AMOUNT", help="Negative inbound base fee.")
-    ] = None,
+    ppm: Ppm = None,
+    base_sat: BaseFee = None,
+    delta: CltvDelta = None,
+    min_sat: MinForward = None,
+    max_sat: MaxForward = None,
+    discount_ppm: DiscountPpm = None,
+    discount_base_sat: DiscountBase = None,
     disabled: Annotated[
         bool | None, typer.Option("--disable/--enable", help="Stop or resume forwarding, and announce it.")
     ] = None,
@@ -107,10 +110,10 @@ def fees(
         ppm=ppm,
         cltv_delta=delta,
         inbound_discount_ppm=discount_ppm,
-        base_msat=_msat(base_sat, "--base-sat"),
-        htlc_minimum_msat=_msat(min_sat, "--min-sat"),
-        htlc_maximum_msat=_msat(max_sat, "--max-sat"),
-        inbound_discount_base_msat=_msat(discount_base_sat, "--discount-base-sat"),
+        base_msat=optional_msat(base_sat, "--base-sat"),
+        htlc_minimum_msat=optional_msat(min_sat, "--min-sat"),
+        htlc_maximum_msat=optional_msat(max_sat, "--max-sat"),
+        inbound_discount_base_msat=optional_msat(discount_base_sat, "--discount-base-sat"),
         disabled=disabled,
     )
     seen = node.fees()
@@ -192,7 +195,7 @@ def rebalance(
     as_json: AsJson = False,
 ) -> None:
     """Move balance from one channel to another with a circular payment."""
-    amount_msat, max_fee_msat = parse_msat(sat, "amount"), _msat(max_fee_sat, "--max-fee-sat")
+    amount_msat, max_fee_msat = parse_msat(sat, "amount"), optional_msat(max_fee_sat, "--max-fee-sat")
     known = node.channels()
     first, last = find_channel(known, out), find_channel(known, into)
     cost = "one percent" if max_fee_msat is None else f"{format_sat(max_fee_msat)} sat"
@@ -315,7 +318,3 @@ def _nearer(sources: ValueSources) -> str:
 
 def _shown(msat: int | None) -> str:
     return "-" if msat is None else format_sat(msat)
-
-
-def _msat(text: str | None, option: str) -> int | None:
-    return None if text is None else parse_msat(text, option)

@@ -2,6 +2,11 @@
 
 MESSAGES = {
     "accept_failed": "Accepting a link connection failed.",
+    "acceptor_connected": "A channel acceptor connected.",
+    "acceptor_gone": "The channel acceptor has not returned; `admission.without_acceptor` decides about opens.",
+    "acceptor_reconnecting": "lnd-api has lost the node's acceptor stream; it connects again, and its client stays connected.",
+    "acceptor_response_failed": "A ChannelAcceptor client's response is invalid or late, so the channel is rejected.",
+    "open_refused": "A peer's channel was refused, and the peer was told this reason.",
     "address_gap": "More receive addresses in a row are unpaid than other wallets look ahead; a restore there needs a higher gap limit.",
     "admin": "The health and metrics endpoint is listening.",
     "alarm_ended": "No alarm of this kind is raised any more.",

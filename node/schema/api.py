@@ -4,6 +4,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from typing import Any
 
 from node.schema.accounting import AccountingCalls
+from node.schema.admission import AdmissionCalls
 from node.schema.backup import BackupCalls
 from node.schema.call import AsyncTransport, BlockingTransport, Declaration, Permission
 from node.schema.channels import ChannelCalls
@@ -33,6 +34,7 @@ class Calls(
     PeerCalls,
     ChannelCalls,
     OpeningCalls,
+    AdmissionCalls,
     SplicingCalls,
     ClosingCalls,
     InvoiceCalls,

@@ -26,6 +26,11 @@ class ChannelOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     ppm: Annotated[int, Meta(ge=0, le=MAX_FEE)] | None = None
     memo: Annotated[str, Meta(max_length=MAX_LABEL)] = ""
     lnd_defaults: bool = False
+    cltv_delta: Annotated[int, Meta(ge=1, le=MAX_DELAY_BLOCKS)] | None = None
+    min_forward_msat: Annotated[int, Meta(ge=0, le=MAX_MSAT)] | None = None
+    max_forward_msat: Annotated[int, Meta(ge=1, le=MAX_MSAT)] | None = None
+    inbound_discount_base_msat: Annotated[int, Meta(ge=0, le=MAX_FEE)] | None = None
+    inbound_discount_ppm: Annotated[int, Meta(ge=0, le=MAX_FEE)] | None = None
 
 
 if TYPE_CHECKING:  # programs also pass it as a dict, and msgspec decodes no union of the two
@@ -105,7 +110,8 @@ class OpeningCalls:
 
         `options` replace the configured values for this channel. Its limits, delay and reserve bind the peer;
         `max_to_self_delay` is the longest delay that we accept in return. `close_address` is the only address that a
-        cooperative close can pay us to. `base_msat` and `ppm` are the channel's forwarding fees. With `lnd_defaults`,
+        cooperative close can pay us to. `base_msat`, `ppm`, `cltv_delta`, the forward sizes and the inbound discounts
+        are the channel's routing policy, from its first `channel_update` on. With `lnd_defaults`,
         the delay, the in-flight limit and the smallest forward are LND's defaults where those are stricter.
         """
 

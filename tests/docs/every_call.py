@@ -140,6 +140,15 @@ def splice_responses() -> dict[str, object]:
 
     async def story(town) -> None:
         found["splice"] = await town.splice(town.alice, 100_000)
+        async with aclosing(await town.bob.ask("acceptor")) as opens:
+            await anext(opens)
+            opening = asyncio.create_task(
+                town.carol.ask("open", node_id=town.bob.node_id, funding_sat=200_000)
+            )
+            found["acceptor"] = await anext(opens)
+            request_id = found["acceptor"]["open"]["request_id"]
+            found["answeropen"] = await town.bob.ask("answeropen", request_id=request_id, accept=True)
+            await opening
 
     in_a_splice_town(story)
     return found

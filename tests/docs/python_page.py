@@ -44,7 +44,7 @@ with node.events("invoice") as events:
 """
 CALLS = """
 Both clients have a method for every call of the [HTTP API](api.md), which explains the arguments. `open` and `close` are about channels,
-and `stop` stops the node. `intercept` and `messages` return a generator, and their signatures show the type of one line.
+and `stop` stops the node. `acceptor`, `intercept` and `messages` return a generator, and their signatures show the type of one line.
 
 A call returns a frozen object if its class is under [Results](#results). Any other returns the answer as a `TypedDict`, whose keys mypy checks:
 `node.fees()["default"]["ppm"]`. Nested arguments are dicts, or for mypy `ChannelOptions`, `ChannelRequest`, `RouteHintHop`, `RouteConstraints`,

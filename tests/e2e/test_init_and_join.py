@@ -62,6 +62,7 @@ def test_a_node_from_nothing_and_a_frontend_that_is_removed_and_joins_again(host
     first, second = host(), host()
     printed = first.init("--alias", "no", "--announce", first.address, "--wallet", "first")
     assert "created the wallet 'first'" in printed
+    assert "Peers may open channels from 100,000 sat" in printed
     assert {path.stat().st_mode & 0o777 for path in first.files()} == {0o600}
     before = first.files()
     assert before[first.seed].decode().strip() not in printed
@@ -105,6 +106,7 @@ def test_a_standby_gets_the_seed_and_the_settings(host, postgres):
     assert yaml.safe_load(second.config.read_text())["database"] == url
     assert [named_in(load_backend(place.config, {})) for place in (first, second)] == [{}, {}]
     assert lnnode("config", "get", "alias", "--config", second.config) == "pair\n"
+    assert lnnode("config", "get", "admission.min_channel_sat", "--config", second.config) == "100000\n"
 
 
 def test_a_seed_is_never_overwritten_or_replaced(host, tmp_path):

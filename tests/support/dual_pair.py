@@ -37,7 +37,7 @@ class Side:
     def __init__(self, name, utxo_sat, **params):
         self.keys = channel_keys(sha256(name), 1, sha256(name + b" node"))
         self.node_id = public_key(self.keys.node_secret)
-        self.wallet, self.utxo_sat = KeyWallet(name), utxo_sat
+        self.wallet, self.utxo_sat, self.policy = KeyWallet(name), utxo_sat, POLICY
         self.params = LocalParams(chain_hash=bytes(32), shutdown_script=self.wallet.script, **params)
         self.ch = self.stored = None
         self.outbox, self.answers, self.effects = deque(), deque(), []
@@ -57,7 +57,7 @@ class Side:
     def do(self, event):
         if self.ch is None:
             return ()
-        return self.take(*step(self.ch, event, self.keys, POLICY))
+        return self.take(*step(self.ch, event, self.keys, self.policy))
 
     def take(self, ch, effects):
         self.ch = ch

@@ -49,6 +49,7 @@ def raised_alarms(node: Node) -> Iterator[Alarm]:
     yield from offer_alarms(node)
     yield from _peers(node)
     yield from _maintenance(node)
+    yield from _acceptor(node)
     yield from network_alarms(node)
     yield from bitcoind_alarms(node)
     yield from member_alarms(node)
@@ -88,6 +89,22 @@ def _maintenance(node: Node) -> Iterator[Alarm]:
         yield InMaintenance(
             "the node is in maintenance, and takes no HTLCs",
             "end that with `lnnode maintenance off`",
+            urgent=False,
+        )
+
+
+class AcceptorOffline(Alarm, subject=Subject.CHANNELS):
+    """Every channel that a peer opens is refused, because no [channel acceptor](admission.md) is connected.
+
+    Start the program, or set `admission.without_acceptor` to `accept`.
+    """
+
+
+def _acceptor(node: Node) -> Iterator[Alarm]:
+    if node.acceptor.refuses_all:
+        yield AcceptorOffline(
+            "no channel acceptor is connected, so every peer's open is refused",
+            "start that program, or run `lnnode config set admission.without_acceptor accept`",
             urgent=False,
         )
 

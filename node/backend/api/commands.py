@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from node.backend.api.handlers.accounting import AccountingHandlers
+from node.backend.api.handlers.admission import AdmissionHandlers
 from node.backend.api.handlers.attempts import AttemptHandlers
 from node.backend.api.handlers.backup import BackupHandlers
 from node.backend.api.handlers.base import Handlers
@@ -34,6 +35,7 @@ from node.schema.call import Dispatcher, Permission
 
 SUBJECTS: tuple[type[Handlers], ...] = (
     AccountingHandlers,
+    AdmissionHandlers,
     AttemptHandlers,
     BackupHandlers,
     ChannelHandlers,

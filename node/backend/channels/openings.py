@@ -16,19 +16,27 @@ from node.backend.wait_table import WaitKind
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel import size_scaling
+from node.channel.admission import AdmissionRules
 from node.channel.dual import opening as dual_opening
 from node.channel.dual.model import FundingTerms
 from node.channel.failing import unknown_channel_error
 from node.channel.model import OPENING, Channel, ChannelLifecycle
+from node.channel.open_checks import check_close_script
 from node.channel.opening import open_incoming, open_outgoing
-from node.channel.parameters import MIN_FEERATE_PER_KW, LocalParams, OpenContext, OpenRequest
+from node.channel.parameters import (
+    MIN_FEERATE_PER_KW,
+    ChannelAcceptanceLimits,
+    LocalParams,
+    OpenContext,
+    OpenRequest,
+)
 from node.crypto.derivation import ChannelKeys
-from node.errors import Refused
+from node.errors import ErrorCode, Invalid, Refused
 from node.payment.routing_policy import PolicyOverride
 from node.runtime import logs
 from node.runtime.config.model import ChannelConfig
 from node.runtime.runtime import Runtime
-from node.wire import bolt2
+from node.wire import bolt1, bolt2
 from node.wire.features import ChannelType, Feature, Features
 from node.wire.ids import ChannelId
 
@@ -38,6 +46,9 @@ FIRST_ALIAS = 0x700000 << 40
 ALIASES = 0x0FFFFF << 40
 LND_LONGEST_DELAY_SAT = 16_777_215
 
+DUAL_FUNDED_RESERVE = (
+    "options.reserve_sat: the reserve of a dual-funded channel is 1% of its capacity; leave it out"
+)
 LATE = ev.AbandonOpening("the peer did not answer in time", is_attempt_only=True)
 
 log = logs.get("open")
@@ -59,6 +70,7 @@ class ChannelOverrides(Struct, frozen=True, kw_only=True):
     zero_conf: bool = False
     allows_zero_conf: bool = False  # as for a listed peer
     alias: int | None = None  # from `new_alias`
+    minimum_depth: int | None = None  # of a peer's open
 
     def applied(self, params: LocalParams, funding_sat: int) -> LocalParams:
         if self.lnd_defaults:
@@ -69,6 +81,7 @@ class ChannelOverrides(Struct, frozen=True, kw_only=True):
             "max_accepted_htlcs": self.max_accepted_htlcs,
             "to_self_delay": self.to_self_delay,
             "reserve_sat": self.reserve_sat,
+            "minimum_depth": self.minimum_depth,
         }
         params = replace(params, **{name: value for name, value in limits.items() if value is not None})
         if self.close_script:
@@ -95,8 +108,6 @@ class OpenTimedOut(Refused):
 
 
 class ChannelOpener:
-    """Implements `OpenChannelHandler`."""
-
     def __init__(
         self,
         runtime: Runtime,
@@ -126,6 +137,7 @@ class ChannelOpener:
         self.dual = DualFundedOpens(runtime, channels)
         self._chain_hash = chain_hash
         self._minimum_depth = minimum_depth
+        self.refuses_new = False  # in maintenance
         self.configure(config)
 
     def configure(self, config: ChannelConfig) -> None:
@@ -134,36 +146,95 @@ class ChannelOpener:
         trusted = frozenset(map(bytes.fromhex, config.zero_conf_peers))
         self._channels.policy = replace(self._channels.policy, zero_conf_peers=trusted)
 
+    def set_admission(self, rules: AdmissionRules) -> None:
+        self._channels.policy = replace(self._channels.policy, admission=rules)
+
     # incoming opens
 
-    def open_channel(self, session: Session, message: bolt2.OpenChannel | bolt2.OpenChannel2) -> None:
-        """Handle a peer's open_channel. The limits on pending channels are checked first."""
-        try:
-            self._check_incoming(session, message.temporary_channel_id)
-            self._check_zero_fee(ChannelType.from_bytes(message.channel_type or b""))
-        except Refused as why:
-            session.post(self._journal, unknown_channel_error(message.temporary_channel_id, str(why)))
-            return
+    def check_incoming(self, session: Session, message: bolt2.OpenChannel | bolt2.OpenChannel2) -> None:
+        """Raise Refused if the operator's rules, the node's state or the limits on pending channels forbid it."""
+        # of any peer: permanent ids can be derived from the chain, and must not be taken over
+        if message.temporary_channel_id in self._channels.by_id:
+            raise Refused("this temporary_channel_id is in use")
+        rules, announce = self._channels.policy.admission, bool(message.channel_flags & 1)
+        if reason := rules.open_refusal(session.node_id, message.funding_satoshis, announce=announce):
+            raise Refused(reason)
+        if self.refuses_new:
+            raise Refused("this node is in maintenance; try again later")
+        self._chain.health.check_channels()
+        self._pending_limiter.check(session)
+        self._check_zero_fee(ChannelType.from_bytes(message.channel_type or b""))
+
+    def preview(self, session: Session, message: bolt2.OpenChannel | bolt2.OpenChannel2) -> Channel:
+        """The channel that `accept` would make for a trusted peer. Changes nothing; raises Refused."""
+        self.check_incoming(session, message)
+        _, keys = self._channels.new_keys(self._runtime.entropy(8), session.node_id)
+        context = replace(self._terms(session, message.funding_satoshis), allows_zero_conf=True)
+        return _incoming(message, context, FundingTerms(), keys, self._channels.policy)[0]
+
+    def check_overrides(self, session: Session, offered: Channel, overrides: ChannelOverrides) -> None:
+        """Raise Invalid for a value that this channel, from `preview`, cannot have."""
+        if overrides.allows_zero_conf and offered.minimum_depth:
+            raise Invalid("zero_conf: the peer does not support option_scid_alias; leave it out")
+        if overrides.reserve_sat is not None:
+            if offered.dual is not None:
+                raise Invalid(DUAL_FUNDED_RESERVE)
+            if overrides.reserve_sat < (
+                least_sat := max(offered.remote.dust_limit_sat, offered.local.dust_limit_sat)
+            ):
+                raise Invalid(
+                    f"options.reserve_sat: {overrides.reserve_sat} is below a dust limit; use at least {least_sat}"
+                )
+        if overrides.close_script:
+            try:
+                check_close_script(self._incoming_context(session, offered.funding_sat, overrides))
+            except Refused as error:
+                raise Invalid(str(error)) from error
+
+    def accept(
+        self, session: Session, message: bolt2.OpenChannel | bolt2.OpenChannel2, overrides: ChannelOverrides
+    ) -> None:
+        """Answer a peer's open with accept_channel. Raises Refused, for `refuse`."""
+        self.check_incoming(session, message)
         key_index, keys = self._channels.new_keys(self._runtime.entropy(8), session.node_id)
-        context, policy = self._terms(session, message.funding_satoshis), self._channels.policy
-        if isinstance(message, bolt2.OpenChannel):
-            channel, effects = open_incoming(message, context, keys, policy)
-        else:
-            terms = self.dual.terms(session.node_id, message, self._chain.feerate_per_kw)
-            context = self._terms(session, message.funding_satoshis + terms.amount_sat)
-            channel, effects = dual_opening.open_incoming(message, context, terms, keys, policy)
-        if channel is None:
-            for effect in effects:
-                if isinstance(effect, fx.SendMessage):
-                    session.post(self._journal, effect.message)
-            return
-        record = self._channels.add(channel, keys, key_index, effects)
+        context, policy = (
+            self._incoming_context(session, message.funding_satoshis, overrides),
+            self._channels.policy,
+        )
+        if overrides.max_to_self_delay is not None:
+            policy = replace(policy, max_to_self_delay=overrides.max_to_self_delay)
+        contribution = FundingTerms()
+        if isinstance(message, bolt2.OpenChannel2):
+            contribution = self.dual.terms(session.node_id, message, self._chain.feerate_per_kw)
+            context = self._incoming_context(
+                session, message.funding_satoshis + contribution.amount_sat, overrides
+            )
+        channel, effects = _incoming(message, context, contribution, keys, policy)
+        record = self._channels.add(replace(channel, memo=overrides.memo), keys, key_index, effects)
         record.temporary_id = message.temporary_channel_id
+        if overrides.fees.given:
+            self._fees[record] = overrides.fees
         if channel.dual is None:
             self._waiting[record] = self._runtime.monotonic() + WaitKind.FUNDING_CREATED.deadline.s
         else:
             self.dual.add(record)
         self._pending_limiter.take(record, session)
+
+    def refuse(self, session: Session, message: bolt2.OpenChannel | bolt2.OpenChannel2, reason: str) -> None:
+        log.info("open_refused", peer=session.node_id.hex(), sat=message.funding_satoshis, reason=reason)
+        error = unknown_channel_error(message.temporary_channel_id, "")
+        session.post(self._journal, replace(error, data=reason.encode()))  # an acceptor's reason is not cut
+
+    def _incoming_context(
+        self, session: Session, capacity_sat: int, overrides: ChannelOverrides
+    ) -> OpenContext:
+        context = self._terms(session, capacity_sat)
+        is_trusted = overrides.allows_zero_conf or (
+            context.allows_zero_conf and overrides.minimum_depth is None
+        )
+        return replace(
+            context, params=overrides.applied(context.params, capacity_sat), allows_zero_conf=is_trusted
+        )
 
     def sweep(self) -> None:
         """Abandon incoming opens that have stalled, since slots for pending channels are few."""
@@ -176,13 +247,6 @@ class ChannelOpener:
                 del self._waiting[record]
             elif until_s < now_s:
                 self._channels.apply(record, ev.AbandonOpening("no funding_created in time"))
-
-    def _check_incoming(self, session: Session, temporary_channel_id: ChannelId) -> None:
-        # of any peer: permanent ids can be derived from the chain, and must not be taken over
-        if temporary_channel_id in self._channels.by_id:
-            raise Refused("this temporary_channel_id is in use")
-        self._chain.health.check_channels()
-        self._pending_limiter.check(session)
 
     def _check_zero_fee(self, kind: ChannelType | None) -> None:
         """Raise Refused for a zero-fee channel that this node cannot have."""
@@ -213,6 +277,11 @@ class ChannelOpener:
 
         `batch` has all the channels that share the funding transaction.
         """
+        if self.refuses_new:
+            raise Refused(
+                "the node is in maintenance, and opens no channel; end that with `lnnode maintenance off`",
+                error_code=ErrorCode.CHANNEL_UNAVAILABLE,
+            )
         self._chain.health.check_channels()
         self._check_zero_fee(kind)
         request = OpenRequest(
@@ -270,9 +339,7 @@ class ChannelOpener:
                 "features.dual_funding"
             )
         if context.params.reserve_sat is not None:
-            raise Refused(
-                "options.reserve_sat: the reserve of a dual-funded channel is 1% of its capacity; leave it out"
-            )
+            raise Refused(DUAL_FUNDED_RESERVE)
         may_be_zero_conf = request.zero_conf or context.allows_zero_conf  # see `_safe`
         most_sat = request.funding_sat // MAX_FEE_SHARE
         terms = FundingTerms(
@@ -388,6 +455,26 @@ class ChannelOpener:
             height=self._chain.height,
             allows_zero_conf=self._channels.policy.trusts(session.node_id),
         )
+
+
+def _incoming(
+    message: bolt2.OpenChannel | bolt2.OpenChannel2,
+    context: OpenContext,
+    contribution: FundingTerms,
+    keys: ChannelKeys,
+    policy: ChannelAcceptanceLimits,
+) -> tuple[Channel, fx.Effects]:
+    """Raises Refused, with the text of the error that the peer is due."""
+    if isinstance(message, bolt2.OpenChannel):
+        channel, effects = open_incoming(message, context, keys, policy)
+    else:
+        channel, effects = dual_opening.open_incoming(message, context, contribution, keys, policy)
+    if channel is not None:
+        return channel, effects
+    (refusal,) = effects
+    assert isinstance(refusal, fx.SendMessage), "a refused open has only its error"
+    assert isinstance(refusal.message, bolt1.Error | bolt1.Warning)
+    raise Refused(refusal.message.data.decode(errors="replace"))
 
 
 def _safe(funding_options: FundingTxOptions, wants: FundingRequests) -> FundingTxOptions:

@@ -89,6 +89,10 @@ class SessionCheckpoints:
         session.ledger = self
         self._moved.setdefault(session.node_id, False)
 
+    def follows(self, session: Session) -> bool:
+        """False while the backend holds a message of the session that it has neither stored nor answered."""
+        return self._sessions.get(session.node_id) is session
+
     def moved(self, session: Session) -> None:
         """Note that a message was received or queued."""
         if self._sessions.get(session.node_id) is session:

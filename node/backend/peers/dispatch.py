@@ -144,6 +144,7 @@ class PeerMessageDispatcher:
             "peer_error", peer=session.node_id.hex(), channel=message.channel_id.hex(), text=notice(raw)
         )
         self._peers.peer(session.node_id).erred(self._runtime.monotonic(), notice(raw))
+        self._handlers.opener.withdraw(session, message.channel_id)
         if message.channel_id == bolt1.ALL_CHANNELS:
             records = self._channels.of_peer(session.node_id)  # bolt1.error.all
         else:

@@ -9,6 +9,7 @@ from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session
 from node.wire import bolt1, bolt2
 from node.wire.bolt7 import ChannelUpdate
+from node.wire.ids import ChannelId
 
 
 class OpenChannelHandler(Protocol):
@@ -17,6 +18,10 @@ class OpenChannelHandler(Protocol):
     def open_channel(self, session: Session, message: bolt2.OpenChannel | bolt2.OpenChannel2) -> None: ...
     def holds_funding_signed(self, record: ChannelRecord, message: bolt2.FundingSigned) -> bool:
         """Whether the message is held back for a batch open."""
+        ...
+
+    def withdraw(self, session: Session, channel_id: ChannelId) -> None:
+        """The peer has sent an error, which ends an open that we have not answered yet."""
         ...
 
 

@@ -282,9 +282,8 @@ class Switchboard:
         if peer is None or peer.session is not session:
             return
         self._spares.close(session.node_id)
-        if session in self._open_limiter or not (
-            session.is_settled and self._channels.is_quiet(session.node_id)
-        ):
+        has_unanswered_open = session in self._open_limiter or not self._checkpoints.follows(session)
+        if has_unanswered_open or not (session.is_settled and self._channels.is_quiet(session.node_id)):
             self.ended(session, "link lost")
             return
         peer.session = None

@@ -14,6 +14,7 @@ from node.backend.lsp.orders import KEPT_S
 from node.backend.payments.interceptor import HtlcInterceptor
 from node.backend.payments.receiving import PaymentReceiver
 from node.backend.payments.sending import PaymentSender
+from node.backend.peers.acceptor import ChannelAcceptor
 from node.backend.peers.dialler import Dialler
 from node.backend.peers.switchboard import Switchboard
 from node.backend.wait_table import WaitKind
@@ -38,6 +39,7 @@ class WaitSources(Protocol):
     switchboard: Switchboard
     dialler: Dialler
     openings: ChannelOpener
+    acceptor: ChannelAcceptor
     sending: PaymentSender
     receiving: PaymentReceiver
     intercepting: HtlcInterceptor
@@ -63,7 +65,22 @@ async def current_waits(node: WaitSources) -> list[PendingWait]:
                     found.append(replace(each, detail=node.dialler.failure(record.node_id)))
                 else:
                     found.append(each)
-    return [*found, *_dials(node), *_payments(node), *_forwards(node), *_orders(node), *_syncs(node)]
+    return [
+        *found,
+        *_opens(node),
+        *_dials(node),
+        *_payments(node),
+        *_forwards(node),
+        *_orders(node),
+        *_syncs(node),
+    ]
+
+
+def _opens(node: WaitSources) -> Iterator[PendingWait]:
+    offset_s = node.runtime.now() - node.runtime.monotonic()
+    for held in node.acceptor.held:
+        channel_id, peer = held.message.temporary_channel_id, held.session.node_id
+        yield PendingWait(WaitKind.CHANNEL_ACCEPTOR, channel_id, peer, due_s=held.due_s + offset_s)
 
 
 def _dials(node: WaitSources) -> Iterator[PendingWait]:

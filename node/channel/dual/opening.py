@@ -102,7 +102,8 @@ def open_incoming(
         max_fee_sat=terms.max_fee_sat,
         remote_sat=message.funding_satoshis,
     )
-    room_sat = attempts.max_capacity_sat(ch, policy) - message.funding_satoshis
+    most_sat = policy.admission.capped_sat(ch.remote_node_id, attempts.max_capacity_sat(ch, policy))
+    room_sat = max(0, most_sat - message.funding_satoshis)
     # the opener of a zero-conf channel could not trust our inputs, and a locktime could hold them for years
     is_fit = ch.minimum_depth and message.locktime <= ch.height + 1
     terms = replace(terms, amount_sat=min(terms.amount_sat, room_sat) if is_fit else 0)

@@ -157,6 +157,12 @@ def _with_answer(
     most_sat = attempts.max_capacity_sat(ch, policy) - dual.terms.amount_sat
     if not least_sat <= remote_sat <= most_sat:
         raise NegotiationFailed(f"funding_output_contribution must be within {least_sat} and {most_sat}")
+    if not ch.is_opener:
+        change_sat = remote_sat - first_sat
+        # as in the open, our contribution counts towards the maximum only
+        capacity_sat = remote_sat + (dual.terms.amount_sat if change_sat > 0 else 0)
+        if reason := policy.admission.resize_refusal(ch.remote_node_id, change_sat, capacity_sat):
+            raise NegotiationFailed(reason)
     requires_confirmed = dual.peer_requires_confirmed or bool(message.require_confirmed_inputs)
     attempt = replace(attempt, remote_sat=remote_sat)
     return replace(ch, dual=replace(dual, attempt=attempt, peer_requires_confirmed=requires_confirmed))

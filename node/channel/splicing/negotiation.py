@@ -165,6 +165,11 @@ def _begin(
         raise NegotiationFailed("funding_pubkey is no point, or is ours")
     if reason := requests.amount_objection(ch, attempt.amount_sat, remote_sat, policy):
         raise NegotiationFailed(reason)
+    # a fee bump of what we have agreed to is no new request
+    if not (attempt.is_rbf and any(tx.parameters.remote_sat == remote_sat for tx in requests.replaced(ch))):
+        capacity_sat = ch.funding_sat + attempt.amount_sat + remote_sat
+        if reason := policy.admission.resize_refusal(ch.remote_node_id, remote_sat, capacity_sat):
+            raise NegotiationFailed(reason)
     old = ch.funded.funding
     parameters = TxParameters(
         channel_id=ch.channel_id,

@@ -8,6 +8,7 @@ from msgspec import Meta
 
 from node.channel.deadlines import MIN_DELTA_BLOCKS
 from node.payment.routing_policy import MAX_FEE
+from node.runtime.config.admission import AdmissionConfig
 from node.runtime.config.allowance import AllowanceConfig
 from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.config.bitcoind import BitcoindConfig as BitcoindConfig  # noqa: PLC0414 - released here
@@ -263,6 +264,7 @@ class BackendConfig(ConfigSection, frozen=True):
             max_length=64,
         ),
     ] = ""
+    admission: AdmissionConfig = AdmissionConfig()
 
     def __post_init__(self) -> None:
         _fill_tls(self)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from node.crypto.hashes import hkdf
 from node.crypto.sealing import seal, unseal
+from node.runtime.config.admission import NEW_NODE_MIN_SAT
 from node.runtime.config.scope import DEFAULTS, Values
 
 # keys in the table `meta`
@@ -24,6 +25,8 @@ SOLE = "this backend"  # its name on SQLite
 BACKUP_KEYS = ("channel_backup.file", "channel_backup.command")
 # The values with which a backend starts or not, depending on its host.
 NEEDS_HOST: Values = {"assume_channels_valid": False, "features.zero_fee_commitments": True, "tor.only": True}
+# What a node from `lnnode init` begins with. As defaults, they would change existing nodes.
+OF_NEW_NODE: Values = {"admission.min_channel_sat": NEW_NODE_MIN_SAT}
 
 T = TypeVar("T")
 
@@ -110,6 +113,12 @@ class SettingsRecord(Struct, frozen=True):
             values={key: each for key, each in (self.values | news).items() if each != DEFAULTS.get(key)},
             history=(*self.history, change)[-MAX_HISTORY:],
         )
+
+    def for_new_node(self, now_s: float) -> "SettingsRecord":
+        """With OF_NEW_NODE, unless the operator has set something in its section."""
+        chosen = {key.partition(".")[0] for key in (*self.values, *self.commanded)}
+        values = {key: value for key, value in OF_NEW_NODE.items() if key.partition(".")[0] not in chosen}
+        return self.changed(values, BY_COMMAND, now_s, "lnnode init")
 
     def value(self, key: str) -> object:
         return self.values.get(key, DEFAULTS.get(key))

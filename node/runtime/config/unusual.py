@@ -16,6 +16,7 @@ _TURNED_AWAY = "peers are turned away, also those with channels"
 _NO_SYNC = "peers cannot sync the graph"
 _NO_OFFERS = "BOLT 12 payments fail"
 _NO_HTLCS = "new channels carry almost no payments"
+_NO_OPENS = "almost no peer can open a channel"
 _NO_FORWARDS = "no payment is routed through the node"
 
 USUAL = {
@@ -44,6 +45,8 @@ USUAL = {
     ),
     "channels.max_peers_without_channels": UsualRange(5, inf, "new peers push each other out"),
     "channels.feerate_per_kw": UsualRange(0, 250_000, "the node overpays whenever bitcoind has no estimate"),
+    "admission.min_channel_sat": UsualRange(0, 100_000_000, _NO_OPENS),
+    "admission.max_channel_sat": UsualRange(100_000, inf, _NO_OPENS),
     "towers.feerate_per_kw": UsualRange(0, 250_000, "justice transactions go to fees, or are not made"),
     "towers.max_backlog": UsualRange(100, inf, "towers miss revoked states"),
     "lsp.fee_ppm": UsualRange(0, 200_000, "no client buys a channel"),

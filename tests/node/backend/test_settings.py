@@ -11,9 +11,11 @@ from node.channel import events as ev
 from node.channel.static_backup import unpack
 from node.errors import ErrorCode, Invalid, Refused
 from node.link.messages import REDIALS, DialPolicyChanged
+from node.runtime import seed_file
 from node.runtime.config import changes, scope
 from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.config.bitcoind import BitcoindConfig
+from node.runtime.config.installation import note_new_seed
 from node.runtime.config.model import FeeConfig
 from node.runtime.config.scope import LIVE
 from node.runtime.config.stored import (
@@ -60,6 +62,23 @@ async def test_a_change_outlives_a_restart_with_the_same_file(bench):
     seen = await bench.backend.commands.getconfig()
     assert (seen["overridden"], seen["history"][-1]["values"]) == (["alias"], {"alias": "set", "fees.ppm": 7})
     assert "differs" not in await alarms(bench)
+
+
+async def test_only_a_node_from_init_begins_with_a_minimum_channel_size(bench, chain, tmp_path):
+    assert bench.backend.config.admission.min_channel_sat == 10_000
+    new = Bench(tmp_path / "new", chain, bitcoind=BITCOIND, alias="filed")
+    new.directory.mkdir(exist_ok=True)
+    (new.directory / "seed").write_bytes((bench.directory / "seed").read_bytes())
+    (new.directory / "seed").chmod(0o600)
+    note_new_seed(new.directory, seed_file.read(new.directory / "seed", ""))
+    await new.start()
+    try:
+        assert (await restarted(new)).admission.min_channel_sat == 100_000
+        assert "differs" not in await alarms(new)
+        await new.backend.commands.setconfig(unset=["admission.min_channel_sat"])
+        assert (await restarted(new)).admission.min_channel_sat == 10_000
+    finally:
+        await new.drop()
 
 
 async def test_an_edit_of_the_file_is_a_change_too(bench):

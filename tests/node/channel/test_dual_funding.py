@@ -10,6 +10,7 @@ from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import parse, txid, weight
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.channel.admission import AdmissionRules
 from node.channel.dual.attempts import ask_wallet
 from node.channel.dual.model import FundingTerms
 from node.channel.dual.rbf import MAX_SIGNED
@@ -233,6 +234,20 @@ def test_a_bad_replacement_is_aborted_and_the_channel_goes_on(changes, why):
     check_no_signature_is_forgotten(pair)
     pair.confirm(attempts(pair.a)[0])
     pair.check_usable()
+
+
+@pytest.mark.parametrize(
+    ("sat", "why"), [(899_999, "minimum of 900000"), (1_100_001, "maximum of 1100000"), (1_000_000, None)]
+)
+def test_a_replacement_cannot_move_past_the_admission_rules(sat, why):
+    pair = opened(0)
+    rules = AdmissionRules(min_channel_sat=900_000, max_channel_sat=1_100_000)
+    pair.b.policy = replace(pair.b.policy, admission=rules)
+    pair.tamper_a = changing(bolt2.TxInitRbf, funding_output_contribution=sat)
+    bump(pair.a)
+    pair.run()
+    error = pair.a.told(fx.CommandReply)[-1].error
+    assert why in error if why else error is None
 
 
 @pytest.mark.parametrize(

@@ -43,6 +43,10 @@ class LspHandlers(Handlers):
         node, lsp = self._node, arguments.node_id(node_id)
         if lsp.hex() not in map(str.lower, node.config.channels.zero_conf_peers):
             raise Refused(f"node_id: a JIT channel is zero-conf; add {lsp.hex()} to channels.zero_conf_peers")
+        if reason := node.channels.policy.admission.peer_refusal(lsp, announce=False):
+            raise Refused(
+                f"node_id: the JIT channel would be refused: {reason}; see `lnnode config get admission`"
+            )
         ask = node.lsp.transport.ask
         menu = await ask(lsp, "lsps2.get_info", {"token": token} if token else {}, lsps2.OpeningFeeParamsMenu)
         quote = _cheapest(menu, amount_msat, max_fee_msat)

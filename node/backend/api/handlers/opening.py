@@ -8,6 +8,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from node.backend.api import arguments
+from node.backend.api.channel_options import overrides_for
 from node.backend.api.funding_arguments import checked_label, funding_options
 from node.backend.api.handlers.base import Handlers
 from node.backend.chain.wallet.fundings import outpoint_text
@@ -26,12 +27,10 @@ from node.channel.model import OPENING, ChannelLifecycle
 from node.channel.onchain.claim_fees import fee_sat
 from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.errors import AlreadyDone, ErrorCode, Invalid, Refused
-from node.payment.routing_policy import PolicyOverride
 from node.schema.call import Empty
 from node.schema.opening import ChannelOptions, ChannelRequest, OpenResult, PsbtOpen
 from node.wire.features import Feature
 
-LND_MIN_FORWARD_MSAT = 1_000
 MAX_BATCH = 50  # channels of one transaction: the slowest peer decides when all are open
 
 MAX_RBF_FEE_PERCENT = 5
@@ -82,10 +81,7 @@ class OpeningHandlers(Handlers):
     async def _overrides(self, request: ChannelRequest) -> ChannelOverrides:
         """Validate a request before any peer is asked. Raises Refused."""
         arguments.channel_type(request.channel_type, scid_alias=request.scid_alias)
-        options = request.options or ChannelOptions()
-        script = await self._node.wallet.script_of(options.close_address) if options.close_address else b""
-        setting = self._node.announcer.own_terms.setting
-        overrides = _overrides_of(options, script, setting(arguments.node_id(request.node_id)), setting(None))
+        overrides = await overrides_for(self._node, arguments.node_id(request.node_id), request.options)
         return replace(overrides, zero_conf=request.zero_conf)
 
     async def _largest(
@@ -346,26 +342,6 @@ def _check_signed(record: ChannelRecord, name: bytes) -> None:
             f"channel {ch.channel_id.hex()}",
             error_code=ErrorCode.OUTCOME_UNKNOWN,
         )
-
-
-def _overrides_of(
-    options: ChannelOptions, close_script: bytes, *inherited: PolicyOverride
-) -> ChannelOverrides:
-    """`inherited`: the routing policies set for its peer and for the node."""
-    is_unset = all(each.htlc_minimum_msat is None for each in inherited)
-    least_msat = LND_MIN_FORWARD_MSAT if options.lnd_defaults and is_unset else None
-    return ChannelOverrides(
-        htlc_minimum_msat=options.htlc_minimum_msat,
-        max_htlc_value_in_flight_msat=options.max_htlc_value_in_flight_msat,
-        max_accepted_htlcs=options.max_accepted_htlcs,
-        to_self_delay=options.to_self_delay,
-        reserve_sat=options.reserve_sat,
-        max_to_self_delay=options.max_to_self_delay,
-        close_script=close_script,
-        fees=PolicyOverride(base_msat=options.base_msat, ppm=options.ppm, htlc_minimum_msat=least_msat),
-        memo=options.memo,
-        lnd_defaults=options.lnd_defaults,
-    )
 
 
 def _identity(request: ChannelRequest) -> dict[str, object]:

@@ -117,7 +117,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "backup", "drain", "undrain", "stop", "connect", "disconnect", "open", "close", "forceclose",
         "invoice", "settle", "cancel", "pay", "keysend", "onion_address", "bump", "recover",
         "newaddress", "withdraw", "signmessage", "signwithaddress", "setfees", "setmaintenance", "rebalance", "sendtoroute", "note", "openmany",
-        "intercept", "answerforward", "lsp_invoice",
+        "intercept", "answerforward", "acceptor", "answeropen", "lsp_invoice",
         "createoffer", "disableoffer", "fetchinvoice", "payoffer", "createrefund", "refunds", "disablerefund", "claimrefund",
         "startpayment", "startpart", "cancelpayment", "deletepayments", "preimages", "importpairs", "resetpairs",
         "withdrawmany", "withdrawfee", "cpfp", "broadcast", "label", "lease", "release", "accounts", "restorebackup",

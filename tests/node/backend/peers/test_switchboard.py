@@ -111,6 +111,10 @@ class FakeDepot:
         pass
 
 
+class FakeOpener:
+    def withdraw(self, session, channel_id) -> None: ...
+
+
 class FakeGossip:
     def __init__(self) -> None:
         self.syncs = True
@@ -139,7 +143,9 @@ def board():
         max_strangers=2,
         dialling=DialPolicy(),
     )
-    board.set_handlers(PeerMessageHandlers(opener=None, gossip=gossip, depot=FakeDepot(), messenger=None))
+    board.set_handlers(
+        PeerMessageHandlers(opener=FakeOpener(), gossip=gossip, depot=FakeDepot(), messenger=None)
+    )
     board.channels, board.heard_gossip = channels, gossip
     return board
 
