@@ -234,6 +234,7 @@ class Backend(Node):
         """
         returns = not self.stop_requested.is_set() or self.store.lease_left_s is not None
         self.stop_requested.set()
+        self.segments.stop()
         self.htlcs.resting = self.sending.resting = self.handshakes.resting = True
         for port in (self._listener, self._join_port):
             if port is not None:
@@ -271,6 +272,7 @@ class Backend(Node):
         if not self._tasks[0].done() and self.may_speak():
             await self.switchboard.rest()
             self.checkpoints.sweep()
+            self.uptime.stop()
         return await self._settle()
 
     async def _settle(self) -> bool:

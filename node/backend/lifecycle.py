@@ -93,10 +93,21 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(timers={TICK: lambda: chain.stress.sweep(chain.height)}),
         LifecycleHooks(timers={BEAT: chain.health.sweep}),
         LifecycleHooks(timers={SLOW: chain.contributions.sweep}),
+        *_observers(node),
+    )
+
+
+def _observers(node: Node) -> tuple[LifecycleHooks, ...]:
+    """The parts that measure and time the others."""
+    uptime = node.uptime
+    return (
+        LifecycleHooks(node.segments.load, timers={BEAT: node.segments.on_tick}),
         LifecycleHooks(
             timers={BEAT: lambda: node.graph_ages.sample(node.runtime.monotonic(), node.graph.sequence)}
         ),
         LifecycleHooks(timers={BEAT: lambda: node.callers.sweep(node.runtime.monotonic())}),
+        LifecycleHooks(timers={BEAT: node.traffic.on_beat}),
+        LifecycleHooks(uptime.load, None, uptime.resume, {BEAT: uptime.on_beat, SLOW: uptime.on_tick}),
         LifecycleHooks(timers={SLOW: node.waits.sweep}),
     )
 

@@ -13,6 +13,7 @@ from node.backend.graph.announcer import Announcer
 from node.backend.graph.graph_service import GraphService
 from node.backend.offers.offers import Bolt12Service
 from node.backend.peers.switchboard import Switchboard
+from node.backend.peers.uptime import UptimeRecorder
 from node.backend.recovery.static_backups import StaticBackupWriter
 from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.store.journal import Journal
@@ -40,6 +41,7 @@ class ChannelListener:
         offers: Bolt12Service,
         backups: StaticBackupWriter,
         towers: TowerClient,
+        uptime: UptimeRecorder,
         wake_payments: Callable[[NodeId], None] = lambda _: None,
     ) -> None:
         self._journal = journal
@@ -54,6 +56,7 @@ class ChannelListener:
         self._offers = offers
         self._backups = backups
         self._towers = towers
+        self._uptime = uptime
         self._wake_payments = wake_payments
         self.session_of = switchboard.session_of
         self.end_session = switchboard.end_session
@@ -72,6 +75,7 @@ class ChannelListener:
 
     def funding_changed(self, record: ChannelRecord, effect: fx.FundingChanged) -> None:
         note_splice(self._journal, record.channel, effect.previous, effect.funding)
+        self._uptime.note_short_ids(record)
         self._announcer.spliced(record, self._switchboard.session_of(record.node_id))
         self._events.emit("channel", record)
 
@@ -86,6 +90,7 @@ class ChannelListener:
         if (fees := self._openings.take_fees(record)) is not None:
             self._announcer.own_terms.set(record.channel.channel_id, fees)
         self._announcer.phase_changed(record)
+        self._uptime.phase_changed(record)
         if record.channel.phase is ChannelLifecycle.DATA_LOSS:
             for outpoint in record.channel.funding_outpoints:
                 self._chain.publisher.forget(outpoint, record.channel.channel_id)  # it may be revoked
@@ -94,13 +99,14 @@ class ChannelListener:
         self._chain.sweeper.look()
 
     def ready(self, record: ChannelRecord) -> None:
-        self._switchboard.channel_ready(record)
+        self._switchboard.has_channel(record.node_id)
         self._announcer.ready(record, self._switchboard.session_of(record.node_id))
         if record.channel.is_zero_conf:  # the payment that it was opened for waits
             self._channels.decider.usable(record)
 
     def funding_moved(self, record: ChannelRecord) -> None:
         self._announcer.index(record)
+        self._uptime.note_short_ids(record)
 
     def returned(self, record: ChannelRecord, before: Availability) -> None:
         if before is Availability.GONE:

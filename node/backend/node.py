@@ -8,6 +8,7 @@ from node.backend import features
 from node.backend.books.allowance import SpendingAllowance
 from node.backend.books.books import Accounting
 from node.backend.books.idempotency import IdempotencyKeys
+from node.backend.books.segments import ForwardSegments
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.channels_on_chain import ChainService
 from node.backend.chain.splicer import Splicer
@@ -26,6 +27,7 @@ from node.backend.graph.incoming import IncomingGossip
 from node.backend.graph.public_outputs import PublicFundingSource
 from node.backend.link.greeting import LinksAwaitingHello
 from node.backend.link.shared_limits import SharedLimits
+from node.backend.link.traffic import TrafficHistory
 from node.backend.listeners import ChannelListener
 from node.backend.lsp.lsp import Lsp
 from node.backend.maintenance import MaintenanceSwitch
@@ -47,6 +49,7 @@ from node.backend.peers.message_paths import OnionMessagePaths
 from node.backend.peers.messenger import OnionMessenger
 from node.backend.peers.placing import dialling
 from node.backend.peers.switchboard import Switchboard
+from node.backend.peers.uptime import UptimeRecorder
 from node.backend.recovery.recovery import ChannelRecovery
 from node.backend.relay.circuits import CircuitMap
 from node.backend.relay.htlcs import HtlcSwitch
@@ -145,6 +148,7 @@ class Node:
         runtime, journal, allowed = self.runtime, self.journal, self.config.allowance
         self.books = Accounting(runtime.now, journal)
         self.allowance = SpendingAllowance(runtime.now, journal, allowed.per_payment_sat, allowed.per_day_sat)
+        self.segments = ForwardSegments(runtime, journal, self.store, self.books.totals)
         self.once = IdempotencyKeys(runtime, journal, self.store)
 
     def _build_channels(self, seed: bytes) -> None:
@@ -337,6 +341,9 @@ class Node:
         self.towers = TowerClient(
             runtime, journal, self.store, channels, dialler, lambda: self.chain.shutdown_script, members
         )
+        self.traffic = TrafficHistory(runtime.monotonic, self.switchboard.links)
+        # last of those with commit hooks: its rows join only a transaction that has others
+        self.uptime = UptimeRecorder(runtime, journal, channels, self._is_connected, self._is_reachable)
         self.waits = WaitMonitor(self)
 
     def _set_handlers(self) -> None:
@@ -353,6 +360,7 @@ class Node:
             self.offers,
             self.recovery.backups,
             self.towers,
+            self.uptime,
             lambda peer: self.sending.channel_returned(peer, self.node_id),
         )
         self.migration.set_handlers(tower_payouts=self.towers.payouts)
@@ -364,6 +372,8 @@ class Node:
         self.switchboard.sync_request = self.gossip.sync_request
         self.htlcs.set_handlers(payee=self.receiving, payer=self.sending, provider=self.lsp)
         self.switchboard.turns_away = self.maintenance.turns_away
+        self.switchboard.on_connected = self.uptime.connected
+        self.switchboard.on_disconnected = self.uptime.disconnected
         self.receiving.set_handlers(bolt12=self.offers)
         self.settings.set_handlers(backups=self.recovery.backups)
 
@@ -376,6 +386,14 @@ class Node:
         peers = parse_peers(self.config.peers)
         peers.pop(self.node_id, None)
         self.dialler.configure(peers)
+
+    def _is_connected(self, node_id: NodeId) -> bool:
+        return self.switchboard.session_of(node_id) is not None
+
+    def _is_reachable(self) -> bool:
+        """Whether a peer that is offline now has only itself to blame."""
+        is_stopped = self.maintenance.is_on or self.stop_requested.is_set() or bool(self.journal.failure)
+        return bool(self.switchboard.links) and not is_stopped
 
     def _reconnects(self) -> bool:
         return self.config.reconnect and not self.stop_requested.is_set()

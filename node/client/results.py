@@ -107,6 +107,10 @@ class _LaterPeerFields(Struct, frozen=True, kw_only=True):
     """Keyword-only, so that these come after the fields of events."""
 
     alias: str = ""
+    last_seen_s: float | None = None
+    observed_s: int = 0
+    uptime_s: int = 0
+    disconnections: int = 0
 
 
 class Peer(_LaterPeerFields, frozen=True):

@@ -162,6 +162,7 @@ class Frontend:
     async def stop(self) -> None:
         """Close every connection, then the link."""
         self._close_port()
+        self.uplink.report_stop()
         for connection in list(self.connections.values()):
             connection.close("frontend stops")
         await asyncio.sleep(0)

@@ -5,6 +5,8 @@ from collections.abc import Iterable, Sequence
 from itertools import count
 from typing import Protocol, assert_never, cast
 
+from msgspec.structs import replace
+
 from node.errors import MalformedMessage
 from node.frontend.connection import PauseReason, PeerConnection
 from node.frontend.onion_message_limiter import MAX_AHEAD_BYTES
@@ -228,6 +230,11 @@ class BackendLink(asyncio.Protocol):
         self._control(Heartbeat(1, synced_round=self._handler.synced_round(), time_s=time_s))
         self._control(status)
         self.flush()
+
+    def report_stop(self) -> None:
+        """So that the backend does not blame the peers for the disconnections that follow."""
+        if self.welcomed is not None:
+            self._control(replace(self._handler.status(), draining=True))
 
     # frames
 

@@ -16,6 +16,7 @@ from node.operations import (
     maintenance,
     members,
     offers,
+    profit,
     psbt,
     recovery,
     routing,
@@ -46,6 +47,7 @@ def register(app: typer.Typer) -> None:
     splicing.register(app)
     offers.register(app)
     history.register(app)
+    profit.register(app)
     wallet.register(app)
     coins.register(app)
     wallet_upkeep.register(app)

@@ -15,8 +15,10 @@ from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import ErrorCode, Refused
 from node.inputs.amounts import parse_msat, parse_sat
 from node.inputs.text import printable, quoted
+from node.operations.aliases import Aliases
 from node.operations.node_options import CommandClient, with_node_options
 from node.operations.records import MESSAGE_TYPE, custom_records, purpose
+from node.operations.uptime import last_seen_text, uptime_text
 from node.payment.bolt12 import pasted
 from node.payment.bolt12.text import INVOICE, OFFER
 from node.payment.request import peer_text
@@ -166,15 +168,30 @@ def _holdings(node: CommandClient) -> dict[str, str]:
 
 
 def peers(node: CommandClient, as_json: AsJson = False) -> None:
-    """List peers that are connected or have channels."""
+    """List peers that are connected or have channels, with their uptime, disconnections and last-seen time (UTC)."""
     seen = node.peers()
     if as_json:
         print_json(seen)
         return
     print_table(
-        ("node", "frontend", "address", "channels"),
-        ((p["node_id"], p["frontend"] or "offline", p["address"], str(p["channels"])) for p in seen),
+        ("node", "frontend", "address", "channels", "uptime", "drops", "last seen", "alias"),
+        (
+            (
+                *(
+                    peer["node_id"],
+                    peer["frontend"] or "offline",
+                    peer["address"] or "-",
+                    str(peer["channels"]),
+                ),
+                uptime_text(peer),
+                f"{peer['disconnections']:,}" if peer.get("observed_s") else "-",
+                last_seen_text(peer),
+                peer.get("alias", ""),
+            )
+            for peer in seen
+        ),
         "no peers: lnnode connect NODE_ID@HOST:PORT",
+        aside=("address", "frontend", "channels", "drops", "last seen", "uptime"),
     )
 
 
@@ -206,12 +223,13 @@ def channels(node: CommandClient, as_json: AsJson = False) -> None:
     if as_json:
         print_json(seen)
         return
+    aliases = Aliases(node, (channel["node_id"] for channel in seen))
     print_table(
         ("channel", "peer", "state", "capacity", "can send", "can receive"),
         (
             (
                 channel_name(each),
-                each["node_id"][:16],
+                aliases.node(each["node_id"]),
                 _state(each),
                 f"{each['capacity_sat']:,}",
                 format_sat(each["spendable_msat"]),
@@ -503,12 +521,13 @@ def payments(node: CommandClient, count: Count = SHOWN, as_json: AsJson = False)
     if as_json:
         print_json(seen)
         return
+    aliases = Aliases(node, (payment["destination"] for payment in seen))
     print_table(
         ("payment", "to", "sat", "fee", "state", "for"),
         (
             (
                 each["payment_hash"][:16],
-                "ourselves" if each["to_ourselves"] else each["destination"][:16],
+                "ourselves" if each["to_ourselves"] else aliases.node(each["destination"]),
                 format_sat(each["amount_msat"]),
                 format_sat(each["fee_msat"]),
                 f"failed: {each['reason']}" if each["status"] == "failed" else each["status"],

@@ -13,12 +13,15 @@ import typer
 from node.errors import Refused
 from node.inputs.text import csv_cell
 from node.operations.accounts import DAY_S, StatementPeriod, StatementRow, activity, statement
+from node.operations.aliases import Aliases
 from node.operations.daily import SHOWN, AsJson, Count, format_sat, print_json, print_table
 from node.operations.node_options import CommandClient, with_node_options
 from node.schema.accounting import DayTotals
 
 MONTH_DAYS = 30
-NODE_ID = re.compile(r"\b([0-9a-f]{16})[0-9a-f]{50}\b")
+NODE_ID = re.compile(r"\b[0-9a-f]{66}\b")
+SHORT_CHANNEL_ID = re.compile(r"\b\d+x\d+x\d+\b")
+EITHER_ID = re.compile(f"({NODE_ID.pattern})|{SHORT_CHANNEL_ID.pattern}")
 CSV_COLUMNS = (
     *("time", "what", "sat", "fee_sat", "payment_hash", "with", "description"),
     *("wallet_sat", "channels_sat", "txid", "channel_id"),
@@ -57,13 +60,15 @@ def forwards(
     if as_json:
         print_json(seen)
         return
+    ends = (end for forward in seen for end in (forward["in_channel"], forward["out_channel"]))
+    aliases = Aliases(node, short_channel_ids=ends)
     print_table(
         ("ended", "from", "to", "sat", "took", "why" if failed else "fee"),
         (
             (
                 _time(each["ended_s"]),
-                each["in_channel"] or "-",
-                each["out_channel"] or "-",
+                aliases.channel(each["in_channel"]),
+                aliases.channel(each["out_channel"]),
                 format_sat(each["out_msat"]),
                 f"{each['took_ms'] / 1_000:.1f} s",
                 each["reason"].replace("_", " ") or format_sat(each["fee_msat"]),
@@ -128,6 +133,9 @@ def history(
         now_s = datetime.now(UTC).timestamp()
         write_csv(sys.stdout, statement(node, period, now_s, each_forward=each_forward))
         return
+    rows = activity(node, period, each_forward=each_forward)
+    parties = " ".join({row.counterparty for row in rows})
+    aliases = Aliases(node, NODE_ID.findall(parties), SHORT_CHANNEL_ID.findall(parties))
     print_table(
         ("time", "what", "sat", "fee", "payment or txid", "with", "for"),
         (
@@ -137,10 +145,12 @@ def history(
                 format_sat(row.msat),
                 format_sat(row.fee_msat),
                 (row.payment_hash or row.txid)[:16],
-                NODE_ID.sub(r"\1", row.counterparty),
+                EITHER_ID.sub(
+                    lambda m: aliases.node(m[0]) if m[1] else aliases.channel(m[0]), row.counterparty
+                ),
                 row.description,
             )
-            for row in activity(node, period, each_forward=each_forward)
+            for row in rows
         ),
         "nothing in this period",
         aside=("with", "for"),

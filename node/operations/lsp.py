@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from node.operations.aliases import Aliases
 from node.operations.daily import SHOWN, AsJson, Count, format_sat, print_json, print_table
 from node.operations.node_options import CommandClient, with_node_options
 from node.schema.lsp import LspOrderInfo
@@ -29,18 +30,19 @@ def orders(
         print_json(found)
         return
     columns = ("created", "protocol", "client", "state", "capacity", "fee", "paid", "note")
-    print_table(columns, map(_row, reversed(found)), "no orders", aside=("note",))
+    aliases = Aliases(node, (order["node_id"] for order in found))
+    print_table(columns, (_row(order, aliases) for order in reversed(found)), "no orders", aside=("note",))
 
 
 app.command()(with_node_options(orders))
 
 
-def _row(order: LspOrderInfo) -> tuple[str, ...]:
+def _row(order: LspOrderInfo, aliases: Aliases) -> tuple[str, ...]:
     height = order["keep_until_height"]
     return (
         datetime.fromtimestamp(order["created_s"], UTC).strftime("%Y-%m-%d %H:%M"),
         order["protocol"],
-        order["node_id"][:16],
+        aliases.node(order["node_id"]),
         order["state"],
         f"{order['capacity_sat']:,}" if order["capacity_sat"] else "-",
         format_sat(order["fee_msat"]) if order["fee_msat"] else "-",

@@ -7,6 +7,7 @@ import typer
 
 from node.errors import ErrorCode, Refused
 from node.inputs.text import printable
+from node.operations.aliases import Aliases
 from node.operations.daily import (
     AsJson,
     ChannelName,
@@ -92,16 +93,17 @@ def closes(node: CommandClient, as_json: AsJson = False) -> None:
     if as_json:
         print_json(seen)
         return
+    aliases = Aliases(node, (close["node_id"] for close in seen))
     print_table(
         ("channel", "peer", "output", "sat", "deadline", "state"),
-        (row for close in seen for row in _claims(close)),
+        (row for close in seen for row in _claims(close, aliases)),
         "none",
         aside=("peer", "state"),
     )
 
 
-def _claims(close: ForceCloseInfo) -> list[tuple[str, ...]]:
-    names = channel_name(close), close["node_id"][:16]
+def _claims(close: ForceCloseInfo, aliases: Aliases) -> list[tuple[str, ...]]:
+    names = channel_name(close), aliases.node(close["node_id"])
     claims = [(each["what"], each["sat"], each["deadline_height"], each["state"]) for each in close["claims"]]
     claims += [(each["what"], each["sat"], None, each["state"]) for each in close["expected"]]
     if not claims and close["commitment"] is None:
@@ -136,12 +138,13 @@ def htlcs(
     if as_json:
         print_json(seen)
         return
+    aliases = Aliases(node, (htlc["node_id"] for htlc in seen))
     print_table(
         ("payment", "peer", "direction", "sat", "blocks left", "waits for"),
         (
             (
                 each["payment_hash"][:16],
-                each["node_id"][:16],
+                aliases.node(each["node_id"]),
                 each["direction"],
                 format_sat(each["amount_msat"]),
                 str(each["blocks_left"]),

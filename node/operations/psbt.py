@@ -11,6 +11,7 @@ import typer
 from node.bitcoin.psbt import MAGIC
 from node.errors import Invalid
 from node.inputs.files import decode_text
+from node.operations.aliases import Aliases
 from node.operations.daily import (
     OPEN_ANSWER_S,
     AsJson,
@@ -50,7 +51,7 @@ def open_channels(
         print_json(made)
         return
     amounts_btc = {each["address"]: _btc(each["sat"]) for each in made["outputs"]}
-    _print_outputs([made])
+    _print_outputs(node, [made])
     typer.echo(
         f"\nAs a PSBT without inputs:\n  {made['psbt']}\nIn Bitcoin Core:\n"
         f"  bitcoin-cli walletcreatefundedpsbt '[]' '{json.dumps(amounts_btc)}'\n\n"
@@ -85,14 +86,18 @@ def cancel(node: CommandClient, open_id: OpenId) -> None:
 @with_node_options
 def list_opens(node: CommandClient, as_json: AsJson = False) -> None:
     """List the opens that wait for a signed PSBT."""
-    (print_json if as_json else _print_outputs)(node.psbtopens())
+    if as_json:
+        print_json(node.psbtopens())
+    else:
+        _print_outputs(node, node.psbtopens())
 
 
-def _print_outputs(opens: list[PsbtOpen]) -> None:
+def _print_outputs(node: CommandClient, opens: list[PsbtOpen]) -> None:
+    aliases = Aliases(node, (output["node_id"] for waiting in opens for output in waiting["outputs"]))
     print_table(
         ("open", "peer", "sat", "address"),
         (
-            (waiting["open_id"], each["node_id"][:16], f"{each['sat']:,}", each["address"] or "-")
+            (waiting["open_id"], aliases.node(each["node_id"]), f"{each['sat']:,}", each["address"] or "-")
             for waiting in opens
             for each in waiting["outputs"]
         ),

@@ -11,6 +11,7 @@ import typer
 from node.errors import Invalid, Refused
 from node.inputs.amounts import parse_msat
 from node.inputs.text import printable
+from node.operations.aliases import Aliases
 from node.operations.daily import (
     AMOUNT_HELP,
     ANSWER_MARGIN_S,
@@ -259,22 +260,24 @@ def _only(seen: FeePolicies, scope: PolicyScope) -> Policies:
 def _print(node: CommandClient, seen: Policies) -> None:
     """Print the policies with each channel's local balance share, which fees are meant to steer."""
     ours = {c["channel_id"]: f"{c['local_msat'] // (c['capacity_sat'] * 10)} %" for c in node.channels()}
+    node_ids = [peer["node_id"] for peer in seen.get("peers", ())]
+    aliases = Aliases(node, node_ids + [channel["node_id"] for channel in seen["channels"]])
     print_table(
         ("channel", "peer", "local", "base", "ppm", "delta", "min", "max", "discount", "set for"),
-        _rows(seen, ours),
+        _rows(seen, ours, aliases),
         "no such channel",
         aside=("discount", "peer"),
     )
 
 
-def _rows(seen: Policies, ours: dict[str, str]) -> Iterator[tuple[str, ...]]:
+def _rows(seen: Policies, ours: dict[str, str], aliases: Aliases) -> Iterator[tuple[str, ...]]:
     if default := seen.get("default"):
         yield DEFAULT, "", "", *_terms(default, default["from"])
     for peer in seen.get("peers", ()):
-        yield "all with", peer["node_id"][:16], "", *_terms(peer, {})
+        yield "all with", aliases.node(peer["node_id"]), "", *_terms(peer, {})
     for each in seen["channels"]:
         local = ours.get(each["channel_id"], "-")
-        yield channel_name(each), each["node_id"][:16], local, *_terms(each, each["from"])
+        yield channel_name(each), aliases.node(each["node_id"]), local, *_terms(each, each["from"])
 
 
 def _terms(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: ValueSources) -> Iterable[str]:

@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 
 from node.errors import Refused
+from node.operations.aliases import Aliases
 from node.operations.daily import KW_PER_VBYTE, AsJson, channel_name, given_per_kw, print_json, print_table
 from node.operations.node_options import CommandClient, with_node_options
 from node.schema.closing import StressCosts, StressForecast
@@ -57,8 +58,15 @@ def stress(
         typer.echo(f"{name:<{width}}  {theirs[name]:>13,}  {sat:>13,}")
     if worst := [each for each in seen["worst_channels"] if each["htlcs"]][:MAX_SHOWN]:
         typer.echo()
+        aliases = Aliases(node, (c["node_id"] for c in worst))
         rows = (
-            (channel_name(c), c["node_id"][:16], str(c["htlcs"]), f"{c['fee_sat']:,}", f"{c['lost_sat']:,}")
+            (
+                channel_name(c),
+                aliases.node(c["node_id"]),
+                str(c["htlcs"]),
+                f"{c['fee_sat']:,}",
+                f"{c['lost_sat']:,}",
+            )
             for c in worst
         )
         print_table(("worst channels", "peer", "HTLCs", "fees", "lost"), rows, "", aside=("peer",))

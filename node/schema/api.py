@@ -19,6 +19,7 @@ from node.schema.offers import OfferCalls
 from node.schema.opening import OpeningCalls
 from node.schema.payments import PaymentCalls
 from node.schema.peers import PeerCalls
+from node.schema.profit import ProfitCalls
 from node.schema.routes import RouteCalls
 from node.schema.signing import SigningCalls
 from node.schema.splicing import SplicingCalls
@@ -47,6 +48,7 @@ class Calls(
     TransactionCalls,
     SigningCalls,
     AccountingCalls,
+    ProfitCalls,
     BackupCalls,
     TowerCalls,
     LspCalls,

@@ -239,7 +239,8 @@ class ChannelCalls:
         `closed` adds fully resolved channels; `channel_id` and `funding_outpoint` (TXID:OUTPUT) find those too.
         `local_limits` bind this node.
         `close.kind` is mutual, local, remote, remote_next, revoked, own_old, future, unknown, or awaited (from the
-        peer, after data loss). Uptime counts since the backend started.
+        peer, after data loss). The peer of an open channel was connected for `uptime_s` of `lifetime_s`, which leaves
+        out our own downtime.
         """
 
     @call(Permission.READ)

@@ -17,9 +17,17 @@ class PeerSummary(TypedDict):
 
 
 class PeerInfo(PeerSummary):
-    """A peer, with the alias that it announces."""
+    """A peer, with the alias that it announces.
+
+    Since its oldest open channel opened, it was connected for `uptime_s` of the `observed_s` in which we were up.
+    `last_seen_s` is null if no connection is on record.
+    """
 
     alias: str
+    last_seen_s: float | None
+    observed_s: int
+    uptime_s: int
+    disconnections: int
 
 
 class PeerErrorInfo(TypedDict):
@@ -79,8 +87,8 @@ class PeerCalls:
     def peerdetails(self) -> list[PeerDetails]:
         """List connected peers as `peers` does, with features, totals of their channels, and their latest errors.
 
-        `flaps` counts connections and disconnections since the backend started. Byte counts and the last ping are of
-        this connection; each frontend reports them for 100 peers a second.
+        `flaps` counts connections and disconnections since its oldest open channel opened. Byte counts and the last
+        ping are of this connection; each frontend reports them for 100 peers a second.
         """
 
     @call(Permission.ADMIN)

@@ -98,9 +98,11 @@ async def test_everyday_commands(cluster):
     assert channel["remote_msat"] == 50_000_500 + 7_000 - 20_000_000
     name = channel["short_channel_id"]
     assert await lnnode(cluster, "fees", name, "--ppm", "250", "--base-sat", "1.5")
-    default, ours = (line.split()[:5] for line in (await lnnode(cluster, "fees")).splitlines()[1:])
-    assert default == ["default", "1", "200", "80", "0"]
-    assert ours == [name, alice.node_id[:16], "96", "%", "1.500"]
+    default, ours = (" ".join(line.split()) for line in (await lnnode(cluster, "fees")).splitlines()[1:])
+    assert default.startswith("default 1 200 80 0 ")
+    peers = (alice.node_id[:16], f"{alice.node_id[:8]} alice")  # her node_announcement may be on its way
+    assert ours.startswith(tuple(f"{name} {peer} 96 % 1.500 " for peer in peers))
+    assert f"\n{name} " in await lnnode(cluster, "profit")
     assert "disabled" in await lnnode(cluster, "fees", name, "--disable")
     assert "disabled" not in await lnnode(cluster, "fees", name, "--enable")
     assert "is the same as out_channel" in await lnnode(

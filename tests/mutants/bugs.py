@@ -260,8 +260,8 @@ BUGS = (
     Bug(
         "strangers that are gone are still known",
         "backend/peers/switchboard.py",
-        "        self._down(peer, session)\n        self.left(session.node_id)\n",
-        "        self._down(peer, session)\n",
+        "is_our_fault=is_our_fault)\n        self.left(session.node_id)\n",
+        "is_our_fault=is_our_fault)\n",
         needs="connection_churn",
     ),
     # gossip

@@ -9,6 +9,8 @@ from msgspec import NODEFAULT, Struct
 from msgspec.structs import fields
 
 from node.backend.books.allowance import DailySpend
+from node.backend.books.observation import Run
+from node.backend.books.outages import PeerHistory
 from node.backend.chain.wallet.bump_inputs import BumpInput
 from node.backend.chain.wallet.fundings import UtxoLockRecord
 from node.backend.chain.wallet.health import LastWalletAddress
@@ -19,6 +21,7 @@ from node.backend.offers.issuing import OwnOffer
 from node.backend.offers.refunding import OwnRefund
 from node.backend.payments.learned import Stored
 from node.backend.payments.receiving import InvoiceRecord
+from node.backend.peers.uptime import ChannelSpan
 from node.backend.store.store import SCHEMA
 from node.backend.towers.records import SessionRecord, TowerRecord
 from node.channel.model import STORED_FORM
@@ -46,6 +49,8 @@ STORED = {
     "lsp_orders": ChannelOrder,
     "towers": TowerRecord,
     "tower_sessions": SessionRecord,
+    "peer_uptime": PeerHistory,
+    "channel_uptime": ChannelSpan,
     "meta": UtxoLockRecord,
     "meta wallet_address": LastWalletAddress,
     "meta leases": UtxoLease,
@@ -54,6 +59,7 @@ STORED = {
     "meta wallet_share": WalletShare,
     "meta allowance": DailySpend,
     "meta settings": SettingsRecord,
+    "meta observation_last_run": Run,
 }
 
 

@@ -17,6 +17,8 @@ ARCHIVE, MANIFEST, FORMS, POSTGRES = "nodes.tar.xz", "manifest.json", "forms.txt
 
 
 RELEASES = sorted((path.parent.name for path in HERE.glob(f"*/{MANIFEST}")), key=Version)  # the newest last
+# 0.5.0.dev1 has the scene of 0.4.0, so it is played on once only
+DISTINCT = [release for release in RELEASES if release != "0.5.0.dev1"]
 SCRIPTS = 100  # of a wallet: more than any has used
 
 

@@ -3,14 +3,27 @@
 import pytest
 from comeback import Return
 from in_process_cli import channels_sat, exported, total, wallet_sat
-from kept import RELEASES, kept
+from kept import DISTINCT, kept
 
 from lnsim.stages.world.loop import run
 
 pytestmark = pytest.mark.exploration
 
 
-@pytest.mark.parametrize("release", RELEASES)
+async def check_profit(ask, rows):
+    """It has what that release recorded, and says that uptime and capital were not recorded."""
+    report = await ask("profit", since_s=0)
+    figures = report["total"]
+    assert figures["earned_msat"] == 1_000 * total(rows, what="forwards")
+    assert figures["open_fee_msat"] == 1_000 * total(rows, "fee_sat", "open")
+    assert figures["close_fee_msat"] == 1_000 * sum(
+        total(rows, "fee_sat", what) for what in ("close", "cpfp", "sweep")
+    )
+    assert not any(report["unattributed"].values())
+    assert report["recorded_since_s"] is not None
+
+
+@pytest.mark.parametrize("release", DISTINCT)
 def test_the_csv_reconciles(release):
     async def go_on():
         town = await kept(release).town(seed=2)
@@ -20,6 +33,7 @@ def test_the_csv_reconciles(release):
             await back.decide()
             await back.bury()
             before = await exported(back.alice.ask)
+            await check_profit(back.alice.ask, before)
             await back.pay()
             town.mine(1)
 

@@ -12,6 +12,7 @@ from node.backend.store.tables import TABLES
 
 NEWEST = kept(RELEASES[-1])
 LET_GO: frozenset[str] = frozenset()  # fields that the newest release stored, and nobody needs any more
+ONLY_ADD_ROWS = {"_list_rebalances"}  # steps of MIGRATIONS that rewrite nothing
 RAISE = """
 What is stored is no longer what release {release} stores, but its number is the same, so that release would open it and
 misread it. Raise SCHEMA_VERSION in node/backend/store/store.py (once between two releases is enough), and say in MIGRATIONS in
@@ -50,9 +51,8 @@ def test_a_stored_form_changes_only_with_a_new_schema():
 def test_rows_of_the_release_before_keep_their_meaning():
     changes = unreadable(NEWEST.forms, forms())
     steps = chain.from_iterable(MIGRATIONS[n] for n in range(NEWEST.manifest["schema"], SCHEMA_VERSION))
-    assert not changes or any(map(callable, steps)), MOVED.format(
-        release=RELEASES[-1], changes="\n".join(changes)
-    )
+    rewrites = [step for step in steps if callable(step) and step.__name__ not in ONLY_ADD_ROWS]
+    assert not changes or rewrites, MOVED.format(release=RELEASES[-1], changes="\n".join(changes))
 
 
 def test_changes_of_a_stored_form_are_detected():

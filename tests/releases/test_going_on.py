@@ -7,7 +7,7 @@ import pytest
 import splice_scene
 from comeback import Return
 from databases import PostgresPlace
-from kept import RELEASES, kept
+from kept import DISTINCT, RELEASES, kept
 from scene import ALICE
 from town import TODAY
 
@@ -49,7 +49,7 @@ def test_on_sqlite(release):
     run(go_on(kept(release)))
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", DISTINCT)
 def test_on_postgresql(release, postgres):
     """Alice's is there, her peers' are on SQLite."""
     found = kept(release)
@@ -61,7 +61,7 @@ def test_after_a_move_from_sqlite_to_postgresql(postgres):
     run(go_on(kept("0.2.0"), moved_to=postgres.database()))
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", DISTINCT)
 def test_with_peers_that_did_not_change(release):
     """They run the program of that release, in the same world."""
     found = kept(release)

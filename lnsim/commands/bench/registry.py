@@ -19,6 +19,7 @@ from lnsim.commands.bench.internal import (
     onion_replay,
     planner,
     primitives,
+    profit,
     route,
     scale,
     tower,
@@ -240,6 +241,12 @@ BENCHMARKS = {
             "filtered pages of 100 among a million invoices, payments and forwards",
             lists.run,
             (BenchmarkGoal(("slowest_ms",), at_most=100.0),),
+        ),
+        Benchmark(
+            "profit",
+            "`lnnode profit` over a million forwards, on each database",
+            profit.run,
+            (BenchmarkGoal(("slowest_command_ms",), at_most=1_000.0),),
         ),
     )
 }

@@ -37,7 +37,7 @@ FUNDING_WITNESS_WEIGHT = 224  # BOLT 3, expected weight of a commitment
 def channel_details(record: ChannelRecord, node: Node) -> ChannelDetails:
     ch = record.channel
     funding, close_script = ch.funding, ch.local.upfront_shutdown_script
-    uptime_s, lifetime_s = node.switchboard.uptime_s(record)
+    uptime = node.uptime.lifetime_uptime(record)
     peer = node.graph.nodes.get(record.node_id)
     return {
         **channel_info(record, node.channels),
@@ -54,8 +54,8 @@ def channel_details(record: ChannelRecord, node: Node) -> ChannelDetails:
         "push_msat": ch.push_msat,
         "sent_total_msat": ch.totals.sent_msat,
         "received_total_msat": ch.totals.received_msat,
-        "uptime_s": uptime_s,
-        "lifetime_s": lifetime_s,
+        "uptime_s": int(uptime.online_s),
+        "lifetime_s": int(uptime.observed_s),
         "aliases_negotiated": ch.features.scid_alias,
         "is_stale": ch.is_stale,
         "close_address": address_of(close_script, node.config.network) if close_script else None,

@@ -21,6 +21,7 @@ from node.backend.api.handlers.offers import OfferHandlers
 from node.backend.api.handlers.opening import OpeningHandlers
 from node.backend.api.handlers.payments import PaymentHandlers
 from node.backend.api.handlers.peers import PeerHandlers
+from node.backend.api.handlers.profit import ProfitHandlers
 from node.backend.api.handlers.routes import RouteHandlers
 from node.backend.api.handlers.signing import SigningHandlers
 from node.backend.api.handlers.splicing import SplicingHandlers
@@ -51,6 +52,7 @@ SUBJECTS: tuple[type[Handlers], ...] = (
     OpeningHandlers,
     PaymentHandlers,
     PeerHandlers,
+    ProfitHandlers,
     RouteHandlers,
     SigningHandlers,
     SplicingHandlers,

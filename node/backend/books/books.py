@@ -6,6 +6,7 @@ from node.backend.books.events import EventBus
 from node.backend.books.numbers import PER_S, SequenceNumbers
 from node.backend.books.totals import DailyTotals
 from node.backend.store.journal import Journal
+from node.backend.store.rebalances import rebalance_rows
 from node.backend.store.store import Store
 from node.backend.store.tables import (
     FORWARDED,
@@ -16,6 +17,7 @@ from node.backend.store.tables import (
     NOT_FORWARDED,
     NOT_FORWARDED_IN_ORDER,
     PAYMENTS_IN_TURN,
+    REBALANCES,
     EndedForwardRow,
     FailedForwardRow,
     PageRange,
@@ -74,9 +76,11 @@ class Accounting:
         begun_s: float,
         failure: str,
         htlc_ids: HtlcIds = NO_HTLCS,
+        *,
+        lacks_liquidity: bool = False,
     ) -> None:
         row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, failure, htlc_ids)
-        self._journal.write(NOT_FORWARDED.put, *FailedForwardRow(self._slot, *row))
+        self._journal.write(NOT_FORWARDED.put, *FailedForwardRow(self._slot, *row, int(lacks_liquidity)))
         self._slot = (self._slot + 1) % MAX_FAILED_FORWARDS
         self.totals.add(not_forwarded=1)
         self.events.emit("forward", row)
@@ -121,6 +125,8 @@ class Accounting:
             self.totals.add(
                 rebalanced=1, rebalanced_msat=payment.amount_msat, rebalance_fees_msat=payment.fee_msat
             )
+            for row in rebalance_rows(payment, int(self.now() * PER_S)):
+                self._journal.write(REBALANCES.put, *row)
 
     def received(self, amount_msat: int) -> None:
         self.totals.add(received=1, received_msat=amount_msat)

@@ -174,6 +174,11 @@ class FrontendLink(asyncio.Protocol):
         """Whether it is to get no new peers: it was asked to drain, or is about to end."""
         return self.drained or (self.status is not None and self.status.draining)
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether it has let go of its sessions."""
+        return self._ignores_input
+
     # towards the frontend
 
     def gather(self, frame: bytes) -> None:

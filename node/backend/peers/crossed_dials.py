@@ -44,6 +44,9 @@ class SpareSessions:
     def __init__(self) -> None:
         self._spares: dict[NodeId, Spare] = {}
 
+    def __contains__(self, node_id: NodeId) -> bool:
+        return node_id in self._spares
+
     def keep(self, session: Session, now_s: float) -> None:
         self.close(session.node_id)
         self._spares[session.node_id] = Spare(session, now_s + SPARE_S)

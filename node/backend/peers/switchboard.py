@@ -36,6 +36,7 @@ HELD_TIMEOUT_S = 6.0
 CLOSED_TIMEOUT_S = 1.5  # ... whose end of the link was closed: its process is gone, or back in less than one
 REST_TIMEOUT_S = 2.0  # for exchanges of commitments to end before a stop: one takes a few round trips
 REST_INTERVAL_S = 0.01
+CROSSED_DIALS_S = 30.0  # a session that is replaced so early is no disconnection of the peer
 
 NEEDS_NEWER_FRONTEND = "a splice or dual-funded open is pending, and this frontend is too old for it"
 IN_MAINTENANCE = "the node is in maintenance"
@@ -72,7 +73,6 @@ class Switchboard:
         self.links: dict[str, FrontendLink] = {}
         self._dispatcher = PeerMessageDispatcher(runtime, journal, channels, checkpoints, self)
         self.custom_messages = self._dispatcher.custom_messages
-        self._started_s = runtime.monotonic()
         self._node_id = node_id
         self._dials = PendingDials()
         self._spares = SpareSessions()
@@ -81,6 +81,8 @@ class Switchboard:
         self._strangers: dict[NodeId, None] = {}  # connected peers without channels, oldest first
         self.dialling = dialling
         self.turns_away: Callable[[NodeId], bool] = lambda _: False  # in maintenance
+        self.on_connected: Callable[[NodeId], None] = lambda _: None
+        self.on_disconnected: Callable[[NodeId, bool], None] = lambda *_: None  # and whether by our fault
         self.sync_request: Callable[[int], StartGossipSync] = StartGossipSync  # by session number
         # peers whose session a frontend may hold, and for how long we believe it
         self._held_until_s: dict[NodeId, float] = {}
@@ -160,7 +162,8 @@ class Switchboard:
     def _begin(self, peer: TrackedPeer, session: Session) -> None:
         # bolt1.messages.connection
         if peer.session is not None:  # the newest wins
-            self._down(peer, peer.session)
+            have_dials_crossed = self._runtime.monotonic() - peer.session.since_s < CROSSED_DIALS_S
+            self._down(peer, peer.session, is_our_fault=have_dials_crossed)
             old, peer.session = peer.session, None
             old.link.end_session(old, "replaced")
         self._held_until_s.pop(session.node_id, None)
@@ -185,7 +188,7 @@ class Switchboard:
         peer.session = session
         peer.address = session.address or peer.address
         peer.dials_us = session.incoming
-        peer.flap(self._runtime.monotonic(), is_online=True)
+        self.on_connected(peer.node_id)
         self._events.emit("peer", peer)
         self._checkpoints.begin(session)
         records = self._channels.of_peer(session.node_id)
@@ -202,7 +205,8 @@ class Switchboard:
             return
         peer.session = None
         log.info("peer_down", peer=session.node_id.hex(), session=session.name, cause=cause)
-        self._down(peer, session)
+        is_our_fault = session.link.is_lost or session.link.draining or session.node_id in self._spares
+        self._down(peer, session, is_our_fault=is_our_fault)
         self.left(session.node_id)
         if (spare := self._spares.take(session.node_id)) is not None:
             self._begin(self.peers.setdefault(session.node_id, peer), spare.session)
@@ -214,9 +218,9 @@ class Switchboard:
         if self.session_of(node_id) is None and not self._channels.of_peer(node_id):
             self.peers.pop(node_id, None)
 
-    def _down(self, peer: TrackedPeer, session: Session) -> None:
+    def _down(self, peer: TrackedPeer, session: Session, *, is_our_fault: bool) -> None:
         peer.left_s = self._runtime.monotonic()
-        peer.flap(peer.left_s, is_online=False)
+        self.on_disconnected(peer.node_id, is_our_fault)
         self._events.emit("peer", peer)
         self._strangers.pop(peer.node_id, None)
         self._open_limiter.forget(session)
@@ -235,19 +239,6 @@ class Switchboard:
         self._strangers.pop(node_id, None)
         if (session := self.session_of(node_id)) is not None:
             session.link.know(session)
-
-    def channel_ready(self, record: ChannelRecord) -> None:
-        """Its uptime counts from now."""
-        self.has_channel(record.node_id)
-        peer, now_s = self.peer(record.node_id), self._runtime.monotonic()
-        peer.opened = {each: since for each, since in peer.opened.items() if each in self._channels.by_id}
-        peer.opened[record.channel.channel_id] = now_s, peer.online_s(now_s)
-
-    def uptime_s(self, record: ChannelRecord) -> tuple[int, int]:
-        """For how long the channel's peer was connected, and out of how long."""
-        peer, now_s = self.peer(record.node_id), self._runtime.monotonic()
-        since_s, before_s = peer.opened.get(record.channel.channel_id, (self._started_s, 0.0))
-        return int(peer.online_s(now_s) - before_s), int(now_s - since_s)
 
     def end_session(self, node_id: NodeId, reason: str, message: bytes = b"") -> None:
         self._spares.close(node_id)
@@ -338,7 +329,7 @@ class Switchboard:
         del self._held_until_s[node_id]
         peer = self.peers.setdefault(node_id, TrackedPeer(node_id))
         peer.left_s = self._runtime.monotonic()
-        peer.flap(peer.left_s, is_online=False)
+        self.on_disconnected(node_id, True)
         self._checkpoints.forget(node_id)
         self._channels.apply_all(self._channels.of_peer(node_id), ev.PeerDisconnected())
         self.left(node_id)

@@ -9,8 +9,10 @@ from node.backend.books.books import Accounting
 from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.store import Store
 from node.backend.store.tables import FORWARDED_IN_ORDER, LAST, PageRange
+from node.channel.limits import free_slots, is_feerate_too_low
+from node.channel.model import SAT
 from node.payment import forward, relay
-from node.wire.bolt4 import FailureMessage, HopPayload
+from node.wire.bolt4 import FailureMessage, HopPayload, TemporaryChannelFailure
 from node.wire.ids import ChannelId
 
 FAILED_BEYOND = "beyond"  # at the next node or later; only the payer can read why
@@ -64,9 +66,33 @@ class ForwardHistory:
         out_channel = self._named(named[0].channel_id) if named else 0
         ends = self._named(htlc.key.channel_id), out_channel
         amounts = htlc.amount_msat, min(payload.amt_to_forward or 0, htlc.amount_msat)
-        self._books.forward_failed(*ends, *amounts, self._books.now(), failure.name, (htlc.key.htlc_id, -1))
+        is_temporary = bool(named) and isinstance(failure, TemporaryChannelFailure)
+        self._books.forward_failed(
+            *ends,
+            *amounts,
+            self._books.now(),
+            failure.name,
+            (htlc.key.htlc_id, -1),
+            lacks_liquidity=is_temporary and self._lacks_liquidity(named[0], amounts[1]),
+        )
         if self._events.has_htlc_readers:
             self._events.emit("htlc", htlc_events.of_refused_forward(htlc, payload, failure, named))
+
+    def _lacks_liquidity(self, outgoing: relay.OutgoingChannel, amount_msat: int) -> bool:
+        """Whether our balance is too low, rather than the peer offline or another limit reached."""
+        if not outgoing.usable or not outgoing.spendable_msat < amount_msat <= outgoing.htlc_maximum_msat:
+            return False
+        ch = self._channels.by_id[outgoing.channel_id].channel
+        balance_msat = min(ch.local_view.local_msat, ch.remote_view.local_msat)
+        if amount_msat > balance_msat - ch.remote.channel_reserve_sat * SAT:
+            return True
+        # the commitment's fee or a pending splice may take the rest
+        return (
+            (ch.is_opener or bool(ch.splicing.candidates))
+            and free_slots(ch) > 0
+            and amount_msat <= ch.remote.max_htlc_value_in_flight_msat - ch.remote_view.offered_msat
+            and not is_feerate_too_low(ch, self._channels.policy)
+        )
 
     def failed(
         self, circuit: forward.ForwardCircuit, failure: str, channel_id: ChannelId | None = None

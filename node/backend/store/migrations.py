@@ -11,10 +11,12 @@ from typing import Protocol
 
 import msgspec
 
+from node.backend.store.rebalances import rebalance_rows
 from node.backend.store.store import SCHEMA_VERSION
-from node.backend.store.tables import CLOSED, CLOSED_CHANNELS, Parameters, secret_tag
+from node.backend.store.tables import CLOSED, CLOSED_CHANNELS, REBALANCES, Parameters, secret_tag
 from node.channel.model import decode
 from node.errors import ErrorCode, Refused
+from node.payment.send import OutgoingPayment
 
 
 class RunSql(Protocol):
@@ -122,6 +124,34 @@ def _tag_invoices(run: RunSql) -> None:
             if promise := msgspec.msgpack.decode(data).get("state", {}).get("promise"):
                 tag = secret_tag(promise["payment_secret"])
                 run("UPDATE invoices SET secret_tag = ? WHERE payment_hash = ?", (tag, payment_hash))
+        after = rows[-1][0]
+
+
+_SETTLED_AFTER = (
+    "SELECT payment_hash, data, turn FROM payments WHERE payment_hash > ? AND settled + 0 = 1 "
+    "ORDER BY payment_hash LIMIT 10000"
+)
+
+
+class _PaymentEnds(msgspec.Struct):
+    source: bytes
+    destination: bytes
+
+
+def _list_rebalances(run: RunSql) -> None:
+    """Each is dated as `lnnode history` dates it."""
+    after: object = b""
+    while rows := run(_SETTLED_AFTER, (after,)):
+        for _, data, turn in rows:
+            assert isinstance(data, bytes)
+            assert isinstance(turn, int)
+            with suppress(msgspec.DecodeError):  # the damage is reported when the row is read
+                ends = msgspec.msgpack.decode(data, type=_PaymentEnds)
+                if ends.source == ends.destination:
+                    payment = msgspec.msgpack.decode(data, type=OutgoingPayment)
+                    ended_us = int((payment.ended_s or payment.begun_s) * 1_000_000) or turn
+                    for row in rebalance_rows(payment, ended_us):
+                        run(REBALANCES.add, row)
         after = rows[-1][0]
 
 
@@ -259,6 +289,38 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         ),
     ),
     7: (  # release 0.4.0
+    ),
+    8: (  # 0.5.0.dev1
+        "ALTER TABLE not_forwarded ADD COLUMN lacks_liquidity INTEGER NOT NULL DEFAULT 0",
+        (
+            "CREATE TABLE forward_segments (last_number INTEGER PRIMARY KEY, after_number INTEGER NOT NULL, "
+            "first_us INTEGER NOT NULL, last_us INTEGER NOT NULL)"
+        ),
+        (
+            "CREATE TABLE segment_sums (last_number INTEGER NOT NULL, short_channel_id INTEGER NOT NULL, "
+            "forwards_in INTEGER NOT NULL, in_msat INTEGER NOT NULL, assisted_msat INTEGER NOT NULL, "
+            "forwards_out INTEGER NOT NULL, out_msat INTEGER NOT NULL, earned_msat INTEGER NOT NULL, "
+            "liquidity_failures INTEGER NOT NULL, liquidity_failed_msat INTEGER NOT NULL, "
+            "PRIMARY KEY (last_number, short_channel_id)) WITHOUT ROWID"
+        ),
+        (
+            "CREATE TABLE rebalances (payment_hash BLOB NOT NULL, part INTEGER NOT NULL, ended_us INTEGER NOT NULL, "
+            "channel BLOB NOT NULL, amount_msat INTEGER NOT NULL, fee_msat INTEGER NOT NULL, "
+            "PRIMARY KEY (payment_hash, part))"
+        ),
+        _list_rebalances,
+        "CREATE INDEX rebalances_ended ON rebalances (ended_us)",
+        (
+            "CREATE TABLE short_channel_ids (short_channel_id INTEGER PRIMARY KEY, channel_id BLOB NOT NULL, "
+            "node_id BLOB NOT NULL)"
+        ),
+        "CREATE TABLE peer_uptime (node_id BLOB PRIMARY KEY, data BLOB NOT NULL)",
+        "CREATE TABLE channel_uptime (key_index INTEGER PRIMARY KEY, closed INTEGER NOT NULL, data BLOB NOT NULL)",
+        (
+            "CREATE TABLE balance_samples (key_index INTEGER NOT NULL, hour INTEGER NOT NULL, "
+            "observed_ms INTEGER NOT NULL, balance_sat INTEGER NOT NULL, sat_minutes INTEGER NOT NULL, "
+            "PRIMARY KEY (key_index, hour)) WITHOUT ROWID"
+        ),
     ),
 }
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from node.backend.store.tables import META_OF_KEY, META_WITH_PREFIX, Parameters, only
 from node.errors import ErrorCode, Refused
 
-SCHEMA_VERSION = 8
+SCHEMA_VERSION = 9
 COPY = "copy"  # this database was made by `backup`
 
 # Types by SQLite's names; `postgres_store` has its own for them.
@@ -48,9 +48,32 @@ CREATE TABLE not_forwarded (
     slot INTEGER PRIMARY KEY, number INTEGER NOT NULL, in_channel INTEGER NOT NULL, out_channel INTEGER NOT NULL,
     in_msat INTEGER NOT NULL, out_msat INTEGER NOT NULL, took_ms INTEGER NOT NULL, failure TEXT NOT NULL,
     ended_us INTEGER NOT NULL DEFAULT 0,
-    in_htlc_id INTEGER NOT NULL DEFAULT -1, out_htlc_id INTEGER NOT NULL DEFAULT -1
+    in_htlc_id INTEGER NOT NULL DEFAULT -1, out_htlc_id INTEGER NOT NULL DEFAULT -1,
+    lacks_liquidity INTEGER NOT NULL DEFAULT 0
 );
 CREATE INDEX not_forwarded_number ON not_forwarded (number);
+CREATE TABLE forward_segments (
+    last_number INTEGER PRIMARY KEY, after_number INTEGER NOT NULL, first_us INTEGER NOT NULL, last_us INTEGER NOT NULL
+);
+CREATE TABLE segment_sums (
+    last_number INTEGER NOT NULL, short_channel_id INTEGER NOT NULL,
+    forwards_in INTEGER NOT NULL, in_msat INTEGER NOT NULL, assisted_msat INTEGER NOT NULL,
+    forwards_out INTEGER NOT NULL, out_msat INTEGER NOT NULL, earned_msat INTEGER NOT NULL,
+    liquidity_failures INTEGER NOT NULL, liquidity_failed_msat INTEGER NOT NULL,
+    PRIMARY KEY (last_number, short_channel_id)
+) WITHOUT ROWID;
+CREATE TABLE rebalances (
+    payment_hash BLOB NOT NULL, part INTEGER NOT NULL, ended_us INTEGER NOT NULL, channel BLOB NOT NULL,
+    amount_msat INTEGER NOT NULL, fee_msat INTEGER NOT NULL, PRIMARY KEY (payment_hash, part)
+);
+CREATE INDEX rebalances_ended ON rebalances (ended_us);
+CREATE TABLE short_channel_ids (short_channel_id INTEGER PRIMARY KEY, channel_id BLOB NOT NULL, node_id BLOB NOT NULL);
+CREATE TABLE peer_uptime (node_id BLOB PRIMARY KEY, data BLOB NOT NULL);
+CREATE TABLE channel_uptime (key_index INTEGER PRIMARY KEY, closed INTEGER NOT NULL, data BLOB NOT NULL);
+CREATE TABLE balance_samples (
+    key_index INTEGER NOT NULL, hour INTEGER NOT NULL, observed_ms INTEGER NOT NULL, balance_sat INTEGER NOT NULL,
+    sat_minutes INTEGER NOT NULL, PRIMARY KEY (key_index, hour)
+) WITHOUT ROWID;
 CREATE TABLE days (
     day INTEGER PRIMARY KEY, forwarded INTEGER NOT NULL, not_forwarded INTEGER NOT NULL,
     forwarded_msat INTEGER NOT NULL, forward_fees_msat INTEGER NOT NULL,

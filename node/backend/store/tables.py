@@ -88,6 +88,71 @@ class FailedForwardRow(NamedTuple):
     ended_us: int = 0
     in_htlc_id: int = -1  # -1: there was none, or a release before 0.3.0 wrote the row
     out_htlc_id: int = -1
+    lacks_liquidity: int = 0  # 1: our balance in `out_channel` was too low; 0 in rows before 0.5.0
+
+
+class SegmentRow(NamedTuple):
+    """The forwards with numbers above `after_number`, up to `last_number`, and when the first and last ended."""
+
+    last_number: int
+    after_number: int
+    first_us: int
+    last_us: int
+
+
+class SegmentSumsRow(NamedTuple):
+    """One channel's part in a segment. A fee is `earned` by the outgoing channel, and `assisted` by the incoming."""
+
+    last_number: int
+    short_channel_id: int
+    forwards_in: int
+    in_msat: int
+    assisted_msat: int
+    forwards_out: int
+    out_msat: int
+    earned_msat: int
+    liquidity_failures: int
+    liquidity_failed_msat: int
+
+
+class RebalanceRow(NamedTuple):
+    """A part of a settled payment to ourselves."""
+
+    payment_hash: bytes
+    part: int
+    ended_us: int
+    channel: bytes  # that it filled: a channel_id, a short_channel_id, or empty if unknown
+    amount_msat: int
+    fee_msat: int
+
+
+class ShortChannelIdRow(NamedTuple):
+    """An id that a channel of ours has had."""
+
+    short_channel_id: int
+    channel_id: ChannelId
+    node_id: NodeId
+
+
+class PeerUptimeRow(NamedTuple):
+    node_id: NodeId
+    data: bytes  # outages.PeerHistory
+
+
+class ChannelUptimeRow(NamedTuple):
+    key_index: int
+    closed: int
+    data: bytes  # uptime.ChannelSpan
+
+
+class BalanceSampleRow(NamedTuple):
+    """The last change of our balance in a channel within an hour of the observation clock."""
+
+    key_index: int
+    hour: int
+    observed_ms: int
+    balance_sat: int  # from then on
+    sat_minutes: int  # the sum of the balance over the time until then
 
 
 class DailyTotalsRow(NamedTuple):
@@ -415,6 +480,13 @@ REVOCATION_LOG = SqlTable("gone_htlcs", RevocationLogRow, keys=2)
 FORWARDS = SqlTable("forwards", CircuitRow, keys=2)
 FORWARDED = SqlTable("forwarded", EndedForwardRow)
 NOT_FORWARDED = SqlTable("not_forwarded", FailedForwardRow)
+FORWARD_SEGMENTS = SqlTable("forward_segments", SegmentRow)
+SEGMENT_SUMS = SqlTable("segment_sums", SegmentSumsRow, keys=2)
+REBALANCES = SqlTable("rebalances", RebalanceRow, keys=2)
+SHORT_CHANNEL_IDS = SqlTable("short_channel_ids", ShortChannelIdRow)
+PEER_UPTIME = SqlTable("peer_uptime", PeerUptimeRow)
+CHANNEL_UPTIME = SqlTable("channel_uptime", ChannelUptimeRow)
+BALANCE_SAMPLES = SqlTable("balance_samples", BalanceSampleRow, keys=2)
 DAYS = SqlTable("days", DailyTotalsRow)
 IDEMPOTENCY_KEYS = SqlTable("asked", IdempotencyKeyRow)
 INVOICES = SqlTable("invoices", InvoiceRow)
@@ -452,6 +524,8 @@ TABLES: dict[str, SqlTable[Any]] = {
         *(LSP_ORDERS, LSP_PURCHASES),
         *(TOWERS, TOWER_SESSIONS, TOWER_CHANNELS, TOWER_QUEUE),
         *(OFFERS, REFUNDS, CLOSED),
+        *(FORWARD_SEGMENTS, SEGMENT_SUMS, REBALANCES, SHORT_CHANNEL_IDS),
+        *(PEER_UPTIME, CHANNEL_UPTIME, BALANCE_SAMPLES),
         *(
             META,
             CHANNELS,

@@ -17,6 +17,7 @@ from node.backend.payments.sending import PaymentSender
 from node.backend.peers.acceptor import ChannelAcceptor
 from node.backend.peers.dialler import Dialler
 from node.backend.peers.switchboard import Switchboard
+from node.backend.peers.uptime import UptimeRecorder
 from node.backend.wait_table import WaitKind
 from node.backend.waits.channel_waits import channel_waits
 from node.backend.waits.waiting import PendingWait
@@ -45,6 +46,7 @@ class WaitSources(Protocol):
     intercepting: HtlcInterceptor
     lsp: Lsp
     gossip: IncomingGossip
+    uptime: UptimeRecorder
 
 
 async def current_waits(node: WaitSources) -> list[PendingWait]:

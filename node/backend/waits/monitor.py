@@ -59,7 +59,7 @@ class TimedWait(Struct):
 
 
 class WaitMonitor:
-    """Nothing is stored: after a start, waits count from then unless their subject records a height or a deadline."""
+    """Nothing is stored: after a start, waits count from then unless their subject records its start or a deadline."""
 
     def __init__(self, node: WaitSources) -> None:
         self._node = node
@@ -122,7 +122,7 @@ class WaitMonitor:
                 continue
             session = None if waiting.peer is None else node.switchboard.session_of(waiting.peer)
             if (timed := before.pop(key, None)) is None:
-                timed = TimedWait(waiting, height, session=session)
+                timed = TimedWait(waiting, height, self._earlier_s(waiting), session)
             else:
                 timed.waited_s += elapsed_s
                 is_same = timed.is_current and timed.session is session
@@ -138,6 +138,12 @@ class WaitMonitor:
             if self._may_resume(timed.waiting):
                 timed.is_current, timed.session = False, None
                 self._timed[key] = timed
+
+    def _earlier_s(self, waiting: PendingWait) -> float:
+        """A peer's absence is stored, so a restart does not make it look new."""
+        if waiting.peer is None or waiting.wait not in (WaitKind.PEER_OFFLINE, WaitKind.CLIENT_OFFLINE):
+            return 0.0
+        return self._node.uptime.absent_s(waiting.peer)
 
     def _may_resume(self, waiting: PendingWait) -> bool:
         """A wait keeps its age until the channel is reestablished, or reconnections would keep every alarm off."""

@@ -12,7 +12,7 @@ from rich.console import Console
 from typer.testing import CliRunner
 
 from lnsim.commands.bench.command import _show, app
-from lnsim.commands.bench.internal import fee_market, onion_replay
+from lnsim.commands.bench.internal import fee_market, onion_replay, profit
 from lnsim.commands.bench.measure import MIN_ROUNDS, TimedRound, compare, percentile
 from lnsim.commands.bench.plan import BenchmarkPlan, RelayLoad
 from lnsim.commands.bench.registry import BENCHMARKS, BenchmarkGoal
@@ -144,6 +144,14 @@ def test_filtered_pages(plan):
     figures = BENCHMARKS["lists"].run(replace(plan, past_forwards=400))
     assert len(figures) == 9
     assert figures["slowest_ms"] == max(figures.values()) > 0
+
+
+@pytest.mark.e2e
+def test_the_profit_benchmark(plan, monkeypatch):
+    monkeypatch.setattr(profit, "REPEATS", 1)
+    monkeypatch.setattr(profit, "DATABASES", ("sqlite",))
+    figures = BENCHMARKS["profit"].run(replace(plan, past_forwards=10_100, active_channels=2))
+    assert figures["slowest_command_ms"] == figures["sqlite"]["command_ms"] > 0
 
 
 @pytest.mark.e2e
@@ -309,6 +317,7 @@ def test_every_benchmark_is_tested():
         "planner",
         "payments",  # in test_bench_payments.py
         "postgres",
+        "profit",
         "relay",
         "store",
         "tls",

@@ -63,6 +63,7 @@ async def test_parts_load_and_resume_after_those_that_they_rely_on(steps):
     for order in (
         "wallets.load chain.load graph_service.load",
         "channels.load htlcs.load chain.load",
+        "books.load segments.load",
         "switchboard.resume channels.resume htlcs.resume chain.resume announcer.resume lsp.resume",
         "lsp.resume channels.resume_htlcs sending.resume",
     ):

@@ -85,6 +85,7 @@ def _fill(path: Path, count: int, first_s: int) -> None:
         ):
             while part := list(islice(rows, ROWS_AT_ONCE)):
                 store.commit([(sql, part)])
+        scale.write_segments(store)
     finally:
         store.close()
 

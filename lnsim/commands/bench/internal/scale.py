@@ -19,7 +19,10 @@ from lnsim.process.waiting import wait_until
 from lnsim.run.context import RunContext
 from lnsim.run.expectations import EndedEarly
 from lnsim.scenario.workloads import BACKEND
+from node.backend.books.segments import next_segment
+from node.backend.store.bulk import grouped
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
+from node.backend.store.store import Store
 from node.backend.store.tables import FORWARDED, REVOCATION_LOG, EndedForwardRow, Parameters, RevocationLogRow
 from node.channel.model import RevokedHtlc
 from node.channel.onchain.revoked import RevocationLogEntry, encode
@@ -176,6 +179,7 @@ def _fill(path: Path, htlcs: int, ended: int) -> float:
         for sql, rows in ((REVOCATION_LOG.put, _gone(htlcs)), (FORWARDED.put, _forwarded(ended))):
             while part := list(islice(rows, A_TIME)):
                 store.commit([(sql, sorted(part))])  # each channel's together: less work for the database
+        write_segments(store)
         took_s = list[float]()
         for gone in _gone(COMMITS):
             (forward,) = _forwarded(1, days=0)
@@ -185,6 +189,14 @@ def _fill(path: Path, htlcs: int, ended: int) -> float:
         return median(took_s)
     finally:
         store.close()
+
+
+def write_segments(store: Store) -> None:
+    """Sum up planted forwards, which a backend would otherwise do while it is being measured."""
+    after = 0
+    while segment := next_segment(after, store):
+        after, statements = segment
+        store.commit(grouped(statements))
 
 
 def _gone(count: int) -> Iterator[Parameters]:

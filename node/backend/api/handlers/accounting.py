@@ -26,23 +26,25 @@ from node.wire.ids import ChannelId
 CHANNELS_PER_TURN = 5  # a force-closed one has its commitment rebuilt
 
 
-class AccountingHandlers(Handlers):
-    async def days(self) -> list[DayTotals]:
-        return [_day_totals(row) for row in sorted(await self._read(DAYS.all.read))]
+Channels = dict[ChannelId, tuple[Channel, int]]  # with their key indices
 
-    async def ledger(self) -> LedgerInfo:
-        node = self._node
-        await node.journal.stored()  # payments get their numbers when they are written
-        number, days = node.books.numbers.draw(), node.books.totals.days
-        live = {name: (record.channel, record.key_index) for name, record in node.channels.by_id.items()}
-        stranded = [row for row in node.receiving.unsettled() if row.state.awaits_chain]
-        channels = await self._closed() | live
+
+class LedgerReader(Handlers):
+    """Derives the on-chain ledger, for the handlers that need it."""
+
+    def _live_channels(self) -> Channels:
+        return {
+            name: (record.channel, record.key_index) for name, record in self._node.channels.by_id.items()
+        }
+
+    async def _on_chain(self, channels: Channels) -> tuple[int, list[LedgerEntry]]:
+        """What is ours in channels, in msat, and the entries. Raises Refused."""
         wallet = await self._transactions()
         ledger = OnChainLedger(wallet)
         async for some in in_batches(channels.values(), CHANNELS_PER_TURN):
             for ch, key_index in some:
                 claims = (
-                    outputs(ch, node.channels.keys(key_index, ch.remote_node_id))
+                    outputs(ch, self._node.channels.keys(key_index, ch.remote_node_id))
                     if ch.is_force_close_confirmed
                     else ()
                 )
@@ -51,16 +53,8 @@ class AccountingHandlers(Handlers):
         async for transactions in in_batches(wallet, CHUNK_SIZE):
             for each in transactions:
                 ledger.add_transaction(each)
-        return {
-            "number": number,
-            "channels_msat": ledger.channels_msat,
-            "has_unknown_pushes": any(
-                ch.local_commit and ch.push_msat is None for ch, _ in channels.values()
-            ),
-            "entries": await self._dated(ledger.entries, {each.tx.txid: each.time_s for each in wallet}),
-            "stranded": [invoice_info(row) for row in stranded],
-            "days": [_day_totals(row) for row in days],
-        }
+        times_s = {each.tx.txid: each.time_s for each in wallet}
+        return ledger.channels_msat, await self._dated(ledger.entries, times_s)
 
     async def _transactions(self) -> list[WalletTransaction]:
         """The wallet's transactions; during and after a migration also those of bitcoind's, while that is loaded."""
@@ -74,8 +68,8 @@ class AccountingHandlers(Handlers):
                 return _merged(await wallets.bitcoind.wallet_transactions(), current)
         return current
 
-    async def _closed(self) -> dict[ChannelId, tuple[Channel, int]]:
-        found: dict[ChannelId, tuple[Channel, int]] = {}
+    async def _closed(self) -> Channels:
+        found: Channels = {}
         while rows := await self._read(partial(_closed_after, next(reversed(found), b""))):
             found |= {row.channel_id: (decode(row.data), row.key_index) for row in rows}
         return found
@@ -97,6 +91,30 @@ class AccountingHandlers(Handlers):
             _ledger_entry(each, time_s(each), network, labels.get(each.txid, ""))
             for each in sorted(entries, key=order)
         )
+
+
+class AccountingHandlers(LedgerReader):
+    async def days(self) -> list[DayTotals]:
+        return [_day_totals(row) for row in sorted(await self._read(DAYS.all.read))]
+
+    async def ledger(self) -> LedgerInfo:
+        node = self._node
+        await node.journal.stored()  # payments get their numbers when they are written
+        number, days = node.books.numbers.draw(), node.books.totals.days
+        live = self._live_channels()
+        stranded = [row for row in node.receiving.unsettled() if row.state.awaits_chain]
+        channels = await self._closed() | live
+        channels_msat, entries = await self._on_chain(channels)
+        return {
+            "number": number,
+            "channels_msat": channels_msat,
+            "has_unknown_pushes": any(
+                ch.local_commit and ch.push_msat is None for ch, _ in channels.values()
+            ),
+            "entries": entries,
+            "stranded": [invoice_info(row) for row in stranded],
+            "days": [_day_totals(row) for row in days],
+        }
 
 
 def _day_totals(row: DailyTotalsRow) -> DayTotals:

@@ -15,12 +15,12 @@ from node.backend.api.handlers.peers import peer_info
 from node.backend.books.events import DroppedEvents, EventBusSubscription, NodeEvent
 from node.backend.books.htlc_events import HtlcEvent
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.node import Node
 from node.backend.payments.receiving import InvoiceRecord
 from node.backend.payments.sending import AttemptEvent
 from node.backend.peers.peer import TrackedPeer
 from node.backend.store.tables import EndedForwardRow
 from node.errors import Invalid
-from node.gossip.graph import NetworkGraph
 from node.payment.lsps.order import ChannelOrder
 from node.payment.send import OutgoingPayment
 from node.schema.call import Empty
@@ -32,7 +32,7 @@ MAX_NOTE = 200
 
 class EventHandlers(Handlers):
     async def events(self, *, kinds: Sequence[str] | None) -> AsyncIterator[EventLine]:
-        return _lines(self._node.books.events.read(kinds or ()), self._node.channels, self._node.graph)
+        return _lines(self._node.books.events.read(kinds or ()), self._node)
 
     async def note(self, *, text: str) -> Empty:
         if not 0 < len(text) <= MAX_NOTE:
@@ -41,23 +41,18 @@ class EventHandlers(Handlers):
         return {}
 
 
-async def _lines(
-    reader: EventBusSubscription, channels: ChannelRegistry, graph: NetworkGraph
-) -> AsyncIterator[EventLine]:
+async def _lines(reader: EventBusSubscription, node: Node) -> AsyncIterator[EventLine]:
     """Each event's `kind`, with the fields that the matching list call returns."""
     async for event in reader.news():
         match event:
             case DroppedEvents(count):
                 yield {"kind": "missed", "events": count}
             case NodeEvent(number, kind, what):
-                yield cast(
-                    "EventLine", {"event": number, "kind": kind, **_fields(what, number, channels, graph)}
-                )
+                yield cast("EventLine", {"event": number, "kind": kind, **_fields(what, number, node)})
 
 
-def _fields(
-    what: object, number: int, channels: ChannelRegistry, graph: NetworkGraph
-) -> Mapping[str, object]:
+def _fields(what: object, number: int, node: Node) -> Mapping[str, object]:
+    channels = node.channels
     match what:
         case EndedForwardRow():
             return forward_info(what)
@@ -74,7 +69,7 @@ def _fields(
         case ChannelOrder():
             return order_info(what, channels)
         case TrackedPeer():
-            return peer_info(what, channels, graph)
+            return peer_info(what, node)
         case int():
             return {"height": what}
         case str():

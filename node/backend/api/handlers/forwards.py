@@ -83,7 +83,7 @@ class ForwardHandlers(Handlers):
         async def read(page: PageRange) -> list[ForwardInfo]:
             if failed:
                 rows = await self._read(partial(NOT_FORWARDED_IN_ORDER.read, page=page))
-                return await collect(forward_info(EndedForwardRow(*row[1:])) for row in rows)
+                return await collect(forward_info(EndedForwardRow(*row[1:-1])) for row in rows)
             settled = await self._read(partial(_forwarded, page, incoming, outgoing))
             return await collect(map(forward_info, settled))
 

@@ -6,11 +6,10 @@ from node.backend.api import arguments
 from node.backend.api.chunked import collect
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.graph import alias_of
-from node.backend.channels.channels import ChannelRegistry
+from node.backend.node import Node
 from node.backend.peers.custom_messages import ReceivedCustomMessage
 from node.backend.peers.peer import TrackedPeer
 from node.errors import ErrorCode, Invalid, Refused
-from node.gossip.graph import NetworkGraph
 from node.link.messages import SessionTraffic
 from node.peer.routing import FIRST_CUSTOM_TYPE
 from node.schema.call import Empty
@@ -32,7 +31,7 @@ class PeerHandlers(Handlers):
     async def peers(self) -> list[PeerInfo]:
         node = self._node
         known = dict.fromkeys((*node.switchboard.peers, *node.channels.by_peer))
-        return [peer_info(node.switchboard.peer(node_id), node.channels, node.graph) for node_id in known]
+        return await collect(peer_info(node.switchboard.peer(node_id), node) for node_id in known)
 
     async def connect(self, *, node_id: str, address: str, persistent: bool) -> PeerConnectionInfo:
         if not address:
@@ -68,6 +67,7 @@ class PeerHandlers(Handlers):
         to_wall_s = self._node.runtime.now() - self._node.runtime.monotonic()
         assert peer.session is not None, "only connected peers are listed"
         traffic = peer.session.traffic or SessionTraffic(peer.session.number)
+        history = self._node.uptime.peers.get(peer.node_id)
         return {
             **_peer_summary(peer, len(channels)),
             "bytes_received": traffic.bytes_in,
@@ -77,8 +77,8 @@ class PeerHandlers(Handlers):
             "features": peer.session.features.to_bytes().hex(),
             "sent_msat": sum(each.totals.sent_msat for each in channels),
             "received_msat": sum(each.totals.received_msat for each in channels),
-            "flaps": peer.flaps,
-            "flapped_s": peer.flapped_s + to_wall_s,
+            "flaps": 2 * self._node.uptime.peer_uptime(peer.node_id).disconnections + 1,
+            "flapped_s": history.connected_time_s if history else peer.session.since_s + to_wall_s,
             "errors": [{"time_s": time_s + to_wall_s, "text": text} for time_s, text in peer.errors],
         }
 
@@ -142,6 +142,13 @@ async def _message_lines(
             }
 
 
-def peer_info(peer: TrackedPeer, channels: ChannelRegistry, graph: NetworkGraph) -> PeerInfo:
-    summary = _peer_summary(peer, len(channels.of_peer(peer.node_id)))
-    return {**summary, "alias": alias_of(graph.nodes.get(peer.node_id))}
+def peer_info(peer: TrackedPeer, node: Node) -> PeerInfo:
+    uptime = node.uptime.peer_uptime(peer.node_id)
+    return {
+        **_peer_summary(peer, len(node.channels.of_peer(peer.node_id))),
+        "alias": alias_of(node.graph.nodes.get(peer.node_id)),
+        "last_seen_s": node.uptime.last_seen_s(peer.node_id),
+        "observed_s": round(uptime.observed_s),
+        "uptime_s": round(uptime.online_s),
+        "disconnections": uptime.disconnections,
+    }

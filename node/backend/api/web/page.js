@@ -2,6 +2,7 @@
 
 const EVERY_MS = 1000;      // the cluster
 const CHANNELS_MS = 4000;   // lists may be long
+const PROFIT_MS = 60_000;   // it reads the whole ledger
 const SPAN_S = 120;         // of the curves
 const MOST_CHANNELS = 200;
 const MOST_OFFERS = 50;
@@ -15,8 +16,8 @@ const count = new Intl.NumberFormat("en-US");
 const sat = (msat) => (msat > 0 && msat < 1000 ? "<1" : count.format(Math.floor(msat / 1000)));
 const exact = (msat) => (msat % 1000 ? `${count.format(msat)} msat` : `${sat(msat)} sat`);
 
-let aliases = new Map();  // of peers, by node id
-const nodeName = (id) => (aliases.get(id) ? `${aliases.get(id)} (${id.slice(0, 8)})` : id.slice(0, 16));
+// Other people's text: without control characters, and isolated, so that it cannot reorder what is around it.
+const foreign = (text) => element("bdi", {}, text.replace(/[\p{Cc}\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/gu, "\ufffd"));
 
 async function ask(name, given = {}) {
   const answer = await fetch(`call/${name}`, {
@@ -52,15 +53,24 @@ function size(bytes) {
   return `${bytes.toFixed(step && bytes < 100 ? 1 : 0)} ${unit[step]}`;
 }
 
-function curve(svg, values, width, height, length = values.length) {
-  const most = Math.max(1, ...values);
-  const x = (index) => ((length - values.length + index) / (length - 1)) * width;
-  const points = values.map((value, index) => `${x(index).toFixed(1)},${(height - 3 - (value / most) * (height - 8)).toFixed(1)}`);
-  if (points.length < 2) return svg.replaceChildren();
+// One value a second, the newest last. A null is a second offline, and `marks` are drawn as bars on the same scale.
+function curve(svg, values, width, height, marks = []) {
+  if (values.length < 2) return svg.replaceChildren();
+  const most = Math.max(1, ...values, ...marks), step = width / (SPAN_S - 1);
+  const x = (index) => ((SPAN_S - values.length + index) * step).toFixed(1);
+  const y = (value) => (height - 3 - (value / most) * (height - 8)).toFixed(1);
+  const points = values.map((value, index) => `${x(index)},${y(value)}`).join("L");
   svg.replaceChildren(
-    element("path", { class: "area", d: `M${x(0)},${height}L${points.join("L")}L${width},${height}Z` }),
-    element("path", { class: "line", d: `M${points.join("L")}` }),
+    element("path", { class: "area", d: `M${x(0)},${height}L${points}L${width},${height}Z` }),
+    element("path", { class: "gap", d: values.map((value, index) => (value === null ? `M${x(index)},0h${-step}V${height}h${step}Z` : "")).join("") }),
+    element("path", { class: "line", d: `M${points}` }),
+    element("path", { class: "mark", d: marks.map((value, index) => (value ? `M${x(index)},${height}V${Math.min(y(value), height - 10)}` : "")).join("") }),
   );
+}
+
+function append(series, value) {
+  series.push(value);
+  series.splice(0, series.length - SPAN_S);
 }
 
 // the cluster
@@ -110,15 +120,14 @@ function showFrontend(each, now) {
   frontends.set(each.id, known);
   const bytes = each.bytes_in + each.bytes_out;
   if (known.before && bytes >= known.before.bytes) {
-    known.traffic.push((bytes - known.before.bytes) / ((now - known.before.now) / 1000));
-    known.traffic.splice(0, known.traffic.length - SPAN_S);
+    append(known.traffic, (bytes - known.before.bytes) / ((now - known.before.now) / 1000));
   }
   known.before = { bytes, now };
   known.card.className = `card frontend ${each.state}`;
   known.state.textContent = each.state;
   known.sessions.textContent = count.format(each.sessions);
   known.text.textContent = `Traffic, last 2 min: ${size(known.traffic.at(-1) ?? 0)}/s now. Link ${each.delay_ms.toFixed(1)} ms.`;
-  curve(known.curve, known.traffic, 200, 34, SPAN_S);
+  curve(known.curve, known.traffic, 200, 34);
   const isServing = each.state === "serving" || each.state === "syncing";
   known.button.textContent = isServing ? "Drain" : "Undrain";
   known.button.hidden = !controls;
@@ -135,6 +144,8 @@ function showAway(id, held) {
   known.text.textContent = "sessions held until it returns";
   known.button.hidden = true;
   known.before = null;
+  append(known.traffic, null);
+  curve(known.curve, known.traffic, 200, 34);
   return known.card;
 }
 
@@ -366,7 +377,7 @@ let shownChannels = "";
 
 async function showChannels() {
   const [channels, { closes }, peers] = await Promise.all([ask("channels"), ask("closes", { mempool: true }), ask("peers")]);
-  aliases = new Map(peers.map((each) => [each.node_id, each.alias]));
+  const aliases = new Map(peers.map((each) => [each.node_id, each.alias]));
   channels.sort((a, b) => b.capacity_sat - a.capacity_sat);
   $("channel-count").textContent = channels.length > MOST_CHANNELS ? `${count.format(channels.length)}, the largest ${MOST_CHANNELS}` : channels.length;
   const now = JSON.stringify([channels.slice(0, MOST_CHANNELS), closes, [...aliases]]);
@@ -376,72 +387,204 @@ async function showChannels() {
   $("channels").replaceChildren(
     element("tr", {}, ...head.map((name) => element("th", BALANCE.includes(name) && name ? { class: "number" } : {}, name))),
     ...channels.slice(0, MOST_CHANNELS).map((each) => element("tr", {},
-      element("td", {}, channelName(each)), element("td", { title: each.node_id }, element("bdi", {}, aliases.get(each.node_id) ?? ""), " ", element("code", { class: "soft" }, each.node_id.slice(0, 16))),
+      element("td", {}, channelName(each)), element("td", { title: each.node_id }, foreign(aliases.get(each.node_id) ?? ""), " ", element("code", { class: "soft" }, each.node_id.slice(0, 16))),
       element("td", {}, each.state, spliceNote(each)),
       ...balances(each), ...(maySplice ? [element("td", {}, spliceButton(each))] : []))));
   $("closes-section").hidden = !closes.length;
-  $("closes").replaceChildren(element("tr", {}, ...["channel", "output", "sat", "deadline", "state"].map((name) => element("th", {}, name))),
+  $("closes").replaceChildren(element("tr", {}, ...["channel", "peer", "output", "sat", "deadline", "state"].map((name) => element("th", {}, name))),
     ...closes.flatMap((close) => outputs(close)
-      .map((each) => element("tr", {}, element("td", {}, channelName(close)), element("td", {}, each.what.replaceAll("_", " ")),
+      .map((each) => element("tr", {}, element("td", {}, channelName(close)),
+        element("td", {}, foreign(aliases.get(close.node_id) ?? ""), " ", element("code", { class: "soft" }, close.node_id.slice(0, 8))), element("td", {}, each.what.replaceAll("_", " ")),
         element("td", { class: "number" }, count.format(each.sat)), element("td", {}, each.deadline_height ?? "–"), element("td", {}, each.state)))));
 }
 
 // what passes
 
-let passed = 0;
-const rates = [];
+const rates = { settled: [0], failed: [0] };  // the last second is still being counted
+let news = [];  // the newest first
+let isNewsShown = true;
+const names = new Map();  // {node_id, alias} by node id or short channel id
 
-function tell(list, most, kind, ...parts) {
-  const time = element("span", { class: "soft" }, new Date().toTimeString().slice(0, 8));
-  $(list).prepend(element("li", { class: kind }, time, ...parts.map((part) => element("span", {}, part))));
-  while ($(list).children.length > most) $(list).lastChild.remove();
+const clock = (timeS) => {
+  const time = new Date(timeS * 1000);
+  return Date.now() - time < 86_400_000 ? time.toTimeString().slice(0, 8) : time.toLocaleDateString("en-US", { month: "short", day: "numeric" });
+};
+const line = (kind, timeS, ...cells) => element("li", { class: kind }, element("span", { class: "soft" }, clock(timeS)), ...cells);
+
+function note(text) {
+  $("notes").prepend(line("", Date.now() / 1000, element("span", {}, text)));
+  while ($("notes").children.length > MOST_NOTES) $("notes").lastChild.remove();
 }
-
-const note = (text) => tell("notes", MOST_NOTES, "", text);
-const pass = (...parts) => tell("news", MOST_NEWS, ...parts);
 
 function message({ custom_records: records }) {
   const bytes = (records[MESSAGE_TYPE] ?? "").match(/../g) ?? [];
   return new TextDecoder().decode(Uint8Array.from(bytes, (pair) => parseInt(pair, 16)));
 }
 
+// An entry of the list, or null. `about` has text, and ids to be shown with their aliases.
+function entryOf(kind, event) {
+  const { status } = event;
+  if (kind === "forward") {
+    return {
+      key: event.number, status, timeS: event.ended_s, about: [{ id: event.in_channel }, " → ", { id: event.out_channel }],
+      outcome: status === "settled" ? `${sat(event.out_msat)} sat` : event.reason.replaceAll("_", " "),
+    };
+  }
+  if (kind === "payment" && status !== "running") {
+    return {
+      key: `${status} ${event.payment_hash} ${event.begun_s}`, status, timeS: event.ended_s ?? event.number / 1e6,
+      about: ["sent to ", { id: event.destination }], outcome: status === "settled" ? `${sat(event.amount_msat)} sat` : event.reason,
+    };
+  }
+  if (kind !== "invoice" || !event.paid) return null;
+  const text = [event.description, event.payer_note].filter(Boolean).join("; ") || message(event);
+  return { key: event.payment_hash, status: "settled", timeS: event.received_s, about: [`received${text ? `: ${text}` : ""}`], outcome: `${sat(event.received_msat)} sat` };
+}
+
+function addNews(entries) {
+  const all = new Map([...news, ...entries.filter(Boolean)].map((entry) => [entry.key, entry]));
+  news = [...all.values()].sort((a, b) => b.timeS - a.timeS).slice(0, MOST_NEWS);
+  isNewsShown = false;
+}
+
+const isChannel = (id) => id.includes("x");
+
+function named({ id }) {
+  if (!id) return ["?"];
+  const alias = names.get(id)?.alias.trim();
+  if (!alias) return [id.slice(0, isChannel(id) ? undefined : 16)];
+  return [foreign(alias), " ", element("small", {}, isChannel(id) ? id : id.slice(0, 8))];
+}
+
+async function showNews() {
+  if (isNewsShown) return;
+  isNewsShown = true;
+  const shown = news, ids = new Set(shown.flatMap((entry) => entry.about).map((part) => part.id).filter(Boolean));
+  for (const [id, name] of names) if (!ids.has(id) || !name?.alias) names.delete(id);  // an alias may come later
+  const missing = [...ids].filter((id) => !names.has(id));
+  if (missing.length) {
+    const { nodes, channels } = await ask("names", { node_ids: missing.filter((id) => !isChannel(id)), short_channel_ids: missing.filter(isChannel) })
+      .catch(() => ({ nodes: [], channels: [] }));  // the ids will do
+    for (const name of [...nodes, ...channels]) names.set(name.short_channel_id ?? name.node_id, name);
+  }
+  $("news").replaceChildren(...shown.map((entry) => line(entry.status, entry.timeS,
+    element("span", {}, ...entry.about.flatMap((part) => (typeof part === "string" ? part : named(part)))), element("span", {}, entry.outcome))));
+}
+
 function hear(event) {
   if (event.kind === "note") return note(event.text);
-  if (event.kind === "forward") {
-    if (event.status === "settled") passed++;
-    return pass(event.status, `${event.in_channel ?? "?"} → ${event.out_channel ?? "?"}`,
-      event.status === "settled" ? `${sat(event.out_msat)} sat` : event.reason.replaceAll("_", " "));
+  const entry = entryOf(event.kind, event);
+  if (!entry) return;
+  const series = rates[entry.status === "settled" ? "settled" : "failed"];
+  series[series.length - 1]++;
+  addNews([entry]);
+}
+
+// What happened before the page was opened, while it was hidden, or while the node did not answer.
+async function loadHistory() {
+  const newest = { count: MOST_NEWS };
+  const [recent, settled, failed, payments, invoices] = await Promise.all([
+    ask("recent"), ask("forwards", newest), ask("forwards", { ...newest, failed: true }), ask("payments", newest),
+    ask("invoices", { ...newest, state: "settled" })]);
+  Object.assign(rates, { settled: recent.settled, failed: recent.failed });
+  for (const { id, bytes_per_s: traffic } of recent.frontends) {
+    const known = frontends.get(id) ?? card(id);
+    frontends.set(id, known);
+    if (traffic.length >= known.traffic.length || known.isStale) known.traffic = traffic;  // a new backend knows less
+    known.isStale = false;
   }
-  if (event.kind === "payment" && event.status !== "running") {
-    if (event.status === "settled") passed++;
-    return pass(event.status, `sent to ${nodeName(event.destination)}`, event.status === "settled" ? `${sat(event.amount_msat)} sat` : event.reason);
-  }
-  if (event.kind === "invoice" && event.paid) {
-    passed++;
-    const text = [event.description, event.payer_note].filter(Boolean).join("; ") || message(event);
-    return pass("settled", `received${text ? `: ${text}` : ""}`, `${sat(event.received_msat)} sat`);
-  }
+  addNews([
+    ...[...settled, ...failed].map((forward) => entryOf("forward", forward)),
+    ...payments.map((payment) => entryOf("payment", payment)), ...invoices.map((invoice) => entryOf("invoice", invoice))]);
+  showRates();
 }
 
 async function listen() {
   const reader = (await ask("events", { kinds: ["forward", "payment", "invoice", "note"] })).pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
-  for (;;) {
-    const { value, done } = await reader.read();
-    if (done) return;
-    const lines = (rest + value).split("\n");
-    rest = lines.pop();
-    lines.forEach((line) => hear(JSON.parse(line)));
+  try {
+    await loadHistory();
+    let rest = "";
+    for (;;) {
+      const { value, done } = await reader.read();
+      if (done) return;
+      const lines = (rest + value).split("\n");
+      rest = lines.pop();
+      lines.forEach((text) => hear(JSON.parse(text)));
+    }
+  } finally {
+    reader.cancel().catch(() => {});  // the node serves few streams
   }
 }
 
+function showRates() {
+  const { settled, failed } = rates, failures = failed.reduce((sum, value) => sum + value, 0);
+  curve($("rate"), settled, 600, 120, failed);
+  $("rate-text").textContent = `Settled payments per second, last 2 min: ${count.format(settled.at(-1))} now, peak ${count.format(Math.max(...settled))}`
+    + (failures ? `. In red: ${count.format(failures)} failed` : "");
+}
+
 setInterval(() => {
-  rates.push(passed);
-  passed = 0;
-  rates.splice(0, rates.length - SPAN_S);
-  curve($("rate"), rates, 600, 120, SPAN_S);
-  $("rate-text").textContent = `Settled payments per second, last 2 min: ${count.format(rates.at(-1))} now, peak ${count.format(Math.max(...rates))}`;
+  showRates();
+  Object.values(rates).forEach((series) => append(series, 0));
 }, 1000);
+
+document.addEventListener("visibilitychange", () => {
+  if (document.hidden) frontends.forEach((known) => { known.isStale = true; });
+  else Promise.all([loadHistory(), showProfit()]).catch((error) => state("bad", error.message));
+});
+
+// profit
+
+const signedSat = (msat) => (msat === null ? "–" : msat < 0 ? `−${sat(-msat)}` : sat(msat));
+const onChainMsat = (row) => (row.net_msat === null ? null : row.open_fee_msat + row.splice_fee_msat + row.close_fee_msat);
+const dateTime = (timeS) => `${new Date(timeS * 1000).toISOString().slice(0, 16).replace("T", " ")} UTC`;
+const PROFIT = {
+  "net": (row) => signedSat(row.net_msat),
+  "yield": (row) => (Number.isInteger(row.yield_ppm) ? `${(row.yield_ppm / 10_000).toFixed(2).replace("-", "−")} %` : "–"),
+  // rounded down, so that 100 % means no outage
+  "uptime": (row) => (row.observed_s ? `${Math.floor(1000 * row.uptime_s / row.observed_s) / 10} %` : "–"),
+  "drops": (row) => (row.observed_s ? count.format(row.disconnections) : "–"),
+  "forwards in": (row) => count.format(row.forwards_in),
+  "forwards out": (row) => count.format(row.forwards_out),
+  "missed": (row) => (row.capital_sat === null && !row.liquidity_failures ? "–" : count.format(row.liquidity_failures)),
+  "earned": (row) => sat(row.earned_msat),
+  "on-chain fees": (row) => signedSat(onChainMsat(row)),
+  "rebalance fees": (row) => sat(row.rebalance_fee_msat),
+  "capital": (row) => (Number.isInteger(row.capital_sat) ? count.format(row.capital_sat) : "–"),
+};
+
+function profitRow(row, kind, ...title) {
+  const cells = Object.entries(PROFIT).map(([name, text]) =>
+    element("td", { class: row.net_msat < 0 && ["net", "yield"].includes(name) ? "number loss" : "number" }, text(row)));
+  return element("tr", { class: kind, title: row.node_id ?? "" }, element("td", {}, ...title), ...cells);
+}
+
+function channelProfitRow(row) {
+  const seen = row.state === "peer offline" && row.last_seen_s ? `last seen ${dateTime(row.last_seen_s).slice(0, 10)}` : row.state;
+  const alias = row.peer_alias.trim() ? [foreign(row.peer_alias), " "] : [];
+  return profitRow(row, "", element("span", { class: "alias" }, element("code", { class: "soft" }, row.node_id.slice(0, 8)), " ", ...alias),
+    element("small", { class: "alias" }, channelName(row), row.state === "normal" ? "" : `, ${seen}`));
+}
+
+async function showProfit() {
+  const days = $("period").value;
+  const report = await ask("profit", { since_s: days === "all" ? 0 : Date.now() / 1000 - days * 86_400 }).catch((error) => error);
+  if (days !== $("period").value) return;  // a later answer is on its way
+  const notes = report instanceof Error ? [`Not up to date: ${report.message}`] : [
+    report.recorded_since_s && `Uptime, capital and missed forwards are unknown before ${dateTime(report.recorded_since_s)}, when this release first ran.`,
+    report.ledger_error && `On-chain fees, net and yield are unknown: ${report.ledger_error}`];
+  $("profit-notes").replaceChildren(...notes.filter(Boolean).map((text) => element("p", {}, text)));
+  if (report instanceof Error) return;
+  const { channels, unattributed, total } = report, half = MOST_CHANNELS / 2, isCut = channels.length > MOST_CHANNELS;
+  $("profit-count").textContent = isCut ? `the best and the worst ${half} of ${count.format(channels.length)} channels` : "";
+  $("profit").replaceChildren(
+    element("tr", {}, element("th", {}, "channel"), ...Object.keys(PROFIT).map((name) => element("th", { class: "number" }, name))),
+    ...(isCut ? [...channels.slice(0, half), ...channels.slice(-half)] : channels).map(channelProfitRow),
+    ...(Object.values(unattributed).some(Boolean) ? [profitRow(unattributed, "", "unknown channels")] : []),
+    profitRow(total, "total", "total"));
+}
+
+$("period").onchange = showProfit;
 
 // each for ever; who serves the page may be away, and comes back
 
@@ -463,4 +606,6 @@ again(showChannels, CHANNELS_MS);
 again(showWallet, CHANNELS_MS);
 again(showStress, CHANNELS_MS);
 again(showOffers, CHANNELS_MS);
+again(showProfit, PROFIT_MS);
+again(showNews, EVERY_MS / 4);
 again(listen, EVERY_MS);

@@ -11,7 +11,7 @@ from offered_htlcs import keysend
 from node.channel import events as ev
 from node.crypto.hashes import sha256
 from node.errors import Invalid
-from node.operations import daily, history, maintenance, routing, wallet
+from node.operations import daily, history, maintenance, profit, routing, wallet
 from node.operations.records import custom_records, purpose
 from node.schema.opening import ChannelRequest
 
@@ -60,6 +60,7 @@ async def test_no_table_loses_a_cell_in_80_columns(rig):
         *((each, {}) for each in (maintenance.closes, maintenance.htlcs, history.forwards)),
         *((each, {"since": EPOCH}) for each in (history.earned, history.history)),
         (history.forwards, {"failed": True}),
+        (profit.profit, {"last": "all"}),
         (wallet.wallet, {"coins": True}),
     ):
         narrow = await lnnode(rig.ask, command, out=Terminal, **options)

@@ -65,7 +65,7 @@ async def test_nothing_in_memory_names_a_public_channel_that_is_history(chain, t
     assert record.channel.phase is ChannelLifecycle.CLOSED
     bench.backend.past.sweep()
     await bench.settle()
-    assert naming_it() == ["TrackedPeer.opened"]  # until that peer's next channel
+    assert naming_it() == []
     await bench.drop()
 
 

@@ -80,7 +80,7 @@ class FakeLink:
         self.frontend_id, self.frames, self.ended = frontend_id, [], []
         self.sessions, self.dials, self.closed, self.version = {}, {}, False, "test"
         self.capabilities, self.draining, self.writable = ("ipv4", "ipv6", "interactive_tx"), False, True
-        self.handler = None
+        self.handler, self.is_lost = None, False
 
     def write(self, frame: bytes) -> None:
         self.frames.append(frame)

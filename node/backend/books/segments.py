@@ -1,0 +1,153 @@
+"""Sums up the forwarding history by channel, in segments of a fixed number of forwards (decision 82).
+
+A segment is written once, when it is full, so a forward costs nothing extra. A period's sums are those of the
+segments within it, and of the single forwards at its two ends.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+from node.backend.books.totals import DailyTotals
+from node.backend.store.bulk import Statement
+from node.backend.store.journal import Journal
+from node.backend.store.report_queries import (
+    FORWARD_SUMS,
+    FORWARD_TIMES,
+    NEWEST_SEGMENT,
+    NTH_FORWARD_AFTER,
+    SEGMENTS_OF_PERIOD,
+    SUMS_OF_SEGMENTS,
+    ForwardSums,
+)
+from node.backend.store.store import Store, StoreUnavailable
+from node.backend.store.tables import FORWARD_SEGMENTS, LAST, SEGMENT_SUMS, RowReader, SegmentRow, only
+from node.runtime.runtime import Runtime
+
+T = TypeVar("T")
+
+# Commits wait for each query, so these keep one within some 20 ms.
+SEGMENT_FORWARDS = 10_000  # settled or failed, whichever are more
+SEGMENTS_AT_ONCE = 20
+
+
+class Period(NamedTuple):
+    """Microseconds since 1970, from `since_us` to just before `until_us`."""
+
+    since_us: int = 0
+    until_us: int = LAST
+
+
+def segment_end(after: int, store: RowReader) -> int | None:
+    """The last number of the segment that follows `after`; None if that is not full."""
+    rows = (row for query in NTH_FORWARD_AFTER for row in query.read(store, after, SEGMENT_FORWARDS - 1))
+    return min((row.number for row in rows), default=None)
+
+
+def next_segment(after: int, store: RowReader) -> tuple[int, list[Statement]] | None:
+    """Its last number and its rows; None if it is not full."""
+    if (last := segment_end(after, store)) is None:
+        return None
+    ranges = [row for query in FORWARD_TIMES for row in query.read(store, after, last)]
+    times_us = [time_us for row in ranges for time_us in row if time_us is not None]
+    sums = _added({}, _scan(after, last, Period(), store))
+    return last, [
+        (FORWARD_SEGMENTS.put, SegmentRow(last, after, min(times_us), max(times_us))),
+        *((SEGMENT_SUMS.put, (last, *row)) for row in sums.values()),
+    ]
+
+
+class ForwardSegments:
+    def __init__(self, runtime: Runtime, journal: Journal, store: Store, totals: DailyTotals) -> None:
+        self._runtime = runtime
+        self._journal = journal
+        self._store = store
+        self._totals = totals
+        self._last_number = 0  # of the newest segment
+        self._due_count = 0  # look for a full segment once so many forwards have ended
+        self._task: asyncio.Task[None] | None = None
+
+    def load(self, store: Store) -> None:
+        """After the daily totals."""
+        newest = only(NEWEST_SEGMENT.read(store))
+        self._last_number = 0 if newest is None else newest.last_number
+        if segment_end(self._last_number, store) is None:
+            self._wait_for_more()
+
+    def on_tick(self) -> None:
+        if self._ended_count >= self._due_count and (self._task is None or self._task.done()):
+            self._task = self._runtime.spawn(self._catch_up(), "forward segments")
+
+    def stop(self) -> None:
+        self._due_count = LAST
+        if self._task is not None:
+            self._task.cancel()
+
+    @property
+    def _ended_count(self) -> int:
+        totals = self._totals.sum
+        return totals.forwarded + totals.not_forwarded
+
+    def _wait_for_more(self) -> None:
+        self._due_count = self._ended_count + max(1, SEGMENT_FORWARDS // 4)
+
+    async def _catch_up(self) -> None:
+        with suppress(StoreUnavailable):  # the next tick tries again
+            while segment := await self._read(partial(next_segment, self._last_number)):
+                self._last_number, statements = segment
+                for sql, row in statements:
+                    self._journal.write(sql, *row)
+            self._wait_for_more()
+
+    async def sums(self, period: Period) -> dict[int, ForwardSums]:
+        """By short channel id. Raises what `Store.rows` raises."""
+        after, sums = self._last_number, dict[int, ForwardSums]()
+        segments = await self._read(lambda store: SEGMENTS_OF_PERIOD.read(store, after, *period))
+        for query in _queries(segments, period):
+            _added(sums, await self._read(query))
+        while after < LAST:  # one round, unless the segments of an older database are still being written
+            last = await self._read(partial(segment_end, after)) or LAST
+            _added(sums, await self._read(partial(_scan, after, last, period)))
+            after = last
+        return sums
+
+    async def _read(self, query: Callable[[RowReader], T]) -> T:
+        await self._journal.stored()
+        return await self._runtime.run_blocking("store", partial(query, self._store))
+
+
+def _queries(
+    segments: Sequence[SegmentRow], period: Period
+) -> Iterator[Callable[[RowReader], list[ForwardSums]]]:
+    """One for each segment that the period cuts, and for each group of adjacent ones within it."""
+    groups: list[list[SegmentRow]] = []
+    for segment in segments:
+        if segment.first_us < period.since_us or segment.last_us >= period.until_us:
+            yield partial(_scan, segment.after_number, segment.last_number, period)
+        elif (
+            groups
+            and len(groups[-1]) < SEGMENTS_AT_ONCE
+            and groups[-1][-1].last_number == segment.after_number
+        ):
+            groups[-1].append(segment)
+        else:
+            groups.append([segment])
+    yield from (partial(_stored_sums, group[0].after_number, group[-1].last_number) for group in groups)
+
+
+def _stored_sums(after: int, last: int, store: RowReader) -> list[ForwardSums]:
+    return SUMS_OF_SEGMENTS.read(store, after, last)
+
+
+def _scan(after: int, last: int, period: Period, store: RowReader) -> list[ForwardSums]:
+    return [row for query in FORWARD_SUMS for row in query.read(store, after, last, *period)]
+
+
+def _added(sums: dict[int, ForwardSums], rows: Iterable[ForwardSums]) -> dict[int, ForwardSums]:
+    for row in rows:
+        channel = row.short_channel_id
+        known = sums.get(channel)
+        sums[channel] = row if known is None else ForwardSums(channel, *map(int.__add__, known[1:], row[1:]))
+    return sums
