@@ -66,6 +66,23 @@ async def test_the_cluster_and_its_payments(cluster, page):
     await shows(page, "document.querySelector('#notes span:last-child')?.textContent", "<b>an upgrade</b>")
 
 
+async def test_a_page_that_is_opened_later_has_the_history_and_the_profit(cluster, page):
+    payer, payee = cluster.peers
+    await payer.call("keysend", node_id=payee.node_id, amount_msat=2_000_000, timeout_s=20)
+    await cluster.api.call("keysend", node_id=payee.node_id, amount_msat=10**14, timeout_s=1)
+    await page.value("window.isOld = true")
+    await page.do("Page.reload")
+    await shows(page, "!window.isOld && document.querySelector('#news li')?.className", "failed")
+    ends = "[...document.querySelector('#news .settled').querySelectorAll('bdi')].map((name) => name.textContent).join()"
+    assert await page.value(ends) == "alice,bob"
+    assert await page.value("document.getElementById('rate-text').textContent.endsWith('In red: 1 failed')")
+    await shows(page, "document.querySelector('.frontend .line')?.getTotalLength() > 0", True)
+    total = (await cluster.api.call("profit"))["total"]
+    cell = "document.querySelector('#profit .total td:nth-child({})')?.textContent"
+    await shows(page, cell.format(7), str(total["forwards_out"]))
+    assert await page.value(cell.format(9)) == f"{total['earned_msat'] // 1_000:,}"
+
+
 async def test_a_channel_is_spliced_and_its_fee_is_bumped(cluster, page):
     button = "document.querySelector('#channels button')"
     await shows(page, f"{button}?.textContent", "Splice")

@@ -492,6 +492,7 @@ async function loadHistory() {
     frontends.set(id, known);
     if (traffic.length >= known.traffic.length || known.isStale) known.traffic = traffic;  // a new backend knows less
     known.isStale = false;
+    curve(known.curve, known.traffic, 200, 34);
   }
   addNews([
     ...[...settled, ...failed].map((forward) => entryOf("forward", forward)),

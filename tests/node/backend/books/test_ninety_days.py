@@ -280,6 +280,12 @@ async def live(season: Season):
     (alarm,) = (alarm for alarm in await season.hub.alarms() if alarm["code"].startswith("peer_"))
     assert '("dan") has been offline for 20 days' in alarm["text"]
 
+    with season.chain.bitcoinds[0].down():
+        without = await season.hub.profit(since_s=0)
+    assert without["ledger_error"]
+    unknown = ("open_fee_msat", "splice_fee_msat", "close_fee_msat", "net_msat", "yield_ppm")
+    assert without["total"] == figures | dict.fromkeys(unknown)
+
 
 def test_the_figures_of_each_channel_equal_those_that_the_simulation_counted(monkeypatch):
     monkeypatch.setattr(segments, "SEGMENT_FORWARDS", 8)

@@ -19,6 +19,7 @@ from node.errors import Invalid, Refused
 from node.operations import daily, history, routing
 from node.operations.profit import profit
 from node.schema.opening import ChannelRequest
+from node.schema.routes import RouteHop
 
 HOSTILE = "=1+1\x1b[2J\u202e[red]<b>"
 PRINTED = r"=1+1\x1b[2J\u202e[red]<b>"
@@ -105,7 +106,7 @@ async def test_an_empty_period_is_refused(rig):
 
 
 async def rebalance(town: SpliceTown):
-    """Bob sends over Alice to Carol, and so fills his channel with her. Returns its id and the fee."""
+    """Bob fills his channel with Carol over Alice, twice. Returns its id and the fees."""
     await town.alice.ask("connect", node_id=town.carol.node_id, address=town.carol.address)
     await town.alice.ask("open", node_id=town.carol.node_id, funding_sat=500_000, announce=True)
     await town.blocks(6)
@@ -114,7 +115,25 @@ async def rebalance(town: SpliceTown):
         "rebalance", amount_msat=50_000_000, out_channel=town.channel_id, in_channel=filled["channel_id"]
     )
     assert paid["status"] == "settled", paid
-    return filled["channel_id"], paid["fee_msat"]
+    # as tools for LND do it: only the route names the channel
+    invoice = await town.bob.ask("invoice", amount_msat=9_000_000)
+    (first,), (second,) = await town.alice.channels_with(town.bob), await town.alice.channels_with(town.carol)
+    ends = ((town.alice, first), (town.carol, second), (town.bob, filled))
+    hops = [
+        RouteHop(
+            end.node_id,
+            channel["short_channel_id"],
+            9_020_000 - 10_000 * n,
+            town.chain.height + 400 - 100 * n,
+        )
+        for n, (end, channel) in enumerate(ends)
+    ]
+    secret = (await town.bob.ask("decode", bolt11=invoice["bolt11"]))["payment_secret"]
+    routed = await town.bob.ask(
+        "sendtoroute", payment_hash=invoice["payment_hash"], hops=hops, payment_secret=secret
+    )
+    assert routed["status"] == "settled", routed
+    return filled["channel_id"], paid["fee_msat"] + 20_000
 
 
 def test_aliases_are_shown_as_text_in_every_form(monkeypatch):
