@@ -9,6 +9,7 @@ from typing import Annotated, NoReturn
 import typer
 
 from node.errors import Refused
+from node.inputs.text import printable_lines
 
 FALLS_SHORT = 1  # exit statuses
 BAD_USAGE = 2  # the user can fix it
@@ -46,7 +47,7 @@ def chosen_seed(*wanted: int | None) -> int:
 
 
 def fail(text: str, status: int = BAD_USAGE) -> NoReturn:
-    typer.echo(f"lnsim: {text}", err=True)
+    typer.echo(f"lnsim: {printable_lines(text)}", err=True)
     raise typer.Exit(status)
 
 

@@ -7,10 +7,12 @@ import msgspec
 from lnsim.report.html import render
 from lnsim.report.result import RunResult
 from node.errors import Refused
+from node.inputs.json_files import check_values, decode_json
 
 RESULT = "result.json"
 PAGE = "report.html"
 MAX_RESULT_BYTES = 200_000_000  # a day's run has a hundredth of it: what is larger is another file
+MAX_RESULT_VALUES = 10_000_000
 
 
 def write(result: RunResult, directory: Path) -> Path:
@@ -49,16 +51,18 @@ def read(path: Path) -> RunResult:
             raise Refused(
                 f"{file}: {size:,} bytes is too large for a run's result; name the directory given to --report"
             )
-        data = file.read_bytes()
+        with file.open("rb") as opened:
+            data = opened.read(size or MAX_RESULT_BYTES)  # a pipe or a device has no size
     except OSError as error:
         raise Refused(
             f"{file}: {error.strerror}; write one with `lnsim run SCENARIO --report {path}`"
         ) from None
     try:
-        result = msgspec.json.decode(data, type=RunResult)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        check_values(data, str(file), MAX_RESULT_VALUES)
+        result = decode_json(data, str(file), RunResult)
+    except Refused as error:
         raise Refused(
-            f"{file}: {error}; this version of lnsim cannot read it; run the scenario again with --report"
+            f"{error}; this version of lnsim cannot read it; run the scenario again with --report"
         ) from None
     for name, series in result.series.items():
         if len(series.times) != len(series.values):

@@ -16,6 +16,7 @@ from lnsim.scenario.model import Scenario
 from lnsim.scenario.values import allow_in_schema
 from node.errors import Refused
 from node.inputs.files import read_text
+from node.inputs.text import printable_lines
 
 WRONG_FILE = 2
 LIBRARY = Path(__file__).with_name("builtin")  # in a clone a link to scenarios/, in a wheel a copy
@@ -109,5 +110,5 @@ def _files() -> dict[str, Path]:
 
 
 def _fail(text: str) -> NoReturn:
-    typer.echo(f"lnsim: {text}", err=True)
+    typer.echo(f"lnsim: {printable_lines(text)}", err=True)
     raise typer.Exit(WRONG_FILE)

@@ -20,6 +20,7 @@ from lnsim.scenario.values import example, expand
 from lnsim.scenario.workloads import Script, Workload
 from node.errors import Invalid, Refused
 from node.inputs.files import MAX_TEXT_BYTES, read_text
+from node.inputs.text import printable, printable_lines
 from node.inputs.yaml_fields import resolve
 from node.inputs.yaml_files import parse_mapping, parse_yaml
 from node.runtime.config.model import BackendConfig
@@ -28,7 +29,7 @@ from tor.config import HealthCheckConfig, OnionServiceConfig
 MAX_FILE_BYTES = MAX_TEXT_BYTES
 FROM_THE_FILE = ("name", "claim")  # its name and its first comment
 WORKLOADS = {kind.__struct_config__.tag: kind for kind in get_args(Workload)}
-NAMED_FIELD = re.compile(r"(unknown|required) field `(.*)`")
+NAMED_FIELD = re.compile(r"(unknown|required) field `(.*)`", re.DOTALL)
 PATH = re.compile(r"([A-Za-z_]\w*)|\[(\d+)\]|\.")
 NUMBERED = re.compile(r"\.(\d+)(?=[.\[]|$)")  # workloads.0.rate_per_s is understood too
 
@@ -38,7 +39,16 @@ def load(path: Path, overrides: Sequence[str] = (), varied: str = "", *, text: s
 
     With `text`, no file is read: `path` only names the scenario, and says where its Python files are.
     """
-    text = read_text(path, "name a scenario file") if text is None else text
+    try:
+        return _load(
+            path, read_text(path, "name a scenario file") if text is None else text, overrides, varied
+        )
+    except Refused as error:
+        error.args = (printable_lines(str(error)),)  # it quotes the file's keys and values
+        raise
+
+
+def _load(path: Path, text: str, overrides: Sequence[str], varied: str) -> Scenario:
     raw = _parsed(text, path)
     for override in overrides:
         _set(raw, override, "--set")
@@ -54,7 +64,7 @@ def load(path: Path, overrides: Sequence[str] = (), varied: str = "", *, text: s
         raise Refused(f"{path}: {_explain(error, raw)}") from error
     scenario = msgspec.structs.replace(
         scenario,
-        name=path.stem,
+        name=printable(path.stem),
         claim=claim_of(text),
         topology=topology,
         workloads=tuple(_beside(path, workload) for workload in scenario.workloads),
@@ -199,6 +209,12 @@ def _parsed(text: str, path: Path) -> dict[str, Any]:
     for name in FROM_THE_FILE:
         if name in raw:
             raise Refused(f"{path}: {name}: comes from the file itself; leave it out")
+    if "sim_network" in raw or (
+        raw.keys() & {"nodes", "network"} and not raw.keys() & Scenario.__struct_fields__
+    ):
+        raise Refused(
+            f"{path}: is not a scenario; `lnsim import` converts the JSON of sim-ln and Polar to one"
+        )
     return raw
 
 

@@ -10,7 +10,7 @@ from msgspec import Meta, Struct
 from lnsim.peers.foreign.driver import HoldInvoiceDriver, PolicyDriver, PsbtSplicingDriver, SplicingDriver
 from lnsim.stories.implementations import IMPLEMENTATIONS
 from node.errors import Invalid
-from node.inputs.text import quoted
+from node.inputs.text import printable, quoted
 from node.inputs.yaml_fields import resolve
 from node.inputs.yaml_files import parse_mapping
 
@@ -216,9 +216,9 @@ def load(text: str, source: str) -> Story:
     try:
         story = msgspec.convert(resolve(raw, Story), Story)
     except Invalid as error:
-        raise Invalid(f"{source}: {error}") from error
+        raise Invalid(f"{source}: {printable(str(error))}") from error
     except msgspec.ValidationError as error:
-        message, _, where = str(error).partition(" - at `$.")
+        message, _, where = printable(str(error)).partition(" - at `$.")
         remedy = (
             f"use one of {', '.join(STEP_NAMES)}" if where.endswith(".do`") else f"{GUIDE} lists the fields"
         )

@@ -9,7 +9,7 @@ from typing import NoReturn
 
 from node.errors import FatalError, Refused
 from node.inputs.log_sink import LogSink
-from node.inputs.text import printable
+from node.inputs.text import printable_lines
 
 FAILED = 1  # a restart may help
 REFUSED = 2  # the user has to change something
@@ -39,6 +39,5 @@ def reporting(program: str) -> Iterator[None]:
 
 
 def fail(program: str, text: str, status: int) -> NoReturn:
-    shown = "\n".join(map(printable, text.split("\n")))
-    LogSink(sys.stderr).write(f"{program}: {shown}\n")
+    LogSink(sys.stderr).write(f"{program}: {printable_lines(text)}\n")
     sys.exit(status)

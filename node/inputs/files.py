@@ -8,15 +8,17 @@ from node.errors import Invalid
 MAX_TEXT_BYTES = 1 << 20
 
 
-def read_text(path: Path, remedy: str = "name a file that can be read") -> str:
+def read_text(
+    path: Path, remedy: str = "name a file that can be read", max_bytes: int = MAX_TEXT_BYTES
+) -> str:
     """The text, with LF line endings. Raises Invalid, beginning with the path; `remedy` is for a missing file."""
     try:
         with path.open("rb") as file:
-            data = file.read(MAX_TEXT_BYTES + 1)
+            data = file.read(max_bytes + 1)
     except OSError as error:
         raise Invalid(f"{path}: {error.strerror}; {remedy}") from error
-    if len(data) > MAX_TEXT_BYTES:
-        raise Invalid(f"{path}: larger than {MAX_TEXT_BYTES} bytes, the limit for a text file")
+    if len(data) > max_bytes:
+        raise Invalid(f"{path}: larger than {max_bytes} bytes, the limit for a text file")
     return decode_text(data, str(path))
 
 

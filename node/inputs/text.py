@@ -18,6 +18,11 @@ def printable(text: str) -> str:
     return _UNSAFE.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
 
 
+def printable_lines(text: str) -> str:
+    """As `printable`, for a message whose own line breaks stay."""
+    return "\n".join(map(printable, text.split("\n")))
+
+
 def quoted(text: str, most: int = MAX_QUOTED_CHARACTERS) -> str:
     """In quotes that the text cannot close, and cut to `most` characters: for prompts and error messages."""
     shown = printable(text[:most].replace("\\", "\\\\").replace('"', '\\"'))

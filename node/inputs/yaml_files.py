@@ -20,6 +20,7 @@ from node.inputs.text import quoted
 MAX_DEPTH = 32
 MAX_ALIASES = 1_000
 MAX_VALUES = 200_000  # with every alias expanded
+MAX_CHARACTERS = 4_000_000  # of all keys and values, likewise
 MAX_NUMBER_CHARACTERS = 100
 
 QUOTE = "put the value in single quotes"
@@ -118,7 +119,7 @@ def _syntax(error: yaml.MarkedYAMLError, text: str) -> str:
 class _YamlLoader(yaml.SafeLoader):
     def __init__(self, text: str) -> None:
         super().__init__(text)
-        self._depth = self._aliases = self._values = 0
+        self._depth = self._aliases = self._nodes = self._values = self._characters = 0
 
     def root(self) -> yaml.Node | None:
         """The one document that is not empty."""
@@ -140,12 +141,15 @@ class _YamlLoader(yaml.SafeLoader):
                 raise _YamlError(event.start_mark, f"more than {MAX_ALIASES} aliases, which is the limit")
         elif event.tag is not None and event.tag not in _KNOWN_TAGS:
             raise _YamlError(event.start_mark, f"a value that begins with ! is a YAML tag; {QUOTE}")
+        self._nodes += 1
+        _check_values(event.start_mark, self._nodes // 2)  # half may be keys; spares parsing the rest
         self._depth += 1
         _check_depth(event.start_mark, self._depth)
         node = super().compose_node(parent, index)
         self._depth -= 1
         is_plain = isinstance(event, yaml.ScalarEvent) and event.tag is None and event.style is None
-        if node is not None and is_plain and any(form.fullmatch(event.value) for form in _DOUBTFUL):
+        is_short = is_plain and len(event.value) <= MAX_NUMBER_CHARACTERS  # EXPONENT takes quadratic time
+        if node is not None and is_short and any(form.fullmatch(event.value) for form in _DOUBTFUL):
             node.tag = _UNQUOTED
         if isinstance(node, yaml.CollectionNode) and node.flow_style:
             _check_commas(node)
@@ -155,10 +159,7 @@ class _YamlLoader(yaml.SafeLoader):
         """Each alias becomes a copy, so that an override changes one place only."""
         _check_depth(node.start_mark, depth)  # an alias can contain itself
         self._values += 1
-        if self._values > MAX_VALUES:
-            raise _YamlError(
-                node.start_mark, f"more than {MAX_VALUES} values with aliases expanded, the limit"
-            )
+        _check_values(node.start_mark, self._values)
         if isinstance(node, yaml.MappingNode):
             return self._mapping(node, depth)
         if isinstance(node, yaml.SequenceNode):
@@ -191,10 +192,16 @@ class _YamlLoader(yaml.SafeLoader):
             raise _YamlError(node.start_mark, f"a list or mapping stands where a key is expected; {QUOTE}")
         if "\xa0" in node.value:
             raise _YamlError(node.start_mark, "has a no-break space; use plain spaces")
-        return str(node.value) if node.tag == _UNQUOTED else self._scalar(node)
+        key = self._scalar(node)
+        return str(key) if node.tag == _UNQUOTED else key
 
     def _scalar(self, node: yaml.Node) -> Any:
-        if node.tag == _UNQUOTED and len(node.value) <= MAX_NUMBER_CHARACTERS:
+        self._characters += len(node.value)
+        if self._characters > MAX_CHARACTERS:
+            raise _YamlError(
+                node.start_mark, f"more than {MAX_CHARACTERS} characters with aliases expanded, the limit"
+            )
+        if node.tag == _UNQUOTED:
             return UnquotedScalar(node.value)
         try:
             if node.tag in _KNOWN_TAGS - {_TAG + "str"} and len(node.value) <= MAX_NUMBER_CHARACTERS:
@@ -208,6 +215,11 @@ class _YamlLoader(yaml.SafeLoader):
 def _check_depth(mark: Any, depth: int) -> None:
     if depth > MAX_DEPTH:
         raise _YamlError(mark, f"nested deeper than {MAX_DEPTH} levels, which is the limit")
+
+
+def _check_values(mark: Any, values: int) -> None:
+    if values > MAX_VALUES:
+        raise _YamlError(mark, f"more than {MAX_VALUES} values with aliases expanded, the limit")
 
 
 def _check_commas(node: yaml.CollectionNode) -> None:

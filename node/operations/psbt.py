@@ -11,6 +11,7 @@ import typer
 from node.bitcoin.psbt import MAGIC
 from node.errors import Invalid
 from node.inputs.files import decode_text
+from node.inputs.json_files import parse_json
 from node.operations.aliases import Aliases
 from node.operations.daily import (
     OPEN_ANSWER_S,
@@ -123,8 +124,7 @@ def _read(file: Path) -> str:
     text = decode_text(data, str(file)).strip()
     if not text.startswith("{"):
         return text
-    try:
-        found = json.loads(text)
-        return str(found.get("hex") or found["psbt"])
-    except (ValueError, KeyError) as error:
-        raise Invalid(f"{file}: is not JSON with a `psbt` or `hex`; give the signed PSBT alone") from error
+    fields = parse_json(text.encode(), str(file))
+    if not (signed := fields.get("hex") or fields.get("psbt")):
+        raise Invalid(f"{file}: is not JSON with a `psbt` or `hex`; give the signed PSBT alone")
+    return str(signed)

@@ -21,6 +21,7 @@ from lnsim.report.time_left import TimeLeftEstimator
 from lnsim.scenario.graph_generator import CHANNELS
 from lnsim.stages.target.target import ChainEndpoint, TargetNode
 from node.errors import Refused
+from node.inputs.text import printable_lines
 
 BAD_USAGE = 2
 
@@ -166,7 +167,7 @@ def _aimed(
 
 
 def _refuse(text: str) -> NoReturn:
-    typer.echo(f"lnsim: {text}", err=True)
+    typer.echo(f"lnsim: {printable_lines(text)}", err=True)
     raise typer.Exit(BAD_USAGE)
 
 

@@ -14,9 +14,9 @@ import typer
 
 from lnsim.commands.explore.search import MAX_RUNS, Runs, SeedResult, ShrunkFailure, search, smallest
 from lnsim.commands.options import refusing
+from lnsim.commands.run.invocation import ScenarioSource
 from lnsim.report.time_left import TimeLeftEstimator, format_duration
-from lnsim.scenario.library import find
-from lnsim.scenario.load import dump, load
+from lnsim.scenario.load import dump
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.running import check_simulated
 from node.errors import Refused
@@ -129,7 +129,7 @@ def _explore_worlds(
     """Raises Refused."""
     from lnsim.commands.explore.world import find_violations  # noqa: PLC0415 - a whole node, which no other command waits for
 
-    scenario = None if file is None else load(find(file))
+    scenario = None if file is None else ScenarioSource.read(file, tell=True).load()
     if scenario is not None:
         check_simulated(scenario, "explore")
     time, done, broken = TimeLeftEstimator(), 0, list[SeedResult]()

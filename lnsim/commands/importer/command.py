@@ -9,12 +9,15 @@ from typing import Annotated
 import typer
 
 from lnsim.commands.importer.convert import convert, find_node
-from lnsim.commands.importer.direct import read_foreign, text_of
-from lnsim.commands.importer.formats import read
-from lnsim.commands.importer.running import ImportedRunningNodes, scenario_of
+from lnsim.commands.importer.direct import as_scenario_text, read_any, text_of
+from lnsim.commands.importer.formats import SOURCES
+from lnsim.commands.importer.running import ImportedRunningNodes
 from lnsim.commands.options import fail, refusing
-from lnsim.scenario.check import MAX_BETWEEN, check
+from lnsim.scenario.check import MAX_BETWEEN
+from lnsim.scenario.load import load
 from lnsim.scenario.model import MAX_PEERS_WITH_CHANNELS
+
+MAX_NODES, MAX_CHANNELS = 15, 80  # around a node that is named
 
 
 @refusing()
@@ -28,29 +31,43 @@ def import_network(
     file: Annotated[Path, typer.Argument(help="The scenario file to create.")],
     *,
     node: Annotated[
-        str, typer.Option(help="The node that becomes the hub: its id or alias. Not for running nodes.")
+        str,
+        typer.Option(
+            help="The node that becomes the hub: its id or alias. Default for a sim-ln network: the one with the most capacity."
+        ),
     ] = "",
     max_nodes: Annotated[
-        int, typer.Option(min=3, max=MAX_PEERS_WITH_CHANNELS, help="Keep at most this many nodes.")
-    ] = 15,
+        int | None,
+        typer.Option(
+            min=3,
+            max=MAX_PEERS_WITH_CHANNELS,
+            help=f"Keep at most this many nodes. Default with --node: {MAX_NODES}.",
+        ),
+    ] = None,
     max_channels: Annotated[
-        int, typer.Option(min=2, max=MAX_BETWEEN, help="Keep at most this many channels.")
-    ] = 80,
+        int | None,
+        typer.Option(
+            min=2,
+            max=MAX_BETWEEN,
+            help=f"Keep at most this many channels. Default with --node: {MAX_CHANNELS}.",
+        ),
+    ] = None,
 ) -> None:
     """Turn one node's neighbourhood, a sim-ln file or a Polar network into a scenario."""
-    found = read_foreign(graph) or read(graph)
-    if isinstance(found, ImportedRunningNodes):
-        if node:
-            fail(f"--node: {graph} names running nodes, of which none becomes the hub; leave it out")
-        scenario, notes = scenario_of(found)
-        text, mode = text_of(scenario, notes), ""
+    content = read_any(graph, SOURCES)
+    if isinstance(content, str):
+        fail(f"{graph}: {'is not a network to convert' if content.strip() else 'is empty'}; {SOURCES}")
+    if not node:
+        limits = max_nodes or MAX_PEERS_WITH_CHANNELS, max_channels or MAX_BETWEEN  # as `lnsim run` has them
+        text, notes = as_scenario_text(content, graph, *limits)
+    elif isinstance(content, ImportedRunningNodes):
+        fail(f"--node: {graph} names running nodes, of which none becomes the hub; leave it out")
     else:
-        if not node:
-            fail("--node: is missing; name the node that becomes the hub, by its id or alias")
-        imported = convert(found, find_node(found, node), max_nodes, max_channels)
-        scenario, notes = imported.scenario, imported.notes
-        text, mode = text_of(scenario, notes, imported.node_ids), " --world"
-    check(scenario)
+        hub = find_node(content, node)
+        imported = convert(content, hub, max_nodes or MAX_NODES, max_channels or MAX_CHANNELS)
+        text, notes = text_of(imported.scenario, imported.notes, imported.node_ids), imported.notes
+    scenario = load(graph, text=text)
+    mode = "" if scenario.topology.nodes else " --world"
     has_password = any(spec.password for spec in scenario.topology.nodes.values())
     opener = partial(os.open, mode=0o600 if has_password else 0o666)
     try:

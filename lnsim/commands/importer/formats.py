@@ -1,8 +1,7 @@
 """Reads a network from LND's describegraph, Core Lightning's listchannels, or a sim-ln file."""
 
-import json
-from collections.abc import Iterator
-from contextlib import contextmanager
+import re
+from collections.abc import Collection, Sized
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
@@ -12,8 +11,11 @@ from msgspec import Meta, Struct
 from lnsim.commands.importer.sim_ln import SimLnActivity, SimLnChannelEnd, SimLnFile, Whole, decode
 from lnsim.scenario.model import MAX_CAPACITY_SAT, Limits, Policy
 from node.errors import Refused
+from node.inputs.json_files import check_values, decode_json, parse_json
 
-MAX_FILE_BYTES = 512 << 20  # the public graph as describegraph prints it has about 60 MB
+MAX_GRAPH_VALUES = 10_000_000  # the public graph has about 3,000,000
+MAX_CHANNELS = 500_000  # it has about 50,000
+MAX_SIM_LN_BYTES = 64 << 20  # unlike a graph, it is parsed whole; the public network takes about 40 MB
 SOURCES = "use the output of `lncli describegraph` or `lightning-cli listchannels`, a sim-ln file or a Polar network"
 
 T = TypeVar("T")
@@ -42,56 +44,75 @@ class ImportedNetwork(Struct, frozen=True):
     notes: list[str] = []
 
 
-def read(path: Path) -> ImportedNetwork:
-    """Detect the format from the content, and read the file. Raises Refused."""
-    text = _text(path)
-    with _explained(path):
-        keys = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
-        if "edges" in keys:
-            return _from_lnd(_decoded(text, _LndGraph))
-        if "channels" in keys:
-            return _from_core_lightning(_decoded(text, _ClnChannels))
-        if "sim_network" in keys:
-            return from_sim_ln(*decode(msgspec.json.decode(text)))
-    raise Refused(f"{path}: has none of `edges`, `channels`, `sim_network` and `nodes`; {SOURCES}")
+class _TopKeys(Struct):
+    """The keys that tell the formats apart. Their values are skipped, not built."""
+
+    edges: msgspec.Raw = msgspec.Raw()
+    channels: msgspec.Raw = msgspec.Raw()
+    nodes: msgspec.Raw = msgspec.Raw()
+    sim_network: msgspec.Raw = msgspec.Raw()
+    activity: msgspec.Raw = msgspec.Raw()
+    network: msgspec.Raw = msgspec.Raw()
+    networks: msgspec.Raw = msgspec.Raw()
+    topology: msgspec.Raw = msgspec.Raw()
 
 
-def read_json(path: Path) -> dict[str, Any]:
-    """The file's JSON; for a public graph, which is large, only its keys. Raises Refused."""
-    text = _text(path)
-    with _explained(path):
-        keys = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
-        is_graph = "edges" in keys or "channels" in keys
-        return (
-            dict.fromkeys(keys)
-            if is_graph and "sim_network" not in keys
-            else msgspec.json.decode(text, type=dict)
+def top_keys(data: bytearray, path: Path) -> set[str]:
+    """Raises Refused, with the line of a syntax error."""
+    check_values(data, str(path), MAX_GRAPH_VALUES)
+    if re.match(rb"\s*\[", data):
+        raise Refused(f"{path}: is a JSON list; {SOURCES}")
+    top = decode_json(data, str(path), _TopKeys)
+    return {key for key in top.__struct_fields__ if len(getattr(top, key))}
+
+
+def is_graph(keys: Collection[str]) -> bool:
+    return "edges" in keys or ("channels" in keys and "sim_network" not in keys)
+
+
+def parse(data: bytearray, path: Path) -> ImportedNetwork:
+    """A graph or sim-ln's `sim_network`, from JSON. Raises Refused."""
+    keys = top_keys(data, path)
+    if "edges" in keys:
+        graph = _decoded(data, path, _LndGraph)
+        _check_count(graph.edges, MAX_CHANNELS, f"{path}: edges")
+        _check_count(graph.nodes, MAX_CHANNELS, f"{path}: nodes")
+        return _from_lnd(graph)
+    if is_graph(keys):
+        listed = _decoded(data, path, _ClnChannels)
+        _check_count(listed.channels, 2 * MAX_CHANNELS, f"{path}: channels")
+        return _from_core_lightning(listed)
+    if "sim_network" not in keys:
+        raise Refused(f"{path}: has none of `edges`, `channels` and `sim_network`; {SOURCES}")
+    raw = parse_whole(data, path)
+    try:
+        return from_sim_ln(*decode(raw))
+    except Refused as error:
+        raise Refused(f"{path}: {error}") from error
+
+
+def parse_whole(data: bytearray, path: Path) -> Any:
+    """A file of sim-ln or Polar. Raises Refused."""
+    if len(data) > MAX_SIM_LN_BYTES:
+        raise Refused(
+            f"{path}: is larger than {MAX_SIM_LN_BYTES >> 20} MiB, the limit for a file of sim-ln or Polar; "
+            "use a smaller network"
+        )
+    return parse_json(data, str(path))
+
+
+def _check_count(entries: Sized, limit: int, where: str) -> None:
+    if len(entries) > limit:
+        raise Refused(
+            f"{where}: has {len(entries):,} entries, and the limit is {limit:,}; use a smaller graph"
         )
 
 
-@contextmanager
-def _explained(path: Path) -> Iterator[None]:
+def _decoded(data: bytearray, path: Path, kind: type[T]) -> T:
     try:
-        yield
-    except (msgspec.DecodeError, ValueError, RecursionError) as error:
-        raise Refused(f"{path}: {str(error)!r:.300}; {SOURCES}") from error
-
-
-def _text(path: Path) -> str:
-    try:
-        with path.open("rb") as file:
-            data = file.read(MAX_FILE_BYTES + 1)
-        if len(data) > MAX_FILE_BYTES:
-            raise Refused(f"{path}: is larger than {MAX_FILE_BYTES >> 20} MiB; {SOURCES}")
-        return data.decode(json.detect_encoding(data))  # PowerShell redirects output as UTF-16
-    except OSError as error:
-        raise Refused(f"{path}: {error.strerror}; {SOURCES}") from error
-    except UnicodeDecodeError as error:
-        raise Refused(f"{path}: is not UTF-8 or UTF-16 text; {SOURCES}") from error
-
-
-def _decoded(text: str, kind: type[T]) -> T:
-    return msgspec.json.decode(text, type=kind, strict=False)  # LND prints 64-bit numbers as strings
+        return decode_json(data, str(path), kind, strict=False)  # LND prints 64-bit numbers as strings
+    except Refused as error:
+        raise Refused(f"{error}; {SOURCES}") from error
 
 
 class _LndPolicy(Struct):
@@ -150,18 +171,21 @@ def _from_lnd(graph: _LndGraph) -> ImportedNetwork:
     return ImportedNetwork(channels, {node.pub_key: node.alias for node in graph.nodes})
 
 
+_MsatText = Annotated[str, Meta(pattern=r"^[0-9]{1,20}(msat)?\Z")]
+
+
 class _ClnDirection(Struct):
     """Releases before 23.05 print amounts as "1000msat"."""
 
     source: str
     destination: str
     short_channel_id: Annotated[str, Meta(pattern=r"^[0-9]{1,8}x[0-9]{1,8}x[0-9]{1,5}\Z")]
-    amount_msat: Whole | str
+    amount_msat: Whole | _MsatText
     base_fee_millisatoshi: Whole
     fee_per_millionth: Whole
     delay: Whole
-    htlc_minimum_msat: Whole | str = 0
-    htlc_maximum_msat: Whole | str = 0
+    htlc_minimum_msat: Whole | _MsatText = 0
+    htlc_maximum_msat: Whole | _MsatText = 0
     active: bool = True
     public: bool = True
 

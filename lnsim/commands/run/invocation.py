@@ -9,13 +9,13 @@ from pathlib import Path
 import typer
 from msgspec import Struct
 
-from lnsim.commands.importer.direct import as_scenario_text
+from lnsim.commands.importer.direct import as_scenario_text, read_any
+from lnsim.commands.importer.polar import is_directory
 from lnsim.report.live import DASHBOARD, LiveMetrics, serving
 from lnsim.scenario.library import find
 from lnsim.scenario.load import dump, load
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.running import HIDDEN, without_passwords
-from node.inputs.files import read_text
 
 URL_PASSWORD = re.compile(r"(?<=://)([^:/@]*):.*@")
 SET_PASSWORD = re.compile(
@@ -31,11 +31,14 @@ class ScenarioSource(Struct, frozen=True):
 
     @staticmethod
     def read(file: Path, *, tell: bool = False) -> "ScenarioSource":
-        """`tell`: print what a conversion assumed or left out. Raises Refused."""
-        if (converted := as_scenario_text(file)) is None:
-            path = find(file)
-            return ScenarioSource(path, read_text(path, "name a scenario file"))
-        text, notes = converted
+        """A scenario, a story, a name from the library, a sim-ln file or a Polar network, known by its content.
+
+        `tell`: print what a conversion assumed or left out. Raises Refused.
+        """
+        path = file if is_directory(file) else find(file)
+        if isinstance(content := read_any(path), str):
+            return ScenarioSource(path, content)
+        text, notes = as_scenario_text(content, path)
         if tell and notes:
             typer.echo("\n".join(notes), err=True)
         return ScenarioSource(file.resolve(), text)

@@ -14,6 +14,8 @@ from lnsim.report.result import RunResult
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.workloads import Script
 from node.errors import Refused
+from node.inputs.files import read_text
+from node.inputs.json_files import decode_json
 
 MANIFEST = "sweep.json"
 REMEDY = "name another --report directory, or delete this one to start again"
@@ -78,9 +80,9 @@ def _write(data: bytes, file: Path) -> None:
 
 def _read(file: Path) -> ParameterSweepManifest:
     try:
-        return msgspec.json.decode(file.read_bytes(), type=ParameterSweepManifest)
-    except (OSError, msgspec.DecodeError) as error:
-        raise Refused(f"{file}: {error}; {REMEDY}") from error
+        return decode_json(read_text(file).encode(), str(file), ParameterSweepManifest)
+    except Refused as error:
+        raise Refused(f"{error}; {REMEDY}") from error
 
 
 def _digest(plan: ParameterSweepPlan) -> str:

@@ -1,13 +1,14 @@
 """The subcommands of `lnnode render`. Each imports its renderer when it runs."""
 
 # ruff: noqa: PLC0415 - a frontend never needs the templates
-import json
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from node.errors import Refused
+from node.inputs.files import read_text
+from node.inputs.json_files import parse_json
 from node.operations.node_options import CommandClient, with_node_options
 from node.operations.render.membership import EXAMPLE, Deployment, RenderedFiles, checked
 
@@ -215,10 +216,10 @@ def _membership(node: CommandClient, example: bool, members: Path | None, networ
     if members is None:
         return checked(node.members(), "the backend's answer")
     try:
-        return checked(json.loads(members.read_bytes()), str(members))
-    except (OSError, ValueError, RecursionError) as error:
-        why = error.strerror if isinstance(error, OSError) else "is not JSON"
-        raise Refused(f"--members: {members}: {why}; save the output of `lnnode members --json`") from error
+        listed = parse_json(read_text(members).encode(), str(members))
+    except Refused as error:
+        raise Refused(f"--members: {error}; save the output of `lnnode members --json`") from error
+    return checked(listed, str(members))
 
 
 def _emit(rendered: RenderedFiles, out: Path | None) -> None:

@@ -115,8 +115,8 @@ def test_describegraph_is_read(tmp_path):
         ("a.csv", "header", "no public channel"),
         ("a.csv", "header\n1,2,3", "has 3 columns"),
         ("a.csv", "header\n1,two", "one line for each channel"),
-        ("a.csv", table([row(0, 1, 5, -1)]), "channel 1, column 8: -1 is out of range"),
-        ("a.csv.xz", "not compressed", "one line for each channel"),
+        ("a.csv", table([row(0, 1, 5, -1)]), "line 2, ppm_1: -1 is out of range"),
+        ("a.csv.xz", "header\nnot compressed", "one line for each channel"),
         ("a.csv", None, "No such file"),
     ],
 )

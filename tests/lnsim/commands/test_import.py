@@ -175,7 +175,8 @@ def test_the_activity_of_sim_ln_becomes_the_traffic(imported):
 @pytest.mark.parametrize(
     ("graph", "node", "words"),
     [
-        (b"", "me", "truncated"),
+        (b"", "me", "is empty"),
+        (b'{"edges": [', "me", "truncated"),
         (b"[]", "me", "describegraph"),
         (b'{"a": "\xe9"}', "me", "not UTF-8"),
         ({"nodes": [{"id": "Alice"}]}, "me", "no channels"),

@@ -205,7 +205,7 @@ def test_a_polar_network_is_read_from_its_export_or_its_directory(tmp_path):
         assert (alice.address, alice.macaroon) == ("127.0.0.1:10001", f"{root}/volumes/lnd/alice/a")
         assert (bob.address, workload.payers, workload.rate_per_s) == ("http://127.0.0.1:8282", ("bob",), 0.2)
         assert 'Left out: "old"' in source.text
-    (tmp_path / "net.zip").write_text("no zip")
+    (tmp_path / "net.zip").write_bytes(b"PK\x03\x04 and no more")
     with pytest.raises(Refused, match="is not a Polar network"):
         ScenarioSource.read(tmp_path / "net.zip")
 

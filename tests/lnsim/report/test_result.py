@@ -41,7 +41,7 @@ def test_a_wrong_field_is_named(tmp_path):
 @pytest.mark.parametrize("content", [b"", b"payments: 3", b"\xff\xfe{}", b"[]", b'{"name": "x"}'])
 def test_another_file_is_no_result(tmp_path, content):
     (tmp_path / "other.json").write_bytes(content)
-    with pytest.raises(Refused, match=r"other.json: .*this version of lnsim cannot read it"):
+    with pytest.raises(Refused, match=r"other.json.*this version of lnsim cannot read it"):
         directory.read(tmp_path / "other.json")
 
 

@@ -1,16 +1,17 @@
 """The payment benchmark's public graph, which every sender knows. It is generated or read from a file."""
 
-import io
-import lzma
-import warnings
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from struct import pack
 
 import numpy as np
+import typer
 
+from lnsim.commands.bench.payments import graph_csv
+from lnsim.commands.bench.payments.graph_csv import COLUMN_LIMITS, POLICY_LIMITS
 from lnsim.commands.importer import formats
+from lnsim.commands.importer.content import read_content
 from lnsim.scenario.graph_generator import REGTEST, shape
 from lnsim.scenario.model import Policy
 from node.crypto.hashes import sha256
@@ -18,30 +19,23 @@ from node.crypto.keys import public_key
 from node.errors import Refused
 from node.gossip.graph import NetworkGraph
 from node.gossip.raw import CHANNEL_ANNOUNCEMENT, CHANNEL_UPDATE, DISABLE
+from node.inputs.text import printable
 from node.pathfinding.topology import Ints
 
 FIRST_ID = 700_000 << 40  # the short_channel_id of channel 0
-MAX_MSAT = 21_000_000 * 100_000_000_000
-# what the columns of one direction can hold: enabled, htlc_min_msat, htlc_max_msat, base_msat, ppm, cltv_delta
-TERM_LIMITS = (1, MAX_MSAT, MAX_MSAT, (1 << 32) - 1, (1 << 32) - 1, (1 << 16) - 1)
-LIMITS = np.array(((1 << 31) - 1, (1 << 31) - 1, MAX_MSAT // 1000, *TERM_LIMITS, *TERM_LIMITS))
-COLUMNS = (
-    "node1, node2, capacity_sat, and for each direction "
-    "enabled, htlc_min_msat, htlc_max_msat, base_msat, ppm, cltv_delta"
-)
 
 
 class BenchmarkGraph:
     """Columns by edge. Edge 2i is channel i from its node with the lower number, and 2i + 1 is the way back."""
 
     def __init__(self, rows: Ints) -> None:
-        """A row for each channel, with `COLUMNS`."""
+        """A row for each channel, with the columns of `COLUMN_LIMITS`."""
         rows = rows[rows[:, 0] != rows[:, 1]]
         numbers, ends = np.unique(rows[:, :2], return_inverse=True)
         ends = ends.reshape(-1, 2)
         is_turned = ends[:, 0] > ends[:, 1]
-        sides = rows[:, 3:].reshape(-1, 2, len(TERM_LIMITS))
-        terms = np.where(is_turned[:, None, None], sides[:, ::-1], sides).reshape(-1, len(TERM_LIMITS))
+        sides = rows[:, 3:].reshape(-1, 2, len(POLICY_LIMITS))
+        terms = np.where(is_turned[:, None, None], sides[:, ::-1], sides).reshape(-1, len(POLICY_LIMITS))
         ends.sort(axis=1)
         self.nodes, self.channels = len(numbers), len(rows)
         self.source, self.target = ends.ravel(), ends[:, ::-1].ravel()
@@ -92,42 +86,17 @@ def generated(seed: int, channels: int, nodes: int) -> BenchmarkGraph:
 
 
 def imported(path: Path) -> BenchmarkGraph:
-    """From a CSV file, plain or .xz, or from what `lnsim import` reads. Raises Refused."""
-    is_table = {".csv", ".xz"}.intersection(suffix.lower() for suffix in path.suffixes[-1:])
-    rows = _table(path) if is_table else np.array(list(_exported(formats.read(path))), np.int64)
+    """From CSV, or from a graph that `lnsim import` reads. Either may be compressed. Raises Refused."""
+    kind, data = read_content(path, "name a file with a graph", graph_csv.MAX_BYTES)
+    if kind == "zip":
+        raise Refused(f"{path}: is a zip file or a workbook; unpack it, or save the sheet as CSV")
+    if kind == "json":
+        rows = np.array(list(_exported(formats.parse(data, path))), np.int64)
+    else:
+        rows = graph_csv.parse(data, path, lambda note: typer.echo(printable(note), err=True))
     if not len(rows) or (rows[:, 0] == rows[:, 1]).all():
         raise Refused(f"{path}: has no public channel; name a file with a graph")
     return BenchmarkGraph(rows)
-
-
-def _table(path: Path) -> Ints:
-    remedy = f"use a header line, then one line for each channel: {COLUMNS}"
-    try:
-        with lzma.open(path) if path.suffix.lower() == ".xz" else path.open("rb") as file:
-            data = file.read(formats.MAX_FILE_BYTES + 1)
-        if len(data) > formats.MAX_FILE_BYTES:
-            raise Refused(f"{path}: is larger than {formats.MAX_FILE_BYTES >> 20} MiB; use a smaller graph")
-        text = data.decode("utf-8-sig")
-        has_header = not text.lstrip('"')[:1].isdigit()
-        with warnings.catch_warnings(action="ignore"):  # of a file without rows, which the caller refuses
-            lines = io.StringIO(text, newline=None)
-            rows: Ints = np.loadtxt(
-                lines, np.int64, delimiter=",", skiprows=int(has_header), quotechar='"', ndmin=2
-            )
-    except OSError as error:
-        raise Refused(f"{path}: {error.strerror}; name a file with a graph") from error
-    except (ValueError, EOFError, lzma.LZMAError) as error:
-        raise Refused(f"{path}: {str(error)!r:.200}; {remedy}") from error
-    if not len(rows):
-        return rows
-    if rows.shape[1] != len(LIMITS):
-        raise Refused(f"{path}: has {rows.shape[1]} columns; {remedy}")
-    for row, column in np.argwhere((rows < 0) | (rows > LIMITS))[:1]:
-        raise Refused(
-            f"{path}: channel {row + 1}, column {column + 1}: {rows[row, column]} is out of range; "
-            f"use 0 to {LIMITS[column]}"
-        )
-    return rows
 
 
 def _exported(network: formats.ImportedNetwork) -> Iterator[list[int]]:
@@ -137,11 +106,11 @@ def _exported(network: formats.ImportedNetwork) -> Iterator[list[int]]:
             ends = (numbers.setdefault(node, len(numbers)) for node in channel.nodes)
             one, two = (_terms(policy, channel.capacity_sat) for policy in channel.policies)
             row = (*ends, channel.capacity_sat, *one, *two)
-            yield [max(0, min(value, most)) for value, most in zip(row, LIMITS.tolist(), strict=True)]
+            yield [max(0, min(value, most)) for value, most in zip(row, COLUMN_LIMITS.values(), strict=True)]
 
 
 def _terms(policy: Policy | None, capacity_sat: int) -> tuple[int, ...]:
     if policy is None:
-        return (0,) * len(TERM_LIMITS)
+        return (0,) * len(POLICY_LIMITS)
     sizes = policy.htlc_minimum_msat or 0, policy.htlc_maximum_msat or capacity_sat * 1000
     return int(not policy.disabled), *sizes, policy.base_msat or 0, policy.ppm or 0, policy.cltv_delta or 0

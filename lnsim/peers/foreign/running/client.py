@@ -1,8 +1,6 @@
 """The client interface for a Lightning node that is already running, of any implementation."""
 
 import asyncio
-import zipfile
-import zlib
 from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import Any
@@ -10,6 +8,7 @@ from typing import Any
 from msgspec import Struct
 
 from lnsim.process.api_client import CallFailed
+from lnsim.scenario.archives import open_zip, read_member
 from lnsim.scenario.model import NodeSpec
 from node.errors import Refused
 from node.inputs.files import read_secret
@@ -119,19 +118,16 @@ class RunningNode:
 def read_credential(spec: NodeSpec, field: str) -> bytes:
     """The file that this field names, which may be inside a zip file: export.zip/volumes/tls.cert. Raises Refused."""
     path = Path(getattr(spec, field))
-    archive = next((each for each in path.parents if each.suffix == ".zip" and each.is_file()), None)
+    archive = next((parent for parent in path.parents if parent.is_file()), None)
     try:
         if archive is None:
             with path.open("rb") as file:
                 data = file.read(MAX_CREDENTIAL_BYTES + 1)
         else:
-            with (
-                zipfile.ZipFile(archive) as zipped,
-                zipped.open(path.relative_to(archive).as_posix()) as member,
-            ):
-                data = member.read(MAX_CREDENTIAL_BYTES + 1)
-    except (OSError, KeyError, ValueError, RuntimeError, zipfile.BadZipFile, zlib.error) as error:
-        why = getattr(error, "strerror", None) or "cannot be read"
+            with open_zip(archive) as zipped:
+                data = read_member(zipped, path.relative_to(archive).as_posix(), MAX_CREDENTIAL_BYTES)
+    except (OSError, ValueError, Refused) as error:
+        why = getattr(error, "strerror", None) or str(error)
         raise Refused(f"{field}: {printable(str(path))}: {why}; name the node's file") from error
     if not 0 < len(data) <= MAX_CREDENTIAL_BYTES:
         raise Refused(
