@@ -19,6 +19,7 @@ from lndapi.rest import application
 from lndapi.websockets import WebSocketServer
 from node.errors import Refused
 from node.inputs.console import REFUSED, reporting
+from node.inputs.help_page import HelpCommand
 from node.inputs.settings import documented_defaults
 from node.runtime import logs
 from node.runtime.config.loading import load
@@ -45,7 +46,7 @@ def main() -> None:
         app()
 
 
-@app.command()
+@app.command(cls=HelpCommand)
 def run(
     config: Annotated[
         Path | None, typer.Argument(help="YAML configuration file. If omitted, the defaults apply.")

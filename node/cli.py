@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from node.errors import Misconfigured, Refused
 from node.inputs.console import REFUSED, reporting
+from node.inputs.help_page import HelpGroup
 from node.inputs.settings import documented_defaults
 from node.runtime import gc_freeze, logs, seed_file
 from node.runtime.config.cluster import ClusterConfig
@@ -53,7 +54,37 @@ SWITCH_INTERVAL_S = 0.0005
 # These start without the operators' commands, which take a third of a second to load.
 SELF_CONTAINED = ("backend", "frontend", "standalone", "check-config", "version")
 
+HELP_SECTIONS = {
+    "Start here": (
+        "init",
+        "info",
+        "address",
+        "wallet",
+        "open",
+        "channels",
+        "invoice",
+        "pay",
+        "close",
+        "doctor",
+    ),
+    "Channels and payments": (),
+    "Routing": (),
+    "Accounting": (),
+    "On-chain wallet": (),
+    "Monitoring and maintenance": (),
+    "Backup and recovery": ("backup", "tower"),
+    "Cluster": ("join",),
+    "Setup": ("config",),
+    "Run a process": (),
+}
+
+
+class _Lnnode(HelpGroup):
+    sections = HELP_SECTIONS
+
+
 _app = typer.Typer(
+    cls=_Lnnode,
     add_completion=False,
     no_args_is_help=True,
     help="Run and control a clustered Lightning node: one backend holds the channels, and frontends "

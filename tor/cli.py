@@ -13,6 +13,7 @@ import structlog
 import typer
 
 from node.inputs.console import fail, reporting
+from node.inputs.help_page import HelpGroup
 from node.inputs.log_sink import LogSink, escape_controls
 from node.inputs.settings import documented_defaults
 from tor import admin, keyfile, status
@@ -29,6 +30,7 @@ REFUSED = 2
 UNAVAILABLE = 1
 
 app = typer.Typer(
+    cls=HelpGroup,
     add_completion=False,
     no_args_is_help=True,
     help="Keep a Tor onion service in front of several frontends.",

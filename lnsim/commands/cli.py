@@ -9,6 +9,7 @@ from typing import Annotated, NamedTuple
 import typer
 
 from node.inputs.console import reporting
+from node.inputs.help_page import HelpGroup
 
 
 class LazyCommand(NamedTuple):
@@ -78,6 +79,17 @@ COMMANDS = {
 }
 
 
+HELP_SECTIONS = {
+    "Run a regtest network": ("demo", "up", "net", "chain"),
+    "Test a node": ("run", "capacity", "sweep", "compare", "explore", "bench"),
+    "Write scenarios": ("scenarios", "new", "import", "record", "schema"),
+}
+
+
+class _Lnsim(HelpGroup):
+    sections = HELP_SECTIONS
+
+
 def _show_version(wanted: bool) -> None:
     if wanted:
         typer.echo(f"lnsim {version('lnsim')}")
@@ -107,6 +119,7 @@ def _not_loaded() -> None:
 def build(loaded: Collection[str] = COMMANDS) -> typer.Typer:
     """The command line. Of the commands that are not `loaded`, it has only the summaries."""
     built = typer.Typer(
+        cls=_Lnsim,
         help="Load-test a Lightning node, inject faults, and check that no funds were lost.",
         callback=_root,
         no_args_is_help=True,

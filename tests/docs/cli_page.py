@@ -12,6 +12,7 @@ import lnsim.commands.bench.command
 import lnsim.commands.cli
 import node.cli
 import tor.cli
+from node.inputs.help_page import option_usage
 from node.operations.node_options import OPTIONS
 
 MACHINE_DEFAULTS = {"jobs": "all cores"}
@@ -64,8 +65,7 @@ def _name(parameter) -> str:
     if _is_argument(parameter):
         name = parameter.metavar or parameter.name.upper()
         return name if parameter.required or name.startswith("[") else f"[{name}]"
-    flags = ", ".join((*parameter.opts, *parameter.secondary_opts))
-    return flags if parameter.is_flag else f"{flags} {parameter.metavar or 'VALUE'}"
+    return option_usage(parameter)
 
 
 def _default(parameter) -> str:

@@ -21,6 +21,7 @@ from lnsim.report.time_left import TimeLeftEstimator
 from lnsim.scenario.graph_generator import CHANNELS
 from lnsim.stages.target.target import ChainEndpoint, TargetNode
 from node.errors import Refused
+from node.inputs.help_page import HelpCommand
 from node.inputs.text import printable_lines
 
 BAD_USAGE = 2
@@ -81,7 +82,7 @@ def main(arguments: list[str]) -> None:
     app(arguments, prog_name="lnsim bench")
 
 
-@app.command()
+@app.command(cls=HelpCommand)
 def bench(
     names: Annotated[
         list[str] | None,

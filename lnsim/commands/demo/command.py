@@ -41,7 +41,7 @@ demo_app = typer.Typer(
 def demo(
     context: typer.Context,
     *,
-    for_: Annotated[str, typer.Option("--for", help="Stop after this time: 20s, 5m.")] = "",
+    for_: Annotated[str, typer.Option("--for", metavar="TIME", help="Stop after this time: 20s, 5m.")] = "",
     json: Annotated[
         bool, typer.Option("--json", help="Print a JSON summary instead of the live view.")
     ] = False,

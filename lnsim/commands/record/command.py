@@ -24,7 +24,10 @@ def record(
     file: Annotated[Path, typer.Argument(help="The scenario file to write.")],
     last: Annotated[str, typer.Option(help="How much history to read: 90m, 24h.")] = "24h",
     lasts: Annotated[
-        str, typer.Option("--for", help="Duration of the replay: 60s, 10m. Chosen automatically by default.")
+        str,
+        typer.Option(
+            "--for", metavar="TIME", help="Duration of the replay: 60s, 10m. Chosen automatically by default."
+        ),
     ] = "",
     lnd: Annotated[
         str, typer.Option(metavar="https://HOST:8080", help="Read from an LND's REST API instead.")
