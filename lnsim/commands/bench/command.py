@@ -73,6 +73,13 @@ RememberOption = Annotated[
 CoresOption = Annotated[
     float | None, typer.Option(min=0.01, max=64, help="For `hosts`: each process's CPU limit. Default: 0.1.")
 ]
+RoundsOption = Annotated[
+    int | None, typer.Option(min=1, max=200, help="For `failover`: kills of each kind. Default: 20.")
+]
+LeaseOption = Annotated[
+    float | None,
+    typer.Option(min=0.5, max=600, help="For `failover`: the setting lease_s. Default: the node's."),
+]
 
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
 
@@ -112,6 +119,8 @@ def bench(
     count: CountOption = None,
     remember: RememberOption = False,
     cores: CoresOption = None,
+    rounds: RoundsOption = None,
+    lease_s: LeaseOption = None,
 ) -> None:
     """Benchmark the node, beside this machine's limits measured in the same run."""
     chosen = list(dict.fromkeys(names or _possible()))
@@ -122,6 +131,10 @@ def bench(
         _refuse("--graph, --seed, --seeds, --count and --remember are for `payments`; name that benchmark")
     if cores and "hosts" not in chosen:
         _refuse("--cores is for `hosts`; name that benchmark")
+    if (rounds or lease_s) and "failover" not in chosen:
+        _refuse("--rounds and --lease-s are for `failover`; name that benchmark")
+    if against and "failover" in chosen and not {"relay", "hosts"} & set(chosen):
+        _refuse("--against: `failover` measures only this node; leave it out")
     if "hosts" in chosen and "relay" not in chosen and set(against or ()) - {eclair.NAME}:
         _refuse(f"--against: `hosts` compares only with {eclair.NAME}, since no other has frontends")
     # a short path: Unix sockets live in it
@@ -129,6 +142,7 @@ def bench(
         plan = plans.quick(Path(directory)) if quick else plans.BenchmarkPlan(directory=Path(directory))
         plan = replace(plan, seconds=seconds or plan.seconds, database=database)
         plan = replace(plan, host_cores=cores or plan.host_cores)
+        plan = replace(plan, failover_rounds=rounds or plan.failover_rounds, lease_s=lease_s or plan.lease_s)
         plan = replace(plan, graph_file=graph, first_seed=seed, remembers=remember)
         plan = replace(plan, seeds=seeds or plan.seeds, payments=count or plan.payments)
         try:

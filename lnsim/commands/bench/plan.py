@@ -11,6 +11,7 @@ from lnsim.commands.bench.rivals import RivalConfig
 from lnsim.scenario.graph_generator import CHANNELS, NODES
 from lnsim.stages.target.target import ChainEndpoint, TargetNode
 from node.errors import Refused
+from node.runtime.config.model import BackendConfig
 
 Figures = dict[str, Any]
 MAX_PEERS = 50
@@ -72,6 +73,8 @@ class BenchmarkPlan(Struct, frozen=True, kw_only=True):
     seeds: int = 10
     payments: int = 10  # for each seed, model of balances and amount
     remembers: bool = False  # one payer makes them all, and what it pays moves balances
+    failover_rounds: int = 20  # for each kind of process
+    lease_s: float = BackendConfig().lease_s  # of `failover`
 
     def scratch(self, name: str) -> Path:
         """An empty directory for one benchmark."""
@@ -102,4 +105,5 @@ def quick(directory: Path) -> BenchmarkPlan:
         past_htlcs=100_000,
         past_forwards=10_000,
         in_flight=(1, 10, 100),
+        failover_rounds=2,
     )

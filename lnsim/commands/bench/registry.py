@@ -6,7 +6,7 @@ from typing import Any
 from msgspec import Struct
 from rich.console import RenderableType
 
-from lnsim.commands.bench import busy, crowd, forwards, relay, store
+from lnsim.commands.bench import busy, crowd, failover, forwards, relay, store
 from lnsim.commands.bench.hosts import scaling, sizing
 from lnsim.commands.bench.internal import (
     attribution,
@@ -157,6 +157,16 @@ BENCHMARKS = {
             "throughput on PostgreSQL over TLS links, against SQLite over Unix sockets",
             busy.databases,
             (BenchmarkGoal(("ratio",), at_least=0.8),),
+            lacks=busy.lacks_postgres,
+        ),
+        Benchmark(
+            "failover",
+            "peers back and payments settled, after a frontend or the leading backend is killed",
+            failover.run,
+            (
+                BenchmarkGoal(("frontend", "failed_rounds"), at_most=0.0),
+                BenchmarkGoal(("backend", "failed_rounds"), at_most=0.0),
+            ),
             lacks=busy.lacks_postgres,
         ),
         Benchmark(

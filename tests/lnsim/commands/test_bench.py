@@ -12,6 +12,7 @@ from rich.console import Console
 from typer.testing import CliRunner
 
 from lnsim.commands.bench.command import _show, app
+from lnsim.commands.bench.failover import FailoverRound, summarize
 from lnsim.commands.bench.internal import fee_market, onion_replay, profit
 from lnsim.commands.bench.measure import MIN_ROUNDS, TimedRound, compare, percentile
 from lnsim.commands.bench.plan import BenchmarkPlan, RelayLoad
@@ -220,6 +221,39 @@ def test_postgresql_over_tls_against_sqlite(plan, monkeypatch):
 
 
 @pytest.mark.e2e
+@pytest.mark.usefixtures("postgres")
+def test_failover_is_timed_after_each_kind_of_kill(plan):
+    figures = BENCHMARKS["failover"].run(replace(plan, failover_rounds=1, lease_s=6.0))
+    frontend, backend = figures["frontend"], figures["backend"]
+    assert (frontend["failed_rounds"], backend["failed_rounds"]) == (0, 0)
+    assert 4 <= frontend["peers_served"] <= backend["peers_served"] == 8
+    assert min(frontend["peers_back"]["median_s"], frontend["paid"]["median_s"]) > 0
+    # a load can only lengthen these: nothing happens before the rest of the lease has passed
+    assert min(backend["peers_back"]["median_s"], backend["paid"]["median_s"]) > 1
+
+
+def test_a_failed_round_of_failover_counts_at_its_limit():
+    rounds = [FailoverRound(1.0, 2.0), FailoverRound(3.0, None, payments_failed=4), FailoverRound()]
+    figures = summarize(rounds, limit_s=70.0)
+    assert (figures["rounds"], figures["failed_rounds"], figures["payments_failed"]) == (3, 2, 4)
+    assert figures["peers_back"] == {"median_s": 3.0, "worst_s": 70.0}
+    assert figures["paid"] == {"median_s": 70.0, "worst_s": 70.0}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "words"),
+    [
+        (["link", "--rounds", "3"], "are for `failover`"),
+        (["failover", "--against", "eclair"], "`failover` measures only this node"),
+    ],
+)
+def test_an_option_that_failover_would_ignore_is_refused(arguments, words):
+    result = CliRunner().invoke(app, arguments)
+    assert result.exit_code == 2
+    assert words in result.stderr
+
+
+@pytest.mark.e2e
 def test_a_tower_gets_the_states_of_each_forward(plan, monkeypatch):
     monkeypatch.setattr("lnsim.commands.bench.internal.tower.TURNS", 1)
     serial = BENCHMARKS["tower"].run(replace(plan, seconds=0.4, active_channels=2))["serial"]
@@ -306,6 +340,7 @@ def test_every_benchmark_is_tested():
         "attribution",
         "channels",
         "crowd",
+        "failover",
         "fee_market",
         "forwards",
         "history",
