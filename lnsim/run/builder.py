@@ -119,13 +119,14 @@ class NetworkBuilder:
             await _reconnect(movable[0])
 
     def _ties(self) -> list[PlannedConnection]:
-        """The connections to make: one along each channel between peers, and one from each peer to the hub.
+        """The connections to make: one for each pair with channels, and one from each peer to the hub.
 
         A peer that has channels only with other peers does not connect to the hub. A leaf always dials,
         whichever side opens the channel, since it gets its gossip from the node that it has dialled.
+        A second connection of a pair would replace the first, and end the opens on it.
         """
         elsewhere = {name for edge in self._between for name in (edge.opener, edge.acceptor)}
-        return [
+        ties = [
             *(
                 self._tie(node.name, HUB)
                 for group in self._whole
@@ -139,6 +140,10 @@ class NetworkBuilder:
                 for edge in self._between
             ),
         ]
+        by_pair: dict[frozenset[str], PlannedConnection] = {}
+        for tie in ties:
+            by_pair.setdefault(frozenset((tie.name, tie.other)), tie)
+        return list(by_pair.values())
 
     def _tie(self, name: str, other: str) -> PlannedConnection:
         stage, node = self._stage, self._everyone[name]

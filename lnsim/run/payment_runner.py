@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Iterable, Mapping
+from functools import partial
 from typing import NotRequired, TypedDict, cast, final
 
 from msgspec import Struct
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 
 from lnsim.metrics.recorder import MetricsRecorder, TimeWindow
 from lnsim.process.api_client import CallFailed, CallUnanswered, calls
+from lnsim.run.checks.ledger import LateOutcome, UnansweredPayment
 from lnsim.run.context import RunContext
 from lnsim.run.derived_metrics import COUNTED
 from lnsim.run.payment_log import PaymentLogLine
@@ -74,6 +76,14 @@ class Outcome(Struct, frozen=True):
     @property
     def settled(self) -> bool:
         return self.status == "settled"
+
+
+class _Progress(Struct):
+    """How far a payment got, for the case that a call breaks off."""
+
+    amount_msat: int
+    payment_hash: str = ""
+    sent_s: float | None = None  # when the payer was told to pay
 
 
 class PaymentMetrics(Struct, frozen=True):
@@ -157,14 +167,13 @@ class PaymentRunner:
         clock, result = self._context.clock, cast(Result, {})
         tale = self._tale(clock.now_s() if due_s is None else due_s)
         tale.count("attempted")
+        progress = _Progress(payment.amount_msat)
         self.in_flight += 1
         self._context.rates.in_flight += 1
         try:
-            amount_msat, result, service_s = await self._pay(payment)
+            amount_msat, result, service_s = await self._pay(payment, progress)
         except CallFailed as error:
-            self._context.ledger.unknown(payment.payer)
-            reason = "node not reachable" if isinstance(error, CallUnanswered) else str(error)
-            outcome = Outcome("unknown", payment.amount_msat, reason=reason)
+            return self._unanswered(payment, progress, tale, error)
         except asyncio.CancelledError:
             age_s = clock.now_s() - tale.at_s
             tale.observe("payments.pending_age", age_s)
@@ -184,9 +193,7 @@ class PaymentRunner:
         tale.ended(outcome)
         if outcome.settled:
             self._context.rates.settled(outcome.latency_s)
-            # throughput belongs to the moment of settling, and all else to the intended start
-            current = tuple(scope for scope, window in self._windows.items() if now_s in window)
-            PaymentMetrics(self._recorder, current, now_s).count("settled_in_window")
+            self._count_throughput(now_s)
         route = ""
         try:
             if outcome.settled and self._context.payment_log is not None and self._context.logs_routes:
@@ -194,6 +201,61 @@ class PaymentRunner:
         finally:
             self._log(tale.at_s, payment, outcome, route)
         return outcome
+
+    def _unanswered(
+        self, payment: PlannedPayment, progress: _Progress, metrics: PaymentMetrics, error: CallFailed
+    ) -> Outcome:
+        """The payment counts as pending until its payer is asked, at the end of the run."""
+        reason = "node not reachable" if isinstance(error, CallUnanswered) else str(error)
+        latency_s = self._context.clock.now_s() - metrics.at_s
+        outcome = Outcome("unknown", progress.amount_msat, latency_s=latency_s, reason=reason)
+        record = partial(self._record_late, payment, progress, metrics, outcome)
+        is_prepared = payment.payee in self._invoices  # the payer keeps no list of those
+        if progress.sent_s is None or is_prepared:
+            self._context.ledger.unknown(payment.payer)
+            record("unknown" if is_prepared else "unsent")
+        else:
+            unanswered = UnansweredPayment(payment.payee, progress.amount_msat, progress.payment_hash, record)
+            self._context.ledger.unknown(payment.payer, unanswered)
+        return outcome
+
+    def _record_late(
+        self,
+        payment: PlannedPayment,
+        progress: _Progress,
+        metrics: PaymentMetrics,
+        outcome: Outcome,
+        late: LateOutcome,
+    ) -> None:
+        """Its latency ends when the payer's own record does, and not before the call broke off."""
+        if late == "unsent":
+            outcome = replace(outcome, status="failed")
+        elif not isinstance(late, str):
+            sent_s, ended_s = progress.sent_s or 0.0, late.get("ended_s")
+            service_s = max(
+                metrics.at_s + outcome.latency_s - sent_s, ended_s - late["begun_s"] if ended_s else 0.0
+            )
+            outcome = Outcome(
+                late["status"],
+                outcome.amount_msat,
+                fee_msat=late["fee_msat"] or 0,
+                latency_s=sent_s + service_s - metrics.at_s,
+                reason="" if late["status"] == "settled" else late.get("reason") or outcome.reason,
+                service_s=service_s,
+            )
+            if outcome.settled and (late.get("parts") or 1) > 1:
+                metrics.count("multipart")
+        metrics.ended(outcome)
+        if outcome.settled:
+            self._count_throughput(metrics.at_s + outcome.latency_s)
+            if payment.kind in OFFERS:
+                metrics.count("to_offers")
+        self._log(metrics.at_s, payment, outcome)
+
+    def _count_throughput(self, settled_s: float) -> None:
+        """Throughput belongs to the moment of settling, and all else to the intended start."""
+        current = tuple(scope for scope, window in self._windows.items() if settled_s in window)
+        PaymentMetrics(self._recorder, current, settled_s).count("settled_in_window")
 
     async def _route(self, payer: str, result: MeasuredOutcome) -> str:
         """A settled payment's route, queried after it was timed.
@@ -237,9 +299,11 @@ class PaymentRunner:
         stage = tuple(scope for scope, window in self._stages.items() if due_s in window)
         return PaymentMetrics(self._recorder, self._scopes + stage, due_s)
 
-    async def _pay(self, payment: PlannedPayment) -> tuple[int, Result, float]:
+    async def _pay(self, payment: PlannedPayment, progress: _Progress) -> tuple[int, Result, float]:
         """Pay. Returns the amount, the node's answer and the payer's service time."""
         payer, amount_msat = self._context.node(payment.payer), payment.amount_msat
+        if payment.kind == "keysend" or payment.kind in OFFERS:
+            progress.sent_s = self._context.clock.now_s()
         if invoice := self._invoices.get(payment.payee):
             return amount_msat, *await _timed(payer.call("send", bolt11=invoice, amount_msat=amount_msat))
         if payment.kind == "keysend":
@@ -256,6 +320,8 @@ class PaymentRunner:
         if payment.payee == HUB:
             keep_s = self._context.stage.scenario.topology.cluster.backend.get("keep_expired_invoices_s")
             self._context.ledger.invoiced(made["payment_hash"], INVOICE_EXPIRY_S + keep_s if keep_s else None)
+        progress.amount_msat, progress.payment_hash = amount_msat, made.get("payment_hash", "")
+        progress.sent_s = self._context.clock.now_s()
         return amount_msat, *await _timed(calls(payer).pay(bolt11=made["bolt11"], timeout_s=self._timeout_s))
 
     async def _invoice(self, payee: str, amount_msat: int) -> CreatedInvoice | JitInvoiceInfo:

@@ -141,6 +141,8 @@ class ScenarioRun:
             self._warnings.append(f"ended after {self._lasted_s:.1f} s, invariants unchecked: {early}")
         finally:
             self.phase = "stopping"
+            if self.context is not None:
+                self.context.ledger.give_up_unanswered()
             await self.stage.stop()
         self._complaints[:0] = self.stage.complaints  # what was noticed as it happened is nearest the cause
         left = self.stage.left_over()

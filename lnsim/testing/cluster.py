@@ -37,6 +37,7 @@ from node.schema.api import BlockingApi
 T = TypeVar("T")
 
 WAIT_S = 60.0
+CALL_S, START_S = 300.0, 1_800.0  # limits of one step, and of building the network
 POLL_S = 0.05
 MAX_ADVANCE_S = 365 * 86_400
 TOPOLOGY_ALONE = ("duration_s=1", "warmup_s=0", "workloads=[]", "expect=[]", "modes=[cluster]")
@@ -115,7 +116,7 @@ class Cluster:
         self._running = stage, thread
         thread.start()
         try:
-            self._wait(self._start())
+            self._wait(self._start(), START_S, "the start")
         except BaseException:
             self.__exit__()
             raise
@@ -239,6 +240,8 @@ class Cluster:
 
     def _nodes(self) -> dict[str, BlockingCalls]:
         """Those that run."""
+        for peer in self.peers:
+            peer._notice_stop()  # noqa: SLF001 - not for applications
         own = {} if self._is_backend_stopped else {"the cluster": self.node}
         return {**own, **{peer.name: peer for peer in self.peers if peer.is_running}}
 
@@ -249,12 +252,19 @@ class Cluster:
                 raise TimeoutError(f"after {timeout_s:g} s, {'; '.join([*found, *self._stage.complaints])}")
             time.sleep(POLL_S)
 
-    def _wait(self, work: Coroutine[Any, Any, T]) -> T:
+    def _wait(self, work: Coroutine[Any, Any, T], limit_s: float = CALL_S, what: str = "") -> T:
         if self._running is None:
             work.close()
             raise Refused(NOT_RUNNING)
+        future = asyncio.run_coroutine_threadsafe(work, self._loop)
         try:
-            return asyncio.run_coroutine_threadsafe(work, self._loop).result()
+            return future.result(limit_s)
+        except TimeoutError:
+            if not future.cancel():  # it has ended after all, or raised this itself
+                return future.result()
+            causes = [*["the backend is stopped"] * self._is_backend_stopped, *self._stage.complaints]
+            silence = f"{what or work.__qualname__}: no answer in {limit_s:g} s, and it may still take effect"
+            raise TimeoutError("; ".join([silence, *causes])) from None
         except CallFailed as error:
             raise refusal(str(error), error.error_code) from None
         except ProcessFailed as error:

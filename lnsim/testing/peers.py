@@ -1,7 +1,7 @@
 """The peers of a test cluster, with blocking calls."""
 
 import time
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Generator
 from typing import Any
 
 from lnsim.client import Client, EventStream
@@ -11,7 +11,10 @@ from lnsim.scenario.stage import PeerNode
 from node.client.calls import BlockingCalls
 from node.errors import Refused
 
-Wait = Callable[[Coroutine[Any, Any, Any]], Any]
+Wait = Callable[..., Any]  # takes a coroutine, and optionally its time limit and its name
+
+CALL_S = 120.0  # for an answer, as a `Client` waits
+MARGIN_S = 30.0  # beyond a call's own `timeout_s`, which does not recall an HTLC that is stuck
 
 
 class SimulatedPeer(BlockingCalls):
@@ -27,9 +30,22 @@ class SimulatedPeer(BlockingCalls):
         self._node, self._wait, self._changed = node, wait, changed
 
     def call(self, name: str, /, **arguments: Any) -> Any:
-        """Make any call of the HTTP API, and return its answer as plain data."""
+        """Make any call of the HTTP API, and return its answer as plain data.
+
+        Without an answer in 120 s, or 30 s after the call's own `timeout_s`, it raises `TimeoutError`.
+        """
         self._check_running()
-        return self._wait(self._node.call(name, **arguments))
+        if name == "stop":
+            self.stop()
+            return {}
+        own_s = arguments.get("timeout_s")
+        limit_s = own_s + MARGIN_S if isinstance(own_s, int | float) else CALL_S
+        return self._wait(self._node.call(name, **arguments), limit_s, f"{self.name}: {name}")
+
+    def _notice_stop(self) -> None:
+        """Another process may have stopped it through its HTTP API."""
+        if self.is_running and isinstance(self._node, HostedNode):
+            self.is_running = self._wait(self._node.is_running())
 
     def stream(self, name: str, /, **arguments: Any) -> Generator[Any]:
         """Read any stream of the HTTP API, as `Client.stream` does."""
@@ -56,6 +72,7 @@ class SimulatedPeer(BlockingCalls):
 
     def start(self) -> None:
         """Start a stopped peer, and wait until its channels are usable."""
+        self._notice_stop()
         if self.is_running:
             raise Refused(f"{self.name} is running already")
         self._wait(self._start())
@@ -69,6 +86,7 @@ class SimulatedPeer(BlockingCalls):
         await self._hosted("start").start_again()
 
     def _check_running(self) -> None:
+        self._notice_stop()
         if not self.is_running:
             raise Refused(f"{self.name} is stopped; call its `start` first")
 

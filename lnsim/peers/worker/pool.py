@@ -44,6 +44,9 @@ class HostedNode:
     async def stop(self) -> None:
         await self._worker.call("", "stop_node", {"name": self.name})
 
+    async def is_running(self) -> bool:
+        return bool(await self._worker.call("", "is_running", {"name": self.name}))
+
     async def start_again(self) -> None:
         await self._worker.call("", "restart_node", {"name": self.name})
 

@@ -72,7 +72,7 @@ class PeerWorker:
     """Its interface is `call`. The target is the worker (""), a node's name or a group's name.
 
     The worker's own commands: `start_node {name, config}` -> {node_id, listen}; `start_swarm {group, seed, config}`;
-    `stop_node {name}`; `restart_node {name}`; `serve_api {name}` -> its address;
+    `stop_node {name}`; `is_running {name}`; `restart_node {name}`; `serve_api {name}` -> its address;
     `watch {hub_id}`; `stats` -> {nodes, swarms: {group: its stats}, snapshot: what was measured so far}.
     A node takes the commands of its API, `prepare`/`send`/`offer` (`lnsim.peers.worker.prepared_payments`),
     `remember`/`cheat`/`revoked` (`lnsim.peers.worker.breaching_peer`), `contest` (`lnsim.peers.worker.htlc_attacker`), `fall_silent`/`speak_again`,
@@ -106,6 +106,8 @@ class PeerWorker:
         self._silences = Counter[str]()
         self._swarms: dict[str, LocalSwarm] = {}
         self._apis: dict[str, HttpServer] = {}
+        self._stop_watchers: dict[str, asyncio.Task[None]] = {}
+        self._stopping = asyncio.Lock()
         self._watch: asyncio.Task[None] | None = None
 
     async def call(self, target: str, name: str, arguments: Arguments) -> Any:
@@ -126,6 +128,9 @@ class PeerWorker:
         """Stop all peers gracefully."""
         if self._watch is not None:
             self._watch.cancel()
+        async with self._stopping:
+            for watcher in self._stop_watchers.values():
+                watcher.cancel()
         await asyncio.gather(*(swarm.stop() for swarm in self._swarms.values()))
         await asyncio.gather(*(self._apis[name].stop() for name in self._apis.keys() & self._nodes.keys()))
         await asyncio.gather(*(node.stop() for node in self._nodes.values()))
@@ -133,6 +138,9 @@ class PeerWorker:
     async def _call(self, target: str, name: str, arguments: Arguments) -> Any:
         if target == WORKER:
             return await self._own(name, arguments)
+        if target in self._nodes and name == "stop":
+            await self._stop_node(target)
+            return {}
         if target in self._nodes:
             return await self._node_call(target, name, arguments)
         if target in self._swarms:
@@ -145,6 +153,10 @@ class PeerWorker:
                 return await self._start_node(msgspec.convert(arguments, StartNode))
             case "stop_node":
                 return await self._stop_node(arguments["name"])
+            case "is_running":
+                async with self._stopping:
+                    node = self._nodes.get(arguments["name"])
+                    return node is not None and not node.backend.stop_requested.is_set()
             case "restart_node":
                 return await self._restart_node(arguments["name"])
             case "serve_api":
@@ -166,11 +178,23 @@ class PeerWorker:
         return {"node_id": node.node_id.hex(), "listen": node.listen_address}
 
     async def _stop_node(self, name: str) -> None:
-        if name in self._apis:
-            await self._apis[name].stop()
-        await self._nodes.pop(name).stop()
+        async with self._stopping:
+            watcher = self._stop_watchers.pop(name, None)
+            if watcher is not None and watcher is not asyncio.current_task():
+                watcher.cancel()
+            if name not in self._nodes:
+                return
+            if name in self._apis:
+                await self._apis[name].stop()
+            await self._nodes.pop(name).stop()
+
+    async def _stop_on_request(self, name: str) -> None:
+        """The API's `stop` only sets an event, for which a node's own process would wait."""
+        await self._nodes[name].backend.stop_requested.wait()
+        await self._stop_node(name)
 
     async def _restart_node(self, name: str) -> None:
+        await self._stop_node(name)  # a requested stop may be under way
         await self.revive(name)
         if name in self._apis:
             await self._serve_api(name)
@@ -182,6 +206,7 @@ class PeerWorker:
         address = self._started[name].config.backend.api_address
         server = self._apis[name] = HttpServer(ApiServer(self._nodes[name].commands, "").application, address)
         await server.start()
+        self._stop_watchers[name] = asyncio.create_task(self._stop_on_request(name))
         return server
 
     async def revive(self, name: str) -> None:

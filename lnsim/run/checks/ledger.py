@@ -2,8 +2,9 @@
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from collections.abc import Set as AbstractSet
+from typing import Literal, NamedTuple
 
 from lnsim.chain.close_outputs import SpentHtlcOutput
 from lnsim.process.api_client import CallableNode, CallFailed, calls
@@ -13,6 +14,21 @@ from node.schema.payments import PaymentInfo, PaymentOutcome
 
 PAID_ONCE = "no payee of a withdrawal is paid twice"
 TOTALS = ("sent_msat", "sent_fees_msat", "received_msat", "forward_fees_msat")
+
+LateOutcome = PaymentInfo | Literal["unsent", "unknown"]
+
+
+class UnansweredPayment(NamedTuple):
+    """A payment whose call broke off. `record` is called once, with what its payer says of it later."""
+
+    payee: str
+    amount_msat: int
+    payment_hash: str  # empty for a keysend or an offer, whose hash was in the lost answer
+    record: Callable[[LateOutcome], None]
+
+    @property
+    def key(self) -> str:
+        return self.payment_hash or f"{self.payee} {self.amount_msat}"
 
 
 class ExpectedBalances:
@@ -59,6 +75,9 @@ class ExpectedBalances:
         self.first_block: int | None = None  # from which on fees are counted
         self._known: dict[str, set[str]] = defaultdict(set)  # payment hashes, by payer
         self._unknown: set[str] = set()  # payers with payments whose outcome is unknown
+        self._unanswered: dict[str, dict[str, list[UnansweredPayment]]] = defaultdict(
+            dict
+        )  # by payer and key
         self._settled: set[str] = set()  # payment hashes
         self._failed: dict[str, tuple[str, str]] = {}  # payer and payee, by payment hash
 
@@ -131,9 +150,21 @@ class ExpectedBalances:
         self._known[payer].add(payment_hash)
         self._failed[payment_hash] = payer, payee
 
-    def unknown(self, payer: str) -> None:
+    def unknown(self, payer: str, payment: UnansweredPayment | None = None) -> None:
         """Record a payment whose call broke off. Its outcome is looked up at the end."""
         self._unknown.add(payer)
+        if payment is not None:
+            self._unanswered[payer].setdefault(payment.key, []).append(payment)
+
+    def give_up_unanswered(self) -> None:
+        """Record as unknown the payments whose payers were not asked, or could not tell."""
+        for payer in list(self._unanswered):
+            self._end_unanswered(payer, "unknown")
+
+    def _end_unanswered(self, payer: str, outcome: LateOutcome) -> None:
+        for payments in self._unanswered.pop(payer, {}).values():
+            for payment in payments:
+                payment.record(outcome)
 
     def pushed(self, opener: str, msat: int) -> None:
         """Record a transfer from a peer to the node under test, as `push_msat` or on-chain."""
@@ -272,17 +303,34 @@ class ExpectedBalances:
         """Ask the payers about payments without a result. Returns how many of them had settled."""
         learnt = 0
         for payer in sorted(self._unknown):
-            for found in await calls(self.nodes[payer]).payments(count=MAX_ASKED):
-                if found["payment_hash"] in self._known[payer]:
-                    continue
-                is_final = found["status"] in ("settled", "failed")
-                if not is_final and self.recoverable_msat is not None:
-                    continue  # an older database may never learn how it ended
-                if not is_final:
-                    raise CallFailed(f"{payer}: payment {found['payment_hash'][:8]} has no end")
-                payee = self.payee_of(found) or self.names[found["destination"]]
-                learnt += self.book(payer, payee, found["amount_msat"], found)
+            node = calls(self.nodes[payer])
+            page = await node.payments(count=MAX_ASKED)
+            learnt += self._learn_page(payer, page, is_newest=True)
+            while len(page) == MAX_ASKED and "number" in page[0] and any(self._unanswered[payer].values()):
+                page = await node.payments(before=min(info["number"] for info in page), count=MAX_ASKED)
+                learnt += self._learn_page(payer, page, is_newest=False)
+            is_complete = len(page) < MAX_ASKED and (payer != HUB or self.recoverable_msat is None)
+            self._end_unanswered(payer, "unsent" if is_complete else "unknown")
         self._unknown.clear()
+        return learnt
+
+    def _learn_page(self, payer: str, page: list[PaymentInfo], *, is_newest: bool) -> int:
+        """Older pages may reach back before the run, so only unanswered payments are taken from them."""
+        learnt, unanswered = 0, self._unanswered[payer]
+        for info in page:
+            if info["payment_hash"] in self._known[payer]:
+                continue
+            is_final = info["status"] in ("settled", "failed")
+            if not is_final and self.recoverable_msat is None:
+                raise CallFailed(f"{payer}: payment {info['payment_hash'][:8]} has no end")
+            alike = unanswered.get(info["payment_hash"]) or unanswered.get(
+                f"{self.payee_of(info)} {info['amount_msat']}"
+            )
+            if is_final and (alike or is_newest):  # an older database may never learn how it ended
+                payee = self.payee_of(info) or self.names[info["destination"]]
+                learnt += self.book(payer, payee, info["amount_msat"], info)
+            if alike:
+                alike.pop(0).record(info if is_final else "unknown")
         return learnt
 
     def _move(self, payer: str, payee: str, amount_msat: int, fee_msat: int) -> None:

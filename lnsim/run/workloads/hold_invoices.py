@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 
 from lnsim.process.api_client import CallFailed, CallUnanswered, calls
+from lnsim.run.checks.ledger import LateOutcome, UnansweredPayment
 from lnsim.run.context import WorkloadRunner
 from lnsim.scenario.workloads import Hodl
 from node.errors import ErrorCode
@@ -63,8 +64,7 @@ class HoldInvoiceRunner(WorkloadRunner[Hodl]):
             timeout_s = self._spec.hold_s + TIMEOUT_MARGIN_S
             result = await calls(self._context.node(payer)).pay(bolt11=made["bolt11"], timeout_s=timeout_s)
         except CallFailed:
-            ledger.unknown(payer)
-            self._recorder.count("hodl.unknown")
+            ledger.unknown(payer, UnansweredPayment(payee, amount_msat, payment_hash, self._record_late))
             return False
         finally:
             ended.set()
@@ -74,6 +74,10 @@ class HoldInvoiceRunner(WorkloadRunner[Hodl]):
             self._recorder.count("hodl.failed")
             self._recorder.fail(f"hodl: {result.get('reason')}")
         return self._context.clock.now_s() - began_s >= self._spec.hold_s
+
+    def _record_late(self, late: LateOutcome) -> None:
+        status = "failed" if late == "unsent" else late if isinstance(late, str) else late["status"]
+        self._recorder.count(f"hodl.{status}")
 
     async def _release(self, payee: str, payment_hash: str, preimage: str, ended: asyncio.Event) -> None:
         """Claim or fail after the time to hold. If the payment has `ended` and nothing came, cancel the invoice."""
