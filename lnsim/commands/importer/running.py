@@ -15,6 +15,7 @@ from node.errors import Refused
 from node.inputs.addresses import expand_home
 from node.inputs.text import quoted
 
+MAX_CAUSES = 5  # notes on what was left out, in a refusal
 DURATION_S = 60.0
 # The keys by which sim-ln detects a node's implementation, in its order.
 KEYS = {
@@ -99,10 +100,9 @@ def scenario_of(running: ImportedRunningNodes) -> tuple[Scenario, list[str]]:
     else:
         workloads, notes = [sim_ln.random_activity(list(nodes))], [sim_ln.RANDOM_TRAFFIC]
     if not workloads or len(nodes) < 2:
+        causes = [*running.notes[:MAX_CAUSES], *notes[1:]]
         raise Refused(
-            " ".join(
-                ["no payment can be made: it takes two nodes, and an activity that can run.", *notes[1:]]
-            )
+            " ".join(["no payment can be made: it takes two nodes, and an activity that can run.", *causes])
         )
     scenario = Scenario(
         duration_s=sim_ln.duration_of(workloads, DURATION_S),

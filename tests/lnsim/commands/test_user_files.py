@@ -77,6 +77,11 @@ def test_a_polar_export_is_known_under_any_name(zipped, member):
     assert list(ScenarioSource.read(zipped(POLAR, member)).load().topology.nodes) == ["ann", "bob"]
 
 
+def test_a_refusal_names_the_nodes_that_were_left_out(saved):
+    with pytest.raises(Refused, match=r'no payment can be made.*Left out: "ann" \("tapd"\)'):
+        ScenarioSource.read(saved(POLAR.replace("eclair", "tapd", 1)))
+
+
 def test_a_pipe_is_read_once(tmp_path):
     reader, writer = os.pipe()
     os.write(writer, sim_ln())
