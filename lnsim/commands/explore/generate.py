@@ -18,6 +18,7 @@ from lnsim.commands.explore.emergencies import (
 )
 from lnsim.commands.explore.habits import habits
 from lnsim.commands.explore.host_faults import host_faults
+from lnsim.commands.explore.parallel_channels import NEAR, parallel_channels
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import MIN_FULL_PER_KW, frontends, needs
 from lnsim.scenario.clusters import other_processes
@@ -209,6 +210,8 @@ def _everyday(seed: int) -> tuple[Topology, tuple[wl.Workload, ...]]:
     peers = {"payers": PeersSpec(count=draw.randint(2, 4), channels=channels), IDLE: idle}
     slots = draw.choice((3, 10, 30))  # few run out
     others, between = _other_cluster(seed, channels)
+    if not others:
+        others, between = parallel_channels(seed, channels)
     workloads: list[wl.Workload] = [
         _with_offers(seed, _payments(draw, channels, ("payers", wl.HUB, *others)))
     ]
@@ -311,7 +314,7 @@ def _payments(draw: Draw, channels: ChannelsSpec, groups: tuple[str, ...]) -> wl
         rate_per_s=_seconds(draw, 2.0, 15.0),
         amount_msat=(1_000, channels.capacity_sat * 100),
         keysend=0.5 if channels.announce else 0.0,
-        multipart=0.1 if channels.each > 1 and OTHER not in groups else 0.0,
+        multipart=0.1 if channels.each > 1 and not {OTHER, NEAR} & {*groups} else 0.0,
         timeout_s=draw.choice(PATIENCE_S),
     )
 

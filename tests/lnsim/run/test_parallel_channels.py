@@ -1,6 +1,10 @@
 """Two nodes may have several channels: in both directions, public and private, with the hub and between peers."""
 
+from collections import Counter
+
 import lnsim
+from lnsim.commands.explore.generate import scenario_of
+from lnsim.scenario.network import edges
 
 
 def test_parallel_channels_are_built_over_one_connection():
@@ -10,3 +14,11 @@ def test_parallel_channels_are_built_over_one_connection():
     # With a connection for each channel, this seed lost them all.
     result = lnsim.run({"duration_s": 0.5, "topology": topology}, world=True, seed=7)
     assert result.holds, result.complaints
+
+
+def test_explore_draws_them():
+    drawn = edges(scenario_of(46).topology)
+    by_pair = Counter(frozenset((edge.opener, edge.acceptor)) for edge in drawn)
+    assert by_pair.keys() == {frozenset(("near1", "hub")), frozenset(("near1", "far1"))}
+    assert min(by_pair.values()) > 1
+    assert {"hub", "near1", "far1"} == {edge.opener for edge in drawn}
