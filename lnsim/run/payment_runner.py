@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from lnsim.metrics.recorder import MetricsRecorder, TimeWindow
 from lnsim.process.api_client import CallFailed, CallUnanswered, calls
-from lnsim.run.checks.ledger import LateOutcome, UnansweredPayment
+from lnsim.run.checks.ledger import NEVER_SENT, UNKNOWN, LateOutcome, UnansweredPayment
 from lnsim.run.context import RunContext
 from lnsim.run.derived_metrics import COUNTED
 from lnsim.run.payment_log import PaymentLogLine
@@ -101,16 +101,17 @@ class PaymentMetrics(Struct, frozen=True):
         for scope in self.scopes:
             self.recorder.observe(f"{scope}{figure}", seconds, at_s=self.at_s)
 
-    def ended(self, outcome: Outcome) -> None:
+    def ended(self, outcome: Outcome, *, is_timed: bool = True) -> None:
         self.count(outcome.status)
-        if not outcome.settled:
+        if outcome.settled:
+            self.count("sent_msat", outcome.amount_msat)
+        elif ALL in self.scopes:
+            self.recorder.fail(outcome.reason, at_s=self.at_s)
+        if is_timed and outcome.settled:
+            self.observe("payments", outcome.latency_s)
+            self.observe("payments.service", outcome.service_s)
+        elif is_timed:
             self.observe("payments.time_to_fail", outcome.latency_s)
-            if ALL in self.scopes:
-                self.recorder.fail(outcome.reason, at_s=self.at_s)
-            return
-        self.count("sent_msat", outcome.amount_msat)
-        self.observe("payments", outcome.latency_s)
-        self.observe("payments.service", outcome.service_s)
 
 
 class PaymentRunner:
@@ -213,7 +214,7 @@ class PaymentRunner:
         is_prepared = payment.payee in self._invoices  # the payer keeps no list of those
         if progress.sent_s is None or is_prepared:
             self._context.ledger.unknown(payment.payer)
-            record("unknown" if is_prepared else "unsent")
+            record(UNKNOWN if is_prepared else NEVER_SENT)
         else:
             unanswered = UnansweredPayment(payment.payee, progress.amount_msat, progress.payment_hash, record)
             self._context.ledger.unknown(payment.payer, unanswered)
@@ -227,27 +228,27 @@ class PaymentRunner:
         outcome: Outcome,
         late: LateOutcome,
     ) -> None:
-        """Its latency ends when the payer's own record does, and not before the call broke off."""
-        if late == "unsent":
-            outcome = replace(outcome, status="failed")
-        elif not isinstance(late, str):
-            sent_s, ended_s = progress.sent_s or 0.0, late.get("ended_s")
-            service_s = max(
-                metrics.at_s + outcome.latency_s - sent_s, ended_s - late["begun_s"] if ended_s else 0.0
-            )
-            outcome = Outcome(
-                late["status"],
-                outcome.amount_msat,
-                fee_msat=late["fee_msat"] or 0,
-                latency_s=sent_s + service_s - metrics.at_s,
-                reason="" if late["status"] == "settled" else late.get("reason") or outcome.reason,
-                service_s=service_s,
-            )
-            if outcome.settled and (late.get("parts") or 1) > 1:
-                metrics.count("multipart")
-        metrics.ended(outcome)
+        """Its latency ends when the payer's own record does, and not before the call broke off.
+
+        If the payer keeps no duration, latency and throughput leave the payment out: it ended at an unknown time.
+        """
+        broke_off_s = metrics.at_s + outcome.latency_s
+        sent_s = broke_off_s if progress.sent_s is None else progress.sent_s
+        ended_s = max(broke_off_s, sent_s + (late.duration_s or 0.0))
+        outcome = Outcome(
+            late.status,
+            outcome.amount_msat,
+            fee_msat=late.fee_msat if late.status == "settled" else 0,
+            latency_s=ended_s - metrics.at_s,
+            reason="" if late.status == "settled" else late.reason or outcome.reason,
+            service_s=ended_s - sent_s,
+        )
+        metrics.ended(outcome, is_timed=late.duration_s is not None)
         if outcome.settled:
-            self._count_throughput(metrics.at_s + outcome.latency_s)
+            if late.duration_s is not None:
+                self._count_throughput(ended_s)
+            if late.parts > 1:
+                metrics.count("multipart")
             if payment.kind in OFFERS:
                 metrics.count("to_offers")
         self._log(metrics.at_s, payment, outcome)

@@ -252,7 +252,7 @@ class Cluster:
                 raise TimeoutError(f"after {timeout_s:g} s, {'; '.join([*found, *self._stage.complaints])}")
             time.sleep(POLL_S)
 
-    def _wait(self, work: Coroutine[Any, Any, T], limit_s: float = CALL_S, what: str = "") -> T:
+    def _wait(self, work: Coroutine[Any, Any, T], limit_s: float = CALL_S, what: str = "the cluster") -> T:
         if self._running is None:
             work.close()
             raise Refused(NOT_RUNNING)
@@ -263,7 +263,7 @@ class Cluster:
             if not future.cancel():  # it has ended after all, or raised this itself
                 return future.result()
             causes = [*["the backend is stopped"] * self._is_backend_stopped, *self._stage.complaints]
-            silence = f"{what or work.__qualname__}: no answer in {limit_s:g} s, and it may still take effect"
+            silence = f"{what}: no answer in {limit_s:g} s, and it may still take effect"
             raise TimeoutError("; ".join([silence, *causes])) from None
         except CallFailed as error:
             raise refusal(str(error), error.error_code) from None

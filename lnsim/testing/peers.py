@@ -15,6 +15,7 @@ Wait = Callable[..., Any]  # takes a coroutine, and optionally its time limit an
 
 CALL_S = 120.0  # for an answer, as a `Client` waits
 MARGIN_S = 30.0  # beyond a call's own `timeout_s`, which does not recall an HTLC that is stuck
+MAX_TIMEOUT_S = 86_400.0
 
 
 class SimulatedPeer(BlockingCalls):
@@ -38,8 +39,9 @@ class SimulatedPeer(BlockingCalls):
         if name == "stop":
             self.stop()
             return {}
-        own_s = arguments.get("timeout_s")
-        limit_s = own_s + MARGIN_S if isinstance(own_s, int | float) else CALL_S
+        own_s: Any = arguments.get("timeout_s")
+        is_valid = isinstance(own_s, int | float) and 0 <= own_s <= MAX_TIMEOUT_S
+        limit_s = own_s + MARGIN_S if is_valid else CALL_S
         return self._wait(self._node.call(name, **arguments), limit_s, f"{self.name}: {name}")
 
     def _notice_stop(self) -> None:

@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 from lnsim.chain.close_outputs import SpentHtlcOutput
 from lnsim.process.api_client import CallableNode, CallFailed, calls
@@ -15,7 +15,18 @@ from node.schema.payments import PaymentInfo, PaymentOutcome
 PAID_ONCE = "no payee of a withdrawal is paid twice"
 TOTALS = ("sent_msat", "sent_fees_msat", "received_msat", "forward_fees_msat")
 
-LateOutcome = PaymentInfo | Literal["unsent", "unknown"]
+
+class LateOutcome(NamedTuple):
+    """What a payer says later of a payment whose call broke off."""
+
+    status: str  # settled, failed or unknown
+    fee_msat: int = 0
+    parts: int = 1
+    reason: str = ""
+    duration_s: float | None = None  # only our own nodes tell
+
+
+NEVER_SENT, UNKNOWN = LateOutcome("failed", duration_s=0.0), LateOutcome("unknown", duration_s=0.0)
 
 
 class UnansweredPayment(NamedTuple):
@@ -75,9 +86,8 @@ class ExpectedBalances:
         self.first_block: int | None = None  # from which on fees are counted
         self._known: dict[str, set[str]] = defaultdict(set)  # payment hashes, by payer
         self._unknown: set[str] = set()  # payers with payments whose outcome is unknown
-        self._unanswered: dict[str, dict[str, list[UnansweredPayment]]] = defaultdict(
-            dict
-        )  # by payer and key
+        # by payer and key
+        self._unanswered: dict[str, dict[str, list[UnansweredPayment]]] = defaultdict(dict)
         self._settled: set[str] = set()  # payment hashes
         self._failed: dict[str, tuple[str, str]] = {}  # payer and payee, by payment hash
 
@@ -159,12 +169,18 @@ class ExpectedBalances:
     def give_up_unanswered(self) -> None:
         """Record as unknown the payments whose payers were not asked, or could not tell."""
         for payer in list(self._unanswered):
-            self._end_unanswered(payer, "unknown")
+            self._end_unanswered(payer, UNKNOWN)
+
+    def take_unanswered(self, payer: str) -> list[UnansweredPayment]:
+        """The caller must record the outcome of each."""
+        return [payment for alike in self._unanswered.pop(payer, {}).values() for payment in alike]
+
+    def has_unanswered(self, payer: str) -> bool:
+        return any(self._unanswered.get(payer, {}).values())
 
     def _end_unanswered(self, payer: str, outcome: LateOutcome) -> None:
-        for payments in self._unanswered.pop(payer, {}).values():
-            for payment in payments:
-                payment.record(outcome)
+        for payment in self.take_unanswered(payer):
+            payment.record(outcome)
 
     def pushed(self, opener: str, msat: int) -> None:
         """Record a transfer from a peer to the node under test, as `push_msat` or on-chain."""
@@ -306,11 +322,11 @@ class ExpectedBalances:
             node = calls(self.nodes[payer])
             page = await node.payments(count=MAX_ASKED)
             learnt += self._learn_page(payer, page, is_newest=True)
-            while len(page) == MAX_ASKED and "number" in page[0] and any(self._unanswered[payer].values()):
+            while len(page) == MAX_ASKED and "number" in page[0] and self.has_unanswered(payer):
                 page = await node.payments(before=min(info["number"] for info in page), count=MAX_ASKED)
                 learnt += self._learn_page(payer, page, is_newest=False)
             is_complete = len(page) < MAX_ASKED and (payer != HUB or self.recoverable_msat is None)
-            self._end_unanswered(payer, "unsent" if is_complete else "unknown")
+            self._end_unanswered(payer, NEVER_SENT if is_complete else UNKNOWN)
         self._unknown.clear()
         return learnt
 
@@ -330,7 +346,7 @@ class ExpectedBalances:
                 payee = self.payee_of(info) or self.names[info["destination"]]
                 learnt += self.book(payer, payee, info["amount_msat"], info)
             if alike:
-                alike.pop(0).record(info if is_final else "unknown")
+                alike.pop(0).record(_late_outcome(info) if is_final else UNKNOWN)
         return learnt
 
     def _move(self, payer: str, payee: str, amount_msat: int, fee_msat: int) -> None:
@@ -340,6 +356,15 @@ class ExpectedBalances:
             self.moved_msat[HUB] += fee_msat
         else:
             self.earned_msat += fee_msat
+
+
+def _late_outcome(info: PaymentInfo) -> LateOutcome:
+    """The adapter of another implementation lists fewer fields."""
+    ended_s = info.get("ended_s")
+    duration_s = None if ended_s is None else ended_s - info["begun_s"]
+    return LateOutcome(
+        info["status"], info["fee_msat"] or 0, info.get("parts") or 1, info.get("reason") or "", duration_s
+    )
 
 
 # BOLT 3, without anchors: the dust limit, and the fee of an HTLC transaction while fees are high

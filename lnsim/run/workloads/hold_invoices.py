@@ -76,8 +76,7 @@ class HoldInvoiceRunner(WorkloadRunner[Hodl]):
         return self._context.clock.now_s() - began_s >= self._spec.hold_s
 
     def _record_late(self, late: LateOutcome) -> None:
-        status = "failed" if late == "unsent" else late if isinstance(late, str) else late["status"]
-        self._recorder.count(f"hodl.{status}")
+        self._recorder.count(f"hodl.{late.status}")
 
     async def _release(self, payee: str, payment_hash: str, preimage: str, ended: asyncio.Event) -> None:
         """Claim or fail after the time to hold. If the payment has `ended` and nothing came, cancel the invoice."""

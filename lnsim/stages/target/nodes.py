@@ -4,8 +4,10 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 
 from lnsim.metrics.recorder import MetricsRecorder
+from lnsim.peers.foreign.driver import SentPayment
 from lnsim.peers.foreign.running.client import RunningNode, RunningNodeClient, RunningNodeInfo
 from lnsim.peers.foreign.running.core_lightning import CoreLightningClient
 from lnsim.peers.foreign.running.eclair import EclairClient
@@ -16,7 +18,7 @@ from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.report.result import Check
 from lnsim.run.builder import NetworkBuilder, Say
-from lnsim.run.checks.ledger import ExpectedBalances
+from lnsim.run.checks.ledger import UNKNOWN, ExpectedBalances, LateOutcome
 from lnsim.run.context import RunContext, WorkloadTasks
 from lnsim.run.derived_metrics import PaymentRateSampler
 from lnsim.run.runner import ScenarioRun, Timeline
@@ -27,6 +29,7 @@ from lnsim.scenario.policies import ChannelEnd
 from lnsim.scenario.running import NODE_ID, is_driven
 from lnsim.scenario.stage import PeerGroup, Stage
 from lnsim.stages.target.local_process import LocalProcess
+from lnsim.stages.target.unanswered import match_listed
 from node.errors import Refused
 from node.inputs.addresses import shown
 from node.inputs.text import printable, quoted
@@ -50,6 +53,8 @@ LISTS_AGREE = (
     "each node's own list has the payments that we count as settled, and none that we count as failed"
 )
 LISTING_S = 10.0  # a node may answer a payment before it lists it
+RESTART_S = 60.0  # for a payer whose calls broke off to answer again
+POLL_S = 0.5
 
 
 class RunningNodesStage(Stage):
@@ -99,7 +104,7 @@ class RunningNodesRun(ScenarioRun):
         stage = self.stage
         workloads = (each for each in stage.scenario.workloads if isinstance(each, wl.Payments | wl.Script))
         payers = list(dict.fromkeys(stage.nodes[name] for each in workloads for name in each.payers))
-        before = await all_of(*map(_settled, payers))
+        before = [{entry.payment_hash for entry in sent} for sent in await all_of(*map(_sent, payers))]
         ledger = ExpectedBalances(
             stage.nodes, {node.name: node.node_id for node in stage.nodes.values()}, hub_alone=False
         )
@@ -112,23 +117,33 @@ class RunningNodesRun(ScenarioRun):
         self.phase = "running"
         await self._workloads(self.context, timeline)
         self.phase = "checking"
-        found = await all_of(*map(self._reconcile, payers, before))
+        found = await all_of(*map(partial(self._reconcile, ledger), payers, before))
         self._checks.append(
             Check(LISTS_AGREE, all(agrees for agrees, _ in found), ", ".join(text for _, text in found))
         )
 
-    async def _reconcile(self, node: RunningNode, before: set[str]) -> tuple[bool, str]:
+    async def _reconcile(
+        self, ledger: ExpectedBalances, node: RunningNode, before: set[str]
+    ) -> tuple[bool, str]:
+        names = [name for name, named in self.stage.nodes.items() if named is node]
+        has_unanswered = any(map(ledger.has_unanswered, names))
+        entries: list[SentPayment] = []
         listed: set[str] = set()
 
-        async def has_all() -> bool:
-            nonlocal listed
-            listed = await _settled(node) - before
-            return node.settled <= listed
+        async def is_final() -> bool:
+            nonlocal entries, listed
+            entries = [entry for entry in await _sent(node) if entry.payment_hash not in before]
+            listed = {entry.payment_hash for entry in entries if entry.status == "settled"}
+            is_waiting = has_unanswered and any(entry.status == "pending" for entry in entries)
+            return node.settled <= listed and not is_waiting
 
-        await has_all()  # if the node is gone, that is the run's complaint
-        if not node.settled <= listed:
+        if has_unanswered:
             with suppress(CallFailed):
-                await wait_until(has_all, LISTING_S, "listed", 0.5)
+                await wait_until(partial(_answers, node), RESTART_S, "restarted", POLL_S)
+        if not await is_final():  # if the node is gone, that is the run's complaint
+            with suppress(CallFailed):
+                await wait_until(is_final, LISTING_S, "listed", POLL_S)
+        _record_unanswered(ledger, node, names, entries)
         missing, wrong = node.settled - listed, node.failed & listed
         others = len(listed - node.settled - wrong)
         self.stage.recorder.count("payments.settled_unseen", min(others, node.unresolved))
@@ -141,10 +156,32 @@ class RunningNodesRun(ScenarioRun):
         return True, f"{node.name} {len(node.settled):,}"
 
 
-async def _settled(node: RunningNode) -> set[str]:
+def _record_unanswered(
+    ledger: ExpectedBalances, node: RunningNode, names: list[str], entries: list[SentPayment]
+) -> None:
+    assert node.client is not None
+    answered = node.settled | node.failed
+    unanswered = [payment for name in names for payment in ledger.take_unanswered(name)]
+    unclaimed = (entry for entry in entries if entry.payment_hash not in answered)
+    for payment, entry in match_listed(unanswered, unclaimed, ledger.node_ids):
+        if entry is None:
+            payment.record(LateOutcome("failed") if node.client.lists_pending else UNKNOWN)
+        else:
+            payment.record(LateOutcome("settled", entry.fee_msat) if entry.status == "settled" else UNKNOWN)
+
+
+async def _answers(node: RunningNode) -> bool:
+    try:
+        await _sent(node)
+    except CallFailed:
+        return False
+    return True
+
+
+async def _sent(node: RunningNode) -> list[SentPayment]:
     assert node.client is not None, "the file's check lets only such nodes pay"
     try:
-        return await node.client.settled()
+        return await node.client.sent()
     except CallFailed as error:
         raise CallFailed(f"{node.name}: its payments cannot be listed: {printable(str(error))}") from error
 

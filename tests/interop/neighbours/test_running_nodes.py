@@ -142,7 +142,8 @@ async def assert_older_calls_work(spec, payee, seen) -> None:
         ]
         assert [(each.reason, each.fee_msat, each.parts) for each in paid] == [("", 0, 1)] * 2
         seen |= {each.payment_hash for each in paid}
-        assert {each.payment_hash for each in paid} <= await client.settled()
+        listed = {entry.payment_hash: (entry.status, entry.amount_msat) for entry in await client.sent()}
+        assert [listed[result.payment_hash] for result in paid] == [("settled", 11_000), ("settled", 12_000)]
     finally:
         await client.close()
 

@@ -6,7 +6,7 @@ import lnsim
 def test_a_restart_leaves_no_payment_unknown():
     both = ["shops", "hub"]
     workloads = [
-        {"run": "payments", "payers": both, "payees": both, "rate_per_s": 12, "keysend": 0.5},
+        {"run": "payments", "payers": both, "payees": both, "rate_per_s": 12, "keysend": 0.4, "offers": 0.3},
         {"run": "kill", "what": "backend", "start_s": 1},
     ]
     topology = {"peers": {"shops": {"count": 1, "channels": {}, "latency_s": 0.1}}}

@@ -2,11 +2,13 @@
 
 import asyncio
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from msgspec import Struct
 
+from lnsim.peers.foreign.driver import SentPayment, read_invoice
 from lnsim.process.api_client import CallFailed
 from lnsim.scenario.archives import open_zip, read_member
 from lnsim.scenario.model import NodeSpec
@@ -48,6 +50,8 @@ class RunningNodeClient(ABC):
     `pay` and `keysend` raise only where the outcome is not known.
     """
 
+    lists_pending = True  # so a payment that `sent` lacks was never sent, or has failed
+
     @abstractmethod
     async def info(self) -> RunningNodeInfo: ...
 
@@ -69,8 +73,8 @@ class RunningNodeClient(ABC):
     async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> FinalPaymentResult: ...
 
     @abstractmethod
-    async def settled(self) -> set[str]:
-        """The hashes of all settled payments in its own list."""
+    async def sent(self) -> list[SentPayment]:
+        """Its own list of payments."""
 
     @abstractmethod
     async def close(self) -> None: ...
@@ -97,7 +101,10 @@ class RunningNode:
         if name == "channels":
             return [{"node_id": peer, "capacity_sat": sat} for peer, sat in await client.channels()]
         if name == "invoice":
-            return {"bolt11": await client.invoice(arguments["amount_msat"], arguments["description"])}
+            made = {"bolt11": await client.invoice(arguments["amount_msat"], arguments["description"])}
+            with suppress(CallFailed):  # its payer may be able to read it
+                made["payment_hash"] = read_invoice(made["bolt11"]).payment_hash.hex()
+            return made
         self.unresolved += 1
         try:
             async with asyncio.timeout(arguments["timeout_s"] + IN_FLIGHT_S):

@@ -20,6 +20,10 @@ _XPAID: Fields = {
     "payment_preimage": (1, "hex"), "successful_parts": (3, "number"), "amount_msat": (4, "msat"),
     "amount_sent_msat": (5, "msat"),
 }  # fmt: skip
+_LISTED: Fields = {
+    "payment_hash": (1, "hex"), "status": (2, "number"), "destination": (3, "hex"), "amount_msat": (8, "msat"),
+    "amount_sent_msat": (9, "msat"), "preimage": (13, "hex"),
+}  # fmt: skip
 
 # By JSON-RPC method: its gRPC name, its request and its response.
 METHODS: Mapping[str, tuple[str, Fields, Fields]] = {
@@ -30,7 +34,7 @@ METHODS: Mapping[str, tuple[str, Fields, Fields]] = {
         {"channels": (2, [{"peer_id": (1, "hex"), "amount_msat": (3, "msat"), "state": (7, "number")}])},
     ),
     "listnodes": ("ListNodes", {}, {"nodes": (1, [{"nodeid": (1, "hex"), "alias": (3, "text")}])}),
-    "listpays": ("ListPays", {}, {"pays": (1, [{"payment_hash": (1, "hex"), "preimage": (13, "hex")}])}),
+    "listpays": ("ListPays", {}, {"pays": (1, [_LISTED])}),
     "invoice": (
         "Invoice",
         {"description": (2, "text"), "label": (3, "text"), "amount_msat": (10, {"amount": (1, "msat")})},

@@ -10,6 +10,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from lnsim.peers.foreign.driver import SentPayment
 from lnsim.peers.foreign.running.client import (
     MAX_ANSWER_BYTES,
     QUERY_S,
@@ -27,6 +28,7 @@ from node.errors import Refused
 
 SERVER_NAME = "cln"  # in every certificate that its plugin makes
 OPEN_STATES = ("CHANNELD_NORMAL", 2, "CHANNELD_AWAITING_SPLICE", 11)  # in JSON, and over gRPC
+STATUSES = {"complete": "settled", 2: "settled", "failed": "failed", 1: "failed"}  # likewise
 RPC_ERROR = re.compile(r'code: Some\((-?\d+)\), message: "((?:\\.|[^"\\])*)"')  # as the plugin words an error
 NO_SUCH_METHOD = ("-32601", UNIMPLEMENTED)
 NOT_FINAL = ("200", "-4", "-5")  # in progress, a plugin died, the daemon stops
@@ -133,10 +135,17 @@ class CoreLightningClient(RunningNodeClient):
             return FinalPaymentResult(payment_hash, paid["amount_sent_msat"] - paid["amount_msat"], parts)
         return failure(f"this Core Lightning has neither {' nor '.join(methods)}")
 
-    async def settled(self) -> set[str]:
-        return {
-            each["payment_hash"] for each in (await self._call("listpays"))["pays"] if each.get("preimage")
-        }
+    async def sent(self) -> list[SentPayment]:
+        return [
+            SentPayment(
+                listed["payment_hash"],
+                listed.get("destination", ""),
+                listed.get("amount_msat", 0),
+                "settled" if listed.get("preimage") else STATUSES.get(listed["status"], "pending"),
+                listed.get("amount_sent_msat", 0) - listed["amount_msat"] if listed.get("amount_msat") else 0,
+            )
+            for listed in (await self._call("listpays"))["pays"]
+        ]
 
     async def close(self) -> None:
         if self._connection is not None:

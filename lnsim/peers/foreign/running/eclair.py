@@ -10,6 +10,7 @@ from typing import Any
 
 import aiohttp
 
+from lnsim.peers.foreign.driver import SentPayment
 from lnsim.peers.foreign.running.client import (
     IN_FLIGHT_S,
     QUERY_S,
@@ -33,6 +34,8 @@ MIN_POLL_S, POLL_SHARE = 0.01, 0.05
 
 
 class EclairClient(RunningNodeClient):
+    lists_pending = False
+
     def __init__(self, spec: NodeSpec) -> None:
         check_url(spec.address, "address", ("http", "https"), "use username and password")
         login = b64encode(f"{spec.username}:{password_of(spec)}".encode()).decode()
@@ -101,8 +104,7 @@ class EclairClient(RunningNodeClient):
             return failure(_reason(ended["failures"]), ended["paymentHash"])
         if ended["type"] != "payment-sent":
             raise CallFailed(f"Eclair answered {ended['type']!r:.40} before the payment had ended")
-        fee_msat = ended["fees"] if "fees" in ended else sum(part["feesPaid"] for part in ended["parts"])
-        return FinalPaymentResult(ended["paymentHash"], fee_msat, len(ended["parts"]))
+        return FinalPaymentResult(ended["paymentHash"], _fee_msat(ended), len(ended["parts"]))
 
     async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> FinalPaymentResult:
         clock = asyncio.get_running_loop().time
@@ -119,8 +121,17 @@ class EclairClient(RunningNodeClient):
                 if sent["status"]["type"] == "failed":
                     return failure(_reason(sent["status"]["failures"]), sent["paymentHash"])
 
-    async def settled(self) -> set[str]:
-        return {each["paymentHash"] for each in (await self._call("audit"))["sent"]}
+    async def sent(self) -> list[SentPayment]:
+        return [
+            SentPayment(
+                paid["paymentHash"],
+                paid["recipientNodeId"],
+                paid["recipientAmount"],
+                "settled",
+                _fee_msat(paid),
+            )
+            for paid in (await self._call("audit"))["sent"]
+        ]
 
     async def close(self) -> None:
         await self._session.close()
@@ -130,6 +141,10 @@ def _rejected(error: CallFailed) -> FinalPaymentResult:
     if error.error_code != REJECTED:
         raise error
     return failure(str(error))
+
+
+def _fee_msat(paid: dict[str, Any]) -> int:
+    return int(paid["fees"] if "fees" in paid else sum(part["feesPaid"] for part in paid["parts"]))
 
 
 def _capacity_sat(commitment: dict[str, Any]) -> int:

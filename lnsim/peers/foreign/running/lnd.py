@@ -8,6 +8,7 @@ from typing import Any
 
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2 as router
+from lnsim.peers.foreign.driver import SentPayment
 from lnsim.peers.foreign.lnd import KEYSEND_RECORD
 from lnsim.peers.foreign.running.client import (
     FinalPaymentResult,
@@ -25,6 +26,7 @@ from node.payment import invoice as bolt11s
 KEYSEND_FEATURES = frozenset({54, 55})
 NO_FEE_LIMIT_MSAT = 21 * 10**17
 PAGE = 2_000
+STATUSES = {ln.Payment.SUCCEEDED: "settled", ln.Payment.FAILED: "failed"}
 HEX = re.compile(rb"(?:[0-9a-fA-F]{2})+")
 
 
@@ -99,14 +101,26 @@ class LndClient(RunningNodeClient):
         parts = sum(htlc.status == ln.HTLCAttempt.SUCCEEDED for htlc in last.htlcs)
         return FinalPaymentResult(payment_hash.hex(), last.fee_msat, parts)
 
-    async def settled(self) -> set[str]:
-        hashes, offset = set[str](), 0
+    async def sent(self) -> list[SentPayment]:
+        """Without destinations, which only the routes have: they would make the list many times as large."""
+        payments, offset = list[SentPayment](), 0
         while True:
-            request = ln.ListPaymentsRequest(index_offset=offset, max_payments=PAGE, omit_hops=True)
+            request = ln.ListPaymentsRequest(
+                index_offset=offset, max_payments=PAGE, omit_hops=True, include_incomplete=True
+            )
             page = await self._call("ListPayments", request, ln.ListPaymentsResponse)
-            hashes |= {each.payment_hash for each in page.payments if each.status == ln.Payment.SUCCEEDED}
+            payments += (
+                SentPayment(
+                    listed.payment_hash,
+                    "",
+                    listed.value_msat,
+                    STATUSES.get(listed.status, "pending"),
+                    listed.fee_msat,
+                )
+                for listed in page.payments
+            )
             if not page.payments or page.last_index_offset <= offset:
-                return hashes
+                return payments
             offset = page.last_index_offset
 
     async def close(self) -> None:

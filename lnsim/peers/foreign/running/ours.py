@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable
 
+from lnsim.peers.foreign.driver import SentPayment
 from lnsim.peers.foreign.running.client import (
     FinalPaymentResult,
     RunningNodeClient,
@@ -68,12 +69,19 @@ class LnnodeClient(RunningNodeClient):
             return failure(answer["reason"] or "", answer["payment_hash"])
         raise CallFailed("still pending at its timeout")
 
-    async def settled(self) -> set[str]:
-        hashes, after = set[str](), 0
+    async def sent(self) -> list[SentPayment]:
+        by_hash, after = dict[str, SentPayment](), 0  # one that ends meanwhile is listed again
         while page := await calls(self._api).payments(after=after, count=PAGE):
-            hashes |= {each["payment_hash"] for each in page if each["status"] == "settled"}
+            for info in page:
+                by_hash[info["payment_hash"]] = SentPayment(
+                    info["payment_hash"],
+                    info["destination"],
+                    info["amount_msat"],
+                    "pending" if info["status"] == "running" else info["status"],
+                    info["fee_msat"] or 0,
+                )
             after = page[-1]["number"]
-        return hashes
+        return list(by_hash.values())
 
     async def close(self) -> None:
         await self._api.close()

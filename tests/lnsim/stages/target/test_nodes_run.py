@@ -26,6 +26,7 @@ class EclairApi:
         self.info = {"nodeId": node_id or "02" + secrets.token_hex(32), "alias": "", "network": network}
         self.info |= {"version": "0.14", "features": {"activated": dict.fromkeys(features, "optional")}}
         self.outcome, self.lists, self.sent = outcome, lists, []
+        self.orders, self.restarting_calls = {}, 0
 
     async def answer(self, request):
         if request.headers["Authorization"] != "Basic OnNlc2FtZQ==":
@@ -35,6 +36,8 @@ class EclairApi:
                 return web.json_response(self.info)
             case "sendtonode":
                 self.sent.append(secrets.token_hex(32))
+                self.orders[self.sent[-1]] = await request.post()
+                self.restarting_calls = int(self.outcome == "lost")
                 return web.json_response(self.sent[-1], status=500 if self.outcome == "lost" else 200)
             case "getsentinfo":
                 status = {
@@ -43,8 +46,16 @@ class EclairApi:
                     "failures": [{"failureMessage": "route not found"}],
                 }
                 return web.json_response([{"paymentHash": (await request.post())["id"], "status": status}])
-        listed = ["an earlier one", *(self.sent if self.lists else ())]
-        return web.json_response({"sent": [{"paymentHash": each} for each in listed]})
+        if self.restarting_calls:
+            self.restarting_calls -= 1
+            return web.Response(status=503)
+        orders = {"an earlier one": {"nodeId": "", "amountMsat": 1}} | (self.orders if self.lists else {})
+        sent = [
+            {"paymentHash": payment_hash, "recipientNodeId": order["nodeId"], "fees": 3}
+            | {"recipientAmount": int(order["amountMsat"])}
+            for payment_hash, order in orders.items()
+        ]
+        return web.json_response({"sent": sent})
 
 
 def scenario_of(nodes, **changes):
@@ -96,13 +107,14 @@ async def test_a_payer_may_be_named_by_its_public_key_if_it_has_an_api():
         await run(ann, EclairApi(), "03" + "cd" * 32)
 
 
-async def test_a_payment_without_an_answer_is_unknown_and_not_failed():
-    result = await run(EclairApi(outcome="lost"), EclairApi())
-    assert [result.metrics[f"payments.{name}"] for name in ("unknown", "failed", "settled_unseen")] == [
-        3,
-        0,
-        3,
-    ]
+@pytest.mark.parametrize(("lists", "counts"), [(True, [3, 3, 0, 0]), (False, [0, 0, 0, 3])])
+async def test_a_payment_without_an_answer_is_looked_up_and_else_unknown(monkeypatch, lists, counts):
+    monkeypatch.setattr("lnsim.stages.target.nodes.POLL_S", 0.01)
+    result = await run(EclairApi(outcome="lost", lists=lists), EclairApi())
+    assert result.holds, result.complaints
+    names = ("settled", "settled_unseen", "failed", "unknown")
+    assert [result.metrics[f"payments.{name}"] for name in names] == counts
+    assert not result.metrics.get("payments.p50_s"), "nobody knows when they ended"
 
 
 @pytest.mark.parametrize(
