@@ -76,7 +76,8 @@ async def test_everyday_commands(cluster):
     assert (await alice.call("invoices", count=1))[0]["custom_records"] == {"34349334": b"hi".hex()}
     assert "not paid" in await lnnode(cluster, "send", alice.node_id, "999999", "--yes", status=1)
     listed = await lnnode(cluster, "payments")
-    assert [line.split()[2] for line in listed.splitlines()[1:]] == ["50,000.500", "7", "999,999"]
+    rows = listed.replace(" alice", "").splitlines()[1:]  # her alias may or may not be known yet
+    assert [row.split()[2] for row in rows] == ["50,000.500", "7", "999,999"]
 
     ours = await lnnode(cluster, "invoice", "20000", "--for", "a chain")
     assert "a chain" in await lnnode(cluster, "invoices")
