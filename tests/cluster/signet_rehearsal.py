@@ -29,6 +29,9 @@ from node.runtime.runtime import SystemRuntime
 from node.standalone import StandaloneNode
 
 CHANNELS, NODES, CHANGED = 5_000, 500, 500
+CHANNELS_PER_BLOCK = (
+    1_250  # LND and Core Lightning cannot list a block that overflows one reply_channel_range
+)
 AWAY_S, CATCH_UP_S, PATIENCE_S = 900, 300, 1_200
 CAPACITY_SAT = 500_000
 POLL_S = 10
@@ -131,11 +134,14 @@ class Rehearsal:
         (datadir / "bitcoin.conf").write_text(guide_conf + PRIVATE)
         self.start("bitcoind", "bitcoind", f"-datadir={datadir}", "-dbcache=50")
         await until(lambda: self.bitcoin("getblockchaininfo"), "bitcoind answers")
-        ids = [2 << 40 | vout for vout in range(CHANNELS)]
         await self.bitcoin("generatetodescriptor", 1, "raw(51)", 1 << 30)
-        template = await self.bitcoin("getblocktemplate", {"rules": ["signet", "segwit"]})
-        scripts = [p2wsh(funding_script(PEN.node(f"{scid} 1"), PEN.node(f"{scid} 2"))) for scid in ids]
-        assert await self.bitcoin("submitblock", block_paying(template, scripts).hex()) is None
+        ids = []
+        while len(ids) < CHANNELS:
+            template = await self.bitcoin("getblocktemplate", {"rules": ["signet", "segwit"]})
+            funded = [template["height"] << 40 | vout for vout in range(CHANNELS_PER_BLOCK)]
+            scripts = [p2wsh(funding_script(PEN.node(f"{scid} 1"), PEN.node(f"{scid} 2"))) for scid in funded]
+            assert await self.bitcoin("submitblock", block_paying(template, scripts).hex()) is None
+            ids += funded
         await self.bitcoin("generatetodescriptor", 6, "raw(51)", 1 << 30)
         return ids
 
