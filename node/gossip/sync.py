@@ -25,6 +25,8 @@ from node.wire.bolt7 import (
 )
 
 REPLY_TIMEOUT_S = 60.0  # between two replies; far more than a slow peer over Tor needs for one
+# LDK lists channels without timestamps, answers no query for them, and relays nothing until it has a filter.
+UNDATED_TIMEOUT_S = 10.0
 MAX_IDS = 100_000  # in all replies to one query: twice the public network
 MAX_REPLIES = 2_000  # eclair's smallest chunks would need a few dozen for the whole network
 # some 1.2 MB of answers; at the usual 5 queries a second the whole network takes ten seconds
@@ -178,7 +180,9 @@ def _receive_range(
     )
     # BOLT 7: the last reply covers the end of the range and says that it is the last; older ones say so always
     complete = reply.sync_complete and reply.first_blocknum + reply.number_of_blocks >= ALL_BLOCKS
-    return _ask_ids(sync, now_s) if complete else (sync, ())
+    if not complete:
+        return sync, ()
+    return _ask_ids(sync, now_s, UNDATED_TIMEOUT_S if ids and reply.timestamps is None else REPLY_TIMEOUT_S)
 
 
 def _check_reply(sync: GossipSync, ids: tuple[int, ...]) -> None:
@@ -242,7 +246,9 @@ def _newer(
     return flags
 
 
-def _ask_ids(sync: GossipSync, now_s: float) -> tuple[GossipSync, tuple[Effect, ...]]:
+def _ask_ids(
+    sync: GossipSync, now_s: float, timeout_s: float = REPLY_TIMEOUT_S
+) -> tuple[GossipSync, tuple[Effect, ...]]:
     """Query the next batch of ids. After the last, send the gossip_timestamp_filter for new gossip."""
     if not sync.wanted_ids:
         # Back to the gap's start, since no query finds the node_announcements that were missed.
@@ -255,7 +261,7 @@ def _ask_ids(sync: GossipSync, now_s: float) -> tuple[GossipSync, tuple[Effect, 
     asking = replace(
         sync,
         phase=SyncPhase.IDS,
-        deadline_s=now_s + REPLY_TIMEOUT_S,
+        deadline_s=now_s + timeout_s,
         wanted_ids=sync.wanted_ids[len(ids) :],
         wanted_flags=sync.wanted_flags[len(flags) :],
     )

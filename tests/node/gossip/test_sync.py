@@ -120,6 +120,19 @@ def test_two_graphs_converge_whatever_the_chunking(rng: random.Random, per_reply
     assert again == 2  # the range and the filter: nothing was left to ask for
 
 
+@pytest.mark.parametrize(("timestamps", "patience_s"), [(False, 10), (True, 60)])
+def test_a_peer_like_ldk_gets_a_filter_soon_after_it_ignores_a_query(timestamps, patience_s):
+    theirs, ours = filled(generate(11, channels=3, nodes=3)), NetworkGraph(REGTEST)
+    state, (query,) = step(GossipSync(chain_hash=REGTEST, extended=False), StartQueries(), ours, NOW_S)
+    (reply,) = queries.answer_range(theirs, query.message)
+    reply = reply if timestamps else replace(reply, timestamps=None)
+    state, (query,) = step(state, ReplyReceived(reply), ours, NOW_S)
+    assert isinstance(query.message, QueryShortChannelIds)
+    assert step(state, SyncTick(), ours, NOW_S + patience_s - 1)[1] == ()
+    _, effects = step(state, SyncTick(), ours, NOW_S + patience_s)
+    assert effects[0] == SendQuery(GossipTimestampFilter(REGTEST, 0, EVERYTHING))
+
+
 def test_newer_updates_are_asked_for_only_where_they_differ(pen):
     scid = 600_000 << 40
     one, two = pen.ordered("a", "b")
@@ -286,7 +299,7 @@ def test_a_sync_that_times_out_falls_back_to_a_filter(replied):
     state, _ = step(GossipSync(chain_hash=REGTEST, extended=False), StartQueries(), graph, NOW_S)
     if replied:
         state, _ = step(state, ReplyReceived(reply(complete=1, ids=(1,))), graph, NOW_S)
-    assert step(state, SyncTick(), graph, NOW_S + 59) == (state, ())
+    assert step(state, SyncTick(), graph, NOW_S + (9 if replied else 59)) == (state, ())
     state, effects = step(state, SyncTick(), graph, NOW_S + 60)
     assert_given_up(state, effects, "no reply in time")
     assert step(state, SyncTick(), graph, NOW_S + 600) == (state, ())
