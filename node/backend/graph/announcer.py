@@ -24,6 +24,7 @@ from node.crypto.hashes import hash256
 from node.crypto.keys import sign
 from node.gossip import raw as gossip
 from node.gossip.graph import ChannelAdded, ChannelUpdated, NodeAnnounced
+from node.gossip.validation import GossipVerdict, admit
 from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.payment.relay import OutgoingChannel
 from node.payment.routing_policy import NO_FEES, PolicyOverride, RoutingFees
@@ -90,6 +91,7 @@ class Announcer:
         self._named: dict[int, bytes] = {}  # what failures quote where an onion names a channel by another id
         self._signed_s: dict[ChannelId, int] = {}  # of our newest channel_update, by channel id
         self._terms: dict[ChannelId, PeerRoutingPolicy] = {}  # the peer's, by channel id
+        self._early_updates: dict[ChannelId, bytes] = {}  # the peer's, until the channel is in the graph
         self._by_scid: dict[int, ChannelRecord] = {}
         self._onions = OnionAddresses(runtime, journal, config.tor)
         self._node = b""  # our latest node_announcement
@@ -139,6 +141,7 @@ class Announcer:
             self._named.pop(short_channel_id, None)
         self._updates.pop(record.channel.channel_id, None)
         self._signed_s.pop(record.channel.channel_id, None)
+        self._early_updates.pop(record.channel.channel_id, None)
         self.own_terms.forget(record.channel.channel_id)
         if self._terms.pop(record.channel.channel_id, None) is not None:
             self._journal.write(TERMS.delete, record.channel.channel_id)
@@ -301,6 +304,16 @@ class Announcer:
             self._terms[channel_id] = terms  # bolt7.channel_update.own
             self._journal.write(TERMS.put, *PeerPolicyRow(channel_id, msgpack.encode(terms)))
 
+    def learn_public_update(self, record: ChannelRecord, raw: bytes) -> None:
+        """Add a peer's channel_update that came before the frontend knew the channel. It is not sent twice."""
+        if record.channel.announcement.remote_signatures is None:
+            return
+        verdict = admit(self._keeper.graph, raw, int(self._runtime.now()))
+        if verdict is GossipVerdict.ACCEPTED:
+            self._keeper.change(ChannelUpdated(raw))
+        elif verdict is GossipVerdict.UNKNOWN_CHANNEL:
+            self._early_updates[record.channel.channel_id] = raw
+
     # announcements
 
     def announced(self, record: ChannelRecord, effect: fx.AnnounceChannel) -> None:
@@ -308,6 +321,8 @@ class Announcer:
         self.index(record)
         raw = encode(effect.message)
         self._keeper.change(ChannelAdded(raw, record.channel.funding_sat))
+        if early_update := self._early_updates.pop(record.channel.channel_id, None):
+            self.learn_public_update(record, early_update)
         # LND drops a node with the block that closes its last channel; our own graph keeps both for a while
         was_dropped = bool(self._node) and not any(map(self._is_open, self._updates))
         self._update(record, effect.message.short_channel_id)

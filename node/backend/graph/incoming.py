@@ -55,6 +55,7 @@ class IncomingGossip:
     def private_update(self, record: ChannelRecord, message: ChannelUpdate, raw: bytes) -> None:
         if is_signed_by(raw, record.node_id):  # bolt7.channel_update.signature
             self._announcer.learn_peer_policy(record, message)
+            self._announcer.learn_public_update(record, raw)
 
     def peer_ready(self, session: Session, *, has_channels: bool) -> bool:
         """A few peers are asked for everything; a small graph asks every new peer, so that it grows."""

@@ -56,6 +56,33 @@ async def test_public_terms_are_newer_than_what_the_peer_was_told_within_the_sam
     await bench.drop()
 
 
+async def test_a_peers_update_right_behind_its_announcement_signatures_reaches_the_graph(chain, tmp_path):
+    """The frontend does not know the channel yet, so it passes the update on like a private one."""
+    bench = await Bench(tmp_path / "node", chain).start()
+    peer, frontend = bench.peer("neighbour"), bench.frontend()
+    session = await bench.connect(peer, frontend)
+    await bench.open_from(peer, announce=True)
+    chain.mine(5)
+    await bench.until(lambda: bench.record(peer).channel.announcement.sent)
+    short_channel_id, direction = peer.channel.short_channel_id, int(peer.node_id > bench.backend.node_id)
+    unsigned = replace(
+        [message for message in peer.heard if isinstance(message, ChannelUpdate)][-1],
+        short_channel_id=short_channel_id,
+        message_flags=1,
+        channel_flags=direction,
+        fee_base_msat=77,
+    )
+    digest = hash256(encode(unsigned)[SIGNATURE_END:])
+    update = encode(replace(unsigned, signature=sign(peer.half.keys.node_secret, digest)))
+
+    peer.do(peer.half, ev.NewBlock(chain.chain.height))
+    peer.pump()
+    frontend.message(session, update)
+    await bench.settle()
+    assert bench.backend.graph.channels[short_channel_id].update(direction) == update
+    await bench.drop()
+
+
 async def test_a_channel_after_the_last_one_has_closed_brings_a_new_node_announcement(chain, tmp_path):
     """LND forgets a node with its last channel, while our graph still has the old announcement."""
     bench = await Bench(tmp_path / "node", chain).start()
