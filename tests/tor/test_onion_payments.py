@@ -83,17 +83,23 @@ async def test_payments_go_on_through_the_onion_address_while_a_frontend_is_kill
 
 
 async def its_frontend_dies(cluster, payer):
-    """The one that the payer's session is at; returns once all are back, the payer elsewhere."""
+    """Kills the payer's frontend, and returns once all peers are back. It restarts, so the payer may return to it."""
     loop = asyncio.get_running_loop()
-    victim = (await sessions(cluster))[payer.node_id]
+
+    async def connected():
+        return {peer["node_id"]: peer for peer in await cluster.api.call("peers") if peer["connected"]}
+
+    before = (await connected())[payer.node_id]
+    victim = before["frontend"]
     cluster.supervisor.children[victim].kill()
     killed_s = loop.time()
 
-    async def elsewhere():
-        now = await sessions(cluster)
-        return {peer.node_id for peer in cluster.running} <= now.keys() and now[payer.node_id] != victim
+    async def are_back():
+        now = await connected()
+        are_all_there = {peer.node_id for peer in cluster.running} <= now.keys()
+        return are_all_there and now[payer.node_id]["session"] != before["session"]
 
-    await until(elsewhere, PATIENCE_S, "every peer has a session, the payer's at another frontend")
+    await until(are_back, PATIENCE_S, "every peer has a session, and the payer a new one")
     print(f"{victim} killed: its peers are back after {loop.time() - killed_s:.1f} s")
 
 
