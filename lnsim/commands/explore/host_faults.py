@@ -11,7 +11,7 @@ LAST_S = (0.5, 3.0)  # before the scenario's end: a fault that began earlier wou
 LASTING_S = (10.0, 14.0)
 JUMP_DAYS = (2, 31, 400)
 # With these too, an outage of some blocks costs nothing that another invariant relies on.
-BESIDE = (*COMPATIBLE, wl.Splice, wl.DualOpen)
+BESIDE = (*COMPATIBLE, wl.Splice, wl.DualOpen, wl.Wallets)
 
 
 def host_faults(scenario: Scenario, faults: Sequence[wl.Workload], seed: int) -> Iterator[wl.Workload]:

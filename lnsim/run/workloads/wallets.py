@@ -38,6 +38,17 @@ class MobileWalletsRunner(WorkloadRunner[Wallets]):
             for node in context.whole(spec.group):
                 tasks.create_task(self._come_and_go(node))
             await self._pay()
+        for name in sorted(self._buying):
+            context.background.begin(self._await_channel(name), "a wallet awaits its channel")
+
+    async def _await_channel(self, name: str) -> None:
+        """A node without channels does not reconnect by itself, and the hub holds its payment for 90 s."""
+        await asyncio.sleep(CONNECT_S)
+        while name in self._buying:
+            with contextlib.suppress(CallFailed):
+                wallet = calls(self._context.node(name))
+                await wallet.connect(node_id=self._stage.hub_id, address=self._stage.hub_address)
+            await asyncio.sleep(CONNECT_S)
 
     async def _come_and_go(self, node: PeerNode) -> None:
         while True:
