@@ -11,6 +11,7 @@ from lnsim.process.waiting import wait_until
 from lnsim.run.context import RunContext
 from lnsim.scenario.stage import PeerNode, chain_of
 from lnsim.scenario.workloads import BACKEND, HUB
+from node.schema.channels import ChannelInfo
 
 QUIESCENCE_ENDS = "a quiescence ends within a minute"
 QUIESCENCE_S = 75.0  # BOLT 2's minute, and time for a backend that was killed meanwhile
@@ -31,13 +32,20 @@ class Interruption(Struct, frozen=True):
 class Interrupter:
     """While a message is caught, nothing else passes between the two nodes, in either direction."""
 
-    def __init__(self, context: RunContext, peer: PeerNode, close: Callable[[], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        context: RunContext,
+        peer: PeerNode,
+        close: Callable[[], Awaitable[None]],
+        peer_may_lead: Callable[[], bool],
+    ) -> None:
         """`close` force-closes the channel."""
         self.injected = 0
         self._context = context
         self._stage = context.stage
         self._peer = peer
         self._close = close
+        self._peer_may_lead = peer_may_lead
         self._is_over = False
 
     @asynccontextmanager
@@ -124,14 +132,17 @@ class Interrupter:
 
     async def _stall(self) -> None:
         """Hold up the messages until the hub gives up the quiescence. Blocks would expire its HTLCs meanwhile."""
-        context = self._context
+        context, quiescent = self._context, list[ChannelInfo]()
 
         async def has_resumed() -> bool:
             try:
                 channels = await calls(context.node(HUB)).channels()
             except CallFailed:
                 return False
-            return not any(each["quiescent"] for each in channels if each["node_id"] == self._peer.node_id)
+            quiescent[:] = (
+                end for end in channels if end["quiescent"] and end["node_id"] == self._peer.node_id
+            )
+            return not quiescent
 
         violations = context.ledger.violations.setdefault(QUIESCENCE_ENDS, [])
         context.block_stalls += 1
@@ -140,6 +151,9 @@ class Interrupter:
                 has_resumed, QUIESCENCE_S, f"a quiescence with {self._peer.name} ends", 4 * LOOK_S
             )
         except CallFailed as failure:
-            violations.append(f"{HUB}: {failure}")
+            # BOLT 2's minute holds only with pending HTLCs, and the peer's user may be signing by hand
+            is_idle = bool(quiescent) and not any(end["offered"] or end["received"] for end in quiescent)
+            if not (is_idle and self._peer_may_lead()):
+                violations.append(f"{HUB}: {failure}")
         finally:
             context.block_stalls -= 1

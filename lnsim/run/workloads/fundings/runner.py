@@ -48,6 +48,7 @@ class FundingChange(Struct, eq=False):
     peer: PeerNode
     channel_id: str = ""
     initiator: str = ""
+    peer_may_lead: bool = False  # the latest splice or RBF attempt was asked of the peer
     former_txid: str | None = None  # of the funding that a splice spends
     feerate_per_kw: int = 0  # of the latest attempt, if its call has answered
     candidates: dict[str, str] = {}  # the signed transactions in hex, by txid, oldest first
@@ -129,7 +130,9 @@ class FundingRunner(RepeatingRunner[F]):
         if not peers:
             return False
         change = FundingChange(self._draw.choice(peers))
-        interrupter = Interrupter(context, change.peer, partial(self._close, change, "any"))
+        interrupter = Interrupter(
+            context, change.peer, partial(self._close, change, "any"), lambda: change.peer_may_lead
+        )
         context.negotiating.add(change.peer.name)
         self._ledger.negotiators.update((HUB, change.peer.name))
         try:

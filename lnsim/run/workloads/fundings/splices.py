@@ -63,7 +63,7 @@ class SpliceRunner(FundingRunner[wl.Splice]):
             by = self._draw.choice((HUB, "peer")) if self._spec.by == "any" else self._spec.by
             both = {HUB: ends[0], change.peer.name: ends[1]}
             names = list(both) if by == "both" else [HUB if by == HUB else change.peer.name]
-            change.initiator = names[0]
+            change.initiator, change.peer_may_lead = names[0], change.peer.name in names
             await all_of(*(self._splice(change, name, both[name]) for name in names))
             if change.capacities_sat:
                 return True
@@ -130,6 +130,7 @@ class SpliceRunner(FundingRunner[wl.Splice]):
             return not _is_unconfirmed(ends) or ends[by != HUB]["spendable_msat"] < 1_000 * MAX_FEE_SAT
 
         if (ends := await self._at_rest(change)) is not None and _is_unconfirmed(ends):
+            change.peer_may_lead = by != HUB
             await self._ask(change, command, is_excused)
 
     async def _use(self, change: FundingChange) -> None:
