@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import Sequence
 
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
+from lnsim.run.checks.balances import PHASE_FORCED
 from lnsim.run.context import WorkloadRunner
 from lnsim.run.host import host_of
 from lnsim.scenario import workloads as wl
@@ -51,6 +52,14 @@ class BreachWhileDownRunner(WorkloadRunner[wl.BreachWhileDown]):
                 self._recorder.count("closes.punished_by_tower")
             else:
                 violations.append(f"{wl.HUB}: nothing of {theft['txid']} has reached its wallet")
+            await self._note_closes_for_htlcs([peer for peer in peers if peer is not cheater])
+
+    async def _note_closes_for_htlcs(self, peers: Sequence[PeerNode]) -> None:
+        """An honest peer must force close if the outage outlasts the deadline of a pending HTLC."""
+        for peer in peers:
+            for channel in await calls(peer).channels():
+                if channel["phase"] == PHASE_FORCED and (channel["offered"] or channel["received"]):
+                    self._ledger.force_closed(peer.name, channel["channel_id"])
 
     async def _cheater(self, peers: Sequence[PeerNode]) -> PeerNode | None:
         """A peer that gains from a revoked state, at an instant when the tower has every one."""
