@@ -111,7 +111,14 @@ async def _has_room(ledger: ExpectedBalances, payer: str, payee: str) -> bool:
     return can_pay(payer, payee, dict(zip(ledger.nodes, channels, strict=True)))
 
 
-async def pay(ledger: ExpectedBalances, payer: str, payee: str, out_channel: str | None = None) -> str:
+async def pay(
+    ledger: ExpectedBalances,
+    payer: str,
+    payee: str,
+    out_channel: str | None = None,
+    *,
+    cancels_unpaid: bool = False,
+) -> str:
     """Make and record one payment.
 
     Returns why it failed, or an empty string. Raises CallFailed if it hangs.
@@ -131,6 +138,8 @@ async def pay(ledger: ExpectedBalances, payer: str, payee: str, out_channel: str
         ledger.unknown(payer)
         return str(failure)
     is_settled = ledger.book(payer, payee, AMOUNT_MSAT, paid)
+    if cancels_unpaid and not is_settled:
+        await calls(ledger.nodes[payee]).cancel(made["payment_hash"])
     return "" if is_settled else f"payment {paid['payment_hash'][:8]}: {paid['reason']}"
 
 
@@ -182,7 +191,7 @@ async def leaks(stage: Stage, ledger: ExpectedBalances, channels: Channels) -> l
         return []
     for _ in range(ROUNDS):
         for payer, payee in pairs:
-            await pay(ledger, payer, payee)
+            await pay(ledger, payer, payee, cancels_unpaid=True)  # an open invoice would look like a leak
         await asyncio.sleep(REST_S)
         seen.append(await stage.sizes())
     return list(_growing(seen))
