@@ -2,7 +2,7 @@
 
 from node.channel import deadlines, fundings, views
 from node.channel.feerates import MAX_FEE_EXPOSURE_SAT, is_fee_excessive, is_reasonable
-from node.channel.model import SAT, Channel, CommitmentTotals, Htlc
+from node.channel.model import SAT, Channel, CommitmentTotals, Htlc, UpdateState
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.errors import PeerFault, Refused
 
@@ -188,8 +188,25 @@ def check_received(ch: Channel, htlc: Htlc, view: CommitmentTotals) -> None:
     if view.received_msat > ch.local.max_htlc_value_in_flight_msat:  # bolt2.update_add_htlc.value
         raise PeerFault("more in flight than we accept")
     cost_msat = 0 if ch.is_opener else _cost_msat(ch, view, local=True)
-    if view.remote_msat - _least_reserve_msat(ch) < cost_msat:  # bolt2.update_add_htlc.afford
+    spare_msat = view.remote_msat - _least_reserve_msat(ch)
+    # bolt2.update_add_htlc.afford
+    if spare_msat < cost_msat and (
+        ch.is_opener or spare_msat < _foreseeable_cost_msat(ch, view, views.next_feerate(ch, local=True))
+    ):
         raise PeerFault("the peer cannot afford this HTLC above its reserve")
+
+
+def _foreseeable_cost_msat(ch: Channel, view: CommitmentTotals, feerate_per_kw: int) -> int:
+    """The opener's cost of our next commitment, without our HTLCs that it has acknowledged since it last signed.
+
+    They may have crossed its update. If that is retransmitted, it arrives after the acknowledgement.
+    """
+    least_msat = views.dust(ch, local=True, feerate_per_kw=feerate_per_kw).offered_msat
+    crossed_count = sum(
+        htlc.state is UpdateState.ADD_REVOKED and htlc.amount_msat >= least_msat
+        for htlc in ch.offered.values()
+    )
+    return views.cost_msat(ch, feerate_per_kw, view.untrimmed_count - crossed_count)
 
 
 def exceeds_fee_share(ch: Channel, view: CommitmentTotals, policy: ChannelAcceptanceLimits) -> bool:
@@ -253,7 +270,7 @@ def check_received_feerate(ch: Channel, feerate_per_kw: int) -> None:
     # an opener that is already below its reserve, as after a large push, may still lower the feerate
     reserve_msat = _least_reserve_msat(ch) if rising else 0
     # bolt2.update_fee.afford
-    if view.remote_msat - reserve_msat < views.cost_msat(ch, feerate_per_kw, view.untrimmed_count):
+    if view.remote_msat - reserve_msat < _foreseeable_cost_msat(ch, view, feerate_per_kw):
         raise PeerFault(f"the peer cannot afford fee rate {feerate_per_kw}")
 
 

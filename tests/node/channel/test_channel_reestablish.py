@@ -2,7 +2,7 @@
 
 import msgspec
 import pytest
-from channel_pair import ANCHORS, HEIGHT, STATIC, Pair, assert_agree, preimage
+from channel_pair import ANCHORS, HEIGHT, STATIC, End, Pair, assert_agree, preimage
 
 from node.channel import effects as fx
 from node.channel.events import (
@@ -19,6 +19,7 @@ from node.channel.events import (
     SignCommitment,
 )
 from node.channel.model import ChannelLifecycle, PeerConnectivity, UpdateState, decode
+from node.channel.parameters import ChannelAcceptanceLimits
 from node.crypto.derivation import per_commitment_point, per_commitment_secret
 from node.crypto.hashes import sha256
 from node.wire import bolt1, bolt2, codec
@@ -544,3 +545,27 @@ def test_an_unsigned_failure_is_forgotten_with_its_attribution():
     assert pair.alice.channel.offered[htlc_id].attribution is not None
     pair.disconnect()
     assert pair.alice.channel.offered[htlc_id] == before
+
+
+@pytest.mark.parametrize("update", ["htlc", "feerate"])
+def test_a_retransmitted_update_is_not_charged_for_the_htlcs_that_crossed_it(update):
+    """The opener could afford it when it first sent it. By the retransmission it has acknowledged our HTLCs."""
+    pair = Pair(End("alice", ChannelAcceptanceLimits(fee_spike_factor=1))).ready(push_msat=980_000_000)
+    alice, bob = pair.ends
+    if update == "htlc":
+        pair.add(alice, 5_600_000)
+    else:
+        alice.do(ProposeFeerate(8_000))
+    for seed in (2, 3, 4):
+        pair.add(bob, seed=seed)
+    bob.do(SignCommitment())
+    for sender in (bob, alice):
+        while sender.outbox:
+            pair.deliver(sender)
+    alice.do(SignCommitment())
+    pair.disconnect()
+    pair.reconnect()
+    pair.settle()
+    assert len(alice.sent(bolt2.UpdateAddHtlc if update == "htlc" else bolt2.UpdateFee)) == 2
+    assert [end.channel.phase for end in pair.ends] == [ChannelLifecycle.NORMAL] * 2
+    assert_agree(pair)
