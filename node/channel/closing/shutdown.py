@@ -66,6 +66,8 @@ def _pay_more(
 ) -> tuple[Channel, Effects]:
     assert ch.closing is not None, "a negotiation has begun"
     if ch.phase is ChannelLifecycle.NEGOTIATING and not ch.features.simple_close:
+        if event.feerates == ch.closing.feerates:  # as when the command has crossed the peer's shutdown
+            return ch, (CommandReply(event.command_id),)
         # BOLT 2: closing_signed negotiation restarts on each reconnection, with the same scripts
         after = replace(ch, closing=replace(ch.closing, feerates=event.feerates, began_height=ch.height))
         return after, (

@@ -246,6 +246,16 @@ def test_who_pays_never_leaves_its_range_and_may_name_another():
     assert phases(pair) == [ChannelLifecycle.CLOSING] * 2
 
 
+def test_a_close_command_with_the_same_feerates_does_not_interrupt_the_negotiation():
+    pair = Pair().ready()
+    pair.bob.do(StartMutualClose(5, b"", FEERATES))
+    pair.settle(until=lambda: pair.alice.channel.phase is ChannelLifecycle.NEGOTIATING)
+    effects = pair.alice.do(StartMutualClose(6, b"", pair.alice.channel.closing.feerates))
+    assert effects == (fx.CommandReply(6),)
+    pair.settle()
+    assert phases(pair) == [ChannelLifecycle.CLOSING] * 2
+
+
 def fee_sat(pair, feerate_per_kw):
     return feerate_per_kw * closing_weight([end.channel.shutdown_script for end in pair.ends]) // 1_000
 
