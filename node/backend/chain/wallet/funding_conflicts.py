@@ -26,6 +26,7 @@ from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 from node.runtime.runtime import Runtime
+from node.wallet.tracker import NO_TXID
 
 KEY = "funding_ancestors"
 FUNDING_INPUT = b"funding input"
@@ -215,4 +216,5 @@ class FundingConflictDetector:
 
 
 def _spends(tx: ChainTransaction) -> Spends:
-    return {each.outpoint: tx.txid for each in tx.inputs}
+    """Nothing for a coinbase: they all have the same input, so the next block would seem to double-spend it."""
+    return {txin.outpoint: tx.txid for txin in tx.inputs if txin.txid != NO_TXID}

@@ -13,7 +13,7 @@ from wallets import ON_BOTH_WALLETS, ONLY_BUILTIN, answer
 
 from lndapi.handlers.pending import summary
 from lndapi.protos.lightning_pb2 import ChannelCloseSummary
-from node.bitcoin.block import serialize_transaction
+from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.transaction import TxIn, TxOut, parse
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
@@ -98,6 +98,19 @@ async def test_a_double_spent_funding_frees_its_other_inputs(rig, conflict, is_d
     assert await rig.ask("channeldetails", closed=True, node_id=rig.bench.backend.node_id.hex()) == []
     assert (past["state"], summary(past).close_type) == ("abandoned", ChannelCloseSummary.FUNDING_CANCELED)
     assert not rig.bench.backend.chain.conflicts._ancestors
+
+
+@EMBEDDED
+@ONLY_BUILTIN
+async def test_a_funding_that_confirms_while_its_ancestors_are_read_depends_on_no_coinbase_input(rig):
+    """Every coinbase has the same input, so the next block would count as a double spend."""
+    ledger, conflicts = rig.ledger, rig.bench.backend.chain.conflicts
+    ledger.node.txindex = True
+    signed = paying(ledger, largest(ledger), ledger.rpc("getnewaddress"), 1_000)
+    funding = parse_transaction(raw(ledger, ledger.rpc("sendrawtransaction", signed)))
+    await rig.blocks()
+    await answer(rig.bench, conflicts.note_ancestors(funding))
+    assert conflicts._ancestors[funding.txid] == {}
 
 
 @ON_BOTH_WALLETS
