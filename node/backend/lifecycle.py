@@ -31,7 +31,7 @@ class LifecycleHooks(Struct, frozen=True):
 
 
 def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
-    """The order protects funds. Only `channels` and `sending` have a second entry, for a step that has to wait."""
+    """The order protects funds. A part has a second entry only for a step that has to wait."""
     chain, channels, htlcs, sending = node.chain, node.channels, node.htlcs, node.sending
     board, announcer, offers, recovery = node.switchboard, node.announcer, node.offers, node.recovery
     towers = node.towers
@@ -56,6 +56,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(node.checkpoints.load, node.checkpoints.restored),
         # preimages that we have go upstream before anything else is decided
         LifecycleHooks(htlcs.load, resume=htlcs.resume, timers={TICK: htlcs.sweep}),
+        LifecycleHooks(node.receiving.load_unsettled, resume=node.receiving.resume),
         LifecycleHooks(chain.load, resume=chain.resume, timers={LOOK: look, WALLET: check_wallet}),
         LifecycleHooks(timers={LOOK: chain.sweeper.retry}),
         # after the chain, which watches its public channels

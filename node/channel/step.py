@@ -105,7 +105,7 @@ def _check_balances(before: Channel, after: Channel) -> None:
         assert after.remote_view.total_msat == funding_msat, "an event moves msat, never makes or loses it"
 
 
-def unprocessed_htlcs(ch: Channel) -> Effects:
+def unprocessed_htlcs(ch: Channel) -> tuple[HtlcLockedIn, ...]:
     """After a restart: the received HTLCs whose processing was not stored, to be processed again."""
     return tuple(
         HtlcLockedIn(htlc)

@@ -15,7 +15,7 @@ from node.backend.payments.invoice_rows import InvoiceTable
 from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import OPEN_INVOICES, InvoiceRow, secret_tag
+from node.backend.store.tables import INVOICE_OF_HASH, OPEN_INVOICES, InvoiceRow, secret_tag
 from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.channel.model import ENDED, Channel
 from node.channel.onchain.received import outcomes
@@ -162,6 +162,7 @@ class PaymentReceiver:
         self._on_chain: dict[HtlcKey, bytes] = {}
         # keysends and blinded payments whose hash is being looked up; the channels' HTLC limits bound them
         self._unchecked: dict[HtlcKey, tuple[relay.IncomingHtlc, relay.FinalHopDecision]] = {}
+        self._unsettled: list[SettleHtlc] = []  # from `load_unsettled` until `resume`
 
     @property
     def open_invoices(self) -> Mapping[bytes, InvoiceRecord]:
@@ -177,7 +178,7 @@ class PaymentReceiver:
         self._bolt12 = bolt12
 
     def load(self, store: Store) -> None:
-        """Load the open and held invoices. Settled ones were stored with their HTLCs, and need nothing."""
+        """Load the open and held invoices."""
         self._rows = InvoiceTable(self._runtime, self._journal, store)
         self._expiry = InvoiceExpiry(
             self._runtime, self._journal, store, self._rows, self._expire, self._keep_expired_s
@@ -186,6 +187,26 @@ class PaymentReceiver:
         for stored in OPEN_INVOICES.read(store, now_s):
             row = msgspec.msgpack.decode(stored.data, type=InvoiceRecord)
             self._keep(row)
+
+    def load_unsettled(self, store: Store) -> None:
+        """Find the HTLCs that a stored payment counts as paid, and that their channel has not fulfilled.
+
+        Both are stored in one transaction, but an internal error between the two does not stop its commit.
+        """
+        for key, htlc in self._htlcs.undecided_htlcs():
+            for row_key in (htlc.payment_hash, _beside(htlc.payment_hash)):
+                for stored in INVOICE_OF_HASH.read(store, row_key):
+                    row = msgspec.msgpack.decode(stored.data, type=InvoiceRecord)
+                    if row.state.preimage is not None and any(part.key == key for part in row.state.parts):
+                        is_short = row.keysend and any(
+                            htlc.cltv_expiry < part.accepted_height + MIN_FINAL_BLOCKS for part in row.htlcs
+                        )
+                        self._unsettled.append(SettleHtlc(key, row.state.preimage, is_short))
+
+    def resume(self) -> None:
+        """Fulfill them. Processed anew, they would fail as a second payment of their hash."""
+        while self._unsettled:
+            self._htlcs.replay_settlement(self._unsettled.pop())
 
     # invoices
 

@@ -1,6 +1,6 @@
 """The HTLC switch: routes each HTLC to a forward, an incoming payment or an outgoing payment."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import Protocol, assert_never
 
@@ -28,8 +28,9 @@ from node.channel.model import (
     Htlc,
     PeerConnectivity,
 )
+from node.channel.step import unprocessed_htlcs
 from node.payment import relay
-from node.payment.htlc import FailHtlc, HtlcKey, fail_htlc
+from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.runtime import logs
 from node.wire.bolt2 import ACCOUNTABLE
 from node.wire.bolt4 import FailureMessage, TemporaryChannelFailure
@@ -190,6 +191,18 @@ class HtlcSwitch:
                 if htlc is not None and isinstance(htlc.resolution, FulfillResolution):
                     key = HtlcKey(record.channel.channel_id, True, htlc_id)
                     self.payer.closed_part_fulfilled(key, htlc.resolution.preimage, lambda: None)
+
+    def undecided_htlcs(self) -> Iterator[tuple[HtlcKey, Htlc]]:
+        """The received HTLCs that a start processes again."""
+        for channel_id, record in self._channels.by_id.items():
+            for effect in unprocessed_htlcs(record.channel):
+                yield HtlcKey(channel_id, False, effect.htlc.id), effect.htlc
+
+    def replay_settlement(self, effect: SettleHtlc) -> None:
+        """As `settle`, at a start: an internal error is logged, and the node still starts."""
+        if (record := self._channels.by_id.get(effect.key.channel_id)) is not None:
+            event = ev.Fulfill(effect.key.htlc_id, effect.preimage, effect.is_short_keysend)
+            self._channels.apply_all([record], event)
 
     def reach(self, height: int) -> None:
         """Record a new height, before its block is scanned."""

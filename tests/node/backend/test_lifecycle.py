@@ -66,5 +66,6 @@ async def test_parts_load_and_resume_after_those_that_they_rely_on(steps):
         "books.load segments.load",
         "switchboard.resume channels.resume htlcs.resume chain.resume announcer.resume lsp.resume",
         "lsp.resume channels.resume_htlcs sending.resume",
+        "channels.resume receiving.resume chain.resume channels.resume_htlcs",
     ):
         assert [call for call in calls if call in order.split()] == order.split()

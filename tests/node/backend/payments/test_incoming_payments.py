@@ -3,9 +3,12 @@
 import pytest
 from backend_bench import Bench, ask
 from incoming_payments import AMOUNT_MSAT, PREIMAGE, invoice, pay
+from planting import planted
 
 from node.backend.payments import invoice_expiry, receiving
 from node.backend.store.tables import INVOICES
+from node.channel import effects as fx
+from node.channel import normal
 from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import Refused
@@ -58,6 +61,29 @@ async def test_an_invoice_is_paid_once_and_its_record_stays(bench):
     await pay(bench, alice)
     record = await bench.backend.commands.received(payment_hash=made["payment_hash"])
     assert (record["description"], record["paid"], record["keysend"]) == ("tea", True, False)
+
+
+@pytest.mark.parametrize("is_keysend", [True, False])
+async def test_a_payment_that_was_stored_without_its_fulfill_is_fulfilled_after_a_restart(bench, is_keysend):
+    def internal_error(*_, **__):
+        raise AssertionError("planted")
+
+    alice = bench.peer("alice")
+    await bench.connect(alice, bench.frontend())
+    await bench.open_from(alice)
+    secret = None
+    if not is_keysend:
+        secret = bolt11.decode((await invoice(bench, preimage=PREIMAGE.hex()))["bolt11"]).payment_secret
+    with planted(normal, "resolve", internal_error):
+        assert not await pay(bench, alice, secret)
+    await bench.backend.journal.settled()  # as a process does before it exits
+    await bench.drop()
+
+    await bench.start()
+    await bench.connect(alice, bench.frontend())
+    await bench.settle()
+    assert (await ask(bench, "received", payment_hash=sha256(PREIMAGE).hex()))["paid"]
+    assert (len(alice.told(fx.HtlcFulfilled)), len(alice.told(fx.HtlcFailed))) == (1, 0)
 
 
 async def listed(bench, state):
