@@ -64,6 +64,7 @@ class SideState:
         self.secrets: dict[int, bytes] = {}  # its last revealed secrets, by the number of revocations
         self.next_id = 0
         self.is_leaving = False  # it sent shutdown
+        self.ids_before_shutdown = 0  # these HTLCs may still be retransmitted
 
     def sign(self, covered: SignedUpdateCounts) -> None:
         self.signed += 1
@@ -200,7 +201,8 @@ class ChannelChecker:
                 self._return(by, message)
             case bolt2.Shutdown():
                 self.fundings.check_may_shut_down(by)
-                self.halves[by].is_leaving = True
+                own = self.halves[by]
+                own.is_leaving, own.ids_before_shutdown = True, own.next_id
             case _:
                 assert_never(message)
 
@@ -208,7 +210,7 @@ class ChannelChecker:
 
     def _add(self, by: int, message: bolt2.UpdateAddHtlc) -> None:
         own, other = self.halves[by], self.halves[1 - by]
-        require(not own.is_leaving, "update_add_htlc after shutdown")
+        require(not own.is_leaving or message.id < own.ids_before_shutdown, "update_add_htlc after shutdown")
         require(message.id == own.next_id, f"HTLC {message.id}, and {own.next_id} is next")
         require(
             message.amount_msat >= max(1, other.party.htlc_minimum_msat), "an HTLC below htlc_minimum_msat"

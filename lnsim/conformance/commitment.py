@@ -258,9 +258,9 @@ def _push(data: bytes) -> bytes:
 
 
 def _numbered(value: int) -> bytes:
-    """A positive number in the minimal script encoding."""
+    """A number that is not negative, in the minimal script encoding."""
     if value <= 16:
-        return bytes((0x50 + value,))
+        return bytes((0x50 + value if value else 0,))
     return _push(value.to_bytes(value.bit_length() // 8 + 1, "little"))
 
 
