@@ -37,6 +37,9 @@ Against = Annotated[
 EmbeddedChain = Annotated[
     bool, typer.Option("--embedded-chain", help="With --against: use `lnsim chain` instead of Bitcoin Core.")
 ]
+SpecPeer = Annotated[
+    bool, typer.Option("--spec-peer", help="Run only seeds with a peer that does whatever the BOLTs allow.")
+]
 ShrinkRuns = Annotated[
     int | None,
     typer.Option(min=0, help=f"With --against: the most replays for shrinking. Default: {SHRINK_RUNS}."),
@@ -78,6 +81,7 @@ def explore(
     against: Against = "",
     embedded_chain: EmbeddedChain = False,
     shrink_runs: ShrinkRuns = None,
+    spec_peer: SpecPeer = False,
 ) -> None:
     """Run deterministic simulations with random faults over many seeds, and shrink the first failure.
 
@@ -88,6 +92,8 @@ def explore(
         if seeds is None and until_s is None:
             seeds = 100
         numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
+        if spec_peer and (file is not None or against or opponent):
+            raise Refused("--spec-peer: draws its own channel; leave out the file, --against and --opponent")
         if (opponent and (file is not None or against)) or (core and not opponent):
             raise Refused(
                 "--opponent draws its own networks and takes no file or --against, and --core needs --opponent"
@@ -97,6 +103,8 @@ def explore(
                 raise Refused("--embedded-chain, --shrink-runs: apply only to stories; add --against")
             if opponent:
                 _fight(numbers, jobs, until_s, wallet, on_core=core, keep_going=keep_going, as_json=json)
+            if spec_peer:
+                _face_spec_peer(numbers, jobs, until_s, wallet, keep_going=keep_going, as_json=json)
             _explore_worlds(file, numbers, seeds, until_s, jobs, wallet, keep_going=keep_going, json=json)
             return
         if file is not None or wallet is not None:
@@ -189,6 +197,22 @@ def _fight(
         as_json=as_json,
     )
     raise typer.Exit(0 if explore_opponent(options, seeds) else BROKEN)
+
+
+def _face_spec_peer(
+    seeds: Iterator[int],
+    jobs: int,
+    until_s: float | None,
+    wallet: WalletKind | None,
+    *,
+    keep_going: bool,
+    as_json: bool,
+) -> NoReturn:
+    from lnsim.commands.explore.spec_peer import explore_spec_peer  # noqa: PLC0415 - a whole node
+
+    kind = wallet.value if wallet else None
+    is_clean = explore_spec_peer(seeds, jobs, until_s, kind, keep_going=keep_going, as_json=as_json)
+    raise typer.Exit(0 if is_clean else BROKEN)
 
 
 def _told(run: Runs) -> Runs:
