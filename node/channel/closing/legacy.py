@@ -130,19 +130,19 @@ def _own_range(ch: Channel) -> ClosingFeeRange:
 
 
 def capped_sat(ch: Channel, fee_sat: int, dust_sat: int) -> int:
-    """Limit a fee that we pay to the operator's feerate cap.
-
-    The transaction is smaller if the peer's output is below `dust_sat` and so left out.
-    """
+    """Limit a fee that we pay to the operator's feerate cap."""
     assert ch.closing is not None, "there is a close to negotiate"
     if (limit_per_kw := ch.closing.feerates.limit_per_kw) is None:
         return fee_sat
-    ours, theirs = payouts(ch)
-    weight = closing_weight(
-        (ours.script, theirs.script) if theirs.balance_sat >= dust_sat else (ours.script,)
-    )
+    weight = paid_weight(ch, dust_sat)
     relay_sat = MIN_FEERATE_PER_KW * weight // 1000  # 1 sat/vB, as peers compute it
     return min(fee_sat, max(relay_sat, limit_per_kw * (weight - SIGNATURE_SLACK_WEIGHT) // 1000))
+
+
+def paid_weight(ch: Channel, dust_sat: int) -> int:
+    """The weight of a close that we pay for. The peer's output is left out if it is below `dust_sat`."""
+    ours, theirs = payouts(ch)
+    return closing_weight((ours.script, theirs.script) if theirs.balance_sat >= dust_sat else (ours.script,))
 
 
 def _payable_sat(ch: Channel) -> int:
@@ -155,10 +155,12 @@ def _payable_sat(ch: Channel) -> int:
 
 def _preferred_sat(ch: Channel) -> int:
     assert ch.closing is not None, "there is a close to negotiate"
-    return ch.closing.feerates.preferred_per_kw * _weight(ch) // 1000  # bolt2.closing_signed.our_fee
+    weight = paid_weight(ch, ch.local.dust_limit_sat)
+    return ch.closing.feerates.preferred_per_kw * weight // 1000  # bolt2.closing_signed.our_fee
 
 
 def _weight(ch: Channel) -> int:
+    """With both outputs, as peers may count it for their range of fees."""
     assert ch.closing is not None, "there is a close to negotiate"
     return closing_weight((ch.closing.local_script, ch.closing.remote_script))
 

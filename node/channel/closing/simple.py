@@ -6,7 +6,6 @@ from node.bitcoin.closing import (
     ClosingTransaction,
     ClosingVariant,
     accepted_variant,
-    closing_weight,
     offered_variants,
     signed_closing,
     simple_closing_transaction,
@@ -14,7 +13,7 @@ from node.bitcoin.closing import (
 from node.bitcoin.fees import script_dust_sat
 from node.bitcoin.scripts import is_standard_shutdown_script
 from node.channel import commitments
-from node.channel.closing.legacy import agreed, capped_sat, payouts
+from node.channel.closing.legacy import agreed, capped_sat, paid_weight, payouts
 from node.channel.effects import Effects, PublishTx, SendMessage, StoreChannel
 from node.channel.failing import ignore, warn
 from node.channel.model import Channel
@@ -31,7 +30,7 @@ def begin_simple(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Send closing_complete, if our balance can pay the fee."""
     assert ch.closing is not None, "there is a close to offer"
     closer, closee = payouts(ch)
-    weight = closing_weight((closer.script, closee.script))
+    weight = paid_weight(ch, script_dust_sat(closee.script))
     # the greater side's output can't be left out, and would not be relayed as dust
     # bolt2.closing_complete.our_relay
     kept_sat = 0 if closer.balance_msat < closee.balance_msat else script_dust_sat(closer.script)

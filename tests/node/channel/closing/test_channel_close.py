@@ -748,3 +748,15 @@ def test_a_close_keeps_to_the_operators_cap_by_its_real_size(features, push_msat
     bare = msgspec.structs.replace(parsed, inputs=(msgspec.structs.replace(parsed.inputs[0], witness=()),))
     vbytes = -(-(3 * len(bare.serialize()) + len(tx)) // 4)
     assert vbytes <= fee_sat <= max(vbytes * limit_per_kw // 250, vbytes + 2)
+
+
+@BOTH
+@pytest.mark.parametrize("push_msat", [0, 100_000, 300_000_000])
+def test_a_close_offers_its_feerate_for_the_outputs_that_it_has(features, push_msat):
+    pair = Pair(features=features).ready(ANCHORS, push_msat=push_msat)
+    pair.alice.do(StartMutualClose(5, b"", ClosingFeerates(9_250, 4_625, 18_500)))
+    pair.settle()
+    offer, *_ = *pair.alice.sent(bolt2.ClosingSigned), *pair.alice.sent(bolt2.ClosingComplete)
+    scripts = [output.script for output in transaction.parse(closes(pair.alice)[0]).outputs]
+    assert len(scripts) == (2 if push_msat > 1_000_000 else 1)
+    assert offer.fee_satoshis == 9_250 * closing_weight(scripts) // 1_000
