@@ -94,6 +94,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(timers={TICK: lambda: chain.stress.sweep(chain.height)}),
         LifecycleHooks(timers={BEAT: chain.health.sweep}),
         LifecycleHooks(timers={SLOW: chain.contributions.sweep}),
+        LifecycleHooks(timers={LOOK: partial(chain.unbroadcast.sweep, node.openings.external)}),
         *_observers(node),
     )
 

@@ -22,6 +22,7 @@ from node.backend.channels.openings import ChannelOpener
 from node.backend.channels.revocation_log_pruner import RevocationLogPruner
 from node.backend.graph.announcer import Announcer
 from node.backend.graph.graph_ages import GraphLagTracker
+from node.backend.graph.graph_events import GraphEvents
 from node.backend.graph.graph_service import GraphService
 from node.backend.graph.incoming import IncomingGossip
 from node.backend.graph.public_outputs import PublicFundingSource
@@ -64,7 +65,7 @@ from node.backend.waits.monitor import WaitMonitor
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
-from node.crypto.signmessage import sign_node_message
+from node.crypto.signmessage import sign_node_message, sign_raw_message
 from node.errors import FatalError
 from node.gossip.graph import NetworkGraph
 from node.pathfinding.topology import RoutingGraph
@@ -190,8 +191,9 @@ class Node:
         outputs = self.public_outputs = PublicFundingSource(
             self.graph, self.node_id, self.chain, assumes_valid=config.assume_channels_valid
         )
+        events = GraphEvents(self.books.events, self.graph, self._funding_txid)
         self.graph_service = GraphService(
-            runtime, journal, self.graph, outputs, self.node_id, self.pathfinding, outputs
+            runtime, journal, self.graph, outputs, self.node_id, self.pathfinding, outputs, events
         )
         self.announcer = Announcer(
             runtime, journal, channels, self.graph_service, config, self._secret, self.node_id, self._features
@@ -381,6 +383,16 @@ class Node:
         await self.searches.result(self.pathfinding.refreshing())
         return self.pathfinding.topology()
 
+    def _funding_txid(self, short_channel_id: int) -> bytes | None:
+        """Of a public channel. Our own may be announced before it is looked up."""
+        if (txid := self.chain.public.funding_txid(short_channel_id)) is not None:
+            return txid
+        channel_id = self.announcer.channel_of(short_channel_id)
+        record = None if channel_id is None else self.channels.by_id.get(channel_id)
+        if record is None or record.channel.short_channel_id != short_channel_id:
+            return None
+        return record.channel.funded.funding.txid
+
     def _configure_peers(self) -> None:
         """Without this node, so that several nodes can share one list."""
         peers = parse_peers(self.config.peers)
@@ -426,6 +438,9 @@ class Node:
 
     def sign_text(self, text: str | bytes, *, single_hash: bool = False) -> str:
         return sign_node_message(self._secret, text, single_hash=single_hash)
+
+    def sign_bytes(self, message: bytes) -> bytes:
+        return sign_raw_message(self._secret, message)
 
     def may_speak(self) -> bool:
         """Whether this backend is the leader, and so may send."""

@@ -3,6 +3,7 @@
 import base64
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
 
 import wallycore
 
@@ -26,7 +27,7 @@ def template(outputs: Sequence[TxOut]) -> str:
 
 def signed_transaction(text: str) -> bytes:
     """From a signed PSBT, finalized or not, or a raw transaction; in base64 or hex. Raises Invalid."""
-    data = _decoded("".join(text.split()))
+    data = psbt_bytes(text)
     if not data.startswith(MAGIC):
         try:
             parse(data)
@@ -37,6 +38,11 @@ def signed_transaction(text: str) -> bytes:
         psbt = wallycore.psbt_from_bytes(data, 0)
     except ValueError as error:
         raise Invalid("psbt: is damaged or cut short; export it again") from error
+    return finalized(psbt)
+
+
+def finalized(psbt: Any) -> bytes:
+    """Finalize libwally's PSBT in place, and return its transaction. Raises Invalid."""
     if not (count := wallycore.psbt_get_num_inputs(psbt)):
         raise Invalid("psbt: has no inputs; fund and sign it in the wallet")
     for index in range(count):
@@ -52,6 +58,11 @@ def signed_transaction(text: str) -> bytes:
         raise Invalid(
             "psbt: yields no transaction; finalize it in the wallet, and give that in hex"
         ) from error
+
+
+def psbt_bytes(text: str) -> bytes:
+    """From base64 or hex. Raises Invalid."""
+    return _decoded("".join(text.split()))
 
 
 def is_segwit(spend: TxIn) -> bool:

@@ -87,10 +87,13 @@ def is_foreign_output(ch: Channel, spend: bytes) -> bool:
 
 
 def funding_double_spent(ch: Channel) -> tuple[Channel, Effects]:
+    return close_unfunded(ch, "the funding transaction was double-spent")
+
+
+def close_unfunded(ch: Channel, reason: str) -> tuple[Channel, Effects]:
     """Close the channel but keep its row, or a backup that names it would look like data loss."""
     if ch.phase in OPENING or ch.phase in {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN} or ch.depth:
         return ch, ()
-    reason = "the funding transaction was double-spent"
     sends = () if ch.link is PeerConnectivity.OFFLINE else (SendMessage(error(ch, reason)),)
     after = replace(ch, phase=ChannelLifecycle.CLOSED, failure=reason, spent=None)
     return after, (StoreChannel(), *sends, *_void_htlcs(ch), ChannelFullyClosed())

@@ -151,6 +151,12 @@ class AbandonOpening(Struct, frozen=True):
     is_attempt_only: bool = False  # a dual-funded channel that has a funding gives up only its replacement
 
 
+class AbandonFunding(Struct, frozen=True):
+    """Close a channel whose signed funding transaction was never broadcast."""
+
+    reason: str
+
+
 class BumpFunding(Struct, frozen=True):
     """Replace the funding transaction of a dual-funded channel. The reply's value is the new txid."""
 
@@ -169,6 +175,7 @@ class FundingTxBuilt(Struct, frozen=True):
     tx: bytes
     output_index: int
     since_height: int = 0  # height from which an external wallet may have broadcast it; 0: not broadcast
+    is_withheld: bool = False  # the peer's signature does not publish it
 
 
 class Contributed(Struct, frozen=True):
@@ -325,6 +332,7 @@ ChannelInput = (
     | StartMutualClose
     | ForceClose
     | AbandonOpening
+    | AbandonFunding
     | BumpFunding
     | SignFundingEarly
     | FundingTxBuilt

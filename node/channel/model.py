@@ -366,6 +366,7 @@ class OpeningParams(Struct, frozen=True):
     command_id: int | None = None
     max_to_self_delay: int | None = None  # that the peer may ask of us, if below the policy's
     allows_zero_conf: bool = False  # the peer's minimum_depth may be 0
+    withholds_funding: bool = False  # the operator broadcasts it
 
 
 class RevokedHtlc(Struct, frozen=True, array_like=True):

@@ -255,6 +255,8 @@ def funded(ch: Channel, event: FundingTxBuilt, keys: ChannelKeys) -> tuple[Chann
         raise Refused("no funding is awaited")
     txid = _checked_funding(ch, event)
     funding = FundingTxInfo(txid, event.output_index, event.tx, first_height=event.since_height or ch.height)
+    assert ch.opening is not None, "an opening channel knows what it opens"
+    ch = replace(ch, opening=replace(ch.opening, withholds_funding=event.is_withheld))
     ch = _with_first_balances(replace(ch, funding=funding))
     after, signature = sign_first(ch, keys)  # bolt2.funding_created.our_signature
     channel_id = channel_id_of(txid, event.output_index)
@@ -360,11 +362,11 @@ def receive_funding_signed(
     replies = (
         () if ch.opening.command_id is None else (CommandReply(ch.opening.command_id, value=ch.channel_id),)
     )
+    # bolt2.funding_created.our_silence, bolt2.funding_signed.publish
+    publishes = () if ch.opening.withholds_funding else (PublishTx(ch.funding.tx, "funding"),)
     return after, (
         StoreChannel(),  # bolt2.channel_reestablish.remember_funded
         WatchFunding(ch.funding.txid, ch.funding.output_index),
-        PublishTx(
-            ch.funding.tx, "funding"
-        ),  # bolt2.funding_created.our_silence, bolt2.funding_signed.publish
+        *publishes,
         *replies,
     )

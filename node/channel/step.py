@@ -175,6 +175,8 @@ def _step(
             return _force_close(ch, keys, command_id, reason)
         case events.AbandonOpening(reason, told):
             return forget(ch, reason, told=told) if ch.phase in OPENING or ch.is_pending_inbound else (ch, ())
+        case events.AbandonFunding(reason):
+            return chain.close_unfunded(ch, reason)
         case events.FundingTxBuilt():
             return opening.funded(ch, event, keys)
         case events.BumpFunding() | events.SignFundingEarly():
@@ -183,11 +185,9 @@ def _step(
             )
         case events.SharedTxDoubleSpent(txid):
             splice = next((e for e in fundings(ch) if e.index and e.info.txid == txid), None)
-            return (
-                (ch, ())
-                if splice is None
-                else _step(ch, events.FundingDoubleSpent(splice.outpoint), keys, policy)
-            )
+            if splice is None:
+                return ch, ()
+            return _step(ch, events.FundingDoubleSpent(splice.outpoint), keys, policy)
         case events.OutputSpent():
             return spends.output_spent(ch, event, keys)
         case events.OutputUnspent():

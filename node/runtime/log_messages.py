@@ -65,6 +65,7 @@ MESSAGES = {
     "frontend_rejected": "A frontend was rejected.",
     "frontend_too_old": "A peer with a pending splice or dual-funded open was turned away; upgrade this frontend.",
     "frontend_up": "A frontend connected.",
+    "channel_abandoned": "The operator gave up a pending channel. Its funding transaction must never be broadcast.",
     "funding_cancelled": "The funding of a failed LSP order was never published, so we double-spent it.",
     "funding_double_spent": "A block conflicts with a funding transaction of ours. Its channels never open, and its other inputs are free.",
     "funding_not_cancelled": "The funding of a failed LSP order was not double-spent; the next block retries.",

@@ -11,6 +11,7 @@ from typing import Any, TextIO, cast
 
 import structlog
 
+from node.errors import Refused
 from node.inputs.log_sink import LogSink, escape_controls
 from node.runtime.config.model import LogConfig
 from node.runtime.log_messages import MESSAGES
@@ -66,13 +67,28 @@ def _configure(config: LogConfig, *first: structlog.typing.Processor, cache: boo
             sink.note_losses,
             *rendering,
         ],
-        wrapper_class=structlog.make_filtering_bound_logger(
-            logging.getLevelNamesMapping()[config.level.upper()]
-        ),
+        wrapper_class=type("AdjustableLogger", (_filtering(config.level),), {"level_name": config.level}),
         logger_factory=structlog.WriteLoggerFactory(cast("TextIO", sink)),
         cache_logger_on_first_use=cache,
     )
     return sink
+
+
+def _filtering(name: str) -> type[structlog.typing.FilteringBoundLogger]:
+    return structlog.make_filtering_bound_logger(logging.getLevelNamesMapping()[name.upper()])
+
+
+def level() -> str | None:
+    """The log level of the process; None if another program has configured its logging."""
+    return getattr(structlog.get_config()["wrapper_class"], "level_name", None)
+
+
+def set_level(name: str) -> None:
+    """Change the level of this process, also of its cached loggers. Raises Refused."""
+    if level() is None:
+        raise Refused("level: the program that embeds this node configures its logging; change it there")
+    logger_class = structlog.get_config()["wrapper_class"]
+    logger_class.__bases__, logger_class.level_name = (_filtering(name),), name
 
 
 def announce(**facts: object) -> None:

@@ -6,6 +6,7 @@ from typing import Literal, TypedDict
 from node.schema.call import Empty, Permission, call, stream
 from node.schema.channels import ChannelInfo
 from node.schema.forwards import ForwardInfo
+from node.schema.graph import GraphChange
 from node.schema.invoices import InvoiceInfo
 from node.schema.lsp import LspOrderInfo
 from node.schema.payments import PaymentDetails, PaymentInfo
@@ -89,6 +90,13 @@ class LspOrderLine(LspOrderInfo):
     kind: Literal["lsp_order"]
 
 
+class GraphLine(GraphChange):
+    """The public graph changed."""
+
+    event: int
+    kind: Literal["graph"]
+
+
 class BlockLine(TypedDict):
     """The node has processed a block."""
 
@@ -121,6 +129,7 @@ EventLine = (
     | ChannelLine
     | PeerLine
     | LspOrderLine
+    | GraphLine
     | BlockLine
     | NoteLine
     | MissedLine
@@ -142,7 +151,7 @@ class EventCalls:
         of its HTLCs begins or ends. `htlc` is one HTLC that was sent, received or forwarded (`role`); its `change` is
         `offered`, `settled`, `failed` (beyond this node), `refused` (by this node, with `failure` and `detail`) or
         `removed` (an incoming HTLC is finally resolved). So do `lsp_order`, an order as in `lsp_orders` that is new or
-        has a new state, and `lsp_hold`, an offline peer for which a forward is held.
+        has a new state, `lsp_hold`, an offline peer for which a forward is held, and `graph`, a change of the public graph.
         """
 
     @call(Permission.ADMIN)

@@ -67,6 +67,14 @@ class NodeWithChannels(GraphNodeDetails):
     channels: list[GraphChannelDetails]
 
 
+class GraphChange(TypedDict):
+    """A `node`'s new announcement, a `channel`'s new policy in `direction`, or else that channel's close."""
+
+    node: GraphNodeDetails | None
+    channel: GraphChannelDetails | None
+    direction: int | None
+
+
 class GraphInfo(TypedDict):
     """The public graph."""
 

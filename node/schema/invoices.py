@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NotRequired, TypedDict
 
 from msgspec import Meta, Struct
 
-from node.schema.call import Permission, call
+from node.schema.call import Empty, Permission, call
 
 MAX_INVOICES = 10_000  # in one answer: about three megabytes
 
@@ -171,6 +171,10 @@ class InvoiceCalls:
     @call(Permission.ADMIN)
     def cancel(self, payment_hash: str) -> InvoiceInfo:
         """Cancel an unpaid invoice and fail back its accepted HTLCs."""
+
+    @call(Permission.ADMIN)
+    def deleteinvoice(self, *, payment_hash: str) -> Empty:
+        """Delete a BOLT 11 invoice that was cancelled or has expired. Its hash can then be used again."""
 
     @call(Permission.READ)
     def decode(self, bolt11: str) -> Bolt11Info:

@@ -61,11 +61,12 @@ class OpenResult(TypedDict):
 
 
 class PsbtOutput(TypedDict):
-    """A funding output that the external wallet has to pay."""
+    """A funding output that the external wallet has to pay. `channel_id` is the channel's temporary id."""
 
     node_id: str
     address: str | None
     sat: int
+    channel_id: str
 
 
 class PsbtOpen(TypedDict):
@@ -142,12 +143,17 @@ class OpeningCalls:
         """
 
     @call(Permission.ADMIN)
-    def openpsbt(self, *, channels: Sequence[ChannelRequest], timeout_s: int = 600) -> PsbtOpen:
+    def openpsbt(
+        self, *, channels: Sequence[ChannelRequest], timeout_s: int = 600, publish: bool = True
+    ) -> PsbtOpen:
         """Begin to open channels that an external wallet funds. `channels` is as for `openmany`.
 
         Returns the outputs to pay, also as a PSBT without inputs. Sign a transaction that pays them, **do not broadcast
         it**, and give it to `fundpsbt` within `timeout_s`. Peers have limits of their own: LND waits ten minutes, and
         this node 15. A disconnect or a restart ends the open.
+
+        Without `publish`, `fundpsbt` stores the channels and withholds the transaction, which may then pay other opens
+        too. Give it to `broadcast` once all their peers have signed, or give a channel up with `abandonchannel`.
         """
 
     @call(Permission.ADMIN)
@@ -162,6 +168,14 @@ class OpeningCalls:
     @call(Permission.ADMIN)
     def cancelpsbt(self, *, open_id: str) -> Empty:
         """Give up an `openpsbt`. A transaction that was signed for it must never be broadcast."""
+
+    @call(Permission.ADMIN)
+    def abandonchannel(self, *, channel_id: str, force: bool = False) -> Empty:
+        """Give up a pending channel whose funding transaction is in no block and not in the mempool.
+
+        It must be a peer's open, or a PSBT open whose transaction is withheld. `force` is needed if the channel has
+        funds of ours: they are lost if anybody broadcasts that transaction later. Any other channel needs `close`.
+        """
 
     @call(Permission.READ)
     def psbtopens(self) -> list[PsbtOpen]:

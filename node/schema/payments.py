@@ -218,12 +218,14 @@ class PaymentCalls:
         preimage: str | None = None,
         custom_records: dict[str, str] | None = None,
         replaceable: bool = False,
+        probe: bool = False,
     ) -> StartedPart:
         """Send one HTLC over this route, and return its `attempt_number` once it is stored. `attempt` events tell the rest.
 
         Calls with the same hash, `payment_secret` and `total_msat` are the MPP parts of one payment, and never
         add up to more than that total. After a part has failed, no other is accepted while any is pending,
-        unless the last call set `replaceable`. With `preimage`, it is a keysend.
+        unless the last call set `replaceable`. With `preimage`, it is a keysend. With `probe`, that preimage need not
+        match the hash: the payee then fails the HTLC, which shows that the route works.
         """
 
     @call(Permission.ADMIN)

@@ -79,6 +79,13 @@ class FoundRoute(RouteInfo):
     probability: float
 
 
+class EstimatorInfo(TypedDict):
+    """How fast the pathfinder forgets what payments have shown, and of how many channel directions it keeps that."""
+
+    half_life_s: float
+    max_channel_directions: int
+
+
 class PairInfo(TypedDict):
     """The last success and failure of our HTLCs between two nodes."""
 
@@ -153,6 +160,10 @@ class RouteCalls:
     @call(Permission.ADMIN)
     def importpairs(self, *, pairs: Sequence[ImportedPair], force: bool = False) -> Empty:
         """Add results to `pairs`, and weigh routes by them. Without `force`, only those newer than the node's own count."""
+
+    @call(Permission.READ)
+    def estimator(self) -> EstimatorInfo:
+        """Return the fixed parameters of the pathfinder's probability estimator."""
 
     @call(Permission.ADMIN)
     def resetpairs(self) -> Empty:

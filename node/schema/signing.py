@@ -36,6 +36,14 @@ class SigningCalls:
         double SHA-256 that `verifymessage` expects.
         """
 
+    @call(Permission.ADMIN)
+    def signbytes(self, *, message: str) -> MessageSignature:
+        """Sign the SHA-256 of a message, given in hex, with the node key and without a prefix, as keysend messages are signed.
+
+        The signature is r, s and the recovery id, in hex. A message of 32 bytes, or one that begins like a BOLT 11
+        invoice, is refused: its signature could pass for that of gossip or of an invoice.
+        """
+
     @call(Permission.READ)
     def verifymessage(self, *, text: str, signature: str, is_hex: bool = False) -> MessageSigner:
         """Recover the signer of a message. Any signature yields some key, so check `node_id` or `known`."""

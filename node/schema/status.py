@@ -1,10 +1,12 @@
 """API schema: the node's identity, health and settings."""
 
 from collections.abc import Sequence
-from typing import Any, TypedDict
+from typing import Any, Literal, TypedDict
 
 from node.schema.call import Empty, Permission, call
 from node.schema.cluster import BitcoindInfo, FrontendInfo
+
+LogLevel = Literal["debug", "info", "warning", "error"]
 
 
 class GraphTotals(TypedDict):
@@ -104,6 +106,18 @@ class BlockInfo(TypedDict):
     hash: str
 
 
+class RawBlock(BlockInfo):
+    """A block, with its bytes in hex if they were asked for."""
+
+    raw: str | None
+
+
+class LogLevelInfo(TypedDict):
+    """The log level in force; null if a program that embeds the node configures its logging."""
+
+    level: str | None
+
+
 class AlarmInfo(TypedDict):
     """A condition that needs the operator's attention."""
 
@@ -179,6 +193,16 @@ class StatusCalls:
     @call(Permission.READ)
     def blocks(self, *, after: str) -> list[BlockInfo]:
         """List up to 500 blocks that follow the block with this hash; after a reorg, those that follow the fork."""
+
+    @call(Permission.READ, is_large=True)
+    def block(
+        self, *, height: int | None = None, block_hash: str | None = None, raw: bool = False
+    ) -> RawBlock:
+        """Look up a block by its height in the active chain, or by its hash. Without either, return the tip."""
+
+    @call(Permission.ADMIN)
+    def loglevel(self, *, level: LogLevel | None = None) -> LogLevelInfo:
+        """Show or change the log level of the leading backend's process. A restart returns to `log.level`."""
 
     @call(Permission.READ)
     def alarms(self) -> list[AlarmInfo]:

@@ -33,6 +33,22 @@ class WithdrawalQuote(TypedDict):
     coins: list[str]
 
 
+class FundedPsbt(TypedDict):
+    """An unsigned PSBT in base64, whose inputs are leased until `until_s`."""
+
+    psbt: str
+    change_indexes: list[int]
+    fee_sat: int
+    until_s: int
+
+
+class SignedPsbt(TypedDict):
+    """A PSBT in base64, with the indexes of the inputs that the wallet has signed."""
+
+    psbt: str
+    signed_inputs: list[int]
+
+
 class TransactionInfo(TypedDict):
     """A transaction of the wallet. `sat` is negative for a spend."""
 
@@ -158,6 +174,30 @@ class TransactionCalls:
         """Broadcast a signed transaction, given in hex.
 
         It is refused if it spends a channel, the anchor reserve, or what a funding transaction or a sweep needs.
+        A funding transaction that `openpsbt` withholds is broadcast only if all its channels' peers have signed.
+        """
+
+    @call(Permission.ADMIN)
+    def walletfundpsbt(
+        self,
+        *,
+        psbt: str,
+        holder: str,
+        for_s: int = 600,
+        feerate_per_kw: int | None = None,
+        min_confirmations: int = 0,
+    ) -> FundedPsbt:
+        """Add the wallet's segwit inputs and change to a PSBT, given in base64 or hex. If it has inputs, only those are used.
+
+        They are leased to `holder` for `for_s`, as by `lease`. Until then the amount counts as spent, so that other
+        spends keep the anchor reserve.
+        """
+
+    @call(Permission.ADMIN)
+    def walletsignpsbt(self, *, psbt: str, holder: str = "psbt", for_s: int = 600) -> SignedPsbt:
+        """Sign a PSBT's inputs that are the wallet's, with SIGHASH_ALL. It is refused where `broadcast` would refuse its inputs.
+
+        They are then leased for at least `for_s`, to `holder` unless they have one.
         """
 
     @call(Permission.READ)

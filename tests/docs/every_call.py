@@ -44,6 +44,7 @@ LIKE = {
     "openmany": "open",
     "fundpsbt": "open",
     "bumpopen": "open",
+    "abandonchannel": "cancelpsbt",
     "splitreserve": "rbf",
     "bumpsplice": "splice",
 }
@@ -221,7 +222,7 @@ async def responses(road: Road) -> dict[str, object]:
     await ask("received", payment_hash=made["payment_hash"])
     await ask("settle", preimage=PREIMAGE.hex())
     await ask("decode", bolt11=made["bolt11"])
-    await ask("cancel", payment_hash=(await ask("invoice", amount_msat=1, hold=True))["payment_hash"])
+    await _deletions(ask)
     sent = await ask("keysend", node_id=bob, amount_msat=5_000, timeout_s=0.0)
     await ask("payment", payment_hash=sent["payment_hash"])
     found["messages"] = await _wallet_and_peers(road, ask)
@@ -272,8 +273,15 @@ async def responses(road: Road) -> dict[str, object]:
     return found | {name: found[other] for name, other in LIKE.items()}
 
 
+async def _deletions(ask) -> None:
+    held = await ask("invoice", amount_msat=1, hold=True)
+    await ask("cancel", payment_hash=held["payment_hash"])
+    await ask("deleteinvoice", payment_hash=held["payment_hash"])
+
+
 async def _signatures(road: Road, ask) -> None:
     await ask("verifymessage", text="hello", **await ask("signmessage", text="hello"))
+    await ask("signbytes", message=b"hello".hex())
     signed = {"text": "hello", "address": (await road.ask("newaddress"))["address"]}
     await ask("verifywithaddress", **signed, **await ask("signwithaddress", **signed))
 
@@ -295,6 +303,8 @@ async def _wallet_and_peers(road: Road, ask) -> object:
     await ask("cpfp", coin=coin, feerate_per_kw=5_000)
     waiting = await ask("openpsbt", channels=[ChannelRequest(road.bob.node_id.hex(), 500_000)])
     await ask("psbtopens")
+    funded = await ask("walletfundpsbt", psbt=waiting["psbt"], holder="me", for_s=1)
+    await ask("walletsignpsbt", psbt=funded["psbt"])
     await ask("cancelpsbt", open_id=waiting["open_id"])
     await ask("peerdetails")
     backup = (await ask("exportbackup"))["backup"]

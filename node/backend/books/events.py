@@ -12,7 +12,7 @@ from node.errors import ErrorCode, Invalid, Refused
 
 KINDS = ("forward", "payment", "invoice", "channel", "peer", "block", "note")
 # Several per payment or forward, or triggered by any peer, so sent only to subscribers that name them.
-DETAILED_KINDS = ("attempt", "htlc", "lsp_order", "lsp_hold")
+DETAILED_KINDS = ("attempt", "htlc", "lsp_order", "lsp_hold", "graph")
 MAX_READERS = 32  # of them the operator's tools are a handful; each costs every event a copy
 MAX_UNREAD = 10_000  # events of one reader: some seconds of a busy node, a few megabytes
 KEEPALIVE_S = 15.0  # while there are no events, so that each end sees that the other is alive
@@ -92,6 +92,9 @@ class EventBus:
     def _count(self) -> None:
         self._wanted = frozenset(kind for reader in self._readers for kind in reader.kinds)
         self.has_htlc_readers = "htlc" in self._wanted
+
+    def has_readers(self, kind: str) -> bool:
+        return kind in self._wanted
 
     def emit(self, kind: str, what: object) -> None:
         """Publish an event after the current transaction commits."""

@@ -34,8 +34,10 @@ from node.backend.chain.wallet.funding_cpfp import FundingCpfp
 from node.backend.chain.wallet.fundings import WalletFunder
 from node.backend.chain.wallet.health import WalletHealth
 from node.backend.chain.wallet.manual_spends import ManualSpends
+from node.backend.chain.wallet.psbts import WalletPsbts
 from node.backend.chain.wallet.reserve import AnchorReserve
 from node.backend.chain.wallet.spend_priority import SpendPriorityLock
+from node.backend.chain.wallet.unbroadcast_fundings import UnbroadcastFundings
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainNotifications, ChainWatcher, RescanInProgress
 from node.backend.chain.watch.channel_watches import ChannelWatches
@@ -121,8 +123,10 @@ class ChainService:
         self.health = ChainHealth(runtime, lambda: watcher.failure, max_gap_s(config), lambda: watcher.lag)
         self.reserve = AnchorReserve(channels, client, wallets)
         self.precedence = SpendPriorityLock()
-        self.fundings = WalletFunder(runtime, journal, channels, client, self.reserve, wallets)
         self.publisher = TxPublisher(runtime, journal, channels, client, wallets)
+        self.fundings = WalletFunder(
+            runtime, journal, channels, client, self.reserve, wallets, self.publisher
+        )
         self.wallet = WalletHealth(journal, channels, wallets)
         self.sweeper = Sweeper(
             runtime,
@@ -143,8 +147,7 @@ class ChainService:
         self.contributions = Contributions(
             runtime, journal, channels, client, wallets, *spenders, lambda: self.height
         )
-        self.canceller = FundingCanceller(client, wallets, self.fundings, self.publisher)
-        self.manual = ManualSpends(channels, client, wallets, self.reserve, self.fundings, self.publisher)
+        self._build_manual_spends()
         spending = self.reserve, self.precedence, self.fundings, self.publisher, self.manual
         self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, paired_htlc)
         self.stress = StressTester(
@@ -168,6 +171,16 @@ class ChainService:
         )
         self.height = 0
         self._commitment_fees = CommitmentFeeUpdater(channels, client, config.channels.feerate_per_kw)
+
+    def _build_manual_spends(self) -> None:
+        runtime, journal, channels = self._runtime, self._journal, self._channels
+        client, wallets = self._client, self._wallets
+        self.canceller = FundingCanceller(client, wallets, self.fundings, self.publisher)
+        self.manual = ManualSpends(channels, client, wallets, self.reserve, self.fundings, self.publisher)
+        self.psbts = WalletPsbts(wallets, self.fundings, self.manual, self.conflicts)
+        self.unbroadcast = UnbroadcastFundings(
+            runtime, journal, channels, client, self.fundings, self.publisher, self.publish
+        )
 
     def start(self, found: BitcoindStartupInfo, handler: ChainHandler) -> None:
         """Take bitcoind's first answer, before anything is loaded."""
@@ -363,7 +376,9 @@ class ChainService:
 
     def _caught_up(self, unread: Collection[Key]) -> None:
         if self.failure is None:  # else the next block is unreadable, and may hold a preimage
-            self._handler.caught_up({key[1] for key in unread if isinstance(key, tuple)})
+            channel_ids = {key[1] for key in unread if isinstance(key, tuple)}
+            self.unbroadcast.caught_up(self.tip.hash, channel_ids)
+            self._handler.caught_up(channel_ids)
 
     async def _tip(self, height: int, time_s: int | None) -> None:
         self.height = height

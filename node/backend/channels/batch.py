@@ -87,7 +87,7 @@ class FundingBatch:
     def _is_good(self, record: ChannelRecord, message: bolt2.FundingSigned) -> bool:
         """Whether the channel accepts the signature, in a dry run of `step`."""
         _, effects = step(record.channel, ev.MessageReceived(message), record.keys, self._channels.policy)
-        return any(isinstance(effect, fx.PublishTx) for effect in effects)
+        return any(isinstance(effect, fx.WatchFunding) for effect in effects)
 
     def abandon(self, reason: str) -> None:
         """Abandon all the channels. Nothing was broadcast."""

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Sequence
 from msgspec import msgpack
 
 from node.backend.channels.batch import FundingBatch, FundingRequests
-from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
@@ -40,7 +40,10 @@ class PsbtFundingFlow:
         count: int,
         wallet_timeout_s: int,
         peer_timeout_s: float,
+        *,
+        publishes: bool = True,
     ) -> None:
+        self.publishes = publishes
         self._runtime = runtime
         self._channels = channels
         self._wallet_timeout_s = wallet_timeout_s
@@ -137,7 +140,8 @@ class PsbtFundingFlow:
         indexes = self.indexes(tx)
         self.tx, self._until_s = tx, self._runtime.monotonic() + self._peer_timeout_s
         for (record, _), index in zip(self.wants, indexes, strict=True):
-            self._channels.apply(record, ev.FundingTxBuilt(tx, index, self._accepted_height))
+            built = ev.FundingTxBuilt(tx, index, self._accepted_height, is_withheld=not self.publishes)
+            self._channels.apply(record, built)
 
     def sweep(self) -> None:
         if not self.is_over and self.left_s <= 0:
@@ -171,7 +175,7 @@ class PsbtFundingFlows:
     def waiting(self) -> list[PsbtFundingFlow]:
         return [each for each in self._known.values() if not each.is_over]
 
-    def begin(self, count: int, timeout_s: int) -> PsbtFundingFlow:
+    def begin(self, count: int, timeout_s: int, *, publishes: bool = True) -> PsbtFundingFlow:
         """Start an open of `count` channels, whose wallet has `timeout_s` to sign. Raises Refused."""
         if len(self.waiting) >= MAX_WAITING:
             raise Refused(
@@ -180,7 +184,9 @@ class PsbtFundingFlows:
             )
         for name in [name for name, each in self._known.items() if each.is_over][:-MAX_ENDED]:
             del self._known[name]
-        funding = PsbtFundingFlow(self._runtime, self._channels, count, timeout_s, self._peer_timeout_s)
+        funding = PsbtFundingFlow(
+            self._runtime, self._channels, count, timeout_s, self._peer_timeout_s, publishes=publishes
+        )
         self._known[funding.id] = funding
         return funding
 
@@ -196,12 +202,27 @@ class PsbtFundingFlows:
                     f"psbt: input {index} is not signed with SIGHASH_ALL, so the txid could change and strand the "
                     "channel's funds; sign it again with the wallet's default sighash"
                 )
-        for output in parsed.outputs:
-            if (other := self._opens.get(output.script, funding.id)) != funding.id:
+        for index, output in enumerate(parsed.outputs if funding.publishes else ()):
+            other = self._opens.get(output.script, funding.id)
+            if other != funding.id and not self._is_signed((txid(tx), index)):
                 raise Invalid(
                     f"psbt: also pays the open {other}, whose peer would not have signed; leave that output "
-                    "out, or open all the channels with one `openpsbt`"
+                    "out, open all the channels with one `openpsbt`, or first finish the others without publishing"
                 )
+
+    def signed_channels(self, open_id: str, tx: bytes) -> list[ChannelRecord]:
+        """The channels of this open that `tx` funds; none unless all their peers have signed. It may pay other opens."""
+        name, outputs = txid(tx), parse(tx).outputs
+        scripts = [script for script, owner in self._opens.items() if owner == open_id]
+        points = [(name, n) for script in scripts for n, paid in enumerate(outputs) if paid.script == script]
+        if not all(map(self._is_signed, points)):
+            return []
+        return list(filter(None, map(self._channels.at, points)))
+
+    def _is_signed(self, outpoint: tuple[bytes, int]) -> bool:
+        """Whether we have the peer's signature for this output. A peer's own open may name any output."""
+        record = self._channels.at(outpoint)
+        return record is not None and record.channel.is_opener and record.channel.phase not in OPENING
 
     def check_not_paid(self, outputs: Sequence[TxOut], name: bytes | None = None) -> None:
         """Raise Refused if these outputs pay a PSBT open that the peer has not signed for.
@@ -209,10 +230,7 @@ class PsbtFundingFlows:
         Called before a withdrawal, or before the transaction `name` is broadcast.
         """
         for index, output in enumerate(outputs):
-            if output.script not in self._opens:
-                continue
-            record = self._channels.at((name, index)) if name else None
-            if record is None or record.channel.phase in OPENING:
+            if output.script in self._opens and not (name and self._is_signed((name, index))):
                 raise Refused(
                     f"the transaction pays the open {self._opens[output.script]}, whose peer has not signed for "
                     "it, so the funds would be lost; only `fundpsbt` may broadcast it"

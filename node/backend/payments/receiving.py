@@ -362,10 +362,25 @@ class PaymentReceiver:
         return {row.payment_hash: row for row in rows if row.state.phase is receive.IncomingPhase.HELD}
 
     def delete_unpaid(self, payment_hash: bytes) -> None:
-        """Delete an expired, unpaid invoice that an LSP client had us create."""
+        """Delete an invoice that can no longer be paid, unless it has HTLCs."""
         if payment_hash not in self._waiting:
             self._open.pop(payment_hash, None)
             self._rows.delete(payment_hash)
+
+    async def delete_cancelled(self, payment_hash: bytes) -> None:
+        """Delete a cancelled or expired invoice, durably. Raises Refused."""
+        row = await self.find(payment_hash)
+        if row is None:
+            raise DoesNotExist(f"payment_hash: no such invoice: {payment_hash.hex()}")
+        if not row.bolt11:  # without its row, a stateless invoice could be paid again
+            raise Refused("payment_hash: is not that of a BOLT 11 invoice; only those can be deleted")
+        is_cancelled = row.state.phase is receive.IncomingPhase.CANCELLED and row.state.preimage is None
+        if payment_hash in self._waiting or not (is_cancelled or row.has_expired(self._runtime.now())):
+            raise Refused(
+                f"payment_hash: the invoice is {row.state.status}; only a cancelled or expired one can be deleted"
+            )
+        self.delete_unpaid(payment_hash)
+        await self._journal.stored()
 
     async def _expire(self, hashes: Sequence[bytes]) -> int:
         """Mark invoices as expired, and return how many. Those with HTLCs settle or time out first."""

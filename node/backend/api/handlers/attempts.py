@@ -214,6 +214,7 @@ class AttemptHandlers(Handlers):
         preimage: str | None,
         custom_records: dict[str, str] | None,
         replaceable: bool,
+        probe: bool,
     ) -> StartedPart:
         wanted = arguments.hex_bytes(payment_hash, "payment_hash")
         async with self._payer.reporting_duplicates(wanted):
@@ -224,9 +225,7 @@ class AttemptHandlers(Handlers):
             payment = replace(
                 self._payment_over(wanted, hops, payment_secret, total_msat, PARTS_TIMEOUT_S),
                 payment_metadata=None if payment_metadata is None else _metadata(payment_metadata),
-                keysend_preimage=None
-                if preimage is None
-                else route_arguments.keysend_preimage(preimage, wanted),
+                keysend_preimage=_keysend_record(preimage, wanted, is_probe=probe),
                 custom_records=route_arguments.custom_records(custom_records),
                 takes_replacements=replaceable,
             )
@@ -269,6 +268,14 @@ class AttemptHandlers(Handlers):
             now_s=now_s,
             deadline_s=now_s + timeout_s,
         )
+
+
+def _keysend_record(preimage: str | None, payment_hash: bytes, *, is_probe: bool) -> bytes | None:
+    if preimage is None:
+        return None
+    if is_probe:
+        return arguments.hex_bytes(preimage, "preimage")
+    return route_arguments.keysend_preimage(preimage, payment_hash)
 
 
 def payment_details(value: send.OutgoingPayment, number: int) -> PaymentDetails:

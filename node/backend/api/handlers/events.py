@@ -8,6 +8,7 @@ from node.backend.api.formats import format_scid, optional_hex
 from node.backend.api.handlers.attempts import payment_details
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.forwards import forward_info
+from node.backend.api.handlers.graph import graph_change
 from node.backend.api.handlers.invoices import invoice_info
 from node.backend.api.handlers.lsp import order_info
 from node.backend.api.handlers.payments import payment_info
@@ -15,12 +16,14 @@ from node.backend.api.handlers.peers import peer_info
 from node.backend.books.events import DroppedEvents, EventBusSubscription, NodeEvent
 from node.backend.books.htlc_events import HtlcEvent
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.graph.graph_events import GraphChannelEvent
 from node.backend.node import Node
 from node.backend.payments.receiving import InvoiceRecord
 from node.backend.payments.sending import AttemptEvent
 from node.backend.peers.peer import TrackedPeer
 from node.backend.store.tables import EndedForwardRow
 from node.errors import Invalid
+from node.gossip.graph import AnnouncedNode
 from node.payment.lsps.order import ChannelOrder
 from node.payment.send import OutgoingPayment
 from node.schema.call import Empty
@@ -70,6 +73,8 @@ def _fields(what: object, number: int, node: Node) -> Mapping[str, object]:
             return order_info(what, channels)
         case TrackedPeer():
             return peer_info(what, node)
+        case GraphChannelEvent() | AnnouncedNode():
+            return graph_change(what)
         case int():
             return {"height": what}
         case str():

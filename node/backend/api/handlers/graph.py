@@ -8,6 +8,7 @@ from node.backend.api import arguments
 from node.backend.api.chunked import collect
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
+from node.backend.graph.graph_events import GraphChannelEvent
 from node.backend.node import Node
 from node.errors import DoesNotExist, Invalid, MalformedMessage
 from node.gossip import raw as gossip
@@ -15,6 +16,7 @@ from node.gossip.graph import AnnouncedChannel, AnnouncedNode
 from node.gossip.raw import node_addresses
 from node.runtime.addresses import join_address
 from node.schema.graph import (
+    GraphChange,
     GraphChannel,
     GraphChannelDetails,
     GraphDetails,
@@ -113,6 +115,15 @@ def _channel_details(known: AnnouncedChannel, node: Node, *, signatures: bool = 
         starts = range(2, gossip.SIGNATURES_END, SIGNATURE_SIZE)
         view["signatures"] = [known.announcement[at : at + SIGNATURE_SIZE].hex() for at in starts]
     return view
+
+
+def graph_change(event: GraphChannelEvent | AnnouncedNode) -> GraphChange:
+    if isinstance(event, AnnouncedNode):
+        return {"node": node_details(event), "channel": None, "direction": None}
+    channel = _with_policies(event.channel)
+    channel["funding_txid"] = event.funding_txid[::-1].hex() if event.funding_txid else None
+    channel["spent_height"] = event.spent_height
+    return {"node": None, "channel": channel, "direction": event.direction}
 
 
 def _policy(raw: bytes | None) -> GraphPolicy | None:

@@ -28,6 +28,7 @@ from node.payment.bolt12 import origin
 from node.payment.fallback import fallback_of
 from node.payment.invoice_htlcs import InvoiceHtlcRecord
 from node.payment.receive import IncomingPhase
+from node.schema.call import Empty
 from node.schema.invoices import (
     MAX_INVOICES,
     Bolt11Info,
@@ -161,6 +162,10 @@ class InvoiceHandlers(Handlers):
         return invoice_info(
             await self._node.receiving.cancel(arguments.hex_bytes(payment_hash, "payment_hash"))
         )
+
+    async def deleteinvoice(self, *, payment_hash: str) -> Empty:
+        await self._node.receiving.delete_cancelled(arguments.hex_bytes(payment_hash, "payment_hash"))
+        return {}
 
     async def received(self, *, payment_hash: str | None, payment_secret: str | None) -> InvoiceInfo:
         if (payment_hash is None) == (payment_secret is None):

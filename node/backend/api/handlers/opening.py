@@ -23,7 +23,7 @@ from node.bitcoin.block import parse_transaction
 from node.bitcoin.psbt import signed_transaction, template
 from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import TxOut, parse, txid
-from node.channel.model import OPENING, ChannelLifecycle
+from node.channel.model import ChannelLifecycle
 from node.channel.onchain.claim_fees import fee_sat
 from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.errors import AlreadyDone, ErrorCode, Invalid, Refused
@@ -229,7 +229,9 @@ class OpeningHandlers(Handlers):
 
         return await self._node.once.run(key, "bumpopen", (channel_id, feerate_per_kw), work)
 
-    async def openpsbt(self, *, channels: Sequence[ChannelRequest], timeout_s: int) -> PsbtOpen:
+    async def openpsbt(
+        self, *, channels: Sequence[ChannelRequest], timeout_s: int, publish: bool
+    ) -> PsbtOpen:
         if not 0 < len(channels) <= MAX_BATCH:
             raise Invalid(f"channels: {len(channels)} entries given; use 1 to {MAX_BATCH}")
         if not 0 < timeout_s <= MAX_TIMEOUT_S:
@@ -237,7 +239,7 @@ class OpeningHandlers(Handlers):
         overrides = [await self._overrides(each) for each in channels]
         await self._check_anchor_reserve(len(channels))
         external = self._node.openings.external
-        funding = external.begin(len(channels), timeout_s)
+        funding = external.begin(len(channels), timeout_s, publishes=publish)
         opening = self._open_together(channels, overrides, funding.batch)
         self._node.runtime.spawn(funding.run(opening), "psbt open")
         await funding.accepted()
@@ -246,7 +248,7 @@ class OpeningHandlers(Handlers):
 
     async def fundpsbt(self, *, open_id: str, psbt: str) -> OpenResult:
         tx, external = signed_transaction(psbt), self._node.openings.external
-        if open_id not in external and (opened := self._funded_by(txid(tx))):
+        if open_id not in external and (opened := external.signed_channels(open_id, tx)):
             await self._node.journal.stored()
             return await self._published(opened)
         funding = external.named(open_id)
@@ -263,7 +265,8 @@ class OpeningHandlers(Handlers):
             if funding.awaits_wallet:
                 await self._check_unsent(funding, tx)
             funding.fund(tx)
-            if any(record.channel.phase is ChannelLifecycle.FUNDING_SIGNED for record, _ in funding.wants):
+            phases = (record.channel.phase for record, _ in funding.wants)
+            if funding.publishes and ChannelLifecycle.FUNDING_SIGNED in phases:
                 fundings.funded_externally(funding.tx)
 
     async def cancelpsbt(self, *, open_id: str) -> Empty:
@@ -274,6 +277,12 @@ class OpeningHandlers(Handlers):
         except Refused:
             return {}
         raise Refused(f"open_id: it is funded already, by {opened['funding_txid']}; `close` ends a channel")
+
+    async def abandonchannel(self, *, channel_id: str, force: bool) -> Empty:
+        chain = self._node.chain
+        async with chain.spending():
+            await chain.unbroadcast.abandon(self._record(channel_id), is_forced=force)
+        return {}
 
     async def psbtopens(self) -> list[PsbtOpen]:
         return [self._psbt_open(each) for each in self._node.openings.external.waiting if each.awaits_wallet]
@@ -286,22 +295,13 @@ class OpeningHandlers(Handlers):
                     "node_id": record.node_id.hex(),
                     "address": address_of(effect.script, self._node.config.network),
                     "sat": effect.amount_sat,
+                    "channel_id": record.channel.channel_id.hex(),
                 }
                 for record, effect in funding.wants
             ],
             "psbt": template(funding.outputs),
             "expires_s": int(self._node.runtime.now() + funding.left_s),
         }
-
-    def _funded_by(self, name: bytes) -> list[ChannelRecord]:
-        return [
-            record
-            for record in self._node.channels.by_id.values()
-            if (ch := record.channel).is_opener
-            and ch.phase not in OPENING
-            and ch.funding is not None
-            and ch.funding.txid == name
-        ]
 
     async def _check_anchor_reserve(self, count: int) -> None:
         self._node.chain.health.check_channels()

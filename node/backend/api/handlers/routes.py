@@ -12,6 +12,7 @@ from node.backend.api.chunked import collect
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
 from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
+from node.pathfinding.liquidity import HALF_LIFE_S, MAX_ENTRIES
 from node.pathfinding.pair_history import MAX_PAIRS, Pair, PairResult
 from node.pathfinding.search import MAX_HOPS
 from node.payment.invoice import MAX_AMOUNT_MSAT
@@ -19,6 +20,7 @@ from node.payment.route import Route, fee_msat
 from node.payment.send import FindRoutes
 from node.schema.call import Empty
 from node.schema.routes import (
+    EstimatorInfo,
     FoundRoute,
     ImportedPair,
     PairInfo,
@@ -54,6 +56,9 @@ class RouteHandlers(Handlers):
         (history.put if force else history.merge)(pair, result)
         self._node.pathfinding.believe(pair, history.get(pair))
         return pair  # for `collect`, which spreads the work over turns of the loop
+
+    async def estimator(self) -> EstimatorInfo:
+        return {"half_life_s": HALF_LIFE_S, "max_channel_directions": MAX_ENTRIES}
 
     async def resetpairs(self) -> Empty:
         self._node.learned.forget()

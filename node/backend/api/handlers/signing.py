@@ -19,6 +19,15 @@ class SigningHandlers(Handlers):
             raise Invalid(f"text: has {len(message)} characters; use at most {MAX_TEXT}")
         return {"signature": self._node.sign_text(message, single_hash=single_hash)}
 
+    async def signbytes(self, *, message: str) -> MessageSignature:
+        try:
+            data = bytes.fromhex(message)
+        except ValueError as error:
+            raise Invalid("message: is not hex; give its bytes in hex") from error
+        if len(data) > MAX_TEXT:
+            raise Invalid(f"message: has {len(data)} bytes; use at most {MAX_TEXT}")
+        return {"signature": self._node.sign_bytes(data).hex()}
+
     async def verifymessage(self, *, text: str, signature: str, is_hex: bool) -> MessageSigner:
         node_id = recover_signer(_message(text, is_hex=is_hex), signature)
         if node_id is None:

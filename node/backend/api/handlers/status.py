@@ -13,7 +13,8 @@ from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.cluster import frontend_info
 from node.backend.node import Node
 from node.backend.waits.monitor import TimedWait
-from node.errors import ErrorCode, Invalid, Refused
+from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
+from node.runtime import logs
 from node.runtime.addresses import is_loopback
 from node.runtime.config import changes, scope
 from node.runtime.config.stored import BY_COMMAND, BY_ROLLBACK
@@ -23,8 +24,11 @@ from node.schema.status import (
     AlarmInfo,
     BlockInfo,
     ChangedSettings,
+    LogLevel,
+    LogLevelInfo,
     NodeInfo,
     OnionAddress,
+    RawBlock,
     StoredSettings,
     WaitInfo,
 )
@@ -102,6 +106,31 @@ class StatusHandlers(Handlers):
                 ]
             block_hash = parent.hash
         raise Invalid(f"after: {after} is not on or near the active chain; use `block_hash` of `getinfo`")
+
+    async def block(self, *, height: int | None, block_hash: str | None, raw: bool) -> RawBlock:
+        client, tip = self._node.client, self._node.chain.tip
+        if height is not None and block_hash is not None:
+            raise Invalid("block_hash: cannot be combined with height; give one of them")
+        if block_hash is not None:
+            name = arguments.hex_bytes(block_hash, "block_hash")[::-1]
+            if (parent := await client.previous_block(name)) is None and name != self._node.chain_hash:
+                raise DoesNotExist(f"block_hash: bitcoind has no such block: {block_hash}")
+            height = 0 if parent is None else parent.height + 1
+        elif height is None:
+            height, name = tip.height, tip.hash
+        elif 0 <= height <= tip.height and (active := (await client.block_hashes([height]))[0]) is not None:
+            name = active
+        else:
+            raise DoesNotExist(f"height: {height} is out of range; use 0 to {tip.height}")
+        data = await client.block(name) if raw else None
+        if raw and data is None:
+            raise DoesNotExist(f"raw: bitcoind does not have block {height}; it may be pruned")
+        return {"height": height, "hash": name[::-1].hex(), "raw": data.hex() if data else None}
+
+    async def loglevel(self, *, level: LogLevel | None) -> LogLevelInfo:
+        if level is not None:
+            logs.set_level(level)
+        return {"level": logs.level()}
 
     async def onion_address(self, *, address: str, announce: bool) -> OnionAddress:
         node = self._node

@@ -1,5 +1,6 @@
 """API handlers: sending, fee-bumping and listing on-chain transactions."""
 
+from base64 import b64encode
 from collections.abc import Awaitable, Sequence
 from functools import partial
 from typing import TypeVar
@@ -10,7 +11,7 @@ from node.backend.api import arguments
 from node.backend.api.chunked import collect
 from node.backend.api.funding_arguments import checked_label, funding_options
 from node.backend.api.handlers.base import Handlers
-from node.backend.api.handlers.wallet import wallet_balance
+from node.backend.api.handlers.wallet import check_lease, wallet_balance
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable, TxOwnership, WalletTxSummary
 from node.backend.chain.wallet.fundings import outpoint_text
 from node.backend.chain.wallet.shared_txs import WalletShare, wallet_shares
@@ -18,6 +19,8 @@ from node.backend.channels.batch import FundingTxOptions
 from node.backend.store.tables import LABEL_OF_TXID, LABELS, LabelRow, labels_of
 from node.bitcoin.addresses import address_of
 from node.bitcoin.block import parse_transaction
+from node.bitcoin.psbt import psbt_bytes
+from node.bitcoin.psbt_editor import Psbt
 from node.bitcoin.transaction import TxOut, parse, txid
 from node.bitcoin.transaction import txid as txid_of
 from node.channel.parameters import MIN_FEERATE_PER_KW
@@ -27,8 +30,10 @@ from node.schema.call import Empty
 from node.schema.limits import MAX_SAT
 from node.schema.transactions import (
     FeerateEstimate,
+    FundedPsbt,
     SentTransaction,
     SentWithFee,
+    SignedPsbt,
     TransactionDetails,
     TransactionInfo,
     WithdrawalQuote,
@@ -253,10 +258,45 @@ class TransactionHandlers(Handlers):
             outputs = parse(raw).outputs
         except (ValueError, MalformedMessage) as error:
             raise Invalid("tx: is not a transaction in hex") from error
-        self._node.openings.external.check_not_paid(outputs, txid_of(raw))
         async with chain.spending():
+            self._node.openings.external.check_not_paid(outputs, txid_of(raw))
             chain.conflicts.check_no_conflict(parse_transaction(raw))
-            return self._labelled(await _sent(chain.manual.broadcast(raw, self._node.config.network)), label)
+            if txid_of(raw) not in chain.fundings.withheld:
+                return self._labelled(
+                    await _sent(chain.manual.broadcast(raw, self._node.config.network)), label
+                )
+            async with chain.fundings.exclusive():
+                await chain.manual.check_spend(raw, self._node.config.network)
+                return self._labelled(await chain.unbroadcast.publish(raw), label)
+
+    async def walletfundpsbt(
+        self, *, psbt: str, holder: str, for_s: int, feerate_per_kw: int | None, min_confirmations: int
+    ) -> FundedPsbt:
+        chain, template = self._node.chain, Psbt(psbt_bytes(psbt))
+        check_lease(holder, for_s)
+        if not 0 < (count := len(template.tx.outputs)) <= MAX_OUTPUTS:
+            raise Invalid(f"psbt: has {count} outputs; use 1 to {MAX_OUTPUTS}")
+        coins = [outpoint_text(spend.outpoint) for spend in template.tx.inputs]
+        options = funding_options(feerate_per_kw, coins, min_confirmations, chain.floor_per_kw)
+        options = replace(options, feerate_per_kw=options.feerate_per_kw or chain.feerate_per_kw)
+        async with chain.spending():
+            funding = await chain.psbts.fund(template, options, holder, for_s)
+        return {
+            "psbt": b64encode(template.serialize()).decode(),
+            "change_indexes": funding.change_indexes,
+            "fee_sat": funding.fee_sat,
+            "until_s": funding.until_s,
+        }
+
+    async def walletsignpsbt(self, *, psbt: str, holder: str, for_s: int) -> SignedPsbt:
+        parsed = Psbt(psbt_bytes(psbt))
+        check_lease(holder, for_s)
+        if not (parsed.tx.inputs and parsed.tx.outputs):
+            raise Invalid("psbt: lacks inputs or outputs; fund it first, with `walletfundpsbt`")
+        async with self._node.chain.spending():
+            indexes = await self._node.chain.psbts.sign(parsed, holder, for_s)
+        await self._node.journal.stored()
+        return {"psbt": b64encode(parsed.serialize()).decode(), "signed_inputs": indexes}
 
 
 def _details(found: TxOwnership, network: str) -> TransactionDetails:

@@ -57,10 +57,7 @@ class WalletHandlers(Handlers):
 
     async def lease(self, *, coin: str, holder: str, for_s: int) -> LeaseResult:
         (outpoint,), fundings = arguments.coins([coin]), self._node.chain.fundings
-        if not 0 < len(holder) <= MAX_HOLDER:
-            raise Invalid(f"holder: has {len(holder)} characters; use 1 to {MAX_HOLDER}")
-        if not 0 < for_s <= MAX_LEASE_S:
-            raise Invalid(f"for_s: {for_s} is out of range; use 1 to {MAX_LEASE_S}")
+        check_lease(holder, for_s)
         async with fundings.exclusive():
             if outpoint not in {each.outpoint for each in await self._node.wallet.wallet_coins()}:
                 raise DoesNotExist(
@@ -172,6 +169,13 @@ class WalletHandlers(Handlers):
         if address_type not in known or (await wallet.receive_addresses()).get(known[address_type], True):
             known[address_type] = await wallet.new_address(address_type)
         return {"address": known[address_type]}
+
+
+def check_lease(holder: str, for_s: int) -> None:
+    if not 0 < len(holder) <= MAX_HOLDER:
+        raise Invalid(f"holder: has {len(holder)} characters; use 1 to {MAX_HOLDER}")
+    if not 0 < for_s <= MAX_LEASE_S:
+        raise Invalid(f"for_s: {for_s} is out of range; use 1 to {MAX_LEASE_S}")
 
 
 def _rescan(progress: ScanProgress) -> RescanProgress | None:

@@ -80,7 +80,8 @@ class FundingConflictDetector:
     def check_no_conflict(self, tx: ChainTransaction) -> None:
         """Raise Refused if this externally signed transaction would double-spend a funding of ours."""
         inputs = {each.outpoint for each in tx.inputs}
-        for raw in (*self._fundings.unpublished, *self._publisher.unconfirmed_fundings()):
+        withheld = self._fundings.withheld.values()
+        for raw in (*self._fundings.unpublished, *withheld, *self._publisher.unconfirmed_fundings()):
             funding = parse_transaction(raw)
             spends = _spends(funding) | self._ancestors.get(funding.txid, {})
             for outpoint in sorted(each for each in inputs if spends.get(each, tx.txid) != tx.txid):

@@ -6,7 +6,7 @@ and release only ours. That needs fundings to be built one at a time.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 
 import msgspec
@@ -17,9 +17,10 @@ from node.backend.chain.bitcoind.chain_client import (
     ChainUnavailable,
     FundedTransaction,
     Outpoint,
+    TxOwnership,
     WalletCoin,
 )
-from node.backend.chain.publisher import CLAIM
+from node.backend.chain.publisher import CLAIM, TxPublisher
 from node.backend.chain.wallet.bump_inputs import BumpInputs
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.interface import OnChainWallet
@@ -27,7 +28,7 @@ from node.backend.chain.wallet.leases import UtxoLeases
 from node.backend.chain.wallet.replaceable_contributions import ReplaceableContribution, replaceable
 from node.backend.chain.wallet.reserve import AnchorReserve
 from node.backend.chain.wallet.unconfirmed import contested, outputs_of, unconfirmed
-from node.backend.channels.batch import MAX_FEE_SHARE, FundingRequests
+from node.backend.channels.batch import MAX_FEE_SHARE, FundingRequests, FundingTxOptions
 from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -68,7 +69,9 @@ class WalletFunder:
         client: ChainClient,
         reserve: AnchorReserve,
         wallets: WalletSelector,
+        publisher: TxPublisher,
     ) -> None:
+        self._publisher = publisher
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
@@ -128,6 +131,24 @@ class WalletFunder:
     def unpublished(self) -> list[bytes]:
         """The fundings that peers are signing for."""
         return list(self._unpublished)
+
+    @property
+    def withheld(self) -> dict[bytes, bytes]:
+        """By txid, the fundings that our channels have and the publisher has not: see `openpsbt`."""
+        return {
+            funding.txid: funding.tx
+            for record in self._channels.by_id.values()
+            if (funding := record.channel.funding) is not None
+            and funding.tx
+            and not self._publisher.is_funding(funding.txid)
+            and record.channel.contributed_sat is None
+            and not record.channel.splicing.index
+        }
+
+    @property
+    def set_aside(self) -> frozenset[Outpoint]:
+        """Leased UTXOs, and the inputs of withheld fundings. Only a fee bump for a force close may take them."""
+        return frozenset(self.leases.held).union(*map(_coins, self.withheld.values()))
 
     @property
     def _reserved(self) -> frozenset[Outpoint]:
@@ -268,6 +289,33 @@ class WalletFunder:
                 await self._try_to_unlock()
             return await self._wallet.send(made.tx), made.fee_sat
 
+    async def lease_inputs(
+        self, outputs: Sequence[TxOut], options: FundingTxOptions, holder: str, for_s: int
+    ) -> tuple[FundedTransaction, int]:
+        """A transaction that pays these outputs from segwit UTXOs, and until when those are leased. Raises Refused."""
+        first, *more = outputs
+        assert options.feerate_per_kw is not None
+        async with self._one:
+            try:
+                await self._prepare(options.coins, options.min_confirmations, self._bumped(options.coins))
+                made = await self._wallet.fund(
+                    first.script,
+                    first.sat,
+                    options.feerate_per_kw,
+                    more,
+                    options.coins,
+                    options.min_confirmations,
+                )
+                (details,) = await self._wallet.wallet_details([made.tx], self._wallets.network)
+                taken_sat = outflow_sat(details)
+                await self.check_reserve(taken_sat - made.fee_sat, made.fee_sat)
+                inputs = [spend.outpoint for spend in parse(made.tx).inputs]
+                until_s = self.leases.lease_inputs(inputs, holder, for_s, taken_sat)
+            finally:
+                await self._try_to_unlock()
+        await self._journal.stored()
+        return made, until_s
+
     async def quote(
         self,
         outputs: Sequence[TxOut],
@@ -304,9 +352,7 @@ class WalletFunder:
             )
         if chosen:
             return sum(listed[each].output.sat for each in chosen)
-        taken = (
-            self._reserved | self.leases.held.keys() | (await self._wallet.dust_coins(feerate_per_kw)).keys()
-        )
+        taken = self._reserved | self.set_aside | (await self._wallet.dust_coins(feerate_per_kw)).keys()
         coins = [coin for coin in listed.values() if coin.outpoint not in taken]
         return sum(
             c.output.sat for c in coins if c.is_trusted and c.output.confirmations >= min_confirmations
@@ -333,8 +379,8 @@ class WalletFunder:
             await self._unlock_ours()
         locked = await self._wallet.locked()
         await self._note(replace(self._notes, before=locked))
-        unsafe |= self._contested
-        if not chosen and not unsafe and not self._reserved and not self.leases.held:
+        unsafe |= self._contested | self.set_aside
+        if not chosen and not unsafe and not self._reserved:
             return frozenset()
         listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
         unspent = frozenset(listed) | locked
@@ -343,9 +389,9 @@ class WalletFunder:
             if outpoint in self._reserved | locked:
                 raise Refused(f"coins: {outpoint_text(outpoint)} is needed by another transaction")
             await self._check_chosen(outpoint, listed.get(outpoint), min_confirmations)
-        withheld = (self._reserved | frozenset(self.leases.held) | unsafe) & frozenset(listed)
-        await self._wallet.lock_coins(sorted(withheld))
-        return withheld
+        excluded = (self._reserved | unsafe) & frozenset(listed)
+        await self._wallet.lock_coins(sorted(excluded))
+        return excluded
 
     async def _check_chosen(
         self, outpoint: Outpoint, coin: WalletCoin | None, min_confirmations: int
@@ -355,6 +401,8 @@ class WalletFunder:
             raise Refused(f"{name} is not an unspent output of the wallet")
         if outpoint in self.leases.held:
             raise Refused(f"{name} is leased; `release` it first")
+        if outpoint in self.set_aside:
+            raise Refused(f"{name} is an input of a withheld funding transaction; `abandonchannel` frees it")
         if coin.output.confirmations < min_confirmations:
             raise Refused(f"{name} has {coin.output.confirmations} of {min_confirmations} confirmations")
         parent = await self._client.raw_transaction(outpoint[0]) if self._claiming else None
@@ -363,15 +411,35 @@ class WalletFunder:
                 f"{name} is the output of a sweep that may be replaced by RBF; wait until it confirms"
             )
 
-    async def check_reserve(self, amount_sat: int, fee_sat: int) -> None:
-        """Raise Refused if this amount and its fee would cut into the anchor reserve."""
+    async def check_reserve(self, amount_sat: int, fee_sat: int, inputs: Collection[Outpoint] = ()) -> None:
+        """Raise Refused if this amount and its fee would cut into the anchor reserve.
+
+        Leased PSBTs and withheld fundings count as spent, except those that have one of these `inputs`.
+        """
         wanted_sat = self._reserve.wanted_sat() + await self._reserve.surcharge_sat()
         free_sat = await self._reserve.balance_sat() - sum(self._unpublished.values()) - wanted_sat
+        free_sat -= await self._pending_outflow_sat(inputs)
         if amount_sat + fee_sat > free_sat:
             raise Refused(
                 f"{amount_sat} sat and a fee of {fee_sat} sat would cut into the anchor reserve of {wanted_sat} sat; "
                 f"at this feerate at most {max(0, free_sat - fee_sat)} sat are free"
             )
+
+    async def _pending_outflow_sat(self, inputs: Collection[Outpoint]) -> int:
+        """What signed or funded transactions that are not broadcast yet will take out of the wallet."""
+        outflows_sat = {
+            lease.outpoint: lease.outflow_sat for lease in self.leases.held.values() if lease.outflow_sat
+        }
+        for tx in self.withheld.values():
+            if tx not in self._unpublished and _coins(tx).isdisjoint({*outflows_sat, *inputs}):
+                (details,) = await self._wallet.wallet_details([tx], self._wallets.network)
+                if details.our_inputs:
+                    outflows_sat[parse(tx).inputs[min(details.our_inputs)].outpoint] = outflow_sat(details)
+        total_sat = 0
+        for outpoint, sat in outflows_sat.items():
+            if outpoint not in inputs and await self._client.txout(*outpoint):
+                total_sat += sat
+        return total_sat
 
     def _abandon(self, wants: FundingRequests, why: str) -> None:
         for record, _ in wants:
@@ -512,6 +580,12 @@ class WalletFunder:
 
 def outpoint_text(outpoint: Outpoint) -> str:
     return f"{outpoint[0][::-1].hex()}:{outpoint[1]}"
+
+
+def outflow_sat(details: TxOwnership) -> int:
+    """What a transaction takes out of the wallet, with its fee."""
+    outputs = parse(details.tx).outputs
+    return max(0, sum(details.our_inputs.values()) - sum(outputs[index].sat for index in details.our_outputs))
 
 
 def _check_fee(fee_sat: int, amount_sat: int, max_fee_sat: int | None) -> None:

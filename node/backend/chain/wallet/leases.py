@@ -3,7 +3,7 @@
 They are not locked in bitcoind: a fee bump for a force close may need them, and comes first.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from msgspec import Struct, msgpack
 
@@ -21,6 +21,7 @@ class UtxoLease(Struct, frozen=True):
     outpoint: Outpoint
     holder: str  # needed to renew or release the lease
     until_s: int
+    outflow_sat: int = 0  # on the first input of a PSBT: what its transaction takes out of the wallet
 
 
 class UtxoLeases:
@@ -40,15 +41,33 @@ class UtxoLeases:
 
     def lease(self, outpoint: Outpoint, holder: str, for_s: int) -> UtxoLease:
         """Lease a UTXO, or renew its lease. Raises Refused."""
-        others = self._without(outpoint, holder)
-        if len(others) >= MAX_LEASES:
+        others, known = self._without(outpoint, holder), self.held.get(outpoint)
+        lease = UtxoLease(outpoint, holder, int(self._now()) + for_s, known.outflow_sat if known else 0)
+        self._add(others, [lease])
+        return lease
+
+    def lease_inputs(self, inputs: Sequence[Outpoint], holder: str, for_s: int, outflow_sat: int) -> int:
+        """Lease a transaction's inputs for at least `for_s`, and return until when. Raises Refused.
+
+        An input that is leased already keeps its holder. Of conflicting transactions, the larger outflow counts.
+        """
+        until_s, others = int(self._now()) + for_s, self.held
+        known = [others.pop(outpoint, UtxoLease(outpoint, holder, until_s)) for outpoint in inputs]
+        outflow_sat = max(outflow_sat, sum(lease.outflow_sat for lease in known))
+        leases = [
+            UtxoLease(lease.outpoint, lease.holder, max(lease.until_s, until_s), 0 if index else outflow_sat)
+            for index, lease in enumerate(known)
+        ]
+        self._add(list(others.values()), leases)
+        return until_s
+
+    def _add(self, others: list[UtxoLease], new: list[UtxoLease]) -> None:
+        if len(others) + len(new) > MAX_LEASES:
             raise Refused(
-                f"{MAX_LEASES} UTXOs are leased, which is the limit; release some",
+                f"{len(others)} UTXOs are leased, and the limit is {MAX_LEASES}; release some",
                 error_code=ErrorCode.LIMIT_REACHED,
             )
-        lease = UtxoLease(outpoint, holder, int(self._now()) + for_s)
-        self._write([*others, lease])
-        return lease
+        self._write([*others, *new])
 
     def release(self, outpoint: Outpoint, holder: str) -> None:
         """End a lease. Raises Refused if it has another holder."""

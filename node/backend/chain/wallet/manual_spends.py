@@ -209,10 +209,11 @@ class ManualSpends:
         """
         async with self._fundings.exclusive():
             with _nothing_sent():
-                await self._check_foreign(tx, network)
+                await self.check_spend(tx, network)
             return await self._wallet.send(tx)
 
-    async def _check_foreign(self, tx: bytes, network: str) -> None:
+    async def check_spend(self, tx: bytes, network: str) -> None:
+        """Raise Refused if it takes what channels need. The caller holds `WalletFunder.exclusive`."""
         name, parsed = txid(tx), parse(tx)
         if await self._client.mempool_entry(name) is not None:
             return
@@ -233,7 +234,7 @@ class ManualSpends:
         spent_sat = sum(sat for n, sat in details.our_inputs.items() if outpoints[n] in listed | locked)
         back_sat = sum(parsed.outputs[position].sat for position in details.our_outputs)
         if spent_sat > back_sat:
-            await self._fundings.check_reserve(spent_sat - back_sat, 0)
+            await self._fundings.check_reserve(spent_sat - back_sat, 0, outpoints)
 
     def _check_not_close(self, outpoint: Outpoint, name: bytes) -> None:
         """Refuse an external spend of a channel: it may be a revoked commitment, and lose all the funds."""

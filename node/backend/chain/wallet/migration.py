@@ -221,13 +221,14 @@ class WalletMigrator:
     async def _free_coins(self) -> dict[Outpoint, int]:
         """The old wallet's free, confirmed UTXOs. A child would pin a sweep, or be lost with its parent."""
         fundings = self._chain.fundings
+        set_aside = fundings.set_aside
         return {
             coin.outpoint: coin.output.sat
             for coin in await self._old.wallet_coins()
             if coin.output.confirmations
             and not fundings.is_reserved(coin.outpoint)
             and not self._chain.publisher.spenders_of(coin.outpoint)
-            and coin.outpoint not in fundings.leases.held
+            and coin.outpoint not in set_aside
         }
 
     async def _send(self, new: BuiltinWallet, part: WalletTransfer) -> None:

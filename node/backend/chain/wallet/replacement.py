@@ -134,7 +134,7 @@ class WithdrawalRbf:
         is_in_mempool, unspent = old.txid in spenders, {each.outpoint for each in listed}
         for outpoint, child in zip(outputs, await self._client.mempool_spenders(outputs), strict=True):
             is_taken = is_in_mempool and outpoint[1] in ours and outpoint not in unspent
-            if child or is_taken or self._is_needed(outpoint) or outpoint in self._fundings.leases.held:
+            if child or is_taken or self._is_needed(outpoint) or outpoint in self._fundings.set_aside:
                 raise Refused(
                     f"txid: its output {outpoint_text(outpoint)} is spent or leased, and a replacement would cancel that; "
                     "use `cpfp`"
@@ -175,7 +175,7 @@ class WithdrawalRbf:
         self, listed: Sequence[WalletCoin], required: Sequence[CandidateUtxo], feerate_per_kw: int
     ) -> list[CandidateUtxo]:
         """The UTXOs that a replacement may add: confirmed ones only (BIP 125)."""
-        taken = {each.outpoint for each in required} | self._fundings.leases.held.keys()
+        taken = {each.outpoint for each in required} | self._fundings.set_aside
         taken |= (await self._wallet.dust_coins(feerate_per_kw)).keys()
         return [
             CandidateUtxo(each.outpoint, each.output.sat, each.output.script)

@@ -123,6 +123,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "withdrawmany", "withdrawfee", "cpfp", "broadcast", "label", "lease", "release", "accounts", "restorebackup",
         "openpsbt", "fundpsbt", "cancelpsbt", "bumpopen", "revoketoken", "splice", "bumpsplice",
         "getconfig", "setconfig",
+        "abandonchannel", "walletfundpsbt", "walletsignpsbt", "signbytes", "loglevel", "deleteinvoice",
         "addtower", "removetower", "deactivatetower", "endtowersession",
         "rbf", "abandon", "splitreserve", "descriptors", "rescan", "migratewallet", "finishmigration",
         "sendmessage", "messages", "token", "remove", "balancers", "firewall", "renew", "rotate_ca",
