@@ -9,12 +9,13 @@ from typing import Generic, Literal, TypeVar, cast, overload
 from lndapi.backend import BackendClient
 from lndapi.errors import GrpcCode, LndError
 from node.schema.api import AsyncApi
-from node.schema.events import AttemptLine, ChannelLine, EventLine, HtlcLine, InvoiceLine, PeerLine
+from node.schema.events import AttemptLine, ChannelLine, EventLine, GraphLine, HtlcLine, InvoiceLine, PeerLine
 
 Line_co = TypeVar("Line_co", bound=EventLine, covariant=True)
 
 KINDS = ("invoice", "channel", "peer", "block")
-DETAILED_KINDS = ("attempt", "htlc")  # they cost the node time, so each is read only while somebody listens
+# They cost the node time, so each is read only while somebody listens.
+DETAILED_KINDS = ("attempt", "htlc", "graph")
 MAX_LISTENERS = 256  # to all events of a kind
 MAX_FOLLOWERS = 16_384  # of single payments, and as many of single invoices: more than the node has in flight
 MAX_UNREAD = 1_000  # events of one listener: half a megabyte
@@ -75,6 +76,8 @@ class EventFanout:
     def listen(self, kind: Literal["peer"], /) -> Listening[PeerLine]: ...
     @overload
     def listen(self, kind: Literal["htlc"], /) -> Listening[HtlcLine]: ...
+    @overload
+    def listen(self, kind: Literal["graph"], /) -> Listening[GraphLine]: ...
     @overload
     def listen(self, *kinds: str) -> Listening[EventLine]: ...
     def listen(self, *kinds: str, payment_hash: str | None = None) -> Listening[EventLine]:

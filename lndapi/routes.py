@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from lndapi.calls import RpcMethod
 from lndapi.errors import GrpcCode, LndError
+from lndapi.unserved import UNSERVED, UnservedCall
 
 
 class RestMatch(NamedTuple):
@@ -17,9 +18,12 @@ class RestMatch(NamedTuple):
 
 class RestRouter:
     def __init__(self, calls: Iterable[RpcMethod]) -> None:
-        places = [(method, path, call) for call in calls for method, path in call.places]
+        places: list[tuple[str, str, RpcMethod | UnservedCall]] = [
+            *((method, path, call) for call in calls for method, path in call.places),
+            *((call.verb, call.path, call) for call in UNSERVED),
+        ]
         places.sort(key=lambda place: place[1].count("{"))  # literal segments match before variables
-        self._by_length: dict[int, list[tuple[str, list[str], RpcMethod]]] = {}
+        self._by_length: dict[int, list[tuple[str, list[str], RpcMethod | UnservedCall]]] = {}
         for method, path, call in places:
             pattern = path.split("/")
             self._by_length.setdefault(len(pattern), []).append((method, pattern, call))
@@ -31,6 +35,8 @@ class RestRouter:
             pairs = list(zip(pattern, segments, strict=True))
             if all(wanted == given or wanted.startswith("{") for wanted, given in pairs):
                 if allowed == method:
+                    if isinstance(call, UnservedCall):
+                        raise call.refusal
                     return RestMatch(
                         call, {name[1:-1]: given for name, given in pairs if name.startswith("{")}
                     )

@@ -13,9 +13,10 @@ from lndapi.authorization import MAX_CALLS, CallAuthorizer
 from lndapi.calls import RpcMethod
 from lndapi.codec.protobuf import decode, encode
 from lndapi.credentials import CredentialFiles
-from lndapi.errors import LndError
+from lndapi.errors import GrpcCode, LndError
 from lndapi.node import HandlerContext
 from lndapi.table import CALLS
+from lndapi.unserved import UNSERVED
 from node.errors import Refused
 from node.runtime.addresses import join_address, split_address
 
@@ -36,7 +37,7 @@ class GrpcServer:
             ("grpc.max_metadata_size", MAX_METADATA_BYTES),
         ]
         self._server = grpc.aio.server(options=options, maximum_concurrent_rpcs=MAX_CALLS)
-        self._server.add_generic_rpc_handlers(_services(node, gate))
+        self._server.add_generic_rpc_handlers([*_services(node, gate), _OtherCalls()])
         pair = (keyring.key.read_bytes(), keyring.certificate.read_bytes())
         _, host, _ = split_address(address)
         try:
@@ -50,6 +51,21 @@ class GrpcServer:
 
     async def stop(self) -> None:
         await self._server.stop(grace=None)
+
+
+class _OtherCalls(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpc has no stubs
+    """Says why a call is not served, where gRPC would say only "Method not found"."""
+
+    def service(self, details: Any) -> Any:
+        unknown = LndError(
+            GrpcCode.UNIMPLEMENTED, f"unknown method {details.method!a:.200}: LND 0.21 has no such call"
+        )
+        error = next((call.refusal for call in UNSERVED if call.uri == details.method), unknown)
+
+        async def refuse(_: AsyncIterator[bytes], context: Any) -> None:
+            await _refuse(context, error)
+
+        return grpc.stream_stream_rpc_method_handler(refuse)  # on the wire, it fits every kind of call
 
 
 def _services(node: HandlerContext, gate: CallAuthorizer) -> Sequence[Any]:

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from lndapi.calls import serve
 from lndapi.errors import LndError, NodeRefusedError, request_error, unsupported
 from lndapi.handlers import channel_stages as stages
-from lndapi.handlers import spending
+from lndapi.handlers import funding_shims, spending
 from lndapi.handlers.channel_stages import ChannelStage, local_msat, remote_msat
 from lndapi.handlers.peers import checked_key, is_connected
 from lndapi.node import SAT, HandlerContext, short_channel_id
@@ -30,9 +30,7 @@ ORDER_FIELDS = """node_pubkey local_funding_amount push_sat private min_htlc_msa
 OPEN_FIELDS = f"""{ORDER_FIELDS} node_pubkey_string sat_per_vbyte sat_per_byte target_conf min_confs
     spend_unconfirmed fund_max outpoints"""
 NO_ALIAS = "unable to lookup peer alias: alias for node not found"
-OPEN_REFUSALS = {
-    "funding_shim": "use `lnnode psbt` to fund a channel from an external wallet",
-}
+NO_CHAN_POINT_SHIM = "the node lends no keys for a funding output that others build; use psbt_shim"
 
 
 @serve("lnrpc.Lightning.ChannelBalance")
@@ -173,7 +171,11 @@ async def _point_of(node: HandlerContext, channel_id: str) -> ln.ChannelPoint:
     raise request_error(f"the channel {channel_id} was abandoned")
 
 
-@serve("lnrpc.Lightning.OpenChannelSync", reads=OPEN_FIELDS, refuses=OPEN_REFUSALS)
+@serve(
+    "lnrpc.Lightning.OpenChannelSync",
+    reads=OPEN_FIELDS,
+    refuses={"funding_shim": "it needs the stream of OpenChannel"},
+)
 async def open_channel_sync(node: HandlerContext, request: ln.OpenChannelRequest) -> ln.ChannelPoint:
     if request.fund_max and request.local_funding_amount:
         raise request_error("local_funding_amount: cannot be combined with fund_max; leave one out")
@@ -202,14 +204,24 @@ async def open_channel_sync(node: HandlerContext, request: ln.OpenChannelRequest
     return await _point_of(node, made["channel_id"])
 
 
-@serve("lnrpc.Lightning.OpenChannel", reads=OPEN_FIELDS, refuses=OPEN_REFUSALS)
+@serve(
+    "lnrpc.Lightning.OpenChannel",
+    reads=f"{OPEN_FIELDS} funding_shim.psbt_shim",
+    refuses={"funding_shim.chan_point_shim": NO_CHAN_POINT_SHIM},
+)
 async def open_channel(
     node: HandlerContext, request: ln.OpenChannelRequest
 ) -> AsyncIterator[ln.OpenStatusUpdate]:
-    """Stream two updates: when the funding is broadcast, and when the channel is usable."""
-    stream_id = secrets.token_bytes(32)  # it only correlates the two updates
+    """Stream the output to pay if a PSBT funds it, then the pending channel, and then the usable one."""
+    shim = request.funding_shim.psbt_shim
+    stream_id = shim.pending_chan_id or secrets.token_bytes(32)  # it correlates the updates
     async with node.news.listen("channel") as events:
-        point = await open_channel_sync(node, request)
+        if shim.ListFields():
+            funding = await _begin_psbt_open(node, request)
+            yield ln.OpenStatusUpdate(psbt_fund=funding.ready, pending_chan_id=stream_id)
+            point = await funding.signed(node)
+        else:
+            point = await open_channel_sync(node, request)
         pending = ln.PendingUpdate(txid=point.funding_txid_bytes, output_index=point.output_index)
         yield ln.OpenStatusUpdate(chan_pending=pending, pending_chan_id=stream_id)
         async for view in events:
@@ -223,6 +235,51 @@ async def open_channel(
                 chan_open=ln.ChannelOpenUpdate(channel_point=point), pending_chan_id=stream_id
             )
             return
+
+
+async def _begin_psbt_open(node: HandlerContext, request: ln.OpenChannelRequest) -> funding_shims.FundingShim:
+    if request.sat_per_vbyte or request.sat_per_byte or request.target_conf:
+        raise request_error("specifying fee estimation parameters is not supported for PSBT funding")
+    if request.fund_max or request.outpoints or request.min_confs > 1 or request.spend_unconfirmed:
+        raise request_error(
+            "fund_max, outpoints, min_confs and spend_unconfirmed: the PSBT selects the inputs; leave them out"
+        )
+    channel = _wanted(request, request.node_pubkey.hex() or request.node_pubkey_string)
+    try:
+        return await funding_shims.begin(node, channel, request.funding_shim.psbt_shim)
+    except NodeRefusedError:
+        await _explain(node, [channel], None)
+        raise
+
+
+@serve(
+    "lnrpc.Lightning.AbandonChannel", reads="channel_point pending_funding_shim_only i_know_what_i_am_doing"
+)
+async def abandon_channel(
+    node: HandlerContext, request: ln.AbandonChannelRequest
+) -> ln.AbandonChannelResponse:
+    """Unlike LND, the node abandons no channel whose funding transaction was broadcast. Repeating it is no error."""
+    if not request.i_know_what_i_am_doing and not request.pending_funding_shim_only:
+        raise request_error("AbandonChannel RPC call only available in dev builds")
+    name = stages.point_name(request.channel_point)
+    view = await stages.channel_at(node, request.channel_point)
+    if view is not None and view["phase"] != "closed":
+        if not request.i_know_what_i_am_doing:  # that flag is for chan_point_shim
+            raise request_error(f"channel {name} is not externally funded or not pending")
+        await node.api.abandonchannel(channel_id=view["channel_id"], force=True)
+    return ln.AbandonChannelResponse(status=f"channel {name} abandoned")
+
+
+@serve("lnrpc.Lightning.ListAliases")
+async def list_aliases(node: HandlerContext, _: ln.ListAliasesRequest) -> ln.ListAliasesResponse:
+    """As in LND, the base of a zero-conf channel is its alias."""
+    answer = ln.ListAliasesResponse()
+    for view in await stages.at_stage(node, ChannelStage.OPEN):
+        if aliases := stages.alias_scids(view):
+            answer.alias_maps.add(
+                base_scid=aliases[0] if view["zero_conf"] else stages.chan_id(view), aliases=aliases
+            )
+    return answer
 
 
 @serve(
@@ -308,8 +365,10 @@ def _check_amounts(order: Order) -> None:
         raise request_error("remote channel reserve must be less than the %20 of the channel capacity")
 
 
-async def _explain(node: HandlerContext, wanted: Sequence[ChannelRequest], min_confirmations: int) -> None:
-    """After a refusal by the node, raise LND's error text for the causes that clients match."""
+async def _explain(
+    node: HandlerContext, wanted: Sequence[ChannelRequest], min_confirmations: int | None
+) -> None:
+    """After a refusal by the node, raise LND's error text for the causes that clients match. None: a PSBT pays."""
     own_id = (await node.api.getinfo())["node_id"]
     for each in wanted:
         if each.funding_sat and each.funding_sat < LND_MIN_FUNDING_SAT:
@@ -324,6 +383,8 @@ async def _explain(node: HandlerContext, wanted: Sequence[ChannelRequest], min_c
             )
         if not await is_connected(node, each.node_id):
             raise request_error(f"peer {each.node_id} is not online")
+    if min_confirmations is None:
+        return
     needed_sat = sum(each.funding_sat for each in wanted)
     if needed_sat > (held_sat := await spending.available_sat(node, min_confirmations)):
         raise request_error(

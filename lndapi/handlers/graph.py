@@ -2,13 +2,14 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Iterable, Sequence
 from statistics import median
 from typing import NamedTuple, TypeVar, cast
 
 import wallycore
 
 from lndapi.calls import serve
+from lndapi.centrality import betweenness
 from lndapi.errors import GrpcCode, LndError, NodeRefusedError, request_error
 from lndapi.features import feature_map
 from lndapi.handlers import channel_stages as stages
@@ -118,10 +119,7 @@ async def get_network_info(node: HandlerContext, _: ln.NetworkInfoRequest) -> ln
     own_id, graph = (await node.api.getinfo())["node_id"], await node.api.graphdetails(brief=True)
     edges = await _with_ours(node, own_id, _unspent(graph["channels"]))
     sizes = [each.capacity_sat for each in edges] or [0]
-    neighbours = defaultdict[str, list[str]](list, {own_id: []})
-    for one, other in (each.ends for each in edges):
-        neighbours[one].append(other)
-        neighbours[other].append(one)
+    neighbours = _neighbours(own_id, edges)
     return ln.NetworkInfo(
         graph_diameter=_diameter(neighbours),
         avg_out_degree=2 * len(edges) / len(neighbours),
@@ -134,6 +132,80 @@ async def get_network_info(node: HandlerContext, _: ln.NetworkInfoRequest) -> ln
         max_channel_size=max(sizes),
         median_channel_size_sat=int(median(sizes)),
     )
+
+
+@serve("lnrpc.Lightning.GetNodeMetrics", reads="types")
+async def get_node_metrics(node: HandlerContext, request: ln.NodeMetricsRequest) -> ln.NodeMetricsResponse:
+    answer = ln.NodeMetricsResponse()
+    if ln.BETWEENNESS_CENTRALITY not in request.types:
+        return answer
+    own_id, graph = (await node.api.getinfo())["node_id"], await node.api.graphdetails(brief=True)
+    values = await betweenness(
+        _neighbours(own_id, await _with_ours(node, own_id, _unspent(graph["channels"])))
+    )
+    highest = max(values.values())
+    for node_id, value in values.items():
+        metric = answer.betweenness_centrality[node_id]
+        metric.value, metric.normalized_value = value, value / highest if highest else 0.0
+    return answer
+
+
+@serve("lnrpc.Lightning.SubscribeChannelGraph")
+async def subscribe_channel_graph(
+    node: HandlerContext, _: ln.GraphTopologySubscription
+) -> AsyncIterator[ln.GraphTopologyUpdate]:
+    """One message for each change of the public graph. As in LND, a new channel shows with its first policy."""
+    async with node.news.listen("graph") as events:
+        async for change in events:
+            if (announced := change["node"]) is not None:
+                yield ln.GraphTopologyUpdate(node_updates=[_node_update(announced)])
+            elif (channel := change["channel"]) is not None:
+                yield _channel_change(channel, change["direction"])
+
+
+def _node_update(view: GraphNodeDetails) -> ln.NodeUpdate:
+    described = _described(view, updated_s=0)
+    return ln.NodeUpdate(
+        identity_key=view["node_id"],
+        alias=view["alias"],
+        color=view["color"],
+        addresses=view["addresses"],
+        node_addresses=described.addresses,
+        features=described.features,
+    )
+
+
+def _channel_change(view: GraphChannelDetails, direction: int | None) -> ln.GraphTopologyUpdate:
+    name, capacity_sat = view["short_channel_id"], view["capacity_sat"]
+    point = stages.point_of(f"{view['funding_txid'] or UNKNOWN_TXID}:{name.rpartition('x')[2]}")
+    update = ln.GraphTopologyUpdate()
+    if direction is None:
+        update.closed_chans.add(
+            chan_id=short_channel_id(name),
+            chan_point=point,
+            capacity=capacity_sat,
+            closed_height=view["spent_height"] or 0,
+        )
+        return update
+    edge = update.channel_updates.add(
+        chan_id=short_channel_id(name),
+        chan_point=point,
+        capacity=capacity_sat,
+        routing_policy=_policy(view["terms"][direction]),
+        advertising_node=_ends(view)[direction],
+        connecting_node=_ends(view)[1 - direction],
+    )
+    edge.routing_policy.last_update = 0  # LND leaves it out here
+    return update
+
+
+def _neighbours(own_id: str, edges: Iterable[LndEdge]) -> dict[str, list[str]]:
+    """A node appears once for each channel."""
+    neighbours = defaultdict[str, list[str]](list, {own_id: []})
+    for one, other in (edge.ends for edge in edges):
+        neighbours[one].append(other)
+        neighbours[other].append(one)
+    return neighbours
 
 
 def _diameter(neighbours: dict[str, list[str]]) -> int:

@@ -162,6 +162,27 @@ async def cancel_invoice(
     return invoices_pb2.CancelInvoiceResp()
 
 
+@serve("lnrpc.Lightning.DeleteCanceledInvoice", reads="invoice_hash")
+async def delete_canceled_invoice(
+    node: HandlerContext, request: ln.DelCanceledInvoiceReq
+) -> ln.DelCanceledInvoiceResp:
+    if not request.invoice_hash:
+        raise request_error("invoice hash must be provided")
+    payment_hash = request_fields.sized(request_fields.unhexed(request.invoice_hash))
+    try:
+        state = invoice_state(await node.api.received(payment_hash))
+    except LndError as error:
+        if error.code is GrpcCode.NOT_FOUND:
+            raise request_error(UNKNOWN_INVOICE) from error
+        raise
+    if state != ln.Invoice.CANCELED:
+        raise request_error("invoice not canceled")
+    await node.api.deleteinvoice(payment_hash=payment_hash)
+    return ln.DelCanceledInvoiceResp(
+        status=f"canceled invoice deleted successfully: invoice hash {payment_hash}"
+    )
+
+
 @serve("lnrpc.Lightning.LookupInvoice", reads="r_hash r_hash_str")
 async def lookup_invoice(node: HandlerContext, request: ln.PaymentHash) -> ln.Invoice:
     payment_hash = request_fields.unhexed(request.r_hash_str) or request.r_hash or bytes(32)

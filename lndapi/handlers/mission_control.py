@@ -1,5 +1,7 @@
 """LND's mission control: query, import and reset the payment results by node pair."""
 
+import math
+
 from lndapi.calls import serve
 from lndapi.errors import request_error
 from lndapi.handlers import request_fields
@@ -35,6 +37,20 @@ def _history(view: PairInfo) -> router_pb2.PairData:
         success_amt_sat=view["success_msat"] // SAT,
         success_amt_msat=view["success_msat"],
     )
+
+
+@serve("routerrpc.Router.GetMissionControlConfig")
+async def get_mission_control_config(
+    node: HandlerContext, _: router_pb2.GetMissionControlConfigRequest
+) -> router_pb2.GetMissionControlConfigResponse:
+    """The node's estimator is closest to LND's bimodal one. What it has no counterpart for is 0."""
+    estimator = await node.api.estimator()
+    config = router_pb2.MissionControlConfig(
+        model=router_pb2.MissionControlConfig.BIMODAL,
+        maximum_payment_results=estimator["max_channel_directions"],
+        bimodal=router_pb2.BimodalParameters(decay_time=round(estimator["half_life_s"] / math.log(2))),
+    )
+    return router_pb2.GetMissionControlConfigResponse(config=config)
 
 
 @serve("routerrpc.Router.ResetMissionControl")

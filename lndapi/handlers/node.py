@@ -12,7 +12,17 @@ from node.crypto.signmessage import ZBASE32
 
 # Clients compare it with the releases that they know. Our own name follows it.
 VERSION = "0.21.2-beta"
-BUILD_TAGS = ("walletrpc", "chainrpc", "invoicesrpc", "routerrpc")  # the subservers that we have, in part
+# The subservers that we have, in part.
+BUILD_TAGS = (
+    "signrpc",
+    "walletrpc",
+    "chainrpc",
+    "invoicesrpc",
+    "routerrpc",
+    "peersrpc",
+    "watchtowerrpc",
+    "wtclientrpc",
+)
 OPEN = ("normal", "shutting_down", "negotiating")  # until a closing transaction is broadcast
 
 
@@ -107,6 +117,15 @@ async def get_debug_info(node: HandlerContext, _: ln.GetDebugInfoRequest) -> ln.
     """Only the implementation and version: configuration and log are for the operator alone."""
     info = await node.api.getinfo()
     return ln.GetDebugInfoResponse(config={"implementation": "lnnode", "version": info["version"]})
+
+
+@serve("lnrpc.Lightning.GetRecoveryInfo")
+async def get_recovery_info(node: HandlerContext, _: ln.GetRecoveryInfoRequest) -> ln.GetRecoveryInfoResponse:
+    """Recovery is the wallet's rescan, for as long as it runs."""
+    rescan = (await node.api.walletstatus())["rescan"]
+    return ln.GetRecoveryInfoResponse(
+        recovery_mode=bool(rescan), progress=rescan["percent"] / 100 if rescan else 0
+    )
 
 
 @serve("chainrpc.ChainNotifier.RegisterBlockEpochNtfn", reads="hash height")

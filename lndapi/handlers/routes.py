@@ -10,6 +10,7 @@ from lndapi.handlers.payments import ask_to_pay, found_payment
 from lndapi.node import SAT, HandlerContext, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
+from node.crypto.hashes import sha256
 from node.crypto.keys import is_valid_point
 from node.errors import ErrorCode
 from node.payment.invoice import MAX_AMOUNT_MSAT
@@ -43,6 +44,7 @@ class LastHopArguments(request_fields.PayeeRecords):
     payment_metadata: str | None
     payment_secret: NotRequired[str]
     total_msat: NotRequired[int]
+    probe: NotRequired[bool]
 
 
 @serve(
@@ -240,6 +242,8 @@ async def send_to_route(node: HandlerContext, request: router_pb2.SendToRouteReq
         raise request_error("empty route hops provided")
     arguments, hops = _for_payee(request.route), await _hops(node, request.route)
     payment_hash = request_fields.sized(request.payment_hash)
+    if (preimage := arguments["preimage"]) and sha256(bytes.fromhex(preimage)) != request.payment_hash:
+        arguments["probe"] = True  # bos tries a keysend's route with a random hash first
     if request.skip_temp_err and "total_msat" not in arguments:
         raise request_error("cannot skip temp error for non-MPP")
     async with node.news.listen("attempt", payment_hash=payment_hash) as events:

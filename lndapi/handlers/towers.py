@@ -1,9 +1,10 @@
-"""The watchtower client calls. All our channels share sessions of LND's anchor type."""
+"""The watchtower calls. All our channels share sessions of LND's anchor type."""
 
 from lndapi.calls import serve
 from lndapi.errors import request_error, unsupported
 from lndapi.handlers.peers import checked_key
 from lndapi.node import HandlerContext
+from lndapi.protos import watchtower_pb2
 from lndapi.protos import wtclient_pb2 as wt
 from node.schema.towers import TowerInfo
 
@@ -107,4 +108,20 @@ async def policy(node: HandlerContext, request: wt.PolicyRequest) -> wt.PolicyRe
     per_vbyte = found["feerate_per_kw"] // KW_PER_VBYTE
     return wt.PolicyResponse(
         max_updates=found["states_per_session"], sweep_sat_per_byte=per_vbyte, sweep_sat_per_vbyte=per_vbyte
+    )
+
+
+@serve("watchtowerrpc.Watchtower.GetInfo")
+async def get_own_tower(
+    node: HandlerContext, _: watchtower_pb2.GetInfoRequest
+) -> watchtower_pb2.GetInfoResponse:
+    """Of the first tower that has joined the cluster."""
+    for tower in (await node.api.towers())["towers"]:
+        if tower["member"] is not None:
+            uris = [f"{tower['key']}@{address}" for address in tower["addresses"]]
+            return watchtower_pb2.GetInfoResponse(
+                pubkey=bytes.fromhex(tower["key"]), listeners=tower["addresses"], uris=uris
+            )
+    raise request_error(
+        "watchtower not active: a tower is a process of its own; `lnnode token --role tower` adds one to the cluster"
     )

@@ -312,6 +312,32 @@ async def send_many(node: HandlerContext, request: ln.SendManyRequest) -> ln.Sen
     return ln.SendManyResponse(txid=sent["txid"])
 
 
+@serve(
+    "walletrpc.WalletKit.SendOutputs",
+    reads="sat_per_kw outputs label min_confs spend_unconfirmed",
+    hints=spending.SELECTION_HINT,
+)
+async def send_outputs(node: HandlerContext, request: kit.SendOutputsRequest) -> kit.SendOutputsResponse:
+    if not request.outputs:
+        raise request_error("must specify at least one output to create")
+    network = (await node.api.getinfo())["network"]
+    outputs = {address_of(output.pk_script, network) or "": output.value for output in request.outputs}
+    if "" in outputs or len(outputs) < len(request.outputs):
+        raise request_error(
+            "outputs: each script must have an address, and appear once; use FundPsbt for others"
+        )
+    sent = await node.within(SEND_S).withdrawmany(
+        outputs=outputs,
+        feerate_per_kw=request.sat_per_kw,
+        min_confirmations=spending.confirmations(
+            request.min_confs, spend_unconfirmed=request.spend_unconfirmed
+        ),
+        label=spending.label(request.label),
+    )
+    (details,) = await node.api.transactiondetails(txids=[sent["txid"]])
+    return kit.SendOutputsResponse(raw_tx=bytes.fromhex(details["tx"]))
+
+
 async def _purse(
     node: HandlerContext, request: ln.SendCoinsRequest | ln.SendManyRequest
 ) -> WithdrawArguments:

@@ -3333,6 +3333,205 @@ class FloatMetric(_message.Message):
 Global___FloatMetric: _TypeAlias = FloatMetric  # noqa: Y015
 
 @_typing.final
+class GetRecoveryInfoRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetRecoveryInfoRequest: _TypeAlias = GetRecoveryInfoRequest  # noqa: Y015
+
+@_typing.final
+class GetRecoveryInfoResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RECOVERY_MODE_FIELD_NUMBER: _builtins.int
+    RECOVERY_FINISHED_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    recovery_mode: _builtins.bool
+    recovery_finished: _builtins.bool
+    progress: _builtins.float
+    def __init__(
+        self,
+        *,
+        recovery_mode: _builtins.bool = ...,
+        recovery_finished: _builtins.bool = ...,
+        progress: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["progress", b"progress", "recovery_finished", b"recovery_finished", "recovery_mode", b"recovery_mode"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetRecoveryInfoResponse: _TypeAlias = GetRecoveryInfoResponse  # noqa: Y015
+
+@_typing.final
+class DebugLevelRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SHOW_FIELD_NUMBER: _builtins.int
+    LEVEL_SPEC_FIELD_NUMBER: _builtins.int
+    show: _builtins.bool
+    level_spec: _builtins.str
+    def __init__(
+        self,
+        *,
+        show: _builtins.bool = ...,
+        level_spec: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["level_spec", b"level_spec", "show", b"show"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DebugLevelRequest: _TypeAlias = DebugLevelRequest  # noqa: Y015
+
+@_typing.final
+class DebugLevelResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SUB_SYSTEMS_FIELD_NUMBER: _builtins.int
+    sub_systems: _builtins.str
+    def __init__(
+        self,
+        *,
+        sub_systems: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["sub_systems", b"sub_systems"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DebugLevelResponse: _TypeAlias = DebugLevelResponse  # noqa: Y015
+
+@_typing.final
+class FundingTransitionMsg(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SHIM_REGISTER_FIELD_NUMBER: _builtins.int
+    SHIM_CANCEL_FIELD_NUMBER: _builtins.int
+    PSBT_VERIFY_FIELD_NUMBER: _builtins.int
+    PSBT_FINALIZE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def shim_register(self) -> Global___FundingShim: ...
+    @_builtins.property
+    def shim_cancel(self) -> Global___FundingShimCancel: ...
+    @_builtins.property
+    def psbt_verify(self) -> Global___FundingPsbtVerify: ...
+    @_builtins.property
+    def psbt_finalize(self) -> Global___FundingPsbtFinalize: ...
+    def __init__(
+        self,
+        *,
+        shim_register: Global___FundingShim | None = ...,
+        shim_cancel: Global___FundingShimCancel | None = ...,
+        psbt_verify: Global___FundingPsbtVerify | None = ...,
+        psbt_finalize: Global___FundingPsbtFinalize | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["psbt_finalize", b"psbt_finalize", "psbt_verify", b"psbt_verify", "shim_cancel", b"shim_cancel", "shim_register", b"shim_register", "trigger", b"trigger"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["psbt_finalize", b"psbt_finalize", "psbt_verify", b"psbt_verify", "shim_cancel", b"shim_cancel", "shim_register", b"shim_register", "trigger", b"trigger"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_trigger: _TypeAlias = _typing.Literal["shim_register", "shim_cancel", "psbt_verify", "psbt_finalize"]  # noqa: Y015
+    _WhichOneofArgType_trigger: _TypeAlias = _typing.Literal["trigger", b"trigger"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_trigger) -> _WhichOneofReturnType_trigger | None: ...
+
+Global___FundingTransitionMsg: _TypeAlias = FundingTransitionMsg  # noqa: Y015
+
+@_typing.final
+class FundingShimCancel(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PENDING_CHAN_ID_FIELD_NUMBER: _builtins.int
+    pending_chan_id: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        pending_chan_id: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending_chan_id", b"pending_chan_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FundingShimCancel: _TypeAlias = FundingShimCancel  # noqa: Y015
+
+@_typing.final
+class FundingPsbtVerify(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FUNDED_PSBT_FIELD_NUMBER: _builtins.int
+    PENDING_CHAN_ID_FIELD_NUMBER: _builtins.int
+    SKIP_FINALIZE_FIELD_NUMBER: _builtins.int
+    funded_psbt: _builtins.bytes
+    pending_chan_id: _builtins.bytes
+    skip_finalize: _builtins.bool
+    def __init__(
+        self,
+        *,
+        funded_psbt: _builtins.bytes = ...,
+        pending_chan_id: _builtins.bytes = ...,
+        skip_finalize: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["funded_psbt", b"funded_psbt", "pending_chan_id", b"pending_chan_id", "skip_finalize", b"skip_finalize"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FundingPsbtVerify: _TypeAlias = FundingPsbtVerify  # noqa: Y015
+
+@_typing.final
+class FundingPsbtFinalize(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SIGNED_PSBT_FIELD_NUMBER: _builtins.int
+    PENDING_CHAN_ID_FIELD_NUMBER: _builtins.int
+    FINAL_RAW_TX_FIELD_NUMBER: _builtins.int
+    signed_psbt: _builtins.bytes
+    pending_chan_id: _builtins.bytes
+    final_raw_tx: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        signed_psbt: _builtins.bytes = ...,
+        pending_chan_id: _builtins.bytes = ...,
+        final_raw_tx: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["final_raw_tx", b"final_raw_tx", "pending_chan_id", b"pending_chan_id", "signed_psbt", b"signed_psbt"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FundingPsbtFinalize: _TypeAlias = FundingPsbtFinalize  # noqa: Y015
+
+@_typing.final
+class FundingStateStepResp(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FundingStateStepResp: _TypeAlias = FundingStateStepResp  # noqa: Y015
+
+@_typing.final
 class GetTransactionsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -139,6 +139,21 @@ TAPROOT_HTLC_ACCEPTED_REMOTE_SUCCESS_FINAL: WitnessType.ValueType  # 41
 TAPROOT_COMMITMENT_REVOKE_FINAL: WitnessType.ValueType  # 42
 Global___WitnessType: _TypeAlias = WitnessType  # noqa: Y015
 
+class _ChangeAddressType:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ChangeAddressTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ChangeAddressType.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    CHANGE_ADDRESS_TYPE_UNSPECIFIED: _ChangeAddressType.ValueType  # 0
+    CHANGE_ADDRESS_TYPE_P2TR: _ChangeAddressType.ValueType  # 1
+
+class ChangeAddressType(_ChangeAddressType, metaclass=_ChangeAddressTypeEnumTypeWrapper): ...
+
+CHANGE_ADDRESS_TYPE_UNSPECIFIED: ChangeAddressType.ValueType  # 0
+CHANGE_ADDRESS_TYPE_P2TR: ChangeAddressType.ValueType  # 1
+Global___ChangeAddressType: _TypeAlias = ChangeAddressType  # noqa: Y015
+
 @_typing.final
 class BumpFeeRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
@@ -1287,3 +1302,253 @@ class VerifyMessageWithAddrResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___VerifyMessageWithAddrResponse: _TypeAlias = VerifyMessageWithAddrResponse  # noqa: Y015
+
+@_typing.final
+class FundPsbtRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PSBT_FIELD_NUMBER: _builtins.int
+    RAW_FIELD_NUMBER: _builtins.int
+    COIN_SELECT_FIELD_NUMBER: _builtins.int
+    TARGET_CONF_FIELD_NUMBER: _builtins.int
+    SAT_PER_VBYTE_FIELD_NUMBER: _builtins.int
+    SAT_PER_KW_FIELD_NUMBER: _builtins.int
+    ACCOUNT_FIELD_NUMBER: _builtins.int
+    MIN_CONFS_FIELD_NUMBER: _builtins.int
+    SPEND_UNCONFIRMED_FIELD_NUMBER: _builtins.int
+    CHANGE_TYPE_FIELD_NUMBER: _builtins.int
+    COIN_SELECTION_STRATEGY_FIELD_NUMBER: _builtins.int
+    MAX_FEE_RATIO_FIELD_NUMBER: _builtins.int
+    CUSTOM_LOCK_ID_FIELD_NUMBER: _builtins.int
+    LOCK_EXPIRATION_SECONDS_FIELD_NUMBER: _builtins.int
+    psbt: _builtins.bytes
+    target_conf: _builtins.int
+    sat_per_vbyte: _builtins.int
+    sat_per_kw: _builtins.int
+    account: _builtins.str
+    min_confs: _builtins.int
+    spend_unconfirmed: _builtins.bool
+    change_type: Global___ChangeAddressType.ValueType
+    coin_selection_strategy: _lightning_pb2.CoinSelectionStrategy.ValueType
+    max_fee_ratio: _builtins.float
+    custom_lock_id: _builtins.bytes
+    lock_expiration_seconds: _builtins.int
+    @_builtins.property
+    def raw(self) -> Global___TxTemplate: ...
+    @_builtins.property
+    def coin_select(self) -> Global___PsbtCoinSelect: ...
+    def __init__(
+        self,
+        *,
+        psbt: _builtins.bytes = ...,
+        raw: Global___TxTemplate | None = ...,
+        coin_select: Global___PsbtCoinSelect | None = ...,
+        target_conf: _builtins.int = ...,
+        sat_per_vbyte: _builtins.int = ...,
+        sat_per_kw: _builtins.int = ...,
+        account: _builtins.str = ...,
+        min_confs: _builtins.int = ...,
+        spend_unconfirmed: _builtins.bool = ...,
+        change_type: Global___ChangeAddressType.ValueType = ...,
+        coin_selection_strategy: _lightning_pb2.CoinSelectionStrategy.ValueType = ...,
+        max_fee_ratio: _builtins.float = ...,
+        custom_lock_id: _builtins.bytes = ...,
+        lock_expiration_seconds: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["coin_select", b"coin_select", "fees", b"fees", "psbt", b"psbt", "raw", b"raw", "sat_per_kw", b"sat_per_kw", "sat_per_vbyte", b"sat_per_vbyte", "target_conf", b"target_conf", "template", b"template"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "change_type", b"change_type", "coin_select", b"coin_select", "coin_selection_strategy", b"coin_selection_strategy", "custom_lock_id", b"custom_lock_id", "fees", b"fees", "lock_expiration_seconds", b"lock_expiration_seconds", "max_fee_ratio", b"max_fee_ratio", "min_confs", b"min_confs", "psbt", b"psbt", "raw", b"raw", "sat_per_kw", b"sat_per_kw", "sat_per_vbyte", b"sat_per_vbyte", "spend_unconfirmed", b"spend_unconfirmed", "target_conf", b"target_conf", "template", b"template"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_fees: _TypeAlias = _typing.Literal["target_conf", "sat_per_vbyte", "sat_per_kw"]  # noqa: Y015
+    _WhichOneofArgType_fees: _TypeAlias = _typing.Literal["fees", b"fees"]  # noqa: Y015
+    _WhichOneofReturnType_template: _TypeAlias = _typing.Literal["psbt", "raw", "coin_select"]  # noqa: Y015
+    _WhichOneofArgType_template: _TypeAlias = _typing.Literal["template", b"template"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_fees) -> _WhichOneofReturnType_fees | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_template) -> _WhichOneofReturnType_template | None: ...
+
+Global___FundPsbtRequest: _TypeAlias = FundPsbtRequest  # noqa: Y015
+
+@_typing.final
+class TxTemplate(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class OutputsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    INPUTS_FIELD_NUMBER: _builtins.int
+    OUTPUTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def inputs(self) -> _containers.RepeatedCompositeFieldContainer[_lightning_pb2.OutPoint]: ...
+    @_builtins.property
+    def outputs(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        inputs: _abc.Iterable[_lightning_pb2.OutPoint] | None = ...,
+        outputs: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["inputs", b"inputs", "outputs", b"outputs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TxTemplate: _TypeAlias = TxTemplate  # noqa: Y015
+
+@_typing.final
+class PsbtCoinSelect(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PSBT_FIELD_NUMBER: _builtins.int
+    EXISTING_OUTPUT_INDEX_FIELD_NUMBER: _builtins.int
+    ADD_FIELD_NUMBER: _builtins.int
+    psbt: _builtins.bytes
+    existing_output_index: _builtins.int
+    add: _builtins.bool
+    def __init__(
+        self,
+        *,
+        psbt: _builtins.bytes = ...,
+        existing_output_index: _builtins.int = ...,
+        add: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "change_output", b"change_output", "existing_output_index", b"existing_output_index"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "change_output", b"change_output", "existing_output_index", b"existing_output_index", "psbt", b"psbt"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_change_output: _TypeAlias = _typing.Literal["existing_output_index", "add"]  # noqa: Y015
+    _WhichOneofArgType_change_output: _TypeAlias = _typing.Literal["change_output", b"change_output"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_change_output) -> _WhichOneofReturnType_change_output | None: ...
+
+Global___PsbtCoinSelect: _TypeAlias = PsbtCoinSelect  # noqa: Y015
+
+@_typing.final
+class FundPsbtResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FUNDED_PSBT_FIELD_NUMBER: _builtins.int
+    CHANGE_OUTPUT_INDEX_FIELD_NUMBER: _builtins.int
+    LOCKED_UTXOS_FIELD_NUMBER: _builtins.int
+    funded_psbt: _builtins.bytes
+    change_output_index: _builtins.int
+    @_builtins.property
+    def locked_utxos(self) -> _containers.RepeatedCompositeFieldContainer[Global___UtxoLease]: ...
+    def __init__(
+        self,
+        *,
+        funded_psbt: _builtins.bytes = ...,
+        change_output_index: _builtins.int = ...,
+        locked_utxos: _abc.Iterable[Global___UtxoLease] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change_output_index", b"change_output_index", "funded_psbt", b"funded_psbt", "locked_utxos", b"locked_utxos"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FundPsbtResponse: _TypeAlias = FundPsbtResponse  # noqa: Y015
+
+@_typing.final
+class SignPsbtRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FUNDED_PSBT_FIELD_NUMBER: _builtins.int
+    funded_psbt: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        funded_psbt: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["funded_psbt", b"funded_psbt"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SignPsbtRequest: _TypeAlias = SignPsbtRequest  # noqa: Y015
+
+@_typing.final
+class SignPsbtResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SIGNED_PSBT_FIELD_NUMBER: _builtins.int
+    SIGNED_INPUTS_FIELD_NUMBER: _builtins.int
+    signed_psbt: _builtins.bytes
+    @_builtins.property
+    def signed_inputs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        signed_psbt: _builtins.bytes = ...,
+        signed_inputs: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["signed_inputs", b"signed_inputs", "signed_psbt", b"signed_psbt"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SignPsbtResponse: _TypeAlias = SignPsbtResponse  # noqa: Y015
+
+@_typing.final
+class FinalizePsbtRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FUNDED_PSBT_FIELD_NUMBER: _builtins.int
+    ACCOUNT_FIELD_NUMBER: _builtins.int
+    funded_psbt: _builtins.bytes
+    account: _builtins.str
+    def __init__(
+        self,
+        *,
+        funded_psbt: _builtins.bytes = ...,
+        account: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "funded_psbt", b"funded_psbt"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinalizePsbtRequest: _TypeAlias = FinalizePsbtRequest  # noqa: Y015
+
+@_typing.final
+class FinalizePsbtResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SIGNED_PSBT_FIELD_NUMBER: _builtins.int
+    RAW_FINAL_TX_FIELD_NUMBER: _builtins.int
+    signed_psbt: _builtins.bytes
+    raw_final_tx: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        signed_psbt: _builtins.bytes = ...,
+        raw_final_tx: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["raw_final_tx", b"raw_final_tx", "signed_psbt", b"signed_psbt"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinalizePsbtResponse: _TypeAlias = FinalizePsbtResponse  # noqa: Y015

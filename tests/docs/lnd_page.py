@@ -5,6 +5,7 @@ from markup import codes, page, table
 from lndapi.codec.declaration import slots
 from lndapi.fields import FieldRule
 from lndapi.table import CALLS
+from lndapi.unserved import UNSERVED
 
 
 def _refused(call):
@@ -26,6 +27,14 @@ def _hints():
         yield from ((f"`{call.name}`", codes(names), reason) for reason, names in by_reason.items())
 
 
+def _unserved():
+    by_reason = {}
+    for call in UNSERVED:
+        _, service, name = call.uri.split("/")
+        by_reason.setdefault((service, call.reason), []).append(name)
+    return ((f"`{service}`", codes(names), reason) for (service, reason), names in by_reason.items())
+
+
 def calls() -> str:
     rows = (
         (
@@ -42,4 +51,7 @@ def calls() -> str:
         table(("Call", "REST", "Permissions", "Refused fields"), rows),
         "## Fields without effect",
         table(("Call", "Fields", "Why"), _hints()),
+        "## Calls that are refused",
+        "These answer UNIMPLEMENTED (HTTP 501) with their reason, whatever the macaroon.",
+        table(("Service", "Calls", "Why, and what to use instead"), _unserved()),
     )
