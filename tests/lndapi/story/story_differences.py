@@ -11,6 +11,8 @@ DELIBERATE = {
         "node/version: go_version",
         "node/version: build_tags",
         "node/debug info: config",
+        "operator/subsystems: sub_systems",
+        "operator/log level: sub_systems",
     ),
     "the node lists the features that it has; its BOLT 11 invoices have no route blinding (bit 25)": (
         "node/info: features",
@@ -35,6 +37,7 @@ DELIBERATE = {
         "payments/probability: probability",
         "wallet/feerate: sat_per_kw",
         "wallet/fee: *sat*",
+        "operator/estimator: config.*",
     ),
     "a cancelled invoice has been paid nothing; LND goes on showing what it once held": (
         "payments/hold invoice cancelled, changes: 2.amt_paid*",
@@ -49,6 +52,21 @@ DELIBERATE = {
     "channel backups are in the node's format": ("channels/one backup: chan_backup",),
     "no CHANNEL_UPDATE events: ThunderHub's client ends its subscription at the first one": (
         "channels/events of a payment: all",
+    ),
+    "the node adds the remedy to LND's text": (
+        "operator/own tower: error.message",
+        "operator/unknown log level: error.message",
+    ),
+    "only the node key signs, and nothing that could be the hash of gossip or of a transaction": (
+        "operator/a digest: all",
+        "operator/a channel key: all",
+    ),
+    "forwards are never deleted: `profit` and `history` are computed from them": (
+        "operator/delete forwards: all",
+    ),
+    "no shim is registered ahead of an open": ("operator/register: error.*",),
+    "only a channel that was never funded is abandoned, so its close type is FUNDING_CANCELED": (
+        "operator/closed after that: 0",
     ),
     "a channel that a peer opens gets the configured limits": (
         "closes/bob's channel: remote_constraints.max_pending_amt_msat",
@@ -103,5 +121,6 @@ BY_CHANCE = (
     "channels/peers: peers.?.ping_time",
     "channels/*output_index",
     "wallet/*output_index",
+    "operator/*output_index",
     "payments/*.channel_update.channel_flags",  # the direction follows from the node ids
 )
