@@ -289,3 +289,41 @@ async def test_a_neighbour_and_a_node_of_ours_pay_each_other(chain, friend, clus
     assert (settled.total(), result["metrics"]["payments.failed"]) == (28, 8)
     assert "failures.no reason given" not in result["metrics"]
     print({name: count for name, count in result["metrics"].items() if name.startswith("failures.")})
+
+
+async def test_payments_are_looked_up_after_a_kill_of_their_payer(chain, friend, cluster, tmp_path):
+    if friend.name == "eclair":
+        pytest.skip("Eclair lists only settled payments, so its others stay unknown")
+    node = await cluster(frontends=1)
+    await open_channel(chain, node, friend, by_us=True)
+
+    async def known() -> bool:
+        return await friend.graph_size() == 2
+
+    async def settled() -> list:
+        return [payment for payment in await friend.sent() if payment.status == "settled"]
+
+    await until(known, GRAPH_S, "the channel is in its graph")
+    nodes = {
+        "other": spec_of(friend),
+        "mine": {"implementation": "lnsim", "address": f"unix:{node.directory}/api.sock"},
+    }
+    paying = {"run": "payments", "payers": "other", "payees": "mine", "rate_per_s": 4, "keysend": 0.5}
+    scenario = {"duration_s": "10s", "topology": {"nodes": nodes}, "workloads": [paying]}
+    (tmp_path / "mine.yaml").write_text(json.dumps(scenario))
+    running = asyncio.create_task(run(ours("lnsim"), tmp_path, "mine.yaml", "--seed", "1"))
+    await until(settled, OPEN_S, "the first payment")
+    friend.child.kill()
+    await friend.start()
+    result, _ = await running
+    counts = {name.removeprefix("payments."): value for name, value in result["metrics"].items()}
+    print({name: counts[name] for name in ("started", "settled", "settled_unseen", "failed", "unknown")})
+    sent = await friend.sent()
+    # What is in flight at a kill may wait for a reconnection, and so outlast the run.
+    assert counts["pending"] == 0
+    assert counts["unknown"] < counts["failed"]
+    assert (
+        counts["settled"]
+        <= sum(payment.status == "settled" for payment in sent)
+        <= counts["settled"] + counts["unknown"]
+    )
