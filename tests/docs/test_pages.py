@@ -177,6 +177,15 @@ def test_the_readme_is_short_and_takes_its_figures_from_the_benchmarks():
     assert figures in PAGES[DOCS / "benchmarks.md"]
 
 
+def test_the_readme_starts_a_node_with_the_commands_that_the_cluster_tests_run():
+    """tests/cluster/test_single_host.py follows that section of the guide, as root and under systemd."""
+    (block,) = (fence.text for fence in fences(PAGES[ROOT / "README.md"]) if fence.language == "console")
+    guide = PAGES[DOCS / "operate" / "single-host.md"].split("## Start the node")[1].split("\n## ")[0]
+    lines = [line.removeprefix("# ") for line in block.splitlines()]
+    assert len(lines) == 3
+    assert "\n".join(lines) in guide
+
+
 @pytest.mark.parametrize("page", TERMS)
 def test_a_search_finds_the_standard_terms(page):
     text = " ".join(PAGES[DOCS / page].lower().split())
