@@ -105,7 +105,9 @@ def _pending(after: BalanceSnapshot, given_up: int) -> Iterator[str]:
 
 def _closed(before: BalanceSnapshot, after: BalanceSnapshot, ledger: ExpectedBalances) -> Iterator[str]:
     for name, channel_id in lost_channels(before, after, ledger):
-        yield f"{name}: channel {channel_id[:8]} is no longer open"
+        failures = {channel["channel_id"]: channel.get("failure") for channel in after.channels.get(name, ())}
+        reason = f": {failure!r}" if (failure := failures.get(channel_id)) else ""  # it may quote a peer
+        yield f"{name}: channel {channel_id[:8]} is no longer open{reason}"
 
 
 def claim_cost_msat(scenario: Scenario) -> int:
@@ -204,14 +206,14 @@ async def _contradictions(ledger: ExpectedBalances) -> AsyncIterator[str]:
     passed: Counter[tuple[int, int]] = Counter()
     for payer, node in ledger.nodes.items():
         for payment in await _listed(calls(node).payments(count=MAX_SEARCHED)):
-            payee = ledger.names.get(payment["destination"], "")
+            payee = ledger.payee_of(payment)
             is_paid = await _is_paid(ledger.nodes, payee, payment["payment_hash"])
             is_settled = payment["status"] == "settled"
             amounts_msat = payment["amount_msat"] + payment["fee_msat"], payment["amount_msat"]
             if HUB not in (payer, payee) and is_settled and payment["parts"] == 1:
                 passed[amounts_msat] += 1
             # an HTLC attacker acts without its own node's knowledge
-            if is_paid is not is_settled and payment["payment_hash"] not in ledger.contested:
+            if payee and is_paid is not is_settled and payment["payment_hash"] not in ledger.contested:
                 says = "was paid" if is_paid else "was not"
                 yield (
                     f"payment {payment['payment_hash'][:8]} of {payment['amount_msat']:,} msat: "

@@ -79,6 +79,11 @@ async def test_a_channel_that_is_no_longer_open():
     assert "bob: channel aaaaaaaa is no longer open" in complaints
 
 
+async def test_a_force_close_is_reported_with_the_nodes_reason():
+    _, complaints = await close(4_000, bob={"phase": "shutting_down", "failure": "HTLC 7 has expired"})
+    assert "bob: channel aaaaaaaa is no longer open: 'HTLC 7 has expired'" in complaints
+
+
 async def test_an_htlc_that_stays(monkeypatch):
     monkeypatch.setattr(balances, "QUIET_TIMEOUT_S", 0.1)
     _, complaints = await close(4_000, bob={"offered": 1, "offered_msat": 100, "local_msat": 5_900})

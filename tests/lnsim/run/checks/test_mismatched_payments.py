@@ -61,6 +61,19 @@ def test_a_forward_that_was_earned_with_twice_is_named():
     )
 
 
+def test_a_payment_to_a_blinded_offer_is_compared_with_its_issuer_or_not_at_all():
+    balances = ledger("settled", FORWARD)
+    balances.nodes["ann"].answers["payments"][0].update(destination="blinded", offer_id="cd")
+    assert run(mismatched_payments(balances)) == []
+
+    balances.offers["cd"] = "ben"
+    assert run(mismatched_payments(balances)) == []
+    balances.nodes["ben"].answers["received"] = {"paid": False}
+    assert run(mismatched_payments(balances)) == [
+        "payment abababab of 5,000 msat: ann says settled, ben that it was not"
+    ]
+
+
 def test_a_contested_payment_is_no_mismatch():
     told = ledger("failed")
     told.contested[HASH] = "ben"
