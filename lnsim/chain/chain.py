@@ -108,6 +108,15 @@ class RegtestChain:
 
     # The fee market
 
+    @property
+    def lasting_fees(self) -> MarketFeerates:
+        """Those that hold once any fee market has ended."""
+        if self._market is not None:
+            return self._market.before
+        return MarketFeerates(
+            self.block_min_sat_per_kvb, self.mempool.min_sat_per_kvb, dict(self.fee_estimates)
+        )
+
     def follow_fees(
         self, schedule: Sequence[MarketFeerates], on_end: Callable[[], None] = lambda: None
     ) -> None:

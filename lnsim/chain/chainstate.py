@@ -79,6 +79,10 @@ class BlockIndex:
         self.engine.connect(raw)
         return self._store(raw)
 
+    def add_stale(self, raw: bytes) -> None:
+        """Keep a block that the engine accepted before a restart, and that is not on the active chain."""
+        self._store(raw)
+
     def invalidate(self, block: StoredBlock) -> None:
         self.invalid.add(block.hash)
         best = self._best_valid()

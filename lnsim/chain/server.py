@@ -20,6 +20,7 @@ from starlette.routing import Route
 from lnsim.chain.chain import RegtestChain
 from lnsim.chain.embedded import DEFAULT_BLOCKS, DEFAULT_SEED, EmbeddedBitcoind
 from lnsim.chain.rpc import answer
+from lnsim.chain.storage import ChainStorage
 from lnsim.chain.zmq_publisher import ZmqPublisher
 from node.rpc.asgi import AsgiServer
 
@@ -44,6 +45,7 @@ class ChainServerOptions(Struct, frozen=True, kw_only=True):
     wallet_seed: bytes = DEFAULT_SEED
     disablewallet: bool = False
     blockfilterindex: bool = False
+    storage: Path | None = None  # keep the chain in this directory, and resume from it
 
 
 class ChainServerAddresses(Struct, frozen=True):
@@ -74,11 +76,14 @@ class ChainServer:
         self.node = EmbeddedBitcoind(
             now,
             datadir=self.options.datadir,
-            blocks=self.options.blocks,
+            blocks=0 if self.options.storage else self.options.blocks,
             wallet=self.options.wallet,
             wallet_seed=self.options.wallet_seed,
         )
         self.node.blockfilterindex = self.options.blockfilterindex
+        self._storage = ChainStorage(self.options.storage, self.node) if self.options.storage else None
+        if self._storage is not None:
+            self._storage.open(self.options.blocks)
         self._publisher: ZmqPublisher | None = None
         self._user = self.options.user or COOKIE_USER
         self._password = self.options.password or secrets.token_hex(32)
@@ -121,6 +126,8 @@ class ChainServer:
     def _close(self) -> None:
         if self._publisher:
             self._publisher.close()
+        if self._storage is not None:
+            self._storage.close()
         self.node.close()
 
     def _announce(self, port: int) -> ChainServerAddresses:
@@ -151,6 +158,8 @@ class ChainServer:
             request.path_params.get("name"), zmq_addresses, disablewallet=self.options.disablewallet
         )
         status, body = answer(await request.body(), session)
+        if self._storage is not None:
+            self._storage.save()
         return Response(body, status, media_type="application/json")
 
     def _authorized(self, header: str) -> bool:

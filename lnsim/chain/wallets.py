@@ -1,5 +1,6 @@
 """The wallets of one chain, by name."""
 
+from collections.abc import Mapping
 from hashlib import sha256
 
 from lnsim.chain.chain import RegtestChain
@@ -37,6 +38,11 @@ class WalletRegistry:
         for entry in self._chain.mempool:
             wallet.see(entry.tx)
         return wallet
+
+    @property
+    def known(self) -> Mapping[str, EmbeddedWallet]:
+        """All wallets, loaded or not."""
+        return self._known
 
     def exists(self, name: str) -> bool:
         return name in self._known
