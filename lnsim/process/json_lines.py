@@ -18,6 +18,7 @@ from msgspec import Struct
 from multiprocess.connection import Connection
 
 from lnsim.process.api_client import CallFailed
+from lnsim.process.fork_server import ForkedChild, ForkServer
 from lnsim.process.process import MAX_LINE_BYTES, ChildProcess, Supervisor
 from lnsim.process.spawn import SpawnedProcess
 from node.runtime import logs
@@ -105,6 +106,16 @@ class _SpawnedChild(ChildProcess):
         return cast(asyncio.subprocess.Process, handle)
 
 
+class _ForkedLinesChild(ForkedChild):
+    outbox: _Outbox  # from `start` on
+
+    async def _spawn(self) -> asyncio.subprocess.Process:
+        process = await super()._spawn()
+        assert process.stdin is not None
+        self.outbox = _Outbox(process.stdin)
+        return process
+
+
 class _ProcessHandle:
     """As much of asyncio's subprocess as a `ChildProcess` uses."""
 
@@ -136,10 +147,10 @@ class _ProcessHandle:
 class RemoteProcess:
     """Our end of a process that runs `main(connection, *arguments)`, which calls `serve`: `spawn` it, then `call`."""
 
-    def __init__(self, name: str, main: Callable[..., None], *arguments: Any) -> None:
+    def __init__(self, name: str, main: Callable[..., None] | str, *arguments: Any) -> None:
         self.name = name
         self._work = main, *arguments
-        self._child: _SpawnedChild | None = None
+        self._child: _SpawnedChild | _ForkedLinesChild | None = None
         self._ids = count(1)
         self._waiting: dict[int, asyncio.Future[Any]] = {}
 
@@ -151,9 +162,18 @@ class RemoteProcess:
         await supervisor.supervise(child)
         self._child = child
 
+    def forked(self, server: ForkServer, directory: Path) -> ChildProcess:
+        """In place of `spawn`: a child to start, whose `main` finds its connection on stdin."""
+        main, *arguments = self._work
+        assert isinstance(main, str), "a fork server takes MODULE:FUNCTION"
+        child = self._child = _ForkedLinesChild(self.name, server, directory, main, *arguments)
+        child.on_line = self._line
+        child.on_exit.append(self._gone)
+        return child
+
     async def call(self, target: str, name: str, arguments: Mapping[str, Any]) -> Any:
         """Raises CallFailed with the other side's error message, or if the process is gone."""
-        if self._child is None or self._child.pid is None:
+        if self._child is None or self._child.pid is None or not self._child.ready:
             raise CallFailed(f"{self.name} is not running")
         number = next(self._ids)
         self._child.outbox.send(JsonLineRequest(number, name, target, dict(arguments)))

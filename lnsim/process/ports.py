@@ -14,13 +14,13 @@ class ReservedPort:
     Many processes may listen there at once with SO_REUSEPORT, or one with SO_REUSEADDR.
     """
 
-    def __init__(self, host: str) -> None:
-        """Raises Refused where this machine has no such address."""
+    def __init__(self, host: str, number: int = 0) -> None:
+        """0 takes a free one. Raises Refused where this machine has no such address."""
         self._socket = socket.socket()
         for option in (socket.SO_REUSEADDR, socket.SO_REUSEPORT):
             self._socket.setsockopt(socket.SOL_SOCKET, option, 1)
         try:
-            self._socket.bind((host, 0))
+            self._socket.bind((host, number))
         except OSError as error:
             self._socket.close()
             raise Refused(f"{host}: {error.strerror or error}; name an address of this machine") from error

@@ -51,6 +51,15 @@ def command(name: str) -> list[str]:
     return [sys.executable, "-c", f"from {MODULES[name]} import main; main()"]
 
 
+def child_environment() -> dict[str, str]:
+    """The environment variables that our child processes inherit."""
+    # These are for the user's own node, and would override the files that we write.
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("LNNODE_")}
+    if imports.renamed() and "PYTHONPATH" in inherited:  # it may be how the application finds its `node`
+        inherited["PYTHONPATH"] = f"{imports.ROOT}{os.pathsep}{inherited['PYTHONPATH']}"
+    return inherited
+
+
 class ChildProcess:
     """One process that we started. Its first line on stdout says that it is ready."""
 
@@ -107,10 +116,6 @@ class ChildProcess:
 
     async def _spawn(self) -> asyncio.subprocess.Process:
         parent = os.getpid()
-        # These are for the user's own node, and would override the files that we write.
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("LNNODE_")}
-        if imports.renamed() and "PYTHONPATH" in inherited:  # it may be how the application finds its `node`
-            inherited["PYTHONPATH"] = f"{imports.ROOT}{os.pathsep}{inherited['PYTHONPATH']}"
         user: dict[str, Any] = {} if self.user is None else {"user": self.user}  # uvloop has no such option
         with self._log.open("ab") as log:
             process = await asyncio.create_subprocess_exec(
@@ -119,7 +124,7 @@ class ChildProcess:
                 stdout=asyncio.subprocess.PIPE if self.speaks else log,
                 stderr=log,
                 limit=MAX_LINE_BYTES,
-                env={**inherited, **self.environment},
+                env={**child_environment(), **self.environment},
                 start_new_session=True,  # Ctrl-C is for us: we stop them in order
                 preexec_fn=lambda: die_with(parent),
                 **user,

@@ -48,6 +48,11 @@ def remove_run_directory(place: Path) -> None:
     shutil.rmtree(place, ignore_errors=True)
 
 
+def live_run_directories(kind: str) -> list[Path]:
+    """Those of this user whose process still runs, newest first."""
+    return [place for place in _places(kind) if psutil.pid_exists(_pid(place))]
+
+
 def _places(kind: str) -> list[Path]:
     """Newest first; only directories that belong to this user."""
     roots = {TEMPORARY, Path("/tmp")}  # noqa: S108 - see make_run_directory
