@@ -2,16 +2,14 @@
 
 import asyncio
 import json
+import secrets
 from collections.abc import Sequence
 from hashlib import sha256
-from itertools import count
-from pathlib import Path
 
 from lnsim.peers.foreign.driver import (
     CALL_S,
     MAX_FEE_MSAT,
     PAYMENT_S,
-    BitcoindAccess,
     GraphEdge,
     Json,
     NodeDriver,
@@ -39,10 +37,6 @@ class CoreLightningDriver(NodeDriver):
     program = "lightningd"
     start_s = 270.0  # it starts two processes for a block
     chooses_channel = True
-
-    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess) -> None:
-        super().__init__(path, name, directory, bitcoind)
-        self._labels = count(1)
 
     async def command(self) -> Sequence[str]:
         chain = self.bitcoin
@@ -135,7 +129,7 @@ class CoreLightningDriver(NodeDriver):
             await self.call("close", id=channel_id, unilateraltimeout=0)
 
     async def invoice(self, amount_msat: int | None, description: str = "") -> str:
-        label = f"{self.name}-{next(self._labels)}"
+        label = f"{self.name}-{secrets.token_hex(8)}"  # unique also among those of an earlier driver
         made = await self.call(
             "invoice", amount_msat=amount_msat or "any", label=label, description=description
         )

@@ -3,7 +3,7 @@
 import os
 import shutil
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Protocol, runtime_checkable
 
@@ -120,6 +120,13 @@ class PaymentFailed(Exception):  # noqa: N818 - how a payment ended
         return [a["failure"]["code"] for a in self.attempts if a.get("failure")]
 
 
+Reserve = Callable[[str], ReservedPort]  # by the port's purpose: p2p, api or rpc
+
+
+def any_port(_purpose: str) -> ReservedPort:
+    return ReservedPort(LOOPBACK)
+
+
 class NodeDriver(ABC):
     """`command` starts the node. Once `is_ready`, all other methods work. Every call raises CallFailed."""
 
@@ -131,7 +138,9 @@ class NodeDriver(ABC):
     within_msat: ClassVar[int] = 0  # how exactly it tells its balances
     chooses_channel: ClassVar[bool] = False  # in `pay_over`
 
-    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess) -> None:
+    def __init__(
+        self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess, reserve: Reserve = any_port
+    ) -> None:
         """`path`: its program. `directory`: its data directory."""
         self.path = path
         self.name = name
@@ -144,8 +153,8 @@ class NodeDriver(ABC):
         self.settings: Sequence[str] = ()  # NAME=VALUE in its own terms; they override the driver's
         self.is_verbose = True  # else it logs only warnings
         self._http: aiohttp.ClientSession | None = None
-        self._listens = ReservedPort(LOOPBACK)
-        self._commanded = ReservedPort(LOOPBACK)
+        self._listens = reserve("p2p")
+        self._commanded = reserve("api")
 
     @property
     def port(self) -> int:

@@ -20,7 +20,6 @@ from lnsim.process.ports import LOOPBACK
 from lnsim.process.waiting import wait_until
 
 PASSWORD = "lnsim"  # noqa: S105 - of an API on loopback, for as long as the run takes
-TOKEN = b64encode(f":{PASSWORD}".encode()).decode()
 SENT_S = 60.0
 FUNDING_SAT_PER_VB = 5
 FUNDING_FEE_BUDGET_SAT = 50_000  # its default, 0.1% of the capacity, is too little for several inputs
@@ -37,6 +36,7 @@ class EclairDriver(BitcoindWalletDriver):
     kinds = ("anchors",)  # it offers static_remotekey no more
     bitcoind = 31
     confirmations = 8
+    password = PASSWORD
     start_s = 240.0  # a Java machine on a busy one
 
     @property
@@ -68,7 +68,7 @@ class EclairDriver(BitcoindWalletDriver):
             "server.port": self.port,
             "api.enabled": "true",
             "api.port": self._commanded.number,
-            "api.password": PASSWORD,
+            "api.password": self.password,
             "bitcoind.host": chain.host,
             "bitcoind.rpcport": chain.port,
             "bitcoind.rpcuser": chain.user,
@@ -100,9 +100,10 @@ class EclairDriver(BitcoindWalletDriver):
             name: str(value).lower() if value in (True, False) else value for name, value in fields.items()
         }
         url = f"http://{LOOPBACK}:{self._commanded.number}/{method}"
+        token = b64encode(f":{self.password}".encode()).decode()
         try:
             async with self._session().post(
-                url, data=form, headers={"Authorization": f"Basic {TOKEN}"}
+                url, data=form, headers={"Authorization": f"Basic {token}"}
             ) as response:
                 if response.status != 200:
                     raise CallFailed(f"{self.name}: {method}: {await response.text()}")

@@ -20,11 +20,13 @@ from lnsim.peers.foreign.driver import (
     NodeDriver,
     PaymentFailed,
     PeerChannel,
+    Reserve,
     SentPayment,
     SettledPayment,
+    any_port,
 )
 from lnsim.process.api_client import CallFailed, CallUnanswered
-from lnsim.process.ports import LOOPBACK, ReservedPort
+from lnsim.process.ports import LOOPBACK
 from lnsim.process.waiting import wait_until
 
 KEYSEND_RECORD = 5_482_373_484
@@ -38,10 +40,13 @@ class Lnd(NodeDriver):
     program = "lnd"
     within_msat = SAT
     chooses_channel = True
+    access_flags: Sequence[str] = ("--no-rest-tls", "--no-macaroons")
 
-    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess) -> None:
-        super().__init__(path, name, directory, bitcoind)
-        self._grpc = ReservedPort(LOOPBACK)
+    def __init__(
+        self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess, reserve: Reserve = any_port
+    ) -> None:
+        super().__init__(path, name, directory, bitcoind, reserve)
+        self._grpc = reserve("rpc")
         self._rest = f"http://{LOOPBACK}:{self._commanded.number}"
 
     async def command(self) -> Sequence[str]:
@@ -53,8 +58,7 @@ class Lnd(NodeDriver):
             f"--listen={LOOPBACK}:{self.port}",
             f"--rpclisten={LOOPBACK}:{self._grpc.number}",
             f"--restlisten={LOOPBACK}:{self._commanded.number}",
-            "--no-rest-tls",
-            "--no-macaroons",
+            *self.access_flags,
             "--noseedbackup",
             "--nobootstrap",
             "--trickledelay=200",

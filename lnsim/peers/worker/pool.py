@@ -69,6 +69,10 @@ class SwarmHandle:
         self._group = group
         self._parts = tuple(parts)
 
+    async def start(self, seed: int, config: Mapping[str, Any], latency_s: float) -> None:
+        """Create the peers in their workers. Raises CallFailed."""
+        await _swarm(self._group, self._parts, seed, config, latency_s)
+
     async def call(self, name: str, **arguments: Any) -> Any:
         """Call every shard with its share of the arguments, and merge the answers. Raises CallFailed."""
         shares = split(arguments, [part.count for part in self._parts])
