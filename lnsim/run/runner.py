@@ -339,7 +339,7 @@ class ScenarioRun:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._judging())
             for number, workload in enumerate(self.stage.scenario.workloads):
-                group.create_task(_runner(context, workload, number), name=f"workload {number}")
+                group.create_task(run_workload(context, workload, number), name=f"workload {number}")
 
     async def _bury(self, context: RunContext) -> None:
         """Mine until force closes are resolved, since payments may be waiting for them."""
@@ -428,7 +428,7 @@ def _first(failures: BaseException) -> BaseException:
     return failures
 
 
-def _runner(context: RunContext, workload: wl.Workload, number: int) -> Coroutine[Any, Any, None]:
+def run_workload(context: RunContext, workload: wl.Workload, number: int) -> Coroutine[Any, Any, None]:
     match workload:
         case wl.Payments():
             return PaymentsWorkloadRunner(context, workload, number).run()

@@ -84,6 +84,11 @@ def check(scenario: Scenario) -> None:
     """Raises Refused with field paths: the topology's first error, or else one per workload and expectation."""
     for path, complaint in running_complaints(scenario) if scenario.topology.nodes else _topology(scenario):
         raise Refused(f"{path}: {complaint}")
+    check_workloads(scenario)
+
+
+def check_workloads(scenario: Scenario) -> None:
+    """As `check`, for a topology that is known to be valid."""
     if lines := [f"{path}: {complaint}" for path, complaint in _lines(scenario)]:
         raise Refused("\n".join(lines[:MAX_COMPLAINTS]))
 

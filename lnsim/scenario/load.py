@@ -77,6 +77,16 @@ def _load(path: Path, text: str, overrides: Sequence[str], varied: str) -> Scena
     return scenario
 
 
+def parse_workloads(listed: Sequence[Any], directory: Path) -> tuple[Workload, ...]:
+    """Entries of `workloads`, not checked against any topology. `directory` has their Python files. Raises Refused."""
+    raw = _resolved({"duration_s": 1, "workloads": list(listed)})
+    try:
+        workloads = msgspec.convert(raw, Scenario).workloads
+    except msgspec.ValidationError as error:
+        raise Refused(_explain(error, raw)) from error
+    return tuple(_beside(directory / "workloads", workload) for workload in workloads)
+
+
 def as_text(value: object) -> str:
     """Python values as YAML, for `load`. Raises Refused."""
 

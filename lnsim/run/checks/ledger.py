@@ -330,6 +330,18 @@ class ExpectedBalances:
         self._unknown.clear()
         return learnt
 
+    async def learn_by_hash(self, payer: str) -> None:
+        """As `learn_unknown`, for a payer that others use too. It books nothing, and leaves what has no hash."""
+        page = await calls(self.nodes[payer]).payments(count=MAX_ASKED)
+        infos, unanswered = {info["payment_hash"]: info for info in page}, self._unanswered[payer]
+        for payment_hash in [key for key, alike in unanswered.items() if alike and alike[0].payment_hash]:
+            if (info := infos.get(payment_hash)) is None:
+                outcome = NEVER_SENT if len(page) < MAX_ASKED else UNKNOWN
+            else:
+                outcome = _late_outcome(info) if info["status"] in ("settled", "failed") else UNKNOWN
+            for payment in unanswered.pop(payment_hash):
+                payment.record(outcome)
+
     def _learn_page(self, payer: str, page: list[PaymentInfo], *, is_newest: bool) -> int:
         """Older pages may reach back before the run, so only unanswered payments are taken from them."""
         learnt, unanswered = 0, self._unanswered[payer]

@@ -85,6 +85,11 @@ class CpuLimits:
                 self._add(name, child.pid)
         self._sampled = self.read()
 
+    def add(self, name: str, pid: int) -> None:
+        """Limit a new process in place of the one that had this name, if that was limited."""
+        if name in self._limited:
+            self._add(name, pid)
+
     def lift(self) -> list[str]:
         """Remove the groups, and return the paths of those that could not be removed yet."""
         for child in self._limited.values():
