@@ -31,7 +31,7 @@ def test_the_images_wheel_has_every_command_and_template(tmp_path):
         for target in PROJECT["scripts"].values():
             assert target.partition(":")[0].replace(".", "/") + ".py" in wheel.namelist()
         assert {"lnsim/py.typed", "node/py.typed"} <= set(wheel.namelist())
-        for path in TEMPLATES.iterdir():
+        for path in (*TEMPLATES.iterdir(), *(ROOT / "lnsim/devnet/web").iterdir()):
             assert wheel.read(path.relative_to(ROOT).as_posix()) == path.read_bytes()
 
 

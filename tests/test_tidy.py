@@ -77,7 +77,10 @@ BANS = [
         r"\b(grpc|protobuf)\b",
         "the link's own messages",
         CODE,
-        but=("lndapi/", "lnsim/peers/foreign/running/", "lnsim/commands/importer/polar.py"),  # decision 50
+        but=(
+            *("lndapi/", "lnsim/peers/foreign/running/", "lnsim/commands/importer/polar.py"),  # decision 50
+            "lnsim/devnet/real_nodes.py",  # names Core Lightning's plugin
+        ),
     ),
     Ban(
         r"\.(call|ask|lines)\([\"']|\bcall\(api",

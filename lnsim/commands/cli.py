@@ -29,6 +29,7 @@ COMMANDS = {
         "up",
         "Keep a regtest network running until Ctrl-C, and print how to connect an application.",
     ),
+    "net": LazyCommand("lnsim.commands.net", "net_app", "Inspect and change a network of `lnsim up`."),
     "chain": LazyCommand(
         "lnsim.chain.command", "chain", "Run an in-memory regtest chain with bitcoind's JSON-RPC and ZMQ."
     ),

@@ -28,9 +28,10 @@ from lnsim.scenario.workloads import BACKEND
 from lnsim.stages.cluster.stage import ClusterStage
 from lnsim.testing.lnd_endpoint import LndEndpoint, start_lnd_api
 from lnsim.testing.peers import ExternalPeer, SimulatedPeer
+from lnsim.testing.snapshot import SnapshotPeer, SnapshotStage, read_snapshot
 from lnsim.testing.topology import scenario_of
 from node.client.calls import BlockingCalls
-from node.errors import Refused
+from node.errors import Invalid, Refused
 from node.rpc.errors import refusal
 from node.schema.api import BlockingApi
 
@@ -80,6 +81,7 @@ class Cluster:
         channels: Sequence[tuple[str, str]] | None = None,
         tcp: bool = False,
         lnd: bool = False,
+        snapshot: str | os.PathLike[str] | None = None,
     ) -> None:
         """`peers` is their number, their names, or names with implementations: ours, lnd, cln or eclair.
 
@@ -87,10 +89,24 @@ class Cluster:
         "hub". Channels are public, with half on either side, and every wallet has coins. `tcp` serves the API on
         loopback with a password, and `lnd` serves LND's API. `settings` are added to the backend's configuration.
         Invalid arguments raise `Refused`, and a real peer that is not in PATH raises `ProgramMissing` at the start.
+
+        `snapshot` is the path DIR/snapshots/NAME of a kept network. The cluster is then a copy of that, with its nodes, keys,
+        channels and history, on new ports. Only `lnd` goes with it, and the API is always served over TCP.
         """
+        if snapshot is not None and (peers, frontends, capacity_sat, settings, channels) != (
+            2,
+            2,
+            1_000_000,
+            None,
+            None,
+        ):
+            raise Invalid(
+                "snapshot: has its own topology; leave out peers, frontends, capacity_sat, settings and channels"
+            )
+        self._snapshot = None if snapshot is None else read_snapshot(Path(snapshot))
         self._scenario = scenario_of(peers, channels, frontends, capacity_sat, settings or {})
         self._has_tcp, self._has_lnd_api = tcp, lnd
-        self._running: tuple[ClusterStage, threading.Thread] | None = None
+        self._running: tuple[ClusterStage | SnapshotStage, threading.Thread] | None = None
 
     @classmethod
     def from_file(cls, path: str | os.PathLike[str], *, tcp: bool = False, lnd: bool = False) -> Self:
@@ -106,10 +122,9 @@ class Cluster:
         if self._running is not None:
             raise Refused("this Cluster is running already; make another one")
         with ExitStack() as held:
-            scenario = self._with_tcp_api(held) if self._has_tcp else self._scenario
-            stage = ClusterStage(scenario, secrets.randbits(32), MetricsRecorder(time.monotonic), _unheard)
+            stage = self._new_stage(held)
             self._held = held.pop_all()
-        self._clock, self._is_backend_stopped = stage.share_clock(), False
+        self._is_backend_stopped = False
         self._loop, self._ended = asyncio.new_event_loop(), asyncio.Event()
         self._starting: asyncio.Task[Any] | None = None
         thread = threading.Thread(target=self._serve, name="lnsim cluster", daemon=True)
@@ -212,10 +227,18 @@ class Cluster:
         self._until(self._not_ready, timeout_s)
 
     @property
-    def _stage(self) -> ClusterStage:
+    def _stage(self) -> ClusterStage | SnapshotStage:
         if self._running is None:
             raise Refused(NOT_RUNNING)
         return self._running[0]
+
+    def _new_stage(self, held: ExitStack) -> ClusterStage | SnapshotStage:
+        if self._snapshot is not None:
+            return SnapshotStage(self._snapshot, has_lnd_api=self._has_lnd_api)
+        scenario = self._with_tcp_api(held) if self._has_tcp else self._scenario
+        stage = ClusterStage(scenario, secrets.randbits(32), MetricsRecorder(time.monotonic), _unheard)
+        self._clock = stage.share_clock()
+        return stage
 
     def _with_tcp_api(self, held: ExitStack) -> Scenario:
         port, topology = held.enter_context(closing(ReservedPort(LOOPBACK))), self._scenario.topology
@@ -279,6 +302,28 @@ class Cluster:
     async def _start(self) -> None:
         self._starting, stage = asyncio.current_task(), self._stage
         await stage.start()
+        if isinstance(stage, SnapshotStage):
+            self._adopt_copy(stage)
+        else:
+            await self._build(stage)
+
+    def _adopt_copy(self, stage: SnapshotStage) -> None:
+        network, hub = stage.cluster, stage.cluster.hub
+        self._clock, self.lnd_endpoint, self.config = network.clock, stage.lnd_endpoint(), Path(hub.config)
+        self.api, self.api_password, self.chain_url = hub.api, hub.api_password, network.login_url
+        self.node = Client(self.api, self.api_password)
+        self.node_id, self.address, self.frontends = hub.node_id, hub.address, network.frontends
+        self.peers = [
+            ExternalPeer(node, self._wait, self.wait_ready, network.supervisor)
+            if node.driver is not None
+            else SimulatedPeer(
+                SnapshotPeer(network, node) if node.api_socket else node, self._wait, self.wait_ready
+            )
+            for node in network.nodes.values()
+            if node is not hub
+        ]
+
+    async def _build(self, stage: ClusterStage) -> None:
         lnd_api = [start_lnd_api(stage.cluster)] if self._has_lnd_api else []
         _, *endpoint = await all_of(NetworkBuilder(stage, _unheard).build(hurry=True), *lnd_api)
         stage.limit_cpu(is_limited=True)

@@ -8,9 +8,11 @@ from lnsim.client import Client, EventStream
 from lnsim.peers.worker.pool import HostedNode
 from lnsim.process.process import Supervisor
 from lnsim.scenario.stage import PeerNode
+from lnsim.testing.snapshot import SnapshotPeer
 from node.client.calls import BlockingCalls
 from node.errors import Refused
 
+SIMULATED = HostedNode | SnapshotPeer
 Wait = Callable[..., Any]  # takes a coroutine, and optionally its time limit and its name
 
 CALL_S = 120.0  # for an answer, as a `Client` waits
@@ -46,7 +48,7 @@ class SimulatedPeer(BlockingCalls):
 
     def _notice_stop(self) -> None:
         """Another process may have stopped it through its HTTP API."""
-        if self.is_running and isinstance(self._node, HostedNode):
+        if self.is_running and isinstance(self._node, SIMULATED):
             self.is_running = self._wait(self._node.is_running())
 
     def stream(self, name: str, /, **arguments: Any) -> Generator[Any]:
@@ -58,7 +60,7 @@ class SimulatedPeer(BlockingCalls):
     def api(self) -> str | None:
         """The address of its HTTP API, for another process; None unless it is a simulated peer."""
         self._check_running()
-        return self._wait(self._node.serve_api()) if isinstance(self._node, HostedNode) else None
+        return self._wait(self._node.serve_api()) if isinstance(self._node, SIMULATED) else None
 
     def events(self, *kinds: str, timeout_s: float | None = None) -> EventStream:  # type: ignore[override]  # yields objects
         """Subscribe to the peer's events, as `Client.events` does."""
@@ -92,8 +94,8 @@ class SimulatedPeer(BlockingCalls):
         if not self.is_running:
             raise Refused(f"{self.name} is stopped; call its `start` first")
 
-    def _hosted(self, method: str) -> HostedNode:
-        if not isinstance(self._node, HostedNode):
+    def _hosted(self, method: str) -> SIMULATED:
+        if not isinstance(self._node, SIMULATED):
             raise Refused(f"{self.name}: `{method}` needs a simulated peer without frontends of its own")
         return self._node
 

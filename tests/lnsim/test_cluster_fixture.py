@@ -140,7 +140,12 @@ def test_a_real_peer_pays_is_paid_and_restarts(implementation, program):
 @pytest.mark.e2e
 def test_up_builds_a_files_topology_and_ends_on_a_signal(tmp_path):
     file = tmp_path / "network.yaml"
-    file.write_text("topology:\n  cluster: {frontends: 0}\n  peers:\n    shop: {count: 1, channels: {}}\n")
+    settings = {"api_password": "the password of this file"}
+    topology = {
+        "cluster": {"frontends": 0, "backend": settings},
+        "peers": {"shop": {"count": 1, "channels": {}}},
+    }
+    file.write_text(json.dumps({"topology": topology}))
     command = [sys.executable, "-m", "lnsim.commands.cli", "up", file, "--json", "--no-lnd"]
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as up:
         try:
@@ -150,6 +155,7 @@ def test_up_builds_a_files_topology_and_ends_on_a_signal(tmp_path):
                 ln.Client(details["peers"]["shop1"]["api"]),
             )
             assert node.pay(shop.invoice(5_000).bolt11).settled
+            assert details["api_password"] == settings["api_password"]
         finally:
             up.send_signal(signal.SIGTERM)
     assert up.returncode == 0
