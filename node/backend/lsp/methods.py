@@ -85,6 +85,8 @@ class LspsMethods:
     def _order(
         self, session: Session, terms: JitOrderTerms | PrepaidOrderTerms, expires_s: float
     ) -> ChannelOrder:
+        if self._openings.refuses_new:
+            raise LspsRefused(LspsErrorCode.CLIENT_REJECTED, "this node is in maintenance; try again later")
         alias, now_s = self._openings.new_alias(), self._runtime.now()
         return ChannelOrder(
             alias=alias, node_id=session.node_id, terms=terms, created_s=now_s, expires_s=expires_s

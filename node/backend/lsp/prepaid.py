@@ -10,6 +10,7 @@ from node.backend.link.session import Session
 from node.backend.lsp.order_channels import NOT_PUBLISHED, OrderChannelOpener, UtxosContended
 from node.backend.lsp.orders import LspOrderBook
 from node.backend.payments.receiving import PaymentReceiver, Sale
+from node.backend.peers.switchboard import IN_MAINTENANCE
 from node.backend.relay.htlcs import HtlcSwitch
 from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.fundings import on_funding
@@ -22,6 +23,7 @@ from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 
 GONE = frozenset({ErrorCode.INVOICE_NOT_HELD, ErrorCode.HOLD_EXPIRED, ErrorCode.NOT_FOUND})
+CLIENT_AWAY = "the client did not connect in time"
 
 log = logs.get("lsp")
 
@@ -138,14 +140,9 @@ class PrepaidChannels:
         return True
 
     async def _open(self, order: ChannelOrder) -> None:
-        is_too_late = self._runtime.now() >= order.expires_s
-        if self._supply.may_be_signed(
-            order
-        ):  # then it is filled when the client returns, while we can charge for it
-            is_too_late = self._is_payment_late(order)
-        if is_too_late:
+        if reason := self._refund_reason(order):
             self._supply.abort_splice(order)
-            self._orders.fail(order, "the client did not connect in time", self._htlcs.height)
+            self._orders.fail(order, reason, self._htlcs.height)
             return
         session, asked = self._session_of(order.node_id), _terms(order).asked
         if session is None:  # blip51.open.connected
@@ -172,6 +169,16 @@ class PrepaidChannels:
                 has_left or self._htlcs.resting or isinstance(error, UtxosContended)
             ):  # else it is tried again
                 self._orders.fail(order, str(error), self._htlcs.height)
+
+    def _refund_reason(self, order: ChannelOrder) -> str:
+        """Why an order that has no funding yet is refunded now; empty if it may still be filled."""
+        # then it is filled when the client returns, while we can charge for it
+        if self._supply.may_be_signed(order):
+            return CLIENT_AWAY if self._is_payment_late(order) else ""
+        # no channel is opened in maintenance, and a held payment would keep the node from being safe to stop
+        if self._htlcs.refuses_new:
+            return IN_MAINTENANCE
+        return CLIENT_AWAY if self._runtime.now() >= order.expires_s else ""
 
     def _objection(self, order: ChannelOrder) -> str:
         row = self._receiving.held().get(_terms(order).payment_hash)

@@ -124,6 +124,27 @@ def test_a_client_that_has_signed_sleeps_through_its_order(blocks):
     in_a_splice_town(story, bob=LSP)
 
 
+def test_maintenance_refunds_no_order_whose_splice_the_client_may_have_signed():
+    async def story(town):
+        alice, bob = town.alice, town.bob
+        order = await ask_lsp(town, "lsps1.create_order", ORDER)
+        with town.deaf(bob, bolt2.TxSignatures) as lost:
+            town.carol.begin("pay", bolt11=order["payment"]["bolt11"]["invoice"])
+            await elapse(3)
+            assert lost
+            alice.kill()
+            await elapse(1)
+        await bob.ask("setmaintenance", enabled=True)
+        await elapse(5)
+        assert not (await bob.ask("maintenance"))["safe"]
+        await bob.ask("setmaintenance", enabled=False)
+        await alice.start()
+        await elapse(10)
+        assert [order["state"] for order in await bob.ask("lsp_orders")] == ["paid"]
+
+    in_a_splice_town(story, bob=LSP)
+
+
 def test_a_client_that_signs_right_after_its_refund_gets_no_splice():
     async def story(town):
         alice, bob = town.alice, town.bob

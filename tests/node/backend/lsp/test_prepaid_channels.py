@@ -8,6 +8,7 @@ from world_line import elapse
 
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.backend.lsp import order_channels
+from node.backend.peers.switchboard import IN_MAINTENANCE
 
 ORDER = {
     "lsp_balance_sat": "500000",
@@ -221,3 +222,57 @@ async def test_a_published_funding_is_not_refunded_because_bitcoind_does_not_ans
         await elapse(15)
     assert (await paying)["status"] == "settled"
     assert await states(line, order) == ("COMPLETED", "PAID")
+
+
+async def is_safe_soon(line):
+    await elapse(5)
+    return (await line["bob"].maintenance())["safe"]
+
+
+@with_an_lsp()
+async def test_maintenance_refunds_the_orders_that_wait_for_their_clients(line):
+    """Their held payments would keep the node from being safe to stop until they expire."""
+    assert (await line.paying((await ordered(line))[1]))["status"] == "settled"
+    await line.wallet("dave")
+    invoices = [
+        (await line.call("lsps1.create_order", name, **ORDER))["payment"]["bolt11"]["invoice"]
+        for name in ("carol", "dave")  # with a channel, so that maintenance turns it away, and without
+    ]
+    for name in ("carol", "dave"):
+        await line.leave(name)
+    paying = [line.paying({"bolt11": invoice}) for invoice in invoices]
+    await line.until(lambda: len(line.nodes["bob"].backend.receiving.held()) == 2)
+    await line["bob"].setmaintenance(enabled=True)
+    assert await is_safe_soon(line)
+    assert [(await payment)["status"] for payment in paying] == ["failed"] * 2
+    failures = sorted(order["failure"] for order in await line["bob"].lsp_orders())
+    assert (failures, len(await line.sold())) == (["", IN_MAINTENANCE, IN_MAINTENANCE], 1)
+
+
+@with_an_lsp()
+async def test_maintenance_refunds_no_order_whose_channel_is_funded(line):
+    _, invoice = await ordered(line)
+    rpc(line.chain, "setmempoolminfee", "0.0003")
+    paying = line.paying(invoice)
+    await line.until(lambda: line.lsp.orders.unpaid)
+    await line["bob"].setmaintenance(enabled=True)
+    assert not await is_safe_soon(line)
+    rpc(line.chain, "setmempoolminfee", "0")
+    line.chain.mine(1)
+    assert ((await paying)["status"], await line.states()) == ("settled", ["paid"])
+    assert await is_safe_soon(line)
+
+
+@with_an_lsp()
+async def test_maintenance_takes_no_order_and_an_unpaid_one_outlasts_it(line):
+    _, invoice = await ordered(line)
+    (quote,) = (await line.call("lsps2.get_info"))["opening_fee_params_menu"]
+    await line["bob"].setmaintenance(enabled=True)
+    for method, params in (("lsps1.create_order", ORDER), ("lsps2.buy", {"opening_fee_params": quote})):
+        assert "in maintenance" in str(await line.call(method, **params))
+    assert await is_safe_soon(line)
+    assert await line.states() == ["waiting"]
+    await line["bob"].setmaintenance(enabled=False)
+    await line.connect("alice", "bob")
+    await elapse(5)
+    assert (await line.paying(invoice))["status"] == "settled"
