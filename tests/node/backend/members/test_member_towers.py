@@ -8,8 +8,15 @@ from joined_cluster import refusal
 from ports import free_port
 from waiting import until
 
+from lndapi.backend import BackendClient
+from lndapi.events import EventFanout
+from lndapi.handlers.towers import get_own_tower
+from lndapi.node import HandlerContext
+from lndapi.protos.watchtower_pb2 import GetInfoRequest
+from node.backend.api.server import ApiServer
 from node.backend.api.tower_alarms import tower_alarms
 from node.runtime.config.tower import TowerConfig
+from node.runtime.http.server import HttpServer
 from node.runtime.membership.joining import MemberPorts, join
 from node.tower.tower import Tower
 
@@ -28,6 +35,17 @@ async def start_tower(cluster, settings, **changes) -> Tower:
     return tower
 
 
+async def lnd_tower_info(cluster):
+    """What `lncli tower info` shows."""
+    server = HttpServer(ApiServer(cluster.api, "").application, f"unix:{cluster.directory / 'lnd'}", None)
+    await server.start()
+    try:
+        async with BackendClient(server.address) as backend:
+            return await get_own_tower(HandlerContext(backend, EventFanout(backend)), GetInfoRequest())
+    finally:
+        await server.stop()
+
+
 async def test_the_backend_follows_a_member_tower(cluster, monkeypatch):
     monkeypatch.setattr("node.backend.backend.SWEEP_INTERVAL_S", 0.02)
     token, ports = await cluster.token("tower"), MemberPorts(tower=free_port())
@@ -42,6 +60,8 @@ async def test_the_backend_follows_a_member_tower(cluster, monkeypatch):
         None,
     ]
     assert "lnnode remove t1" in str(await refusal(cluster.api.removetower(tower=tower.key.hex())))
+    info = await lnd_tower_info(cluster)
+    assert (info.pubkey, info.uris) == (tower.key, [f"{tower.key.hex()}@{joined.settings['listen']}"])
 
     await cluster.stop(tower)
     shutil.rmtree(cluster.directory / "states")
