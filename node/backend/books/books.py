@@ -62,9 +62,11 @@ class Accounting:
         begun_s: float,
         htlc_ids: HtlcIds = NO_HTLCS,
     ) -> None:
-        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, "", htlc_ids)
+        now_s = self.now()
+        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, now_s, "", htlc_ids)
         self._journal.write(FORWARDED.put, *row)
-        self.totals.add(forwarded=1, forwarded_msat=out_msat, forward_fees_msat=in_msat - out_msat)
+        amounts = {"forwarded": 1, "forwarded_msat": out_msat, "forward_fees_msat": in_msat - out_msat}
+        self.totals.add_at(now_s, amounts)
         self.events.emit("forward", row)
 
     def forward_failed(
@@ -79,10 +81,11 @@ class Accounting:
         *,
         lacks_liquidity: bool = False,
     ) -> None:
-        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, failure, htlc_ids)
+        now_s = self.now()
+        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, now_s, failure, htlc_ids)
         self._journal.write(NOT_FORWARDED.put, *FailedForwardRow(self._slot, *row, int(lacks_liquidity)))
         self._slot = (self._slot + 1) % MAX_FAILED_FORWARDS
-        self.totals.add(not_forwarded=1)
+        self.totals.add_at(now_s, {"not_forwarded": 1})
         self.events.emit("forward", row)
 
     def _ended(
@@ -92,13 +95,13 @@ class Accounting:
         in_msat: int,
         out_msat: int,
         begun_s: float,
+        now_s: float,
         failure: str,
         htlc_ids: HtlcIds,
     ) -> EndedForwardRow:
-        number, now_s = self.numbers.draw(), self.now()
         took_ms = int(1_000 * max(0.0, now_s - begun_s)) if begun_s else 0
         return EndedForwardRow(
-            number,
+            self.numbers.draw_at(now_s),
             in_channel,
             out_channel,
             in_msat,

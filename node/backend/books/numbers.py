@@ -26,5 +26,9 @@ class SequenceNumbers:
         return self._last > max(number, self._now() * PER_S) + MAX_LEAD_S * PER_S
 
     def draw(self) -> int:
-        self._last = max(self._last + 1, int(self._now() * PER_S))
+        return self.draw_at(self._now())
+
+    def draw_at(self, now_s: float) -> int:
+        """As `draw`, for a caller that has just read the clock."""
+        self._last = max(self._last + 1, int(now_s * PER_S))
         return self._last

@@ -63,7 +63,11 @@ class DailyTotals:
 
     def add(self, **amounts: int) -> None:
         """`amounts`: by fields of `DailyTotalsRow`."""
-        if (day := int(self._now()) // DAY_S) not in self._days or day != self._today.day:
+        self.add_at(self._now(), amounts)
+
+    def add_at(self, now_s: float, amounts: dict[str, int]) -> None:
+        """As `add`, for a caller that has just read the clock."""
+        if (day := int(now_s) // DAY_S) not in self._days or day != self._today.day:
             self._turn_to(DailyTotalsRow(day))
         self._today.add(amounts)
         self._journal.store(self._today)

@@ -8,6 +8,7 @@ from incoming_payments import PREIMAGE, invoice, pay
 from road import AMOUNT_MSAT, DELTA, FEE_MSAT, Road
 
 from node.backend.books import events
+from node.backend.books.books import Accounting
 from node.backend.books.events import DroppedEvents, EventBus, NodeEvent
 from node.backend.books.numbers import SequenceNumbers
 from node.channel import effects as fx
@@ -224,3 +225,13 @@ def test_numbers_grow_whatever_the_clock_does():
     numbers = SequenceNumbers(lambda: next(clock))
     numbers.seen(4)
     assert [numbers.draw() for _ in range(4)] == [5_000_000, 5_000_001, 5_000_002, 6_000_000]
+
+
+async def test_a_forward_is_booked_with_one_reading_of_the_clock(road):
+    readings = [START_S, START_S]  # a third would raise
+    books = Accounting(readings.pop, road.bench.backend.journal)
+    books.forwarded(1, 2, AMOUNT_MSAT + FEE_MSAT, AMOUNT_MSAT, START_S)
+    books.forward_failed(1, 2, AMOUNT_MSAT + FEE_MSAT, AMOUNT_MSAT, START_S, "beyond")
+    [today] = books.totals.days
+    assert (today.day, today.forwarded, today.not_forwarded) == (START_S // DAY_S, 1, 1)
+    assert (today.forwarded_msat, today.forward_fees_msat) == (AMOUNT_MSAT, FEE_MSAT)
