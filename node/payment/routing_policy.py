@@ -105,8 +105,6 @@ class PolicyHistory(Struct, frozen=True):
 
     def honoured(self, now_s: float) -> tuple[ChannelRoutingPolicy, ...]:
         """The policies that a forward may satisfy, the current one first."""
-        if not self.former:  # asked for each forward, twice
-            return (self.now,)
         # bolt7.channel_update.former
         return (self.now, *(each.terms for each in self.former if _is_recent(each, now_s)))
 

@@ -116,7 +116,9 @@ class RoutingPolicyStore:
 
     def honoured(self, record: ChannelRecord) -> tuple[ChannelRoutingPolicy, ...]:
         """The policies that a forward over this channel may satisfy, the current one first."""
-        return self._history(record).honoured(self._now())
+        history = self._history(record)
+        # asked for each forward, and only former policies need the clock
+        return history.honoured(self._now()) if history.former else (history.now,)
 
     def offer(self, record: ChannelRecord) -> OutgoingChannel:
         """The channel as a forwarding candidate, from its policy alone. Cached while that is unchanged."""
