@@ -13,7 +13,7 @@ from node.bitcoin.transaction import (
 MAX_SHARED_ANCHOR_SAT = 240  # the dust limit of pay-to-anchor: from there on the commitment may pay a fee
 
 
-class CommitmentFormat(Struct, frozen=True, kw_only=True):
+class CommitmentFormat(Struct, frozen=True, kw_only=True, cache_hash=True):  # a key of the fee caches
     """The weights, anchor value, CSV delay and sighash type of one commitment format."""
 
     name: str  # as the API shows it

@@ -127,11 +127,12 @@ def check_offer(ch: Channel, htlc: Htlc, policy: ChannelAcceptanceLimits) -> Com
     ):
         raise Refused("at the peer's fee rate its weight would leave too much of the channel to miners")
     for view, local in ((local_view, True), (remote_view, False)):
-        _check_own_balance(ch, view, policy, local=local)
+        cost_msat = _cost_msat(ch, view, local=local)
+        _check_own_balance(ch, view, cost_msat, policy, local=local)
         own_view = ch.local_view if local else ch.remote_view
         if view.dust_msat > max(own_view.dust_msat, policy.max_dust_exposure_msat):  # bolt2.dust.offered
             raise Refused("too much would be lost in dust")
-        if _cost_msat(ch, view, local=local) + view.dust_msat > MAX_FEE_EXPOSURE_SAT * SAT:
+        if cost_msat + view.dust_msat > MAX_FEE_EXPOSURE_SAT * SAT:
             raise Refused(f"the commitment's fee and dust would exceed {MAX_FEE_EXPOSURE_SAT:,} sat")
     return remote_view
 
@@ -146,7 +147,7 @@ def _check_terms(ch: Channel, htlc: Htlc) -> None:
 
 
 def _check_own_balance(
-    ch: Channel, view: CommitmentTotals, policy: ChannelAcceptanceLimits, *, local: bool
+    ch: Channel, view: CommitmentTotals, cost_msat: int, policy: ChannelAcceptanceLimits, *, local: bool
 ) -> None:
     reserve_msat = ch.remote.channel_reserve_sat * SAT
     # bolt2.update_add_htlc.our_fee
@@ -156,7 +157,7 @@ def _check_own_balance(
         their_reserve_msat = opener_reserve_msat(ch, view, local=local)
         # BOLT 2, update_add_htlc: the opener must be able to pay for the HTLC's weight
         # bolt2.update_add_htlc.our_peers_fee
-        if view.remote_msat - their_reserve_msat < _cost_msat(ch, view, local=local):
+        if view.remote_msat - their_reserve_msat < cost_msat:
             raise Refused("the peer could not pay the fee of one HTLC more")
 
 
