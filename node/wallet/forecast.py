@@ -310,6 +310,8 @@ class _ForecastSimulation:
             anchor_sat=0 if close.is_zero_fee else ANCHOR_SAT,
             own_output=own_output if has_own_output else None,
         )
+        if close.is_confirmed:  # it has no weight
+            return
         most_sat = (
             commitment_cap_sat(commitment, self._feerate_per_kw, self._height)
             + close.fee_sat

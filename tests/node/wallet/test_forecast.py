@@ -78,3 +78,11 @@ def test_a_utxo_whose_parent_pays_too_little_is_worth_less():
         for each in (coin, child)
     ]
     assert lost == [0, 900_000]
+
+
+def test_a_confirmed_commitment_of_the_peer_costs_only_the_sweep():
+    confirmed = ForecastClose(
+        channel_id=b"c", is_ours=False, has_anchor=False, is_confirmed=True, balance_sat=400_000
+    )
+    cost = finished(forecast([confirmed], ForecastWallet(coins=[]), HEIGHT, 25_000)).costs[b"c"]
+    assert cost.fee_sat == cost.sweep_sat > 0

@@ -15,6 +15,12 @@ from node.wire.ids import ChannelId
 
 PairedHtlcLookup = Callable[[HtlcKey], HtlcKey | None]
 
+# The peer may broadcast either of two commitments, and the older one still has the HTLCs that we have just fulfilled.
+EITHER_UNREVOKED = (
+    range(views.SIGNED[0].start, views.UNREVOKED[0].stop),
+    range(views.SIGNED[1].start, views.UNREVOKED[1].stop),
+)
+
 
 def can_close(ch: Channel) -> bool:
     """Whether it has a commitment that a block could take, or has taken with HTLCs."""
@@ -87,7 +93,7 @@ class CloseModeler:
         commit = local_commit if is_ours else ch.remote_next or remote_commit
         rate, form = commit.feerate_per_kw, ch.form
         limits = views.dust(ch, local=is_ours, feerate_per_kw=rate)
-        offered, received = views.select(ch, views.SIGNED, local=is_ours)
+        offered, received = views.select(ch, views.SIGNED if is_ours else EITHER_UNREVOKED, local=is_ours)
         sides = [(h, True, h.amount_msat >= limits.offered_msat) for h in offered]
         sides += [(h, False, h.amount_msat >= limits.received_msat) for h in received]
         count = sum(has_output for _, _, has_output in sides)
