@@ -5,6 +5,7 @@ from typing import Protocol
 from node.backend.channels.channels import ChannelRegistry
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.channel.chain import htlc_deadline_reason
 from node.channel.model import (
     ENDED,
     UPDATING,
@@ -81,6 +82,12 @@ class ChannelHtlcs:
         record = self._channels.by_id.get(channel_id)
         return (
             record is not None and record.channel.phase in UPDATING and not record.channel.is_broadcast_unsafe
+        )
+
+    def stays_open(self, channel_id: ChannelId) -> bool:
+        """Whether it is open, and no HTLC calls for a force close. After a start, that waits for the next block."""
+        return self.is_open(channel_id) and not htlc_deadline_reason(
+            self._channels.by_id[channel_id].channel, self._channels.policy
         )
 
     def has_ended(self, channel_id: ChannelId) -> bool:

@@ -185,7 +185,7 @@ class Forwarder:
             if key.channel_id in unread:  # a block that is still to be read may hold the preimage
                 continue
             is_late = height >= circuit.cltv_expiry_in - STUCK_FAILURE_BLOCKS
-            is_left = self._htlcs.is_open(key.channel_id)  # the channel stays open, waiting for its peer
+            is_left = self._htlcs.stays_open(key.channel_id)  # it waits for its peer
             is_stuck = self._htlcs.has_ended(key.channel_id) or self._is_unsigned(key)
             if is_left or (is_late and self._htlcs.is_open(circuit.upstream.channel_id) and is_stuck):
                 self._advance(key, circuit, forward.DownstreamAbandoned())
