@@ -58,7 +58,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(htlcs.load, resume=htlcs.resume, timers={TICK: htlcs.sweep}),
         LifecycleHooks(node.receiving.load_unsettled, resume=node.receiving.resume),
         LifecycleHooks(chain.load, resume=chain.resume, timers={LOOK: look, WALLET: check_wallet}),
-        LifecycleHooks(timers={LOOK: chain.sweeper.retry}),
+        LifecycleHooks(timers={LOOK: chain.sweeper.retry, BEAT: chain.sweeper.shared_anchors.on_tick}),
         # after the chain, which watches its public channels
         LifecycleHooks(node.graph_service.load, timers={SLOW: node.graph_service.retry_unverified}),
         LifecycleHooks(node.dialler.load, timers={TICK: node.dialler.sweep}),

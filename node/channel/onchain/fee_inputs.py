@@ -110,8 +110,8 @@ def select(
 ) -> FeeInputSelection | None:
     """Select inputs: all of `kept`, which the replaced transaction has, and more from `free`, or None.
 
-    Confirmed UTXOs come first: the smallest that suffices, which saves the large ones. Among unconfirmed
-    UTXOs, the one whose ancestors cost least comes first.
+    One confirmed UTXO costs least: the smallest that suffices, which saves the large ones. Otherwise it is the cheaper
+    of several confirmed UTXOs and the unconfirmed one whose input and ancestors cost least.
     """
     start = spending(need, tuple(kept)) if kept else None
     if not free or (start and suffices(need, start)):
@@ -122,10 +122,10 @@ def select(
         if suffices(need, found := spending(need, (*kept, utxo))):
             return found
     best, rate = _gather(need, start, tuple(kept), confirmed[::-1][:MAX_INPUTS]), need.feerate_per_kw
-    if len(confirmed) == len(free) or (best and best.feerate_per_kw >= rate and suffices(need, best)):
+    if len(confirmed) == len(free):
         return best
     unconfirmed = [each for each in free if each.ancestor_weight]
-    for utxo in sorted(unconfirmed, key=lambda each: (ancestor_deficit_sat(each, rate), -each.sat)):
+    for utxo in sorted(unconfirmed, key=lambda each: (each.sat - net_sat(each, rate), -each.sat)):
         if suffices(need, found := spending(need, (*kept, utxo))):
             return better(need, best, found)
     unconfirmed.sort(key=lambda each: -net_sat(each, rate))

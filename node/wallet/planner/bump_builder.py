@@ -18,6 +18,8 @@ from node.wallet.planner.pool import ancestry
 from node.wallet.planner.releases import ReleasePlanner
 from node.wallet.planner.victims import VictimFinder, Victims
 
+DOUBT_FACTOR = 2  # of a feerate that pays the estimate and has missed a block
+
 Funded = tuple[FeeInputSelection, tuple[ReplaceableTx, ...]]  # a bump's inputs and fee, and what it replaces
 
 
@@ -71,6 +73,10 @@ class BumpBuilder:
         if funded is not None and funded[0].feerate_per_kw >= target_per_kw:
             draft.add(job, *funded)
             return funded[0]
+        is_stalled = not is_behind and not draft.is_gain(job, current_per_kw, _feerate_per_kw(funded))
+        may_doubt = is_stalled and draft.planner_input.has_seen_block
+        if may_doubt and (doubting := _doubting_estimate(job, current_per_kw, target_per_kw)):
+            return self._serve(doubting, budget_sat, goal_budget_sat, 0)
         while len(part.htlcs) > 1 and (reached_per_kw := _feerate_per_kw(funded)) < least_per_kw:
             if not funded:  # a replacement may be out of reach for all, and not for fewer
                 reached_per_kw = min(least_per_kw // 2, goal_budget_sat * 1_000 // part.weight)
@@ -101,7 +107,9 @@ class BumpBuilder:
             return False
         # a planned bump that spends its change pays for it
         is_extended = request.pending is not None and request.pending.txid in draft.extended_txids
-        if is_extended or (pending_bump is not None and draft.is_evicted(pending_bump)):
+        # its rival may be replaced already: a second replacement would pay that price again
+        is_rival_evicted = job.htlcs and request.pending and request.pending.txid in draft.pool.evicted
+        if is_extended or is_rival_evicted or (pending_bump is not None and draft.is_evicted(pending_bump)):
             draft.plan.is_partial = True
             return False
         return True
@@ -128,15 +136,9 @@ class BumpBuilder:
         if selection is None and pending is not None and is_doubted:  # the other bitcoinds may take it
             own = (replace(pending, fee_sat=0, weight=0, descendant_fee_sat=0),)
             selection = self._inputs.select(job, target_per_kw, budget_sat, own)
-        if (
-            selection
-            and selection.ancestor_weight
-            and job.deadline_height is not None
-            and not job.reaches(current_per_kw)
-        ):
-            cheaper = self._replacing(
-                job, goal_budget_sat, own, self._victims.cheaper_than_ancestors(job, selection)
-            )
+        has_overhead = selection and (selection.ancestor_weight or len(selection.inputs) > 1)
+        if selection and has_overhead and job.deadline_height is not None and not job.reaches(current_per_kw):
+            cheaper = self._replacing(job, goal_budget_sat, own, self._victims.cheaper_than(job, selection))
             if cheaper is not None:
                 return cheaper
         if (selection and job.reaches(selection.feerate_per_kw)) or job.reaches(current_per_kw):
@@ -239,18 +241,30 @@ class BumpBuilder:
             obstacle = BumpObstacle.OUTBID
         elif self._releases.is_awaiting:
             obstacle = BumpObstacle.UNCONFIRMED
-        elif (
-            job.deadline_height is not None
-            or job.htlcs
-            or (job.is_truc and not (rival or pending_bump or selection))
-        ):
+        elif job.deadline_height is not None or job.htlcs:
             self._draft.plan.lacking_sat += job.need_sat
+        elif job.is_truc and not (rival or pending_bump or selection):
+            self._draft.plan.lacking_sat += job.need_sat
+            self._draft.plan.idle_lacking_sat += job.need_sat
         for each in job.htlcs or (job.request,):
             self._draft.plan.obstacles[each.outpoint] = obstacle
 
 
 def _feerate_per_kw(funded: Funded | None) -> int:
     return funded[0].feerate_per_kw if funded else 0
+
+
+def _doubting_estimate(job: BumpJob, current_per_kw: int, target_per_kw: int) -> BumpJob | None:
+    """The job with a higher goal, if it pays the estimate and still misses one of its last blocks.
+
+    Only a goal justifies a release or the replacement of another transaction.
+    """
+    if not (job.is_last and job.request and job.request.is_passed_over):
+        return None
+    capped_per_kw = (job.cap_sat + job.paid_sat) * 1_000 // job.weight
+    goal_per_kw = min(target_per_kw, capped_per_kw, DOUBT_FACTOR * current_per_kw)
+    doubting = replace(job, goal_per_kw=goal_per_kw, is_doubting=True)
+    return None if doubting.reaches(current_per_kw) else doubting
 
 
 def _may_replace(job: BumpJob, victims: Sequence[ReplaceableTx]) -> bool:

@@ -16,7 +16,7 @@ from node.channel.onchain.claim_fees import (
     paced,
 )
 from node.channel.onchain.claims import ClaimableOutput
-from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, CandidateUtxo
+from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, CandidateUtxo, ancestor_deficit_sat
 from node.errors import Refused
 from node.wallet.planner.model import CommitmentFeeRequest, FeeRequest, HtlcFeeRequest, PlannedBump
 
@@ -32,6 +32,8 @@ def commitment_cap_sat(commitment: CommitmentFeeRequest, next_block_per_kw: int,
     idle_sat = min(commitment.balance_sat * NO_DEADLINE_BUDGET_PERCENT // 100, MAX_NO_DEADLINE_FEE_SAT)
     if commitment.is_truc:
         idle_sat = max(idle_sat, _zero_fee_cap_sat(commitment))
+    elif not (commitment.stakes or commitment.is_ours or commitment.is_revoked):
+        idle_sat = min(idle_sat, _peers_idle_cap_sat(commitment))
     budget_sat = sum(each.sat for each in commitment.stakes) * BUDGET_PERCENT // 100
     is_late = any(stake.deadline_height - height <= CLOSE_BLOCKS for stake in commitment.stakes)
     claims_per_kw = min(next_block_per_kw, MAX_FEERATE_PER_KW)
@@ -69,6 +71,16 @@ def _break_even_sat(
         if best_sat >= budget_sat:
             return budget_sat
     return int(best_sat)
+
+
+def _peers_idle_cap_sat(commitment: CommitmentFeeRequest) -> int:
+    """The sweep of our balance waits for a low feerate, and no delay has to begin. A faster child gains nothing."""
+    if commitment.feerate_per_kw >= NO_DEADLINE_FEERATE_PER_KW:
+        return 0
+    weight, paid_sat = commitment.weight + commitment.child_weight, commitment.fee_sat + commitment.anchor_sat
+    if (funding := commitment.funding) is not None:
+        paid_sat -= ancestor_deficit_sat(funding, NO_DEADLINE_FEERATE_PER_KW)
+    return max(0, fee_sat(NO_DEADLINE_FEERATE_PER_KW, weight) - paid_sat)
 
 
 def _zero_fee_cap_sat(commitment: CommitmentFeeRequest) -> int:

@@ -161,7 +161,8 @@ class InputChooser:
             selection = select(requirement, (), free)
             if (
                 selection is not None
-                and len(selection.inputs) == 1
+                # an unconfirmed UTXO may be cheaper than several confirmed ones, but a peer may evict its parent
+                and (len(selection.inputs) == 1 or job.is_urgent)
                 and selection.feerate_per_kw >= requirement.feerate_per_kw
             ):
                 return selection

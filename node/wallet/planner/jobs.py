@@ -70,6 +70,7 @@ class BumpJob(Struct, kw_only=True, gc=False):
     is_release: bool = False  # the payment to ourselves that comes before it
     is_urgent: bool
     is_last: bool = False  # it can be broadcast, and is in its last blocks
+    is_doubting: bool = False  # its goal is above the estimate, which has missed a block
     is_truc: bool = False
     rival_child: ReplaceableTx | None = None  # another's, which confirms the commitment as well as ours would
     needs_confirmed: bool = False  # inputs: by version 3, or to replace a splice by package RBF
@@ -274,9 +275,12 @@ def _horizon(deadline: int | None, height: int) -> int | None:
 
 
 def _kind(htlc: HtlcFeeRequest, horizon: int | None) -> Hashable:
-    """The batching key. A peer can evict a batch by spending one input, so contested HTLCs stay apart."""
+    """The batching key. A peer can evict a batch by spending one input, so contested HTLCs stay apart.
+
+    Those that one transaction of the peer spends stay together: its fee may be above the cap of each.
+    """
     if htlc.pending is not None:
-        return htlc.outpoint
+        return htlc.pending.txid, htlc.locktime, htlc.is_blocked, htlc.is_truc
     is_contested = htlc.locktime or horizon == 0
     # the peer's signature covers the version too
     return htlc.locktime, horizon, htlc.outpoint[0] if is_contested else b"", htlc.is_blocked, htlc.is_truc

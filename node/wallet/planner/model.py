@@ -146,6 +146,7 @@ class PlannerInput(Struct, frozen=True, kw_only=True):
     exposures: Sequence[ChannelExposure] = ()
     reserve_sat: int = 0  # the anchor reserve of the channels that are still open
     withdrawals: Sequence[ReplaceableTx] = ()  # unconfirmed; replaced as a last resort
+    has_seen_block: bool = True  # since the start; until then `is_passed_over` is a guess
 
 
 class PlannedBump(Struct, frozen=True, kw_only=True, gc=False):
@@ -189,4 +190,5 @@ class FeePlan(Struct, kw_only=True):
     due: set[Outpoint] = set()  # the anchors of commitments whose target calls for a new bump
     needed_sat: int = 0  # for all that has a deadline, at the estimates, with one confirmed UTXO each
     lacking_sat: int = 0  # the fees of those that the wallet cannot pay in full
+    idle_lacking_sat: int = 0  # of that, for commitments without a deadline
     is_partial: bool = False  # its replacements evict other bumps or free UTXOs: plan again afterwards

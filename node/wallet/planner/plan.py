@@ -89,6 +89,7 @@ def _plan_chosen(planner_input: PlannerInput) -> FeePlan:
         fee_plan.obstacles |= own.obstacles
         fee_plan.due |= own.due
         fee_plan.lacking_sat += own.lacking_sat
+        fee_plan.idle_lacking_sat += own.idle_lacking_sat
     # the wallet looked better for these, but others may have taken its UTXOs
     for commitment in others:
         if commitment.own_output and commitment.stakes and commitment.outpoint not in served:

@@ -58,11 +58,11 @@ class VictimFinder:
         for victims in _one_then_several(largest):
             yield victims, sum(map(_inputs_sat, victims))
 
-    def cheaper_than_ancestors(self, job: BumpJob, selection: FeeInputSelection) -> list[Victims]:
-        """The fee bumps without a deadline whose replacement costs less than the selection pays for its ancestors."""
-        if job.is_truc:
+    def cheaper_than(self, job: BumpJob, selection: FeeInputSelection) -> list[Victims]:
+        """The fee bumps without a deadline whose replacement costs less than the selection's ancestors and extra inputs."""
+        if job.needs_confirmed:  # it would have to wait for a release
             return []
-        ancestors_sat = selection.fee_sat + job.paid_sat - fee_sat(selection.feerate_per_kw, selection.weight)
+        overhead_sat = selection.fee_sat + job.paid_sat - fee_sat(selection.feerate_per_kw, job.weight)
         release_sat = fee_sat(job.goal_per_kw, BARE_WEIGHT + WALLET_WEIGHT) if job.commitment else 0
         idle = (
             pending_bump for other, pending_bump in self.lesser_than(job) if other.deadline_height is None
@@ -70,7 +70,7 @@ class VictimFinder:
         return [
             ([pending_bump], pending_bump.fee_sat)
             for pending_bump in sorted(idle, key=lambda pending_bump: pending_bump.descendant_fee_sat)
-            if pending_bump.descendant_fee_sat + release_sat < ancestors_sat
+            if pending_bump.descendant_fee_sat + release_sat < overhead_sat
         ]
 
     def lesser_than(self, job: BumpJob) -> list[tuple[BumpJob, ReplaceableTx]]:
@@ -92,6 +92,8 @@ class VictimFinder:
 
         Where version 3 or a pin rules out sharing a UTXO in a chain, a job that has time also yields to one that has none.
         """
+        if job.is_doubting and other.is_last and other.reaches(pending_bump.feerate_per_kw):
+            return False  # the estimate may be right after all
         is_lesser = 2 * other.value_sat <= job.value_sat or not other.reaches(pending_bump.feerate_per_kw)
         has_time = job.is_last and not other.is_urgent
         is_pinned = job.request is not None and not job.request.avoided.isdisjoint(

@@ -299,6 +299,47 @@ def test_a_child_bids_below_an_estimate_that_may_be_wrong(sat_per_vbyte, sat, le
     assert chosen.fee_sat + own_per_kw * HTLC_TX_WEIGHT // 1_000 <= sat * 0.95
 
 
+@pytest.mark.parametrize(("left", "is_taken"), [(100, True), (28, False)])
+def test_one_unconfirmed_utxo_is_cheaper_than_several_confirmed_but_too_risky_near_the_deadline(
+    left, is_taken
+):
+    change = coin(1_000_000, 150)
+    change = replace(change, utxo=replace(change.utxo, ancestor_fee_sat=150 * 40))
+    small = [coin(8_000) for _ in range(8)]
+    (bump,) = plan(at(40, change, *small, htlcs=[htlc(900_000, left)])).bumps
+    assert (change.utxo in bump.selection.inputs) == is_taken
+
+
+@pytest.mark.parametrize(("sat_per_vbyte", "children"), [(1, 1), (10, 0)])
+def test_the_peers_idle_commitment_is_raised_only_to_the_feerate_of_our_sweep(sat_per_vbyte, children):
+    idle = commitment(is_ours=False, fee_sat=281 * sat_per_vbyte)
+    bumps = plan(at(20, coin(5_000_000), commitments=[idle])).bumps
+    assert [bump.selection.feerate_per_kw // 250 for bump in bumps] == [10] * children
+
+
+@pytest.mark.parametrize(
+    ("other_left", "has_seen_block", "is_replaced"), [(20, True, True), (2, True, False), (20, False, False)]
+)
+def test_a_claim_doubts_the_estimate_after_a_missed_block_and_spares_another_in_its_last_blocks(
+    other_left, has_seen_block, is_replaced
+):
+    def paying_the_estimate(utxo_sat):
+        return ReplaceableTx(
+            txid=txid(),
+            inputs=(coin(utxo_sat),),
+            fee_sat=2_800,
+            weight=HTLC_TX_WEIGHT,
+            descendant_fee_sat=2_800,
+            feerate_per_kw=2_540,
+        )
+
+    more = {"last_per_kw": 2_540, "is_passed_over": True}
+    large = htlc(900_000, 3, pending=paying_the_estimate(3_100), **more)
+    small = htlc(100_000, other_left, pending=paying_the_estimate(500_000), **more)
+    bumps = plan(replace(at(10, htlcs=[large, small]), has_seen_block=has_seen_block)).bumps
+    assert any(large in bump.htlcs and small.pending in bump.replaces for bump in bumps) == is_replaced
+
+
 def test_an_absurd_estimate_counts_as_the_highest_feerate():
     situation = at(5_000, coin(5_000_000), commitments=[commitment(1_400_000, balance_sat=0)])
     (bump,) = plan(situation).bumps

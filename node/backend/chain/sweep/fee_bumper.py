@@ -1,11 +1,11 @@
 """Builds and fee-bumps (RBF) the sweeps that pay their fee from the swept outputs.
 
-An output that the peer can spend too has a transaction of its own, which nothing can pin. The others are batched, which
-costs up to a third less.
+An output that the peer can spend too has a transaction of its own, which nothing can pin, unless the peer spends several
+in one. The others are batched, which costs up to a third less.
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 
 from node.backend.chain.sweep.sweep_txs import SweepableOutput, SweepTxTracker
 from node.backend.chain.wallet.health import WalletHealth
@@ -17,6 +17,7 @@ from node.channel.onchain.claim_fees import (
     fee_sat,
     feerate_per_kw,
     hard_limit_per_kw,
+    input_weight,
     rbf_limit_per_kw,
     sweep_weight,
 )
@@ -33,20 +34,48 @@ class FeeBumper:
         self._sweeps = sweeps
         self._wallet = wallet
 
-    async def sweep_alone(self, due: SweepableOutput, height: int, estimates: Mapping[int, int]) -> None:
-        """Sweep the output, or raise its sweep's fee, if that is worth it. Raises Refused."""
-        claim = due.claim
-        if claim.pays is not None:
-            await self._send_presigned(due, claim.pays)
+    async def sweep_contested(
+        self, group: Sequence[SweepableOutput], height: int, estimates: Mapping[int, int]
+    ) -> None:
+        """Sweep one of `contested_groups`, or raise its sweep's fee, if that is worth it. Raises Refused."""
+        if (pays := group[0].claim.pays) is not None:
+            await self._send_presigned(group[0], pays)
             return
-        size = sweep_weight([claim])
-        wanted = target(self._sweeps, due, size, height, estimates)
-        if wanted is None:
+        for batch, target_per_kw in self._contested_batches(group, height, estimates):
+            size = sweep_weight([due.claim for due in batch])
+            share = -(-size // len(batch))  # of the weight, for each output
+            limit_per_kw = sum(rbf_limit_per_kw(due.claim, share, height) for due in batch) // len(batch)
+            if (offer := await self._sweeps.offer(batch[0], target_per_kw, limit_per_kw, size)) is not None:
+                await self._sweep(batch, offer.feerate_per_kw, height)
+                self._sweeps.replaced(offer.replaces)
+                self._sweeps.has_evicted |= len(batch) < len(group)  # the others are free now
+                return
+
+    def _contested_batches(
+        self, group: Sequence[SweepableOutput], height: int, estimates: Mapping[int, int]
+    ) -> Iterator[tuple[list[SweepableOutput], int]]:
+        """The batches to try, each with its target feerate.
+
+        The peer chose the group, so an output joins only if it pays for its own input at the highest target.
+        If those cannot pay for the replacement, all share it, at the lowest target.
+        """
+        targets = [
+            (due, target_per_kw)
+            for due in sorted(group, key=lambda due: -due.claim.sat)[:MAX_BATCH_SIZE]
+            if (target_per_kw := target(self._sweeps, due, sweep_weight([due.claim]), height, estimates))
+        ]
+        if not targets:
             return
-        offer = await self._sweeps.offer(due, wanted, rbf_limit_per_kw(claim, size, height), size)
-        if offer is not None:
-            await self._sweep([due], offer.feerate_per_kw, height)
-            self._sweeps.replaced(offer.replaces)
+        highest_per_kw = max(target_per_kw for _, target_per_kw in targets)
+        paying = [
+            due
+            for due, target_per_kw in targets
+            if max(target_per_kw, rbf_limit_per_kw(due.claim, input_weight(due.claim), height))
+            >= highest_per_kw
+        ]
+        yield paying, highest_per_kw
+        if len(paying) < len(targets):
+            yield [due for due, _ in targets], min(target_per_kw for _, target_per_kw in targets)
 
     async def _send_presigned(self, due: SweepableOutput, pays: TxOut) -> None:
         """Broadcast an HTLC transaction without anchors. Its fee is presigned and cannot be raised."""
@@ -94,16 +123,35 @@ class FeeBumper:
         await self._sweeps.place(claims, tx, min(feerate, (whole_sat - paid_sat) * 1_000 // size))
 
 
+def contested_groups(contested: Sequence[SweepableOutput]) -> list[list[SweepableOutput]]:
+    """Each output alone, except those that one transaction in the mempool spends.
+
+    The peer's fee for all of them may be above the cap of each, and separate replacements would each pay it.
+    """
+
+    def key(due: SweepableOutput) -> Hashable:
+        is_alone = due.spender is None or due.claim.pays is not None or due.claim.htlc_id is not None
+        return due.claim.outpoint if is_alone else due.spender
+
+    return _grouped(contested, key)
+
+
 def batches(uncontested: Sequence[SweepableOutput]) -> list[list[SweepableOutput]]:
     """Group uncontested outputs into batches. Outputs with the same mempool spender stay together."""
-    found: dict[bytes | None, list[SweepableOutput]] = {}
-    for due in uncontested:
-        found.setdefault(due.spender, []).append(due)
     return [
-        each[at : at + MAX_BATCH_SIZE]
-        for each in found.values()
-        for at in range(0, len(each), MAX_BATCH_SIZE)
+        group[at : at + MAX_BATCH_SIZE]
+        for group in _grouped(uncontested, lambda due: due.spender)
+        for at in range(0, len(group), MAX_BATCH_SIZE)
     ]
+
+
+def _grouped(
+    dues: Sequence[SweepableOutput], key: Callable[[SweepableOutput], Hashable]
+) -> list[list[SweepableOutput]]:
+    groups: dict[Hashable, list[SweepableOutput]] = {}
+    for due in dues:
+        groups.setdefault(key(due), []).append(due)
+    return list(groups.values())
 
 
 def target(

@@ -196,6 +196,7 @@ class PlannerInputBuilder:
             ],
             exposures=[*demand.exposures, *dropped],
             reserve_sat=demand.reserve_sat,
+            has_seen_block=demand.height > self._sweeps.start_height,
             withdrawals=[
                 ReplaceableTx(txid=name, inputs=tuple(map(mempool.coin, inputs)))
                 if name == EVICTED

@@ -6,7 +6,7 @@ Anyone can spend the shared anchor of a zero-fee commitment. A version 3 commitm
 to replace, whichever output it spends (sibling eviction).
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -16,6 +16,8 @@ from node.backend.chain.sweep.requests import UnconfirmedCommitment
 from node.backend.chain.sweep.sweep_txs import SweepTxTracker
 from node.backend.chain.wallet.fee_coins import FeeUtxoSource, MempoolCache
 from node.bitcoin.transaction import parse
+from node.errors import Refused
+from node.runtime.runtime import Runtime
 from node.wallet.planner.model import ReplaceableTx
 
 MAX_CHILDREN = 25  # of a conflicting transaction, that are looked up for its feerate
@@ -27,6 +29,45 @@ class SharedAnchorState(Struct, frozen=True):
     our_child: bytes | None = None  # txid
     rival: ReplaceableTx | None = None
     is_other_commitment: bool = False  # the rival is one, which the channel has yet to hear of
+
+
+class SharedAnchorPoller:
+    """Asks for a round when a shared anchor's spender changes. No watch reports that, so a peer could cycle our child out."""
+
+    def __init__(
+        self, runtime: Runtime, client: ChainClient, sweeps: SweepTxTracker, on_change: Callable[[], None]
+    ) -> None:
+        self._runtime = runtime
+        self._client = client
+        self._sweeps = sweeps
+        self._on_change = on_change
+        self._spenders: dict[Outpoint, bytes | None] = {}  # by anchor, at the last poll
+        self._is_polling = False
+
+    def watch(self, commitments: Iterable[UnconfirmedCommitment]) -> None:
+        """From now on, poll the shared anchors of those that have a deadline."""
+        anchors = (tx.anchor.outpoint for tx in commitments if tx.anchor and tx.is_truc and tx.stakes)
+        self._spenders = {anchor: self._spenders.get(anchor) for anchor in anchors}
+
+    def on_tick(self) -> None:
+        if self._spenders and not self._is_polling:
+            self._is_polling = True
+            self._runtime.spawn(self._poll(list(self._spenders)), "shared anchors")
+
+    async def _poll(self, anchors: Sequence[Outpoint]) -> None:
+        try:
+            spenders = await self._client.mempool_spenders(anchors)
+        except Refused:  # the sweeper's retries go on
+            return
+        finally:
+            self._is_polling = False
+        for anchor, spender in zip(anchors, spenders, strict=True):
+            if anchor not in self._spenders:
+                continue
+            child = self._sweeps.get(anchor)
+            if spender != (child.txid if child else self._spenders[anchor]):
+                self._on_change()
+            self._spenders[anchor] = spender
 
 
 class SharedAnchorLookup:

@@ -59,6 +59,7 @@ class SweepTxTracker:
             Outpoint, tuple[int, int]
         ] = {}  # the last feerate, accepted or not, and its height
         self._min_feerates: dict[bytes, int] = {}  # by channel: the operator's minimum feerate
+        self.start_height = 0  # of this process, which does not know how long earlier sweeps have waited
         self.tip_height = 0  # bitcoind's, which may be ahead of the block that we are processing
         self.has_evicted = False  # a replacement took descendants with it, which have to be rebuilt
         self.rejected: dict[Outpoint, str] = {}  # outputs whose last sweep bitcoind rejected, and why

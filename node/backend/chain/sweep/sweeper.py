@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient, ChainUnavailable
 from node.backend.chain.publisher import TxPublisher
-from node.backend.chain.sweep.fee_bumper import FeeBumper, batches
+from node.backend.chain.sweep.fee_bumper import FeeBumper, batches, contested_groups
 from node.backend.chain.sweep.manual_bump import ManualBump
 from node.backend.chain.sweep.planner_input import WalletFeeDemand
 from node.backend.chain.sweep.requests import (
@@ -26,6 +26,7 @@ from node.backend.chain.sweep.requests import (
     replacement_commitment,
     unconfirmed_commitment,
 )
+from node.backend.chain.sweep.shared_anchors import SharedAnchorPoller
 from node.backend.chain.sweep.sweep_txs import SweepableOutput, SweepTxTracker
 from node.backend.chain.sweep.wallet_bumps import WalletFeeBumper
 from node.backend.chain.wallet.choice import WalletSelector
@@ -126,6 +127,7 @@ class Sweeper:
             journal, client, wallets, wallet, fundings, publisher, self._bids, self._tried
         )
         self.coins = self._bumps.coins
+        self.shared_anchors = SharedAnchorPoller(runtime, client, self._bids, self.look)
         self._estimates = dict[int, int]()  # by target: the last that bitcoind gave
         self._tidied_height = 0
         self._retries = 0  # since the last block
@@ -138,7 +140,7 @@ class Sweeper:
         self._put_off = 0  # height at which uncontested sweeps began to wait for a batch
 
     def start(self, height: int) -> None:
-        self._height = height
+        self._height = self._bids.start_height = height
 
     @property
     def needs_wallet_soon(self) -> bool:
@@ -282,6 +284,7 @@ class Sweeper:
         self._bids.keep(outpoints | anchors)
         self._wallet.keep(outpoints | anchors)
         self._publisher.set_claimable(outpoints)
+        self.shared_anchors.watch(read.bumpable)
         self._bumps.begin(anchors, is_idle=not due and not stuck)
         self._report(due, stuck, self.open.lacking_sat, has_failed=self.open.has_failed)
         if due or stuck:
@@ -347,10 +350,12 @@ class Sweeper:
         alone, with_wallet = list[SweepableOutput](), list[SweepableOutput]()
         for due in await self._bids.refresh([each for each in read.due if not _is_uncontested(each[1])]):
             (with_wallet if needs_wallet(due.record, due.claim) else alone).append(due)
-        for at in range(0, len(alone), AT_ONCE):
-            part = alone[at : at + AT_ONCE]
+        contested = contested_groups(alone)
+        for at in range(0, len(contested), AT_ONCE):
+            part = contested[at : at + AT_ONCE]
             tries = (
-                self._tried(due.claim, self._fee_bumper.sweep_alone(due, height, estimates)) for due in part
+                self._tried(group[0].claim, self._fee_bumper.sweep_contested(group, height, estimates))
+                for group in part
             )
             errors = await asyncio.gather(*tries)
             if all(isinstance(error, ChainUnavailable) for error in errors) and len(part) == AT_ONCE:
@@ -366,7 +371,7 @@ class Sweeper:
         if self._may_wait():
             return
         # the swept funds may be the only way to pay an HTLC transaction's fee
-        is_needed = self._bumps.lacking_sat > 0 and (read.timed or any(each.stakes for each in read.bumpable))
+        is_needed = self._bumps.is_htlc_short and (read.timed or any(each.stakes for each in read.bumpable))
         feerate = (
             min(estimates[TARGETS[0]], MAX_FEERATE_PER_KW)
             if is_needed

@@ -92,6 +92,7 @@ class WalletFeeBumper:
         self._short: dict[Outpoint, HtlcAtStake] = {}  # what the wallet cannot pay for, near its deadline
         self.coins = FeeUtxoSource(client, wallets)
         self.lacking_sat = 0  # the fees of this round's transactions that the wallet could not pay in full
+        self.is_htlc_short = False  # not all of that is for closes without HTLCs
         self.is_incomplete = False  # a later try may do more, even before the next block
 
     @property
@@ -102,7 +103,7 @@ class WalletFeeBumper:
     def begin(self, anchors: Collection[Outpoint], *, is_idle: bool) -> None:
         """Start a round of the sweeper."""
         self._children = {each: spends for each, spends in self._children.items() if each in anchors}
-        self.lacking_sat, self.is_incomplete = 0, False
+        self.lacking_sat, self.is_htlc_short, self.is_incomplete = 0, False, False
         self.coins.begin()
         self.coins.keep(self.in_use)
         if is_idle or self._generation != self._health.generation:
@@ -116,7 +117,7 @@ class WalletFeeBumper:
         for stuck in demand.stuck:
             assert stuck.anchor is not None, "the others were left out"
             await self._tried(stuck.anchor, self._readmit(stuck, stuck.anchor, demand))
-        # nothing tells us when another's child replaces ours at a shared anchor, or is itself replaced
+        # the poll of a shared anchor misses a sibling of our child, and a conflict of the commitment
         self.is_incomplete |= any(each.is_truc and each.stakes for each in demand.stuck)
         await self._plan_and_send(demand)
         if self._short and await self._readmit_for_change(demand):
@@ -218,6 +219,8 @@ class WalletFeeBumper:
     def _report(self, planned: FeePlan, demand: WalletFeeDemand, refusals: MempoolRefusals) -> None:
         """Record obstacles. A bump that the mempool rejected as too low still counts as lacking its fee."""
         self.lacking_sat = max(planned.lacking_sat, self.lacking_sat if refusals.blocked else 0)
+        self.is_htlc_short &= bool(refusals.blocked)
+        self.is_htlc_short |= planned.lacking_sat > planned.idle_lacking_sat
         self.is_incomplete |= self.lacking_sat > 0 or self.coins.failure is not None
         stakes = {due.claim.outpoint: (due.claim.sat, due.claim.deadline_height) for due in demand.dues}
         stakes |= {
