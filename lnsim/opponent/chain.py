@@ -2,10 +2,11 @@
 
 import asyncio
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from urllib.parse import unquote
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lnsim.chain.fee_market import MarketFeerates
 from lnsim.chain.mempool import PoolEntry, RegtestMempool
@@ -20,6 +21,7 @@ from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.bitcoin.addresses import address_of
 from node.bitcoin.block import ChainTransaction, parse_block, parse_transaction
+from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import TxOut
 from node.runtime.config.model import BackendConfig
 
@@ -37,8 +39,17 @@ class MinedBlock(Struct, frozen=True, kw_only=True):
     height: int
     txs: tuple[ChainTransaction, ...]
     sat_per_vbyte: int  # that it took
+    estimate_sat_per_vbyte: float
     mempool: tuple[PoolEntry, ...]
-    evicted_late: bool  # the opponent replaced a transaction of the node after that moment
+    evicted_late: bool = False  # the opponent replaced a transaction of the node after that moment
+    is_reorged: bool = False  # an empty block has taken its place
+
+
+class PackageReplacement(Struct, frozen=True):
+    """A package of the node that replaced something."""
+
+    txids: frozenset[bytes]
+    before: MinedBlock  # the next block, with no transactions yet, and the mempool that the package met
 
 
 class WatchedChain:
@@ -55,7 +66,10 @@ class WatchedChain:
         self.spenders: dict[Outpoint, bytes] = {}  # confirmed
         self.opponent_txids: set[bytes] = set()
         self.blocks: list[MinedBlock] = []
+        self.package_replacements: list[PackageReplacement] = []
         self.sat_per_vbyte = 1  # that the next block takes
+        self.estimate_sat_per_vbyte = 1.0
+        self._reorgs = 0
         self._note = note
         self._notifications: list[_Notifications] = []
         first_hash = rpc(bitcoind, "generatetoaddress", MATURE_BLOCKS, OPPONENT_ADDRESS)[0]
@@ -78,11 +92,17 @@ class WatchedChain:
         """The lowest feerate that the mempool takes."""
         return max(1.0, self.mempool.min_sat_per_kvb / 1_000)
 
-    def set_market(self, sat_per_vbyte: int, mempool_share: float, slow_share: float) -> None:
-        """Estimates are exact, except the one for a day."""
+    def set_market(
+        self, sat_per_vbyte: int, mempool_share: float, slow_share: float, estimate_share: float = 1.0
+    ) -> None:
+        """The shares are those of `RunPlan`."""
         self.sat_per_vbyte, sat_per_kvb = sat_per_vbyte, 1_000 * sat_per_vbyte
         self.mempool.min_sat_per_kvb = round(sat_per_kvb * mempool_share)
-        estimates = {1: sat_per_kvb, SLOW_TARGET_BLOCKS: max(1_000, round(sat_per_kvb * slow_share))}
+        self.estimate_sat_per_vbyte = max(1.0, sat_per_vbyte * estimate_share)
+        estimates = {
+            target: max(1_000, round(1_000 * self.estimate_sat_per_vbyte * share))
+            for target, share in ((1, 1.0), (SLOW_TARGET_BLOCKS, slow_share))
+        }
         self.bitcoind.set_market(MarketFeerates(sat_per_kvb, self.mempool.min_sat_per_kvb, estimates))
         self._read_mempool("node")
 
@@ -109,23 +129,42 @@ class WatchedChain:
         )
         mined = rpc(self.bitcoind, "generateblock", OPPONENT_ADDRESS, [txid[::-1].hex() for txid in txids])
         txs = self._read_block(mined["hash"])[1:] if txids else ()
+        self.blocks.append(replace(self._next_block(seen_by_node), txs=txs, evicted_late=evicted_late))
         self.height += 1
         for tx in txs:
             self.heights[tx.txid] = self.height
             self.spenders |= {txin.outpoint: tx.txid for txin in tx.inputs}
             self.mempool.remove(tx.txid)
-        self.blocks.append(
-            MinedBlock(
-                height=self.height,
-                txs=txs,
-                sat_per_vbyte=self.sat_per_vbyte,
-                mempool=tuple(seen_by_node),
-                evicted_late=evicted_late,
-            )
-        )
         if txs:
             self._note(f"mined at {self.sat_per_vbyte} sat/vB: {' '.join(short(tx.txid) for tx in txs)}")
         self._notify(None)
+
+    def reorg(self, depth: int) -> None:
+        """Replace the last blocks by empty ones. bitcoind returns their transactions to the mempool."""
+        gone = self.blocks[-depth:]
+        rpc(self.bitcoind, "invalidateblock", rpc(self.bitcoind, "getblockhash", gone[0].height))
+        self._reorgs += 1
+        # another miner each time, or an empty block would get the hash of an invalid one
+        miner = str(address_of(p2wsh(b"miner %d" % self._reorgs), "regtest"))
+        for block in gone:
+            rpc(self.bitcoind, "generateblock", miner, [])
+            for tx in block.txs:
+                del self.heights[tx.txid]
+                for txin in tx.inputs:
+                    del self.spenders[txin.outpoint]
+        self.blocks[-depth:] = [replace(block, txs=(), is_reorged=True) for block in gone]
+        self._note(f"a reorg empties the blocks from {gone[0].height} on")
+        self._notify(None)
+        self._read_mempool("the reorg")
+
+    def _next_block(self, mempool: Iterable[PoolEntry]) -> MinedBlock:
+        return MinedBlock(
+            height=self.height + 1,
+            txs=(),
+            sat_per_vbyte=self.sat_per_vbyte,
+            estimate_sat_per_vbyte=self.estimate_sat_per_vbyte,
+            mempool=tuple(mempool),
+        )
 
     def client(
         self, wallet: str, runtime: WorldRuntime, config: BackendConfig | None = None
@@ -152,11 +191,15 @@ class WatchedChain:
 
     def _read_mempool(self, sender: str) -> None:
         txids = {bytes.fromhex(name)[::-1] for name in rpc(self.bitcoind, "getrawmempool")}
+        added = sorted(txids - self.mempool.entries.keys())
         if evicted := sorted(self.mempool.entries.keys() - txids):
             self._note(f"evicted: {' '.join(map(short, evicted))}")
+        if evicted and len(added) > 1 and sender == "node":
+            self.package_replacements.append(
+                PackageReplacement(frozenset(added), self._next_block(self.mempool))
+            )
         for txid in evicted:
             self.mempool.remove(txid)
-        added = sorted(txids - self.mempool.entries.keys())
         for txid in added:
             raw = bytes.fromhex(rpc(self.bitcoind, "getrawtransaction", txid[::-1].hex()))
             self.txs[txid] = parse_transaction(raw)

@@ -22,6 +22,9 @@ HTLC_TX_VBYTES = 300  # from the node's own, with a fee input
 SELF_PAYMENT_VBYTES = 160  # frees a UTXO that a transaction in the mempool holds
 MARGIN = 1.25  # on every price
 CAP_SHARE, LAST_CAP_SHARE, LAST_BLOCKS = 0.5, 0.95, 6
+MAX_SAT_PER_VBYTE = 1_000
+PREMIUM_GROWTH, RBF_STEP = 1.3, 1.25
+DOUBT_BLOCKS = 24  # before its deadline: from here on the node bids below an estimate that it cannot afford
 
 
 class Obstacle(Enum):
@@ -34,6 +37,25 @@ class Obstacle(Enum):
     NO_ANCHORS = "Fee spike without anchors"
     POOR_WALLET = "Wallet exhaustion"
     DOWNTIME = "Downtime"
+
+
+def is_misled(
+    block: MinedBlock, value_sat: int, vbytes: int, deadline_height: int, spare_blocks: int = 0
+) -> bool:
+    """Whether a wrong estimate keeps the manual's fee formula below this block, so that the node has not missed it.
+
+    `spare_blocks`: that a commitment leaves for its claims.
+    """
+    estimate, left_blocks = block.estimate_sat_per_vbyte, deadline_height - (block.height - 1)
+    if estimate >= block.sat_per_vbyte:
+        return estimate > block.sat_per_vbyte and left_blocks > DOUBT_BLOCKS
+    highest = min(CAP_SHARE * value_sat / vbytes, MAX_SAT_PER_VBYTE)
+    premium = (highest - estimate) / PREMIUM_GROWTH ** max(0, left_blocks - spare_blocks)
+    return estimate + premium < RBF_STEP * block.sat_per_vbyte
+
+
+def package_vbytes(commitment: Commitment) -> int:
+    return COMMITMENT_VBYTES + HTLC_OUTPUT_VBYTES * len(commitment.htlcs) + CHILD_VBYTES
 
 
 class BlockChances:
@@ -57,12 +79,18 @@ class BlockChances:
         own = [c for c in peer.commitments.values() if not c.is_opponents and self._is_unspent(c.funding)][-1]
         if not peer.channel.form.needs_fee_input:
             return self._close_without_anchors(own)
-        cap_sat = CAP_SHARE * sum(max(0, sat - 2 * HTLC_TX_VBYTES * feerate) for sat in htlc_sats)
-        market_sat = (COMMITMENT_VBYTES + HTLC_OUTPUT_VBYTES * len(own.htlcs) + CHILD_VBYTES) * feerate
+        cap_sat, market_sat = _cpfp_cap_sat(htlc_sats, feerate), package_vbytes(own) * feerate
         if MARGIN * market_sat > cap_sat:
             return Obstacle.FEE_SPIKE
         obstacles = [self._pay(market_sat, evicted, cap_sat) for evicted in self._ways_to_close(peer, own)]
         return None if None in obstacles else next(iter(obstacles), Obstacle.CLUSTER_PIN)
+
+    def can_bump(self, peer: OpponentPeer, commitment: Commitment, htlc_sats: Collection[int]) -> bool:
+        """Whether CPFP gets this commitment of the mempool to the block's feerate, and to the estimate."""
+        feerate = max(self._block.sat_per_vbyte, self._block.estimate_sat_per_vbyte)
+        cap_sat, market_sat = _cpfp_cap_sat(htlc_sats, feerate), package_vbytes(commitment) * feerate
+        ways = self._ways_to_bump(peer, commitment.txid)
+        return any(self._pay(market_sat, evicted, cap_sat) is None for evicted in ways)
 
     def claim(
         self,
@@ -71,16 +99,31 @@ class BlockChances:
         own: Commitment | None = None,
         *,
         has_anchors: bool = True,
+        others: Collection[Outpoint] = (),
     ) -> Obstacle | None:
-        """For a spend of a confirmed output. `own`: the node's commitment, if that takes an HTLC transaction."""
+        """For a spend of a confirmed output. `own`: the node's commitment, if that takes an HTLC transaction.
+
+        Of `others` that the node can claim, those that the same rival spends may share its price.
+        """
         mempool, feerate = self._mempool, self._block.sat_per_vbyte
         spender = mempool.spenders.get(outpoint)
         rival = spender if spender in self._chain.opponent_txids else None
         if own is not None and not has_anchors:
             return Obstacle.NO_ANCHORS if rival or own.feerate_per_kw < 250 * feerate else None
         is_last = deadline_height - self._block.height < LAST_BLOCKS - 2  # the node leaves two for a reorg
-        cap_sat = self._chain.output(outpoint).sat * (LAST_CAP_SHARE if is_last else CAP_SHARE)
-        vbytes = CLAIM_VBYTES if own is None else HTLC_TX_VBYTES
+        share = LAST_CAP_SHARE if is_last else CAP_SHARE
+        batch = {outpoint, *(other for other in others if rival and mempool.spenders.get(other) == rival)}
+        alone = self._claim({outpoint}, share, rival, needs_wallet=own is not None)
+        if alone is Obstacle.FEE_SPIKE:  # it adds nothing to a batch
+            return alone
+        return alone if self._claim(batch, share, rival, needs_wallet=own is not None) else None
+
+    def _claim(
+        self, outpoints: Collection[Outpoint], cap_share: float, rival: bytes | None, *, needs_wallet: bool
+    ) -> Obstacle | None:
+        mempool, feerate = self._mempool, self._block.sat_per_vbyte
+        cap_sat = cap_share * sum(self._chain.output(outpoint).sat for outpoint in outpoints)
+        vbytes = len(outpoints) * (HTLC_TX_VBYTES if needs_wallet else CLAIM_VBYTES)
         if MARGIN * vbytes * feerate > cap_sat:
             return Obstacle.FEE_SPIKE
         evicted = mempool.with_descendants([rival] if rival else [])
@@ -88,7 +131,7 @@ class BlockChances:
         larger_sat = (
             0 if rival is None else max(0, vbytes / mempool.entries[rival].vsize - 1) * self._fees(evicted)
         )
-        if own is not None:
+        if needs_wallet:
             return self._pay(vbytes * feerate + larger_sat, evicted, cap_sat)
         price_sat = vbytes * feerate + larger_sat + self._fees(evicted)
         return Obstacle.FEE_PIN if MARGIN * price_sat > cap_sat else None
@@ -105,20 +148,26 @@ class BlockChances:
         if (spender := mempool.spenders.get(own.funding)) is None:
             yield set()
             return
-        cluster = self._cluster(spender)
-        if (commitment := peer.commitments.get(spender)) is not None and commitment.has_node_anchor:
-            others = cluster - (
-                mempool.children(spender) - self._chain.opponent_txids
-            )  # it may replace its child
-            if peer.channel.form.is_zero_fee:
-                yield mempool.descendants(spender)  # sibling eviction
-            elif (
-                len(others) < MAX_CLUSTER
-                and mempool.fees_and_vsize(others)[1] + CHILD_VBYTES <= MAX_CLUSTER_VSIZE
-            ):
-                yield set()
-        if spender != own.txid and (self._chain.bitcoind.replaces_clusters or len(cluster) <= 2):
+        yield from self._ways_to_bump(peer, spender)
+        if spender != own.txid and (
+            self._chain.bitcoind.replaces_clusters or len(self._cluster(spender)) <= 2
+        ):
             yield mempool.with_descendants([spender])
+
+    def _ways_to_bump(self, peer: OpponentPeer, txid: bytes) -> Iterator[set[bytes]]:
+        """What CPFP on this spend of the funding would evict, if it is possible."""
+        mempool = self._mempool
+        if (commitment := peer.commitments.get(txid)) is None or not commitment.has_node_anchor:
+            return
+        # it may replace its child
+        others = self._cluster(txid) - (mempool.children(txid) - self._chain.opponent_txids)
+        if peer.channel.form.is_zero_fee:
+            yield mempool.descendants(txid)  # sibling eviction
+        elif (
+            len(others) < MAX_CLUSTER
+            and mempool.fees_and_vsize(others)[1] + CHILD_VBYTES <= MAX_CLUSTER_VSIZE
+        ):
+            yield set()
 
     def _pay(self, market_sat: float, evicted: set[bytes], cap_sat: float) -> Obstacle | None:
         """Whether a UTXO pays for it within the cap, with all that has to be evicted to free that UTXO."""
@@ -166,3 +215,7 @@ class BlockChances:
             cluster |= new
             pending += new
         return cluster
+
+
+def _cpfp_cap_sat(htlc_sats: Collection[int], feerate: float) -> float:
+    return CAP_SHARE * sum(max(0, sat - 2 * HTLC_TX_VBYTES * feerate) for sat in htlc_sats)

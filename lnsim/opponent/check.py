@@ -11,7 +11,18 @@ from msgspec import Struct
 
 from lnsim.chain.model import Outpoint
 from lnsim.opponent.chain import MinedBlock, WatchedChain, short
-from lnsim.opponent.chances import CLAIM_VBYTES, LAST_CAP_SHARE, MARGIN, BlockChances, Obstacle
+from lnsim.opponent.chances import (
+    CLAIM_VBYTES,
+    HTLC_TX_VBYTES,
+    LAST_BLOCKS,
+    LAST_CAP_SHARE,
+    MARGIN,
+    MAX_SAT_PER_VBYTE,
+    BlockChances,
+    Obstacle,
+    is_misled,
+    package_vbytes,
+)
 from lnsim.opponent.commitments import Commitment, HtlcOutput
 from lnsim.opponent.moves import confirmed_commitment, delayed_outputs, open_funding
 from lnsim.opponent.peer import OpponentPeer
@@ -25,11 +36,10 @@ GRACE_AFTER_START_BLOCKS = 6
 IDLE_CPFP_CAP_SAT = 10_000
 TOWER_SAT_PER_VBYTE = 40
 ANCHOR_SAT = 330
-MAX_SAT_PER_VBYTE = 1_000
+CLAIM_INPUT_VBYTES, MAX_VALUE_RATIO = 100, 8  # of the HTLCs in one batch
+REORG_BLOCKS, MIN_CLTV_DELTA = 2, 58  # a timeout's deadline is that of the shortest delta
 
-MAX_MISSED_BLOCKS = (
-    5  # estimates are exact; this leaves time to free a UTXO, and to share it with another close
-)
+MAX_MISSED_BLOCKS = 5  # this leaves time to free a UTXO, and to share it with another close
 RESERVE_VBYTES = 600  # for each HTLC in flight: a close and a claim
 MIN_SWEPT_SAT = 10_000  # smaller outputs may wait for lower fees
 
@@ -130,6 +140,54 @@ class EconomicCheck:
                         f"and what it could win at {feerate} sat/vB allows {cap_sat:,} sat"
                     )
 
+    def wasteful_batches(self) -> Iterator[str]:
+        """Claims with an HTLC whose input cost many times its value, although no bid of the opponent forced that."""
+        chain, commitments = self._chain, self._commitments
+        for tx in (tx for block in chain.blocks for tx in block.txs if tx.txid not in chain.opponent_txids):
+            claimed = {
+                txin.outpoint: sat
+                for txin in tx.inputs
+                if txin.txid in commitments and (sat := chain.output(txin.outpoint).sat) > ANCHOR_SAT
+            }
+            if len(claimed) < 2:
+                continue
+            fee_sat, least_sat = chain.fee_sat(tx), min(claimed.values())
+            if fee_sat * CLAIM_INPUT_VBYTES <= MAX_VALUE_RATIO * least_sat * tx.vsize:
+                continue
+            rivals = (chain.txs[txid] for txid in chain.opponent_txids & chain.first_heights.keys())
+            bids_sat = (
+                chain.fee_sat(rival) for rival in rivals if any(i.outpoint in claimed for i in rival.inputs)
+            )
+            if MARGIN * max(bids_sat, default=0) < LAST_CAP_SHARE * max(claimed.values()):
+                yield (
+                    f"transaction {short(tx.txid)} paid {fee_sat // tx.vsize:,} sat/vB "
+                    f"for an output of {least_sat:,} sat, which it could have left out"
+                )
+
+    def forgone_penalties(self) -> Iterator[str]:
+        """Revoked commitments that the node paid to replace by its own, although no HTLC called for that."""
+        for replacement in self._chain.package_replacements:
+            block = replacement.before
+            for entry in block.mempool:
+                peer = self._commitments.get(entry.tx.txid)
+                if peer is None or replacement.txids.isdisjoint(peer.commitments):
+                    continue
+                revoked, final = peer.commitments[entry.tx.txid], self._final_commitment(peer)
+                if not peer.is_revoked(revoked) or peer.is_revoked(final):
+                    continue
+                at_stake = [
+                    forward.sat
+                    for forward in self._forwards
+                    if peer
+                    is (forward.source if self._known_height(forward) < block.height else forward.target)
+                ]
+                if not at_stake or self._in(block).can_bump(peer, revoked, at_stake):
+                    reason = "CPFP could have confirmed it" if at_stake else "no HTLC had a deadline"
+                    yield (
+                        f"the node gave up a penalty: before block {block.height} it replaced revoked commitment "
+                        f"{revoked.number} of channel {self._peers.index(peer)}, although {reason}"
+                    )
+
     def _cap_sat(self, tx: ChainTransaction, feerate: int) -> int:
         """A CPFP child, or a payment that frees a UTXO, may pay only for HTLCs that are worth their claim."""
         spent = [(txin.txid, self._chain.output(txin.outpoint)) for txin in tx.inputs]
@@ -199,6 +257,8 @@ class EconomicCheck:
         )
         in_time = {height: obstacle for height, obstacle in incoming.items() if height < expiry_height}
         race = _missed({height: obstacle for height, obstacle in incoming.items() if height >= race_height})
+        if _htlc_of(self._final_commitment(forward.source), forward) is None:
+            race = []  # the node has failed it upstream, so only the blocks before that count
         text = f"the node lost a forward of {forward.sat:,} sat that expired at {expiry_height}"
         reasons = [
             f"it could have paid for {len(missed)} blocks from {missed[0]} on, {self._situation(peer, missed[-1])}"
@@ -225,6 +285,10 @@ class EconomicCheck:
         chain, commitment = self._chain, confirmed_commitment(self._chain, peer)
         closed_height = chain.heights[commitment.txid] if commitment else chain.height + 1
         htlc = _htlc_of(commitment, forward) if commitment else None
+        expiry_height = forward.incoming_expiry_height
+        if peer is forward.target:
+            expiry_height = forward.outgoing_expiry_height + MIN_CLTV_DELTA
+        deadline_height = expiry_height - REORG_BLOCKS
         chances: Chances = {}
         for block in self._blocks(after_height, last_height):
             if block.height < closed_height:
@@ -239,20 +303,31 @@ class EconomicCheck:
                     and (peer is forward.target) == (self._known_height(other) >= block.height)
                 ]
                 obstacle = Obstacle.DOWNTIME if is_held_back else self._interrupted(block)
-                chances[block.height] = obstacle or self._in(block).close(peer, at_stake)
+                obstacle = obstacle or self._in(block).close(peer, at_stake)
+                vbytes = package_vbytes(self._final_commitment(peer))
+                if obstacle or not is_misled(block, sum(at_stake), vbytes, deadline_height, LAST_BLOCKS):
+                    chances[block.height] = obstacle
             elif (
                 block.height > closed_height
                 and commitment
                 and htlc
                 and self._is_open(htlc.spendable.outpoint, block)
             ):
-                chances[block.height] = self._interrupted(block) or self._in(block).claim(
+                obstacle = self._interrupted(block) or self._in(block).claim(
                     htlc.spendable.outpoint,
                     forward.incoming_expiry_height,
                     None if commitment.is_opponents else commitment,
                     has_anchors=peer.channel.form.needs_fee_input,
+                    others=self._owed_outputs(peer, commitment, block) if peer is forward.source else (),
                 )
+                if obstacle or not is_misled(block, forward.sat, HTLC_TX_VBYTES, deadline_height):
+                    chances[block.height] = obstacle
         return chances
+
+    def _owed_outputs(self, peer: OpponentPeer, commitment: Commitment, block: MinedBlock) -> list[Outpoint]:
+        """Those of the peer's HTLCs whose preimage the node had before this block."""
+        owed = (f for f in self._forwards if f.source is peer and self._known_height(f) < block.height - 1)
+        return [htlc.spendable.outpoint for forward in owed if (htlc := _htlc_of(commitment, forward))]
 
     def _situation(self, peer: OpponentPeer, height: int) -> str:
         """What spent the channel's funding before this block, for the message."""
@@ -287,6 +362,10 @@ class EconomicCheck:
                 if is_towers and block.sat_per_vbyte < TOWER_SAT_PER_VBYTE and not block.evicted_late
                 else self._interrupted(block) or self._in(block).claim(outpoint, height + spendable.sequence)
                 for block in self._blocks(height, height + spendable.sequence - 1)
+                if block.height in self._down_heights
+                or not is_misled(
+                    block, spendable.sat, CLAIM_VBYTES, height + spendable.sequence - REORG_BLOCKS
+                )
             }
             text = (
                 f"the opponent kept {spendable.sat:,} sat of its breach, {short(outpoint[0])}:{outpoint[1]}"
@@ -299,7 +378,9 @@ class EconomicCheck:
     # blocks
 
     def _blocks(self, after_height: int, last_height: int) -> list[MinedBlock]:
-        return [block for block in self._chain.blocks if after_height < block.height <= last_height]
+        """Nobody could get into a block of a reorg, so it is neither a chance nor an excuse."""
+        blocks = (block for block in self._chain.blocks if not block.is_reorged)
+        return [block for block in blocks if after_height < block.height <= last_height]
 
     def _in(self, block: MinedBlock) -> BlockChances:
         return BlockChances(

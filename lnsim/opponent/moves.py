@@ -3,7 +3,7 @@
 import math
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import assert_never
 
 from msgspec.structs import replace
@@ -28,6 +28,7 @@ MAX_STANDARD_VBYTES = 100_000
 PIN_SHARE = 0.8  # of the market's feerate: the most that a pin pays
 MAX_PINS = 3  # of one output by one move: large transactions are most of a run's CPU time
 MAX_BIDS = 3
+MAX_REORGS, REORG_DEPTHS = 2, (1, 2)  # by one move
 BID_FACTOR = 1.5  # after a rejection
 RAISE_FACTOR = 3  # over the claim of the node: there are few turns, so small steps would never end the race
 
@@ -48,6 +49,7 @@ class Opponent:
         self._chance = chance
         self._tried: set[tuple[Move, frozenset[bytes], int]] = set()
         self._pins: Counter[tuple[Move, Outpoint]] = Counter()  # attempts
+        self._reorgs: Counter[Move] = Counter()
 
     def play(self, move: Move) -> None:
         state = move, frozenset(self._chain.mempool.entries), self._chain.height
@@ -69,7 +71,12 @@ class Opponent:
                     self._pin(spendable, move, self._stake_sat(peer))
             case "claim":
                 for spendable in self._claimable(peer):
-                    self._claim(spendable, move)
+                    self._claim([spendable], move)
+            case "claim_all":
+                for batch in _batches(self._claimable(peer)):
+                    self._claim(batch, move)
+            case "reorg":
+                self._reorg(peer, move)
             case "cycle":
                 self._cycle(peer, move)
             case "fulfill":
@@ -148,22 +155,33 @@ class Opponent:
         if tx is not None and not is_truc and move.shape in {"count", "size"}:
             self._extend(tx, 0, room - tx.vsize if move.shape == "size" else 0)
 
-    def _claim(self, spendable: Spendable, move: Move) -> None:
-        """Spend an HTLC output, outbidding the node within the budget."""
-        chain, budget_sat = self._chain, int(move.budget_share * spendable.sat)
-        spender = chain.mempool.spenders.get(spendable.outpoint)
-        if spendable.is_fixed:
-            chain.broadcast([build([spendable], 0)])
-        elif move.is_pin and spender not in chain.opponent_txids:
-            room = TRUC_MAX_VSIZE if spendable.version == TRUC else MAX_CLUSTER_VSIZE
-            vbytes, feerate = self._pin_size(move, spendable.sat, room)
-            tx = self._bid([spendable], feerate, budget_sat, vbytes=vbytes)
-            if tx is not None and move.shape == "count" and spendable.version != TRUC:
-                self._extend(tx, 1 if spendable.pays else 0, 0)
-        elif not move.is_pin and not self._pays_market(spender):
-            rival_sat = chain.mempool.entries[spender].fee_sat if spender else 0
-            first_sat = min(budget_sat, max(int(move.bid_share * spendable.sat), RAISE_FACTOR * rival_sat))
-            self._bid([spendable], chain.sat_per_vbyte, budget_sat, first_sat=first_sat)
+    def _claim(self, batch: Sequence[Spendable], move: Move) -> None:
+        """Spend HTLC outputs in one transaction, outbidding the node within the budget."""
+        chain, first, value_sat = self._chain, batch[0], sum(spendable.sat for spendable in batch)
+        budget_sat = int(move.budget_share * value_sat)
+        spenders = {chain.mempool.spenders.get(spendable.outpoint) for spendable in batch}
+        if first.is_fixed:
+            chain.broadcast([build(batch, 0)])
+        elif move.is_pin and not spenders <= chain.opponent_txids:
+            room = TRUC_MAX_VSIZE if first.version == TRUC else MAX_CLUSTER_VSIZE
+            vbytes, feerate = self._pin_size(move, value_sat, room - SMALL_VBYTES * (len(batch) - 1))
+            tx = self._bid(batch, feerate, budget_sat, vbytes=vbytes)
+            if tx is not None and move.shape == "count" and first.version != TRUC:
+                self._extend(tx, len(batch) if first.pays else 0, 0)
+        elif not move.is_pin and not all(map(self._pays_market, spenders)):
+            rival_sat = sum(chain.mempool.entries[spender].fee_sat for spender in spenders if spender)
+            first_sat = min(budget_sat, max(int(move.bid_share * value_sat), RAISE_FACTOR * rival_sat))
+            self._bid(batch, chain.sat_per_vbyte, budget_sat, first_sat=first_sat)
+
+    def _reorg(self, peer: OpponentPeer, move: Move) -> None:
+        """Undo a recent block that has confirmed a commitment of the channel, or a spend of one."""
+        depth = self._chance.choice(REORG_DEPTHS)
+        if self._reorgs[move] < MAX_REORGS and any(
+            tx.txid in peer.commitments or any(txin.txid in peer.commitments for txin in tx.inputs)
+            for tx in self._chain.blocks[-depth].txs
+        ):
+            self._reorgs[move] += 1
+            self._chain.reorg(depth)
 
     def _cycle(self, peer: OpponentPeer, move: Move) -> None:
         """Replace a transaction of the node, and then the replacement by one that leaves the channel alone."""
@@ -195,6 +213,8 @@ class Opponent:
             held = [commitment for commitment in held if not peer.is_revoked(commitment)]
         if not held:
             return None
+        if move.commitment == "heaviest":
+            return max(reversed(held), key=lambda commitment: len(commitment.outputs))
         return random.Random(repr(move)).choice(held) if move.commitment == "any" else held[0]
 
     def _funding_spender(self, peer: OpponentPeer) -> bytes | None:
@@ -316,6 +336,15 @@ class Opponent:
                 return parse_transaction(raw)
             fee_sat = int(fee_sat * BID_FACTOR)
         return None
+
+
+def _batches(spendables: Iterable[Spendable]) -> list[list[Spendable]]:
+    """As few transactions as the node's signatures allow: they fix the locktime, and without anchors everything."""
+    batches: dict[Hashable, list[Spendable]] = {}
+    for spendable in spendables:
+        key = spendable.outpoint if spendable.is_fixed else spendable.pays and spendable.locktime
+        batches.setdefault(key, []).append(spendable)
+    return list(batches.values())
 
 
 def open_funding(chain: WatchedChain, peer: OpponentPeer) -> Outpoint | None:

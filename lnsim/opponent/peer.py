@@ -50,6 +50,7 @@ class OpponentPeer(ConnectionHandler):
         self._channel: Channel | None = None
         self._connection: LightConnection | None = None
         self._height = 0
+        self._is_signing_held = False
 
     @property
     def channel(self) -> Channel:
@@ -112,6 +113,15 @@ class OpponentPeer(ConnectionHandler):
                 return True
         return False
 
+    def fulfill_and_withhold(self, preimages: dict[bytes, bytes]) -> None:
+        """Fulfill these under one signature and say no more, which leaves it an unrevoked commitment with them."""
+        self._is_signing_held = True
+        for payment_hash, preimage in preimages.items():
+            self.fulfill(payment_hash, preimage)
+        self._is_signing_held = False
+        self.do(ev.SignCommitment())
+        self.is_silent = True
+
     # ConnectionHandler
 
     def ready(self) -> None:
@@ -169,5 +179,5 @@ class OpponentPeer(ConnectionHandler):
                     self.fulfilled_by_node.add(channel.offered[htlc_id].payment_hash)
                 case _:
                     pass
-        if channel.wants_to_sign:
+        if channel.wants_to_sign and not self._is_signing_held:
             self.do(ev.SignCommitment())

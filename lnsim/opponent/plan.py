@@ -15,16 +15,20 @@ from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS, CLOSE_FOR_OFFERED
 T = TypeVar("T")
 
 ChannelKind = Literal["anchors", "zero_fee_commitments", "static_remotekey"]
-MoveKind = Literal["publish", "confirm", "pin", "claim", "cycle", "fulfill", "resume"]
-CommitmentChoice = Literal["first", "any", "latest"]
+MoveKind = Literal["publish", "confirm", "pin", "claim", "claim_all", "cycle", "reorg", "fulfill", "resume"]
+CommitmentChoice = Literal["first", "any", "latest", "heaviest"]
 PinShape = Literal["one", "count", "size", "fee"]
-ActionKind = Literal["withdraw", "force_close", "kill", "restart", "outage"]
+ActionKind = Literal["withdraw", "withdraw_elsewhere", "force_close", "kill", "restart", "outage"]
+ClosingSide = Literal["we_close", "peers_close"]
 
 CAPACITY_SAT = 16_000_000
 PENALTY_DELAY_BLOCKS = 48  # the node's to_self_delay: a third of its default, which keeps runs short
 OUTAGE_BLOCKS = PENALTY_DELAY_BLOCKS + 6
 BEFORE_HTLCS = -1  # the block of a move that is made before any HTLC is sent
 PAYER, PAYEE = 0, 1  # the channels that every run has
+SPLIT_PARTS, MIN_SPLIT_SAT = 5, 900_000
+SMALL_HTLCS, SMALL_HTLC_SAT, SMALL_HTLC_FEERATE = 4, 1_200, 25
+FILLER_HTLCS, FILLER_SAT, FILLER_EXPIRY_BLOCK = 8, 5_000, 400  # that only add weight to a commitment
 
 
 class ChannelPlan(Struct, frozen=True, kw_only=True):
@@ -46,7 +50,8 @@ class ForwardPlan(Struct, frozen=True, kw_only=True):
     sat: int
     expiry_block: int  # of the outgoing HTLC
     # settled: on both channels, which leaves revoked commitments; fulfilled: once the source is silent
-    outcome: Literal["settled", "fulfilled", "held"]
+    # filler: settled together with the other fillers; unrevoked: likewise, but the target does not revoke
+    outcome: Literal["settled", "fulfilled", "held", "filler", "unrevoked"]
 
 
 class Move(Struct, frozen=True, kw_only=True):
@@ -86,6 +91,9 @@ class RunPlan(Struct, frozen=True, kw_only=True):
     actions: tuple[OperatorAction, ...]
     moves: tuple[Move, ...]
     last_block: int  # after it fees are low, and the opponent only takes what is left
+    estimate_share: float = 1.0  # the estimates, over the feerate of blocks
+    # the operator deposits what `stress` advises, and this side's forecast is checked
+    forecast: ClosingSide | None = None
 
 
 class _Deadlines(Struct, frozen=True):
@@ -149,7 +157,18 @@ def draw_plan(seed: int, wallet: str | None = None) -> RunPlan:
         moves=(*moves, _move(draw, "pin", None, deadlines[PAYER], last_block)),
         last_block=last_block,
     )
-    return _with_wallet_pins(random.Random(f"opponent {seed} wallet"), plan, deadlines[PAYER])
+    # each has a stream of its own, so that a new one leaves the others' draws as they are
+    for name, add in (
+        ("wallet", _with_wallet_pins),
+        ("estimates", _with_wrong_estimates),
+        ("fillers", _with_heavy_commitment),
+        ("batches", _with_batched_claims),
+        ("distractions", _without_distractions),
+        ("small htlcs", _with_small_htlcs),
+        ("reorgs", _with_reorgs),
+    ):
+        plan = add(random.Random(f"opponent {seed} {name}"), plan, deadlines[PAYER])
+    return plan
 
 
 def _with_wallet_pins(draw: random.Random, plan: RunPlan, deadlines: _Deadlines) -> RunPlan:
@@ -162,9 +181,8 @@ def _with_wallet_pins(draw: random.Random, plan: RunPlan, deadlines: _Deadlines)
         shape=_pick(draw, shapes, (3, 2, 1)),
     )
     target = _weighted(draw, neither=4, withdrawal=1, idle_close=1)
-    if target != "neither" and draw.random() < 0.8:  # one UTXO: a funding of the node would split its change
-        channels = tuple(replace(channel, is_opened_by_node=False) for channel in plan.channels)
-        plan = replace(plan, channels=channels, utxos_sat=(50_000_000,), slow_share=0.1)
+    if target != "neither" and draw.random() < 0.8:
+        plan = replace(_with_one_utxo(plan), slow_share=0.1)
     match target:
         case "withdrawal":
             withdrawal = OperatorAction(_block(draw, deadlines, (1, 3, 0, 0, 0)), "withdraw")
@@ -178,6 +196,133 @@ def _with_wallet_pins(draw: random.Random, plan: RunPlan, deadlines: _Deadlines)
             return replace(plan, channels=(*plan.channels, idle), moves=(*plan.moves, *moves))
         case _:
             return plan
+
+
+def _with_one_utxo(plan: RunPlan) -> RunPlan:
+    """A funding of the node would split its change."""
+    channels = tuple(replace(channel, is_opened_by_node=False) for channel in plan.channels)
+    return replace(plan, channels=channels, utxos_sat=(50_000_000,))
+
+
+def _with_wrong_estimates(draw: random.Random, plan: RunPlan, deadlines: _Deadlines) -> RunPlan:
+    """In some runs they stay too low or too high.
+
+    A commitment that pays a low estimate seems to need no child, and a withdrawal that pays it holds the only UTXO.
+    """
+    plan = replace(plan, estimate_share=_pick(draw, (1.0, 0.25, 0.5, 8.0, 40.0), (14, 3, 1, 1, 1)))
+    if plan.estimate_share >= 1:
+        return plan
+    if draw.random() < 0.6:
+        estimate = max(feerate for _, feerate in plan.feerates) * plan.estimate_share
+        payer = replace(plan.channels[PAYER], feerate_per_kw=min(10_000, max(253, round(260 * estimate))))
+        plan = replace(plan, channels=(payer, *plan.channels[1:]))
+    if draw.random() < 0.3:
+        return plan
+    kind: ActionKind = draw.choice(("withdraw", "withdraw_elsewhere"))
+    withdrawal = OperatorAction(_block(draw, deadlines, (2, 1, 0, 0, 0)), kind)
+    return replace(_with_one_utxo(plan), actions=(*plan.actions, withdrawal))
+
+
+def _with_heavy_commitment(draw: random.Random, plan: RunPlan, deadlines: _Deadlines) -> RunPlan:
+    """In some runs the payer broadcasts a commitment that is heavier than the node's, revoked or not.
+
+    That is likelier where a low estimate keeps it in the mempool until the node closes too.
+    """
+    if draw.random() >= (0.6 if plan.estimate_share < 1 else 0.12):
+        return plan
+    filler = ForwardPlan(
+        source=PAYER, target=PAYEE, sat=FILLER_SAT, expiry_block=FILLER_EXPIRY_BLOCK, outcome="filler"
+    )
+    if draw.random() < 0.5:
+        forwards = (*[filler] * FILLER_HTLCS, *plan.forwards)
+    else:
+        filler = replace(filler, source=PAYEE, target=PAYER, outcome="unrevoked")
+        forwards = (*plan.forwards, *[filler] * FILLER_HTLCS)
+        payer = replace(plan.channels[PAYER], node_sat=CAPACITY_SAT // 2)
+        plan = replace(plan, channels=(payer, *plan.channels[1:]))
+    publish = replace(_move(draw, "publish", PAYER, deadlines, plan.last_block), commitment="heaviest")
+    others = (move for move in plan.moves if (move.kind, move.channel) != ("publish", PAYER))
+    return replace(plan, forwards=forwards, moves=(publish, *others))
+
+
+def _with_batched_claims(draw: random.Random, plan: RunPlan, _: _Deadlines) -> RunPlan:
+    """In half of the runs it claims all HTLCs in one transaction. In some it splits its payments to that end."""
+    if draw.random() < 0.5:
+        return plan
+    moves = (replace(move, kind="claim_all") if move.kind == "claim" else move for move in plan.moves)
+    is_split, forwards = draw.random() < 0.4, list[ForwardPlan]()
+    for forward in plan.forwards:
+        parts = (
+            SPLIT_PARTS if is_split and forward.outcome == "fulfilled" and forward.sat >= MIN_SPLIT_SAT else 1
+        )
+        forwards += [replace(forward, sat=forward.sat // parts)] * parts
+    return replace(plan, forwards=tuple(forwards), moves=tuple(moves))
+
+
+def _without_distractions(draw: random.Random, plan: RunPlan, deadlines: _Deadlines) -> RunPlan:
+    """Wrong estimates and batches cost money only if a close drags on to the expiry, which most other events prevent.
+
+    So half of those runs have one feerate, no restarts, and an opponent that fights for one channel and waits.
+    """
+    is_exact = plan.estimate_share == 1
+    large = [forward for forward in plan.forwards if forward.sat >= MIN_SPLIT_SAT // SPLIT_PARTS]
+    if (is_exact and len(large) < SPLIT_PARTS) or draw.random() < 0.5:
+        return plan
+    is_heavy = any(move.commitment == "heaviest" for move in plan.moves)
+
+    def timed(kind: MoveKind, first_block: int, last_block: int) -> Move:
+        move = _move(draw, kind, PAYER, deadlines, last_block)
+        return replace(move, first_block=first_block, last_block=last_block, chance=1.0, commitment="latest")
+
+    publish = timed("publish", _block(draw, deadlines, (1, 3, 0, 0, 0)), deadlines.expiry_block - 2)
+    if plan.forwards[0].outcome == "filler":  # a cheater is glad if the node replaces its revoked commitment
+        publish = replace(publish, last_block=publish.first_block)
+    pin = timed("pin", 0, deadlines.expiry_block - 2)
+    moves = (
+        replace(publish, commitment="heaviest") if is_heavy else publish,
+        *([pin] if is_exact or draw.random() < 0.2 else []),
+        timed("confirm", deadlines.expiry_block, plan.last_block),
+        *(move for move in plan.moves if move.channel is None or move.kind in {"claim", "claim_all"}),
+    )
+    if any(forward.outcome == "unrevoked" for forward in plan.forwards):  # it wins the race at any price
+        moves += (replace(timed("claim", 0, plan.last_block), is_pin=False, bid_share=1.0, budget_share=1.2),)
+    return replace(
+        plan,
+        feerates=((0, max(feerate for _, feerate in plan.feerates)),),
+        mempool_share=0.0,
+        actions=tuple(action for action in plan.actions if action.kind in {"withdraw", "withdraw_elsewhere"}),
+        moves=moves,
+    )
+
+
+def _with_small_htlcs(draw: random.Random, plan: RunPlan, _: _Deadlines) -> RunPlan:
+    """Where it claims all in one transaction and fees are high, it may add HTLCs that are not worth their input."""
+    forward = plan.forwards[-1]
+    is_batched = any(move.kind == "claim_all" and move.channel == PAYER for move in plan.moves)
+    is_expensive = min(feerate for _, feerate in plan.feerates) >= SMALL_HTLC_FEERATE
+    has_anchors = all(channel.kind == "anchors" for channel in plan.channels[:2])
+    is_owed = (forward.source, forward.outcome) == (PAYER, "fulfilled")
+    # they would make the node's commitment as heavy as the revoked one
+    has_fillers = plan.forwards[0].outcome == "filler"
+    if not (is_batched and is_expensive and has_anchors and is_owed) or has_fillers or draw.random() < 0.5:
+        return plan
+    return replace(plan, forwards=(*plan.forwards, *[replace(forward, sat=SMALL_HTLC_SAT)] * SMALL_HTLCS))
+
+
+def _with_reorgs(draw: random.Random, plan: RunPlan, deadlines: _Deadlines) -> RunPlan:
+    """A reorg comes first in a turn, so that the other moves meet the returned transactions before the node does."""
+    if draw.random() >= 0.2:
+        return plan
+    reorgs = (
+        Move(
+            kind="reorg",
+            channel=channel,
+            first_block=_block(draw, deadlines, (3, 0, 1, 1, 1)),
+            last_block=plan.last_block,
+        )
+        for channel in range(len(plan.channels))
+    )
+    return replace(plan, moves=(*reorgs, *plan.moves))
 
 
 def _weighted(draw: random.Random, **weights: int) -> str:

@@ -13,13 +13,16 @@ from lnsim.chain.mempool import PoolEntry
 from lnsim.opponent.bitcoinds import Bitcoind, Core, Embedded, rpc
 from lnsim.opponent.chain import OPPONENT_ADDRESS, WatchedChain, short
 from lnsim.opponent.check import EconomicCheck, Forward, Loss
+from lnsim.opponent.forecast import forecast_errors
 from lnsim.opponent.moves import Opponent
 from lnsim.opponent.peer import FEATURES_CONFIG, OpponentPeer
 from lnsim.opponent.plan import (
     BEFORE_HTLCS,
     CAPACITY_SAT,
     OUTAGE_BLOCKS,
+    PAYER,
     PENALTY_DELAY_BLOCKS,
+    ClosingSide,
     ForwardPlan,
     Move,
     OperatorAction,
@@ -35,7 +38,8 @@ from lnsim.stages.world.loop import SimulationStuck, patience, run
 from lnsim.stages.world.memo import memoizing
 from lnsim.stages.world.tower import WorldTower
 from lnsim.stages.world.world import World
-from node.bitcoin.addresses import script_of
+from node.bitcoin.addresses import address_of, script_of
+from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import TxOut
 from node.channel import events as ev
 from node.channel.interactive.model import Contribution
@@ -46,6 +50,7 @@ from node.crypto.hashes import sha256
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig, BitcoindConfig, ChannelConfig, FeeConfig, LogConfig
 from node.runtime.config.wallet import WalletConfig
+from node.schema.closing import StressCosts
 from node.wire.bolt4 import HopPayload
 from node.wire.codec import encode_tlvs
 from node.wire.ids import NodeId
@@ -61,6 +66,7 @@ MAX_CALM_BLOCKS = 2 * PENALTY_DELAY_BLOCKS + 12  # at the end, for all that is l
 COINS, COIN_SAT, SETUP_FEE_SAT = 30, 100_000_000, 5_000  # of the opponent
 FORWARD_FEE_SAT = 1_000
 WITHDRAWAL_SAT, SPLICE_OUT_SAT, SPLICE_WEIGHT = 60_000, 300_000, 1_000
+STRANGER_ADDRESS = str(address_of(p2wsh(b"stranger"), "regtest"))  # who never spends
 
 
 class RunOutcome(Struct, frozen=True):
@@ -114,6 +120,7 @@ class _Run:
         self._log_check.is_silent = True
 
     async def play(self) -> RunOutcome:
+        errors: list[str] = []
         with logs.for_a_while(LogConfig(level="info", format="text"), self._log):
             try:
                 await self._open_channels()
@@ -126,7 +133,14 @@ class _Run:
                     self._down_heights,
                     has_tower=self._plan.has_tower,
                 )
+                side = self._plan.forecast
+                forecast = None if side is None else await self._deposit_as_advised(side)
+                first_height = self._chain.height + 1
                 await self._fight(check)
+                if forecast is not None:
+                    errors += forecast_errors(
+                        forecast, self._chain, self._peers, self._forwards, first_height
+                    )
                 await self._calm_down(check)
             finally:
                 for service in (
@@ -139,7 +153,10 @@ class _Run:
         losses = check.losses()
         violations = (
             *(loss.description for loss in losses if loss.excuse is None),
+            *errors,
             *check.overpayments(),
+            *check.wasteful_batches(),
+            *check.forgone_penalties(),
             *(f"the node never swept {short(txid)}:{index}" for txid, index in check.unswept()),
             *self._world.complaints,
         )
@@ -219,13 +236,20 @@ class _Run:
     async def _send_htlcs(self) -> None:
         await asyncio.sleep(NOTICE_S)
         if moves := [move for move in self._plan.moves if move.first_block == BEFORE_HTLCS and move.channel]:
-            self._chain.set_market(self._plan.feerates[0][1], self._plan.mempool_share, self._plan.slow_share)
+            self._set_market(self._plan.feerates[0][1])
             await self._mine()
             await self._take_turns(moves)
-        pending = []
-        for planned in self._plan.forwards:
+        fillers = [await self._forward(plan) for plan in self._plan.forwards if plan.outcome == "filler"]
+        for forward in fillers:
+            self._opponent.fulfill(forward.target, forward.payment_hash)
+        if fillers:
+            await self._settle()
+        pending, unrevoked = [], dict[bytes, bytes]()
+        for planned in (plan for plan in self._plan.forwards if plan.outcome != "filler"):
             forward = await self._forward(planned)
-            if planned.outcome == "settled":
+            if planned.outcome == "unrevoked":
+                unrevoked[forward.payment_hash] = forward.preimage
+            elif planned.outcome == "settled":
                 self._opponent.fulfill(forward.target, forward.payment_hash)
                 await self._settle()
             else:
@@ -237,6 +261,9 @@ class _Run:
                 contribution = Contribution(outputs=(TxOut(SPLICE_OUT_SAT, OPPONENT_SCRIPT),))
                 peer.do(ev.StartSplice(0, -SPLICE_OUT_SAT - fee_sat, feerate_per_kw, contribution))
                 await self._settle()
+        if unrevoked:
+            self._peers[PAYER].fulfill_and_withhold(unrevoked)
+            await self._settle()
         fulfilled = [forward for planned, forward in pending if planned.outcome == "fulfilled"]
         targets = {forward.target for forward in fulfilled}
         for peer in self._peers:
@@ -294,7 +321,22 @@ class _Run:
                 raise CallFailed(f"waited {timeout_s:g} s for {awaited}")
             await asyncio.sleep(NOTICE_S / 5)
 
+    async def _deposit_as_advised(self, side: ClosingSide) -> StressCosts:
+        """Returns the forecast with that deposit."""
+        feerate_per_kw = 250 * self._plan.feerates[0][1]
+        if deposit_sat := (await self._node.stress(feerate_per_kw=feerate_per_kw))["deposit_sat"]:
+            deposit = TxOut(deposit_sat, await self._new_script())
+            self._chain.broadcast([build([self._opponent.coin()], SETUP_FEE_SAT, outputs=[deposit])])
+            await self._mine()
+        forecast = (await self._node.stress(feerate_per_kw=feerate_per_kw))[side]
+        self._note(f"the operator deposits {deposit_sat:,} sat; the forecast for {side} is {forecast}")
+        return forecast
+
     # the fight
+
+    def _set_market(self, sat_per_vbyte: int) -> None:
+        plan = self._plan
+        self._chain.set_market(sat_per_vbyte, plan.mempool_share, plan.slow_share, plan.estimate_share)
 
     async def _fight(self, check: EconomicCheck) -> None:
         plan, feerates = self._plan, dict(self._plan.feerates)
@@ -302,7 +344,7 @@ class _Run:
             f"block 0 of the plan; incoming HTLCs expire at {[f.incoming_expiry_height for f in self._forwards]}"
         )
         sat_per_vbyte = feerates[0]
-        self._chain.set_market(sat_per_vbyte, plan.mempool_share, plan.slow_share)
+        self._set_market(sat_per_vbyte)
         for block in range(plan.last_block + 1):
             if self._is_at_rest(check):
                 return
@@ -313,7 +355,7 @@ class _Run:
             seen_by_node = await self._take_turns(moves)
             self._chain.mine(seen_by_node)
             sat_per_vbyte = feerates.get(block + 1, sat_per_vbyte)
-            self._chain.set_market(sat_per_vbyte, plan.mempool_share, plan.slow_share)
+            self._set_market(sat_per_vbyte)
             await asyncio.sleep(NOTICE_S)
 
     async def _calm_down(self, check: EconomicCheck) -> None:
@@ -376,6 +418,8 @@ class _Run:
                 case "withdraw":
                     feerate_per_kw = round(253 * self._chain.floor_sat_per_vbyte)
                     await self._node.withdraw(OPPONENT_ADDRESS, WITHDRAWAL_SAT, feerate_per_kw=feerate_per_kw)
+                case "withdraw_elsewhere":
+                    await self._node.withdraw(STRANGER_ADDRESS, WITHDRAWAL_SAT)
                 case "force_close":
                     await self._node.forceclose(self._peers[action.channel].channel.channel_id.hex())
                 case "kill":

@@ -51,8 +51,20 @@ class WalletKind(Enum):
     BITCOIND = "bitcoind"
 
 
+ScenarioFile = Annotated[
+    Path | None, typer.Argument(help="Scenario to add faults to. Default: small random ones.")
+]
+SeedCount = Annotated[
+    int | None, typer.Option(min=1, help="Number of seeds. Default: 100, or until --time is up.")
+]
 Opponent = Annotated[
     bool, typer.Option("--opponent", help="Run only seeds in which peers fight the node in the mempool.")
+]
+Forecast = Annotated[
+    bool,
+    typer.Option(
+        "--forecast", help="With --opponent: deposit what `lnnode stress` advises, and check its forecast."
+    ),
 ]
 OnCore = Annotated[
     bool,
@@ -61,13 +73,9 @@ OnCore = Annotated[
 
 
 def explore(
-    file: Annotated[
-        Path | None, typer.Argument(help="Scenario to add faults to. Default: small random ones.")
-    ] = None,
+    file: ScenarioFile = None,
     *,
-    seeds: Annotated[
-        int | None, typer.Option(min=1, help="Number of seeds. Default: 100, or until --time is up.")
-    ] = None,
+    seeds: SeedCount = None,
     first: Annotated[int, typer.Option(min=0, help="The first seed; the others follow.")] = 0,
     time_: Annotated[str, typer.Option("--time", help="Start no new seed after this time: 60s, 10m.")] = "",
     jobs: Annotated[int, typer.Option(min=1, help="Number of processes.")] = os.cpu_count() or 1,
@@ -77,6 +85,7 @@ def explore(
     keep_going: Annotated[bool, typer.Option(help="Continue after a failure, without shrinking it.")] = False,
     json: Annotated[bool, typer.Option("--json", help="Print only a JSON summary.")] = False,
     opponent: Opponent = False,
+    forecast: Forecast = False,
     core: OnCore = False,
     against: Against = "",
     embedded_chain: EmbeddedChain = False,
@@ -94,15 +103,25 @@ def explore(
         numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
         if spec_peer and (file is not None or against or opponent):
             raise Refused("--spec-peer: draws its own channel; leave out the file, --against and --opponent")
-        if (opponent and (file is not None or against)) or (core and not opponent):
+        if (opponent and (file is not None or against)) or ((core or forecast) and not opponent):
             raise Refused(
-                "--opponent draws its own networks and takes no file or --against, and --core needs --opponent"
+                "--opponent draws its own networks and takes no file or --against; "
+                "--core and --forecast need --opponent"
             )
         if not against:
             if embedded_chain or shrink_runs is not None:
                 raise Refused("--embedded-chain, --shrink-runs: apply only to stories; add --against")
             if opponent:
-                _fight(numbers, jobs, until_s, wallet, on_core=core, keep_going=keep_going, as_json=json)
+                _fight(
+                    numbers,
+                    jobs,
+                    until_s,
+                    wallet,
+                    on_core=core,
+                    checks_forecast=forecast,
+                    keep_going=keep_going,
+                    as_json=json,
+                )
             if spec_peer:
                 _face_spec_peer(numbers, jobs, until_s, wallet, keep_going=keep_going, as_json=json)
             _explore_worlds(file, numbers, seeds, until_s, jobs, wallet, keep_going=keep_going, json=json)
@@ -183,6 +202,7 @@ def _fight(
     wallet: WalletKind | None,
     *,
     on_core: bool,
+    checks_forecast: bool,
     keep_going: bool,
     as_json: bool,
 ) -> NoReturn:
@@ -193,6 +213,7 @@ def _fight(
         until_s=until_s,
         wallet=wallet.value if wallet else None,
         on_core=on_core,
+        checks_forecast=checks_forecast,
         keep_going=keep_going,
         as_json=as_json,
     )

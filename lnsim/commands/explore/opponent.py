@@ -16,7 +16,8 @@ import typer
 import yaml
 from msgspec import Struct
 
-from lnsim.opponent.plan import draw_plan
+from lnsim.opponent.forecast import draw_forecast_plan
+from lnsim.opponent.plan import RunPlan, draw_plan
 from lnsim.opponent.run import RunOutcome, run_plan
 from lnsim.peers.foreign.driver import require
 from lnsim.process.spawn import WorkerDied, in_pool
@@ -30,6 +31,10 @@ class OpponentSearch(Struct, frozen=True, kw_only=True):
     on_core: bool
     keep_going: bool
     as_json: bool
+    checks_forecast: bool = False
+
+    def plan(self, seed: int) -> RunPlan:
+        return (draw_forecast_plan if self.checks_forecast else draw_plan)(seed, self.wallet)
 
 
 def explore_opponent(options: OpponentSearch, seeds: Iterator[int]) -> bool:
@@ -64,7 +69,7 @@ def _outcomes(
 ) -> Generator[RunOutcome, None, None]:
     end_s = time.perf_counter() + (float("inf") if options.until_s is None else options.until_s)
     in_time = chain(islice(seeds, options.jobs), takewhile(lambda _: time.perf_counter() <= end_s, seeds))
-    run = partial(_run_seed, wallet=options.wallet, program=program)
+    run = partial(_run_seed, options=options, program=program)
     if options.jobs == 1:
         yield from map(run, in_time)
         return
@@ -76,9 +81,9 @@ def _outcomes(
                 yield result
 
 
-def _run_seed(seed: int, wallet: str | None, program: str | None) -> RunOutcome:
+def _run_seed(seed: int, options: OpponentSearch, program: str | None) -> RunOutcome:
     try:
-        return run_plan(draw_plan(seed, wallet), program)
+        return run_plan(options.plan(seed), program)
     except Refused as error:
         return RunOutcome(seed, (str(error),))
     except Exception as error:  # noqa: BLE001 - the other seeds go on
@@ -89,7 +94,7 @@ def _report(outcome: RunOutcome, options: OpponentSearch) -> str:
     """Write the plan and the trace into the current directory. Returns the command that repeats the run."""
     path = Path(f"opponent-{outcome.seed}.txt")
     plan = yaml.safe_dump(
-        msgspec.json.decode(msgspec.json.encode(draw_plan(outcome.seed, options.wallet))),
+        msgspec.json.decode(msgspec.json.encode(options.plan(outcome.seed))),
         sort_keys=False,
         default_flow_style=None,
         width=200,
@@ -97,6 +102,7 @@ def _report(outcome: RunOutcome, options: OpponentSearch) -> str:
     path.write_text("\n".join((*outcome.violations, "", plan, *outcome.trace, "")))
     words = ["lnsim", "explore", "--opponent", "--first", str(outcome.seed), "--seeds", "1"]
     words += [
+        *(["--forecast"] if options.checks_forecast else []),
         *(["--core"] if options.on_core else []),
         *(["--wallet", options.wallet] if options.wallet else []),
     ]

@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 
 from lnsim.commands.cli import app
 from lnsim.opponent.chances import Obstacle
+from lnsim.opponent.forecast import draw_forecast_plan
 from lnsim.opponent.plan import ChannelPlan, ForwardPlan, Move, OperatorAction, RunPlan, draw_plan
 from lnsim.opponent.run import run_plan
 from lnsim.peers.foreign.driver import find
@@ -83,6 +84,59 @@ def test_a_cheaters_htlc_transaction_is_not_outbid_at_any_price():
     assert any("what=htlc_penalty" in line for line in outcome.trace)
 
 
+@pytest.mark.parametrize("commitment", ["the peer's", "ours"])
+def test_a_batch_of_timeouts_is_outbid_although_its_fee_is_above_the_cap_of_each_htlc(commitment):
+    batch = replace(TIMEOUT, kind="claim_all", bid_share=0.22, budget_share=0.23)
+    if commitment == "ours":  # it confirms at the expiry, when fees fall
+        changes = {"feerates": ((0, 20), (30, 3_000), (EXPIRY_BLOCK - 1, 20)), "moves": (batch,)}
+    else:
+        changes = {"moves": (PUBLISH, PIN, replace(CONFIRM, first_block=EXPIRY_BLOCK - 1), batch)}
+    outcome = run_plan(replace(OWED, forwards=(replace(OWED.forwards[0], sat=200_000),) * 5, **changes))
+    assert any("the move claim_all" in line for line in outcome.trace)
+    assert (outcome.violations, outcome.excused) == ((), ())
+
+
+def test_a_large_claim_does_not_pay_its_feerate_for_small_htlcs_that_the_peer_has_batched_with_it():
+    forwards = (*OWED.forwards, *[replace(OWED.forwards[0], sat=1_200)] * 4)
+    batch = replace(TIMEOUT, kind="claim_all", bid_share=0.0, budget_share=0.2)
+    moves = (PUBLISH, replace(PIN, last_block=EXPIRY_BLOCK - 1), CONFIRM, batch)
+    outcome = run_plan(replace(OWED, forwards=forwards, moves=moves, feerates=((0, 25),)))
+    assert any("the move claim_all" in line for line in outcome.trace)
+    assert outcome.violations == ()
+    assert {loss.sat for loss in outcome.excused} <= {1_200}
+
+
+def test_a_commitment_that_pays_a_low_estimate_gets_the_utxo_of_a_pinned_withdrawal():
+    plan = replace(
+        OWED,
+        estimate_share=0.25,
+        channels=(replace(PAYER, feerate_per_kw=1_500), OWED.channels[1]),
+        actions=(OperatorAction(1, "withdraw"),),
+        moves=(replace(PIN, channel=None, shape="count"), CONFIRM, TIMEOUT),
+    )
+    outcome = run_plan(plan)
+    assert (outcome.violations, outcome.excused) == ((), ())
+
+
+def test_a_child_that_is_cycled_out_of_a_shared_anchor_is_back_before_the_next_block():
+    payer = replace(PAYER, kind="zero_fee_commitments")
+    cycle = Move(kind="cycle", channel=0, first_block=0, last_block=EXPIRY_BLOCK)
+    plan = replace(OWED, channels=(payer, OWED.channels[1]), moves=(PUBLISH, cycle, CONFIRM, TIMEOUT))
+    outcome = run_plan(plan)
+    assert any("the move cycle" in line for line in outcome.trace)
+    assert (outcome.violations, outcome.excused) == ((), ())
+
+
+def test_a_forward_is_not_failed_upstream_before_the_force_close_that_an_outage_has_delayed():
+    assert run_plan(draw_plan(767)).violations == ()
+
+
+def test_an_htlc_is_claimed_again_after_reorgs():
+    outcome = run_plan(replace(OWED, moves=(replace(TIMEOUT, kind="reorg"), *OWED.moves)))
+    assert any("a reorg empties" in line for line in outcome.trace)
+    assert (outcome.violations, outcome.excused) == ((), ())
+
+
 def test_the_manual_lists_exactly_the_attacks_that_are_excused():
     page = (Path(__file__).parents[3] / "docs/operate/mempool-attacks.md").read_text()
     rows = [line.split("|")[1].strip() for line in page.splitlines() if line.startswith("| ")]
@@ -102,6 +156,24 @@ def test_a_seed_that_cost_release_0_4_0_money_is_clean(seed):
     assert run_plan(draw_plan(seed)).violations == ()
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(4, id="the peer's older commitment has fulfilled HTLCs"),
+        pytest.param(98, id="an idle zero-fee close does not speed up the sweeps"),
+    ],
+)
+def test_the_advised_deposit_loses_nothing_and_costs_what_was_forecast(seed):
+    outcome = run_plan(draw_forecast_plan(seed))
+    assert any("the operator deposits" in line for line in outcome.trace)
+    assert (outcome.violations, outcome.excused) == ((), ())
+
+
+def test_a_forecast_that_is_too_low_is_blamed(monkeypatch):
+    monkeypatch.setattr("node.wallet.forecast.DIRECT_SUCCESS_WEIGHT", 10)
+    assert any("the forecast was" in violation for violation in run_plan(draw_forecast_plan(4)).violations)
+
+
 def test_a_seed_repeats_exactly():
     assert run_plan(draw_plan(1)) == run_plan(draw_plan(1))
 
@@ -118,7 +190,7 @@ def test_explore_runs_the_opponents_seeds(on_core, tmp_path, monkeypatch):
     assert (summary["seeds"], summary["broken"]) == (3, [])
 
 
-@pytest.mark.parametrize("words", [["--core"], ["--opponent", "smoke"]])
+@pytest.mark.parametrize("words", [["--core"], ["--forecast"], ["--opponent", "smoke"]])
 def test_options_that_do_not_go_together_are_refused(words):
     result = CliRunner().invoke(app, ["explore", *words])
     assert result.exit_code == 2
