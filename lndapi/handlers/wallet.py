@@ -396,6 +396,5 @@ async def estimate_fee(node: HandlerContext, request: kit.EstimateFeeRequest) ->
     if request.conf_target <= 0:
         raise request_error("confirmation target must be greater than 0")
     asked = await node.api.feerate(blocks=min(request.conf_target, spending.MAX_TARGET_BLOCKS))
-    return kit.EstimateFeeResponse(
-        sat_per_kw=asked["feerate_per_kw"], min_relay_fee_sat_per_kw=asked["least_per_kw"]
-    )
+    relay_per_kw = max(asked["least_per_kw"], spending.per_kw(1))  # LND's tools count in whole sat/vB
+    return kit.EstimateFeeResponse(sat_per_kw=asked["feerate_per_kw"], min_relay_fee_sat_per_kw=relay_per_kw)

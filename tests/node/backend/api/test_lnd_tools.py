@@ -177,3 +177,9 @@ async def test_the_log_level_changes_for_a_logger_in_use(lnd):
         assert logger.get_effective_level() == 30
         with pytest.raises(LndError, match=r"subsystem \[PEER\] is invalid"):
             await lnd("DebugLevel", level_spec="PEER=debug")
+
+
+async def test_the_relay_feerate_is_not_below_lnds_floor(rig, lnd, monkeypatch):
+    monkeypatch.setattr(type(rig.bench.backend.chain), "floor_per_kw", 25)  # bitcoind's default since 29.1
+    assert (await rig.ask("feerate", blocks=6))["least_per_kw"] == 28
+    assert (await lnd("walletrpc.WalletKit/EstimateFee", conf_target=6)).min_relay_fee_sat_per_kw == 253
