@@ -45,11 +45,13 @@ class MinedBlock(Struct, frozen=True, kw_only=True):
     is_reorged: bool = False  # an empty block has taken its place
 
 
-class PackageReplacement(Struct, frozen=True):
-    """A package of the node that replaced something."""
+class Broadcast(Struct, frozen=True, kw_only=True):
+    """A transaction or a package that the mempool took."""
 
-    txids: frozenset[bytes]
-    before: MinedBlock  # the next block, with no transactions yet, and the mempool that the package met
+    txs: tuple[ChainTransaction, ...]
+    is_nodes: bool
+    evicted: tuple[PoolEntry, ...]
+    before: MinedBlock  # the next block, with no transactions yet, and the mempool that it met
 
 
 class WatchedChain:
@@ -66,7 +68,7 @@ class WatchedChain:
         self.spenders: dict[Outpoint, bytes] = {}  # confirmed
         self.opponent_txids: set[bytes] = set()
         self.blocks: list[MinedBlock] = []
-        self.package_replacements: list[PackageReplacement] = []
+        self.broadcasts: list[Broadcast] = []
         self.sat_per_vbyte = 1  # that the next block takes
         self.estimate_sat_per_vbyte = 1.0
         self._reorgs = 0
@@ -194,16 +196,16 @@ class WatchedChain:
         added = sorted(txids - self.mempool.entries.keys())
         if evicted := sorted(self.mempool.entries.keys() - txids):
             self._note(f"evicted: {' '.join(map(short, evicted))}")
-        if evicted and len(added) > 1 and sender == "node":
-            self.package_replacements.append(
-                PackageReplacement(frozenset(added), self._next_block(self.mempool))
-            )
+        before, gone = self._next_block(self.mempool), tuple(self.mempool.entries[txid] for txid in evicted)
         for txid in evicted:
             self.mempool.remove(txid)
         for txid in added:
             raw = bytes.fromhex(rpc(self.bitcoind, "getrawtransaction", txid[::-1].hex()))
             self.txs[txid] = parse_transaction(raw)
             self.first_heights.setdefault(txid, self.height)
+        if added:
+            txs = tuple(self.txs[txid] for txid in added)
+            self.broadcasts.append(Broadcast(txs=txs, is_nodes=sender == "node", evicted=gone, before=before))
         for txid in sorted(added, key=lambda txid: any(txin.txid in added for txin in self.txs[txid].inputs)):
             tx = self.txs[txid]
             entry = self.mempool.add(tx, self.fee_sat(tx), 0, 0, self.height)

@@ -166,11 +166,13 @@ class EconomicCheck:
 
     def forgone_penalties(self) -> Iterator[str]:
         """Revoked commitments that the node paid to replace by its own, although no HTLC called for that."""
-        for replacement in self._chain.package_replacements:
-            block = replacement.before
+        for package in self._chain.broadcasts:
+            if not (package.is_nodes and package.evicted and len(package.txs) > 1):
+                continue
+            block = package.before
             for entry in block.mempool:
                 peer = self._commitments.get(entry.tx.txid)
-                if peer is None or replacement.txids.isdisjoint(peer.commitments):
+                if peer is None or all(tx.txid not in peer.commitments for tx in package.txs):
                     continue
                 revoked, final = peer.commitments[entry.tx.txid], self._final_commitment(peer)
                 if not peer.is_revoked(revoked) or peer.is_revoked(final):

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 
 from lnsim.opponent.commitments import Commitment, new_commitments
-from lnsim.opponent.plan import CAPACITY_SAT, ChannelPlan
+from lnsim.opponent.plan import CAPACITY_SAT, MAX_HTLCS, ChannelPlan
 from lnsim.peers.swarm.connection import ConnectionHandler, LightConnection, SwarmTraffic
 from node.backend.features import FEATURES, configured
 from node.backend.store.identity import CHAIN_HASHES
@@ -151,7 +151,7 @@ class OpponentPeer(ConnectionHandler):
             minimum_depth=1,
             dust_limit_sat=self.plan.dust_limit_sat,
             to_self_delay=self.plan.to_self_delay,
-            max_accepted_htlcs=30,
+            max_accepted_htlcs=MAX_HTLCS,
         )
         alias = (0x700000 << 40) + int.from_bytes(self.node_id[1:4], "big")
         return OpenContext(

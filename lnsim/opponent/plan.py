@@ -27,6 +27,10 @@ OUTAGE_BLOCKS = PENALTY_DELAY_BLOCKS + 6
 BEFORE_HTLCS = -1  # the block of a move that is made before any HTLC is sent
 PAYER, PAYEE = 0, 1  # the channels that every run has
 SPLIT_PARTS, MIN_SPLIT_SAT = 5, 900_000
+MAX_BATCH_SIZE = 50  # the manual's figure, for one claim of the node
+MAX_HTLCS = 200  # that either side accepts
+MANY_HTLCS, MANY_HTLC_SAT, MANY_HTLCS_FEERATE = MAX_BATCH_SIZE + 10, 100_000, 5
+SMALL_UTXOS, SMALL_UTXO_VBYTES, RACED_HTLC_SAT = 12, 200, 2_000_000
 SMALL_HTLCS, SMALL_HTLC_SAT, SMALL_HTLC_FEERATE = 4, 1_200, 25
 FILLER_HTLCS, FILLER_SAT, FILLER_EXPIRY_BLOCK = 8, 5_000, 400  # that only add weight to a commitment
 
@@ -165,6 +169,8 @@ def draw_plan(seed: int, wallet: str | None = None) -> RunPlan:
         ("batches", _with_batched_claims),
         ("distractions", _without_distractions),
         ("small htlcs", _with_small_htlcs),
+        ("many htlcs", _with_many_htlcs),
+        ("small utxos", _with_small_utxos),
         ("reorgs", _with_reorgs),
     ):
         plan = add(random.Random(f"opponent {seed} {name}"), plan, deadlines[PAYER])
@@ -307,6 +313,56 @@ def _with_small_htlcs(draw: random.Random, plan: RunPlan, _: _Deadlines) -> RunP
     if not (is_batched and is_expensive and has_anchors and is_owed) or has_fillers or draw.random() < 0.5:
         return plan
     return replace(plan, forwards=(*plan.forwards, *[replace(forward, sat=SMALL_HTLC_SAT)] * SMALL_HTLCS))
+
+
+def _with_many_htlcs(draw: random.Random, plan: RunPlan, _: _Deadlines) -> RunPlan:
+    """A few runs have more HTLCs than one claim of the node takes. It delays the close, and times out all at once."""
+    if draw.random() >= 0.01 or any(channel.kind != "anchors" for channel in plan.channels[:2]):
+        return plan
+    forward = ForwardPlan(source=PAYER, target=PAYEE, sat=MANY_HTLC_SAT, expiry_block=8, outcome="fulfilled")
+    expiry_block = forward.expiry_block + plan.cltv_delta
+    publish = Move(kind="publish", channel=PAYER, first_block=0, last_block=expiry_block - 1)
+    confirm = replace(publish, kind="confirm", first_block=expiry_block, last_block=plan.last_block)
+    claim = replace(confirm, kind="claim_all", budget_share=draw.choice((0.11, 0.15)))
+    payer, payee = (replace(c, feerate_per_kw=253, splice_feerate_per_kw=0) for c in plan.channels[:2])
+    return replace(
+        plan,
+        channels=(payer, payee),
+        forwards=(forward,) * MANY_HTLCS,
+        feerates=((0, MANY_HTLCS_FEERATE),),
+        mempool_share=0.0,
+        estimate_share=1.0,
+        actions=(),
+        moves=(publish, replace(publish, kind="pin", shape="size"), confirm, claim),
+    )
+
+
+def _with_small_utxos(draw: random.Random, plan: RunPlan, deadlines: _Deadlines) -> RunPlan:
+    """A few wallets have one large UTXO and many small ones, and the payer's close finds the large one in use.
+
+    An HTLC-timeout on the payee's channel has it, which the opponent then replaces with the preimage.
+    """
+    is_possible = all(channel.kind == "anchors" for channel in plan.channels[:2]) and not _is_held(
+        plan.forwards
+    )
+    has_room = sum(forward.sat for forward in plan.forwards) + RACED_HTLC_SAT < CAPACITY_SAT // 3
+    if draw.random() >= 0.1 or not (is_possible and has_room):
+        return plan
+    expiry_block = deadlines.close_block - CLOSE_FOR_OFFERED_BLOCKS - 1
+    held = ForwardPlan(
+        source=PAYER, target=PAYEE, sat=RACED_HTLC_SAT, expiry_block=expiry_block, outcome="held"
+    )
+    last_block = max(plan.last_block, expiry_block + plan.cltv_delta + 4)
+    claim = Move(kind="claim", channel=PAYEE, first_block=deadlines.close_block, last_block=last_block)
+    small_sat = SMALL_UTXO_VBYTES * max(5, *(feerate for _, feerate in plan.feerates))
+    plan = _with_one_utxo(plan)
+    return replace(
+        plan,
+        utxos_sat=(*plan.utxos_sat, *[small_sat] * SMALL_UTXOS),
+        forwards=(*plan.forwards, held),
+        moves=(claim, *(move for move in plan.moves if move.first_block > deadlines.close_block)),
+        last_block=last_block,
+    )
 
 
 def _with_reorgs(draw: random.Random, plan: RunPlan, deadlines: _Deadlines) -> RunPlan:

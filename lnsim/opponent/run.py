@@ -15,10 +15,12 @@ from lnsim.opponent.chain import OPPONENT_ADDRESS, WatchedChain, short
 from lnsim.opponent.check import EconomicCheck, Forward, Loss
 from lnsim.opponent.forecast import forecast_errors
 from lnsim.opponent.moves import Opponent
+from lnsim.opponent.needless import evictable_parents, rivals_paid_twice
 from lnsim.opponent.peer import FEATURES_CONFIG, OpponentPeer
 from lnsim.opponent.plan import (
     BEFORE_HTLCS,
     CAPACITY_SAT,
+    MAX_HTLCS,
     OUTAGE_BLOCKS,
     PAYER,
     PENALTY_DELAY_BLOCKS,
@@ -151,12 +153,15 @@ class _Run:
                 await self._cluster.stop()
                 self._runtime.process.kill()
         losses = check.losses()
+        fulfilled = [f for f in self._forwards if f.payment_hash in self._opponent.fulfilled_heights]
         violations = (
             *(loss.description for loss in losses if loss.excuse is None),
             *errors,
             *check.overpayments(),
             *check.wasteful_batches(),
             *check.forgone_penalties(),
+            *rivals_paid_twice(self._chain),
+            *evictable_parents(self._chain, self._peers, fulfilled),
             *(f"the node never swept {short(txid)}:{index}" for txid, index in check.unswept()),
             *self._world.complaints,
         )
@@ -169,7 +174,9 @@ class _Run:
             lease_s=2.0,
             bitcoind=BitcoindConfig(user=HUB, password=HUB, wallet=HUB),
             wallet=WalletConfig(kind=self._plan.wallet),
-            channels=ChannelConfig(minimum_depth=1, to_self_delay=PENALTY_DELAY_BLOCKS),
+            channels=ChannelConfig(
+                minimum_depth=1, to_self_delay=PENALTY_DELAY_BLOCKS, max_accepted_htlcs=MAX_HTLCS
+            ),
             fees=FeeConfig(cltv_delta=self._plan.cltv_delta),
             features=FEATURES_CONFIG,
         )

@@ -159,6 +159,17 @@ def test_a_seed_that_cost_release_0_4_0_money_is_clean(seed):
 @pytest.mark.parametrize(
     "seed",
     [
+        pytest.param(404, id="an urgent child spends the change of another channel's HTLC-timeout"),
+        pytest.param(635, id="two batches each pay to replace one rival"),
+    ],
+)
+def test_a_seed_that_found_a_needless_risk_or_fee_is_clean(seed):
+    assert run_plan(draw_plan(seed)).violations == ()
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
         pytest.param(4, id="the peer's older commitment has fulfilled HTLCs"),
         pytest.param(98, id="an idle zero-fee close does not speed up the sweeps"),
     ],
