@@ -1,6 +1,7 @@
 """Checks for a risk or a fee that the node took on needlessly, whether or not the run turned it into a loss."""
 
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 
 from lnsim.opponent.chain import Broadcast, WatchedChain, short
 from lnsim.opponent.chances import MARGIN
@@ -9,6 +10,7 @@ from lnsim.opponent.peer import OpponentPeer
 from lnsim.opponent.plan import MAX_BATCH_SIZE
 from node.bitcoin.block import ChainTransaction
 from node.bitcoin.scripts import is_p2tr, is_p2wpkh
+from node.bitcoin.transaction import TxOut
 
 WALLET_INPUT_VBYTES = 68
 
@@ -88,5 +90,31 @@ def _free_utxos_sat(
     for txid, confirmed_height in chain.heights.items():
         if confirmed_height < height and txid not in owners:
             for index, output in enumerate(chain.txs[txid].outputs):
-                if (is_p2wpkh(output.script) or is_p2tr(output.script)) and (txid, index) not in taken:
+                if _is_wallets(output) and (txid, index) not in taken:
                     yield output.sat
+
+
+def needless_releases(chain: WatchedChain, forwards: Sequence[Forward]) -> Iterator[str]:
+    """Payments of the node to itself that freed a UTXO, although a package replaced its rival at once without it.
+
+    `forwards`: all, if the node has each one's preimage. With several payers the UTXO may be for another close.
+    """
+    if len(sources := {forward.source for forward in forwards}) != 1:
+        return
+    commitments = sources.pop().commitments
+    for release, package in pairwise(chain.broadcasts):
+        tx, height = release.txs[0], release.before.height
+        is_release = len(release.txs) == 1 and all(
+            _is_wallets(chain.output(txin.outpoint)) for txin in tx.inputs
+        )
+        if not (release.is_nodes and release.evicted and is_release and all(map(_is_wallets, tx.outputs))):
+            continue
+        is_close = len(package.txs) > 1 and any(sent.txid in commitments for sent in package.txs)
+        is_spent = any(txin.txid == tx.txid for sent in package.txs for txin in sent.inputs)
+        if package.is_nodes and package.before.height == height and is_close and not is_spent:
+            yield f"transaction {short(tx.txid)} paid {chain.fee_sat(tx):,} sat to free a UTXO that no close took"
+
+
+def _is_wallets(output: TxOut) -> bool:
+    """Only the node's wallet is paid by key, apart from commitments."""
+    return is_p2wpkh(output.script) or is_p2tr(output.script)

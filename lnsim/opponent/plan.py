@@ -31,6 +31,7 @@ MAX_BATCH_SIZE = 50  # the manual's figure, for one claim of the node
 MAX_HTLCS = 200  # that either side accepts
 MANY_HTLCS, MANY_HTLC_SAT, MANY_HTLCS_FEERATE = MAX_BATCH_SIZE + 10, 100_000, 5
 SMALL_UTXOS, SMALL_UTXO_VBYTES, RACED_HTLC_SAT = 12, 200, 2_000_000
+IDLE_CHILD_UTXOS_SAT = (21_000, *[4_000] * 12)  # the anchor reserve, and too little for a child at 10 sat/vB
 SMALL_HTLCS, SMALL_HTLC_SAT, SMALL_HTLC_FEERATE = 4, 1_200, 25
 FILLER_HTLCS, FILLER_SAT, FILLER_EXPIRY_BLOCK = 8, 5_000, 400  # that only add weight to a commitment
 
@@ -171,6 +172,7 @@ def draw_plan(seed: int, wallet: str | None = None) -> RunPlan:
         ("small htlcs", _with_small_htlcs),
         ("many htlcs", _with_many_htlcs),
         ("small utxos", _with_small_utxos),
+        ("idle child", _with_idle_child),
         ("reorgs", _with_reorgs),
     ):
         plan = add(random.Random(f"opponent {seed} {name}"), plan, deadlines[PAYER])
@@ -362,6 +364,39 @@ def _with_small_utxos(draw: random.Random, plan: RunPlan, deadlines: _Deadlines)
         forwards=(*plan.forwards, held),
         moves=(claim, *(move for move in plan.moves if move.first_block > deadlines.close_block)),
         last_block=last_block,
+    )
+
+
+def _with_idle_child(draw: random.Random, plan: RunPlan, deadlines: _Deadlines) -> RunPlan:
+    """In a few runs a pinned idle close holds the large UTXO, and the small ones have to pay for a package RBF."""
+    if draw.random() >= 0.03 or len(plan.forwards) >= MANY_HTLCS or plan.channels[PAYER].kind != "anchors":
+        return plan
+    plan = _with_one_utxo(plan)
+    payer = replace(plan.channels[PAYER], node_sat=0, feerate_per_kw=253, splice_feerate_per_kw=0)
+    idle = replace(payer, node_sat=CAPACITY_SAT // 2)
+    close = Move(kind="publish", channel=2, first_block=BEFORE_HTLCS, last_block=plan.last_block)
+    breach = replace(close, channel=PAYER, first_block=deadlines.close_block - 2, commitment="first")
+    forward = ForwardPlan(source=PAYER, target=PAYEE, sat=MIN_SPLIT_SAT, expiry_block=8, outcome="fulfilled")
+    return replace(
+        plan,
+        utxos_sat=(*plan.utxos_sat, *IDLE_CHILD_UTXOS_SAT),
+        channels=(payer, plan.channels[PAYEE], idle),
+        forwards=(forward,),
+        feerates=((0, draw.choice((48, 49))),),
+        mempool_share=0.0,
+        slow_share=1.0,
+        estimate_share=1.0,
+        actions=(),
+        moves=(
+            close,
+            replace(close, kind="pin"),
+            breach,
+            *(
+                move
+                for move in plan.moves
+                if move.channel == PAYER and move.kind in {"confirm", "claim", "claim_all"}
+            ),
+        ),
     )
 
 

@@ -15,7 +15,7 @@ from lnsim.opponent.chain import OPPONENT_ADDRESS, WatchedChain, short
 from lnsim.opponent.check import EconomicCheck, Forward, Loss
 from lnsim.opponent.forecast import forecast_errors
 from lnsim.opponent.moves import Opponent
-from lnsim.opponent.needless import evictable_parents, rivals_paid_twice
+from lnsim.opponent.needless import evictable_parents, needless_releases, rivals_paid_twice
 from lnsim.opponent.peer import FEATURES_CONFIG, OpponentPeer
 from lnsim.opponent.plan import (
     BEFORE_HTLCS,
@@ -161,6 +161,7 @@ class _Run:
             *check.wasteful_batches(),
             *check.forgone_penalties(),
             *rivals_paid_twice(self._chain),
+            *needless_releases(self._chain, fulfilled if fulfilled == self._forwards else ()),
             *evictable_parents(self._chain, self._peers, fulfilled),
             *(f"the node never swept {short(txid)}:{index}" for txid, index in check.unswept()),
             *self._world.complaints,

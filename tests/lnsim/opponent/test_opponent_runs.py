@@ -160,6 +160,7 @@ def test_a_seed_that_cost_release_0_4_0_money_is_clean(seed):
     "seed",
     [
         pytest.param(404, id="an urgent child spends the change of another channel's HTLC-timeout"),
+        pytest.param(87, id="a UTXO is freed for a child that takes others"),
         pytest.param(635, id="two batches each pay to replace one rival"),
     ],
 )
