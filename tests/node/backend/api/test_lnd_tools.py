@@ -13,6 +13,8 @@ from lndapi.events import EventFanout
 from lndapi.node import HandlerContext
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.table import CALLS
+from lnsim.chain import accept
+from lnsim.chain.rpc import mempool
 from node.backend.api.server import ApiServer
 from node.bitcoin.addresses import address_of
 from node.bitcoin.transaction import parse
@@ -180,6 +182,8 @@ async def test_the_log_level_changes_for_a_logger_in_use(lnd):
 
 
 async def test_the_relay_feerate_is_not_below_lnds_floor(rig, lnd, monkeypatch):
-    monkeypatch.setattr(type(rig.bench.backend.chain), "floor_per_kw", 25)  # bitcoind's default since 29.1
+    for module in (accept, mempool):
+        monkeypatch.setattr(module, "MIN_RELAY_SAT_PER_KVB", 100)  # bitcoind's default since 29.1
+    await rig.blocks()
     assert (await rig.ask("feerate", blocks=6))["least_per_kw"] == 28
     assert (await lnd("walletrpc.WalletKit/EstimateFee", conf_target=6)).min_relay_fee_sat_per_kw == 253
