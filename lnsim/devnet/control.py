@@ -386,7 +386,8 @@ class Controller:
             output += f"\nended after {CLI_S:g} s".encode()
         finally:
             with suppress(ProcessLookupError):
-                process.kill()
+                if not process.stdout.at_eof():  # `kill` would reap one that has ended, behind asyncio's back
+                    process.kill()
             await process.communicate()
         return {"text": output.decode(errors="replace")}
 
