@@ -1,6 +1,7 @@
 """`lnsim up`: a regtest network that keeps running, for an application to connect to."""
 
 import asyncio
+import gc
 import json
 import os
 import secrets
@@ -169,8 +170,11 @@ class _Session:
         self._is_up = False
 
     async def run(self, forks: ForkServer, hosts: list[str], *, web: bool) -> None:
+        gc.disable()  # collections take a quarter of this import's time, and free nothing
         from lnsim.devnet.serve import serving  # noqa: PLC0415 - the fork server loads meanwhile
 
+        gc.freeze()
+        gc.enable()
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         assert task is not None
         stopping = asyncio.Event()
