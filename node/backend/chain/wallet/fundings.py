@@ -59,6 +59,10 @@ class UtxoLockRecord(msgspec.Struct, frozen=True, kw_only=True):
     before: frozenset[Outpoint] | None = None
     ours: frozenset[Outpoint] = frozenset()  # locked for transactions that were not published yet
 
+    def encode(self) -> bytes:
+        """Sorted, because the order of a set differs between processes, and a simulation's trace must not."""
+        return msgspec.msgpack.encode(self, order="deterministic")
+
 
 class WalletFunder:
     def __init__(
@@ -570,7 +574,7 @@ class WalletFunder:
     def _write(self, notes: UtxoLockRecord) -> None:
         if notes != self._notes:
             self._notes = notes
-            self._journal.write(META.put, KEY, msgspec.msgpack.encode(notes))
+            self._journal.write(META.put, KEY, notes.encode())
 
     async def _note(self, notes: UtxoLockRecord) -> None:
         """Store the lock record, and return once it is durable."""

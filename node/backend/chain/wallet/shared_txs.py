@@ -56,6 +56,13 @@ class WalletShare(Struct, frozen=True):
     scripts: tuple[bytes, ...]  # that we paid, without change
 
 
+def encode_signed(signed: dict[bytes, SignedSharedTx]) -> bytes:
+    """With sorted inputs, because the order of a set differs between processes, and a simulation's trace must not."""
+    return msgpack.encode(
+        {txid: replace(row, confirmed=sorted(row.confirmed)) for txid, row in signed.items()}
+    )
+
+
 def wallet_shares(txids: Iterable[bytes], store: RowReader) -> dict[bytes, WalletShare]:
     return {
         name: msgpack.decode(value, type=WalletShare)
@@ -129,7 +136,7 @@ class SharedTxTracker:
             del self.signed[name]
         else:
             self.signed[name] = row
-        self._journal.write(META.put, KEY, msgpack.encode(self.signed))
+        self._journal.write(META.put, KEY, encode_signed(self.signed))
 
     async def follow(self, name: bytes, height: int) -> None:
         """Compare a transaction with the UTXO set. Raises Refused."""
